@@ -26,8 +26,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dsn"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
 	"outbox-relay/migrations"
 	"outbox-relay/ops"

@@ -43,7 +43,7 @@ func TestStructure(t *testing.T) {
 			}
 		}
 	}
-	helpers := []string{"outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/lsn"}
+	helpers := []string{"outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/lsn"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "iter", "maps", "math", "regexp",
 		"slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {

@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/typo"
+	"outbox-relay/internal/config/typo"
 )
 
 // help prints what there is to know of everything, or of the command that is the only argument, and returns

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 )
 
 // Announce records the batch, and replaces the last one, which must be done. It deletes the older

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 )
 
 // Older returns the kept checkpoints at a lower sequence than the present one, the newest first.

@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/outbox/event"
 )
 

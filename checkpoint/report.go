@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/outbox"
 )
 

@@ -15,8 +15,8 @@ import (
 	"github.com/pressly/goose/v3"
 	"github.com/pressly/goose/v3/database"
 
-	"outbox-relay/internal/pgversion"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgversion"
 	"outbox-relay/internal/wait"
 )
 

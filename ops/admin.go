@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/dsn"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"

@@ -11,8 +11,8 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"

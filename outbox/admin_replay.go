@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 )
 
 // Selection chooses rows to be published again. An empty field excludes nothing. Failed rows are never

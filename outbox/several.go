@@ -11,8 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/lsn"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/outbox/event"
 )
 

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"outbox-relay/internal/dsn"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/replication"
 )
 

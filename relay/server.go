@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/pgversion"
+	"outbox-relay/internal/postgres/pgversion"
 )
 
 // Server is what a relay has to know about the Postgres server.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"outbox-relay/internal/dsn"
+	"outbox-relay/internal/postgres/dsn"
 )
 
 // distrust reports whether one side refuses to trust the other: Postgres refuses the role or our

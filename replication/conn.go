@@ -21,8 +21,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/charset"
-	"outbox-relay/internal/lsn"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/replication/pace"
 )
 

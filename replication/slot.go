@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 )
 
 // ErrNoSlot says that the slot doesn't exist.

@@ -16,7 +16,7 @@ import (
 
 	"outbox-relay/decoder"
 	"outbox-relay/internal/discard"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox/event"

@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go"
 
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/outbox/event"
 )

@@ -24,7 +24,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/sink/window"
 )
 

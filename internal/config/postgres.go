@@ -8,7 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"outbox-relay/internal/dsn"
+	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/outbox"
 )
 

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"outbox-relay/internal/typo"
+	"outbox-relay/internal/config/typo"
 )
 
 // Variable is one row of the table of variables, as `outbox-relay help` and the documentation have it.

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/lsn"
+	"outbox-relay/internal/postgres/lsn"
 )
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
