@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/debian"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // The shells themselves complete a command and a flag, as they do for a user at a terminal.

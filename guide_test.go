@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/debian"
-	"outbox-relay/internal/gotool"
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/debian"
+	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 // The commands of the getting-started guide, as the page has them, print what

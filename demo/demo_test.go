@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 var binary = sync.OnceValues(func() (string, error) {

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/pgserver/child"
 	"outbox-relay/internal/wait"
 )
 

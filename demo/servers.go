@@ -16,8 +16,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/gotool"
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/internal/wait"
 )
 

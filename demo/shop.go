@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 var products = []string{"espresso cup", "tea pot", "coffee mill"}

@@ -18,8 +18,8 @@ import (
 	"github.com/chromedp/chromedp/kb"
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/debian"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // browser is a Chromium without a screen, with one page.

@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/migrations"
 	"outbox-relay/ops"
 	"outbox-relay/outbox"

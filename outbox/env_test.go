@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )

@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/proc"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/migrations"
 )
 

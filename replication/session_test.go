@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/replication"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/gotool"
+	"outbox-relay/internal/testenv/gotool"
 )
 
 // lasting lists the error codes that waiting can't fix, from one to another of each pair. That they come at

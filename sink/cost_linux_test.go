@@ -15,9 +15,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/discard"
 	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"

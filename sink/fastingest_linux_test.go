@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/proc"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/proc"
 )
 
 // BenchmarkFastIngest publishes to a stream with three replicas, each message after the one before it: with an answer for each, as

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/measure"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/proc"
 )
 
 // Workload is a backlog, rows that are in WAL before the clock starts, and how

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/measure"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/wait"
 )
 

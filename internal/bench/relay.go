@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"outbox-relay/internal/measure"
-	"outbox-relay/internal/pgserver/child"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/testenv/proc"
 )
 
 const stream = "EVENTS"

@@ -14,7 +14,7 @@ import (
 
 	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/proc"
 )
 
 // scales are what the relay's cost could grow with.

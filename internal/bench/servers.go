@@ -15,12 +15,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/gotool"
 	"outbox-relay/internal/measure"
-	"outbox-relay/internal/natsnode"
-	"outbox-relay/internal/netns"
-	"outbox-relay/internal/pgserver/child"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/testenv/natsnode"
+	"outbox-relay/internal/testenv/netns"
+	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/wait"
 )
 

@@ -7,8 +7,8 @@ import (
 	"io"
 
 	"outbox-relay/internal/measure"
-	"outbox-relay/internal/netns"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/netns"
 )
 
 // throughput measures every workload, in rounds: what else the machine does falls

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 var relayFaults = []fault{

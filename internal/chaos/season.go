@@ -16,9 +16,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/pgserver"
 	pg "outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )

@@ -15,11 +15,11 @@ import (
 	"syscall"
 	"testing"
 
-	"outbox-relay/internal/conda"
-	"outbox-relay/internal/debian"
-	"outbox-relay/internal/gotool"
-	"outbox-relay/internal/pgserver"
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/conda"
+	"outbox-relay/internal/testenv/debian"
+	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 // variable is set only in the namespaces. It names the folder of the downloads and of the engine.

@@ -7,9 +7,9 @@ import (
 	"io"
 	"time"
 
-	"outbox-relay/internal/discard"
 	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/internal/wait"
 )
 

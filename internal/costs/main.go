@@ -33,7 +33,7 @@ import (
 
 	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/proc"
 )
 
 func main() {

@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/discard"
 	"outbox-relay/internal/measure"
+	"outbox-relay/internal/testenv/discard"
 )
 
 // paces are the readers that are compared, and reads what they read.

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/discard"
 	"outbox-relay/internal/measure"
+	"outbox-relay/internal/testenv/discard"
 )
 
 // shardTables are four outboxes, each with a publication of its name.

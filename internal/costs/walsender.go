@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/discard"
 	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/discard"
 )
 
 // reading is a way to read the backlog.

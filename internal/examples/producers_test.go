@@ -13,9 +13,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/conda"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/conda"
 )
 
 // patience is the limit of every wait.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/gotool"
+	"outbox-relay/internal/testenv/gotool"
 )
 
 // everything turns all on.

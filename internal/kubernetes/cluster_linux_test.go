@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/conda"
-	"outbox-relay/internal/pgserver/child"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/conda"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 const project = "../.."

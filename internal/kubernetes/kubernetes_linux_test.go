@@ -16,8 +16,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/debian"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // TestKubernetes does what docs/deploy.md says, first with Helm, then without.

@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/pgserver"
-	"outbox-relay/internal/pgserver/child"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 // node runs the pods of a cluster as a kubelet would, but as processes of this machine: with the variables and files that the

@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/debian"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/debian"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/gotool"
+	"outbox-relay/internal/testenv/gotool"
 )
 
 const sbomTool = "github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0"

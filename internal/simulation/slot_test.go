@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 )

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"testing"
 
-	"outbox-relay/internal/gotool"
+	"outbox-relay/internal/testenv/gotool"
 )
 
 var built builds

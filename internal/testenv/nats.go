@@ -7,8 +7,8 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outbox-relay/internal/pgserver"
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 // NATSOptions of an embedded server. The zero value is a server with JetStream, at

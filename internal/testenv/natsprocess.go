@@ -10,9 +10,9 @@ import (
 	"syscall"
 	"testing"
 
-	"outbox-relay/internal/cache"
-	"outbox-relay/internal/gotool"
-	"outbox-relay/internal/natsnode"
+	"outbox-relay/internal/testenv/cache"
+	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/testenv/natsnode"
 )
 
 const natsServer = "github.com/nats-io/nats-server/v2"

@@ -3,7 +3,7 @@ package testenv
 import (
 	"testing"
 
-	"outbox-relay/internal/netns"
+	"outbox-relay/internal/testenv/netns"
 )
 
 // Network is another host, which ends with the test.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"outbox-relay/internal/debian"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // Pooler starts pgbouncer before the server of address, as a pooler of

@@ -14,8 +14,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 // startTimeout leaves time for a download.

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 func query[T any](tb testing.TB, url, sql string, args ...any) T {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 // Relay is a running or ended relay.

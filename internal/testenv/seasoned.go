@@ -12,8 +12,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/pgserver"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/internal/wait"
 	"outbox-relay/migrations"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/debian"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // Shell runs commands as a page or the doctor prints them, in a folder of their own and with `nats` and `jq`.

@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 // Node is one server.

@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"outbox-relay/internal/flock"
+	"outbox-relay/internal/testenv/flock"
 )
 
 // Folder returns the folder name of the cache, which every user can read. Where

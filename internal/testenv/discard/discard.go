@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"outbox-relay/internal/proc"
+	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/replication/pace"
 )
 

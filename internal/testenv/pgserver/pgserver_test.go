@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/goleak"
 
-	"outbox-relay/internal/pgserver"
+	"outbox-relay/internal/testenv/pgserver"
 )
 
 func TestMain(m *testing.M) {

@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"outbox-relay/internal/flock"
+	"outbox-relay/internal/testenv/flock"
 )
 
 const dirPrefix = "outbox-relay-postgres-"

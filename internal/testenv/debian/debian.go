@@ -10,7 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 
-	"outbox-relay/internal/cache"
+	"outbox-relay/internal/testenv/cache"
 )
 
 type logFunc = func(format string, args ...any)

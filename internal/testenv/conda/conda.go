@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"outbox-relay/internal/cache"
+	"outbox-relay/internal/testenv/cache"
 )
 
 // Installed returns a folder with these packages, such as "postgresql=18.6", and all that they depend on. They are

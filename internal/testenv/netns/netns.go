@@ -11,7 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"outbox-relay/internal/debian"
+	"outbox-relay/internal/testenv/debian"
 )
 
 // Network is another host: what runs there reaches this machine over a link of Ethernet, with segments of its size.

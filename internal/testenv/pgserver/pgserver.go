@@ -17,7 +17,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/pgserver/child"
+	"outbox-relay/internal/testenv/pgserver/child"
 )
 
 const (

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"path/filepath"
 
-	"outbox-relay/internal/conda"
+	"outbox-relay/internal/testenv/conda"
 )
 
 // packaged has the version that is downloaded for each major one.
