@@ -15,7 +15,7 @@ VERSIONS ?= 15 16 17 18
 RACE = ./checkpoint ./internal/progress ./internal/repeat ./migrations ./ops ./outbox ./replication/... ./sink
 
 # The packages whose tests depend on the version of Postgres.
-INTEGRATION = ./checkpoint ./decoder ./internal/simulation ./migrations ./ops ./outbox ./replication ./relay
+INTEGRATION = ./checkpoint ./decoder ./internal/test/simulation ./migrations ./ops ./outbox ./replication ./relay
 # Tests of these that take long, or have no relay with the race detector (it is no
 # static binary), and whose outcome does not.
 SAME = ^(TestHistories|TestSeedRepeatsHistory|TestStreamModel|TestRunsInAContainer|TestPage|TestPageTellsWhatIsWrong|TestPageIsReadOnlyWithoutToken|TestOutagesAreNoStall|TestMigrateShowsProgress|TestRunShowsBackfillAndDraining|TestReplayShowsProgress|TestTrackerAgainstModel|TestGoldenSession.*|TestBackfillKilledAtRandomMoments|TestLinkToNATSCutWithThousandsInFlight|TestTransactionOfAMillionEvents|TestNATSDownUnderLoad|TestWalsenderHearsFromTheRelay|TestSlotIsHeldOnEveryPath|TestWalsenderEndsWhileNATSIsDown|TestIdleRelayLetsAnIdleDatabaseRest|TestBackfillInFlatMemory|TestBackfillOfLargeRowsInFlatMemory|TestRetryOfLargeRowsInFlatMemory|TestLateCopiesLandWhileMatching|TestForeignMessagesUnderLoad|TestForgedHeadersOfForeignMessages|TestForeignMessageConsumedBeforeTheCrash|TestMaxPayloadIsLowered|TestOvertakenAndKilled|TestAllocationsAnEvent|TestReplayKilledAtRandomMoments|TestSlotLostUnderLoad|TestSlowLinkToNATS|TestStopOnASlowLink|TestAdopt.*|TestRestoredStream|TestChangesOnTheWay|TestServerWithoutALeaderIsBehind|TestLateCopyWhileHealing|TestTakeOverBesideOthers|TestOthersAreGoneWhileIdle|TestForeignMessageIsNamed|TestKilledBetweenParkedEventAndItsRecord|TestWhatWasRightBeforeIsWaitedFor)$$
@@ -30,7 +30,7 @@ test:
 
 # ./relay takes longest, so it comes first: its tests start the relay, as its users have it, and wait for it.
 test-plain:
-	$(GO) test -timeout 60m -parallel 6 ./relay $(filter-out outbox-relay/internal/containers $(shell $(GO) list ./relay $(RACE)),$(shell $(GO) list ./...))
+	$(GO) test -timeout 60m -parallel 6 ./relay $(filter-out outbox-relay/internal/test/containers $(shell $(GO) list ./relay $(RACE)),$(shell $(GO) list ./...))
 
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -timeout 30m $(RACE)
@@ -38,7 +38,7 @@ test-race:
 ## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
 ## engine of its own, which root must start
 test-containers:
-	$(GO) test -count=1 -timeout 60m -v ./internal/containers
+	$(GO) test -count=1 -timeout 60m -v ./internal/test/containers
 
 ## test-upgrade: rolls from the release FROM, a commit or tag, to this one and back, under load
 test-upgrade:
@@ -59,7 +59,7 @@ test-version-%:
 chaos: export CHAOS_EVENTS ?= 1000000
 chaos: export CHAOS_FAULTS ?= 300
 chaos:
-	$(GO) test -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/chaos
+	$(GO) test -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/test/chaos
 
 ## simulate: the same promise in a million histories of the relay's core, and 50,000 of whole relays, in virtual time.
 ## SIMULATE_SEED repeats a run, SIMULATE sets how many histories it has
@@ -74,26 +74,26 @@ simulate:
 	$(MAKE) -j 2 --no-print-directory simulate-core simulate-whole
 
 simulate-core:
-	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/simulation
+	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation
 
 simulate-whole:
-	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/simulation/whole
+	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation/whole
 
 ## simulate-servers: the simulation's models of a stream and of a slot, held against real
 ## servers: the oldest and the newest nats-server, and POSTGRES_VERSION. SIMULATE_SEED
 ## repeats a run, SIMULATE_OPERATIONS sets how many operations each server gets
 simulate-servers: export SIMULATE_OPERATIONS ?= 1000
 simulate-servers:
-	$(GO) test -count=1 -timeout 0 -v -run '^Test(Stream|Slot)Model$$' ./internal/simulation
+	$(GO) test -count=1 -timeout 0 -v -run '^Test(Stream|Slot)Model$$' ./internal/test/simulation
 
 ## counts: which statements of the core are reached rarely by SIMULATE (50,000) histories
 counts:
-	$(GO) run ./internal/simulation/counts
+	$(GO) run ./internal/test/simulation/counts
 
 ## mutants: whether the simulation finds faults that are put into the core, one at a time,
 ## in some hours; MUTANTS has flags: MUTANTS="-most 2000 -only tracker"
 mutants:
-	$(GO) run ./internal/simulation/mutants $(MUTANTS)
+	$(GO) run ./internal/test/simulation/mutants $(MUTANTS)
 
 ## lint: go vet, staticcheck, and the language of pages, comments and messages
 lint:

@@ -22,7 +22,7 @@ func readFile(t *testing.T, name string) string {
 // examples compile.
 func TestGuidesShowTheExamples(t *testing.T) {
 	var examples strings.Builder
-	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/trace", "internal/examples"} {
+	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/trace", "internal/test/examples"} {
 		examples.WriteString(sources(t, filepath.FromSlash(folder)))
 	}
 	for page, number := range map[string]int{"docs/producing.md": 3, "docs/consuming.md": 3} {
@@ -78,7 +78,7 @@ func TestContributingFolders(t *testing.T) {
 // Each test and each fault of the suite that docs/faults.md names is there.
 func TestFaultsAreProved(t *testing.T) {
 	text := readFile(t, filepath.Join("docs", "faults.md"))
-	folders := map[string]string{"chaos": filepath.Join("internal", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "simulation"), "whole": filepath.Join("internal", "simulation", "whole")}
+	folders := map[string]string{"chaos": filepath.Join("internal", "test", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "test", "simulation"), "whole": filepath.Join("internal", "test", "simulation", "whole")}
 	tests := regexp.MustCompile("`([a-z]+)\\.(Test[A-Za-z]+)`").FindAllStringSubmatch(text, -1)
 	if len(tests) < 50 {
 		t.Fatalf("%d tests are named", len(tests))

@@ -7,7 +7,7 @@ import (
 )
 
 // An event that is skipped while the window is being repaired shifts the others, too: the window stays broken until
-// nothing of an earlier session can land. Found by internal/simulation.
+// nothing of an earlier session can land. Found by internal/test/simulation.
 func TestPassedOverWhileRepairing(t *testing.T) {
 	now := time.Unix(0, 0)
 	w := New(Origin{Stream: Stream{Name: storyStream, Last: 9}, InTransit: InTransit{Events: 3, End: 100, Until: now.Add(TransitWait)}})

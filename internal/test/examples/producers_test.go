@@ -76,7 +76,7 @@ func (s *shop) asWriter() string {
 
 // The README's transaction does what it shows.
 func TestReadmeTransaction(t *testing.T) {
-	readme, err := os.ReadFile(filepath.Join("..", "..", "README.md"))
+	readme, err := os.ReadFile(filepath.Join("..", "..", "..", "README.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

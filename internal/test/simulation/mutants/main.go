@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/simulation"
+	"outbox-relay/internal/test/simulation"
 )
 
 // mutant is a fault in one file.
@@ -101,7 +101,7 @@ func (m mutant) try(most int) (histories int, verdict string, err error) {
 	if err := os.WriteFile(overlay, replace, 0o600); err != nil {
 		return 0, "", err
 	}
-	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-overlay", overlay, "-o", program, "./internal/simulation/mutants").CombinedOutput(); err != nil {
+	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-overlay", overlay, "-o", program, "./internal/test/simulation/mutants").CombinedOutput(); err != nil {
 		return 0, "", fmt.Errorf("build: %w\n%s", err, out)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

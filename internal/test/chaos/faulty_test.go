@@ -31,7 +31,7 @@ func TestBrokenRelaysAreCaught(t *testing.T) {
 	} {
 		t.Run(cmp.Or(fault, "unbroken"), func(t *testing.T) {
 			p := plan{after: "mark", nodes: 1, relays: 1, retention: kept, backlog: backlog}
-			s := newSeason(t, shared, p, rand.New(rand.NewPCG(1, 1)), "./internal/chaos/faulty", map[string]string{"OUTBOX_FAULT": fault})
+			s := newSeason(t, shared, p, rand.New(rand.NewPCG(1, 1)), "./internal/test/chaos/faulty", map[string]string{"OUTBOX_FAULT": fault})
 			s.begin()
 			s.seats[0].relay.WaitLog("msg=streaming")
 			s.await("a look at where the slot begins", func() bool { return len(s.sampler.all()) > 0 })

@@ -23,7 +23,7 @@ import (
 // switchingSQL returns the blocks of SQL in a section of docs/switching.md.
 func switchingSQL(t testing.TB, section string) []string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "docs", "switching.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "switching.md"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -22,7 +22,7 @@ import (
 	"outbox-relay/internal/testenv/pgserver/child"
 )
 
-const project = "../.."
+const project = "../../.."
 
 // cluster is a Kubernetes without nodes.
 type cluster struct {

@@ -29,7 +29,7 @@ func awaitEngine(t *testing.T) {
 		}
 	})
 	testenv.Eventually(t, "the container engine", func() bool { return exec.Command("docker", "version").Run() == nil })
-	run(t, `script=$PWD/internal/containers/standins.sh && cd $CONTAINERS_FOLDER && sh $script`)
+	run(t, `script=$PWD/internal/test/containers/standins.sh && cd $CONTAINERS_FOLDER && sh $script`)
 }
 
 // run runs commands in the project's folder, and returns what they print.

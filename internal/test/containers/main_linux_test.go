@@ -25,7 +25,7 @@ import (
 // variable is set only in the namespaces. It names the folder of the downloads and of the engine.
 const variable = "CONTAINERS_FOLDER"
 
-const project = "../.."
+const project = "../../.."
 
 // inNamespaces runs TestContainers again, in namespaces and with an engine of its own.
 func inNamespaces(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 	"outbox-relay/internal/testenv"
 )
 
-const dashboard = "../../deploy/grafana/outbox-relay.json"
+const dashboard = "../../../deploy/grafana/outbox-relay.json"
 
 // TestRelayUnderPrometheus has a Prometheus scrape a relay that lives through all
 // that its metrics show, and then works under load.
@@ -43,7 +43,7 @@ type prometheus struct {
 func startPrometheus(t *testing.T, target string) *prometheus {
 	t.Helper()
 	dir := t.TempDir()
-	rules, err := filepath.Abs("../../deploy/prometheus")
+	rules, err := filepath.Abs("../../../deploy/prometheus")
 	must(t, err)
 	config := fmt.Sprintf(`
 global: {scrape_interval: 500ms, evaluation_interval: 500ms}
@@ -126,8 +126,8 @@ func requireKnownNames(t *testing.T, scrape string) {
 	names := func(text string) []string {
 		return regexp.MustCompile(`\boutbox_relay_\w+`).FindAllString(text, -1)
 	}
-	known, shown, page := names(scrape), names(read(t, dashboard)), read(t, "../../docs/monitoring.md")
-	for _, path := range []string{dashboard, "../../deploy/prometheus/alerts.yml", "../../deploy/prometheus/standby.yml", "../../deploy/prometheus/alerts_test.yml"} {
+	known, shown, page := names(scrape), names(read(t, dashboard)), read(t, "../../../docs/monitoring.md")
+	for _, path := range []string{dashboard, "../../../deploy/prometheus/alerts.yml", "../../../deploy/prometheus/standby.yml", "../../../deploy/prometheus/alerts_test.yml"} {
 		for _, name := range names(read(t, path)) {
 			if !slices.Contains(known, name) {
 				t.Errorf("%s names %s, which the relay does not export", path, name)

@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-const folder = "../../examples"
+const folder = "../../../examples"
 
 // shop is a database with the outbox and the tables of examples/orders, and a
 // stream of its own. There is no relay: a test publishes what it needs.

@@ -19,7 +19,7 @@ const (
 	trial   = "sink/window/trial.go"
 	tracker = "checkpoint/tracker/tracker.go"
 	decides = "recovery/recovery.go"
-	model   = "internal/simulation/"
+	model   = "internal/test/simulation/"
 )
 
 var faults = []fault{

@@ -163,7 +163,7 @@ func (o *outbox) checkConventions() {
 
 // Every test that elsewhere names is there.
 func TestElsewhere(t *testing.T) {
-	files, err := filepath.Glob("../../*/*_test.go")
+	files, err := filepath.Glob("../../../*/*_test.go")
 	must(t, err)
 	var tests strings.Builder
 	for _, file := range files {

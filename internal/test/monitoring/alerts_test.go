@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-const rules = "../../deploy/prometheus/"
+const rules = "../../../deploy/prometheus/"
 
 // The rules' own tests say which alerts fire when.
 func TestAlerts(t *testing.T) {
@@ -26,7 +26,7 @@ func TestAlertsHaveARunbook(t *testing.T) {
 	if len(alerts) != 16 {
 		t.Errorf("%d alerts have a runbook, want 16", len(alerts))
 	}
-	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../docs/operating.md")
+	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/operating.md")
 	for _, match := range alerts {
 		name := match[1]
 		if want := "docs/operating.md#" + strings.ToLower(name); match[2] != want {

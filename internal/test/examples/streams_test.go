@@ -24,7 +24,7 @@ type layout struct {
 
 func layouts(t *testing.T) map[string]layout {
 	t.Helper()
-	page, err := os.ReadFile("../../docs/streams.md")
+	page, err := os.ReadFile("../../../docs/streams.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import "testing"
 
 // The faults can still be put into the code.
 func TestNamedMutants(t *testing.T) {
-	t.Chdir("../../..")
+	t.Chdir("../../../..")
 	if _, err := namedMutants(); err != nil {
 		t.Error(err)
 	}
