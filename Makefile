@@ -105,11 +105,11 @@ lint:
 ## bench: throughput next to the limits, latency and idling, in about half an hour;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
 bench:
-	$(GO) run ./internal/bench $(BENCH)
+	$(GO) run ./internal/tools/bench $(BENCH)
 
 ## bench-quick: the same, smaller and once, in some minutes
 bench-quick:
-	$(GO) run ./internal/bench -quick $(BENCH)
+	$(GO) run ./internal/tools/bench -quick $(BENCH)
 
 ## demo: the main job on a throw-away Postgres and NATS
 demo:
@@ -118,7 +118,7 @@ demo:
 ## pictures: those of the status page and the demo in docs
 pictures:
 	STATUS_PICTURES=$(CURDIR)/docs $(GO) test -count=1 -run '^TestPageTellsWhatIsWrong$$' ./ops
-	$(GO) run ./internal/pictures docs/demo.svg $(GO) run ./demo
+	$(GO) run ./internal/tools/pictures docs/demo.svg $(GO) run ./demo
 
 ## docs: the documentation as a site, with search, in dist/docs; `npx vitepress preview` there serves it
 docs: SITE ?= dist/docs
@@ -133,11 +133,11 @@ build:
 
 ## release: what is published of the commit's tag, in dist
 release:
-	$(GO) run ./internal/release
+	$(GO) run ./internal/tools/release
 
 ## release-check: builds it twice, the second time in a clone and with nothing cached
 release-check: release
 	rm -rf dist/check && git clone --quiet . dist/check/clone
-	cd dist/check/clone && GOCACHE=$(CURDIR)/dist/check/cache $(GO) run ./internal/release
+	cd dist/check/clone && GOCACHE=$(CURDIR)/dist/check/cache $(GO) run ./internal/tools/release
 	cmp dist/SHA256SUMS dist/check/clone/dist/SHA256SUMS
 	rm -rf dist/check

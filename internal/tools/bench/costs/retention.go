@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/measure"
+	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/measure"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 const (

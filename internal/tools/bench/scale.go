@@ -12,9 +12,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // scales are what the relay's cost could grow with.
@@ -22,7 +22,7 @@ var scales = map[string]func(context.Context, *servers, []string, io.Writer) err
 	"backlog": scaleBacklog, "subjects": scaleSubjects, "noise": scaleNoise,
 }
 
-// scale measures how cost grows: go run ./internal/bench scale backlog.
+// scale measures how cost grows: go run ./internal/tools/bench scale backlog.
 func scale(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) == 0 || scales[args[0]] == nil {
 		return fmt.Errorf("say what is to grow: one of %s", strings.Join(slices.Sorted(maps.Keys(scales)), ", "))

@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/netns"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // throughput measures every workload, in rounds: what else the machine does falls

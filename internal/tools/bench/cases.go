@@ -6,8 +6,8 @@ import (
 	"runtime"
 	"time"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // Workload is a backlog, rows that are in WAL before the clock starts, and how

@@ -5,12 +5,13 @@
 // ratio within a round. Then it measures latency, and what an idle relay uses.
 // Linux only: it reads CPU times and memory from /proc.
 //
-//	go run ./internal/bench                      about half an hour
-//	go run ./internal/bench -quick               some minutes
-//	go run ./internal/bench -only mark -rounds 9
-//	go run ./internal/bench -network             also over a network, for root
-//	go run ./internal/bench -from bench.json -svg docs/performance.svg
-//	go run ./internal/bench scale backlog        how cost grows (backlog, subjects, noise)
+//	go run ./internal/tools/bench                      about half an hour
+//	go run ./internal/tools/bench -quick               some minutes
+//	go run ./internal/tools/bench -only mark -rounds 9
+//	go run ./internal/tools/bench -network             also over a network, for root
+//	go run ./internal/tools/bench -from bench.json -svg docs/performance.svg
+//	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)
+//	go run ./internal/tools/bench costs insert         the cost in Postgres (see package costs)
 package main
 
 import (
@@ -24,6 +25,8 @@ import (
 	"regexp"
 	"slices"
 	"syscall"
+
+	"outbox-relay/internal/tools/bench/costs"
 )
 
 func main() {
@@ -38,6 +41,9 @@ func main() {
 func run(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) > 0 && args[0] == "scale" {
 		return scale(ctx, args[1:], out)
+	}
+	if len(args) > 0 && args[0] == "costs" {
+		return costs.Run(ctx, args[1:], out)
 	}
 	if len(args) == 4 && args[0] == "carry" { // the bench starts it
 		return carry(ctx, args[1], args[2], args[3])

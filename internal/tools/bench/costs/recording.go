@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -11,8 +11,8 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

@@ -7,8 +7,8 @@ import (
 	"io"
 	"time"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/internal/wait"
 )
 

@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // reading is a way to read the backlog.

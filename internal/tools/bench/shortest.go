@@ -13,9 +13,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 const shortestStream = "SHORTEST"

@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -6,8 +6,8 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // paces are the readers that are compared, and reads what they read.

@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -7,9 +7,9 @@ import (
 	"io"
 	"time"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/internal/wait"
 )
 

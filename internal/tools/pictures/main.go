@@ -1,6 +1,6 @@
 // Command pictures draws what a program writes to a terminal: docs/demo.svg.
 //
-//	go run ./internal/pictures FILE.svg PROGRAM ARG…
+//	go run ./internal/tools/pictures FILE.svg PROGRAM ARG…
 package main
 
 import (

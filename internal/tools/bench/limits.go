@@ -16,9 +16,9 @@ import (
 	"github.com/jackc/pglogrepl"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"

@@ -1,4 +1,4 @@
-// Package measure is what internal/bench and internal/costs share: a throw-away Postgres, databases
+// Package measure is what internal/tools/bench and internal/tools/bench/costs share: a throw-away Postgres, databases
 // in it that have an outbox, backlogs to be read from them, and tables of figures. A measurement
 // gets a database of its own, so that it never finds what an earlier one has left.
 package measure

@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // shardTables are four outboxes, each with a publication of its name.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"text/tabwriter"
 
-	"outbox-relay/internal/measure"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // Report is what a run has measured, also as JSON.

@@ -10,10 +10,10 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/pgserver/child"
 	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 const stream = "EVENTS"

@@ -26,7 +26,7 @@ func checkout(t *testing.T, folder string) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), folder)
 	for _, args := range [][]string{
-		{"clone", "--quiet", "--no-hardlinks", filepath.Join("..", ".."), dir},
+		{"clone", "--quiet", "--no-hardlinks", filepath.Join("..", "..", ".."), dir},
 		{"-C", dir, "tag", "--force", "v9.8.7"},
 	} {
 		if out, err := exec.Command("git", args...).CombinedOutput(); err != nil {

@@ -1,18 +1,18 @@
-// Costs measures what the outbox costs Postgres: recording outcomes in each mode,
+// Package costs measures what the outbox costs Postgres: recording outcomes in each mode,
 // with and without HOT updates, what retention does to writers, what the walsender
 // uses by publication and options, by its reader, for large transactions and for each
 // more slot, and what an insert is made of. It uses the relay's own statements on a
 // throw-away Postgres, and compares within one run only: rounds alternate, and their
 // medians count. Linux only, for it reads the CPU time of backends from /proc.
 //
-//	POSTGRES_VERSION=18 go run ./internal/costs recording
-//	POSTGRES_VERSION=18 go run ./internal/costs retention
-//	POSTGRES_VERSION=18 go run ./internal/costs walsender
-//	POSTGRES_VERSION=18 go run ./internal/costs readers
-//	POSTGRES_VERSION=18 go run ./internal/costs large
-//	POSTGRES_VERSION=18 go run ./internal/costs slots
-//	POSTGRES_VERSION=18 go run ./internal/costs insert
-package main
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs recording
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs retention
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs walsender
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs readers
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs large
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs slots
+//	POSTGRES_VERSION=18 go run ./internal/tools/bench costs insert
+package costs
 
 import (
 	"context"
@@ -21,31 +21,20 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"os/signal"
 	"runtime"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/measure"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:], os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "costs:", err)
-		os.Exit(1)
-	}
-}
-
-func run(ctx context.Context, args []string, out io.Writer) error {
+// Run takes the measurement that the first argument names, and prints it to out.
+func Run(ctx context.Context, args []string, out io.Writer) error {
 	measurements := map[string]func(context.Context, []string, io.Writer) error{
 		"recording": recording, "retention": retention, "walsender": walsender, "readers": readers, "large": large, "slots": slots, "insert": insert,
 	}

@@ -1,4 +1,4 @@
-package main
+package costs
 
 import (
 	"context"
@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/measure"
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // triggerWith has the migrated trigger make ids in another way.
