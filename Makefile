@@ -15,7 +15,7 @@ VERSIONS ?= 15 16 17 18
 RACE = ./checkpoint ./internal/progress ./internal/repeat ./migrations ./ops ./outbox ./replication/... ./sink
 
 # The packages whose tests depend on the version of Postgres.
-INTEGRATION = ./checkpoint ./decoder ./internal/test/simulation ./migrations ./ops ./outbox ./replication ./relay
+INTEGRATION = ./checkpoint ./decoder ./internal/test/simulation ./migrations ./ops ./outbox ./replication ./internal/test/e2e ./relay
 # Tests of these that take long, or have no relay with the race detector (it is no
 # static binary), and whose outcome does not.
 SAME = ^(TestHistories|TestSeedRepeatsHistory|TestStreamModel|TestRunsInAContainer|TestPage|TestPageTellsWhatIsWrong|TestPageIsReadOnlyWithoutToken|TestOutagesAreNoStall|TestMigrateShowsProgress|TestRunShowsBackfillAndDraining|TestReplayShowsProgress|TestTrackerAgainstModel|TestGoldenSession.*|TestBackfillKilledAtRandomMoments|TestLinkToNATSCutWithThousandsInFlight|TestTransactionOfAMillionEvents|TestNATSDownUnderLoad|TestWalsenderHearsFromTheRelay|TestSlotIsHeldOnEveryPath|TestWalsenderEndsWhileNATSIsDown|TestIdleRelayLetsAnIdleDatabaseRest|TestBackfillInFlatMemory|TestBackfillOfLargeRowsInFlatMemory|TestRetryOfLargeRowsInFlatMemory|TestLateCopiesLandWhileMatching|TestForeignMessagesUnderLoad|TestForgedHeadersOfForeignMessages|TestForeignMessageConsumedBeforeTheCrash|TestMaxPayloadIsLowered|TestOvertakenAndKilled|TestAllocationsAnEvent|TestReplayKilledAtRandomMoments|TestSlotLostUnderLoad|TestSlowLinkToNATS|TestStopOnASlowLink|TestAdopt.*|TestRestoredStream|TestChangesOnTheWay|TestServerWithoutALeaderIsBehind|TestLateCopyWhileHealing|TestTakeOverBesideOthers|TestOthersAreGoneWhileIdle|TestForeignMessageIsNamed|TestKilledBetweenParkedEventAndItsRecord|TestWhatWasRightBeforeIsWaitedFor)$$
@@ -28,9 +28,9 @@ test:
 	$(GO) build ./...
 	$(MAKE) -j 2 --no-print-directory test-plain test-race
 
-# ./relay takes longest, so it comes first: its tests start the relay, as its users have it, and wait for it.
+# ./internal/test/e2e takes longest, so it comes first: its tests start the relay, as its users have it, and wait for it.
 test-plain:
-	$(GO) test -timeout 60m -parallel 6 ./relay $(filter-out outbox-relay/internal/test/containers $(shell $(GO) list ./relay $(RACE)),$(shell $(GO) list ./...))
+	$(GO) test -timeout 60m -parallel 6 ./internal/test/e2e $(filter-out outbox-relay/internal/test/containers $(shell $(GO) list ./internal/test/e2e $(RACE)),$(shell $(GO) list ./...))
 
 test-race:
 	CGO_ENABLED=1 $(GO) test -race -timeout 30m $(RACE)
@@ -43,7 +43,7 @@ test-containers:
 ## test-upgrade: rolls from the release FROM, a commit or tag, to this one and back, under load
 test-upgrade:
 	@test -n "$(FROM)" || { echo "set FROM to a commit or tag"; exit 2; }
-	UPGRADE_FROM=$(FROM) $(GO) test -count=1 -v -run '^TestReleasesByTurns$$' ./relay
+	UPGRADE_FROM=$(FROM) $(GO) test -count=1 -v -run '^TestReleasesByTurns$$' ./internal/test/e2e
 
 ## test-versions: the integration tests on each supported version of Postgres, with
 ## the race detector in the relays that they start. They wait more than they work

@@ -78,8 +78,8 @@ func TestContributingFolders(t *testing.T) {
 // Each test and each fault of the suite that docs/faults.md names is there.
 func TestFaultsAreProved(t *testing.T) {
 	text := readFile(t, filepath.Join("docs", "faults.md"))
-	folders := map[string]string{"chaos": filepath.Join("internal", "test", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "test", "simulation"), "whole": filepath.Join("internal", "test", "simulation", "whole")}
-	tests := regexp.MustCompile("`([a-z]+)\\.(Test[A-Za-z]+)`").FindAllStringSubmatch(text, -1)
+	folders := map[string]string{"e2e": "internal/test/e2e", "chaos": filepath.Join("internal", "test", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "test", "simulation"), "whole": filepath.Join("internal", "test", "simulation", "whole")}
+	tests := regexp.MustCompile("`([a-z0-9]+)\\.(Test[A-Za-z]+)`").FindAllStringSubmatch(text, -1)
 	if len(tests) < 50 {
 		t.Fatalf("%d tests are named", len(tests))
 	}
