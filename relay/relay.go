@@ -8,16 +8,16 @@
 //
 // # Files
 //
-//   - Supervisor: relay.go; fault.go and trust.go say which errors waiting can fix, and standby.go checks
+//   - Supervisor: relay.go; errors.go and errors_trust.go say which errors waiting can fix, and standby.go checks
 //     that a standby could take over.
-//   - Start of a session: connect.go, server.go and ends.go connect both ends and read the facts; start.go
-//     carries out what package recovery decides, with recreate.go for a lost slot; lookahead.go and
-//     match.go find out what the stream already has.
-//   - Running session: session.go starts the parts and stops them. reader.go and rows.go give events to
-//     publisher.go, which sends them. recorder.go records their outcomes with confirm.go, rowwriter.go,
-//     refusal.go and partitions.go, over the SQL connection of connection.go. housekeeper.go and watch.go run
+//   - Start of a session: conns_connect.go, conns_server.go and conns.go connect both ends and read the facts; start.go
+//     carries out what package recovery decides, with start_recreate.go for a lost slot; start_lookahead.go and
+//     start_match.go find out what the stream already has.
+//   - Running session: session.go starts the parts and stops them. reader.go and reader_rows.go give events to
+//     publisher.go, which sends them. recorder.go records their outcomes with recorder_confirm.go, recorder_rowwriter.go,
+//     recorder_refusal.go and recorder_partitions.go, over the SQL connection of recorder_connection.go. housekeeper.go and watch.go run
 //     next to it.
-//   - For people: status.go, metrics.go, types.go, vitals.go, lag.go, reports.go, progress.go and
+//   - For people: status.go, metrics.go, metrics_types.go, metrics_vitals.go, metrics_lag.go, reports.go, progress.go and
 //     tracer.go; examine.go is for doctor.
 package relay
 
