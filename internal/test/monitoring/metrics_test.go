@@ -165,8 +165,10 @@ func (o *outbox) checkConventions() {
 func TestElsewhere(t *testing.T) {
 	files, err := filepath.Glob("../../../*/*_test.go")
 	must(t, err)
+	e2e, err := filepath.Glob("../e2e/*_test.go")
+	must(t, err)
 	var tests strings.Builder
-	for _, file := range files {
+	for _, file := range append(files, e2e...) {
 		tests.WriteString(read(t, file))
 	}
 	for name, test := range elsewhere {

@@ -1,4 +1,4 @@
-package main
+package repo
 
 import (
 	"go/ast"
@@ -53,7 +53,7 @@ func folders(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := []string{"."}
+	all := []string{"internal/cli"}
 	for _, entry := range entries {
 		if files, _ := filepath.Glob(filepath.Join(entry.Name(), "*.go")); len(files) > 0 && entry.Name() != "demo" {
 			all = append(all, entry.Name())
@@ -74,7 +74,7 @@ func utterances(t *testing.T) map[string]token.Position {
 		}
 		for _, file := range files {
 			// What the doctor says by itself has its remedy with it, and so has what is said of a command line.
-			if !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(filepath.Base(file), "doctor_") && file != "arguments.go" {
+			if !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(filepath.Base(file), "doctor_") && file != "internal/cli/arguments.go" {
 				utterancesOf(t, file, said)
 			}
 		}

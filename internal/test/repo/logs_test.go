@@ -1,4 +1,4 @@
-package main
+package repo
 
 import (
 	"flag"
@@ -43,7 +43,7 @@ func logLines(t *testing.T) []logLine {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && slices.Contains([]string{"internal", "demo", "examples"}, path):
+		case entry.IsDir() && (path == "demo" || path == "examples" || filepath.Dir(path) == "internal" && path != "internal/cli"):
 			return filepath.SkipDir // they are not the relay
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil
@@ -144,7 +144,7 @@ func messagesTable(lines []logLine) string {
 }
 
 // docs/logs.md has each line that the relay can log, and each field. After a change:
-// go test . -run TestLogsPage -update
+// go test ./internal/test/repo -run TestLogsPage -update
 func TestLogsPage(t *testing.T) {
 	const page, begin = "docs/logs.md", "## Messages\n"
 	lines := logLines(t)
