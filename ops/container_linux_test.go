@@ -25,6 +25,7 @@ type contained struct {
 // then the relay is who runs the test.
 func contain(t *testing.T, env map[string]string) *contained {
 	t.Helper()
+	testenv.Program(t, "unshare")
 	c := &contained{t, filepath.Join(t.TempDir(), "root"), env}
 	binary, err := os.ReadFile(testenv.RelayBinary(t))
 	if err != nil {

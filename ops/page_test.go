@@ -19,7 +19,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/debian"
 )
 
 // browser is a Chromium without a screen, with one page.
@@ -34,10 +33,7 @@ type browser struct {
 
 func newBrowser(t *testing.T) *browser {
 	t.Helper()
-	path, err := debian.Installed(t.Context(), "chromium", "chromium", t.Logf)
-	if err != nil {
-		t.Fatal(err)
-	}
+	path := testenv.Program(t, "chromium")
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.NoSandbox, chromedp.WSURLReadTimeout(time.Minute))
 	ctx, stop, err := startBrowser(options)
 	for again := 0; err != nil && again < 2; again++ { // Chromium can crash while it starts

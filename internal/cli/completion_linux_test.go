@@ -8,16 +8,14 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv/debian"
+	"outbox-relay/internal/testenv"
 )
 
 // The shells themselves complete a command and a flag, as they do for a user at a terminal.
 func TestCompletion(t *testing.T) {
 	for shell, start := range map[string]string{"bash": "bash --norc --noprofile -i", "zsh": "zsh -f -i", "fish": "fish --no-config -i"} {
 		t.Run(shell, func(t *testing.T) {
-			if _, err := debian.Installed(t.Context(), shell, shell, t.Logf); err != nil {
-				t.Fatal(err)
-			}
+			testenv.Program(t, shell)
 			script, _ := completion(shell)
 			file := filepath.Join(t.TempDir(), "completion")
 			if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
@@ -45,10 +43,7 @@ func TestCompletion(t *testing.T) {
 
 // The manual page has no fault that its formatter knows.
 func TestManual(t *testing.T) {
-	program, err := debian.Installed(t.Context(), "mandoc", "mandoc", t.Logf)
-	if err != nil {
-		t.Fatal(err)
-	}
+	program := testenv.Program(t, "mandoc")
 	cmd := exec.CommandContext(t.Context(), program, "-T", "lint", "-W", "error")
 	cmd.Stdin = strings.NewReader(manual())
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -36,6 +36,7 @@ func raceDetector() bool { return os.Getenv("RELAY_RACE") == "1" }
 // to the module's root.
 func binary(tb testing.TB, pkg string) string {
 	tb.Helper()
+	NotShort(tb)
 	path, err := built.get(pkg)
 	if err != nil {
 		tb.Fatalf("build %s: %v", pkg, err)

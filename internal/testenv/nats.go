@@ -31,6 +31,7 @@ type NATSServer struct {
 // NATS starts a server with JetStream on file storage, stopped by Cleanup.
 func NATS(tb testing.TB, o NATSOptions) *NATSServer {
 	tb.Helper()
+	NotShort(tb)
 	options := server.Options{
 		ServerName: "test",
 		Host:       "127.0.0.1",

@@ -12,7 +12,8 @@ type Network struct{ *netns.Network }
 // NewNetwork makes one: see netns.New.
 func NewNetwork(tb testing.TB, unread int) *Network {
 	tb.Helper()
-	n, err := netns.New(tb.Context(), unread, tb.Logf)
+	Program(tb, "ip")
+	n, err := netns.New(unread)
 	if err != nil {
 		tb.Fatal(err)
 	}

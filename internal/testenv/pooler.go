@@ -1,27 +1,19 @@
 package testenv
 
 import (
-	"context"
 	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
-
-	"outbox-relay/internal/testenv/debian"
 )
 
 // Pooler starts pgbouncer before the server of address, as a pooler of
 // transactions that skips these startup parameters, and returns the address
-// to reach the same database through it. Its program is of Debian's package.
+// to reach the same database through it.
 func Pooler(tb testing.TB, address, ignored string) string {
 	tb.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
-	defer cancel()
-	program, err := debian.Installed(ctx, "pgbouncer", "pgbouncer", logToStderr)
-	if err != nil {
-		tb.Fatal(err)
-	}
+	program := Program(tb, "pgbouncer")
 	u, err := url.Parse(address)
 	if err != nil {
 		tb.Fatal(err)

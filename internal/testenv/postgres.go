@@ -39,6 +39,7 @@ var (
 // it has to start it again.
 func Postgres(tb testing.TB) *pgserver.Cluster {
 	tb.Helper()
+	NotShort(tb)
 	c, err := shared()
 	if err != nil {
 		tb.Fatalf("start Postgres: %v", err)
@@ -64,6 +65,7 @@ func OwnPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 // OwnPostgresSince is OwnPostgres of at least that major version.
 func OwnPostgresSince(tb testing.TB, major int, settings map[string]string) *pgserver.Cluster {
 	tb.Helper()
+	Full(tb) // it may download a second version
 	if version, err := strconv.Atoi(os.Getenv("POSTGRES_VERSION")); err == nil {
 		major = max(major, version)
 	}
@@ -82,6 +84,7 @@ func CopyPostgres(tb testing.TB, c *pgserver.Cluster, signal string, settings ma
 // owned starts a cluster that the test closes.
 func owned(tb testing.TB, start func(context.Context) (*pgserver.Cluster, error)) *pgserver.Cluster {
 	tb.Helper()
+	NotShort(tb)
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
 	c, err := start(ctx)

@@ -15,8 +15,8 @@ import (
 	"syscall"
 	"testing"
 
+	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/conda"
-	"outbox-relay/internal/testenv/debian"
 	"outbox-relay/internal/testenv/gotool"
 	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/internal/testenv/pgserver/child"
@@ -29,6 +29,9 @@ const project = "../../.."
 
 // inNamespaces runs TestContainers again, in namespaces and with an engine of its own.
 func inNamespaces(t *testing.T) {
+	for _, program := range []string{"dockerd", "busybox", "psql", "ip"} {
+		testenv.Program(t, program)
+	}
 	folder := t.TempDir()
 	if err := download(t.Context(), folder, t.Logf); err != nil {
 		t.Fatal(err)
@@ -55,11 +58,6 @@ type logFunc = func(format string, args ...any)
 
 // download puts everything that comes from a network into folder and into the caches of Go and of this project.
 func download(ctx context.Context, folder string, logf logFunc) error {
-	for program, pkg := range map[string]string{"dockerd": "docker.io", "busybox": "busybox-static", "psql": "postgresql-client", "ip": "iproute2"} {
-		if _, err := debian.Installed(ctx, pkg, program, logf); err != nil {
-			return err
-		}
-	}
 	postgres, err := pgserver.Fetch(ctx, 18, logf)
 	if err != nil {
 		return err

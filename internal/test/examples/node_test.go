@@ -36,6 +36,7 @@ func (s *shop) node(example, file string) *exec.Cmd {
 // nodeModules returns a folder with what the example depends on, fetched by npm once.
 func nodeModules(t testing.TB, example string) string {
 	t.Helper()
+	testenv.Program(t, "npm")
 	manifest, err := os.ReadFile(filepath.Join(folder, example, "package.json"))
 	if err != nil {
 		t.Fatal(err)

@@ -17,16 +17,12 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/debian"
 )
 
 // TestKubernetes does what docs/deploy.md says, first with Helm, then without.
 func TestKubernetes(t *testing.T) {
-	for program, pkg := range map[string]string{"psql": "postgresql-client", "jq": "jq"} {
-		if _, err := debian.Installed(t.Context(), pkg, program, t.Logf); err != nil {
-			t.Fatal(err)
-		}
-	}
+	testenv.Program(t, "psql")
+	testenv.Program(t, "jq")
 	c := startCluster(t)
 	t.Run("chart", func(t *testing.T) { c.within(t).testChart() })
 	startNode(c)

@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 const rules = "../../../deploy/prometheus/"
@@ -12,7 +14,7 @@ const rules = "../../../deploy/prometheus/"
 // The rules' own tests say which alerts fire when.
 func TestAlerts(t *testing.T) {
 	for _, args := range [][]string{{"check", "rules", "alerts.yml", "standby.yml"}, {"test", "rules", "alerts_test.yml"}} {
-		cmd := exec.Command(program(t, "promtool"), args...)
+		cmd := exec.Command(testenv.Program(t, "promtool"), args...)
 		cmd.Dir = rules
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Errorf("promtool %v: %v\n%s", args, err, out)

@@ -52,7 +52,7 @@ scrape_configs: [{job_name: outbox-relay, static_configs: [{targets: ["%[2]s"]}]
 `, rules, target)
 	must(t, os.WriteFile(filepath.Join(dir, "prometheus.yml"), []byte(config), 0o600))
 	addr := fmt.Sprintf("127.0.0.1:%d", testenv.FreePort(t))
-	process := testenv.StartBinary(t, program(t, "prometheus"), nil, "--config.file="+filepath.Join(dir, "prometheus.yml"),
+	process := testenv.StartBinary(t, testenv.Program(t, "prometheus"), nil, "--config.file="+filepath.Join(dir, "prometheus.yml"),
 		"--storage.tsdb.path="+filepath.Join(dir, "data"), "--web.listen-address="+addr)
 	process.WaitLog("Server is ready to receive web requests")
 	return &prometheus{T: t, url: "http://" + addr}

@@ -18,18 +18,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/debian"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }
-
-// program returns the path of promtool or prometheus.
-func program(t *testing.T, name string) string {
-	t.Helper()
-	path, err := debian.Unpacked(t.Context(), "prometheus", name, t.Logf)
-	must(t, err)
-	return path
-}
 
 func must(t testing.TB, err error) {
 	if err != nil {

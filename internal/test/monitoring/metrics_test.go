@@ -154,7 +154,7 @@ var exported = []string{
 // promtool check metrics knows Prometheus's conventions.
 func (o *outbox) checkConventions() {
 	o.Helper()
-	check := exec.Command(program(o.T, "promtool"), "check", "metrics")
+	check := exec.Command(testenv.Program(o.T, "promtool"), "check", "metrics")
 	check.Stdin = strings.NewReader(o.scrape())
 	if out, err := check.CombinedOutput(); err != nil {
 		o.Errorf("promtool check metrics: %v\n%s", err, out)

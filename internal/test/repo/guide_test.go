@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv/debian"
+	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/gotool"
 	"outbox-relay/internal/testenv/pgserver"
 )
@@ -69,9 +69,7 @@ var guideBuild = []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath -buildvcs=false", 
 
 func startShell(t *testing.T) *guideShell {
 	t.Helper()
-	if _, err := debian.Installed(t.Context(), "postgresql-client", "psql", t.Logf); err != nil {
-		t.Fatal(err)
-	}
+	testenv.Program(t, "psql")
 	if _, err := gotool.Run(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
 		t.Fatal(err)
 	}

@@ -9,16 +9,13 @@ import (
 	"testing"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/testenv/debian"
+	"outbox-relay/internal/testenv"
 )
 
 // unit is the systemd unit with a program that is there, and systemd-analyze.
 func unit(t *testing.T) (path, analyze string) {
 	t.Helper()
-	analyze, err := debian.Installed(t.Context(), "systemd", "systemd-analyze", t.Logf)
-	if err != nil {
-		t.Fatal(err)
-	}
+	analyze = testenv.Program(t, "systemd-analyze")
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

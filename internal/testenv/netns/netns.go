@@ -3,15 +3,12 @@
 package netns
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"strings"
 	"sync/atomic"
-
-	"outbox-relay/internal/testenv/debian"
 )
 
 // Network is another host: what runs there reaches this machine over a link of Ethernet, with segments of its size.
@@ -25,13 +22,10 @@ type Network struct {
 var networks atomic.Int64
 
 // New makes one. Of what a connection has received and nobody has read, its kernel keeps at most so many bytes (tcp_rmem),
-// with what they take besides. logf says so if a package has to be installed.
-func New(ctx context.Context, unread int, logf func(format string, args ...any)) (*Network, error) {
+// with what they take besides. It needs the program ip.
+func New(unread int) (*Network, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("only root can create a network namespace: run this as root")
-	}
-	if _, err := debian.Installed(ctx, "iproute2", "ip", logf); err != nil {
-		return nil, err
 	}
 	number := networks.Add(1)
 	id := fmt.Sprintf("%d-%d", os.Getpid()%100_000, number)

@@ -49,7 +49,7 @@ func newServers(ctx context.Context, network bool) (*servers, error) {
 	}
 	settings := map[string]string{"shared_buffers": "256MB"}
 	if network {
-		if s.network, err = netns.New(ctx, 6<<20, func(string, ...any) {}); err != nil {
+		if s.network, err = netns.New(6 << 20); err != nil {
 			return s, err
 		}
 		settings["listen_addresses"] = loopback + "," + s.network.Host

@@ -1,0 +1,54 @@
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"testing"
+)
+
+// The tests have three tiers, and each includes the one before it:
+//
+//	go test -short ./...      Go only: no server, no download
+//	go test ./...             real servers, as any user
+//	go test -tags full ./...  long tests, and tests that need root or other programs
+//
+// The helpers of this package place a test in the tier that they need. A test calls NotShort or Full
+// itself if it takes long, or starts something without them.
+
+// NotShort skips the test under -short.
+func NotShort(tb testing.TB) {
+	tb.Helper()
+	if testing.Short() {
+		tb.Skip("needs more than Go, or takes seconds: run without -short")
+	}
+}
+
+// Full skips the test unless it is built with the tag full.
+func Full(tb testing.TB) {
+	tb.Helper()
+	NotShort(tb)
+	if !fullTier {
+		tb.Skip("belongs to the last tier: run with -tags full, after .ci/install")
+	}
+}
+
+// OneVersion declares that the test's outcome doesn't depend on the version of Postgres. It skips the
+// test in the runs of `make test-versions`, which repeat the suite on additional versions.
+func OneVersion(tb testing.TB) {
+	tb.Helper()
+	if os.Getenv("POSTGRES_ADDITIONAL") == "1" {
+		tb.Skip("one version of Postgres is enough")
+	}
+}
+
+// Program places the test in the last tier, and returns the path of a program of the host. It fails
+// the test if the program is missing.
+func Program(tb testing.TB, name string) string {
+	tb.Helper()
+	Full(tb)
+	path, err := exec.LookPath(name)
+	if err != nil {
+		tb.Fatalf("%v: .ci/install installs the programs of the last tier", err)
+	}
+	return path
+}
