@@ -45,6 +45,7 @@ type release struct {
 	version     string    // of the tag, or of what git makes of the commit
 	commit      string    // with its changes, if there are any
 	time        time.Time // of all files: SOURCE_DATE_EPOCH, or that of the commit
+	bundled     []string  // files that every archive has besides the binary, relative to source
 	sums        strings.Builder
 }
 
@@ -53,6 +54,9 @@ func (r *release) run(ctx context.Context, targets []string) (err error) {
 		return err
 	}
 	if err := r.identify(ctx); err != nil {
+		return err
+	}
+	if r.bundled, err = r.listBundledFiles(ctx); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(r.out); err != nil {

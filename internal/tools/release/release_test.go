@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -21,7 +22,10 @@ import (
 // the compiler is told, and cost as much again.
 const host = runtime.GOOS + "/" + runtime.GOARCH
 
-// checkout clones the repository into a folder, and tags it.
+// untrackedFile is in a bundled folder, but must not be released.
+const untrackedFile = "deploy/nats/local.creds"
+
+// checkout clones the repository into a folder, tags it, and adds untrackedFile.
 func checkout(t *testing.T, folder string) string {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), folder)
@@ -32,6 +36,9 @@ func checkout(t *testing.T, folder string) string {
 		if out, err := exec.Command("git", args...).CombinedOutput(); err != nil {
 			t.Fatalf("git %s: %v\n%s", args[0], err, out)
 		}
+	}
+	if err := os.WriteFile(filepath.Join(dir, untrackedFile), nil, 0o600); err != nil {
+		t.Fatal(err)
 	}
 	return dir
 }
@@ -112,21 +119,47 @@ func requireMaterials(t *testing.T, text []byte) {
 func requireArchive(t *testing.T, packed []byte, folder string) {
 	t.Helper()
 	path, names := unpack(t, packed)
-	want := []string{"outbox-relay", "LICENSE", "README.md", "CHANGELOG.md"}
+	want := []string{"outbox-relay", "LICENSE", "README.md", "CHANGELOG.md", "deploy/postgres/roles.sql",
+		"deploy/prometheus/alerts.yml", "deploy/helm/outbox-relay/Chart.yaml", "examples/go.mod"}
 	if runtime.GOOS == "linux" {
 		want = append(want, "outbox-relay.service")
 	}
-	for i := range want {
-		want[i] = folder + "/" + want[i]
+	for _, name := range want {
+		if !slices.Contains(names, folder+"/"+name) {
+			t.Errorf("the archive lacks %s", name)
+		}
 	}
-	if !slices.Equal(names, want) {
-		t.Errorf("the archive has %v", names)
+	if slices.Contains(names, folder+"/"+untrackedFile) {
+		t.Errorf("the archive has the untracked file %s", untrackedFile)
+	}
+	for _, name := range names {
+		// CONTRIBUTING.md is about a clone, so it may link to source files.
+		if filepath.Ext(name) == ".md" && filepath.Base(name) != "CONTRIBUTING.md" {
+			requireLinkTargets(t, path, name)
+		}
 	}
 	out, err := exec.Command(filepath.Join(path, folder, "outbox-relay"), "version").Output()
 	lines := strings.Split(string(out), "\n")
 	commit, _ := exec.Command("git", "rev-parse", "HEAD").Output()
 	if err != nil || lines[0] != "outbox-relay v9.8.7" || lines[1] != "commit "+strings.TrimSpace(string(commit)) {
 		t.Errorf("the released binary says %q: %v", out, err)
+	}
+}
+
+// relativeLink captures the path of a Markdown link that has no scheme.
+var relativeLink = regexp.MustCompile(`\]\(([^):#\s]+)[#)]`)
+
+// requireLinkTargets checks that the archive unpacked in root has every file that page links to.
+func requireLinkTargets(t *testing.T, root, page string) {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, page))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, link := range relativeLink.FindAllStringSubmatch(string(text), -1) {
+		if _, err := os.Stat(filepath.Join(root, filepath.Dir(page), link[1])); err != nil {
+			t.Errorf("%s links to %s, which the archive lacks", page, link[1])
+		}
 	}
 }
 
