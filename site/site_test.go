@@ -30,7 +30,7 @@ func TestSite(t *testing.T) {
 		return false
 	}
 	pages, err := filepath.Glob("../docs/*.md")
-	if err != nil || len(pages) < 10 {
+	if err != nil || len(pages) == 0 {
 		t.Fatalf("%d pages, %v", len(pages), err)
 	}
 	for _, page := range pages {

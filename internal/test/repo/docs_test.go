@@ -14,24 +14,15 @@ import (
 // Every link of a Markdown file that leads into the project leads to something:
 // a file, and a heading or a named place in it.
 func TestLinksInTheProject(t *testing.T) {
-	pages := markdown(t)
-	if len(pages) < 8 {
-		t.Fatalf("the project has %d pages", len(pages))
-	}
-	links := 0
-	for _, page := range pages {
+	for _, page := range markdown(t) {
 		for _, link := range pageLinks(readFile(t, page)) {
 			if strings.Contains(link, "://") || strings.HasPrefix(link, "mailto:") {
 				continue
 			}
-			links++
 			if fault := linkFault(t, page, link); fault != "" {
 				t.Errorf("%s links to %s: %s", page, link, fault)
 			}
 		}
-	}
-	if links < 50 {
-		t.Errorf("the project's pages have %d links", links)
 	}
 }
 

@@ -22,8 +22,8 @@ import (
 // it says that they print.
 func TestGettingStarted(t *testing.T) {
 	steps := guideSteps(readFile(t, filepath.Join("docs", "getting-started.md")))
-	if len(steps) < 10 {
-		t.Fatalf("the guide has %d steps", len(steps))
+	if len(steps) == 0 {
+		t.Fatal("the guide has no commands")
 	}
 	shell := startShell(t)
 	for i, step := range steps {

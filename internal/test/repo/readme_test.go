@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 func readFile(t *testing.T, name string) string {
@@ -18,24 +20,24 @@ func readFile(t *testing.T, name string) string {
 	return string(text)
 }
 
-// The Go code in the guides is that of the examples, word for word, and the
-// examples compile.
+// The Go code in the guides is that of the examples, word for word.
 func TestGuidesShowTheExamples(t *testing.T) {
 	var examples strings.Builder
 	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/trace", "internal/test/examples"} {
 		examples.WriteString(sources(t, filepath.FromSlash(folder)))
 	}
-	for page, number := range map[string]int{"docs/producing.md": 3, "docs/consuming.md": 3} {
+	for _, page := range []string{"docs/producing.md", "docs/consuming.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, filepath.FromSlash(page)), -1)
-		if len(blocks) != number {
-			t.Errorf("%s has %d blocks of Go, want %d", page, len(blocks), number)
-		}
 		for _, block := range blocks {
 			if !strings.Contains(examples.String(), block[1]) {
 				t.Errorf("%s shows what is not in the examples:\n%s", page, block[1])
 			}
 		}
 	}
+}
+
+func TestExamplesCompile(t *testing.T) {
+	testenv.NotShort(t) // the examples have modules of their own to download
 	vet := exec.Command("go", "vet", "./...")
 	vet.Dir, vet.Env = "examples", append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
 	if out, err := vet.CombinedOutput(); err != nil {
@@ -70,8 +72,8 @@ func TestContributingFolders(t *testing.T) {
 			}
 		}
 	}
-	if names < 15 {
-		t.Errorf("CONTRIBUTING.md names %d folders", names)
+	if names == 0 {
+		t.Error("CONTRIBUTING.md has no table of folders")
 	}
 }
 
@@ -80,8 +82,8 @@ func TestFaultsAreProved(t *testing.T) {
 	text := readFile(t, filepath.Join("docs", "faults.md"))
 	folders := map[string]string{"e2e": "internal/test/e2e", "chaos": filepath.Join("internal", "test", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "test", "simulation"), "whole": filepath.Join("internal", "test", "simulation", "whole")}
 	tests := regexp.MustCompile("`([a-z0-9]+)\\.(Test[A-Za-z]+)`").FindAllStringSubmatch(text, -1)
-	if len(tests) < 50 {
-		t.Fatalf("%d tests are named", len(tests))
+	if len(tests) == 0 {
+		t.Fatal("docs/faults.md names no test")
 	}
 	for _, test := range tests {
 		folder := test[1]

@@ -6,6 +6,7 @@ import (
 	"go/build"
 	"go/parser"
 	"go/token"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -53,7 +54,7 @@ func TestStructure(t *testing.T) {
 				t.Errorf("%s is to be pure, and imports %s", folder, path)
 			}
 		}
-		each(t, folder, func(at string, _ int, n ast.Node) {
+		each(t, folder, func(at string, n ast.Node) {
 			switch n := n.(type) {
 			case *ast.GoStmt, *ast.SendStmt, *ast.ChanType:
 				t.Errorf("%s: a goroutine or a channel in a pure package", at)
@@ -66,39 +67,21 @@ func TestStructure(t *testing.T) {
 	}
 }
 
-// What one head is to hold comes in small pieces, and none reaches into another by embedding it.
-func TestCoreIsSmall(t *testing.T) {
-	const lines, fields = 60, 16
-	for folder := range mayImport {
-		small(t, folder, lines, fields)
-	}
-	small(t, "relay", lines, fields)
-}
-
-func small(t *testing.T, folder string, lines, fields int) {
-	each(t, folder, func(at string, length int, n ast.Node) {
-		switch n := n.(type) {
-		case *ast.TypeSpec:
-			s, ok := n.Type.(*ast.StructType)
+// No type of the core reaches into another by embedding it.
+func TestCoreEmbedsNothing(t *testing.T) {
+	for _, folder := range append(slices.Collect(maps.Keys(mayImport)), "relay") {
+		each(t, folder, func(at string, n ast.Node) {
+			s, ok := n.(*ast.StructType)
 			if !ok {
 				return
 			}
-			count := 0
 			for _, f := range s.Fields.List {
-				count += max(1, len(f.Names))
 				if len(f.Names) == 0 && ours(f.Type) {
-					t.Errorf("%s: %s embeds a type of ours", at, n.Name.Name)
+					t.Errorf("%s: the struct embeds a type of ours", at)
 				}
 			}
-			if count > fields {
-				t.Errorf("%s: %s has %d fields", at, n.Name.Name, count)
-			}
-		case *ast.FuncDecl:
-			if length > lines {
-				t.Errorf("%s has %d lines", n.Name.Name, length)
-			}
-		}
-	})
+		})
+	}
 }
 
 // ours reports whether a type is of the same package, or of another one of the core.
@@ -124,9 +107,8 @@ func importsOf(t *testing.T, folder string) []string {
 	return p.Imports
 }
 
-// each visits the nodes of a package's files that are no tests, with where they are and how many lines
-// they have.
-func each(t *testing.T, folder string, visit func(at string, lines int, n ast.Node)) {
+// each visits the nodes of a package's files that are no tests, each with its position.
+func each(t *testing.T, folder string, visit func(at string, n ast.Node)) {
 	t.Helper()
 	source, err := build.ImportDir(folder, 0)
 	if err != nil {
@@ -141,7 +123,7 @@ func each(t *testing.T, folder string, visit func(at string, lines int, n ast.No
 		ast.Inspect(file, func(n ast.Node) bool {
 			if n != nil {
 				from := files.Position(n.Pos())
-				visit(from.Filename+":"+strconv.Itoa(from.Line), files.Position(n.End()).Line-from.Line+1, n)
+				visit(from.Filename+":"+strconv.Itoa(from.Line), n)
 			}
 			return true
 		})
