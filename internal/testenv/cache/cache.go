@@ -25,7 +25,12 @@ func Folder(ctx context.Context, name string, fill func(work, target string) (st
 	if exists(target) {
 		return target, nil
 	}
-	lock, err := flock.Wait(ctx, cache)
+	// Each name has a lock of its own, so a long download delays only those who need it.
+	staging := target + ".staging"
+	if err := os.MkdirAll(staging, 0o755); err != nil {
+		return "", err
+	}
+	lock, err := flock.Wait(ctx, staging)
 	if err != nil {
 		return "", fmt.Errorf("wait for another process's download: %w", err)
 	}
@@ -33,7 +38,7 @@ func Folder(ctx context.Context, name string, fill func(work, target string) (st
 	if exists(target) {
 		return target, nil
 	}
-	work := filepath.Join(cache, "unfinished")
+	work := filepath.Join(staging, "unfinished")
 	defer os.RemoveAll(work)
 	if err := freshDir(work); err != nil {
 		return "", err
