@@ -222,6 +222,7 @@ func shortFraction(v []byte) []byte {
 
 // A stored session decodes as it did when it was captured and read through.
 func TestGoldenSession(t *testing.T) {
+	testenv.OneVersion(t)
 	want, err := os.ReadFile("testdata/session.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -234,6 +235,7 @@ func TestGoldenSession(t *testing.T) {
 // No message of the stored session, of whatever kind, is taken for a whole one
 // when it is cut, wherever.
 func TestGoldenSessionTruncated(t *testing.T) {
+	testenv.OneVersion(t)
 	s := golden(t)
 	for i, m := range s.messages {
 		for n := range len(m) {
@@ -250,6 +252,7 @@ func TestGoldenSessionTruncated(t *testing.T) {
 // name, or every event comes out of it, as pglogrepl reads it: none is skipped.
 // What flips inside a value only the connection's own checksums can tell.
 func TestGoldenSessionFlipped(t *testing.T) {
+	testenv.OneVersion(t)
 	s := golden(t)
 	flips, told := 0, 0
 	for i, m := range s.messages {

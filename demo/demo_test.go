@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver/child"
 )
 
@@ -101,6 +102,7 @@ func (d *demo) requireEnd(code int) {
 }
 
 func TestDemo(t *testing.T) {
+	testenv.Full(t)
 	d := startDemo(t)
 	d.requireEnd(0)
 	for _, want := range []string{"packs 2 × espresso cup", "Thank you, Ada: 2", "rolled back", "status page   http://127.0.0.1:", "p50 ", "p99 ", "kill -9",
@@ -115,6 +117,7 @@ func TestDemo(t *testing.T) {
 }
 
 func TestInterrupted(t *testing.T) {
+	testenv.Full(t)
 	for _, moment := range []string{"started", "order 2", "kill -9"} {
 		t.Run(moment, func(t *testing.T) {
 			d := startDemo(t)

@@ -115,6 +115,7 @@ func forms(t *testing.T, run func(t *testing.T, terminal bool)) {
 }
 
 func TestMigrateShowsProgress(t *testing.T) {
+	testenv.OneVersion(t)
 	forms(t, func(t *testing.T, terminal bool) {
 		e := &ends{postgres: testenv.InhabitedDatabase(t, testenv.Postgres(t)), nats: "nats://127.0.0.1:1", slot: "outbox_relay"}
 		s := e.watch(t, terminal, "migrate")
@@ -127,6 +128,8 @@ func TestMigrateShowsProgress(t *testing.T) {
 
 // Backfill and draining, with events in flight that a frozen broker holds up.
 func TestRunShowsBackfillAndDraining(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	forms(t, func(t *testing.T, terminal bool) {
 		e := newEnds(t)
 		e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', '{}' from generate_series(1, 20000)`)
@@ -151,6 +154,8 @@ func TestRunShowsBackfillAndDraining(t *testing.T) {
 }
 
 func TestReplayShowsProgress(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	e := newEnds(t)
 	served := serve(t, e.config())
 	served.run()

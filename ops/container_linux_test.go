@@ -77,6 +77,7 @@ func (c *contained) requireContained(r *testenv.Relay) {
 }
 
 func TestRunsInAContainer(t *testing.T) {
+	testenv.OneVersion(t)
 	url := testenv.SeasonedDatabase(t, testenv.Postgres(t))
 	testenv.GrantRoles(t, url)
 	c := contain(t, map[string]string{

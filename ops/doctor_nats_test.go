@@ -82,6 +82,7 @@ func (d *desk) requireAsCreated(change func(*relay.Config)) {
 
 // Each kind of stream that the relay refuses has its line, with a command that works where there is one.
 func TestDoctorOfStreams(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	js := d.js()

@@ -386,6 +386,7 @@ func (d *desk) reconnect() {
 // A pooler shows, whether or not it takes what the relay says at the start of a
 // session.
 func TestDoctorSeesAPooler(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	through := func(ignored string) map[string]ops.Check {

@@ -68,6 +68,8 @@ func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
 // An outage is no stall, however long: a restart does not fix it. The relay is
 // not ready meanwhile, and says why.
 func TestOutagesAreNoStall(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	e := newEnds(t)
 	nats := testenv.NewProxy(t, strings.TrimPrefix(e.nats, "nats://"))
 	e.nats = "nats://" + nats.Addr()

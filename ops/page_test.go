@@ -196,6 +196,8 @@ const hostile = `event_<img src="https://elsewhere.example/x" onerror="document.
 // out of their place, and that who has only a keyboard, a phone or the dark gets
 // along with it.
 func TestPage(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	e := newEnds(t)
 	s := serve(t, e.config(), withToken)
 	s.run()
@@ -345,6 +347,7 @@ func count(t *testing.T, e *ends, sql string, args ...any) (n int) {
 
 // A page without a token only shows, and says what would change that.
 func TestPageIsReadOnlyWithoutToken(t *testing.T) {
+	testenv.OneVersion(t)
 	e := newEnds(t)
 	s := serve(t, e.config())
 	s.run()

@@ -25,6 +25,8 @@ import (
 // The page tells an operator how the relay is: events flow, some are parked, NATS is unreachable, or another relay
 // holds the slot. With STATUS_PICTURES, the folder of the docs, it also takes a picture of each.
 func TestPageTellsWhatIsWrong(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	e := newEndsOn(t, testenv.OwnPostgres(t, map[string]string{"max_slot_wal_keep_size": "1GB"}))
 	standby := serve(t, e.config(), withToken)
 	server := e.sql.Config()

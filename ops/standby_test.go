@@ -27,6 +27,7 @@ func editSink(c *relay.Config, edit func(*sink.Config)) {
 // A standby that could not take over is not ready, and says why: a rolling update
 // would end the relay that works. It leaves everything as it is.
 func TestStandbyThatCouldNotTakeOver(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newEndsOn(t, testenv.OwnPostgres(t, nil))
 	first := serve(t, e.config())
@@ -74,6 +75,7 @@ func TestStandbyThatCouldNotTakeOver(t *testing.T) {
 
 // It looks again and again, and is ready again when what was wrong is right.
 func TestStandbyLooksAgain(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newEndsOn(t, testenv.OwnPostgres(t, map[string]string{"max_wal_senders": "3"}))
 	first := serve(t, e.config())

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/testenv"
+
 	"github.com/jackc/pgx/v5"
 )
 
@@ -55,6 +57,7 @@ func TestSlowRecordIsToldBeforeItIsAStall(t *testing.T) {
 
 // So does a step of the housekeeping that holds the recorder up.
 func TestLongHousekeepingIsTold(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newPartitionedEnds(t)
 	// At its second call it reads partitions for long.
@@ -77,6 +80,7 @@ func TestLongHousekeepingIsTold(t *testing.T) {
 
 // A restart that has not helped is not asked for again; one that has may.
 func TestRestartThatDoesNotHelpIsNotRepeated(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()

@@ -68,6 +68,7 @@ const ulidAt = `create function ulid(at timestamptz) returns text language sql v
 // What is done to a batch costs as much as the batch is large, and not as the table
 // is, or as its statistics have it.
 func TestCostFollowsTheBatch(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, l := range layouts {
 		for _, size := range l.sizes {

@@ -129,6 +129,7 @@ func TestLateCopiesOfAnEarlierSession(t *testing.T) {
 // to other places. It waits until they can't land any more: one would fit the place of another, and
 // the event would be stored twice.
 func TestLateCopiesBehindMessagesOfOthers(t *testing.T) {
+	testenv.Full(t)
 	const events = 5
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	js := admin(t, server)

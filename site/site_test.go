@@ -9,12 +9,15 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 var link = regexp.MustCompile(`(?:href|src)="/([^"#?]*)`)
 
 // Every page becomes one of the site, with the search's index, and each link leads to a page or a file.
 func TestSite(t *testing.T) {
+	testenv.Full(t)
 	to := t.TempDir()
 	build := exec.CommandContext(t.Context(), "make", "-C", "..", "docs", "SITE="+to)
 	if said, err := build.CombinedOutput(); err != nil {

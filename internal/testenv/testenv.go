@@ -6,8 +6,10 @@ package testenv
 
 import (
 	"errors"
+	"flag"
 	"fmt"
 	"os"
+	"strconv"
 	"testing"
 	"time"
 
@@ -17,11 +19,20 @@ import (
 // leakTimeout is how long goroutines that are about to end may take.
 const leakTimeout = 10 * time.Second
 
+// parallelTests is the default of -parallel on any number of cores. The tests mostly wait for servers,
+// and share the connections and slots of one Postgres.
+const parallelTests = 8
+
 // Main is the TestMain of a package that uses testenv. It runs the tests, takes
 // away what they shared, fails if a goroutine is left, and exits.
 func Main(m *testing.M) { os.Exit(run(m)) }
 
 func run(m *testing.M) int {
+	// m.Run parses the command line afterwards, so an explicit -parallel wins.
+	if err := flag.Set("test.parallel", strconv.Itoa(parallelTests)); err != nil {
+		fmt.Fprintln(os.Stderr, "testenv:", err)
+		return 1
+	}
 	code := m.Run()
 	err := errors.Join(closeShared(), built.remove())
 	if code == 0 {

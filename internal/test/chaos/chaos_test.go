@@ -96,6 +96,7 @@ func (r *run) String() string {
 }
 
 func TestChaos(t *testing.T) {
+	testenv.Full(t)
 	r := &run{settings: readSettings(t), struck: map[string]int{}, took: map[string]time.Duration{}, began: time.Now()}
 	t.Logf("CHAOS_SEED=%d repeats this run", r.seed)
 	for _, f := range allFaults() {

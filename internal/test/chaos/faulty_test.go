@@ -11,6 +11,7 @@ import (
 // A relay that breaks the promise in one way, once, is caught at exactly that;
 // one that does not is not.
 func TestBrokenRelaysAreCaught(t *testing.T) {
+	testenv.Full(t)
 	shared := servers{cluster: testenv.Postgres(t), natsBinary: testenv.NATSBinary(t, "")}
 	const backlog = 50
 	for fault, want := range map[string]findings{

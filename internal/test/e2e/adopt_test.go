@@ -114,6 +114,7 @@ func (b *bundle) requireClosed() {
 // A dump is restored in another cluster while the relay of the first one runs. The other one takes the
 // stream over: it has each event once, and the first relay stops. Then the new cluster is given up.
 func TestAdoptADump(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	old := b.streaming()
@@ -163,6 +164,7 @@ func TestAdoptADump(t *testing.T) {
 // Published rows are deleted. Those whose events the stream has behind the copy's checkpoint are deleted there
 // by the command.
 func TestAdoptWithDelete(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	old := b.streaming("AFTER_PUBLISH=delete")
@@ -186,6 +188,7 @@ func TestAdoptWithDelete(t *testing.T) {
 
 // Rows don't show what was published. So the copy must be made behind a clean stop.
 func TestAdoptWithKeep(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	old := b.streaming("AFTER_PUBLISH=keep")
@@ -206,6 +209,7 @@ func TestAdoptWithKeep(t *testing.T) {
 
 // The command is killed in each of its steps, and repeated.
 func TestAdoptIsKilled(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	old := b.streaming()
@@ -231,6 +235,7 @@ func TestAdoptIsKilled(t *testing.T) {
 
 // What can't be adopted is refused by name.
 func TestAdoptRefuses(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -263,6 +268,7 @@ func TestAdoptRefuses(t *testing.T) {
 // The new cluster has got the tables by a subscription, which still runs: its rows would be published
 // twice.
 func TestAdoptASubscription(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	old := b.streaming()
@@ -294,6 +300,7 @@ func TestAdoptASubscription(t *testing.T) {
 // pg_upgrade makes a new cluster, without the slot. From 17 on it would take it along, if all WAL were consumed: the
 // relay's own last write never is.
 func TestAdoptAnUpgrade(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	for _, oldest := range []int{15, 17} {
 		t.Run(fmt.Sprint("since ", oldest), func(t *testing.T) {
@@ -325,6 +332,7 @@ func TestAdoptAnUpgrade(t *testing.T) {
 
 // The stream is gone, and a mirror of it has taken its place, with the same sequences.
 func TestAdoptAMirror(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	ids := b.pastRun(20)
@@ -354,6 +362,7 @@ func TestAdoptAMirror(t *testing.T) {
 // A stream that is restored from a backup under its own name needs no adoption, although it says that it was
 // made later. What an older backup lacks is published again as docs/operating.md says.
 func TestRestoredStream(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	ids := b.pastRun(20)
@@ -396,6 +405,7 @@ func TestRestoredStream(t *testing.T) {
 
 // An outbox whose last events were emitted has no rows for them. It can be moved all the same, as docs/moving.md says.
 func TestAdoptAfterEmittedEvents(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`delete from events`)
@@ -421,6 +431,7 @@ func TestAdoptAfterEmittedEvents(t *testing.T) {
 
 // Nor do the messages of a replay have the ids of rows: they are called <id>:<run>.
 func TestAdoptAfterAReplay(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

@@ -83,6 +83,8 @@ func (b *bundle) relayed(events, all int) {
 // depends on time instead, such as the recorder's batches, where a machine is slow,
 // and none for one more an event.
 func TestAllocationsAnEvent(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	for _, c := range []struct {
 		mode outbox.Mode
 		most float64

@@ -16,6 +16,8 @@ import (
 // What a backfill needs is bounded, however many rows there are. BACKLOG sets how
 // many, for a long run by hand (10000000); AFTER_PUBLISH how they are recorded.
 func TestBackfillInFlatMemory(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	events := testenv.Number(t, "BACKLOG", 100_000)
 	mode := os.Getenv("AFTER_PUBLISH")
 	if mode == "" {
@@ -64,6 +66,8 @@ func TestBackfillInFlatMemory(t *testing.T) {
 
 // Nor does it follow the size of the rows.
 func TestBackfillOfLargeRowsInFlatMemory(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	b := setup(t)
 	const events = 2000
 	b.exec(`insert into events (aggregate_type, event_type, payload) select 'order', 'large', to_jsonb(repeat('x', 150000)) from generate_series(1, $1)`, events)
@@ -81,6 +85,8 @@ func TestBackfillOfLargeRowsInFlatMemory(t *testing.T) {
 // Nor do retries: neither the relay that is asked for them, nor the one that finishes
 // what a killed one has announced.
 func TestRetryOfLargeRowsInFlatMemory(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	b := setup(t)
 	b.forgetFailures()
 	const events, size = 1000, 300_000

@@ -76,6 +76,8 @@ func (b *bundle) requireDone(mode string, ids []string) {
 // The rows that were there before the slot come first, while others are inserted,
 // and however often the relay is killed.
 func TestBackfillKilledAtRandomMoments(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -128,6 +130,7 @@ func (b *bundle) awaitBarred(table string) {
 // before done, each later one. Meanwhile the application changes rows, and inserts
 // some that only WAL has.
 func TestBackfillKilledAtEachStep(t *testing.T) {
+	testenv.Full(t)
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()

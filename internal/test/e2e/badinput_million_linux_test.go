@@ -16,6 +16,8 @@ import (
 // A transaction of a million events is streamed as it comes: what the relay
 // needs for it is bounded by its window.
 func TestTransactionOfAMillionEvents(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	const events = 1_000_000
 	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"max_wal_size": "4GB"}), testenv.NATSOptions{})

@@ -124,6 +124,7 @@ func TestWALLevelIsNotLogical(t *testing.T) {
 
 func passwordPostgres(t *testing.T, password string) *pgserver.Cluster {
 	t.Helper()
+	testenv.NotShort(t)
 	cluster, err := pgserver.Start(t.Context(), pgserver.Options{Password: password})
 	if err != nil {
 		t.Fatal(err)

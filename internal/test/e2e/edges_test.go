@@ -104,6 +104,7 @@ func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
 // A relay that was frozen wakes next to its successor, with events at hand that the other one has published meanwhile.
 // It sends none of them again, although it can't read the stream as quickly as others publish there.
 func TestTakeOverBesideOthers(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	first := b.streaming(noWindow)
@@ -127,6 +128,7 @@ func TestTakeOverBesideOthers(t *testing.T) {
 // A hub takes messages of 64 KiB, and its leaf node larger ones. An event in between makes the hub cut the
 // leaf node's link, for everybody and without a word to the relay. It is left behind, and the others continue.
 func TestEventThatOnlyTheHubRefuses(t *testing.T) {
+	testenv.Full(t)
 	for name, behind := range map[string]int{"before others": 30, "the last one": 0} {
 		t.Run(name, func(t *testing.T) { eventThatOnlyTheHubRefuses(t, behind) })
 	}
@@ -170,6 +172,8 @@ func eventThatOnlyTheHubRefuses(t *testing.T, behind int) {
 
 // An idle relay has seen the messages of others. When they are gone, it doesn't take them for events that were stored.
 func TestOthersAreGoneWhileIdle(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -200,6 +204,7 @@ func TestOthersAreGoneWhileIdle(t *testing.T) {
 
 // Two of three servers are down, and the third one is behind. Without a leader it answers from what it has: nothing is lost.
 func TestServerWithoutALeaderIsBehind(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	nodes := testenv.NATSProcesses(t, testenv.NATSBinary(t, ""), 3)

@@ -141,6 +141,7 @@ func TestWaitForEverything(t *testing.T) {
 
 // After a lost slot, the relay's own events without a row are not messages of other publishers.
 func TestEmittedEventsAfterALostSlot(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)

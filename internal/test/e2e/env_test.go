@@ -325,3 +325,10 @@ func (b *bundle) requireNoRows(ids []string) {
 		return b.count(`select count(*) from events where id = any ($1)`, ids) == 0
 	})
 }
+
+// now is Postgres's clock.
+func (b *bundle) now() (t time.Time) {
+	b.Helper()
+	b.must(b.sql.QueryRow(b.Context(), `select clock_timestamp()`).Scan(&t))
+	return t
+}

@@ -33,6 +33,7 @@ func TestJetStreamIsSwitchedOff(t *testing.T) {
 // So is whatever else about the relay's surroundings was right once: none of it
 // concerns what is to be published.
 func TestWhatWasRightBeforeIsWaitedFor(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	file := filepath.Join(t.TempDir(), "url")

@@ -54,6 +54,8 @@ func (b *bundle) insertTooLarge() string {
 }
 
 func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)
@@ -95,6 +97,8 @@ func TestDeleteModeSurvivesImmediateStop(t *testing.T) {
 }
 
 func TestLinkToNATSCutWithThousandsInFlight(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
@@ -132,6 +136,8 @@ func (b *bundle) awaitRest() {
 // What a relay that was killed had still under way lands while its successor
 // matches the stream with the slot: behind what was matched, it is matched again.
 func TestLateCopiesLandWhileMatching(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
@@ -209,6 +215,8 @@ func (b *bundle) requireIDs(want []string) {
 }
 
 func TestForgedHeadersOfForeignMessages(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming()
@@ -222,6 +230,8 @@ func TestForgedHeadersOfForeignMessages(t *testing.T) {
 }
 
 func TestForeignMessagesUnderLoad(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming(noWindow)
@@ -313,6 +323,7 @@ func TestWorkQueueConsumedThenKilled(t *testing.T) {
 }
 
 func TestForeignMessageConsumedBeforeTheCrash(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	b.workQueue()
@@ -486,6 +497,7 @@ func TestRowLockedByTheApplication(t *testing.T) {
 }
 
 func TestIdleRelayLetsAnIdleDatabaseRest(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	b.streaming()
@@ -679,6 +691,7 @@ func TestWarningsOfTriggers(t *testing.T) {
 // A server whose max_payload was lowered ends the connection of who sends more, and the
 // client library does not come back from that.
 func TestMaxPayloadIsLowered(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming(noWindow)

@@ -14,6 +14,7 @@ import (
 // A slot that is lost again and again under load, with the relay killed before
 // that and while it heals: each event once.
 func TestSlotLostUnderLoad(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -215,6 +216,7 @@ func (b *bundle) awaitFreeSlot() {
 
 // What lands late, after the slot was recreated, is not sent again.
 func TestLateCopyWhileHealing(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		b := setup(t)
@@ -267,6 +269,7 @@ func TestTwoRelaysHeal(t *testing.T) {
 // A backfill has its list, and then events are skipped, by the publication or by the slot. The relay that finds
 // this out dies before it has another list. The next one doesn't continue with the old one, which lacks those events.
 func TestPassedOverWhileABackfillHasItsList(t *testing.T) {
+	testenv.Full(t)
 	for what, pass := range map[string]func(b *bundle) []string{
 		"publication": func(b *bundle) []string {
 			b.exec(`alter publication outbox_relay drop table events`)
@@ -322,6 +325,7 @@ func TestBackfillIsTurnedOff(t *testing.T) {
 // Events that overtook others, as the stream tells at the start, are not sent
 // again, wherever the relay is killed while it sends the others.
 func TestOvertakenAndKilled(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)

@@ -3,12 +3,15 @@ package e2e
 import (
 	"math/rand/v2"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 // The duplicate window is so short that it can't help.
 const noWindow = "STREAM_DUPLICATE_WINDOW=100ms"
 
 func TestKilledAtRandomMoments(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {

@@ -34,6 +34,7 @@ func outage(t testing.TB) time.Duration {
 // from the relay all the time, memory stays flat, and the log says once what is
 // wrong and once that it is over.
 func TestNATSDownUnderLoad(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)
@@ -76,13 +77,6 @@ func TestNATSDownUnderLoad(t *testing.T) {
 func (b *bundle) walsender() int {
 	b.Helper()
 	return b.count(`select active_pid from pg_replication_slots where slot_name = $1`, b.slot())
-}
-
-// now is Postgres's clock.
-func (b *bundle) now() (t time.Time) {
-	b.Helper()
-	b.must(b.sql.QueryRow(b.Context(), `select clock_timestamp()`).Scan(&t))
-	return t
 }
 
 // A stream that is full takes nothing for as long as it is. It is asked more and

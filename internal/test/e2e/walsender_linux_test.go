@@ -122,6 +122,8 @@ func (h *heard) requireHeld(o *oracle) {
 // receive buffer by what its segments take in the kernel rather than by their bytes,
 // and with a flood.
 func TestWalsenderHearsFromTheRelay(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	for name, l := range map[string]load{"trickle": trickle, "flood": flood} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -143,6 +145,7 @@ func TestWalsenderHearsFromTheRelay(t *testing.T) {
 // A walsender that ends while nothing is read, since NATS is down, is noticed: the relay
 // says why the session ended, and holds the slot again.
 func TestWalsenderEndsWhileNATSIsDown(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	o := b.oracle()
@@ -238,6 +241,8 @@ func socketDir(t *testing.T) string {
 // The slot is held on every way to Postgres, and whatever limits are set there. All
 // relays live through the same outage.
 func TestSlotIsHeldOnEveryPath(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	network := testenv.NewNetwork(t, 1<<20)
 	sockets := socketDir(t)

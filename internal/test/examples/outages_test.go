@@ -25,6 +25,7 @@ func (s *shop) startNode(cmd *exec.Cmd, url string) *testenv.Relay {
 
 // As TestMalformedEvent has it for Go: an order without a customer can never be handled, and holds nobody up.
 func TestNodeMalformedOrder(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	s.startNode(s.node("node", "email"), s.url)
@@ -52,6 +53,7 @@ await consume<{ order: number }>(nc, { name: 'tolerant', stream: 'EVENTS', subje
 
 // What was rolled back is not answered.
 func TestNodeCommitThatRollsBack(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	cmd := s.node("node", "email")
@@ -89,6 +91,7 @@ func (s *shop) resumes(p *testenv.Relay, effect string) {
 
 // The stream is deleted and made again while the consumer is connected.
 func TestNodeStreamMadeAgain(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	p := s.startNode(s.node("node", "email"), s.url)
@@ -110,6 +113,7 @@ func TestGoStreamMadeAgain(t *testing.T) {
 
 // A connection that passes nothing any more is given up, and the event handled by a new one.
 func TestDatabaseFailsOverSilently(t *testing.T) {
+	testenv.Full(t)
 	for _, language := range []string{"go", "node"} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()

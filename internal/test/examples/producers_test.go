@@ -24,6 +24,7 @@ const patience = time.Minute
 // The trigger fills in what ORMs leave out, and they read the id back: all that as a role that may do no more than
 // outbox_writer.
 func TestORMs(t *testing.T) {
+	testenv.Full(t)
 	for name, command := range map[string]func(s *shop) *exec.Cmd{
 		"gorm":    func(s *shop) *exec.Cmd { return exec.Command(build(s, "gorm")) },
 		"typeorm": func(s *shop) *exec.Cmd { return s.node("typeorm", "place") },

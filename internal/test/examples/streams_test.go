@@ -51,6 +51,7 @@ func layouts(t *testing.T) map[string]layout {
 
 // The layouts of docs/streams.md work as the page has them.
 func TestStreamLayouts(t *testing.T) {
+	testenv.Full(t)
 	pages := layouts(t)
 	t.Run("several services", func(t *testing.T) {
 		t.Parallel()

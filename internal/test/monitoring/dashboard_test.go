@@ -21,6 +21,7 @@ const dashboard = "../../../deploy/grafana/outbox-relay.json"
 // TestRelayUnderPrometheus has a Prometheus scrape a relay that lives through all
 // that its metrics show, and then works under load.
 func TestRelayUnderPrometheus(t *testing.T) {
+	testenv.Full(t)
 	o := newOutbox(t)
 	server := startPrometheus(t, o.addr)
 	o.live()

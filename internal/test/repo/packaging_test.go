@@ -18,6 +18,7 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/testenv"
 )
 
 // compose loads docker-compose.yml as Docker Compose does: it refuses a
@@ -139,6 +140,7 @@ func TestDockerfile(t *testing.T) {
 // What the Dockerfile's command builds runs in an image that has nothing else, has
 // no NATS server in it, which demo and tests embed, and tells its version.
 func TestStaticBinary(t *testing.T) {
+	testenv.NotShort(t)
 	binary := filepath.Join(t.TempDir(), "outbox-relay")
 	command, _ := dockerfile(t)
 	build := exec.Command("sh", "-c", command+` -o "$BINARY" .`)

@@ -16,6 +16,8 @@ import (
 // confirmed too early, no row lies, and no relay is stuck or gives up. SIMULATE_SEED repeats a run, and SIMULATE says
 // how many histories it has.
 func TestHistories(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	seed, each := testenv.Number(t, "SIMULATE_SEED", uint64(time.Now().UnixNano())), testenv.Number(t, "SIMULATE", uint64(20_000))/uint64(len(Mixes))
 	t.Logf("SIMULATE_SEED=%d repeats this run", seed)
 	var mu sync.Mutex // guards rare
@@ -56,6 +58,7 @@ func TestHistories(t *testing.T) {
 
 // A seed repeats its history, word for word.
 func TestSeedRepeatsHistory(t *testing.T) {
+	testenv.OneVersion(t)
 	for seed := range uint64(200) {
 		mix := Mixes[seed%uint64(len(Mixes))]
 		first, second := Run(mix, seed, Options{Tell: true}), Run(mix, seed, Options{Tell: true})

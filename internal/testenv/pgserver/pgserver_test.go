@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/goleak"
 
+	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver"
 )
 
@@ -28,6 +29,7 @@ func TestMain(m *testing.M) {
 func start(t *testing.T, o pgserver.Options) *pgserver.Cluster {
 	t.Helper()
 	o.Logf = t.Logf
+	testenv.NotShort(t)
 	c, err := pgserver.Start(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
@@ -183,6 +185,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 }
 
 func TestBadSettingShowsTheLog(t *testing.T) {
+	testenv.NotShort(t)
 	c, err := pgserver.Start(t.Context(), pgserver.Options{Settings: map[string]string{"no_such_setting": "1"}})
 	if err == nil {
 		c.Close()
@@ -196,6 +199,7 @@ func TestBadSettingShowsTheLog(t *testing.T) {
 // TestOrphan kills a process that has a cluster: the server must end too, and
 // the next cluster's start removes the folder.
 func TestOrphan(t *testing.T) {
+	testenv.NotShort(t)
 	temp := t.TempDir()
 	openParents(t, temp)
 	t.Setenv("TMPDIR", temp)

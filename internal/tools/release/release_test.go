@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 // host is the only platform that the tests build for: the others differ in what
@@ -63,6 +65,7 @@ func released(t *testing.T, source string) (files map[string][]byte) {
 }
 
 func TestRelease(t *testing.T) {
+	testenv.Full(t)
 	files := released(t, checkout(t, "a"))
 	name := "outbox-relay_v9.8.7_" + strings.ReplaceAll(host, "/", "_")
 	requireSums(t, files, name)
