@@ -40,7 +40,7 @@ func run() error {
 	if err != nil {
 		return err
 	}
-	test := exec.Command("go", "test", "-count=1", "-timeout=0", "-v", "-run=^TestHistories$", "-covermode=count", "-coverpkg="+core, "-coverprofile="+profile, "./internal/test/simulation")
+	test := exec.Command("go", "test", "-tags=full", "-count=1", "-timeout=0", "-v", "-run=^TestHistories$", "-covermode=count", "-coverpkg="+core, "-coverprofile="+profile, "./internal/test/simulation")
 	test.Env = append(os.Environ(), "SIMULATE="+histories)
 	test.Stdout, test.Stderr = os.Stdout, os.Stderr
 	if err := test.Run(); err != nil {
