@@ -83,6 +83,7 @@ func (d *desk) requireAsCreated(change func(*relay.Config)) {
 // Each kind of stream that the relay refuses has its line, with a command that works where there is one.
 func TestDoctorOfStreams(t *testing.T) {
 	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	d := setup(t)
 	js := d.js()
@@ -181,6 +182,7 @@ func TestDoctorOfALostStream(t *testing.T) {
 }
 
 func TestDoctorFindsNoNATS(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	d := setup(t)
 	secret := func() (string, error) { return "wrong", nil }

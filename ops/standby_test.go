@@ -76,6 +76,7 @@ func TestStandbyThatCouldNotTakeOver(t *testing.T) {
 // It looks again and again, and is ready again when what was wrong is right.
 func TestStandbyLooksAgain(t *testing.T) {
 	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEndsOn(t, testenv.OwnPostgres(t, map[string]string{"max_wal_senders": "3"}))
 	first := serve(t, e.config())

@@ -58,6 +58,7 @@ func TestSlowRecordIsToldBeforeItIsAStall(t *testing.T) {
 // So does a step of the housekeeping that holds the recorder up.
 func TestLongHousekeepingIsTold(t *testing.T) {
 	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	e := newPartitionedEnds(t)
 	// At its second call it reads partitions for long.
@@ -81,6 +82,7 @@ func TestLongHousekeepingIsTold(t *testing.T) {
 // A restart that has not helped is not asked for again; one that has may.
 func TestRestartThatDoesNotHelpIsNotRepeated(t *testing.T) {
 	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()

@@ -91,6 +91,7 @@ func requireWords(t testing.TB, text string, words ...string) {
 // A dump without privileges doesn't have what migrate has revoked either. In the copy, too, nobody but the roles that need it
 // can have events published.
 func TestDumpLetsNobodyElseEmit(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	copied := b.dumped()
@@ -188,6 +189,7 @@ func TestAdoptWithDelete(t *testing.T) {
 
 // Rows don't show what was published. So the copy must be made behind a clean stop.
 func TestAdoptWithKeep(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -209,6 +211,7 @@ func TestAdoptWithKeep(t *testing.T) {
 
 // The command is killed in each of its steps, and repeated.
 func TestAdoptIsKilled(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -235,6 +238,7 @@ func TestAdoptIsKilled(t *testing.T) {
 
 // What can't be adopted is refused by name.
 func TestAdoptRefuses(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -268,6 +272,7 @@ func TestAdoptRefuses(t *testing.T) {
 // The new cluster has got the tables by a subscription, which still runs: its rows would be published
 // twice.
 func TestAdoptASubscription(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
@@ -405,6 +410,7 @@ func TestRestoredStream(t *testing.T) {
 
 // An outbox whose last events were emitted has no rows for them. It can be moved all the same, as docs/moving.md says.
 func TestAdoptAfterEmittedEvents(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -431,6 +437,7 @@ func TestAdoptAfterEmittedEvents(t *testing.T) {
 
 // Nor do the messages of a replay have the ids of rows: they are called <id>:<run>.
 func TestAdoptAfterAReplay(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

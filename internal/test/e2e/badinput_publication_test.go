@@ -31,6 +31,7 @@ const accept = `UPDATE public.outbox_relay_checkpoints SET publication_state = N
 // and, once that is fixed, that something may be missing. What was skipped
 // stays pending.
 func TestPublicationChangedWhileRunning(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, c := range []struct {
 		name, change string

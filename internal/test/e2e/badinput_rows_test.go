@@ -242,6 +242,8 @@ func TestHaltBeforeARejectedEvent(t *testing.T) {
 // Halted by the server's answer: what was sent behind the event is refused with
 // it, since it is chained.
 func TestHaltBeforeAnEventThatTheServerRefuses(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming("ON_REJECT=halt")
@@ -344,6 +346,7 @@ func TestIDUsedAgainLater(t *testing.T) {
 // Whether a row is still there when its event is recorded is the application's
 // affair: the event was committed, and is delivered.
 func TestRowDeletedBeforeItWasRecorded(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {

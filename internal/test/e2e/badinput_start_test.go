@@ -213,6 +213,8 @@ func TestNATSAwayAtStart(t *testing.T) {
 
 // A server that takes the connection and then says nothing holds nobody up.
 func TestSilentServersAtStart(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts
 	if err != nil {
@@ -434,6 +436,7 @@ func TestSlotHeldByAnotherProgram(t *testing.T) {
 // A slot that is gone, or whose WAL is, is recreated, and what it has lost comes
 // from the table; with keep the rows don't tell what was published.
 func TestSlotIsLost(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, how := range []string{"gone", "invalidated"} {
 		for _, mode := range []string{"mark", "delete", "keep"} {

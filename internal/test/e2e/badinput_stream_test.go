@@ -152,6 +152,7 @@ func TestSubjectsTakenAwayWhileRunning(t *testing.T) {
 // Messages of others in the stream are skipped with a warning that says what
 // to do; the events stay in their order.
 func TestForeignMessageIsNamed(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

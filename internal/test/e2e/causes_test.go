@@ -32,6 +32,7 @@ func requireTold(t *testing.T, log string, from, most int, last string) {
 // A checkpoint that is claimed again and again ends each session: the log says so
 // once, and does not end by how well the next one begins.
 func TestSessionsThatEndAgainAndAgain(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.serveMetrics()
@@ -66,6 +67,7 @@ func refusing(t *testing.T) (b *bundle, refuse func()) {
 
 // Credentials that NATS refuses are told once, however often they are tried.
 func TestRefusedCredentialsAreToldOnce(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b, refuse := refusing(t)
 	r := b.streaming()
@@ -84,6 +86,7 @@ func TestRefusedCredentialsAreToldOnce(t *testing.T) {
 
 // So is a login that Postgres refuses.
 func TestRefusedLoginIsToldOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, passwordPostgres(t, "right"), testenv.NATSOptions{})
 	b.env["OUTBOX_POSTGRES_URL"] = testenv.AsRelay(b, b.url)

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"testing"
 
+	"outbox-relay/internal/testenv"
+
 	"github.com/jackc/pglogrepl"
 )
 
@@ -177,6 +179,7 @@ var malformedAt = regexp.MustCompile(`(?:message at|after) ([0-9A-F]+/[0-9A-F]+)
 // What flips inside a value (an id, a payload) looks like another value, and
 // nobody can tell but TLS.
 func TestMessagesCutAndFlipped(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()
@@ -246,6 +249,7 @@ func TestMessagesCutAndFlipped(t *testing.T) {
 // A transaction that says that it commits where no WAL is yet leaves no
 // checkpoint there: the next relay would skip every event up to it.
 func TestBeginBeyondTheEndOfWAL(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()

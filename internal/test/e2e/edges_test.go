@@ -104,6 +104,7 @@ func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
 // A relay that was frozen wakes next to its successor, with events at hand that the other one has published meanwhile.
 // It sends none of them again, although it can't read the stream as quickly as others publish there.
 func TestTakeOverBesideOthers(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -129,6 +130,7 @@ func TestTakeOverBesideOthers(t *testing.T) {
 // leaf node's link, for everybody and without a word to the relay. It is left behind, and the others continue.
 func TestEventThatOnlyTheHubRefuses(t *testing.T) {
 	testenv.Full(t)
+	testenv.OneVersion(t)
 	for name, behind := range map[string]int{"before others": 30, "the last one": 0} {
 		t.Run(name, func(t *testing.T) { eventThatOnlyTheHubRefuses(t, behind) })
 	}
@@ -204,6 +206,7 @@ func TestOthersAreGoneWhileIdle(t *testing.T) {
 
 // Two of three servers are down, and the third one is behind. Without a leader it answers from what it has: nothing is lost.
 func TestServerWithoutALeaderIsBehind(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -248,6 +251,8 @@ func TestServerWithoutALeaderIsBehind(t *testing.T) {
 
 // Others publish large messages while the relay is down. It asks for no more of them at once than its link takes.
 func TestLargeMessagesOfOthersOnASlowLink(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))

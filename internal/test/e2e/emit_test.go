@@ -106,6 +106,7 @@ func TestEmittedEventsAfterReplay(t *testing.T) {
 // The command wait ends once everything that was committed before is published, with no other writer and in any mode:
 // a backlog, rows that nobody may see as published, and events without a row.
 func TestWaitForEverything(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {

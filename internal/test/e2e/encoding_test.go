@@ -110,6 +110,7 @@ func eachEncoding(t *testing.T, test func(t *testing.T, encoding string)) {
 // A row with bytes that are no characters of the server's encoding is parked, with its
 // reason, and all others are published: those that come out of the slot.
 func TestSlotBringsRowsThatDoNotConvert(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -172,6 +173,7 @@ func TestIDThatDoesNotConvert(t *testing.T) {
 
 // A relay that halts before such a row skips it once it is parked.
 func TestHaltBeforeRowsThatDoNotConvert(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -217,6 +219,7 @@ func TestRowsThatDoNotConvertAreShown(t *testing.T) {
 
 // Names of table and columns are text of the server's encoding.
 func TestNamesInAnotherEncoding(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, encoding := range []string{"WIN1252", "SQL_ASCII", "UTF8"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -245,6 +248,7 @@ func TestNamesInAnotherEncoding(t *testing.T) {
 // label stands for it, which the output function refuses as it does a value that is too
 // large to be printed.
 func TestRowsThatPostgresCannotPrint(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, before := range []bool{true, false} {
 		name := "from the slot"

@@ -15,6 +15,7 @@ import (
 // JetStream that is switched off by a restart of the server is waited for by a
 // relay that has streamed.
 func TestJetStreamIsSwitchedOff(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -33,6 +34,7 @@ func TestJetStreamIsSwitchedOff(t *testing.T) {
 // So is whatever else about the relay's surroundings was right once: none of it
 // concerns what is to be published.
 func TestWhatWasRightBeforeIsWaitedFor(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})

@@ -287,6 +287,7 @@ func TestIDsOfLostTransactionsAreUsedAgain(t *testing.T) {
 // A backup restored to a point in time has no slot; a dump has not even the
 // system identifier. Both are named, and nothing is guessed.
 func TestRestore(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	archive := t.TempDir()
 	for dir := archive; dir != os.TempDir() && dir != "/"; dir = filepath.Dir(dir) {

@@ -79,6 +79,7 @@ func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
 }
 
 func TestDeleteModeSurvivesImmediateStop(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"fsync": "on"}), testenv.NATSOptions{})
 	b.streaming(noWindow, "AFTER_PUBLISH=delete")
@@ -323,6 +324,7 @@ func TestWorkQueueConsumedThenKilled(t *testing.T) {
 }
 
 func TestForeignMessageConsumedBeforeTheCrash(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -406,6 +408,7 @@ func (b *bundle) requireFatal(r *testenv.Relay, want string) {
 // What a publication has skipped comes from the table. With keep the rows
 // don't tell what that is: the relay ends, until the change is accepted.
 func TestTableDroppedFromPublicationAndAddedAgain(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, running := range []bool{true, false} {
 		for _, mode := range []string{"mark", "delete", "keep"} {
@@ -497,6 +500,7 @@ func TestRowLockedByTheApplication(t *testing.T) {
 }
 
 func TestIdleRelayLetsAnIdleDatabaseRest(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
@@ -550,6 +554,7 @@ func TestIdleOutboxBesideABusyTable(t *testing.T) {
 }
 
 func TestFastShutdownOfPostgres(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, state := range []string{"idle", "under load", "NATS down"} {
 		t.Run(state, func(t *testing.T) {
@@ -597,6 +602,7 @@ func TestFastShutdownOfPostgres(t *testing.T) {
 }
 
 func TestTakeOver(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	first := b.streaming(noWindow)
@@ -691,6 +697,7 @@ func TestWarningsOfTriggers(t *testing.T) {
 // A server whose max_payload was lowered ends the connection of who sends more, and the
 // client library does not come back from that.
 func TestMaxPayloadIsLowered(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -38,6 +38,7 @@ func (f *forgetful) cutPower() {
 // With the slot held back, the lost tail is sent again: by a relay that runs,
 // and by one that starts.
 func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
+	testenv.Full(t)
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
@@ -75,6 +76,7 @@ func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
 // Having gone back, the relay confirms again only what is stored again: what was
 // confirmed once says nothing now.
 func TestGoneBackAndInterrupted(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(f.nats.URL(), "nats://"))

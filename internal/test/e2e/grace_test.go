@@ -25,6 +25,8 @@ func hung(t *testing.T, changes ...string) (*bundle, *testenv.Relay) {
 // All that a stop takes ends within the grace, whatever hangs. The bound is far above
 // the grace, and below what each wait that has a limit of its own would add.
 func TestStopWhileNATSHangs(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	_, r := hung(t, "SHUTDOWN_GRACE=1s")
 	r.WaitLog("connection to NATS lost") // and now the next attempt hangs, too
@@ -42,6 +44,8 @@ func TestStopWhileNATSHangs(t *testing.T) {
 
 // A second signal ends it at once.
 func TestSecondSignal(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	_, r := hung(t, "SHUTDOWN_GRACE=1h")
 	r.Signal(syscall.SIGTERM)

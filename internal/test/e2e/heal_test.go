@@ -14,6 +14,7 @@ import (
 // A slot that is lost again and again under load, with the relay killed before
 // that and while it heals: each event once.
 func TestSlotLostUnderLoad(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
@@ -157,6 +158,7 @@ func TestBrokerForgetsARetry(t *testing.T) {
 // A slot that is ahead of the checkpoint can't tell which events the messages were
 // that are gone.
 func TestSlotAheadAndMessagesConsumed(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.workQueue()
@@ -216,6 +218,7 @@ func (b *bundle) awaitFreeSlot() {
 
 // What lands late, after the slot was recreated, is not sent again.
 func TestLateCopyWhileHealing(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
@@ -325,6 +328,7 @@ func TestBackfillIsTurnedOff(t *testing.T) {
 // Events that overtook others, as the stream tells at the start, are not sent
 // again, wherever the relay is killed while it sends the others.
 func TestOvertakenAndKilled(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -9,6 +9,7 @@ import (
 // What is published goes when it is old, what failed is published when the
 // stream takes it by now, and events still come.
 func TestHousekeepingBesidePublishing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`delete from events`) // which would be old enough, and is removed first

@@ -12,6 +12,7 @@ import (
 // relay does not start, and one that runs ends, each time with the table, the role and the
 // remedy; so do the commands.
 func TestRowLevelSecurity(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const remedy = `ALTER ROLE "relay" BYPASSRLS`
 	policies := map[string]string{
@@ -56,6 +57,7 @@ func TestRowLevelSecurityBypassed(t *testing.T) {
 // default. The relay's own tables are among them. It starts, runs on when such a
 // publication is made, heals, and goes.
 func TestPublicationOfAllTables(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, of := range map[string]string{"all tables": "all tables", "a schema": "tables in schema public"} {
 		t.Run(name, func(t *testing.T) {

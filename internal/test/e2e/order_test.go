@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/testenv"
 )
 
 // numbered is an outbox of an application's own, whose ids are of that type.
@@ -38,6 +40,7 @@ func backwards(ids []string) []string {
 // ids' own type has it, and not as their text would: those from before the slot, those
 // that a lost slot has not brought, what is retried in one request, and what is replayed.
 func TestRowsComeInTheOrderOfTheirIDs(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for kind, ids := range idKinds {
 		setup := func(t *testing.T) owned {

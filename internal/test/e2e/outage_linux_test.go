@@ -82,6 +82,8 @@ func (b *bundle) walsender() int {
 // A stream that is full takes nothing for as long as it is. It is asked more and
 // more rarely, and told of once; the probe for readiness says so.
 func TestStreamFull(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	config := jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, MaxMsgs: 10, Discard: jetstream.DiscardNew}

@@ -78,6 +78,7 @@ func TestOldPartitionIsDroppedUnderLoad(t *testing.T) {
 // While pg_dump has the outbox locked, no partition can be dropped: the expired ones aren't read again and again for that,
 // during which nothing would be recorded.
 func TestPartitionExpiresWhileTheTableIsInUse(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	b.exec(`create table old partition of events for values from ('2024-01-01') to ('2024-02-01')`)
@@ -109,6 +110,7 @@ func TestPartitionExpiresWhileTheTableIsInUse(t *testing.T) {
 // they are reported. What is inserted into it then is published as ever, and a partition
 // that was made empty is nothing to report.
 func TestTableIsAttachedWithPendingRows(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	r := b.streaming()
@@ -160,6 +162,7 @@ func TestOldPartitionIsLocked(t *testing.T) {
 // What is inserted into an unlogged partition writes no WAL. The relay stops, and publishes it once the partition is
 // logged, whether that was noticed by a running relay or at a start.
 func TestPartitionIsUnlogged(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	r := b.streaming()

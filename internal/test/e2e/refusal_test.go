@@ -56,6 +56,7 @@ func trigger(do, when string) string {
 // marked, the log says what Postgres says, and the outcome is written as soon as it can be.
 // After a crash, and after a lost slot, nothing is published again.
 func TestOutcomeThatPostgresRefuses(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, o := range obstacles {
 		t.Run(name, func(t *testing.T) {
@@ -103,6 +104,7 @@ func unobstruct(create string) string {
 // Where Postgres refuses every outcome, the relay publishes all the same, and Postgres is
 // not flooded with statements that fail.
 func TestEveryOutcomeIsRefused(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create function obstruct() returns trigger as $$ begin raise exception 'none'; end $$ language plpgsql;
@@ -161,6 +163,7 @@ func TestForeignKeyHoldsARow(t *testing.T) {
 
 // Retention skips a row that Postgres keeps from being removed.
 func TestForeignKeyHoldsAnOldRow(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table orders (id int generated always as identity primary key, event text references events (id))`)

@@ -236,6 +236,7 @@ func TestSecretIsNotDecoded(t *testing.T) {
 
 // A heal leaves rows to the slot that this brings by a request: not to one without proof.
 func TestHealBelievesNoForgedRequest(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()

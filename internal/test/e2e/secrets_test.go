@@ -95,6 +95,8 @@ func (w *watched) requireServesNone(r *testenv.Relay) {
 // Secrets are in no log line at debug level, in no answer of the HTTP server, in
 // no output of a command, and not on the command line.
 func TestSecretsAreHidden(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
 	t.Parallel()
 	w := setupWatched(t)
 	r := testenv.StartRelay(t, w.with())
@@ -120,6 +122,7 @@ func TestSecretsAreHidden(t *testing.T) {
 
 // Nor are they in an error.
 func TestErrorsHideSecrets(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	w := setupWatched(t)
 	right := w.env["OUTBOX_POSTGRES_URL"]

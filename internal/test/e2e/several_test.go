@@ -99,6 +99,7 @@ func (b *tenants) publish(n int) (names []string) {
 
 // Events of all tables come in the order of their commits, from one slot, also when the relay was killed.
 func TestSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -157,6 +158,7 @@ func TestSameIDInTwoTables(t *testing.T) {
 // A relay of one table becomes one of several while events come, and another table joins while it streams. Nothing is lost, and
 // nothing repeated.
 func TestTableJoins(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow, "TABLE=public.events")
@@ -359,6 +361,7 @@ func TestTenantTakesRightsAway(t *testing.T) {
 // One tenant's table that the relay may not read or write, or whose rows are hidden from it, stops no other: not at a start either,
 // nor while another table joins. Once the relay may, nothing is missing, and nothing is published twice.
 func TestTenantWithoutRightsOverStarts(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 3)
 	r := b.streaming(noWindow)

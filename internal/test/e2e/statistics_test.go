@@ -9,6 +9,7 @@ import (
 // An outbox that was analyzed while it was empty, as one whose rows are deleted often
 // is: outcomes are recorded all the same, however many come then.
 func TestAnalyzedWhileEmpty(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t) // which can be empty
 	b.exec(`alter table events set (autovacuum_enabled = off)`)

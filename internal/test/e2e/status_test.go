@@ -22,6 +22,7 @@ func (b *bundle) status(env map[string]string) string {
 
 // While publishing is interrupted, status says so: the relay that runs here knows.
 func TestStatusAsksTheRelay(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.serveMetrics()

@@ -50,6 +50,7 @@ func (b *bundle) requireSecure(address string) {
 }
 
 func TestPostgresByTLS(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	a, stranger := testenv.NewAuthority(t), testenv.NewAuthority(t)
@@ -97,6 +98,7 @@ func TestPostgresByTLS(t *testing.T) {
 // channel_binding=require proves that nobody is in between who has a
 // certificate that the relay trusts: the password's proof names the server's.
 func TestChannelBinding(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, passwordPostgres(t, "some-secret"), testenv.NATSOptions{})
 	a := testenv.NewAuthority(t)
@@ -113,6 +115,7 @@ func TestChannelBinding(t *testing.T) {
 
 // A server that is to be the primary, and is not yet, is waited for.
 func TestReadOnlyServerByTLSIsWaitedFor(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	a := testenv.NewAuthority(t)

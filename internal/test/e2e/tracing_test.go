@@ -124,6 +124,7 @@ const (
 // One span an event whose row has a traceparent that is sampled: a child of it,
 // from the commit to the ack. The message's own traceparent is the row's.
 func TestTracing(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	receiver := newReceiver(t, nil)
@@ -183,6 +184,7 @@ func TestTracing(t *testing.T) {
 // A collector that takes spans and never answers holds up neither the events nor
 // the end of the relay.
 func TestTracingNeverBlocks(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	answer := make(chan struct{})
@@ -202,6 +204,7 @@ func TestTracingNeverBlocks(t *testing.T) {
 
 // Off by default, and by the standard ways; what the relay can't do is a fault.
 func TestTracingVariables(t *testing.T) {
+	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
 	receiver := newReceiver(t, nil)

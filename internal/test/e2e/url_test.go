@@ -96,6 +96,7 @@ func TestParametersOfTheURLThatAreRefused(t *testing.T) {
 
 // One cause has one remedy, whoever connects.
 func TestRemediesOfConnectingAreTheSame(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, passwordPostgres(t, "right"), testenv.NATSOptions{})
 	u, err := url.Parse(b.url)

@@ -145,6 +145,7 @@ func TestWalsenderHearsFromTheRelay(t *testing.T) {
 // A walsender that ends while nothing is read, since NATS is down, is noticed: the relay
 // says why the session ended, and holds the slot again.
 func TestWalsenderEndsWhileNATSIsDown(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
