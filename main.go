@@ -8,4 +8,4 @@ import "outbox-relay/internal/cli"
 // without a checkout, so Go knows neither there.
 var version, commit string
 
-func main() { cli.Main(version, commit) }
+func main() { cli.Main(cli.Build{Version: version, Commit: commit}) }

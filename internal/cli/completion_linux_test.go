@@ -16,7 +16,7 @@ func TestCompletion(t *testing.T) {
 	for shell, start := range map[string]string{"bash": "bash --norc --noprofile -i", "zsh": "zsh -f -i", "fish": "fish --no-config -i"} {
 		t.Run(shell, func(t *testing.T) {
 			testenv.Program(t, shell)
-			script, _ := completion(shell)
+			script := captureOutput(t, "completion", shell)
 			file := filepath.Join(t.TempDir(), "completion")
 			if err := os.WriteFile(file, []byte(script), 0o600); err != nil {
 				t.Fatal(err)
@@ -45,7 +45,7 @@ func TestCompletion(t *testing.T) {
 func TestManual(t *testing.T) {
 	program := testenv.Program(t, "mandoc")
 	cmd := exec.CommandContext(t.Context(), program, "-T", "lint", "-W", "error")
-	cmd.Stdin = strings.NewReader(manual())
+	cmd.Stdin = strings.NewReader(captureOutput(t, "help", "--man"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

@@ -1,57 +1,53 @@
 package cli
 
 import (
+	"cmp"
 	"fmt"
 	"runtime"
 	"runtime/debug"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"github.com/spf13/cobra"
 )
 
-// version and commit are set by the linker (-X main.version) in releases and images. An image is built
-// without a checkout, so Go knows neither there.
-var version, commit string
-
-// buildVersion returns the release, or otherwise what Go recorded of the checkout that it built.
-func buildVersion() string {
-	if version != "" {
-		return version
+func newVersionCommand(build Build, std streams) *cobra.Command {
+	return &cobra.Command{
+		Use:                "version",
+		Short:              "show version, commit and Go version",
+		DisableFlagParsing: true, // it ignores all arguments
+		RunE: func(*cobra.Command, []string) error {
+			return std.printResult(fmt.Sprintf("outbox-relay %s\ncommit %s\n%s %s/%s\n",
+				build.Version, build.Commit, runtime.Version(), runtime.GOOS, runtime.GOARCH))
+		},
 	}
-	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
-		return info.Main.Version
-	}
-	return "development"
 }
 
-// buildCommit returns the commit, marked where the checkout had uncommitted changes.
-func buildCommit() string {
-	if commit != "" {
-		return commit
-	}
-	settings := map[string]string{"vcs.revision": "unknown"}
+// Build identifies the binary. A field is empty unless the linker set it.
+type Build struct{ Version, Commit string }
+
+// withDefaults fills the empty fields from Go's record of the checkout that it built.
+func (b Build) withDefaults() Build {
+	var version string
+	settings := map[string]string{}
 	if info, ok := debug.ReadBuildInfo(); ok {
+		version = info.Main.Version
 		for _, s := range info.Settings {
 			settings[s.Key] = s.Value
 		}
 	}
+	commit := cmp.Or(settings["vcs.revision"], "unknown")
 	if settings["vcs.modified"] == "true" {
-		return settings["vcs.revision"] + " with changes"
+		commit += " with changes"
 	}
-	return settings["vcs.revision"]
+	return Build{Version: cmp.Or(b.Version, version, "development"), Commit: cmp.Or(b.Commit, commit)}
 }
 
-// versionText is what `outbox-relay version` prints.
-func versionText() string {
-	return fmt.Sprintf("outbox-relay %s\ncommit %s\n%s %s/%s\n",
-		buildVersion(), buildCommit(), runtime.Version(), runtime.GOOS, runtime.GOARCH)
-}
-
-// buildInfo returns the metric outbox_relay_build_info. Its value is always 1; the labels carry the
+// newBuildMetric returns the metric outbox_relay_build_info. Its value is always 1; the labels carry the
 // versions, so that a query can join them to other metrics.
-func buildInfo() prometheus.Collector {
+func newBuildMetric(build Build) prometheus.Collector {
 	info := prometheus.NewGauge(prometheus.GaugeOpts{
 		Namespace: "outbox_relay", Name: "build_info", Help: "Always 1; the labels have the version of the relay and of Go.",
-		ConstLabels: prometheus.Labels{"version": buildVersion(), "goversion": runtime.Version()},
+		ConstLabels: prometheus.Labels{"version": build.Version, "goversion": runtime.Version()},
 	})
 	info.Set(1)
 	return info

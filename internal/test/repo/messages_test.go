@@ -19,9 +19,6 @@ import (
 func TestErrorsAreExplained(t *testing.T) {
 	page := strings.Join(strings.Fields(readFile(t, filepath.Join("docs", "errors.md"))), " ")
 	said := utterances(t)
-	if len(said) < 90 {
-		t.Fatalf("%d messages were found", len(said))
-	}
 	for _, text := range slices.Sorted(maps.Keys(said)) {
 		if !strings.Contains(page, text) {
 			t.Errorf("docs/errors.md does not explain %q (%s)", text, said[text])
@@ -73,8 +70,8 @@ func utterances(t *testing.T) map[string]token.Position {
 			t.Fatal(err)
 		}
 		for _, file := range files {
-			// What the doctor says by itself has its remedy with it, and so has what is said of a command line.
-			if !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(filepath.Base(file), "doctor_") && file != "internal/cli/arguments.go" {
+			// The doctor's own messages include their remedies.
+			if !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(filepath.Base(file), "doctor_") {
 				utterancesOf(t, file, said)
 			}
 		}

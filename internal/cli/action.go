@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/progress"
+	"outbox-relay/ops"
+	"outbox-relay/relay"
+	"outbox-relay/replication"
+)
+
+// action is the work of a command. It ends early when ctx does.
+type action func(ctx context.Context, cfg config.Config) error
+
+// runWithConfig loads the configuration, and runs the action until it ends or a signal stops it.
+func runWithConfig(do action) error {
+	cfg, err := loadConfig(false)
+	if err != nil {
+		return err
+	}
+	return runUntilSignal(cfg, do)
+}
+
+// loadConfig reads the environment. An offline command needs no URL of Postgres.
+func loadConfig(offline bool) (config.Config, error) {
+	cfg, err := config.Load(offline)
+	if err != nil {
+		return cfg, exitError{exitUsage, "outbox-relay: configuration errors:\n" + err.Error()}
+	}
+	return cfg, nil
+}
+
+// runUntilSignal runs the action, and stops it at SIGTERM or SIGINT.
+func runUntilSignal(cfg config.Config, do action) error {
+	// The second signal has a meaning of its own (see obey), and signal.Notify drops signals that don't fit.
+	signals := make(chan os.Signal, 2)
+	signal.Notify(signals, syscall.SIGTERM, os.Interrupt)
+	defer signal.Stop(signals)
+	return obey(signals, cfg.Relay.Grace, func(ctx context.Context) error { return do(ctx, cfg) })
+}
+
+// printResult writes text to standard output.
+func (s streams) printResult(text string) error {
+	_, err := io.WriteString(s.out, text)
+	return err
+}
+
+// newAdmin configures the operator's commands. They create no stream, so the sink's configuration
+// needs no identity of the Postgres cluster.
+func newAdmin(cfg config.Config, std streams) ops.Admin {
+	return ops.Admin{
+		Postgres: cfg.Relay.Postgres, Table: cfg.Relay.Table, Sink: cfg.Relay.Sink(replication.System{}), HTTP: cfg.HTTP.Addr,
+		In: std.in, Out: std.out, Err: std.err,
+	}
+}
+
+// openTerminal returns the writer for the log and, if out is a terminal, a function that shows a progress bar
+// below the log there. If it is not a terminal, bars is nil.
+func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total int) relay.Bar) {
+	t := progress.Open(out)
+	if t == nil {
+		return out, nil
+	}
+	return t, func(title string, total int) relay.Bar { return t.Bar(title, total) }
+}
+
+func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
+	options := &slog.HandlerOptions{Level: cfg.Level}
+	if cfg.JSON {
+		return slog.New(slog.NewJSONHandler(w, options))
+	}
+	return slog.New(slog.NewTextHandler(w, options))
+}

@@ -1,0 +1,33 @@
+package cli
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/ops"
+)
+
+func newAdoptCommand(std streams) *cobra.Command {
+	adopt := ops.Adopt{In: std.in, Out: std.out, Err: std.err}
+	cmd := &cobra.Command{
+		Use: "adopt",
+		Short: "continue in the existing stream after a move: rows restored in another\n" +
+			"Postgres cluster, or a stream that was renamed or copied",
+		Args: rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				adopt.Config, adopt.Log = cfg.Relay, newLogger(cfg.Log, std.err)
+				return adopt.Run(ctx)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.BoolVar(&adopt.DryRun, "dry-run", false, "only show what it finds and would do")
+	flags.DurationVar(&adopt.Wait, "wait", time.Minute, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
+	flags.BoolVar(&adopt.IDsKept, "ids-kept", false, "the restored rows have their old ids: don't check that")
+	flags.BoolVar(&adopt.Yes, "yes", false, "do not ask")
+	return cmd
+}

@@ -1,0 +1,99 @@
+package cli
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/pflag"
+)
+
+// A command line that is wrong is answered in one line, and a command explains itself.
+func TestCommandLine(t *testing.T) {
+	for line, want := range map[string]struct {
+		code     int
+		out, err string
+	}{
+		"stauts":               {2, "", "unknown command \"stauts\" (did you mean status?): see `outbox-relay help`\n"},
+		"publish":              {2, "", "unknown command \"publish\": see `outbox-relay help`\n"},
+		"retry":                {2, "", "pass either ids or --all: see `outbox-relay retry --help`\n"},
+		"retry --help":         {0, "--all", ""},
+		"migrate -h":           {0, "--grant-relay ROLE", ""},
+		"park --help":          {0, "--gone", ""},
+		"run --help":           {0, "outbox-relay run", ""},
+		"migrate --print":      {0, "create publication", ""}, // without a database, or its URL
+		"completion --help":    {0, "bash, zsh or fish", ""},
+		"completion tcsh":      {2, "", "pass bash, zsh or fish: source <(outbox-relay completion bash)\n"},
+		"replay --all --yes=":  {2, "", "see `outbox-relay replay --help`\n"}, // an empty variable is no consent
+		"replay --id":          {2, "", "see `outbox-relay replay --help`\n"},
+		"park -x":              {2, "", "pass an id and optionally a reason: see `outbox-relay park --help`\n"},
+		"status help":          {2, "", "unknown argument \"help\": see `outbox-relay status --help`\n"},
+		"status -help":         {0, "--json", ""},
+		"help drop":            {0, "remove a relay for good", ""},
+		"help drp":             {2, "", "unknown command \"drp\" (did you mean drop?): see `outbox-relay help`\n"},
+		"replay --help --json": {0, "--aggregate-type T", ""},
+	} {
+		var out, err bytes.Buffer
+		code := runCommandLine(Build{}, strings.Fields(line), streams{out: &out, err: &err})
+		if code != want.code || !strings.Contains(out.String(), want.out) || !strings.HasSuffix(err.String(), want.err) || strings.Count(err.String(), "\n") > 1 {
+			t.Errorf("%s ends with %d:\n%s%s", line, code, out.String(), err.String())
+		}
+		if strings.Contains(out.String(), "healthcheck") {
+			t.Errorf("%s shows other commands:\n%s", line, out.String())
+		}
+	}
+}
+
+// Flags and arguments reach a command unchanged, in every released spelling.
+func TestReleasedSpellings(t *testing.T) {
+	for _, c := range []struct {
+		args, ids, operands []string
+		all                 bool
+	}{
+		{args: []string{"-all"}, all: true},
+		{args: []string{"--all=true"}, all: true},
+		{args: []string{"--all", "-all=0"}},
+		{args: []string{"a,b", "-all", " c d", "", "help", "-"}, all: true, operands: []string{"a,b", " c d", "", "help", "-"}},
+		{args: []string{"--", "-a", "--", "--", "--all", "--"}, all: true, operands: []string{"-a", "--"}},
+		{args: []string{"-id", "a,b", "--id=", "-id=c=d", "--id", ""}, ids: []string{"a,b", "", "c=d", ""}},
+		{args: []string{"--id", "-all", "--id", "--", "--id", "-h"}, ids: []string{"-all", "--", "-h"}},
+	} {
+		flags := newReplayCommand(streams{}).Flags()
+		if err := flags.Parse(normalizeFlags(flags, c.args)); err != nil {
+			t.Fatalf("%q: %v", c.args, err)
+		}
+		ids, all := flags.Lookup("id").Value.(pflag.SliceValue).GetSlice(), flags.Lookup("all").Value.String() == "true"
+		if !slices.Equal(ids, c.ids) || !slices.Equal(flags.Args(), c.operands) || all != c.all {
+			t.Errorf("%q gives ids %q, arguments %q and --all=%t", c.args, ids, flags.Args(), all)
+		}
+	}
+}
+
+// The words of a reason are not flags, so park gets as far as reading the configuration.
+func TestParkReasonWithHyphens(t *testing.T) {
+	t.Setenv("OUTBOX_LOG_LEVEL", "invalid")
+	var out bytes.Buffer
+	runCommandLine(Build{}, []string{"park", "--gone", "help", "-h", "--why"}, streams{out: &out, err: &out})
+	if !strings.Contains(out.String(), "configuration errors") {
+		t.Error(out.String())
+	}
+}
+
+func TestVersion(t *testing.T) {
+	for _, spelling := range []string{"version", "-v", "-version", "--version"} {
+		if out := captureOutput(t, spelling); !strings.HasPrefix(out, "outbox-relay v1.2.3\ncommit abc\n") {
+			t.Errorf("%s prints %q", spelling, out)
+		}
+	}
+}
+
+// captureOutput returns the standard output of a command that must succeed.
+func captureOutput(t *testing.T, args ...string) string {
+	t.Helper()
+	var out, err bytes.Buffer
+	if code := runCommandLine(Build{Version: "v1.2.3", Commit: "abc"}.withDefaults(), args, streams{out: &out, err: &err}); code != exitOK {
+		t.Fatalf("%q exits with %d: %s", args, code, &err)
+	}
+	return out.String()
+}

@@ -1,0 +1,27 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/ops"
+)
+
+func newDoctorCommand(std streams) *cobra.Command {
+	var asJSON bool
+	cmd := &cobra.Command{
+		Use: "doctor",
+		Short: "check Postgres and NATS, before and after going live, and show how to fix\n" +
+			"each problem; it changes nothing; exit code 1 if there is a fault",
+		Args: rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				return ops.Doctor{Config: cfg.Relay, Migrate: migrationTarget(cfg.Relay.Table), Out: std.out}.Run(ctx, asJSON)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}

@@ -1,0 +1,24 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/ops"
+)
+
+// newHealthcheckCommand serves images that have no shell and no HTTP client.
+func newHealthcheckCommand() *cobra.Command {
+	return &cobra.Command{
+		Use:   "healthcheck",
+		Short: "ask the relay on this machine whether it is healthy",
+		Args:  rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				return ops.Healthcheck(ctx, cfg.HTTP.Addr)
+			})
+		},
+	}
+}

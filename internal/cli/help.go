@@ -1,0 +1,84 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"outbox-relay/internal/config"
+)
+
+func newHelpCommand(build Build, std streams) *cobra.Command {
+	var asManual bool
+	cmd := &cobra.Command{
+		Use:   "help [COMMAND]",
+		Short: "show this and all variables of the configuration, or one command",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			root := cmd.Root()
+			if asManual {
+				return std.printResult(formatManual(root, build))
+			}
+			if len(args) == 0 {
+				return std.printResult(fmt.Sprintf("%s %s.\n\n%s\n%s", root.Name(), root.Short, formatCommands(root.Commands()...), config.Usage()))
+			}
+			topic, err := findCommand(root, args[0])
+			if err != nil {
+				return err
+			}
+			return topic.Help()
+		},
+	}
+	cmd.Flags().BoolVar(&asManual, "man", false, "as a manual page: outbox-relay help --man | man -l -")
+	return cmd
+}
+
+const exitCodesHelp = "0 success, 1 failure, 2 invalid configuration or command line.\n"
+
+// formatCommandHelp returns the help of one command.
+func formatCommandHelp(cmd *cobra.Command) string {
+	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help\n"
+}
+
+// formatCommands lists commands and their flags in two columns.
+func formatCommands(commands ...*cobra.Command) string {
+	const commandWidth, flagWidth = 32, 34
+	var b strings.Builder
+	writeRow := func(width int, term, description string) {
+		for line := range strings.SplitSeq(description, "\n") {
+			fmt.Fprintf(&b, "%-*s %s\n", width, term, line)
+			term = ""
+		}
+	}
+	for _, cmd := range commands {
+		writeRow(commandWidth, "  outbox-relay "+cmd.Use, cmd.Short)
+		for _, flag := range listFlags(cmd) {
+			placeholder, usage := pflag.UnquoteUsage(flag)
+			writeRow(flagWidth, "      --"+flag.Name+" "+placeholder, usage)
+		}
+	}
+	return b.String()
+}
+
+// listFlags returns a command's flags in the order of their declaration, without cobra's --help.
+func listFlags(cmd *cobra.Command) []*pflag.Flag {
+	var flags []*pflag.Flag
+	cmd.Flags().SortFlags = false
+	cmd.Flags().VisitAll(func(flag *pflag.Flag) {
+		if flag.Name != "help" {
+			flags = append(flags, flag)
+		}
+	})
+	return flags
+}
+
+// formatManual returns the manual page, in the language of man(7).
+func formatManual(root *cobra.Command, build Build) string {
+	escape := strings.NewReplacer(`\`, `\e`, "-", `\-`, "\n.", "\n\\&.", "\n'", "\n\\&'").Replace
+	return ".TH OUTBOX\\-RELAY 1 \"\" \"outbox\\-relay " + escape(build.Version) + "\"\n" +
+		".SH NAME\noutbox\\-relay \\- " + escape(root.Short) +
+		"\n.SH COMMANDS\n.nf\n" + escape(formatCommands(root.Commands()...)) +
+		".fi\n.SH ENVIRONMENT\n.nf\n" + escape(config.Usage()) +
+		".fi\n.SH EXIT STATUS\n" + exitCodesHelp
+}

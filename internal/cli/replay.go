@@ -1,0 +1,54 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/ops"
+)
+
+// newReplayCommand only reads the flags. ops.Admin.Replay checks which of them make sense together.
+func newReplayCommand(std streams) *cobra.Command {
+	var replay ops.Replay
+	cmd := &cobra.Command{
+		Use:   "replay",
+		Short: "republish rows that are still in the table",
+		Args:  rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				return newAdmin(cfg, std).Replay(ctx, replay)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.Func("from", "only rows created at or after `TIME`: RFC 3339, or a date in UTC", parseTimeInto(&replay.From))
+	flags.Func("to", "only rows created before `TIME`", parseTimeInto(&replay.To))
+	flags.StringVar(&replay.AggregateType, "aggregate-type", "", "only the aggregate type `T`")
+	flags.StringVar(&replay.EventType, "event-type", "", "only the event type `T`")
+	flags.StringArrayVar(&replay.IDs, "id", nil, "only the row with this `ID`; can be repeated")
+	flags.StringVar(&replay.Of, "table", "", "rows of the table `NAME`, if the relay has several; default: the first one")
+	flags.BoolVar(&replay.All, "all", false, "every row, instead of the filters above")
+	flags.StringVar(&replay.Run, "run", "", "continue a replay: the same `NAME` gives a message the same id")
+	flags.StringVar(&replay.After, "after", "", "continue after the row with this `ID`")
+	flags.BoolVar(&replay.DryRun, "dry-run", false, "only show what would be republished")
+	flags.BoolVar(&replay.Yes, "yes", false, "do not ask")
+	return cmd
+}
+
+// parseTimeInto returns a parser that sets t from a time in RFC 3339, or from a date, which means midnight
+// in UTC.
+func parseTimeInto(t *time.Time) func(string) error {
+	return func(text string) (err error) {
+		if *t, err = time.Parse(time.RFC3339, text); err == nil {
+			return nil
+		}
+		if *t, err = time.Parse(time.DateOnly, text); err != nil {
+			return errors.New("unknown format: expected a time such as 2026-11-24T15:30:00Z, or a date")
+		}
+		return nil
+	}
+}

@@ -1,0 +1,31 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+)
+
+func newRetryCommand(std streams) *cobra.Command {
+	var all bool
+	cmd := &cobra.Command{
+		Use:   "retry ID…",
+		Short: "retry failed rows, after you fix the cause",
+		RunE: func(cmd *cobra.Command, ids []string) error {
+			// A script whose list of ids is empty must not retry every row.
+			if all == (len(ids) > 0) {
+				return newUsageError(cmd, "pass either ids or --all")
+			}
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				if all {
+					return newAdmin(cfg, std).RetryEvery(ctx)
+				}
+				return newAdmin(cfg, std).RetryRows(ctx, ids)
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&all, "all", false, "retry all failed rows; pass no ids")
+	return cmd
+}

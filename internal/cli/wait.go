@@ -1,0 +1,22 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+)
+
+func newWaitCommand(std streams) *cobra.Command {
+	return &cobra.Command{
+		Use:   "wait",
+		Short: "wait until every event committed so far is published or parked",
+		Args:  rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				return newAdmin(cfg, std).Wait(ctx)
+			})
+		},
+	}
+}
