@@ -124,14 +124,13 @@ func (m *Metrics) stored(s window.Stored, c *typeCounters) {
 }
 
 // latencies reads the histogram of the times from commit to ack. The last limit is infinite.
-func (m *Metrics) latencies() []Latency {
+func (m *Metrics) latencies() (all []Latency, sumSeconds float64) {
 	var read dto.Metric
 	_ = m.commitSeconds.Write(&read) // it fails only for labels that are not UTF-8
-	var all []Latency
 	for _, b := range read.GetHistogram().GetBucket() {
 		all = append(all, Latency{b.GetUpperBound(), b.GetCumulativeCount()})
 	}
-	return append(all, Latency{math.Inf(1), read.GetHistogram().GetSampleCount()})
+	return append(all, Latency{math.Inf(1), read.GetHistogram().GetSampleCount()}), read.GetHistogram().GetSampleSum()
 }
 
 // parked counts an event that can't be published.

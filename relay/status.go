@@ -50,6 +50,7 @@ type Status struct {
 type Totals struct {
 	Published, Bytes, Parked, Recorded uint64
 	Latencies                          []Latency // of events of the slot, by rising limits
+	LatencySum                         float64   // seconds from commit to ack, summed over the events of Latencies
 }
 
 // Latency says how many events were acknowledged at most so many seconds after their commit.
@@ -142,10 +143,10 @@ func (r *Relay) Status() Status {
 	phase, m := r.phase.Load(), &r.report.metrics.totals
 	s := Status{At: time.Now(), State: phase.state,
 		Restart: !r.past.unclean.Load() || r.recorded(), Postgres: r.reached.Load(),
-		Totals: Totals{Published: m.published.Load(), Bytes: m.bytes.Load(), Parked: m.parked.Load(), Recorded: m.recorded.Load(),
-			Latencies: r.report.metrics.latencies()},
+		Totals:   Totals{Published: m.published.Load(), Bytes: m.bytes.Load(), Parked: m.parked.Load(), Recorded: m.recorded.Load()},
 		Backfill: Backfill{Rows: int(m.backfill.Load()), Left: int(m.backfillLeft.Load())},
 	}
+	s.Totals.Latencies, s.Totals.LatencySum = r.report.metrics.latencies()
 	if l := r.vitals.last.Load(); l != nil && time.Since(l.at) < lookValid {
 		s.Slot = l.slot
 	}
