@@ -3,7 +3,6 @@ package e2e
 import (
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 
@@ -113,13 +112,7 @@ func TestReleasesByTurns(t *testing.T) {
 	t.Parallel()
 	releases := []string{testenv.RelayBinary(t), testenv.RelayBinary(t)} // the newer, the older
 	if from := os.Getenv("UPGRADE_FROM"); from != "" {
-		dir := t.TempDir()
-		build := exec.CommandContext(t.Context(), "sh", "-ec", `git archive "$0" | tar x -C "$1"; cd "$1"; go build -o older .`, from, dir)
-		build.Dir = "../../.."
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Fatalf("build %s: %v\n%s", from, err, out)
-		}
-		releases[1] = filepath.Join(dir, "older")
+		releases[1] = testenv.ReleaseBinary(t, from)
 	}
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	requireEnd(t, testenv.StartBinary(t, releases[1], b.with(), "migrate"), 0)
@@ -144,4 +137,149 @@ func TestReleasesByTurns(t *testing.T) {
 	w.stop()
 	b.requireStream(o.committed())
 	requireLeaves(t, r)
+}
+
+// A database that a release has used is upgraded, rolled back and upgraded again. Each relay inherits
+// unfinished work, and the stream gets each event once, in order.
+func TestUpgradeFromReleases(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, release := range testenv.Releases {
+		t.Run(release.Commit+" runs during migrate", func(t *testing.T) {
+			u, old := useRelease(t, release)
+			u.migrateUnderLoad()
+			u.requireDelivered()
+			requireLeaves(t, old)
+			u.leaveUnreadWork()
+			u.upgradeAndRollBack()
+		})
+		t.Run(release.Commit+" crashed before migrate", func(t *testing.T) {
+			u, old := useRelease(t, release)
+			u.crashBeforeRecording(old)
+			u.leaveUnreadWork()
+			before := u.dumpRows()
+			requireEnd(t, u.startMigrate(), 0)
+			if after := u.dumpRows(); after != before {
+				t.Fatalf("migrate changed the rows from\n%s\nto\n%s", before, after)
+			}
+			u.upgradeAndRollBack()
+		})
+	}
+}
+
+const (
+	signedRequestsSchema = 8  // the migration that signs retries and replays
+	emitSchema           = 10 // the migration that adds outbox_emit
+)
+
+// upgrade is a database that an earlier release has created, with the outcomes that its events must have.
+type upgrade struct {
+	b         *bundle
+	release   testenv.Release
+	oldBinary string
+	published []string // the ids that the stream must hold, in order
+	parked    []string // the ids of the rows that must stay failed
+}
+
+// useRelease installs a release with its own roles.sql, and returns its relay after that has published
+// and parked events.
+func useRelease(t *testing.T, release testenv.Release) (*upgrade, *testenv.Relay) {
+	// Roles belong to the whole cluster, so the release gets its own.
+	cluster := testenv.OwnPostgres(t, nil)
+	// The database is empty, since 86ddae5 can't start next to a publication of all tables.
+	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
+	u := &upgrade{b: b, release: release, oldBinary: testenv.ReleaseBinary(t, release.Commit)}
+	requireEnd(t, testenv.StartBinary(t, u.oldBinary, b.with(), "migrate"), 0)
+	roles, err := os.ReadFile(filepath.Join(testenv.ReleaseSource(t, release.Commit), "deploy", "postgres", "roles.sql"))
+	b.must(err)
+	b.exec(string(roles))
+	old := u.startOldRelay()
+	u.writeEvents()
+	u.parked = b.reject(4)
+	u.requireDelivered()
+	b.fix()
+	return u, old
+}
+
+func (u *upgrade) startOldRelay() *testenv.Relay {
+	old := testenv.StartBinary(u.b, u.oldBinary, u.b.asRelay(u.b.with(noWindow)))
+	old.WaitLog("msg=streaming")
+	return old
+}
+
+func (u *upgrade) startMigrate() *testenv.Process {
+	return testenv.StartRelay(u.b, u.b.with(), "migrate", "--grant-relay", testenv.RelayName)
+}
+
+// writeEvents inserts rows, and emits an event if the release can.
+func (u *upgrade) writeEvents() {
+	u.published = append(u.published, u.b.insert(5)...)
+	if u.release.Schema >= emitSchema {
+		u.published = append(u.published, u.b.text(`select outbox_emit('order', 'emitted', '{}'::text)`))
+	}
+}
+
+// migrateUnderLoad writes events during migrate, and after it.
+func (u *upgrade) migrateUnderLoad() {
+	migrate := u.startMigrate()
+	testenv.Eventually(u.b, "migrate to end", func() bool {
+		u.writeEvents()
+		return !migrate.Running()
+	})
+	requireEnd(u.b, migrate, 0)
+	u.writeEvents()
+}
+
+// crashBeforeRecording kills the relay while the stream holds events whose rows are still pending.
+func (u *upgrade) crashBeforeRecording(relay *testenv.Relay) {
+	unlock := u.b.barred("outbox_relay_checkpoints")
+	u.writeEvents()
+	u.b.requireStream(u.published)
+	relay.Kill()
+	// A statement that waits for the lock would otherwise outlive the relay, and record the events.
+	u.b.exec(`select pg_terminate_backend(pid, 10000) from pg_stat_activity where usename = $1`, testenv.RelayName)
+	unlock()
+	if u.b.count(`select count(*) from events where status = 'pending'`) == 0 {
+		u.b.Fatal("the relay recorded its events before the crash")
+	}
+}
+
+// leaveUnreadWork puts events and a retry into the WAL while no relay runs.
+func (u *upgrade) leaveUnreadWork() {
+	u.writeEvents()
+	u.b.exec(`select outbox_retry($1)`, u.parked[0])
+	u.published, u.parked = append(u.published, u.parked[0]), u.parked[1:]
+	u.writeEvents()
+}
+
+// upgradeAndRollBack runs the new relay, the old one, and the new one again on the migrated database.
+func (u *upgrade) upgradeAndRollBack() {
+	drain := func(relay *testenv.Relay) {
+		u.writeEvents()
+		u.requireDelivered()
+		requireLeaves(u.b, relay)
+	}
+	drain(u.b.streaming(noWindow))
+	if u.release.Schema >= signedRequestsSchema {
+		u.leaveUnreadWork()
+	} else {
+		u.writeEvents() // such a release ignores signed retries, as the changelog warns
+	}
+	drain(u.startOldRelay())
+	u.leaveUnreadWork()
+	drain(u.b.streaming(noWindow))
+}
+
+// requireDelivered waits until the stream and the rows show the expected outcome of each event.
+func (u *upgrade) requireDelivered() {
+	u.b.Helper()
+	u.b.requireStatus("failed", u.parked)
+	testenv.Eventually(u.b, "all other rows to be published", func() bool {
+		return u.b.count(`select count(*) from events where status <> 'published'`) == len(u.parked)
+	})
+	u.b.requireStream(u.published)
+}
+
+func (u *upgrade) dumpRows() string {
+	return u.b.text(`select string_agg(events::text, e'\n' order by id) from events`)
 }

@@ -1,0 +1,67 @@
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"outbox-relay/internal/testenv/cache"
+	"outbox-relay/internal/testenv/gotool"
+)
+
+// Release is an earlier release that this checkout must stay compatible with.
+type Release struct {
+	Commit string
+	Schema int // the number of its last migration
+}
+
+// Releases lists the releases, oldest first.
+var Releases = []Release{{Commit: "86ddae5", Schema: 3}, {Commit: "5f09a50", Schema: 11}}
+
+// ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
+// cached across runs, and must not be changed. It places the test in the last tier.
+func ReleaseSource(tb testing.TB, revision string) string {
+	tb.Helper()
+	git, tar := Program(tb, "git"), Program(tb, "tar")
+	root, err := moduleRoot()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	out, err := exec.CommandContext(tb.Context(), git, "-C", root, "rev-parse", "--verify", revision+"^{commit}").CombinedOutput()
+	if err != nil {
+		tb.Fatalf("find release %s: %v: this test needs a clone with the whole history\n%s", revision, err, out)
+	}
+	commit := strings.TrimSpace(string(out))
+	folder, err := cache.Folder(tb.Context(), "release-"+commit, func(work, _ string) (string, error) {
+		archive := filepath.Join(work, "source.tar")
+		if err := cache.Run(tb.Logf, exec.CommandContext(tb.Context(), git, "-C", root, "archive", "-o", archive, commit)); err != nil {
+			return "", err
+		}
+		if err := cache.Run(tb.Logf, exec.CommandContext(tb.Context(), tar, "-xf", archive, "-C", work)); err != nil {
+			return "", err
+		}
+		return work, os.Remove(archive)
+	})
+	if err != nil {
+		tb.Fatalf("extract release %s: %v", revision, err)
+	}
+	return folder
+}
+
+// ReleaseBinary builds the relay of a commit or tag, and returns its path. The binary is cached across
+// runs. It places the test in the last tier.
+func ReleaseBinary(tb testing.TB, revision string) string {
+	tb.Helper()
+	const name = "outbox-relay"
+	source := ReleaseSource(tb, revision)
+	folder, err := cache.Folder(tb.Context(), filepath.Base(source)+"-bin", func(work, _ string) (string, error) {
+		_, err := gotool.Run(tb.Context(), source, []string{"CGO_ENABLED=0"}, "build", "-buildvcs=false", "-o", filepath.Join(work, name), ".")
+		return work, err
+	})
+	if err != nil {
+		tb.Fatalf("build release %s: %v", revision, err)
+	}
+	return filepath.Join(folder, name)
+}
