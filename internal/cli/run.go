@@ -36,14 +36,15 @@ func runRelay(build Build, std streams) error {
 		return err
 	}
 	err = runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) error { return relayEvents(ctx, cfg, build, std) })
+	log := newLogger(cfg.Log, std.err)
 	switch {
 	// A relay can be stopped at any moment without a loss, so this is no failure.
 	case errors.Is(err, errGrace):
-		newLogger(cfg.Log, std.err).Warn("stopped before everything was published: the next start continues", "error", err)
+		log.Warn("stopped before everything was published: the next start continues", "error", err)
 		return nil
 	// If the log is JSON, its last line is, too.
 	case err != nil && cfg.Log.JSON && !errors.Is(err, ops.ErrUsage):
-		newLogger(cfg.Log, std.err).Error("halted", "error", err)
+		log.Error("halted", "error", err)
 		return exitError{code: exitFatal}
 	}
 	return err
