@@ -3,9 +3,7 @@ package main
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -13,28 +11,7 @@ import (
 	"outbox-relay/internal/testenv/pgserver/child"
 )
 
-var binary = sync.OnceValues(func() (string, error) {
-	dir, err := os.MkdirTemp("", "outbox-relay-demo-test-")
-	if err != nil {
-		return "", err
-	}
-	path := filepath.Join(dir, "demo")
-	build := exec.Command("go", "build", "-o", path, ".")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0") // as the other programs: compiled once for all
-	out, err := build.CombinedOutput()
-	if err != nil {
-		os.Stderr.Write(out)
-	}
-	return path, err
-})
-
-func TestMain(m *testing.M) {
-	code := m.Run()
-	if path, err := binary(); err == nil {
-		os.RemoveAll(filepath.Dir(path))
-	}
-	os.Exit(code)
-}
+func TestMain(m *testing.M) { testenv.Main(m) }
 
 // demo is the demo as a process, with a folder for temporary files of its own.
 type demo struct {
@@ -47,10 +24,7 @@ type demo struct {
 
 func startDemo(t *testing.T) *demo {
 	t.Helper()
-	path, err := binary()
-	if err != nil {
-		t.Fatal(err)
-	}
+	path := testenv.Binary(t, "./demo")
 	d := &demo{Cmd: exec.Command(path), t: t, temp: t.TempDir(), done: make(chan struct{})}
 	d.Env = append(os.Environ(), "TMPDIR="+d.temp)
 	d.Stdout, d.Stderr = &d.out, &d.out

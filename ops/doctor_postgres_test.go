@@ -275,6 +275,7 @@ func (d *desk) requireTLS() {
 // The rights of deploy/postgres/roles.sql are all that the doctor looks for, and each
 // that is taken away is named, with the statement that gives it back.
 func TestDoctorNamesEachRight(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setupOn(t, testenv.OwnPostgres(t, nil))
 	const role = testenv.RelayName

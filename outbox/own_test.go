@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -18,6 +19,7 @@ import (
 // In an outbox of the application's own, with uuids for ids, rows are found by the
 // index that migrate has made, also before anybody has analyzed the table.
 func TestOwnOutboxIsFoundByIndex(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table own (id uuid primary key, aggregate_type text, event_type text, payload jsonb) with (autovacuum_enabled = off)`)

@@ -307,6 +307,7 @@ func (p *plans) plan(sql string, args []any) (root node, text string) {
 
 // What the relay asks the catalog costs the same in a database with thousands of other tables.
 func TestManyOtherTables(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, l := range layouts[:2] {
 		t.Run(l.name, func(t *testing.T) {

@@ -25,16 +25,16 @@ type builds struct {
 // detector, and ends with code 66 on the first race.
 func RelayBinary(tb testing.TB) string {
 	tb.Helper()
-	return binary(tb, relay)
+	return Binary(tb, relay)
 }
 
 const relay = "." // the relay's package
 
 func raceDetector() bool { return os.Getenv("RELAY_RACE") == "1" }
 
-// binary is the path of package pkg's program; pkg is an import path, or relative
+// Binary is the path of package pkg's program; pkg is an import path, or relative
 // to the module's root.
-func binary(tb testing.TB, pkg string) string {
+func Binary(tb testing.TB, pkg string) string {
 	tb.Helper()
 	NotShort(tb)
 	path, err := built.get(pkg)

@@ -22,7 +22,7 @@ const natsServer = "github.com/nats-io/nats-server/v2"
 func NATSBinary(tb testing.TB, version string) string {
 	tb.Helper()
 	if version == "" {
-		return binary(tb, natsServer)
+		return Binary(tb, natsServer)
 	}
 	return filepath.Join(install(tb, "nats-server", natsServer, version), "nats-server")
 }

@@ -35,7 +35,7 @@ func StartRelay(tb testing.TB, env map[string]string, args ...string) *Relay {
 // path, or its folder relative to the module's root ("./internal/x").
 func StartProgram(tb testing.TB, pkg string, env map[string]string, args ...string) *Relay {
 	tb.Helper()
-	return StartBinary(tb, binary(tb, pkg), env, args...)
+	return StartBinary(tb, Binary(tb, pkg), env, args...)
 }
 
 // StartBinary starts the program at that path, likewise.

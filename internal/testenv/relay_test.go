@@ -10,7 +10,7 @@ import (
 
 func startFake(t *testing.T, env map[string]string, args ...string) *Relay {
 	t.Helper()
-	return StartBinary(t, binary(t, "./internal/testenv/testdata/fakerelay"), env, args...)
+	return StartBinary(t, Binary(t, "./internal/testenv/testdata/fakerelay"), env, args...)
 }
 
 func TestRelayTerminates(t *testing.T) {
@@ -79,13 +79,13 @@ func TestRelayFreezesAndThaws(t *testing.T) {
 
 func TestBinaryIsBuiltOnce(t *testing.T) {
 	pkg := "./internal/testenv/testdata/fakerelay"
-	first, err := os.Stat(binary(t, pkg))
+	first, err := os.Stat(Binary(t, pkg))
 	if err != nil {
 		t.Fatal(err)
 	}
-	second, err := os.Stat(binary(t, pkg))
+	second, err := os.Stat(Binary(t, pkg))
 	if err != nil || !os.SameFile(first, second) {
 		t.Errorf("built again (%v)", err)
 	}
-	failure(t, func(tb testing.TB) { binary(tb, "./no/such/package") })
+	failure(t, func(tb testing.TB) { Binary(tb, "./no/such/package") })
 }

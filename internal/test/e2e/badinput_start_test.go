@@ -96,6 +96,7 @@ func TestFaultsOfVariablesAreToldAllAtOnce(t *testing.T) {
 
 // A restart with the remedy takes up two-phase transactions too.
 func TestWALLevelIsNotLogical(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"wal_level": "replica", "max_prepared_transactions": "4"}), testenv.NATSOptions{})
 	early := b.insert(1)

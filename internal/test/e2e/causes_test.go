@@ -67,6 +67,7 @@ func refusing(t *testing.T) (b *bundle, refuse func()) {
 
 // Credentials that NATS refuses are told once, however often they are tried.
 func TestRefusedCredentialsAreToldOnce(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, refuse := refusing(t)

@@ -71,6 +71,7 @@ func (b *bundle) own() (ids []string) {
 // Others publish 200 messages per second to the stream, on a subject of their own. Events continue, each once and
 // in order, without a new session; and everybody is told why they go one at a time.
 func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming("HTTP_ADDR=127.0.0.1:0")

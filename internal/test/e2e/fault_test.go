@@ -658,6 +658,7 @@ func TestOutcomesAreRefused(t *testing.T) {
 // A record that gave up waiting for its synchronous standby is none, also where the
 // database hides the warning that tells so.
 func TestRecordThatIsOnlyLocal(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter database ` + pgx.Identifier{b.database()}.Sanitize() + ` set client_min_messages = error`)

@@ -180,6 +180,7 @@ func TestSlotAheadAndMessagesConsumed(t *testing.T) {
 // A slot was advanced by hand, and a crash of Postgres takes that back. So events that were published from the table
 // come out of the slot after all. They are not published again.
 func TestCrashTakesBackWhatTheSlotPassedOver(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	r := b.streaming(noWindow)
@@ -247,6 +248,7 @@ func TestLateCopyWhileHealing(t *testing.T) {
 
 // Two relays find a lost slot at once: one recreates it.
 func TestTwoRelaysHeal(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
 	r := b.streaming()

@@ -44,6 +44,7 @@ func TestRowLevelSecurity(t *testing.T) {
 
 // A role that row level security does not concern works as ever.
 func TestRowLevelSecurityBypassed(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter table events enable row level security; alter table events force row level security; alter role relay bypassrls`)

@@ -34,6 +34,7 @@ func outage(t testing.TB) time.Duration {
 // from the relay all the time, memory stays flat, and the log says once what is
 // wrong and once that it is over.
 func TestNATSDownUnderLoad(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

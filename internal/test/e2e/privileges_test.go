@@ -46,6 +46,7 @@ func TestLeastPrivilege(t *testing.T) {
 
 // Without one of its rights the relay ends, and says why.
 func TestRightIsMissing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	requireLeaves(t, b.streaming())

@@ -233,6 +233,7 @@ func TestRetryKilledAtRandomMoments(t *testing.T) {
 // was sent is recorded; also where consumers have taken that at once, so that only
 // what was announced tells which events were stored.
 func TestRetryKilledAtEachStep(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, consumed := range []bool{false, true} {
 		t.Run(fmt.Sprintf("consumed=%t", consumed), func(t *testing.T) {

@@ -184,6 +184,7 @@ func TestTracing(t *testing.T) {
 // A collector that takes spans and never answers holds up neither the events nor
 // the end of the relay.
 func TestTracingNeverBlocks(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

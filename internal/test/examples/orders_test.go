@@ -64,6 +64,7 @@ func (s *shop) hold(table string, publish func()) (release func()) {
 // the same message again, which changes nothing. The server is away meanwhile, so
 // that the ack cannot be sent.
 func TestDeathBetweenCommitAndAck(t *testing.T) {
+	testenv.Full(t)
 	for service, table := range map[string]string{"inventory": "shelf", "email": "mails"} {
 		t.Run(service, func(t *testing.T) {
 			s := setup(t)
@@ -86,6 +87,7 @@ func TestDeathBetweenCommitAndAck(t *testing.T) {
 // A consumer that dies before its commit leaves nothing, and the next one does
 // the work.
 func TestDeathBeforeCommit(t *testing.T) {
+	testenv.Full(t)
 	s := setup(t)
 	first := s.start("inventory", "msg=consuming")
 	release := s.hold("shelf", func() { s.publish("event_1", "event_1", order) })
@@ -135,6 +137,7 @@ func (s *shop) requireEffectsInOrder(events ...string) {
 
 // An event that can never be handled is told of, and holds nobody up.
 func TestMalformedEvent(t *testing.T) {
+	testenv.Full(t)
 	for name, message := range map[string][2]string{
 		"not an order": {"event_0", `{"order": "first"}`},
 		"no customer":  {"event_0", `{"order": 2, "product": "cup", "quantity": 1}`},

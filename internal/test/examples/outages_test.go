@@ -101,6 +101,7 @@ func TestNodeStreamMadeAgain(t *testing.T) {
 
 // NATS loses its disk, and the stream is made again.
 func TestGoStreamMadeAgain(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	p := s.start("email", "msg=consuming")

@@ -111,9 +111,6 @@ func isLogger(x ast.Expr) bool {
 		return x.Name == "log"
 	case *ast.SelectorExpr:
 		return strings.EqualFold(x.Sel.Name, "log")
-	case *ast.CallExpr:
-		name, ok := x.Fun.(*ast.Ident)
-		return ok && name.Name == "logger"
 	}
 	return false
 }
