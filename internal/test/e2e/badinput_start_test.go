@@ -91,7 +91,7 @@ func TestFaultsOfVariablesAreToldAllAtOnce(t *testing.T) {
 		t.Fatal("the output has the password")
 	}
 	requireEnd(t, testenv.StartRelay(t, nil, "relay"), 2, `unknown command "relay"`)
-	requireEnd(t, testenv.StartRelay(t, nil, "run", "--fast"), 2, "run: flag provided but not defined: -fast")
+	requireEnd(t, testenv.StartRelay(t, nil, "run", "--fast"), 2, "run: unknown flag: --fast")
 }
 
 // A restart with the remedy takes up two-phase transactions too.
