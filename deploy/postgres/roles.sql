@@ -4,8 +4,8 @@
 --     psql -f deploy/postgres/roles.sql postgres://admin@db/app
 --     psql -c '\password relay' postgres://admin@db/app
 --
--- It can be run twice. It is for the table events in the schema public: where yours
--- has another name, or the relay's role is to have one, write these.
+-- It can be run twice. It is for the table events in the schema public. For other names
+-- of the table or the roles, use `outbox-relay migrate --grant-relay --grant-writer`.
 
 do $$
 begin
