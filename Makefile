@@ -18,7 +18,8 @@ INTEGRATION = $(E2E) ./ops ./relay ./internal/test/simulation $(PROTOCOL)
 # This suite takes longest, so it starts first.
 E2E = ./internal/test/e2e
 
-FULL = $(GO) test -tags full -timeout 60m
+# Go caches test results without knowing the sources of the programs that a test builds, hence -count=1.
+FULL = $(GO) test -count=1 -tags full -timeout 60m
 
 .PHONY: test test-all test-full test-race test-containers test-upgrade test-versions chaos simulate simulate-core simulate-whole \
 	simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
@@ -27,7 +28,7 @@ FULL = $(GO) test -tags full -timeout 60m
 ## compiled first, not by several tests at once
 test:
 	$(GO) build ./...
-	$(GO) test -timeout 30m $(E2E) ./...
+	$(GO) test -count=1 -timeout 30m $(E2E) ./...
 
 ## test-all: every test, as root and after .ci/install: all on the oldest Postgres, the integration
 ## tests on the newest, and the protocol's on those between
@@ -46,19 +47,19 @@ test-race:
 ## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
 ## engine of its own, which root must start
 test-containers:
-	$(FULL) -count=1 ./internal/test/containers
+	$(FULL) ./internal/test/containers
 
 ## test-upgrade: rolls from the release FROM, a commit or tag, to this one and back, under load
 test-upgrade:
 	@test -n "$(FROM)" || { echo "set FROM to a commit or tag"; exit 2; }
-	UPGRADE_FROM=$(FROM) $(FULL) -count=1 -v -run '^TestReleasesByTurns$$' $(E2E)
+	UPGRADE_FROM=$(FROM) $(FULL) -v -run '^TestReleasesByTurns$$' $(E2E)
 
 ## test-versions: the integration tests on each supported version of Postgres, except those that call
 ## testenv.OneVersion, with the race detector in the relays that they start
 test-versions: $(addprefix test-version-,$(VERSIONS))
 
 test-version-%:
-	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 RELAY_RACE=1 $(FULL) -count=1 $(INTEGRATION)
+	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 RELAY_RACE=1 $(FULL) $(INTEGRATION)
 
 ## chaos: the promise under faults, half of the seasons on seasoned databases.
 ## CHAOS_SEED repeats a run, CHAOS_RATE sets rows per second, CHAOS_NATS_VERSION
