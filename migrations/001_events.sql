@@ -1,6 +1,7 @@
 -- The outbox: the table events, the trigger that fills in what an application
 -- must not choose, and gen_random_ulid(), which makes the ids.
--- Only up; it can be run twice, and by psql alone.
+-- migrate takes the table and the bodies of both functions from here. It recognizes
+-- these functions in a database by their bodies, byte for byte.
 
 -- +goose Up
 

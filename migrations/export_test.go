@@ -1,14 +1,14 @@
 package migrations
 
+import "outbox-relay/internal/postgres"
+
 // What the tests look at inside. They are outside the package, since testenv, which
 // they use, imports it.
-const LockKey = lockKey
-
-var (
-	MessageColumns = messageColumns
-	Rename         = rename
+const (
+	LockKey       = lockKey
+	SchemaVersion = schemaVersion
 )
 
-func (t Target) Qualified() string { return t.qualified() }
+var MessageColumns = messageColumns
 
-func (t Target) Numbered() ([]File, error) { return t.numbered() }
+func (t Target) Qualified() string { return postgres.Quote(t.Schema, t.Table) }

@@ -52,15 +52,11 @@ func TestInstalledFunctionIsQualified(t *testing.T) {
 	t.Parallel()
 	target := Target{Schema: "public", Table: "events", Publication: "outbox_relay"}
 	const body = `select prosrc from pg_proc where oid = 'public.on_events_create()'::regprocedure`
-	files, err := Render(target)
-	if err != nil {
-		t.Fatal(err)
-	}
 	config, conn := newDatabase(t)
 	up(t, config, target)
 	earlier := func() {
 		t.Helper()
-		execute(t, conn, files[0].SQL)
+		execute(t, conn, readDefinition(t))
 		execute(t, conn, `delete from events_migrations where version_id >= 6`)
 	}
 	earlier()

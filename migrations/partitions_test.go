@@ -66,7 +66,7 @@ func TestPartitionedNeedsAPartitionedTable(t *testing.T) {
 	config, conn := made(t, usual)
 	requireError(t, Up(t.Context(), config, partitioned, quiet()), "public.events", "not partitioned", "OUTBOX_TABLE")
 	execute(t, conn, "drop table events_migrations")
-	requireError(t, Up(t.Context(), config, partitioned, quiet()), "001_events.sql", "events already exists and is not partitioned", "OUTBOX_TABLE")
+	requireError(t, Up(t.Context(), config, partitioned, quiet()), "events already exists and is not partitioned", "OUTBOX_TABLE")
 
 	config, _ = made(t, partitioned)
 	up(t, config, usual) // leaves a table that is there as it is
@@ -98,12 +98,12 @@ func TestPartitionKeyThatIsUpdated(t *testing.T) {
 				}
 				return
 			}
-			requireError(t, err, "table events is "+c.want+",", "published again", "created_at")
+			requireError(t, err, "table public.events is "+c.want+",", "published again", "created_at")
 			// The same where the table was replaced after the migration.
-			execute(t, conn, "drop table events, events_migrations")
+			execute(t, conn, "drop table events")
 			up(t, config, usual)
 			execute(t, conn, "drop table events;"+create)
-			requireError(t, Up(t.Context(), config, usual, quiet()), "table events is "+c.want+",")
+			requireError(t, Up(t.Context(), config, usual, quiet()), "table public.events is "+c.want+",")
 		})
 	}
 }
@@ -347,7 +347,7 @@ func TestDropPartitionsRefuses(t *testing.T) {
 	if n := query[int](t, conn, "select count(*) from pg_class where relname in ('blog_past', 'events_past')"); n != 2 {
 		t.Errorf("%d of 2 foreign partitions are there", n)
 	}
-	// Running 003 again keeps the grant, and gives nobody else one.
+	// Migrating again keeps the grant, and gives nobody else one.
 	runAlone(t, config, render(t, partitioned))
 	if got := query[string](t, conn, "select concat_ws(' ', has_function_privilege($1, f, 'execute'), has_function_privilege('pg_monitor', f, 'execute')) from (select 'outbox_relay_drop_partitions(regclass, interval)'::regprocedure::oid as f) as it", name); got != "t f" {
 		t.Errorf("executable by the grantee and others: %s", got)

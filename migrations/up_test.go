@@ -150,14 +150,8 @@ func TestUp(t *testing.T) {
 			config, conn := newDatabase(t)
 			execute(t, conn, "create schema if not exists "+postgres.Quote(target.Schema))
 			log := up(t, config, target)
-			files, err := target.Numbered()
-			if err != nil {
-				t.Fatal(err)
-			}
-			for _, file := range files {
-				if strings.Count(log, "file="+file.Name) != 1 {
-					t.Errorf("log lacks %s once:\n%s", file.Name, log)
-				}
+			if strings.Count(log, "migration applied") != 1 {
+				t.Errorf("first run:\n%s", log)
 			}
 			target.Columns = slices.DeleteFunc(target.Columns, func(c string) bool { return c == "id" })
 			requireWorks(t, conn, target)
@@ -170,8 +164,8 @@ func TestUp(t *testing.T) {
 				t.Errorf("the second run changed the publication: %s, was %s", after, before)
 			}
 			versions := query[int](t, conn, "select count(*)::int from "+postgres.Quote(target.Schema)+"."+postgres.Quote(target.Table+"_migrations")+" where version_id > 0")
-			if versions != len(files) {
-				t.Errorf("%d versions, want %d", versions, len(files))
+			if versions != SchemaVersion {
+				t.Errorf("%d versions, want %d", versions, SchemaVersion)
 			}
 		})
 	}
@@ -251,7 +245,6 @@ func TestFilesAlone(t *testing.T) {
 			runAlone(t, config, render(t, target))
 			requireWorks(t, conn, target)
 			before := publicationRows(t, conn)
-			// A further column was added in a statement of its own; 002 leaves it.
 			runAlone(t, config, render(t, target))
 			up(t, config, target)
 			requireWorks(t, conn, target)
@@ -343,8 +336,8 @@ func TestFillfactor(t *testing.T) {
 	if got := query[string](t, conn, options); got != "fillfactor=50" {
 		t.Errorf("options %q", got)
 	}
-	execute(t, conn, "alter table events set (fillfactor = 70)")
-	execute(t, conn, render(t, usual)[1].SQL)
+	execute(t, conn, "alter table events set (fillfactor = 70); drop index events_failed_at_index")
+	up(t, config, usual)
 	if got := query[string](t, conn, options); got != "fillfactor=70" {
 		t.Errorf("options %q: a chosen fillfactor is kept", got)
 	}
@@ -474,7 +467,7 @@ func TestRefusals(t *testing.T) {
 		"missing usual column": {
 			target: usual,
 			before: "create table events (id text primary key, aggregate_type text, event_type text, payload jsonb)",
-			want:   []string{`"failed_at"`, "public.events"},
+			want:   []string{"failed_at", "public.events"},
 		},
 		"another outbox": {
 			target: usual,

@@ -59,7 +59,7 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	// What role and database set must not matter: times are read in UTC, and what a command has reported is
 	// durable. A command waits 10 s at most for a row that the application has locked.
 	maps.Copy(config.RuntimeParams, map[string]string{
-		"application_name": "outbox-relay command", "search_path": "pg_catalog", "TimeZone": "UTC", "DateStyle": "ISO, MDY",
+		"application_name": "outbox-relay command", "TimeZone": "UTC", "DateStyle": "ISO, MDY",
 		"lock_timeout": "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
 	})
 	maps.Copy(config.RuntimeParams, settings)

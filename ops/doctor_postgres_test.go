@@ -50,13 +50,6 @@ func (d *desk) treat(a ailment) {
 		config, err := pgx.ParseConfig(d.url)
 		d.must(err)
 		d.must(migrations.Up(d.Context(), config, doctor.Migrate, slog.New(slog.DiscardHandler)))
-	case "print":
-		d.says(line.Shell, "outbox-relay migrate --print | psql")
-		files, err := migrations.Render(doctor.Migrate)
-		d.must(err)
-		for _, file := range files {
-			d.exec(file.SQL)
-		}
 	default:
 		return
 	}
@@ -109,12 +102,12 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 		{"a column missing", `alter table events drop column version cascade`, nil, "postgres.table", "fault", []string{"has no column version", "add it"}, "sql"},
 		{"a column of the subject missing", ``, func(c *relay.Config) { c.Table.Columns.Extra = []string{"tenant"} }, "postgres.table", "fault", []string{"has no column tenant", "OUTBOX_SUBJECT"}, ""},
 		{"not migrated", `drop table outbox_relay_checkpoints, events_migrations`, nil, "postgres.migrations", "fault", []string{"outbox_relay_checkpoints", "migrate"}, "migrate"},
-		{"its own table dropped", `drop table outbox_relay_backlog`, nil, "postgres.migrations", "fault", []string{"outbox_relay_backlog", "although every migration was applied"}, "print"},
-		{"a function dropped", `drop function outbox_retry_all()`, nil, "postgres.migrations", "fault", []string{"outbox_retry_all", "although every migration was applied"}, "print"},
-		{"migrations to come", `delete from events_migrations where version_id = (select max(version_id) from events_migrations)`, nil, "postgres.migrations", "fault", []string{" are applied"}, "migrate"},
+		{"its own table dropped", `drop table outbox_relay_backlog`, nil, "postgres.migrations", "fault", []string{"outbox_relay_backlog", "is missing"}, "migrate"},
+		{"a function dropped", `drop function outbox_retry_all()`, nil, "postgres.migrations", "fault", []string{"outbox_retry_all", "is missing"}, "migrate"},
+		{"migrations to come", `delete from events_migrations where version_id = (select max(version_id) from events_migrations)`, nil, "postgres.migrations", "fault", []string{"is not recorded"}, "migrate"},
 		{"partitioned by what is updated", fmt.Sprintf(partitioned, "status", ""), nil, "postgres.partition_key", "fault", []string{"partitioned by status"}, ""},
 		{"trigger off", `alter table events disable trigger on_events_create`, nil, "postgres.trigger", "warning", []string{"on_events_create is off", "enable the trigger"}, "sql"},
-		{"trigger dropped", `drop trigger on_events_create on events`, nil, "postgres.trigger", "warning", []string{"on_events_create does not exist", "create the trigger"}, "print"},
+		{"trigger dropped", `drop trigger on_events_create on events`, nil, "postgres.trigger", "warning", []string{"on_events_create does not exist", "create the trigger"}, "migrate"},
 		{"updates published without an identity", `alter table events replica identity nothing; create publication other for table events with (publish = 'update')`, nil,
 			"postgres.replica_identity", "fault", []string{"no outcome can be recorded", "replica identity"}, "sql"},
 		{"deletes published without an identity", `alter table events drop constraint events_id_primary_key; create publication other for all tables with (publish = 'delete')`, remove,

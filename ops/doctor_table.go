@@ -9,7 +9,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )
 
@@ -81,45 +80,7 @@ func (e *examination) checkOthers(ctx context.Context) {
 		err = &fault.Error{What: "not published: " + strings.Join(unpublished, ", "), Remedy: "their events stay pending: run migrate", Shell: "outbox-relay migrate"}
 	}
 	e.check("other_tables", err, "%d more are published", len(joined.All())-1)
-}
-
-// printed runs all migrations by psql, whatever the version table says. They can be run twice, so this
-// restores what was dropped by hand.
-const printed = `outbox-relay migrate --print | psql -v ON_ERROR_STOP=1 "$OUTBOX_POSTGRES_URL"`
-
-// checkMigrations reports whether the relay's own tables and functions exist as this release makes them.
-// That decides, and not the version table: migrations may have been run by psql, and what they made may
-// have been dropped since.
-func (e *examination) checkMigrations(ctx context.Context) bool {
-	t := e.Config.Table
-	err := t.CheckOwnTables(ctx, e.sql)
-	var lacking []string
-	if err == nil {
-		lacking, err = t.Lacking(ctx, e.sql, migrations.RetryFunction(t.Name)+"(text[])", migrations.RetryAllFunction(t.Name)+"()")
-	}
-	if err == nil && len(lacking) > 0 {
-		err = &fault.Error{What: "missing: " + strings.Join(lacking, ", "), Remedy: "run migrate from this release", Shell: "outbox-relay migrate"}
-	}
-	applied, newest, unknown := migrations.Applied(ctx, e.sql, e.Migrate)
-	// The version table has every migration, so `outbox-relay migrate` would change nothing.
-	if err != nil && unknown == nil && applied >= newest && !isDenied(err) {
-		err = &fault.Error{What: fault.Of(err).What + ", although every migration was applied", Remedy: "run the migrations again with psql: they don't change existing objects",
-			Shell: printed}
-	}
-	if !e.judge("migrations", err) {
-		return false
-	}
-	switch {
-	case unknown != nil: // run by psql, or the role may not read the version table
-		e.ok("migrations", "the objects exist; this role can't see which migrations were applied")
-	case applied < newest:
-		e.add("migrations", stateFault, &fault.Error{What: fmt.Sprintf("%d of %d are applied", applied, newest), Remedy: "run migrate from this release", Shell: "outbox-relay migrate"})
-	case applied > newest:
-		e.ok("migrations", "%d are applied, by a newer release; this one has %d", applied, newest)
-	default:
-		e.ok("migrations", "all %d are applied", newest)
-	}
-	return true
+	e.checkOtherMigrations(ctx, joined.All()[1:])
 }
 
 // checkRows checks what can keep the relay from recording outcomes in rows, and the trigger that fills new
@@ -159,7 +120,8 @@ func (e *examination) checkTrigger(trigger outbox.Trigger) {
 		e.warn("trigger", &fault.Error{What: trigger.Name + " is off" + fill, Remedy: "enable the trigger, unless the application fills them",
 			SQL: fmt.Sprintf("ALTER TABLE %s ENABLE TRIGGER %s", e.Config.Table, postgres.Quote(trigger.Name))})
 	default:
-		e.warn("trigger", &fault.Error{What: trigger.Name + " does not exist" + fill, Remedy: "create the trigger, unless the application fills them", Shell: printed})
+		e.warn("trigger", &fault.Error{What: trigger.Name + " does not exist" + fill, Remedy: "create the trigger, or set OUTBOX_COLUMN_ID=id if the application fills them",
+			Shell: "outbox-relay migrate"})
 	}
 }
 

@@ -110,7 +110,7 @@ func (t Table) AskReplay(ctx context.Context, conn *pgx.Conn, run string, ids []
 		return asked, fmt.Errorf("ask for a replay: %w", err)
 	}
 	var start, end string
-	err = conn.QueryRow(ctx, `select `+t.own("outbox_relay_ask")+`(pg_catalog.to_regclass($1), $2)::text`, t.String(), string(content)).Scan(&start)
+	err = conn.QueryRow(ctx, `select `+t.own("outbox_relay_ask")+`(pg_catalog.to_regclass($1), $2::pg_catalog.text)::text`, t.String(), string(content)).Scan(&start)
 	// The first statement has committed, so its transaction ends at or before the present end of WAL.
 	if err == nil {
 		err = conn.QueryRow(ctx, `select pg_catalog.pg_current_wal_insert_lsn()::text`).Scan(&end)

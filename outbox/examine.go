@@ -212,7 +212,7 @@ type Trigger struct {
 // ReadTrigger reads the table's trigger. The function's source is searched, without its comments, for a
 // call of gen_random_ulid() that names no schema; a search_path of the function's own makes that harmless.
 func (t Table) ReadTrigger(ctx context.Context, conn *pgx.Conn) (g Trigger, err error) {
-	g.Name = "on_" + t.Name + "_create"
+	g.Name = postgres.TriggerName(t.Name)
 	err = conn.QueryRow(ctx, `select g.oid is not null, coalesce(g.tgenabled in ('O', 'A'), false), coalesce(f.oid::pg_catalog.regprocedure::text, ''),
 			coalesce(pg_catalog.regexp_replace(f.prosrc, '--[^\n]*', '', 'g') ~ '(^|[^."[:alnum:]_])gen_random_ulid[[:space:]]*[(]', false)
 				and not exists (select from unnest(f.proconfig) as c where c like 'search_path=%')

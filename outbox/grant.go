@@ -20,7 +20,7 @@ type Roles struct {
 }
 
 // Grant gives the roles what they need, and no more: as the owner of the table, which may also have the right to connect
-// and to use the schema. It can be repeated.
+// and to use the schema. It runs no GRANT for a privilege that a role was already granted.
 func (t Table) Grant(ctx context.Context, conn *pgx.Conn, roles Roles, uses Uses) error {
 	for _, role := range []string{roles.Relay, roles.Writer} {
 		there, err := postgres.Value[bool](ctx, conn, `select $1 = '' or exists (select from pg_catalog.pg_roles where rolname = $1)`, role)
@@ -39,65 +39,106 @@ func (t Table) Grant(ctx context.Context, conn *pgx.Conn, roles Roles, uses Uses
 	if err != nil {
 		return err
 	}
-	revoked, err := t.revocations(ctx, conn)
-	if err != nil {
-		return err
-	}
-	for _, statement := range append(revoked, t.GrantStatements(roles, uses, layout.Columns)...) {
-		if _, err := conn.Exec(ctx, statement); err != nil {
-			return fmt.Errorf("%s: %w", statement, err)
+	for _, p := range t.privileges(roles, uses, layout.Columns) {
+		granted, err := p.isGranted(ctx, conn)
+		if err == nil && !granted {
+			_, err = conn.Exec(ctx, p.statement())
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", p.statement(), err)
 		}
 	}
 	return nil
 }
 
-// revocations returns the statements that take from everybody the functions that work with the owner's rights. Migrations do
-// that, but a database that was copied without privileges lacks it.
-func (t Table) revocations(ctx context.Context, conn *pgx.Conn) (revoke []string, err error) {
-	rows, _ := conn.Query(ctx, `select 'REVOKE EXECUTE ON FUNCTION ' || p.oid::pg_catalog.regprocedure || ' FROM PUBLIC'
-		from pg_catalog.pg_proc p, pg_catalog.aclexplode(coalesce(p.proacl, pg_catalog.acldefault('f', p.proowner))) a
-		where p.pronamespace = pg_catalog.to_regnamespace($1) and p.prosecdef and p.proname like 'outbox\_%' and a.grantee = 0`, postgres.Quote(t.Schema))
-	revoke, err = pgx.CollectRows(rows, pgx.RowTo[string])
-	return revoke, fault.Wrap(err, "look for functions that everybody may execute")
-}
-
 // GrantStatements returns what Grant grants, for a table with these columns; nil: with all that it can have.
 func (t Table) GrantStatements(roles Roles, uses Uses, columns map[string]bool) (statements []string) {
-	has := func(names []string) string {
-		return strings.Join(slices.DeleteFunc(slices.Clone(names), func(name string) bool { return columns != nil && !columns[name] }), ", ")
-	}
-	for _, role := range []string{roles.Relay, roles.Writer} {
-		if role != "" {
-			statements = append(statements, "GRANT USAGE ON SCHEMA "+postgres.Quote(t.Schema)+" TO "+postgres.Quote(role))
-		}
-	}
-	if roles.Relay != "" {
-		to := " TO " + postgres.Quote(roles.Relay)
-		for _, g := range t.grants(uses) {
-			switch g.kind {
-			case "columns":
-				statements = append(statements, "GRANT UPDATE ("+has(g.columns)+") ON "+g.object+to)
-			case "function", "partitions":
-				statements = append(statements, "GRANT EXECUTE ON "+g.object+to)
-			default:
-				statements = append(statements, "GRANT "+strings.Join(g.rights, ", ")+" ON "+g.object+to)
-			}
-		}
-	}
-	if roles.Writer != "" {
-		var written []string
-		for _, field := range t.Columns.Fields(&event.Event{}) {
-			if !slices.Contains([]string{"id", "version", "status", "created_at"}, field.Usual) && (columns == nil || columns[field.Name]) {
-				written = append(written, postgres.Quote(field.Name))
-			}
-		}
-		statements = append(statements, fmt.Sprintf("GRANT INSERT (%s), SELECT (%s) ON %s TO %s", strings.Join(written, ", "), postgres.Quote(t.Columns.Name("id")), t, postgres.Quote(roles.Writer)))
-		if len(t.Columns.Names) == 0 { // an outbox whose ids the application makes has no such function
-			for _, payload := range []string{"text", "bytea"} {
-				statements = append(statements, fmt.Sprintf("GRANT EXECUTE ON FUNCTION %s(text, text, %s, text, jsonb) TO %s",
-					t.own(t.ownName("outbox_emit")), payload, postgres.Quote(roles.Writer)))
-			}
-		}
+	for _, p := range t.privileges(roles, uses, columns) {
+		statements = append(statements, p.statement())
 	}
 	return statements
+}
+
+// privileges lists the privileges that the roles need; columns is as in GrantStatements.
+func (t Table) privileges(roles Roles, uses Uses, columns map[string]bool) []privilege {
+	onColumns := func(role, action string, names ...string) privilege {
+		existing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return columns != nil && !columns[name] })
+		return privilege{role, onTable, t.String(), []string{action}, existing}
+	}
+	var all []privilege
+	for _, role := range []string{roles.Relay, roles.Writer} {
+		all = append(all, privilege{role, onSchema, postgres.Quote(t.Schema), []string{"USAGE"}, nil})
+	}
+	for _, g := range t.grants(uses) {
+		switch g.kind {
+		case "columns":
+			all = append(all, onColumns(roles.Relay, "UPDATE", g.columns...))
+		case "function", "partitions":
+			all = append(all, privilege{roles.Relay, onFunction, g.name, []string{"EXECUTE"}, nil})
+		default:
+			all = append(all, privilege{roles.Relay, onTable, g.name, g.rights, nil})
+		}
+	}
+	var written []string
+	for _, field := range t.Columns.Fields(&event.Event{}) {
+		if !slices.Contains([]string{"id", "version", "status", "created_at"}, field.Usual) {
+			written = append(written, field.Name)
+		}
+	}
+	all = append(all, onColumns(roles.Writer, "INSERT", written...), onColumns(roles.Writer, "SELECT", t.Columns.Name("id")))
+	if len(t.Columns.Names) == 0 { // an outbox whose ids the application makes has no such function
+		for _, payload := range []string{"text", "bytea"} {
+			emit := t.own(t.ownName("outbox_emit")) + "(text, text, " + payload + ", text, jsonb)"
+			all = append(all, privilege{roles.Writer, onFunction, emit, []string{"EXECUTE"}, nil})
+		}
+	}
+	return slices.DeleteFunc(all, func(p privilege) bool { return p.role == "" })
+}
+
+// privilege is one GRANT statement.
+type privilege struct {
+	role    string
+	kind    objectKind
+	object  string   // quoted for SQL
+	actions []string // such as SELECT; only one if there are columns
+	columns []string // unquoted; nil: the whole object
+}
+
+// objectKind is the word that comes before an object's name in GRANT.
+type objectKind string
+
+const (
+	onTable    objectKind = ""
+	onSchema   objectKind = "SCHEMA "
+	onFunction objectKind = "FUNCTION "
+)
+
+func (p privilege) statement() string {
+	actions := strings.Join(p.actions, ", ")
+	if p.columns != nil {
+		quoted := make([]string, len(p.columns))
+		for i, name := range p.columns {
+			quoted[i] = postgres.Quote(name)
+		}
+		actions += " (" + strings.Join(quoted, ", ") + ")"
+	}
+	return "GRANT " + actions + " ON " + string(p.kind) + p.object + " TO " + postgres.Quote(p.role)
+}
+
+// isGranted reports whether the statement would change nothing. A privilege that the role has only through
+// PUBLIC or another role doesn't count, unless we couldn't grant it anyway.
+func (p privilege) isGranted(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	acls := `select relacl from pg_class where oid = @object::text::regclass`
+	switch {
+	case p.kind == onSchema:
+		acls = `select nspacl from pg_namespace where oid = @object::text::regnamespace
+			and (has_schema_privilege(oid, 'USAGE WITH GRANT OPTION') or not has_schema_privilege(@role::name, oid, 'USAGE'))`
+	case p.kind == onFunction:
+		acls = `select proacl from pg_proc where oid = @object::text::regprocedure`
+	case p.columns != nil:
+		acls = `select attacl from pg_attribute where attrelid = @object::text::regclass and attname = any (@columns::name[])`
+	}
+	return postgres.Value[bool](ctx, conn, `select not exists (select from (`+acls+`) as object (acl)
+		where not @actions::text[] <@ array(select privilege_type from aclexplode(acl) where pg_get_userbyid(grantee) = @role::name))`,
+		pgx.NamedArgs{"object": p.object, "role": p.role, "actions": p.actions, "columns": p.columns})
 }

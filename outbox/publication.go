@@ -32,7 +32,7 @@ const NoStandbys = ^pglogrepl.LSN(0)
 // outbox_relay_publication_state, made by migrate). A name in synchronized_standby_slots that has no slot
 // counts as position 0, since the walsender waits for it, too.
 func (t Table) State(ctx context.Context, conn *pgx.Conn) (State, error) {
-	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`($1, pg_catalog.to_regclass($2))`+t.othersState()+`, '')`, t.Publication, t.String())
+	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`($1::pg_catalog.name, pg_catalog.to_regclass($2))`+t.othersState()+`, '')`, t.Publication, t.String())
 }
 
 // Now is State without the fingerprint.

@@ -25,7 +25,7 @@ func readProofs(ctx context.Context, conn *pgx.Conn, tables []Table, to []Layout
 	for i, t := range tables {
 		if err == nil && to[i].Proof.Secret == nil {
 			return &fault.Error{What: fmt.Sprintf("table %s has no row, so requests can't be verified", t.Own("outbox_relay_secret")),
-				Remedy: "run as its owner:", SQL: fmt.Sprintf("INSERT INTO %s (since) VALUES (now())", t.Own("outbox_relay_secret"))}
+				Remedy: "run `outbox-relay migrate`, which creates a secret", Shell: "outbox-relay migrate"}
 		}
 	}
 	return fault.Wrap(err, "read the secret that signs requests")

@@ -85,7 +85,7 @@ func (t Table) TimePartitioned(ctx context.Context, conn *pgx.Conn) (bool, error
 // sends a notice about it. A function that migrate makes does it with the rights of the table's owner, so
 // that the relay's role need not have them.
 func (t Table) DropPartitions(ctx context.Context, conn *pgx.Conn, age time.Duration) ([]string, error) {
-	rows, _ := conn.Query(ctx, `select `+t.own("outbox_relay_drop_partitions")+`($1::text::regclass, $2)`, t.String(), age)
+	rows, _ := conn.Query(ctx, `select `+t.own("outbox_relay_drop_partitions")+`($1::text::regclass, $2::pg_catalog.interval)`, t.String(), age)
 	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	return names, fault.Wrap(err, "drop partitions of %s", t)
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 )
 
 // Retries says which failed rows are retried automatically: those with fewer than Attempts retries, each
@@ -59,11 +60,5 @@ func (t Table) Retry(ctx context.Context, conn *pgx.Conn, ids []string) (retried
 // retryFunction is the name of the function that migrate makes for it, quoted for SQL.
 func (t Table) retryFunction() string { return t.own(t.ownName("outbox_retry")) }
 
-// ownName is a function's name as migrate makes it for this table, so that each outbox in a schema has
-// functions of its own. The table events has the plain name.
-func (t Table) ownName(function string) string {
-	if t.Name == "events" {
-		return function
-	}
-	return function + "_" + t.Name
-}
+// ownName is a function's name as migrate makes it for this table.
+func (t Table) ownName(function string) string { return postgres.FunctionName(function, t.Name) }

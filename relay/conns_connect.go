@@ -47,7 +47,6 @@ func (c Config) sqlConfig(application string, settings map[string]string) (*pgx.
 	}
 	for name, value := range map[string]string{
 		"application_name":              application,
-		"search_path":                   "pg_catalog", // in any other schema others may be able to create functions
 		"lock_timeout":                  "0",
 		"default_transaction_isolation": "read committed",
 		"synchronous_commit":            "on",

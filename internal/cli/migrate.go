@@ -2,9 +2,9 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
@@ -50,8 +50,7 @@ func migrationTarget(table outbox.Table) migrations.Target {
 		Columns: table.Columns.Extra, Names: table.Columns.Names}
 }
 
-// applyMigrations checks for faults that migrations can't fix, migrates, and then checks the table as the
-// first run of the relay would, so that its faults are reported here.
+// applyMigrations migrates each table in a transaction of its own. A fault of an additional table stops no other.
 func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
 	url, err := cfg.Relay.Postgres()
 	if err != nil {
@@ -71,23 +70,34 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
-	for _, table := range tables {
-		if err := table.CheckBefore(ctx, conn); err != nil {
-			return err
-		}
+	var faults []error
+	for i, table := range tables {
 		target := migrationTarget(table)
 		target.Partitioned = partitioned
-		target.Grant = func(ctx context.Context) error {
-			if _, err := table.Inspect(ctx, conn); err != nil {
-				return err
-			}
-			return table.Grant(ctx, conn, roles, cfg.Relay.Housekeeping.Uses())
+		target.BeforeCommit = func(ctx context.Context, conn *pgx.Conn) error {
+			return checkAndGrant(ctx, conn, table, roles, cfg.Relay.Housekeeping.Uses())
 		}
-		if err := migrateWithProgress(ctx, server, target, newLogger(cfg.Log, out), bars); err != nil {
-			return err
+		err := table.CheckBefore(ctx, conn)
+		if err == nil {
+			err = migrateWithProgress(ctx, server, target, newLogger(cfg.Log, out), bars)
+		}
+		faults = append(faults, err)
+		if err != nil && (i == 0 || ctx.Err() != nil) { // the first table's schema has the tables that all share
+			break
 		}
 	}
-	return nil
+	return errors.Join(faults...)
+}
+
+// checkAndGrant checks a migrated table as a start of the relay would, and grants the roles their privileges.
+func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, roles outbox.Roles, uses outbox.Uses) error {
+	if _, err := table.Inspect(ctx, conn); err != nil {
+		return err
+	}
+	if err := table.CheckPublication(ctx, conn); err != nil {
+		return err
+	}
+	return table.Grant(ctx, conn, roles, uses)
 }
 
 // migrateWithProgress migrates, with a progress bar where there is a terminal; bars is nil where there is none.
@@ -110,25 +120,19 @@ func migrateWithProgress(ctx context.Context, server *pgx.ConnConfig, target mig
 	return migrations.Up(ctx, server, target, log, step)
 }
 
-// printMigrations prints the SQL of migrate, file by file in the order in which it has to be run, for those
-// who apply it by psql, and the privileges of the roles. It needs no connection.
+// printMigrations prints the SQL of migrate, with the privileges of the roles. It needs no connection.
 func printMigrations(cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
-	var sql strings.Builder
-	for _, table := range cfg.Relay.Table.Exact() {
-		target := migrationTarget(table)
-		target.Partitioned = partitioned
-		rendered, err := migrations.Render(target)
-		if err != nil {
-			return err
-		}
-		for i, file := range rendered {
-			if i == len(rendered)-1 { // the last file publishes the table
-				for _, statement := range table.GrantStatements(roles, cfg.Relay.Housekeeping.Uses(), nil) {
-					fmt.Fprintf(&sql, "%s;\n", statement)
-				}
-			}
-			fmt.Fprintf(&sql, "-- %s\n\n%s\n", file.Name, file.SQL)
-		}
+	tables := cfg.Relay.Table.Exact()
+	targets := make([]migrations.Target, len(tables))
+	for i, table := range tables {
+		targets[i] = migrationTarget(table)
+		targets[i].Partitioned = partitioned
 	}
-	return std.printResult(sql.String())
+	script, err := migrations.Script(targets, func(i int) []string {
+		return tables[i].GrantStatements(roles, cfg.Relay.Housekeeping.Uses(), nil)
+	})
+	if err != nil {
+		return err
+	}
+	return std.printResult(script)
 }

@@ -65,3 +65,16 @@ func ReleaseBinary(tb testing.TB, revision string) string {
 	}
 	return filepath.Join(folder, name)
 }
+
+// DowngradeToSchema2 is SQL that takes from a migrated public.events the tables, columns and functions that
+// schema 2 lacks.
+const DowngradeToSchema2 = `
+	drop table outbox_relay_batches, outbox_relay_backlog, outbox_relay_secret;
+	drop function outbox_retry, outbox_retry_all, outbox_relay_ask, outbox_relay_check_partition_key, outbox_relay_add_partitions,
+		outbox_relay_drop_partitions, outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb);
+	drop index events_failed_at_index;
+	alter table outbox_relay_history replica identity default;
+	alter table outbox_relay_leftovers drop refused, drop refused_at;
+	alter table outbox_relay_checkpoints drop backfilled, drop backlog_end, drop others_subject, drop constraint outbox_relay_checkpoints_phase_check,
+		add constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'streaming'));
+	delete from events_migrations where version_id > 2`

@@ -1,5 +1,5 @@
--- The outbox partitioned by range of created_at: Render puts this in the place of
--- the plain table's definition in 001. A row's partition is chosen before its
+-- The outbox partitioned by range of created_at: these definitions replace those
+-- of the plain table in 001_events.sql. A row's partition is chosen before its
 -- trigger runs, so created_at has a default instead. The trigger fills in the
 -- rest; the id too, since the primary key of a partitioned table alone would not
 -- keep two partitions from having the same.
@@ -40,28 +40,3 @@ create table if not exists events
     constraint events_event_type_check check ( trim(event_type) <> '' ),
     constraint events_status_check check ( status in ('pending', 'published', 'failed') )
 ) partition by range (created_at);
-
-create or replace trigger on_events_create before insert on events
-    for each row execute function on_events_create();
--- +goose StatementEnd
-
--- The default partition takes what no other does, so that no insert ever fails for
--- want of one. outbox_relay_add_partitions makes the others: call it before the
--- first insert, and then ahead of time, for where this one has rows, no other can
--- be made.
--- +goose StatementBegin
-do $do$
-declare
-    default_partition oid := (select partdefid from pg_partitioned_table where partrelid = 'events'::regclass);
-begin
-    if default_partition is null then
-        raise exception 'table % already exists and is not partitioned', 'events'::regclass
-            using errcode = 'wrong_object_type',
-                  hint = 'Name another (OUTBOX_TABLE), or leave out --partitioned.';
-    end if;
-    if default_partition = 0 then
-        create table events_default partition of events default with (fillfactor = 50);
-    end if;
-end;
-$do$;
--- +goose StatementEnd

@@ -48,7 +48,8 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, unusable(s, err)
 	}
-	settings["client_encoding"] = "UTF8" // otherwise text is in the database's encoding
+	settings["client_encoding"] = "UTF8"   // otherwise text is in the database's encoding
+	settings["search_path"] = "pg_catalog" // in any other schema, others may be able to create functions
 	for _, timeout := range []string{"statement_timeout", "idle_session_timeout", "idle_in_transaction_session_timeout"} {
 		settings[timeout] = "0"
 	}

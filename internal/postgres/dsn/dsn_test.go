@@ -98,7 +98,7 @@ func TestParameters(t *testing.T) {
 	for parameter, want := range map[string]string{
 		"gssencmode=disable": "map[client_encoding:UTF8]", "replication=database": "map[client_encoding:UTF8]", "keepalives_idle=5": "map[client_encoding:UTF8]",
 		"client_encoding=LATIN1": "map[client_encoding:UTF8]",
-		"timezone=Europe/Berlin": "map[TimeZone:Europe/Berlin client_encoding:UTF8]", "SEARCH_PATH=app": "map[client_encoding:UTF8 search_path:app]",
+		"timezone=Europe/Berlin": "map[TimeZone:Europe/Berlin client_encoding:UTF8]", "SEARCH_PATH=app": "map[client_encoding:UTF8]",
 		"options=-c%20work_mem%3D5MB": "map[client_encoding:UTF8 options:-c work_mem=5MB]", "app.tenant=x": "map[app.tenant:x client_encoding:UTF8]", "role=writer": "map[client_encoding:UTF8 role:writer]",
 		"schema=shop":        "has parameter schema, which the relay can't use: remove it (name the schema in OUTBOX_TABLE)",
 		"pgbouncer=true":     "has parameter pgbouncer, which the relay can't use: remove it",
@@ -110,6 +110,10 @@ func TestParameters(t *testing.T) {
 		if config, err := Parse("postgres://relay:p@db/shop?" + parameter); err != nil {
 			got = err.Error()
 		} else {
+			if path := config.RuntimeParams["search_path"]; path != "pg_catalog" {
+				t.Errorf("%s: search_path is %q", parameter, path)
+			}
+			delete(config.RuntimeParams, "search_path")
 			maps.DeleteFunc(config.RuntimeParams, func(name, value string) bool { return strings.HasSuffix(name, "_timeout") && value == "0" })
 			got = fmt.Sprint(config.RuntimeParams)
 		}

@@ -37,11 +37,8 @@ const (
 func TestUpgradeAndRollBack(t *testing.T) {
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
-	files, err := migrations.Render(migrations.Target{Schema: "public", Table: "events", Publication: "outbox_relay"})
-	b.must(err)
-	for _, file := range append(files[:2:2], files[len(files)-1]) {
-		b.exec(file.SQL)
-	}
+	b.migrate()
+	b.exec(testenv.DowngradeToSchema2)
 
 	// Of three events one is published and recorded, one published only.
 	b.makeStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}})

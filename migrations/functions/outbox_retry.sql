@@ -1,20 +1,13 @@
--- outbox_retry in the order of ids as their own type has it: 9 before 10 where the id is a
--- number, and by the column's collation where it is text. All else is as in 004.
--- Only up; it can be run twice, and by psql alone.
-
--- +goose Up
-
--- outbox_retry puts failed rows back to pending and asks the relay, by
--- transactional logical messages of at most 1000 rows each, to publish them once
--- this transaction has committed. It returns how many: what is not failed, or not
--- there, is passed over. failed_at and failed_reasons stay as they are, to tell what
--- happened.
+-- outbox_retry puts failed rows back to pending and asks the relay, by requests of at
+-- most 1000 rows each, to publish them once this transaction has committed. It returns
+-- how many: what is not failed, or not there, is passed over. failed_at and
+-- failed_reasons stay as they are, to tell what happened.
 --
 -- It works as the caller, who needs SELECT and UPDATE (status, retried_at,
--- retried_attempts) on the table. It finds it in the schema that it has now,
--- whatever the caller's search_path, and under its name, so that it can be
--- replaced by another. Rows are locked in the order of their ids: two of them
--- never deadlock.
+-- retried_attempts) on the table, and EXECUTE on outbox_relay_ask. It finds both in the
+-- schema that they have now, whatever the caller's search_path, and the table under its
+-- name, so that it can be replaced by another. Rows are locked in the order of their ids:
+-- two of them never deadlock.
 --
 -- An array of ids is looked up in the index whatever the planner believes of the
 -- sizes, and the statement is planned for the bounds of created_at that it gets. In a
@@ -22,19 +15,12 @@
 -- by the day that they tell, and looked for in the partitions of that time: a row is
 -- made at most a day after its transaction began, which created_at says. Any other id,
 -- and one that has no failed row there, is looked for in all partitions.
--- +goose StatementBegin
-do $do$
-begin
-perform set_config('search_path', format('%I, pg_temp', nspname), true)
-from pg_class join pg_namespace on pg_namespace.oid = relnamespace
-where pg_class.oid = 'events'::regclass;
-
-create or replace function outbox_retry(variadic ids text[]) returns bigint as $$
+create or replace function {retry}(variadic ids text[]) returns bigint as $$
 declare
     by_time boolean := exists (select
                                from pg_partitioned_table as p
                                join pg_attribute as a on a.attrelid = p.partrelid and a.attnum = p.partattrs[0]
-                               where p.partrelid = 'events'::regclass and p.partstrat = 'r' and p.partnatts = 1
+                               where p.partrelid = {'table'}::regclass and p.partstrat = 'r' and p.partnatts = 1
                                  and a.atttypid = 'timestamptz'::regtype);
     part    record;
     found   text[];
@@ -59,23 +45,23 @@ begin
             order by day
         loop
             with failed as materialized (
-                select events.id::text as id
-                from events
-                where events.id::text = any (part.ids) and status = 'failed'
-                  and events.created_at >= part.since and events.created_at < part.until
-                order by events.id
+                select e.{id}::text as id
+                from {table} as e
+                where e.{id}::text = any (part.ids) and status = 'failed'
+                  and e.{created_at} >= part.since and e.{created_at} < part.until
+                order by e.{id}
                 for no key update
             ), retried as (
-                update events
+                update {table} as e
                 set status = 'pending', retried_at = now(), retried_attempts = retried_attempts + 1
-                where events.id::text = any (array(select id from failed)) and status = 'failed'
-                  and events.created_at >= part.since and events.created_at < part.until
-                returning events.id as place, events.id::text as id, retried_attempts
+                where e.{id}::text = any (array(select id from failed)) and status = 'failed'
+                  and e.{created_at} >= part.since and e.{created_at} < part.until
+                returning e.{id} as place, e.{id}::text as id, retried_attempts
             ), numbered as (
                 select place, id, retried_attempts as attempt, (row_number() over (order by place) - 1) / 1000 as message
                 from retried
             ), emitted as materialized (
-                select pg_logical_emit_message(true, 'outbox_relay:' || 'events'::regclass::oid, json_build_object(
+                select {schema}.outbox_relay_ask({'table'}::regclass, json_build_object(
                            'retry', json_agg(json_build_object('id', id, 'attempt', attempt) order by place))::text) as lsn
                 from numbered
                 group by message
@@ -95,8 +81,11 @@ begin
     end loop;
     return total;
 end;
-$$ language plpgsql volatile set search_path from current
-    set plan_cache_mode = force_custom_plan set enable_seqscan = off set jit = off;
-end;
-$do$;
--- +goose StatementEnd
+$$ language plpgsql volatile
+    set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_custom_plan
+    set enable_seqscan = off
+    set jit = off;
+
+comment on function {retry}(text[]) is
+    'puts these rows, where they failed, back to pending, and has the relay publish them again; returns how many';

@@ -1,0 +1,80 @@
+-- outbox_relay_publish makes the publication publish the outbox, with these
+-- columns at least. It changes nothing that already does: the relay takes any
+-- change of the publication's rows for a gap. What it has to change it changes in
+-- one statement, keeps further columns and tables, and carries the fingerprint of
+-- every checkpoint that held the old one, so that a running relay goes on.
+-- It has to be called by the owner of table and publication.
+create or replace function {schema}.outbox_relay_publish(publication name, outbox regclass, columns text[]) returns void as $$
+-- outbox-relay schema {version}
+declare
+    published pg_publication;
+    entry     pg_publication_rel;
+    listed    text[];
+    before    text;
+    objects   text;
+    list      text := (select string_agg(quote_ident(name), ', ' order by n)
+                       from unnest(columns) with ordinality as c (name, n));
+begin
+    select * into published from pg_publication where pubname = publication;
+    if not found then
+        execute format('create publication %I for table only %s (%s)'
+                       ' with (publish = ''insert'', publish_via_partition_root = true)',
+                       publication, outbox, list);
+        return;
+    end if;
+
+    select * into entry from pg_publication_rel where prpubid = published.oid and prrelid = outbox;
+    if not found then
+        if published.puballtables
+            or exists (select
+                       from pg_publication_namespace
+                       join pg_class on pg_class.relnamespace = pnnspid
+                       where pnpubid = published.oid and pg_class.oid = outbox)
+        then
+            return; -- every column of it
+        end if;
+        -- A transaction that has written to the table before could go on without the slot's notice, on minor
+        -- releases before April 2025: so it ends first.
+        execute format('lock table %s in share row exclusive mode', outbox);
+        execute format('alter publication %I add table only %s (%s)', publication, outbox, list);
+        return;
+    end if;
+
+    if entry.prqual is not null then
+        raise exception 'publication % has a row filter for %: the relay would pass events over', quote_ident(publication), outbox
+            using errcode = 'object_not_in_prerequisite_state',
+                  hint = format('Take it out: ALTER PUBLICATION %I SET TABLE %s (%s)', publication, outbox, list);
+    end if;
+    if entry.prattrs is null then
+        return; -- every column of it
+    end if;
+    select array_agg(attname::text order by attnum) into listed
+    from pg_attribute
+    where attrelid = outbox and attnum = any (entry.prattrs::int2[]);
+    if listed @> columns then
+        return;
+    end if;
+
+    -- SET TABLE leaves alone what it names unchanged, and drops what it does not.
+    select string_agg(
+               format('table only %s%s%s', r.prrelid::regclass,
+                      ' (' || (select string_agg(quote_ident(attname), ', ' order by attnum)
+                                        from pg_attribute
+                                        where attrelid = r.prrelid and attnum = any (r.prattrs::int2[]))
+                           || coalesce((select string_agg(', ' || quote_ident(name), '' order by n)
+                                        from unnest(columns) with ordinality as c (name, n)
+                                        where r.oid = entry.oid and name <> all (listed)), '') || ')',
+                      ' where (' || pg_get_expr(r.prqual, r.prrelid) || ')'),
+               ', ')
+    into objects
+    from pg_publication_rel as r
+    where r.prpubid = published.oid;
+    before := {schema}.outbox_relay_publication_state(publication, outbox);
+    execute format('alter publication %I set %s', publication, objects);
+    update {schema}.outbox_relay_checkpoints
+    set publication_state = {schema}.outbox_relay_publication_state(publication, outbox)
+    where publication_state = before;
+end;
+$$ language plpgsql volatile
+    set search_path = pg_catalog, pg_temp
+    set lock_timeout = '500ms';

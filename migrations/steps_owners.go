@@ -1,0 +1,77 @@
+package migrations
+
+import "outbox-relay/internal/postgres"
+
+// currentRole is the OID of the role that runs the statement.
+const currentRole = `(select oid from pg_roles where rolname = current_user)`
+
+// ownerRefusals refuse objects with which an untrusted role could have its code run by the migrating role or by
+// the relay. They read only the catalog, and run before anything else is touched.
+//
+// A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role was
+// made its member, or if it installed the outbox: it owns the publication and can act as the table's owner.
+func (t Target) ownerRefusals(migrator string) []step {
+	tables := []string{"outbox_relay_secret"}
+	for _, table := range ownTables {
+		tables = append(tables, table.name)
+	}
+	functions := []string{postgres.TriggerName(t.Table)}
+	for _, f := range t.functions() {
+		functions = append(functions, f.name)
+	}
+	return t.expandSteps([]step{{
+		drift: "the schema is missing",
+		refusal: `select ` + quoteLiteral("schema "+postgres.Name(t.Schema)+" does not exist") + `, format('create it (CREATE SCHEMA %s) or name another', {'schema'})
+    where to_regnamespace({'schema'}) is null`,
+	}, {
+		// A namesake of a built-in function is a danger to the trigger, which runs under the inserting
+		// session's search_path.
+		drift: "an untrusted role owns an object that the outbox could use",
+		refusal: `select format('role %s owns %s, and could use it to run code with the privileges of others', owner::regrole, object),
+        format('if that role installed the outbox, migrate as that role; otherwise drop or rename the object, or review it and run ALTER %s OWNER TO %I, '
+            'and revoke CREATE on schema %I from roles that you don''t trust', object, migrator.rolname, nspname)
+    from pg_namespace as home, pg_roles as migrator, lateral (
+        select 'ROUTINE ' || f.oid::regprocedure as object, proowner as owner from pg_proc as f
+        where pronamespace = home.oid and (proname = any (` + textArray(functions...) + `)
+            or proname = '` + ulidName + `' and ` + t.needsULID() + `
+            or exists (select from pg_proc where proname = f.proname and pronamespace = 'pg_catalog'::regnamespace offset 0))
+        union all
+        select 'OPERATOR ' || oid::regoperator, oprowner from pg_operator where oprnamespace = home.oid
+        union all
+        select 'TABLE ' || oid::regclass, relowner from pg_class
+        where relnamespace = home.oid and relname = any (` + textArray(tables...) + `::name[]) or oid = to_regclass({'versions'}) and ` + hasVersionTable + `) as found
+    where home.oid = to_regnamespace({'schema'}) and migrator.oid = ` + migrator + `
+        and not pg_has_role(owner, migrator.oid, 'member') and not pg_has_role(owner, nspowner, 'member')
+        and (migrator.rolsuper or not pg_has_role(migrator.oid, owner, 'member'))
+        and not exists (select from pg_publication, pg_class as c
+            where pubname = {publication_name} and pubowner = owner and c.oid = {outbox} and pg_has_role(owner, c.relowner, 'member'))
+    order by object`,
+	}})
+}
+
+// revokeFromOthers returns PL/pgSQL that leaves a new object to its owner alone: default privileges may have
+// given it away. object is an expression for its kind and name, and acl is a query for its ACL and owner.
+func revokeFromOthers(object, acl string) string {
+	return executeEach(`select distinct format('revoke all on %s from %s', ` + object + `, case grantee when 0 then 'public' else grantee::regrole::text end)
+        from (` + acl + `) as object (acl, owner), aclexplode(acl) where grantee <> owner`)
+}
+
+// grantTo returns PL/pgSQL that grants privileges on an object to the roles that a query returns.
+func grantTo(roles, privileges, object string) string {
+	return executeEach(`select distinct format('grant ` + privileges + ` on %s to %s', ` + object + `, grantee::regrole) from (` + roles + `) as roles (grantee)`)
+}
+
+// rolesThatMay returns a query for the roles, besides the owner, that were granted a privilege on a table or on
+// its columns that match a LIKE pattern.
+func rolesThatMay(privilege, table, columns string) string {
+	return `select grantee from pg_class as c join pg_attribute on attrelid = c.oid and attname like '` + columns + `',
+            lateral (select * from aclexplode(relacl) union all select * from aclexplode(attacl)) as granted
+        where c.oid = ` + table + ` and privilege_type = '` + privilege + `' and grantee not in (0, relowner)`
+}
+
+// A new object is granted to the roles whose other privileges show that they need it.
+var (
+	relayRoles    = rolesThatMay("UPDATE", "to_regclass({'checkpoints'})", "epoch")
+	retryingRoles = rolesThatMay("UPDATE", "{outbox}", "retried_attempts")
+	writerRoles   = rolesThatMay("INSERT", "{outbox}", "%")
+)

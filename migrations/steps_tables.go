@@ -1,0 +1,96 @@
+package migrations
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"outbox-relay/internal/postgres"
+)
+
+// ownTable is a table that relays write. It is defined by the file of its name in tables/.
+type ownTable struct {
+	name string
+	// optional are the columns that older schemas lack. Their defaults are true of every existing row.
+	optional []string
+}
+
+var ownTables = []ownTable{
+	{"outbox_relay_checkpoints", []string{"backfilled", "backlog_end", "others_subject"}},
+	{"outbox_relay_history", nil},
+	{"outbox_relay_leftovers", []string{"refused", "refused_at"}},
+	{"outbox_relay_batches", nil},
+	{"outbox_relay_backlog", nil},
+}
+
+// tableElement matches a line of CREATE TABLE: the whole definition, the word constraint if it is one, and
+// the name.
+var tableElement = regexp.MustCompile(`(?m)^    ((constraint )?(\w+) .*?),?$`)
+
+func describeMissing(kind, name string) string {
+	return kind + " " + postgres.Name(name) + " is missing"
+}
+
+// ownTableSteps create the relay's own tables, and complete those that exist.
+func (t Target) ownTableSteps() []step {
+	steps := []step{{
+		drift: "the checkpoints don't allow a backfill",
+		when: []string{`exists (select from pg_constraint where conrelid = to_regclass({'checkpoints'})
+    and conname = 'outbox_relay_checkpoints_phase_check' and pg_get_constraintdef(oid) not like '%backfilling%')`},
+		fix: `alter table {checkpoints} drop constraint outbox_relay_checkpoints_phase_check;`,
+	}}
+	for _, table := range ownTables {
+		steps = append(steps, table.steps(t.relationOID(table.name))...)
+	}
+	// Another tool's publication of all tables needs an identity for each row, and the history has no key.
+	return append(steps, step{
+		drift: "outbox_relay_history has no replica identity",
+		when:  []string{`(select relreplident <> 'f' from pg_class where oid = ` + t.relationOID("outbox_relay_history") + `)`},
+		fix:   `alter table {schema}.outbox_relay_history replica identity full;`,
+	})
+}
+
+// steps returns the steps of one table; oid is an expression for it.
+func (o ownTable) steps(oid string) []step {
+	definition, table := readSQL("tables/"+o.name), "{schema}."+o.name
+	var columns, required, additions []string
+	var constraints []step
+	for _, element := range tableElement.FindAllStringSubmatch(definition, -1) {
+		whole, isConstraint, name := element[1], element[2] != "", element[3]
+		if isConstraint {
+			constraints = append(constraints, constraintStep(oid, table, name, whole))
+			continue
+		}
+		columns, additions = append(columns, name), append(additions, "\n    add column if not exists "+whole)
+		if !slices.Contains(o.optional, name) {
+			required = append(required, name)
+		}
+	}
+	return append([]step{{
+		drift: describeMissing("table", o.name),
+		when:  []string{oid + " is null"},
+		fix:   definition + grantTo(relayRoles, "select, insert, update, delete", oid),
+	}, {
+		drift: o.name + " has lost recorded values",
+		when:  []string{lacksColumn(oid, required...)},
+		refusal: `select format('table %s has rows, but no column %s', ` + oid + `, ` + missingColumns(oid, required...) + `),
+        'migrate does not invent values that a relay has recorded: restore the column, or its name' from ` + table + ` limit 1`,
+	}, {
+		drift: o.name + " lacks columns",
+		when:  []string{lacksColumn(oid, columns...)},
+		fix:   "alter table " + table + strings.Join(additions, ",") + ";",
+	}}, constraints...)
+}
+
+// constraintStep adds a constraint that is missing. A primary key counts under any name.
+func constraintStep(oid, table, name, definition string) step {
+	matches := "conname = '" + name + "'"
+	if strings.Contains(definition, "primary key") {
+		matches = "contype = 'p'"
+	}
+	return step{
+		drift: describeMissing("constraint", name),
+		when:  []string{oid + " is not null and not exists (select from pg_constraint where conrelid = " + oid + " and " + matches + ")"},
+		fix:   "alter table " + table + " add " + definition + ";",
+	}
+}
