@@ -10,6 +10,13 @@ import (
 	"outbox-relay/outbox/event"
 )
 
+// ReadProof reads the secret that signs the table's requests and emitted events at present.
+func (t Table) ReadProof(ctx context.Context, conn *pgx.Conn) (event.Proof, error) {
+	layouts := make([]Layout, 1)
+	err := readProofs(ctx, conn, []Table{t}, layouts)
+	return layouts[0].Proof, err
+}
+
 // readProofs reads the secrets by which the signatures of the tables' retries and replays are checked, and since when
 // they have one.
 func readProofs(ctx context.Context, conn *pgx.Conn, tables []Table, to []Layout) error {

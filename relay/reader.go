@@ -39,6 +39,8 @@ type reader struct {
 	batch record.TableBatch
 	// others are tables that the session doesn't have: what was committed before that LSN is not for the relay.
 	others map[decoder.OtherTable]pglogrepl.LSN
+	// secrets lets the decoder follow a secret that is replaced.
+	secrets secrets
 	// held is the last event that was read, until the next message shows whether its transaction has more.
 	held heldEvent
 	// received is the LSN up to which WAL was read. Status reads it from other goroutines.
@@ -55,6 +57,9 @@ type firstWork struct {
 // Data implements replication.Handler.
 func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
 	kind, err := decode(r.decoder, start, data)
+	if err == nil && kind == decoder.BadRequest {
+		kind, err = r.decodeWithOtherSecrets(data)
+	}
 	if err == nil && kind != decoder.Nothing && kind != decoder.Other {
 		err = r.release(kind == decoder.Commit)
 	}

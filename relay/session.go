@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
+	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -60,7 +61,8 @@ func newSession(e *ends, from start, vitals *vitals) *session {
 	backfill := from.checkpoint.Phase == record.Backfilling
 	s.reader = &reader{publisher: s.publisher, recorder: s.recorder, table: e.db.table, report: e.report, slot: e.db.table.Slot,
 		decoder: newDecoder(e.db.table, from.checkpoint.Position), others: map[decoder.OtherTable]pglogrepl.LSN{}, done: from.checkpoint.Position, batch: from.batch,
-		first: firstWork{due: backfill || len(from.batch.Left()) > 0, backfill: backfill},
+		secrets: secrets{replaced: map[uint32][]event.Proof{}},
+		first:   firstWork{due: backfill || len(from.batch.Left()) > 0, backfill: backfill},
 		rows: &tableRows{publisher: s.publisher, recorder: s.recorder, report: e.report, bar: e.config.Bar, backlog: from.backlog,
 			number: uint64(from.checkpoint.Backfilled)}}
 	s.reader.streaming = func() {

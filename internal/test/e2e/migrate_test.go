@@ -339,3 +339,28 @@ func TestAnyTableName(t *testing.T) {
 		})
 	}
 }
+
+// A running relay follows the secret that migrate creates, and still accepts those that it has seen.
+func TestSecretIsReplacedWhileRunning(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	r := b.streaming()
+	const emit = `select outbox_emit('order', 'placed', '{}')`
+	r.Freeze() // it reads the first event after that event's secret is gone
+	b.exec(`select pg_logical_emit_message(true, 'outbox_event:' || 'events'::regclass::oid, 'forged')`)
+	ids := []string{b.text(emit)}
+	b.exec(`truncate outbox_relay_secret; insert into outbox_relay_secret (since) values ('epoch')`)
+	ids = append(ids, b.text(emit))
+	r.Thaw()
+	b.requireStream(ids)
+
+	for _, damage := range []string{`truncate outbox_relay_secret`, `drop table outbox_relay_secret`} {
+		b.exec(damage)
+		requireEnd(t, b.startCommand("migrate"), 0)
+		id := b.text(emit)
+		b.requireStatus("published", b.insert(1))
+		if messages := b.messages(); messages[len(messages)-2].id != id {
+			t.Fatalf("after %s and migrate, event %s is lost", damage, id)
+		}
+	}
+}
