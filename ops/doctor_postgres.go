@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -20,7 +21,7 @@ import (
 // postgresChecks are the names of the checks that are skipped without a connection to Postgres, besides
 // those of the table and the slot.
 var postgresChecks = []string{"server_version", "primary", "wal_level", "encoding", "pooler", "tls", "replication", "replication_slots", "wal_senders",
-	"slot_limits", "standbys", "privileges"}
+	"slot_limits", "standbys", "synchronous", "privileges"}
 
 // postgres makes the checks of Postgres, from the connection to the slot. The first thing that prevents
 // others skips those.
@@ -33,6 +34,7 @@ func (e *examination) postgres(ctx context.Context) {
 	e.checkLink(ctx)
 	e.checkReplication(ctx)
 	e.checkRoom(ctx)
+	e.checkStandbyNames(ctx)
 	if e.server.Recovery {
 		e.skip("the server is in recovery", slices.Concat([]string{"privileges"}, tableChecks, slotChecks)...)
 		return
@@ -250,5 +252,19 @@ func (e *examination) checkStandbys(room outbox.Room) {
 			Remedy: "after a promotion, start the relay: it reports what it finds, and publishes the pending rows"})
 	default:
 		e.ok("standbys", "no standby reads from a slot")
+	}
+}
+
+// checkStandbyNames checks that Postgres can't take the relay for a synchronous standby.
+func (e *examination) checkStandbyNames(ctx context.Context) {
+	names, err := syncrep.Read(ctx, e.sql)
+	switch {
+	case !e.judge("synchronous", err):
+	case names.IsHarmful():
+		e.add("synchronous", stateFault, names.Fault())
+	case names.MatchesRelay():
+		e.warn("synchronous", names.Fault())
+	default:
+		e.ok("synchronous", "synchronous_standby_names doesn't match the relay")
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -40,7 +41,8 @@ type Status struct {
 	Batch        *BatchStatus       `json:"batch"`    // the present or the last one; null: there was never any
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
 
-	unpublished []string // tables that match OUTBOX_TABLE and whose events stay pending
+	unpublished  []string // tables that match OUTBOX_TABLE and whose events stay pending
+	standbyNames syncrep.Names
 }
 
 // RelayStatus is what the relay on this machine reports of itself.
@@ -171,6 +173,9 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 		}
 		slot, err := replication.FindSlot(ctx, conn, a.Table.Slot)
 		if err != nil {
+			return err
+		}
+		if s.standbyNames, err = syncrep.Read(ctx, conn); err != nil {
 			return err
 		}
 		s.take(slot, progress)
@@ -355,6 +360,10 @@ func (s *Status) problems() []Problem {
 	}
 	if s.Slot != nil && !s.Slot.Active {
 		add("no relay reads from the slot: Postgres keeps "+size(s.Slot.HeldBytes)+" of WAL for it, and more every second", s.startOne())
+	}
+	if s.standbyNames.MatchesRelay() {
+		f := s.standbyNames.Fault()
+		add(f.What, f.Remedy)
 	}
 	s.streamProblems(add)
 	s.rowProblems(add)

@@ -29,6 +29,7 @@ type Metrics struct {
 	recorded, leftovers           prometheus.Counter // outcomes that are durable; those that could not be written to their row yet
 	sessions                      prometheus.Counter // that ended by an error
 	publishSeconds, commitSeconds prometheus.Histogram
+	standbyMatch                  prometheus.Gauge // 1 while synchronous_standby_names matches the relay
 	stream                        streamMetrics
 	housekeeping                  housekeepingMetrics
 }
@@ -76,6 +77,9 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.stream.forgotten = counter("broker_forgot_total", "Times that the stream had lost messages which it had acknowledged.")
 	m.publishSeconds = histogram("publish_duration_seconds", "From sending an event to its ack.")
 	m.commitSeconds = histogram("commit_to_ack_seconds", "From an event's commit, by Postgres's clock, to its ack.")
+	m.standbyMatch = prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Name: "synchronous_standby_match",
+		Help: "1 while synchronous_standby_names matches the relay."})
+	registry.MustRegister(m.standbyMatch)
 	m.housekeeping = newHousekeepingMetrics(counter)
 	return m
 }

@@ -43,6 +43,7 @@ type recorder struct {
 	outbox  recovery.Outbox      // says whether rows show what was published
 	tracker *checkpoint.Tracker  // says what can be recorded, and which LSN is safe then
 	wal     *replication.Session // sends the confirmed LSN
+	guard   *syncGuard           // checks synchronous_standby_names before each confirmation
 	vitals  *vitals              // reads the slot's state over the same connection
 
 	// at is where the checkpoint is.
@@ -284,6 +285,9 @@ func (r *recorder) confirm(ctx context.Context) (outbox.State, error) {
 	db, began := r.conn.db, time.Now()
 	if !r.comparing() {
 		return db.table.Now(ctx, db.sql)
+	}
+	if _, err := r.guard.checkSetting(ctx, db.sql); err != nil {
+		return outbox.State{}, err
 	}
 	state, err := db.table.State(ctx, db.sql)
 	if err == nil {

@@ -15,7 +15,7 @@
 //     start_match.go find out what the stream already has.
 //   - Running session: session.go starts the parts and stops them. reader.go and reader_rows.go give events to
 //     publisher.go, which sends them. recorder.go records their outcomes with recorder_confirm.go, recorder_rowwriter.go,
-//     recorder_refusal.go and recorder_partitions.go, over the SQL connection of recorder_connection.go. housekeeper.go and watch.go run
+//     recorder_refusal.go and recorder_partitions.go, over the SQL connection of recorder_connection.go. housekeeper.go, syncguard.go and watch.go run
 //     next to it.
 //   - For people: status.go, metrics.go, metrics_types.go, metrics_vitals.go, metrics_lag.go, reports.go, progress.go and
 //     tracer.go; examine.go is for doctor.
@@ -187,6 +187,7 @@ func (r *Relay) standBy() {
 	if r.phase.Load().state != Standby {
 		r.phase.Store(&phase{state: Standby})
 		r.rehearsal.begin()
+		r.report.metrics.standbyMatch.Set(0) // the relay that holds the slot reports it
 		r.report.log.Info("standing by: another relay holds the slot", "slot", r.config.Table.Slot)
 		r.report.causes.session.Over("no longer retrying: another relay holds the slot")
 	}

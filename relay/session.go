@@ -34,6 +34,7 @@ type session struct {
 	publisher *publisher           // runs there, too, and gets outcomes in the chain's goroutine
 	recorder  *recorder            // has its own goroutine
 	keeper    *housekeeper         // has its own goroutine
+	guard     *syncGuard           // has its own goroutine
 	watch     *watch               // has its own goroutine: see observe
 	limits    window.Limits        // of what is in flight, for Status
 	state     atomic.Value         // State: Backfilling, Streaming or Stopping
@@ -51,6 +52,8 @@ func newSession(e *ends, from start, vitals *vitals) *session {
 
 	tracker := checkpoint.NewTracker(unrecordedBound, from.checkpoint.Sequence, from.wal.Confirmed())
 	s.recorder = newRecorder(e, from, tracker, vitals)
+	s.guard = &syncGuard{config: e.config, report: e.report, wal: from.wal, recording: &s.recorder.conn.work, needed: make(chan struct{}, 1)}
+	s.recorder.guard = s.guard
 	s.publisher = &publisher{tracker: tracker, recorder: s.recorder, report: e.report, halt: e.config.Halt,
 		trace:    tracing{tracer: e.config.Tracer, message: config.Message, stream: e.stream.Name},
 		position: from.checkpoint.Position, found: newFoundEvents(from)}
@@ -92,6 +95,7 @@ func (s *session) run(ctx context.Context) error {
 	group.Go(func() error { return s.publisher.chain.Run(work) })
 	group.Go(func() error { return s.recorder.run(work) })
 	group.Go(func() error { return s.keeper.run(work) })
+	group.Go(func() error { return s.guard.run(work) })
 	group.Go(func() error { return s.observe(work) })
 	if s.reader.first.due {
 		s.wal.Ask() // so that there is something to take at once

@@ -47,6 +47,10 @@ type opening struct {
 // open returns where a session with these ends starts. It holds the slot then. The caller closes the
 // backlog, which may be nil.
 func open(ctx context.Context, e *ends, past *past) (start, error) {
+	// This comes before the first commit, which may wait for a standby.
+	if _, err := e.report.reportStandbyNames(ctx, e.db.sql); err != nil {
+		return start{}, err
+	}
 	o := &opening{ends: e, past: past, from: start{trial: past.trial}}
 	err := o.makeSlot(ctx)
 	if err == nil {

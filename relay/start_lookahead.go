@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -21,8 +20,8 @@ func (o *opening) look(ctx context.Context, end pglogrepl.LSN, take func(decoder
 	ahead := &lookahead{decoder: newDecoder(e.db.table, o.from.checkpoint.Position), end: end, take: take}
 	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
 	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
-	if _, err := e.db.sql.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, 'outbox_relay', '')`); err != nil {
-		return fmt.Errorf("flush WAL: %w", err)
+	if err := flushWAL(ctx, e.db.sql); err != nil {
+		return err
 	}
 	reading, cancel := context.WithCancel(ctx)
 	defer cancel()

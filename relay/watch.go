@@ -72,6 +72,9 @@ func (s *session) observe(ctx context.Context) error {
 		v.invisible = s.recorder.waits() && now.Sub(w.moved) > waitingAfter
 		s.reportStall(v.stalled)
 		w.verdict.Store(&v)
+		if s.guard.isRecorderBlocked() {
+			s.guard.wake()
+		}
 		if err := wait.For(ctx, min(checkEvery, w.limit/4)); err != nil {
 			return err
 		}

@@ -1,6 +1,6 @@
 // Package replication owns the replication connection to Postgres. conn.go opens it, identifies the server
 // and creates the slot; slot.go reads the slot's state over SQL; session.go reads from the slot, and sends
-// the feedback by which Postgres may remove WAL. Package pace below it reads from the socket.
+// the messages of feedback.go, by which Postgres may remove WAL. Package pace below it reads from the socket.
 //
 // It promises that Postgres never hears a higher LSN than Confirm was given, and that the walsender hears
 // from the session in time, even while nobody reads.
@@ -23,6 +23,7 @@ import (
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/replication/pace"
 )
 
@@ -48,7 +49,7 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 	config = config.Copy()
 	for name, value := range map[string]string{
 		"replication":         "database",
-		"application_name":    "outbox-relay",
+		"application_name":    syncrep.RelayName,
 		"client_encoding":     "UTF8",
 		"DateStyle":           "ISO, MDY",
 		"bytea_output":        "hex",

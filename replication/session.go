@@ -83,6 +83,8 @@ type Session struct {
 	ask       chan struct{} // receives when status must be sent now; has room for one
 	asking    atomic.Bool   // the next status requests a keepalive
 	at        pglogrepl.LSN // LSN of the last message that was read: an error concerns what follows it
+	pause     atomic.Int64  // a time.Duration: see SetConfirmPause
+	feedback  feedback      // belongs to the writer, and to Finish after that
 
 	writer  sync.WaitGroup          // waits for the goroutine that writes
 	stop    context.CancelFunc      // ends that goroutine
@@ -94,7 +96,7 @@ type Session struct {
 // the server until Confirm raises it. If another relay reads from the slot, the error is ErrSlotInUse.
 func (c *Conn) Start(ctx context.Context, slot, publication string, confirmed pglogrepl.LSN) (*Session, error) {
 	if confirmed == 0 {
-		return nil, errors.New("start replication: the slot's confirmed LSN is 0") // 0 would be taken for the write position
+		return nil, errors.New("start replication: the slot's confirmed LSN is 0")
 	}
 	if err := c.takeRaw(ctx, publication); err != nil {
 		return nil, fmt.Errorf("start replication from slot %s: %w", slot, err)
@@ -113,7 +115,7 @@ func (c *Conn) Start(ctx context.Context, slot, publication string, confirmed pg
 	case err != nil:
 		return nil, fmt.Errorf("start replication from slot %s: %w", slot, err)
 	}
-	s := &Session{conn: c, slot: slot, at: confirmed, moved: make(chan struct{}, 1), ask: make(chan struct{}, 1)}
+	s := &Session{conn: c, slot: slot, at: confirmed, feedback: feedback{flushed: confirmed}, moved: make(chan struct{}, 1), ask: make(chan struct{}, 1)}
 	s.confirmed.Store(uint64(confirmed))
 	writing, stop := context.WithCancel(context.Background())
 	s.stop, c.session = stop, s
@@ -161,6 +163,9 @@ func (s *Session) Confirm(lsn pglogrepl.LSN) {
 		}
 	}
 }
+
+// SetConfirmPause sets the shortest pause between two moves of the slot. Finish ignores it. Safe for concurrent use.
+func (s *Session) SetConfirmPause(pause time.Duration) { s.pause.Store(int64(pause)) }
 
 // Confirmed returns the highest LSN that was confirmed. Safe for concurrent use.
 func (s *Session) Confirmed() pglogrepl.LSN { return pglogrepl.LSN(s.confirmed.Load()) }
@@ -314,19 +319,16 @@ func (s *Session) write(ctx context.Context) error {
 		if ctx.Err() != nil { // this deadline may have taken the place of silence's
 			return nil
 		}
-		if err := s.status(s.asking.Swap(false)); err != nil {
+		if err := s.sendStatus(time.Duration(s.pause.Load()), s.asking.Swap(false)); err != nil {
 			return err
 		}
 	}
 }
 
-// status reports the confirmed LSN as written, flushed and applied. What was received and isn't confirmed
-// doesn't concern the server: it must keep the WAL for it in any case.
-func (s *Session) status(replyRequested bool) error {
-	lsn := s.Confirmed()
-	return pglogrepl.SendStandbyStatusUpdate(context.Background(), s.conn.pg, pglogrepl.StandbyStatusUpdate{
-		WALWritePosition: lsn, WALFlushPosition: lsn, WALApplyPosition: lsn, ReplyRequested: replyRequested,
-	})
+// sendStatus reports the confirmed LSN, and moves the slot unless it was moved less than pause ago.
+func (s *Session) sendStatus(pause time.Duration, replyRequested bool) error {
+	_, err := s.conn.pg.Conn().Write(s.feedback.compose(s.Confirmed(), pause, replyRequested, time.Now()))
+	return err
 }
 
 // Finish ends a session that Run has stopped. It sends a last status and CopyDone, and waits for the
@@ -340,7 +342,7 @@ func (s *Session) Finish(ctx context.Context) error {
 	if err := s.conn.pg.Conn().SetDeadline(deadline); err != nil {
 		return err
 	}
-	if err := s.status(false); err != nil {
+	if err := s.sendStatus(0, false); err != nil {
 		return fmt.Errorf("send the last status: %w", err)
 	}
 	frontend := s.conn.pg.Frontend()

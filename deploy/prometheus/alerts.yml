@@ -148,3 +148,12 @@ groups:
           summary: The application holds rows of relay {{ $labels.instance }} locked
           description: "{{ $value }} rows can't be marked, for an hour: a transaction is open for that long."
           runbook_url: docs/operating.md#outboxrelayrowslocked
+
+      - alert: OutboxRelayMatchesStandbyNames
+        expr: outbox_relay_synchronous_standby_match == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: synchronous_standby_names matches relay {{ $labels.instance }}
+          description: List only the real standbys in synchronous_standby_names, by their application_name.
+          runbook_url: docs/operating.md#outboxrelaymatchesstandbynames

@@ -482,3 +482,14 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing", severity="critical"})
         exp_samples:
           - {labels: '{alertname="OutboxRelayNotStreaming"}', value: 1}
+
+  - name: synchronous_standby_names matches the relay
+    interval: 30s
+    input_series:
+      - {series: 'outbox_relay_synchronous_standby_match{job="outbox-relay", instance="a:8080"}', values: '0x10 1x30'}
+      - {series: 'outbox_relay_synchronous_standby_match{job="outbox-relay", instance="b:8080"}', values: '0x40'}
+    promql_expr_test:
+      - eval_time: 12m
+        expr: count by (alertname) (ALERTS{alertname="OutboxRelayMatchesStandbyNames", alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayMatchesStandbyNames"}', value: 1}

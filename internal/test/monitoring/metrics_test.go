@@ -16,17 +16,18 @@ import (
 // elsewhere are metrics that count what this relay is spared, and the tests of
 // packages relay and ops that see them move.
 var elsewhere = map[string]string{
-	"outbox_relay_heals_total":              "TestMetricsOfLostSlot",
-	"outbox_relay_phantom_events_total":     "TestFailoverThatLosesTransactions",
-	"outbox_relay_broker_forgot_total":      "TestBrokerForgetsWhatTheSlotStillHas",
-	"outbox_relay_rows_removed_total":       "TestRetention",
-	"outbox_relay_partitions_dropped_total": "TestOldPartitionsAreDropped",
-	"outbox_relay_automatic_retries_total":  "TestAutomaticRetries",
-	"outbox_relay_backfill_rows_left":       "TestBackfillProgress",
-	"outbox_relay_slot_lag_seconds":         "TestVitals",
-	"outbox_relay_trouble":                  "TestSlowRecordIsToldBeforeItIsAStall",
-	"outbox_relay_record_seconds":           "TestSlowRecordIsToldBeforeItIsAStall",
-	"outbox_relay_stalled":                  "TestRestartThatDoesNotHelpIsNotRepeated",
+	"outbox_relay_synchronous_standby_match": "TestRelayReleasesNoCommit",
+	"outbox_relay_heals_total":               "TestMetricsOfLostSlot",
+	"outbox_relay_phantom_events_total":      "TestFailoverThatLosesTransactions",
+	"outbox_relay_broker_forgot_total":       "TestBrokerForgetsWhatTheSlotStillHas",
+	"outbox_relay_rows_removed_total":        "TestRetention",
+	"outbox_relay_partitions_dropped_total":  "TestOldPartitionsAreDropped",
+	"outbox_relay_automatic_retries_total":   "TestAutomaticRetries",
+	"outbox_relay_backfill_rows_left":        "TestBackfillProgress",
+	"outbox_relay_slot_lag_seconds":          "TestVitals",
+	"outbox_relay_trouble":                   "TestSlowRecordIsToldBeforeItIsAStall",
+	"outbox_relay_record_seconds":            "TestSlowRecordIsToldBeforeItIsAStall",
+	"outbox_relay_stalled":                   "TestRestartThatDoesNotHelpIsNotRepeated",
 }
 
 // live takes the relay through what its metrics show, and checks that they show it.
