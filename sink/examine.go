@@ -92,7 +92,10 @@ func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error)
 	if err := c.nc.FlushWithContext(ctx); err != nil {
 		return nil, fmt.Errorf("publish on %s: %w", subject, err)
 	}
-	if err := denied(c.nc.LastError(), subject, inbox); err != nil {
+	// A server of the domain removes the domain from the subject before it checks permissions.
+	// Source: generateJSMappingTable in nats-server's server/jetstream_api.go.
+	mapped := strings.Replace(subject, c.api, "$JS.API.", 1)
+	if err := denied(c.nc.LastError(), subject, mapped, inbox); err != nil {
 		return nil, err
 	}
 	reply, err := replies.NextMsgWithContext(ctx)
@@ -105,13 +108,13 @@ func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error)
 	return reply, nil
 }
 
-// denied returns a *DeniedError if err denies one of these two subjects, otherwise nil. The connection's
+// denied returns a *DeniedError if err denies one of these subjects, otherwise nil. The connection's
 // last error may be an older one about another subject.
-func denied(err error, subject, inbox string) error {
+func denied(err error, subjects ...string) error {
 	if !errors.Is(err, nats.ErrPermissionViolation) {
 		return nil
 	}
-	for _, of := range []string{subject, inbox} {
+	for _, of := range subjects {
 		if strings.Contains(strings.ToLower(err.Error()), strings.ToLower(of)+`"`) {
 			return &DeniedError{Subject: of, Text: err.Error()}
 		}

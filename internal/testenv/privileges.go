@@ -102,20 +102,32 @@ func OtherUser(tb testing.TB) *server.User {
 // (orders) by the command in it.
 func ServiceUser(tb testing.TB, service string) *server.User {
 	tb.Helper()
+	user := adaptedUser(tb, "orders.conf", strings.NewReplacer("orders", service, "ORDERS", strings.ToUpper(service)))
+	user.Username, user.Password = service, service
+	return user
+}
+
+// DomainUser is the relay's user for the JetStream domain hub, by the command in deploy/nats/permissions.conf.
+func DomainUser(tb testing.TB) *server.User {
+	tb.Helper()
+	return adaptedUser(tb, "hub.conf", strings.NewReplacer())
+}
+
+// adaptedUser runs the command in deploy/nats/permissions.conf that writes file, after replacing names in it.
+func adaptedUser(tb testing.TB, file string, names *strings.Replacer) *server.User {
+	tb.Helper()
 	text := deployed(tb, "nats", "permissions.conf")
-	command := regexp.MustCompile(`(?m)^# +(sed .*) permissions.conf > orders.conf$`).FindStringSubmatch(text)
+	command := regexp.MustCompile(`(?m)^# +(sed .*) permissions.conf > ` + file + `$`).FindStringSubmatch(text)
 	if command == nil {
-		tb.Fatal("deploy/nats/permissions.conf has no command for a service")
+		tb.Fatalf("deploy/nats/permissions.conf has no command for %s", file)
 	}
-	sed := exec.CommandContext(tb.Context(), "sh", "-c", strings.NewReplacer("orders", service, "ORDERS", strings.ToUpper(service)).Replace(command[1]))
+	sed := exec.CommandContext(tb.Context(), "sh", "-c", names.Replace(command[1]))
 	sed.Stdin = strings.NewReader(text)
 	conf, err := sed.Output()
 	if err != nil {
 		tb.Fatal(err)
 	}
-	user := includedText(tb, service+".conf", string(conf))
-	user.Username, user.Password = service, service
-	return user
+	return includedText(tb, file, string(conf))
 }
 
 func includedUser(tb testing.TB, file string) *server.User {
@@ -139,6 +151,9 @@ func includedText(tb testing.TB, file, text string) *server.User {
 	if err != nil {
 		tb.Fatalf("deploy/nats/%s: %v", file, err)
 	}
+	// Without a domain, both forms of a subject are the same. Tests remove permissions one by one.
+	publish := options.Users[0].Permissions.Publish
+	publish.Allow = slices.Compact(publish.Allow)
 	return options.Users[0]
 }
 
