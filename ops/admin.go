@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -117,7 +118,7 @@ func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) err
 	if isDenied(err) {
 		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: true})
 		if asked == nil && len(missing) > 0 {
-			return fmt.Errorf("%w: run this as the table's owner: %s", err, strings.Join(missing, "; "))
+			return fmt.Errorf("%w: run this as the table's owner: %s", err, quote.Statement(strings.Join(missing, "; ")))
 		}
 	}
 	return explain(err)

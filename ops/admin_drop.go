@@ -70,20 +70,20 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 // tellDropped prints what was removed, and what was not there or was kept.
 func (a Admin) tellDropped(slot bool, there checkpoint.Remains, d checkpoint.Dropped) {
 	if slot {
-		fmt.Fprintf(a.Out, "dropped slot %s\n", a.Table.Slot)
+		printLine(a.Out, "dropped slot %s", a.Table.Slot)
 	} else {
-		fmt.Fprintf(a.Out, "slot %s does not exist\n", a.Table.Slot)
+		printLine(a.Out, "slot %s does not exist", a.Table.Slot)
 	}
 	switch {
 	case d.Publication:
-		fmt.Fprintf(a.Out, "dropped publication %s\n", a.Table.Publication)
+		printLine(a.Out, "dropped publication %s", a.Table.Publication)
 	case there.Publication:
-		fmt.Fprintf(a.Out, "kept publication %s: %s\n", a.Table.Publication, there.Shared)
+		printLine(a.Out, "kept publication %s: %s", a.Table.Publication, there.Shared)
 	default:
-		fmt.Fprintf(a.Out, "publication %s does not exist\n", a.Table.Publication)
+		printLine(a.Out, "publication %s does not exist", a.Table.Publication)
 	}
 	for _, own := range outbox.OwnTables {
-		fmt.Fprintf(a.Out, "deleted %s from %s\n", rows(d.Rows[own]), own)
+		printLine(a.Out, "deleted %s from %s", rows(d.Rows[own]), own)
 	}
-	fmt.Fprintf(a.Out, "The table, its rows and the stream are unchanged.\n")
+	printLine(a.Out, "The table, its rows and the stream are unchanged.")
 }

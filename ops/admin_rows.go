@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
 
@@ -30,9 +31,9 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 		for _, id := range ids {
 			switch row, there := before[id]; {
 			case !there:
-				fmt.Fprintf(a.Err, "%s: there is no such row\n", id)
+				printLine(a.Err, "%s: there is no such row", id)
 			case row.Status != "failed":
-				fmt.Fprintf(a.Err, "%s is %s, not failed\n", id, row.Status)
+				printLine(a.Err, "%s is %s, not failed", id, row.Status)
 			}
 		}
 		if n == 0 {
@@ -55,7 +56,7 @@ func (a Admin) RetryEvery(ctx context.Context) error {
 }
 
 func (a Admin) tellRetried(n int64) {
-	fmt.Fprintf(a.Out, "%s pending again\n", rowsAre(n))
+	printLine(a.Out, "%s pending again", rowsAre(n))
 }
 
 // Park records that an event that has not been published has failed. It is for a relay that halted before
@@ -72,13 +73,13 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 		case err != nil:
 			return err
 		case done == checkpoint.NoRow:
-			return fmt.Errorf("there is no row %s: correct the id; if a relay halted before an event whose row was deleted, pass --gone", id)
+			return fmt.Errorf("there is no row %s: correct the id; if a relay halted before an event whose row was deleted, pass --gone", quote.Line(id))
 		case done == checkpoint.NotPending:
-			return fmt.Errorf("%s is %s already: only a pending event can be parked", id, status)
+			return fmt.Errorf("%s is %s already: only a pending event can be parked", quote.Line(id), status)
 		case done == checkpoint.ParkedGone:
-			fmt.Fprintf(a.Out, "%s has no row: the event is recorded as failed for slot %s\n", id, a.Table.Slot)
+			printLine(a.Out, "%s has no row: the event is recorded as failed for slot %s", id, a.Table.Slot)
 		default:
-			fmt.Fprintf(a.Out, "%s is now marked as failed: %s\n", id, text)
+			printLine(a.Out, "%s is now marked as failed: %s", id, text)
 		}
 		if a.Table.Mode == outbox.Keep {
 			fmt.Fprintln(a.Err, "With OUTBOX_AFTER_PUBLISH=keep a row reads pending whether it is published or not: make sure that this one was not.")

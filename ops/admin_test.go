@@ -537,7 +537,7 @@ func TestReplayInterrupted(t *testing.T) {
 	if code := r.Wait(time.Minute); code != 1 {
 		t.Errorf("exit code %d", code)
 	}
-	d.says(r.Logs(), "stopped: 2,000 of 2,500 rows were requested", "--run "+seen[0].Replay, "--after "+ids[1999], `--event-type 'it'\''s placed'`, "--to ")
+	d.says(r.Logs(), "stopped: 2,000 of 2,500 rows were requested", "--run "+seen[0].Replay, "--after "+ids[1999], `--event-type "$(printf 'it\047s\040placed')"`, "--to ")
 	_, rest, _ := strings.Cut(r.Logs(), "To continue:\n")
 	again := exec.Command("sh", "-c", strings.Replace(strings.TrimSpace(rest), "outbox-relay", testenv.RelayBinary(t), 1)+" --dry-run")
 	for name, value := range d.env() {

@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"fmt"
 	"io"
 	"log/slog"
 	"time"
@@ -33,7 +32,7 @@ func (a Adopt) Run(ctx context.Context) error {
 	}
 	defer found.Close()
 	found.Silence = a.Wait
-	tell := func(format string, args ...any) { fmt.Fprintf(a.Out, format+"\n", args...) }
+	tell := func(format string, args ...any) { printLine(a.Out, format, args...) }
 	cp, server, stream := found.Facts.Checkpoint, found.Facts.Server, found.Stream
 	tell("checkpoint: from Postgres cluster %s, at sequence %d of stream %s", cp.SystemID, cp.Sequence, cp.Stream)
 	tell("this cluster: %s", server.SystemID)

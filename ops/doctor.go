@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/quote"
 	"outbox-relay/migrations"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
@@ -132,16 +133,21 @@ func show(w io.Writer, found interface{ text() string }, asJSON bool) error {
 		_, err := io.WriteString(w, found.text())
 		return err
 	}
-	encoder := json.NewEncoder(w)
+	var document strings.Builder
+	encoder := json.NewEncoder(&document)
 	encoder.SetEscapeHTML(false)
 	encoder.SetIndent("", "  ")
-	return encoder.Encode(found)
+	if err := encoder.Encode(found); err != nil {
+		return err
+	}
+	_, err := io.WriteString(w, quote.JSON(document.String()))
+	return err
 }
 
 // add adds a check with this state. The fault carries its texts, also where nothing is wrong.
 func (e *examination) add(name, state string, f *fault.Error) {
 	found := strings.Join(strings.Fields(f.What), " ") // pgx reports several hosts on lines of their own
-	e.checks = append(e.checks, Check{Group: e.group, Name: name, State: state, Found: found, Remedy: f.Remedy, SQL: f.SQL, Shell: f.Shell})
+	e.checks = append(e.checks, Check{Group: e.group, Name: name, State: state, Found: found, Remedy: f.PrintableRemedy(), SQL: quote.Statement(f.SQL), Shell: f.Shell})
 }
 
 // ok adds a check that found nothing wrong; found is a format.

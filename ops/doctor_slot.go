@@ -8,6 +8,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
 	"outbox-relay/recovery"
 	"outbox-relay/replication"
 )
@@ -143,8 +144,8 @@ func (e *examination) checkFailover() {
 	default:
 		e.warn("slot_failover", &fault.Error{What: "no standby gets a copy of the slot: after a promotion, pending events are published from the table",
 			Remedy: "stop the relay, and run this on a replication connection:",
-			Shell: fmt.Sprintf(`psql "host=%s port=%d user=%s dbname=%s replication=database" -c 'ALTER_REPLICATION_SLOT %s (FAILOVER true)'`,
-				c.Host, c.Port, c.User, c.Database, e.Config.Table.Slot)})
+			Shell: fmt.Sprintf(`PGDATABASE=%s psql -h %s -p %d -U %s -d replication=database -c 'ALTER_REPLICATION_SLOT %s (FAILOVER true)'`,
+				quote.Shell(c.Database), quote.Shell(c.Host), c.Port, quote.Shell(c.User), e.Config.Table.Slot)})
 	}
 }
 

@@ -3,6 +3,8 @@ package ops
 import (
 	"fmt"
 	"strings"
+
+	"outbox-relay/internal/quote"
 )
 
 // Widths of the columns of the doctor's text, in characters: the state and the check's name. What was found
@@ -65,14 +67,14 @@ func (c Check) text(b *strings.Builder) {
 	}
 	margin := strings.Repeat(" ", 2+stateWidth)
 	head := fmt.Sprintf("  %-*s%-*s", stateWidth, state, nameWidth, c.Name)
-	hang(b, head, strings.Repeat(" ", len(head)), printable(c.Found))
+	hang(b, head, strings.Repeat(" ", len(head)), c.Found)
 	if c.Remedy != "" && c.Remedy != c.SQL {
-		hang(b, margin+"-> ", margin+"   ", printable(c.Remedy))
+		hang(b, margin+"-> ", margin+"   ", c.Remedy)
 	}
 	if c.SQL != "" {
-		fmt.Fprintf(b, "%ssql   %s;\n", margin, printable(c.SQL))
+		fmt.Fprintf(b, "%ssql   %s;\n", margin, quote.Line(c.SQL))
 	}
 	if c.Shell != "" {
-		fmt.Fprintf(b, "%sshell %s\n", margin, printable(c.Shell))
+		fmt.Fprintf(b, "%sshell %s\n", margin, quote.Line(c.Shell))
 	}
 }

@@ -55,5 +55,5 @@ func answer(w http.ResponseWriter, ok bool, text string) {
 	if !ok {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
-	_, _ = fmt.Fprintln(w, text)
+	printLine(w, "%s", text)
 }

@@ -95,9 +95,8 @@ func TestFiguresForPeople(t *testing.T) {
 		size(1023): "1023 B", size(1536): "1.5 KiB", size(16 << 20): "16.0 MiB",
 		seconds(0.25): "0.2 s", seconds(75): "75 s", seconds(754): "12 min 34 s", seconds(7384): "2 h 3 min", seconds(200_000): "2 d 7 h",
 		rows(1): "1 row", rowsAre(2): "2 rows are",
-		strings.Join(wrap("a long line of words", 10), "|"): "a long|  line of|  words",
-		printable("a\x1b[2Jb"):                              "a\ufffd[2Jb",
-		quoteShell("it's"):                                  `'it'\''s'`, quoteShell("2026-11-24T15:30:00Z"): "2026-11-24T15:30:00Z",
+		strings.Join(wrap("a long line of words", 10), "|"):               "a long|  line of|  words",
+		strings.Join(wrap("run `outbox-relay park 'a  b'` now", 10), "|"): "run|  `outbox-relay park 'a  b'`|  now",
 	} {
 		if got != want {
 			t.Errorf("%q, want %q", got, want)

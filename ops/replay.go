@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/progress"
+	"outbox-relay/internal/quote"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 )
@@ -117,7 +118,7 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	}
 	for _, k := range kinds {
 		total += k.Rows
-		fmt.Fprintf(a.Out, "%12s  %s %s\n", grouped(k.Rows), printable(k.AggregateType), printable(k.EventType))
+		fmt.Fprintf(a.Out, "%12s  %s %s\n", grouped(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
 	}
 	fmt.Fprintf(a.Out, "%12s  %s\n", grouped(total), "in all, created before "+r.To.UTC().Format(time.RFC3339Nano))
 	if total == 0 {
@@ -125,7 +126,7 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	}
 	first, last, err := a.Table.Bounds(ctx, conn, r.Selection)
 	if err == nil {
-		fmt.Fprintf(a.Out, "%12s  %s\n%12s  %s\n", "first", printable(first), "last", printable(last))
+		fmt.Fprintf(a.Out, "%12s  %s\n%12s  %s\n", "first", quote.Line(first), "last", quote.Line(last))
 	}
 	return total, err
 }
@@ -142,9 +143,9 @@ func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error 
 	for _, id := range r.IDs {
 		switch row, there := states[id]; {
 		case !there:
-			fmt.Fprintf(a.Err, "%s: there is no such row\n", id)
+			printLine(a.Err, "%s: there is no such row", id)
 		case row.Status == "failed":
-			fmt.Fprintf(a.Err, "%s has failed: `outbox-relay retry %[1]s` publishes it\n", id)
+			printLine(a.Err, "%s has failed: `outbox-relay retry %s` publishes it", quote.Shell(id), quote.Operand(a.Table.Naming.Name(id)))
 		}
 	}
 	return nil
@@ -307,7 +308,7 @@ func (r *replaying) command() string {
 	args := []string{"outbox-relay", "replay", "--run", r.Run}
 	add := func(flag, value string) {
 		if value != "" {
-			args = append(args, flag, quoteShell(value))
+			args = append(args, flag, quote.Shell(value))
 		}
 	}
 	if !r.From.IsZero() {
@@ -322,15 +323,4 @@ func (r *replaying) command() string {
 	}
 	add("--after", r.After)
 	return strings.Join(args, " ")
-}
-
-// plainWord matches words that no shell changes.
-var plainWord = regexp.MustCompile(`^[A-Za-z0-9._:/+-]+$`)
-
-// quoteShell quotes a word for a POSIX shell, if it needs that.
-func quoteShell(word string) string {
-	if plainWord.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }

@@ -18,6 +18,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/syncrep"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -241,7 +242,7 @@ func (a Admin) count(ctx context.Context, conn *pgx.Conn, s *Status) error {
 	}
 	switch {
 	case postgres.HasCode(err, pgerrcode.QueryCanceled) && ctx.Err() == nil: // by statement_timeout
-		s.Rows = RowsStatus{Error: new("counting takes longer than " + outbox.CensusSettings()["statement_timeout"]), remedy: "VACUUM (ANALYZE) " + a.Table.String() + " is due"}
+		s.Rows = RowsStatus{Error: new("counting takes longer than " + outbox.CensusSettings()["statement_timeout"]), remedy: quote.Statement("VACUUM (ANALYZE) "+a.Table.String()) + " is due"}
 	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
 		s.Rows = RowsStatus{Error: new("somebody has locked the table"), remedy: "end the transaction that holds the lock: pg_locks has its process id"}
 	}

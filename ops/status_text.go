@@ -2,10 +2,12 @@ package ops
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
-	"unicode"
 	"unicode/utf8"
+
+	"outbox-relay/internal/quote"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.
@@ -19,27 +21,20 @@ const labelWidth = 12
 
 // line adds a line. An empty label continues the one above.
 func (r *report) line(label, format string, args ...any) {
-	hang(&r.Builder, fmt.Sprintf("%-*s", labelWidth, label), strings.Repeat(" ", labelWidth), printable(fmt.Sprintf(format, args...)))
+	hang(&r.Builder, fmt.Sprintf("%-*s", labelWidth, label), strings.Repeat(" ", labelWidth), fmt.Sprintf(format, args...))
 }
 
 // hang writes text behind head, and breaks it between words where the line is too long. The lines that
 // follow begin with margin.
 func hang(b *strings.Builder, head, margin, text string) {
-	for _, part := range wrap(text, textWidth-utf8.RuneCountInString(head)) {
+	for _, part := range wrap(quote.Line(text), textWidth-utf8.RuneCountInString(head)) {
 		fmt.Fprintf(b, "%s%s\n", head, part)
 		head = margin
 	}
 }
 
-// printable replaces control characters: text from a row must not steer the terminal that shows it.
-func printable(text string) string {
-	return strings.Map(func(r rune) rune {
-		if unicode.IsControl(r) {
-			return utf8.RuneError
-		}
-		return r
-	}, text)
-}
+// unbreakable matches a word. Commands and quoted names count as one, so that they can be pasted.
+var unbreakable = regexp.MustCompile("(?:`outbox-relay [^`]*`|" + `"[^"]*"|\S)+`)
 
 // wrap breaks text between words into lines of at most width characters. Text that fits stays as it is,
 // with any spaces that align it. Lines after the first are indented by two more.
@@ -49,7 +44,7 @@ func wrap(text string, width int) []string {
 	}
 	var lines []string
 	line := ""
-	for _, word := range strings.Fields(text) {
+	for _, word := range unbreakable.FindAllString(text, -1) {
 		switch {
 		case line == "":
 			line = word
@@ -208,7 +203,7 @@ func (s *Status) failuresText(r *report) {
 		if f.Attempts > 1 {
 			times = fmt.Sprintf(", %d times", f.Attempts)
 		}
-		r.line(label, "%s", f.ID)
+		printLine(r, "%-*s%s", labelWidth, label, quote.Shell(f.ID)) // as an argument for retry
 		r.line("", "  %s %s, %s UTC%s", f.AggregateType, f.EventType, f.FailedAt.Format(time.DateTime), times)
 		for _, part := range wrap(f.Reason, textWidth-labelWidth-2) {
 			r.line("", "  %s", part)

@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 
@@ -30,7 +31,7 @@ func (t Table) Absent(ctx context.Context, conn *pgx.Conn) error {
 	case err != nil:
 		return fmt.Errorf("look for table %s: %w", t, err)
 	case other != "":
-		f.Remedy = "write OUTBOX_TABLE='" + other + "': a name without double quotes folds to lower case"
+		f.Remedy = "write OUTBOX_TABLE=" + quote.Shell(other) + ": a name without double quotes folds to lower case"
 	default:
 		f.Remedy, f.Shell = "create it with `outbox-relay migrate`", "outbox-relay migrate"
 	}
@@ -57,7 +58,7 @@ func rewrite(c event.Columns, missing []string, l Layout) string {
 		case field.Usual == "":
 			return "write {" + other + "} in OUTBOX_SUBJECT"
 		default:
-			return "write OUTBOX_COLUMN_" + strings.ToUpper(field.Usual) + "='" + postgres.Quote(other) + "': a name without double quotes folds to lower case"
+			return "write OUTBOX_COLUMN_" + strings.ToUpper(field.Usual) + "=" + quote.Shell(postgres.Quote(other)) + ": a name without double quotes folds to lower case"
 		}
 	}
 	return ""

@@ -5,6 +5,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/quote"
 )
 
 // Move says what separates an outbox from its stream after one of them has moved.
@@ -38,7 +39,7 @@ func Adopt(f Facts, owned bool) (Move, error) {
 	}
 	switch {
 	case m.Stream && cp.Phase != record.Creating && (cp.MessageID == "" || f.Stream.Gone):
-		sql := fmt.Sprintf("UPDATE %s SET stream = '%s', stream_created_at = '%s' WHERE slot = '%s'", f.Outbox.Checkpoints, f.Outbox.Stream, f.Stream.Created.Format("2006-01-02 15:04:05.999999Z07:00"), f.Outbox.Slot)
+		sql := fmt.Sprintf("UPDATE %s SET stream = %s, stream_created_at = '%s' WHERE slot = '%s'", f.Outbox.Checkpoints, quote.Literal(f.Outbox.Stream), f.Stream.Created.Format("2006-01-02 15:04:05.999999Z07:00"), f.Outbox.Slot)
 		return m, &fault.Error{What: fmt.Sprintf("stream %s no longer has message %d, which would show that it is stream %s", f.Outbox.Stream, cp.Sequence, cp.Stream),
 			Remedy: "if it is a copy with the same sequences, " + sql, SQL: sql}
 	case m.Rows && f.Outbox.Keep && (cp.Bound > 0 || f.Stream.Last != cp.Sequence):

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/replication/pace"
@@ -29,8 +30,10 @@ type HaltError struct {
 }
 
 func (e *HaltError) Error() string {
-	return "halted before event " + e.ID + ", which can't be published as it is: " + e.Reason +
-		": raise the limit that it exceeds, or park it and continue: `outbox-relay park " + e.ID + "`, or set OUTBOX_ON_REJECT=park for all such events"
+	// Backquotes mark the command, so the event's own text must not contain any.
+	cause := strings.ReplaceAll(quote.Line(e.ID+", which can't be published as it is: "+e.Reason), "`", `\x60`)
+	return "halted before event " + cause +
+		": raise the limit that it exceeds, or park it and continue: `outbox-relay park " + quote.Operand(e.ID) + "`, or set OUTBOX_ON_REJECT=park for all such events"
 }
 
 // passes reports whether waiting may help: the relay then starts a new session. Every error that isn't

@@ -10,6 +10,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/natscli"
+	"outbox-relay/internal/quote"
 )
 
 // stream returns the configuration with which the relay creates its stream. A stream with a limit of bytes
@@ -41,8 +43,9 @@ func (c StreamConfig) Command() string {
 	if c.MaxBytes > 0 {
 		limit = fmt.Sprintf("--discard=new --max-bytes=%d", c.MaxBytes)
 	}
-	return fmt.Sprintf("nats stream add %s --subjects='%s' --storage=file --retention=limits %s --replicas=%d --max-age=%s --dupe-window=%s --allow-direct --defaults",
-		c.Name, c.Subjects, limit, c.Replicas, c.MaxAge, c.DuplicateWindow)
+	flags := fmt.Sprintf("--subjects=%s --storage=file --retention=limits %s --replicas=%d --max-age=%s --dupe-window=%s --allow-direct --defaults",
+		quote.Shell(c.Subjects), limit, c.Replicas, c.MaxAge, c.DuplicateWindow)
+	return natscli.StreamCommand("add", c.Name, flags)
 }
 
 // create creates the stream with the relay's identity in its metadata.

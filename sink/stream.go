@@ -24,7 +24,9 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/quote"
 	"outbox-relay/sink/window"
 )
 
@@ -186,7 +188,7 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 	if !covered(owner.Subjects, config.Subjects) {
 		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), owner.Subjects),
 			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM",
-			Shell:  fmt.Sprintf("nats stream edit %s --force --subjects='%s'", config.Name, strings.Join(append(slices.Clone(config.Subjects), owner.Subjects), ","))}
+			Shell:  natscli.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(append(slices.Clone(config.Subjects), owner.Subjects), ",")))}
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
 		f.Owner = &fault.Error{What: fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s): one stream has one relay", config.Name, slot, system),
@@ -201,7 +203,9 @@ func edited(stream, edit string) string {
 	if edit == "" {
 		return ""
 	}
-	return fmt.Sprintf("nats stream info %[1]s --json | jq '.config | %[2]s' > %[1]s.json && nats stream edit %[1]s --force --config=%[1]s.json", stream, edit)
+	file := quote.Shell(stream + ".json")
+	return fmt.Sprintf("%s | jq %s > %s && %s", natscli.StreamCommand("info", stream, "--json"), quote.Shell(".config | "+edit), file,
+		natscli.StreamCommand("edit", stream, "--force --config="+file))
 }
 
 // unfit says why no relay may use a stream of this configuration, and returns the jq expression that

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/progress"
+	"outbox-relay/internal/quote"
 	"outbox-relay/ops"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -73,7 +74,17 @@ func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total i
 func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
 	options := &slog.HandlerOptions{Level: cfg.Level}
 	if cfg.JSON {
-		return slog.New(slog.NewJSONHandler(w, options))
+		return slog.New(slog.NewJSONHandler(jsonWriter{w}, options))
 	}
 	return slog.New(slog.NewTextHandler(w, options))
+}
+
+// jsonWriter makes JSON safe for a terminal. Each write must be a whole record, as those of slog are.
+type jsonWriter struct{ out io.Writer }
+
+func (w jsonWriter) Write(record []byte) (int, error) {
+	if _, err := io.WriteString(w.out, quote.JSON(string(record))); err != nil {
+		return 0, err
+	}
+	return len(record), nil
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"outbox-relay/internal/quote"
 	"outbox-relay/ops"
 )
 
@@ -106,10 +107,10 @@ func classifyError(err error) exitError {
 	if errors.Is(err, ops.ErrUsage) {
 		code = exitUsage
 	}
-	return exitError{code, "outbox-relay: " + err.Error()}
+	return exitError{code, "outbox-relay: " + quote.Message(err.Error())}
 }
 
 // newUsageError reports a wrong command line, and points to the command's help.
 func newUsageError(cmd *cobra.Command, problem string) error {
-	return exitError{exitUsage, fmt.Sprintf("%s: %s: see `%[1]s --help`", cmd.CommandPath(), problem)}
+	return exitError{exitUsage, fmt.Sprintf("%s: %s: see `%[1]s --help`", cmd.CommandPath(), quote.Line(problem))}
 }

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -10,8 +9,9 @@ import (
 	"outbox-relay/internal/config"
 )
 
+const goneFlag = "gone"
+
 func newParkCommand(std streams) *cobra.Command {
-	const goneFlag = "gone"
 	cmd := &cobra.Command{
 		Use:   "park ID [REASON]",
 		Short: "mark the event at which the relay halted as failed, so that it continues",
@@ -21,16 +21,39 @@ func newParkCommand(std streams) *cobra.Command {
 			if len(args) > 0 && isHelpFlag(args[0]) {
 				return cmd.Help()
 			}
-			words := slices.DeleteFunc(slices.Clone(args), func(word string) bool { return word == "--"+goneFlag })
-			gone := len(words) < len(args)
-			if len(words) == 0 || words[0] == "" || words[0][0] == '-' {
+			id, reason, gone := parseParkArguments(args)
+			if id == "" {
 				return newUsageError(cmd, "pass an id and optionally a reason")
 			}
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
-				return newAdmin(cfg, std).Park(ctx, words[0], strings.Join(words[1:], " "), gone)
+				return newAdmin(cfg, std).Park(ctx, id, reason, gone)
 			})
 		},
 	}
 	cmd.Flags().Bool(goneFlag, false, "even if its row was deleted")
 	return cmd
+}
+
+// parseParkArguments returns an empty id if there is none. An id that begins with a hyphen must follow "--".
+func parseParkArguments(args []string) (id, reason string, gone bool) {
+	var words []string
+	protected := false
+	for _, word := range args {
+		switch {
+		case protected:
+			words, protected = append(words, word), false
+		case word == "--"+goneFlag:
+			gone = true
+		case len(words) > 0 || !strings.HasPrefix(word, "-"):
+			words = append(words, word)
+		case word == "--":
+			protected = true
+		default:
+			return "", "", false
+		}
+	}
+	if len(words) == 0 {
+		return "", "", false
+	}
+	return words[0], strings.Join(words[1:], " "), gone
 }

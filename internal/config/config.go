@@ -24,6 +24,7 @@ import (
 
 	"github.com/kelseyhightower/envconfig"
 
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay"
@@ -70,7 +71,7 @@ type Fault struct {
 	Problem  string // and remedy, to be read after the name
 }
 
-func (f *Fault) Error() string { return f.Variable + " " + f.Problem }
+func (f *Fault) Error() string { return quote.Line(f.Variable + " " + f.Problem) }
 
 // Load reads the environment, and the files that it names. Its error joins a Fault for each thing that is
 // wrong; Config is then the zero value. offline: nothing is asked of Postgres, so its URL may be missing, and

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
@@ -114,7 +115,7 @@ func ownStream(now sink.StreamConfig, template subject, database string) string 
 		name = identifier(database + "_" + now.Slot)
 	}
 	own := append(subject{{Literal: name}}, template[1:]...)
-	return fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", strings.ToUpper(name), own)
+	return fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", strings.ToUpper(name), quote.Shell(own.String()))
 }
 
 // identifier replaces each character that can't be in a literal token.

@@ -5,6 +5,9 @@ package fault
 import (
 	"errors"
 	"fmt"
+	"strings"
+
+	"outbox-relay/internal/quote"
 )
 
 // Error is a fault that somebody can fix.
@@ -20,7 +23,12 @@ func (e *Error) Error() string {
 	if e.Remedy == "" {
 		return e.What
 	}
-	return e.What + ": " + e.Remedy
+	return e.What + ": " + e.PrintableRemedy()
+}
+
+// PrintableRemedy returns Remedy, with its statements in a form that can be pasted from a terminal.
+func (e *Error) PrintableRemedy() string {
+	return strings.Replace(e.Remedy, e.SQL, quote.Statement(e.SQL), 1)
 }
 
 func (e *Error) Unwrap() error { return e.Cause }

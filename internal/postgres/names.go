@@ -3,17 +3,12 @@ package postgres
 import (
 	"regexp"
 	"strings"
+
+	"outbox-relay/internal/quote"
 )
 
-// Literal is a string for SQL. It has an E in front where a backslash needs it, as
-// quote_literal has, so that it is the same under any standard_conforming_strings.
-func Literal(s string) string {
-	q := "'" + strings.ReplaceAll(s, "'", "''") + "'"
-	if strings.Contains(q, `\`) {
-		return "E" + strings.ReplaceAll(q, `\`, `\\`)
-	}
-	return q
-}
+// Literal returns a string constant for SQL.
+func Literal(s string) string { return quote.Literal(s) }
 
 var plain = regexp.MustCompile(`^[a-z_][a-z0-9_$]*$`)
 

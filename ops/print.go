@@ -1,0 +1,13 @@
+package ops
+
+import (
+	"fmt"
+	"io"
+
+	"outbox-relay/internal/quote"
+)
+
+// printLine writes one line for a terminal, whatever characters its arguments contain.
+func printLine(w io.Writer, format string, args ...any) {
+	_, _ = fmt.Fprintln(w, quote.Line(fmt.Sprintf(format, args...)))
+}
