@@ -33,6 +33,7 @@ type Admin struct {
 	Table    outbox.Table           // as configured: what only the catalog knows is not set
 	Sink     sink.Config            // only status connects to NATS
 	HTTP     string                 // where the relay of this machine serves; empty: it does not
+	StayUp   bool                   // the relay of this machine has relay.Config.StayUp
 	In       io.Reader              // answers to questions; read only if it is a terminal
 	Out      io.Writer              // results
 	Err      io.Writer              // progress, and questions

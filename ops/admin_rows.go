@@ -84,7 +84,11 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 		if a.Table.Mode == outbox.Keep {
 			fmt.Fprintln(a.Err, "With OUTBOX_AFTER_PUBLISH=keep a row reads pending whether it is published or not: make sure that this one was not.")
 		}
-		fmt.Fprintln(a.Out, "If a relay halted before this event, restart the relay: it skips the event. Parking doesn't stop an event that can be published.")
+		next := "restart the relay"
+		if a.StayUp {
+			next = "wait for its next attempt"
+		}
+		printLine(a.Out, "If a relay halted before this event, %s: it skips the event. Parking doesn't stop an event that can be published.", next)
 		return nil
 	})
 }

@@ -10,10 +10,12 @@ import (
 // healthz says whether a restart is worth trying (status 503) or not (200). It is not for a relay that
 // advances, has nothing to do, or waits for what a restart does not fix, such as a stream that can't be
 // reached. It is for one that has halted, and for one that is stalled, unless it was restarted for that
-// already without success.
+// already without success. A relay that stays up never asks for a restart, which would make its pod unready.
 func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 	at := s.Relay.Status()
 	switch {
+	case s.Admin.StayUp && (at.Stalled != "" || at.State == relay.Halted):
+		answer(w, true, "ok, because OUTBOX_ON_FATAL is wait: "+described(at))
 	case at.Stalled != "" && at.Restart:
 		answer(w, false, "stalled: "+at.Stalled)
 	case at.Stalled != "":
@@ -32,15 +34,14 @@ func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 func (s *Server) readyz(w http.ResponseWriter, _ *http.Request) {
 	at := s.Relay.Status()
 	ready := at.State == relay.Streaming || at.State == relay.Backfilling || at.State == relay.Standby
-	if at.Stalled != "" {
-		at.Trouble.Why = "stalled: " + at.Stalled
-	}
-	answer(w, ready && at.Trouble.Why == "", described(at))
+	answer(w, ready && at.Stalled == "" && at.Trouble.Why == "", described(at))
 }
 
 // described returns the state, and what is in the relay's way if anything is.
 func described(at relay.Status) string {
 	switch {
+	case at.Stalled != "":
+		return string(at.State) + ": stalled: " + at.Stalled
 	case at.Trouble.Why != "":
 		return string(at.State) + ": " + at.Trouble.Why
 	case at.Others != "":

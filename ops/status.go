@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"net"
 	"net/http"
 	"strings"
 	"time"
@@ -43,6 +44,7 @@ type Status struct {
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
 
 	unpublished  []string // tables that match OUTBOX_TABLE and whose events stay pending
+	addressTaken bool     // a relay that stays up can't serve, because another program listens on its address
 	standbyNames syncrep.Names
 }
 
@@ -187,6 +189,7 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 		return s, err
 	}
 	s.Relay = a.askRelay(ctx)
+	s.addressTaken = a.StayUp && s.Relay == nil && hasListener(ctx, a.HTTP)
 	s.Stream = a.readStream(ctx)
 	if ctx.Err() != nil {
 		return s, context.Cause(ctx)
@@ -324,6 +327,12 @@ func (a Admin) askRelay(ctx context.Context) *RelayStatus {
 	return &RelayStatus{State: at.State, Trouble: at.Trouble}
 }
 
+// hasListener reports whether a program accepts connections on addr.
+func hasListener(ctx context.Context, addr string) bool {
+	conn, err := (&net.Dialer{Timeout: relayTimeout}).DialContext(ctx, "tcp", addr)
+	return err == nil && conn.Close() == nil
+}
+
 // usage connects to NATS for one question. It logs nothing: an error is shown in the status.
 func (a Admin) usage(ctx context.Context) (sink.Usage, error) {
 	client, err := sink.Connect(ctx, a.Sink, slog.New(slog.DiscardHandler))
@@ -377,6 +386,9 @@ func (s *Status) relayProblems(add func(what, remedy string)) {
 	if r := s.Relay; r != nil && r.Trouble != "" {
 		add("the relay on this machine is "+r.State+": "+r.Trouble, "see its log for details; /readyz says when the problem is over")
 	}
+	if s.addressTaken {
+		add("another program listens on OUTBOX_HTTP_ADDR, or the relay doesn't answer there: its metrics and probes are missing", "see the relay's log, and choose a free port")
+	}
 	if stands := s.stands(); stands > 0 {
 		add("rows have been pending for "+span(stands)+", and the checkpoint hasn't moved: the relay that holds the slot isn't advancing",
 			"see /readyz and the log of the relay that holds the slot")
@@ -398,6 +410,9 @@ func (s *Status) stands() time.Duration {
 // startOne says what to do about a slot from which no relay reads. A time that is not known does not speak
 // against dropping it.
 func (s *Status) startOne() string {
+	if s.Relay != nil && s.Relay.State == string(relay.Halted) {
+		return "fix the cause of the halt: the relay then resumes by itself"
+	}
 	var written, left time.Duration = abandonedAfter, abandonedAfter
 	if s.Checkpoint != nil {
 		written = time.Duration(s.Checkpoint.AgeSeconds * float64(time.Second))

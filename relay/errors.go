@@ -41,7 +41,7 @@ func (e *HaltError) Error() string {
 // an event.
 func passes(err error) bool {
 	for _, passing := range []error{
-		checkpoint.ErrSuperseded, checkpoint.ErrNotReplicated, replication.ErrSlotInUse, replication.ErrNoSlot, replication.ErrEnded, pace.ErrLost, errSlotFree,
+		checkpoint.ErrSuperseded, checkpoint.ErrNotReplicated, replication.ErrSlotInUse, replication.ErrNoSlot, replication.ErrEnded, pace.ErrLost, errSlotFree, errStalled,
 		window.ErrForgotten, window.ErrUnmatched, sink.ErrClosed, sink.ErrNoLeader, errRecovery, errTwoServers, errMissed, errSlotLost, outbox.ErrSnapshotGone, outbox.ErrRewritten,
 		io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, os.ErrDeadlineExceeded, context.DeadlineExceeded, pgconn.ErrConnClosed,
 		nats.ErrNoResponders, nats.ErrTimeout, nats.ErrDisconnected, nats.ErrConnectionClosed, nats.ErrConnectionReconnecting,

@@ -9,7 +9,7 @@
 // # Files
 //
 //   - Supervisor: relay.go; errors.go and errors_trust.go say which errors waiting can fix, and standby.go checks
-//     that a standby could take over.
+//     that a standby could take over. stayup.go waits out fatal errors.
 //   - Start of a session: conns_connect.go, conns_server.go and conns.go connect both ends and read the facts; start.go
 //     carries out what package recovery decides, with start_recreate.go for a lost slot; start_lookahead.go and
 //     start_match.go find out what the stream already has.
@@ -58,6 +58,9 @@ type Config struct {
 	Bar          func(what string, total int) Bar // creates a progress bar on a terminal; nil: the log shows progress
 	CheckEvery   time.Duration                    // pause between two checks of a standby whether it could take over; 0: a minute
 	StallAfter   time.Duration                    // how long nothing may move before Status.Stalled says so; 0: a minute
+	// StayUp makes Run report a fatal error in Status and try again, instead of returning it. Run then also
+	// replaces a stalled session.
+	StayUp bool
 }
 
 // unrecordedBound is how many events may be stored and not recorded yet. It bounds what must be matched
@@ -86,6 +89,8 @@ type Relay struct {
 	vitals vitals
 	// rehearsal checks that a standby could take over.
 	rehearsal rehearsal
+	// halt is the fatal error that a relay with Config.StayUp waits out.
+	halt *haltState
 }
 
 // phase is what the supervisor does. It is immutable and replaced as a whole, so that Status never sees
@@ -114,7 +119,9 @@ func New(config Config, log *slog.Logger, metrics *Metrics) *Relay {
 	config.StallAfter = cmp.Or(config.StallAfter, time.Minute)
 	config.CheckEvery = cmp.Or(config.CheckEvery, time.Minute)
 	causes := newCauses(log)
-	r := &Relay{config: config, report: reports{log: slog.New(repeat.Quiet(log.Handler(), causes.session)), metrics: metrics, causes: causes}}
+	halt := &haltState{cause: repeat.New(log)}
+	log = slog.New(haltFilter{log.Handler(), halt})
+	r := &Relay{config: config, halt: halt, report: reports{log: slog.New(repeat.Quiet(log.Handler(), causes.session)), metrics: metrics, causes: causes}}
 	r.rehearsal = rehearsal{config: config, cause: causes.standby, begins: make(chan struct{}, 1), standsBy: func() bool { return r.phase.Load().state == Standby }}
 	r.phase.Store(&phase{state: Starting})
 	metrics.observe(r)
@@ -134,7 +141,7 @@ func (r *Relay) reconnects() float64 {
 
 // Run relays until ctx ends. That is a clean stop: what was read is published, recorded and confirmed
 // within the grace, and Run returns nil. It waits as long as waiting can help, and returns an error if it
-// can't. When it returns, its sessions and connections have ended. Call it once.
+// can't, unless Config.StayUp is set. When it returns, its sessions and connections have ended. Call it once.
 func (r *Relay) Run(ctx context.Context) error {
 	defer func() {
 		if client := r.client.Load(); client != nil {
@@ -142,6 +149,7 @@ func (r *Relay) Run(ctx context.Context) error {
 		}
 	}()
 	defer context.AfterFunc(ctx, r.report.causes.session.Forget)() // from now on the log says how the relay stops
+	defer r.halt.cause.Forget()
 	rehearsing, stop := context.WithCancel(ctx)
 	var rehearsals sync.WaitGroup
 	rehearsals.Go(func() { r.rehearsal.run(rehearsing) })
@@ -149,10 +157,15 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer stop()
 	for attempt := 0; ; attempt++ {
 		began := time.Now()
-		err := withGrants(r.runSession(ctx))
+		err := withGrants(r.runSupervisedSession(ctx))
 		switch {
 		case err == nil, ctx.Err() != nil && !r.fatal(err):
 			return nil
+		case r.fatal(err) && r.config.StayUp:
+			if r.pauseAfterFatal(ctx, err) != nil {
+				return nil
+			}
+			continue
 		case r.fatal(err):
 			r.phase.Store(&phase{Halted, err.Error()})
 			return err

@@ -96,7 +96,8 @@ const (
 )
 
 // Reasons lists all reasons.
-var Reasons = []Reason{Waiting, NoTakeover, Interrupted, Refused, Invisible, SlowRecord, Housekept, Unrecorded}
+var Reasons = []Reason{Waiting, NoTakeover, Interrupted, Refused, Invisible, SlowRecord, Housekept, Unrecorded,
+	haltedAtEvent, haltedByStream, haltedByAccess, haltedByConfig, haltedByOther}
 
 // Trouble is what prevents progress at present, as far as is known. The zero value says that nothing does,
 // or that there is nothing to do.
@@ -139,7 +140,10 @@ func (w *work) taken() (what string, d time.Duration) {
 }
 
 // Status returns how the relay is. Safe for concurrent use.
-func (r *Relay) Status() Status {
+func (r *Relay) Status() Status { return r.halt.applyTo(r.readStatus()) }
+
+// readStatus returns the status of the present attempt, without an earlier halt.
+func (r *Relay) readStatus() Status {
 	phase, m := r.phase.Load(), &r.report.metrics.totals
 	s := Status{At: time.Now(), State: phase.state,
 		Restart: !r.past.unclean.Load() || r.recorded(), Postgres: r.reached.Load(),

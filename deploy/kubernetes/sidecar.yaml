@@ -30,25 +30,19 @@ spec:
           env:
             - {name: OUTBOX_POSTGRES_URL_FILE, value: /etc/outbox-relay/postgres-url}
             - {name: OUTBOX_NATS_URL, value: "nats://nats:4222"}
-            - {name: OUTBOX_HTTP_ADDR, value: ":8080"}
+            # A sidecar that exits makes its pod unready. This one stays up and tries again.
+            - {name: OUTBOX_ON_FATAL, value: wait}
+            # The relay starts first, so it must not take a port of the application.
+            - {name: OUTBOX_HTTP_ADDR, value: ":9480"}
             - {name: OUTBOX_LOG_FORMAT, value: json}
             - {name: GOMEMLIMIT, value: 230MiB}
           ports:
-            - {name: outbox-relay, containerPort: 8080}
+            - {name: outbox-relay, containerPort: 9480}
           volumeMounts:
             - {name: outbox-relay, mountPath: /etc/outbox-relay, readOnly: true}
-          # The application waits until the relay's process is there, not until
-          # Postgres and NATS are. No readiness probe: it would take the
-          # application out of its Service whenever NATS can't be reached.
-          startupProbe:
-            httpGet: {path: /healthz, port: outbox-relay}
-            periodSeconds: 1
-            failureThreshold: 30
-          livenessProbe:
-            httpGet: {path: /healthz, port: outbox-relay}
-            periodSeconds: 10
-            timeoutSeconds: 5
-            failureThreshold: 3
+          # No probes: a failed startup probe keeps the application from starting, and
+          # a failed liveness or readiness probe takes it out of its Service. Scrape the
+          # port above, and load deploy/prometheus/alerts.yml instead.
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 256Mi}
@@ -70,4 +64,5 @@ spec:
             capabilities: {drop: [ALL]}
       volumes:
         - name: outbox-relay
-          secret: {secretName: outbox-relay}
+          # Without the Secret the application starts, and the relay waits for it.
+          secret: {secretName: outbox-relay, optional: true}

@@ -29,6 +29,15 @@ groups:
           description: Relays run, and each of them waits for something. Postgres keeps WAL for the slot.
           runbook_url: docs/operating.md#outboxrelaynotstreaming
 
+      - alert: OutboxRelayHalted # the range bridges the relay's attempts to resume
+        expr: max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The relay {{ $labels.instance }} has halted ({{ $labels.reason }})
+          description: It stays up and publishes nothing until the cause is fixed. Its /readyz has the cause and the remedy.
+          runbook_url: docs/operating.md#outboxrelayhalted
+
       - alert: OutboxRelayNoProgress
         expr: min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
         for: 1m

@@ -15,6 +15,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="OutboxRelayDown"}', value: 1}
 
+  - name: a sidecar has halted, tries again, and resumes
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:9480"}', values: '1x30'}
+      - {series: 'outbox_relay_trouble{job="outbox-relay", instance="a:9480", reason="halted_stream"}', values: '1 1 1 0 1x6 0x20'}
+    promql_expr_test:
+      - eval_time: 3m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayHalted"}', value: 1}
+      - eval_time: 8m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+
   - name: one of several relays is gone with its target
     interval: 30s
     input_series:

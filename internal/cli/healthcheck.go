@@ -16,7 +16,11 @@ func newHealthcheckCommand() *cobra.Command {
 		Short: "ask the relay on this machine whether it is healthy",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			cfg, _, err := loadConfigOrFallback()
+			if err != nil {
+				return err
+			}
+			return runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) error {
 				return ops.Healthcheck(ctx, cfg.HTTP.Addr)
 			})
 		},

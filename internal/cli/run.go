@@ -31,11 +31,18 @@ func newRunCommand(build Build, std streams) *cobra.Command {
 
 // runRelay relays until a signal or a fatal error, and decides how the process ends.
 func runRelay(build Build, std streams) error {
-	cfg, err := loadConfig(false)
+	cfg, valid, err := loadConfigOrFallback()
 	if err != nil {
 		return err
 	}
-	err = runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) error { return relayEvents(ctx, cfg, build, std) })
+	err = runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) (err error) {
+		if !valid {
+			if cfg, err = awaitValidConfig(ctx, cfg, build, std); err != nil {
+				return nil // stopped by a signal
+			}
+		}
+		return relayEvents(ctx, cfg, build, std)
+	})
 	log := newLogger(cfg.Log, std.err)
 	switch {
 	// A relay can be stopped at any moment without a loss, so this is no failure.
@@ -50,50 +57,72 @@ func runRelay(build Build, std streams) error {
 	return err
 }
 
-// relayEvents runs the relay and its HTTP server until ctx ends or one of them fails, and returns when both
-// have ended. Warnings pass through a journal, from which the status page shows them.
+// relayEvents sets up the log, the memory limit and tracing, and runs the relay. Warnings pass through a journal,
+// from which the status page shows them.
 func relayEvents(ctx context.Context, cfg config.Config, build Build, std streams) error {
 	out, bars := openTerminal(std.err)
 	journal := ops.NewJournal(newLogger(cfg.Log, out).Handler())
+	log := slog.New(journal)
+	cfg.Relay.Sink, cfg.Relay.Bar = withinMemory(cfg.Relay.Sink, log), bars
+	switch tracing, err := ops.StartTracing(ctx, build.Version, cfg.Subject, log); {
+	case err != nil && cfg.Relay.StayUp:
+		log.Error("publishing without tracing", "error", err)
+	case err != nil:
+		return err
+	case tracing != nil:
+		defer tracing.Stop()
+		cfg.Relay.Tracer = tracing
+	}
+	return serveRelay(ctx, cfg, journal, build, std)
+}
+
+// serveRelay runs the relay and its HTTP server until ctx ends or one of them fails, and returns when both
+// have ended.
+func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, build Build, std streams) error {
 	log := slog.New(journal)
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		collectors.NewBuildInfoCollector())
 	registry.MustRegister(newBuildMetric(build))
-	relaying := cfg.Relay
-	relaying.Sink = withinMemory(relaying.Sink, log)
-	tracing, err := ops.StartTracing(ctx, build.Version, cfg.Subject, log)
-	if err != nil {
-		return err
-	}
-	if tracing != nil {
-		defer tracing.Stop()
-		relaying.Tracer = tracing
-	}
-	relaying.Bar = bars
-	r := relay.New(relaying, log, relay.NewMetrics(registry))
-	admin, table := newAdmin(cfg, std), relaying.Table
+	r := relay.New(cfg.Relay, log, relay.NewMetrics(registry))
+	admin, table := newAdmin(cfg, std), cfg.Relay.Table
 	log.Info("outbox-relay", "version", build.Version, "table", postgres.Name(table.Schema, table.Name), "slot", table.Slot,
 		"stream", admin.Sink.Stream.Name, "after_publish", string(table.Mode))
 	if cfg.HTTP.Addr == "" {
 		return r.Run(ctx)
 	}
-	// The relay starts after this, so an address that is in use is reported before any event is published.
-	listener, err := net.Listen("tcp", cfg.HTTP.Addr)
-	if err != nil {
-		return fmt.Errorf("OUTBOX_HTTP_ADDR: %w: choose another address, or set it to an empty value to disable HTTP", err)
-	}
-	// While the relay drains its last events, probes and metrics still need an answer.
-	serving, stop := context.WithCancel(context.WithoutCancel(ctx)) // the server outlasts the draining
-	group, working := errgroup.WithContext(ctx)
-	group.Go(func() error {
-		defer stop()
-		return r.Run(working)
-	})
 	server := ops.NewServer(ops.Serving{
 		Relay: r, Gatherer: registry, Journal: journal, Log: log, Admin: admin,
 		Token: cfg.HTTP.Token, Debug: cfg.HTTP.Debug, Version: build.Version,
 	})
-	group.Go(func() error { return server.Run(serving, listener) })
+	// While the relay drains its last events, probes and metrics still need an answer.
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	group, working := errgroup.WithContext(ctx)
+	if cfg.Relay.StayUp {
+		group.Go(func() error {
+			keepServing(serving, server, cfg.HTTP.Addr, log)
+			return nil
+		})
+	} else {
+		// The relay starts after this, so an address that is in use is reported before any event is published.
+		listener, err := listenHTTP(cfg.HTTP.Addr)
+		if err != nil {
+			return err
+		}
+		group.Go(func() error { return server.Run(serving, listener) })
+	}
+	group.Go(func() error {
+		defer stop()
+		return r.Run(working)
+	})
 	return group.Wait()
+}
+
+func listenHTTP(addr string) (net.Listener, error) {
+	listener, err := net.Listen("tcp", addr)
+	if err != nil {
+		return nil, fmt.Errorf("OUTBOX_HTTP_ADDR: %w: choose another address, or set it to an empty value to disable HTTP", err)
+	}
+	return listener, nil
 }

@@ -133,6 +133,7 @@ func (e *environment) config(f *faults) Config {
 	c.Log.Level = read(f, e.LogLevel, parseLevel)
 	c.Log.JSON = read(f, e.LogFormat, oneOf("text", "json")) == "json"
 	r.Grace = read(f, e.ShutdownGrace, parseDuration)
+	r.StayUp = read(f, e.OnFatal, oneOf("exit", "wait")) == "wait"
 	// The source of the messages and the owner of the stream are known only once Postgres has said which
 	// cluster it is.
 	r.Sink = func(system replication.System) sink.Config {

@@ -75,6 +75,7 @@ type environment struct {
 	LogLevel              text `split_words:"true" default:"info" desc:"debug, info, warn or error"`
 	LogFormat             text `split_words:"true" default:"text" desc:"text or json"`
 	ShutdownGrace         text `split_words:"true" default:"10s" desc:"time allowed for a graceful stop; up to three quarters of it is spent waiting for acks"`
+	OnFatal               text `split_words:"true" default:"exit" desc:"what to do at a fatal error: exit, or wait (stay up and try again; for a sidecar)"`
 }
 
 // text is a value as it was given, with what is needed to judge and name it. Its Decode never fails.

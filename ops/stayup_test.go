@@ -1,0 +1,30 @@
+package ops_test
+
+import (
+	"net/http"
+	"testing"
+	"time"
+
+	"outbox-relay/internal/testenv"
+	"outbox-relay/ops"
+)
+
+// A relay that stays up never asks for a restart. It replaces a stalled session itself, once.
+func TestStalledSidecarStaysHealthy(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	e := newEnds(t)
+	config := e.config()
+	config.StallAfter, config.Grace, config.StayUp = time.Second, time.Second, true
+	s := serve(t, config, func(s *ops.Serving) { s.Admin.StayUp = true })
+	s.run()
+	s.await("/readyz", http.StatusOK, "streaming")
+	release := e.barred(t)
+	e.exec(t, insertOne)
+	s.await("/api/status", http.StatusOK, "the session was stalled")
+	s.await("/healthz", http.StatusOK, "OUTBOX_ON_FATAL is wait: streaming: stalled")
+	release()
+	s.await("/metrics", http.StatusOK, "outbox_relay_events_recorded_total 1\n")
+	s.await("/readyz", http.StatusOK, "streaming")
+}
