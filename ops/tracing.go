@@ -44,7 +44,7 @@ func StartTracing(ctx context.Context, version, template string, log *slog.Logge
 		return nil, err
 	}
 	// The SDK reports failed exports to this global handler only.
-	otel.SetErrorHandler(exportErrors{repeat.New(log)})
+	otel.SetErrorHandler(exportErrors{repeat.New(log), newCollectorRedactor()})
 	// The environment comes last, so that OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override the rest.
 	about, err := resource.New(ctx, resource.WithTelemetrySDK(),
 		resource.WithAttributes(semconv.ServiceName("outbox-relay"), semconv.ServiceVersion(version)), resource.WithFromEnv())
@@ -53,7 +53,7 @@ func StartTracing(ctx context.Context, version, template string, log *slog.Logge
 	}
 	exporter, err := otlptracehttp.New(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("%w: OTEL_EXPORTER_OTLP_: %w", ErrUsage, err)
+		return nil, fmt.Errorf("%w: OTEL_EXPORTER_OTLP_: %s", ErrUsage, newCollectorRedactor().Replace(err.Error()))
 	}
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter), sdktrace.WithResource(about))
 	log.Info("tracing", "exporter", "otlp")
@@ -145,10 +145,13 @@ func (t *Tracing) Stop() {
 // exportErrors logs errors of the SDK. A collector that is away fails every batch, so they are logged as
 // one lasting cause. The SDK does not report when exports succeed again: without another error for a while,
 // they are taken to.
-type exportErrors struct{ cause *repeat.Cause }
+type exportErrors struct {
+	cause    *repeat.Cause
+	redactor *strings.Replacer
+}
 
 // Handle implements otel.ErrorHandler.
 func (e exportErrors) Handle(err error) {
-	e.cause.Again("spans are not exported", "error", err, "remedy", "check OTEL_EXPORTER_OTLP_ENDPOINT and the collector")
+	e.cause.Again("spans are not exported", "error", e.redactor.Replace(err.Error()), "remedy", "check OTEL_EXPORTER_OTLP_ENDPOINT and the collector")
 	e.cause.Lapse("spans are exported again")
 }

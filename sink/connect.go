@@ -23,6 +23,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -175,7 +176,7 @@ func (c *Client) options() []nats.Option {
 			c.reconnects.Add(1)
 			c.reported.Store(nil)
 			c.causes.reported.Forget()
-			c.causes.away.Over("connected to NATS again", "server", nc.ConnectedUrlRedacted())
+			c.causes.away.Over("connected to NATS again", "server", describeServer(nc))
 			if chain := c.chain.Load(); chain != nil {
 				chain.reconnected()
 			}
@@ -224,7 +225,7 @@ func (c *Client) dial(ctx context.Context) error {
 			c.nc = nc
 			c.wire.connected(nc)
 			c.causes.away.Over("no longer waiting for NATS")
-			c.log.Info("connected to NATS", "server", nc.ConnectedUrlRedacted(), "version", nc.ConnectedServerVersion())
+			c.log.Info("connected to NATS", "server", describeServer(nc), "version", nc.ConnectedServerVersion())
 			return nil
 		}
 		if remedy := remedy(err); remedy != "" {
@@ -239,6 +240,17 @@ func (c *Client) dial(ctx context.Context) error {
 			return unreached
 		}
 	}
+}
+
+// describeServer returns the URL of the connected server without credentials. The library's
+// ConnectedUrlRedacted hides only a password, and a token is in the place of the user.
+func describeServer(nc *nats.Conn) string {
+	u, err := url.Parse(nc.ConnectedUrl())
+	if err != nil {
+		return ""
+	}
+	u.User = nil
+	return u.String()
 }
 
 // permanent reports whether the error is a mistake in the configuration, which no waiting fixes. Otherwise

@@ -25,7 +25,7 @@ type Server struct {
 
 // Server returns what the connection knows of the server. It asks nobody.
 func (c *Client) Server() Server {
-	s := Server{URL: c.nc.ConnectedUrlRedacted(), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
+	s := Server{URL: describeServer(c.nc), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
 	if dialed := c.wire.dialed.Load(); dialed != nil {
 		if secured, ok := dialed.Conn.(*tls.Conn); ok {
 			state := secured.ConnectionState()

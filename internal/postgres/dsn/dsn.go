@@ -40,6 +40,9 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, unusable(s, err)
 	}
+	if hasMisplacedPassword(base) {
+		return nil, errors.New("has password= inside another value, where errors would show it: in a URL, write ? before the first parameter and & before the others; in host=… dbname=…, leave no value empty")
+	}
 	settings, err := check(s, base.RuntimeParams)
 	if err != nil {
 		return nil, err

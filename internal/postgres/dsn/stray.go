@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // strayCredentials reports whether a part of the password may be taken for a host, a database or a
@@ -46,6 +47,21 @@ func strayInKeywords(s string) bool {
 		stray = stray || strings.LastIndexByte(fallback.Host, '@') > 0
 	}
 	return stray
+}
+
+// hasMisplacedPassword reports whether a wrong separator or an empty value has made password=… or sslpassword=…
+// a part of another value. The parameter options is exempt, since it holds assignments of its own.
+func hasMisplacedPassword(config *pgconn.Config) bool {
+	values := []string{config.Host, config.User, config.Database}
+	for _, fallback := range config.Fallbacks {
+		values = append(values, fallback.Host)
+	}
+	for name, value := range config.RuntimeParams {
+		if name != "options" {
+			values = append(values, value)
+		}
+	}
+	return strings.Contains(strings.ToLower(strings.Join(values, " ")), "password=")
 }
 
 // echoes reports whether detail repeats four bytes or more of where the connection string may hold
