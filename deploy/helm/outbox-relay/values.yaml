@@ -1,6 +1,6 @@
 image:
   repository: outbox-relay
-  tag: "" # empty: the chart's appVersion
+  tag: "" # a tag, tag@digest or a digest; empty: the chart's appVersion
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 

@@ -40,6 +40,7 @@ dashboard: {enabled: true}
 // testChart has the API server check what the chart makes of all values.
 func (c *cluster) testChart() {
 	c.monitoringKinds()
+	c.testChartNames()
 	for values, want := range map[string]string{
 		"":            "Deployment PodDisruptionBudget Service",
 		"replicas: 1": "Deployment Service", // a budget would keep nothing up

@@ -1,21 +1,48 @@
-{{- define "outbox-relay.name" -}}
+{{- /* The start of every name. After the cut, it may end in a dot or a hyphen. */}}
+{{- define "outbox-relay.stem" -}}
 {{- if contains .Chart.Name .Release.Name }}{{ .Release.Name | trunc 50 | trimSuffix "-" }}{{ else }}{{ printf "%s-%s" .Release.Name .Chart.Name | trunc 50 | trimSuffix "-" }}{{ end }}
+{{- end }}
+
+{{- define "outbox-relay.name" -}}
+{{ include "outbox-relay.stem" . | trimAll "-." }}
+{{- end }}
+
+{{- /* The start of a name that has a suffix, such as -migrate. */}}
+{{- define "outbox-relay.prefix" -}}
+{{ include "outbox-relay.stem" . | trimSuffix "." }}
+{{- end }}
+
+{{- /* A Service's name has no dot, and begins with a letter. */}}
+{{- define "outbox-relay.serviceName" -}}
+{{- if regexMatch "^[0-9]" .Release.Name }}relay-{{ end }}{{ include "outbox-relay.name" . | replace "." "-" }}
+{{- end }}
+
+{{- /* A CronJob's name has at most 52 characters. The hash keeps shortened names apart. */}}
+{{- define "outbox-relay.dropName" -}}
+{{- $prefix := include "outbox-relay.prefix" . }}
+{{- if gt (len $prefix) 47 }}{{ $prefix | trunc 38 | trimAll "-." }}-{{ sha256sum .Release.Name | trunc 8 }}{{ else }}{{ $prefix }}{{ end }}-drop
+{{- end }}
+
+{{- /* A label's value has at most 63 characters, and begins and ends with a letter or a digit. */}}
+{{- define "outbox-relay.labelValue" -}}
+{{ regexReplaceAll "[^A-Za-z0-9._-]" . "_" | trunc 63 | trimAll "._-" | quote }}
 {{- end }}
 
 {{- define "outbox-relay.selector" -}}
 app.kubernetes.io/name: {{ .Chart.Name }}
-app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
 {{- define "outbox-relay.labels" -}}
 {{ include "outbox-relay.selector" . }}
-app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | quote }}
+app.kubernetes.io/version: {{ .Values.image.tag | default .Chart.AppVersion | trimPrefix "@" | splitList "@" | first | include "outbox-relay.labelValue" }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
-helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
+helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | include "outbox-relay.labelValue" }}
 {{- end }}
 
 {{- define "outbox-relay.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion | trimPrefix "@" -}}
+{{ .Values.image.repository }}{{ regexMatch "^[a-z0-9]+:" $tag | ternary "@" ":" }}{{ $tag }}
 {{- end }}
 
 {{- define "outbox-relay.containerSecurity" -}}

@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: ConfigMap
 metadata:
-  name: {{ include "outbox-relay.name" . }}-dashboard
+  name: {{ include "outbox-relay.prefix" . }}-dashboard
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
     {{- with .Values.dashboard.labels }}{{ toYaml . | nindent 4 }}{{ end }}

@@ -1,7 +1,7 @@
 apiVersion: apps/v1
 kind: Deployment
 metadata:
-  name: {{ include "outbox-relay.name" . }}
+  name: {{ include "outbox-relay.name" . | quote }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
 spec:

@@ -2,7 +2,7 @@
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: {{ include "outbox-relay.name" . }}
+  name: {{ include "outbox-relay.name" . | quote }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
 spec:

@@ -3,7 +3,7 @@
 apiVersion: batch/v1
 kind: CronJob
 metadata:
-  name: {{ include "outbox-relay.name" . }}-drop
+  name: {{ include "outbox-relay.dropName" . }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
     app.kubernetes.io/component: drop

@@ -5,7 +5,7 @@
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "outbox-relay.name" . }}-migrate
+  name: {{ include "outbox-relay.prefix" . }}-migrate
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
     app.kubernetes.io/component: migrate

@@ -2,7 +2,7 @@
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: {{ include "outbox-relay.name" . }}
+  name: {{ include "outbox-relay.name" . | quote }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
 spec:

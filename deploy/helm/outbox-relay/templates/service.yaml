@@ -1,7 +1,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "outbox-relay.name" . }}
+  name: {{ include "outbox-relay.serviceName" . }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
 spec:

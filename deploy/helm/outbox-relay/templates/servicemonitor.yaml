@@ -2,7 +2,7 @@
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
 metadata:
-  name: {{ include "outbox-relay.name" . }}
+  name: {{ include "outbox-relay.name" . | quote }}
   labels:
     {{- include "outbox-relay.labels" . | nindent 4 }}
     {{- with .Values.serviceMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
