@@ -113,7 +113,8 @@ func (s *Store) Advance(ctx context.Context, a Advance, o Outcomes) (Recorded, e
 // advance moves the row if it still is the version that we know, or any version if we know none. It
 // remembers the new version, or none if the row didn't move.
 func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded, err error) {
-	steps, err := s.advancing(a, o)
+	defer s.dropParts(ctx)
+	steps, err := s.advancing(ctx, a, o)
 	if err != nil {
 		return r, err
 	}
@@ -126,7 +127,10 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 }
 
 // advancing composes the statement. Where events are of several tables, each further one has a statement of its own.
-func (s *Store) advancing(a Advance, o Outcomes) ([]*statement, error) {
+func (s *Store) advancing(ctx context.Context, a Advance, o Outcomes) ([]*statement, error) {
+	if a.MessageID != nil {
+		a.MessageID = new(s.storableID(*a.MessageID))
+	}
 	version, batch := "", ""
 	if s.version != "" {
 		version = "ctid = @version::text::tid and "
@@ -147,12 +151,13 @@ func (s *Store) advancing(a Advance, o Outcomes) ([]*statement, error) {
 	case a.Keep > 0:
 		q.text += s.sql(keepOlder)
 	}
-	return q.record(o)
+	return q.record(ctx, o)
 }
 
 // Record records outcomes without moving the checkpoint.
 func (s *Store) Record(ctx context.Context, o Outcomes) (r Recorded, err error) {
-	steps, err := s.begin(stay, pgx.NamedArgs{}).record(o)
+	defer s.dropParts(ctx)
+	steps, err := s.begin(stay, pgx.NamedArgs{}).record(ctx, o)
 	if err != nil {
 		return r, err
 	}
@@ -257,18 +262,18 @@ const publishedCounts = `, (select count(*) from {list}_written where done), (se
 const failed = `,
 	{list}_written as (` + markFailed + `),
 	{list}_locked as (insert into {leftovers} (slot, id, outcome, reason, event)
-		select @slot, {known}, 'failed', reason, event::jsonb from {list}
+		select @slot, {known}, 'failed', reason, {event} from {list}
 			where {takes:status} and not free or {misplaced} or id in (` + unchanged + `)
 		on conflict (slot, id) do nothing returning 1),
 	{list}_gone as (insert into {leftovers} as l (slot, id, outcome, reason, event, waiting)
-		select distinct on (id) @slot, {known}, 'failed', reason, event::jsonb, false from {list} where {gone}
+		select distinct on (id) @slot, {known}, 'failed', reason, {event}, false from {list} where {gone}
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)`
 
 const failedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list}_locked), (select count(*) from {list}_gone)`
 
 const hold = `,
 	held as (insert into {leftovers} (slot, id, outcome, reason, event)
-		select distinct on (id) @slot, id, outcome, reason, event::jsonb from advanced, (
+		select distinct on (id) @slot, id, outcome, reason, {event} from advanced, (
 			select id, 'published' as outcome, null as reason, null as event from unnest(@sent::text[]) as p(id)
 			union all select id, 'failed', reason, event from unnest(@bad::text[], @reasons::text[], @events::text[]) as f(id, reason, event)) as h
 		on conflict (slot, id) do nothing)`
@@ -365,10 +370,10 @@ func (q *statement) runClaimed(ctx context.Context) error {
 }
 
 // record adds the outcomes to the statement, and returns it with those for further tables.
-func (q *statement) record(o Outcomes) (all []*statement, err error) {
+func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, err error) {
 	table := q.store.table
 	if o.Hold[""] || !table.Several() {
-		return []*statement{q}, q.outcomes(table, o)
+		return []*statement{q}, q.outcomes(ctx, table, o)
 	}
 	ids, items := make([]string, len(o.Items)), make(map[string][]tracker.Item, len(o.Items))
 	for i, item := range o.Items {
@@ -391,7 +396,7 @@ func (q *statement) record(o Outcomes) (all []*statement, err error) {
 			}
 			own = append(own, item)
 		}
-		if err := q.outcomes(part.Table, Outcomes{Items: own, Hold: Tables{"": hold}}); err != nil {
+		if err := q.outcomes(ctx, part.Table, Outcomes{Items: own, Hold: Tables{"": hold}}); err != nil {
 			return nil, err
 		}
 		all = append(all, q)
@@ -403,24 +408,24 @@ func (q *statement) record(o Outcomes) (all []*statement, err error) {
 }
 
 // outcomes adds outcomes of one table's rows to the statement; with Hold they can be of any.
-func (q *statement) outcomes(table outbox.Table, o Outcomes) error {
+func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes) error {
 	r := &q.recorded
 	var sent, bad, reasons, events []string
 	for _, item := range o.Items {
 		switch {
 		case item.Outcome == tracker.Parked:
-			whole, err := whole(&item.Rejected.Event, table.Columns)
+			whole, err := q.store.eventArgument(ctx, &item.Rejected.Event, table.Columns)
 			if err != nil {
 				return err
 			}
-			bad, reasons, events = append(bad, string(item.ID)), append(reasons, item.Rejected.Reason), append(events, whole)
+			bad, reasons, events = append(bad, string(item.ID)), append(reasons, q.store.escape(item.Rejected.Reason)), append(events, whole)
 		case item.Outcome == tracker.Stored && table.Mode != outbox.Keep && !item.Emitted:
 			sent = append(sent, string(item.ID))
 		}
 	}
 	if o.Hold[""] {
 		r.Held = len(o.Items)
-		q.text += q.store.sql(hold)
+		q.text += q.store.sql(hold, "{event}", q.store.eventExpression())
 		q.args["sent"], q.args["bad"], q.args["reasons"], q.args["events"] = sent, bad, reasons, events
 		return nil
 	}
@@ -455,7 +460,7 @@ func (q *statement) add(l *outbox.List, takes, lock, text, counts string, dest .
 		gone, misplaced = "(status is null and not isfinite(since))", "(status is null and isfinite(since))"
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{within}", l.Within(), "{same}", same,
-		"{lock}", lock, "{which}", "free",
+		"{lock}", lock, "{which}", "free", "{event}", q.store.eventExpression(),
 		"{takes:e.status}", strings.ReplaceAll(takes, "?", "e.status"), "{takes:seen.status}", strings.ReplaceAll(takes, "?", "seen.status"),
 		"{takes:status}", strings.ReplaceAll(takes, "?", "status"),
 		"{gone}", gone, // no row has the id

@@ -1,22 +1,15 @@
 package checkpoint
 
 import (
-	"bytes"
 	"context"
-	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 	"strings"
 	"time"
-	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // Leftover is an outcome that waits to be written to its row, because the application holds the row locked
@@ -125,65 +118,4 @@ func (s *Store) NoteRefused(ctx context.Context, ids []string, why string) error
 	q := s.begin(stay+`, noted as (update {leftovers} set refused = @why, refused_at = now()
 		where slot = @slot and id = any (@ids::text[]) and exists (select from advanced))`, pgx.NamedArgs{"ids": ids, "why": why})
 	return q.runClaimed(ctx)
-}
-
-// maxKept is how many bytes a value may have to be kept. As hex, or with each byte escaped
-// (\u0001), it is still a string that jsonb takes, which has less than 256 MiB, in a message
-// that Postgres takes, which has less than 1 GiB.
-// Source: JENTRY_OFFLENMASK in src/include/utils/jsonb.h, PQ_LARGE_MESSAGE_LIMIT in
-// src/include/libpq/libpq.h.
-const maxKept = 32 << 20
-
-// whole returns the event as a JSON object of its columns, for an event whose row is gone. A payload of
-// another type than jsonb, or one that jsonb refuses, becomes a string with exactly its text; bytes that are no
-// text are in hex, as Postgres writes bytea. A value that is larger than maxKept is left out, and "left_out" has
-// its size in bytes.
-func whole(e *event.Event, columns event.Columns) (string, error) {
-	object := map[string]any{"commit_lsn": e.Position.Commit.String(), "ordinal": e.Position.Number()}
-	leftOut := map[string]int{}
-	for _, field := range columns.Fields(e) {
-		switch value := *field.Value; {
-		case value == nil:
-		case len(value) > maxKept:
-			leftOut[field.Name] = len(value)
-		case field.Usual == "payload" && columns.Bytea(), !utf8.Valid(value), bytes.IndexByte(value, 0) >= 0:
-			object[field.Name] = `\x` + hex.EncodeToString(value)
-		case (field.Usual == "payload" && (columns.Payload == "" || columns.Payload == "jsonb") || field.Usual == "headers") && storable(value):
-			object[field.Name] = json.RawMessage(value)
-		default:
-			object[field.Name] = string(value)
-		}
-	}
-	if len(leftOut) > 0 {
-		object["left_out"] = leftOut
-	}
-	whole, err := json.Marshal(object)
-	return string(whole), fault.Wrap(err, "encode event %s", e.ID)
-}
-
-// storable reports whether jsonb takes the value. It refuses some valid JSON, which events without a row and columns of the types
-// json and text can have: the character \u0000, half a surrogate pair, and numbers that are out of range.
-func storable(value []byte) bool {
-	if !json.Valid(value) {
-		return false
-	}
-	tokens := json.NewDecoder(bytes.NewReader(value))
-	tokens.UseNumber()
-	for {
-		switch token, err := tokens.Token(); token := token.(type) {
-		case string:
-			if strings.Contains(token, "\x00") || strings.Contains(token, "\ufffd") && bytes.Contains(value, []byte(`\u`)) { // half a pair is decoded as U+FFFD
-				return false
-			}
-		case json.Number:
-			exponent := strings.IndexAny(string(token), "eE")
-			if len(token) > 1000 || exponent >= 0 && len(token)-exponent > len("e+999") {
-				return false
-			}
-		case nil:
-			if err != nil {
-				return errors.Is(err, io.EOF)
-			}
-		}
-	}
 }

@@ -27,7 +27,7 @@ const (
 // An event without a row is parked only if gone is true. It is kept as a leftover then, which only an
 // operator removes.
 func (s *Store) Park(ctx context.Context, id, reason string, gone bool) (done Parking, status string, err error) {
-	part := s.table.Parts([]string{id})[0]
+	part, reason := s.table.Parts([]string{id})[0], s.escape(reason)
 	err = pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
 		err := tx.QueryRow(ctx, s.of(part.Table, `select status from {events} e where {id} = $1 for no key update`), part.IDs[0]).Scan(&status)
 		switch {

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
@@ -54,6 +55,8 @@ type Store struct {
 	// notReplicated says that the commit of the present statement has stopped waiting for its standby. The
 	// connection's handler for notices sets it.
 	notReplicated bool
+	// parts names the settings that hold parts of events for the present statement: see eventArgument.
+	parts []string
 }
 
 // NewStore returns a store for the slot of the table. To record outcomes, the table must be as
@@ -157,7 +160,7 @@ func (s *Store) Renew(ctx context.Context, c record.Checkpoint) error {
 		older as (delete from {history} h using changed where h.slot = changed.slot)`,
 		pgx.NamedArgs{"phase": string(c.Phase), "system": c.SystemID, "timeline": c.Timeline,
 			"commit": c.Position.Commit.String(), "ordinal": c.Position.Ordinal, "confirmed": c.Confirmed.String(),
-			"stream": c.Stream, "created": c.StreamCreated, "sequence": c.Sequence, "message": c.MessageID, "foreign": c.Foreign, "publication": c.Publication, "bound": c.Bound})
+			"stream": c.Stream, "created": c.StreamCreated, "sequence": c.Sequence, "message": s.storableID(c.MessageID), "foreign": c.Foreign, "publication": c.Publication, "bound": c.Bound})
 }
 
 // Begin records that the relay starts to publish behind the claimed checkpoint: where the slot starts, what
@@ -172,7 +175,7 @@ func (s *Store) Begin(ctx context.Context, c record.Checkpoint) error {
 			backfilled = @backfilled, stream_created_at = @created, updated_at = now()`, ``,
 		pgx.NamedArgs{"claimed": s.claimed, "phase": string(c.Phase), "timeline": c.Timeline, "created": c.StreamCreated,
 			"commit": c.Position.Commit.String(), "ordinal": c.Position.Ordinal, "confirmed": c.Confirmed.String(),
-			"bound": c.Bound, "foreign": c.Foreign, "others": c.Others, "publication": c.Publication, "backfilled": c.Backfilled})
+			"bound": c.Bound, "foreign": c.Foreign, "others": s.escape(c.Others), "publication": c.Publication, "backfilled": c.Backfilled})
 }
 
 // Backfilled records that the backfill is complete, and deletes its list.
@@ -222,9 +225,16 @@ func (s *Store) NoteMissed(ctx context.Context) error {
 	return s.explain("record missed events in the", err)
 }
 
+// SkipTo moves the slot, which nobody may be reading, and records that it has missed events, as NoteMissed does. If only the slot
+// moves, the next start finds it ahead of the checkpoint, and publishes the pending rows as well.
+func (s *Store) SkipTo(ctx context.Context, to pglogrepl.LSN) error {
+	return s.change(ctx, "record missed events in the", `publication_state = 'missed events',
+		confirmed_lsn = greatest(confirmed_lsn, (pg_catalog.pg_replication_slot_advance(slot::name, @to::pg_lsn)).end_lsn)`, ``, pgx.NamedArgs{"to": to.String()})
+}
+
 // NoteOthers records on which subject others publish to the stream lately; empty: they don't.
 func (s *Store) NoteOthers(ctx context.Context, subject string) error {
-	return s.change(ctx, "record other publishers in the", `others_subject = nullif(@others::text, '')`, ``, pgx.NamedArgs{"others": subject})
+	return s.change(ctx, "record other publishers in the", `others_subject = nullif(@others::text, '')`, ``, pgx.NamedArgs{"others": s.escape(subject)})
 }
 
 // DropSlot drops the slot if our epoch still holds. If somebody reads from the slot, it stays, and dropped
@@ -235,6 +245,17 @@ func (s *Store) DropSlot(ctx context.Context) (dropped bool, err error) {
 	q.results, q.dest = `, exists (select from dropped)`, []any{&dropped}
 	err = q.runClaimed(ctx)
 	return dropped, err
+}
+
+// escape makes outside text for people storable in the database.
+func (s *Store) escape(text string) string { return s.table.Columns.Charset.Escape(text) }
+
+// storableID returns a message's id, or the empty id that means "not known" if the database can't store it.
+func (s *Store) storableID(id string) string {
+	if !s.table.Columns.Charset.CanStore([]byte(id)) {
+		return ""
+	}
+	return id
 }
 
 // durable returns ErrNotReplicated for a statement that succeeded and whose commit is only local.

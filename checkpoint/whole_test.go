@@ -30,13 +30,14 @@ func TestPostgresTakesWhatIsKept(t *testing.T) {
 		{"\xff", `"\\xff"`},
 		{strings.Repeat("9", 200_000), `"` + strings.Repeat("9", 200_000) + `"`},
 	} {
-		kept, err := whole(&event.Event{Payload: []byte(c.value), Headers: []byte(c.value)}, event.Columns{})
+		var kept strings.Builder
+		err := writeKeptEvent(&kept, &event.Event{Payload: []byte(c.value), Headers: []byte(c.value)}, event.Columns{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, column := range []string{"payload", "headers"} {
 			var got string
-			if err := conn.QueryRow(t.Context(), `select $1::text::jsonb ->> $2 is not null, $1::text::jsonb -> $2`, kept, column).Scan(new(bool), &got); err != nil || got != c.want {
+			if err := conn.QueryRow(t.Context(), `select $1::text::jsonb ->> $2 is not null, $1::text::jsonb -> $2`, kept.String(), column).Scan(new(bool), &got); err != nil || got != c.want {
 				t.Errorf("%s %.40q is kept as %.80s (%v)", column, c.value, got, err)
 			}
 		}

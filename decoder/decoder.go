@@ -4,7 +4,7 @@
 //
 // It promises to skip nothing that it doesn't understand: an unknown or damaged message is an error, since
 // it could have carried an event. decoder.go decodes what matters to the outbox, and whole.go checks the
-// layout of everything else.
+// layout of everything else. large.go decodes messages that are too large to hold.
 //
 // Format: https://www.postgresql.org/docs/current/protocol-logicalrep-message-formats.html
 package decoder
@@ -52,7 +52,8 @@ type Decoder struct {
 	// publication listed them.
 	Missing []string
 	// Defect says which value of the last Insert can't be converted to UTF-8; empty: all can. The bytes in
-	// it that are no characters are then written as \x and two hex digits.
+	// it that are no characters are then written as \x and two hex digits. After DecodeLarge it can also
+	// say that the event is too large.
 	Defect string
 	// Request is what the last Request asks for.
 	Request event.Request
@@ -102,6 +103,7 @@ type transaction struct {
 // relation says where the values of a tuple go. It comes from the Relation message, which pgoutput sends
 // before the rows of a table.
 type relation struct {
+	oid     uint32
 	table   *Table        // nil: its rows are no events
 	slots   []*[]byte     // for each column of the tuple, its place in Event; nil: not wanted
 	missing []string      // names of the event's columns that the tuple doesn't have
@@ -223,7 +225,7 @@ func (d *Decoder) relation(data []byte) error {
 	if err := parse(data, &msg); err != nil {
 		return err
 	}
-	rel := &relation{slots: make([]*[]byte, len(msg.Columns))}
+	rel := &relation{oid: msg.RelationID, slots: make([]*[]byte, len(msg.Columns))}
 	if rel.table = d.tables[msg.RelationID]; rel.table == nil {
 		d.relations[msg.RelationID] = rel
 		return nil
@@ -255,46 +257,64 @@ func (r *relation) bind(columns []*pglogrepl.RelationMessageColumn, field event.
 
 // insert reads the tuple in place, since pglogrepl.Parse would make 29 allocations for it.
 func (d *Decoder) insert(data []byte) (Kind, error) {
-	if len(data) < 7 || data[4] != 'N' {
-		return Nothing, fmt.Errorf("%w: short Insert", ErrMalformed)
-	}
-	if !d.transaction.open {
-		return Nothing, fmt.Errorf("%w: Insert outside a transaction", ErrMalformed)
-	}
-	oid := binary.BigEndian.Uint32(data)
-	rel := d.relations[oid]
-	if rel == nil {
-		return Nothing, fmt.Errorf("%w: Insert before the Relation of table %d", ErrMalformed, oid)
-	}
-	for _, field := range rel.fields {
-		*field.Value = nil
+	rel, err := d.beginInsert(data)
+	if err != nil {
+		return Nothing, err
 	}
 	if err := rel.tuple(data[5:]); err != nil {
 		return Nothing, err
 	}
+	if rel.table != nil && d.columns.Charset.Raw() {
+		d.convert()
+	}
+	if rel.table != nil && d.columns.Bytea() {
+		if err := d.unhex(); err != nil {
+			return Nothing, err
+		}
+	}
+	return d.endInsert(rel), nil
+}
+
+// insertHead is the size of an Insert's OID, the byte N and the number of columns.
+const insertHead = 7
+
+// beginInsert returns the relation of an Insert, and clears the parts of the event that its tuple doesn't set.
+func (d *Decoder) beginInsert(data []byte) (*relation, error) {
+	if len(data) < insertHead || data[4] != 'N' {
+		return nil, fmt.Errorf("%w: short Insert", ErrMalformed)
+	}
+	if !d.transaction.open {
+		return nil, fmt.Errorf("%w: Insert outside a transaction", ErrMalformed)
+	}
+	oid := binary.BigEndian.Uint32(data)
+	rel := d.relations[oid]
+	if rel == nil {
+		return nil, fmt.Errorf("%w: Insert before the Relation of table %d", ErrMalformed, oid)
+	}
+	for _, field := range rel.fields {
+		*field.Value = nil
+	}
+	d.Defect, d.Event.LeftOut = "", nil
+	return rel, nil
+}
+
+// endInsert counts a row whose values were read.
+func (d *Decoder) endInsert(rel *relation) Kind {
 	if rel.table == nil {
 		if d.transaction.all {
 			d.transaction.ordinal++
 		}
-		d.transaction.other = OtherTable{OID: oid}
-		return Other, nil
+		d.transaction.other = OtherTable{OID: rel.oid}
+		return Other
 	}
 	if d.leftOut(rel.table) {
-		return Nothing, nil
-	}
-	if d.columns.Charset.Raw() {
-		d.convert()
-	}
-	if d.columns.Bytea() {
-		if err := d.unhex(); err != nil {
-			return Nothing, err
-		}
+		return Nothing
 	}
 	d.Missing, d.Event.Emitted = rel.missing, false
 	d.name(rel.table)
 	d.transaction.ordinal++
 	d.Event.Position.Ordinal = d.transaction.ordinal
-	return Insert, nil
+	return Insert
 }
 
 // leftOut reports whether the table had no part in the transaction's numbers: the relay had only the first one then. Its rows
@@ -311,7 +331,7 @@ func (d *Decoder) name(t *Table) {
 
 // convert converts the event's values to UTF-8. Values that are ASCII stay where they are.
 func (d *Decoder) convert() {
-	d.Defect, d.text = "", d.text[:0]
+	d.text = d.text[:0]
 	for _, field := range d.fields {
 		if charset.ASCII(*field.Value) {
 			continue
@@ -319,9 +339,14 @@ func (d *Decoder) convert() {
 		start := len(d.text)
 		text, defect := d.columns.Charset.AppendUTF8(d.text, *field.Value)
 		d.text, *field.Value = text, text[start:len(text):len(text)]
-		if defect != "" && d.Defect == "" {
-			d.Defect = fmt.Sprintf("column %s has %s", field.Name, defect)
-		}
+		d.noteDefect(field.Name, defect)
+	}
+}
+
+// noteDefect keeps the event's first defect. An empty one is none.
+func (d *Decoder) noteDefect(column, defect string) {
+	if defect != "" && d.Defect == "" {
+		d.Defect = fmt.Sprintf("column %s has %s", column, defect)
 	}
 }
 
@@ -382,15 +407,9 @@ func (d *Decoder) message(data []byte) (Kind, error) {
 	transactional := data[1] == 1
 	prefix, block, _ := bytes.Cut(data[10:], []byte{0}) // behind the LSN
 	content := block[4:]                                // behind its length
-	table := d.prefixes[string(prefix)]
-	if transactional && table == nil {
-		return d.otherMessage(string(prefix)), nil
-	}
-	if !transactional || d.leftOut(table) {
-		return Nothing, nil
-	}
-	if !d.transaction.open {
-		return Nothing, fmt.Errorf("%w: transactional message outside a transaction", ErrMalformed)
+	table, kind, err := d.routeMessage(transactional, prefix)
+	if table == nil {
+		return kind, err
 	}
 	if string(prefix) == table.emitted {
 		return d.emit(content, table)
@@ -408,6 +427,20 @@ func (d *Decoder) message(data []byte) (Kind, error) {
 	d.transaction.ordinal += uint64(len(d.Request.IDs))
 	d.Event.Position.Ordinal = d.transaction.ordinal
 	return Request, nil
+}
+
+// routeMessage returns the table that a logical message is for. If that is nil, kind and err are the result, whatever the content is.
+func (d *Decoder) routeMessage(transactional bool, prefix []byte) (table *Table, kind Kind, err error) {
+	table = d.prefixes[string(prefix)]
+	switch {
+	case transactional && table == nil:
+		return nil, d.otherMessage(string(prefix)), nil
+	case !transactional || d.leftOut(table):
+		return nil, Nothing, nil
+	case !d.transaction.open:
+		return nil, Nothing, fmt.Errorf("%w: transactional message outside a transaction", ErrMalformed)
+	}
+	return table, Nothing, nil
 }
 
 // otherMessage decodes a message for a table that the decoder doesn't have. An event counts in the transaction's numbers, as a row does: when the
@@ -431,14 +464,19 @@ func (d *Decoder) emit(content []byte, table *Table) (Kind, error) {
 	if err == nil {
 		err = d.Event.ReadEmitted(emitted)
 	}
+	return d.endEmitted(table, err), nil
+}
+
+// endEmitted counts an emitted event, unless err says why it is none.
+func (d *Decoder) endEmitted(table *Table, err error) Kind {
 	if d.BadRequest = err; err != nil {
-		return BadRequest, nil
+		return BadRequest
 	}
-	d.Missing, d.Defect = nil, ""
+	d.Missing, d.Defect, d.Event.LeftOut = nil, "", nil
 	d.name(table)
 	d.transaction.ordinal++
 	d.Event.Position.Ordinal = d.transaction.ordinal
-	return Insert, nil
+	return Insert
 }
 
 // parse decodes a message with pglogrepl. The caller has checked with whole that it is complete: pglogrepl

@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/syncrep"
@@ -66,24 +65,17 @@ func (e *examination) checkServer() {
 	e.check("server_version", e.server.CheckVersion(), "%s", e.server.Name)
 	e.check("primary", e.server.CheckRecovery(), "not in recovery")
 	e.check("wal_level", e.server.CheckWALLevel(), "%s", e.server.WALLevel)
-	e.checkEncoding(charset.Of(e.sql.PgConn().ParameterStatus("server_encoding")))
+	e.checkEncoding(e.sql.PgConn().ParameterStatus("server_encoding"))
 }
 
-// checkEncoding says what happens to rows whose text does not convert to UTF-8. With an encoding that
-// package charset converts, only such a row is parked. Otherwise Postgres converts, and its error ends the
-// reading of the slot.
-func (e *examination) checkEncoding(text charset.Charset) {
-	switch {
-	case text.Name == "UTF8":
+// checkEncoding says what happens to rows whose text does not convert to UTF-8.
+func (e *examination) checkEncoding(name string) {
+	if name == "UTF8" {
 		e.ok("encoding", "UTF8: every text can be sent")
-	case text.Raw():
-		e.warn("encoding", &fault.Error{What: text.Name + ": a row whose text has invalid characters is parked, since a message is UTF-8",
-			Remedy: "move to a database in UTF8"})
-	default:
-		e.warn("encoding", &fault.Error{What: text.Name + ": Postgres can't send a row whose text has invalid characters, and the slot can't be read past it: " +
-			"then the relay recreates the slot and publishes the pending rows from the table, or, with OUTBOX_AFTER_PUBLISH=keep, stops",
-			Remedy: "move to a database in UTF8"})
+		return
 	}
+	e.warn("encoding", &fault.Error{What: name + ": a row whose text has invalid characters is parked, since a message is UTF-8",
+		Remedy: "move to a database in UTF8"})
 }
 
 // checkLink checks what is between the client and the server: a pooler, and encryption.

@@ -92,9 +92,14 @@ func (l *List) Within() string {
 // lookUp reads these columns of the rows that have the ids. each gets every row that is found, and returns
 // its id. Ids that are not found in the partitions that they imply are looked for in all.
 func (t Table) lookUp(ctx context.Context, conn *pgx.Conn, ids []string, columns string, each func(pgx.CollectableRow) (string, error)) error {
+	return t.lookUpAs(ctx, conn, ids, columns, "r.*", each)
+}
+
+// lookUpAs is lookUp for results that are computed from the columns, which are those of a row r.
+func (t Table) lookUpAs(ctx context.Context, conn *pgx.Conn, ids []string, columns, results string, each func(pgx.CollectableRow) (string, error)) error {
 	args := pgx.NamedArgs{}
 	l := t.NewList(args, "listed", ids)
-	rows, _ := conn.Query(ctx, `select r.* from `+l.Unnested()+`, lateral (`+l.Found(columns)+`) as r`, args)
+	rows, _ := conn.Query(ctx, `select `+results+` from `+l.Unnested()+`, lateral (`+l.Found(columns)+`) as r`, args)
 	read, err := pgx.CollectRows(rows, each)
 	if err != nil || !t.ByTime || len(read) == len(ids) {
 		return err
@@ -104,7 +109,7 @@ func (t Table) lookUp(ctx context.Context, conn *pgx.Conn, ids []string, columns
 		found[id] = true
 	}
 	missing := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return found[id] })
-	return t.Anywhere().lookUp(ctx, conn, missing, columns, each)
+	return t.Anywhere().lookUpAs(ctx, conn, missing, columns, results, each)
 }
 
 // Anywhere returns the table for look-ups in all partitions, whatever the ids imply.

@@ -1,15 +1,18 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
 
@@ -18,8 +21,8 @@ import (
 type Row struct {
 	Event    event.Event // in memory of its own; its position is not set
 	Attempts int         // retried_attempts
-	// Unprintable is why Postgres can't send the row; empty: it can. Otherwise only the id and the status
-	// of the event are known.
+	// Unprintable is why Postgres can't send the row, or that it exceeds Columns.MaxBytes; empty: it was read. Otherwise only
+	// the id and the status of the event are known.
 	Unprintable string
 }
 
@@ -64,7 +67,7 @@ func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[stri
 	byID := make(map[string]*Row, len(ids))
 	if t.Several() {
 		for _, part := range t.Parts(ids) {
-			own, err := part.Table.Rows(ctx, conn, part.IDs)
+			own, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).Rows(ctx, conn, part.IDs)
 			if err != nil {
 				return nil, err
 			}
@@ -75,7 +78,7 @@ func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[stri
 	if len(ids) == 0 {
 		return byID, nil
 	}
-	err := t.lookUp(ctx, conn, ids, t.rowColumns(), func(r pgx.CollectableRow) (string, error) {
+	err := t.lookUpAs(ctx, conn, ids, t.rowColumns(), t.rowResults(), func(r pgx.CollectableRow) (string, error) {
 		row, err := t.scanRow(r)
 		if err == nil {
 			byID[string(row.Event.ID)] = row
@@ -100,7 +103,7 @@ func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limi
 		for end < len(part.IDs) && part.Known(part.IDs[end]) == ids[end] {
 			end++
 		}
-		own, n, err := part.Table.FirstRows(ctx, conn, part.IDs[:end], limit)
+		own, n, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).FirstRows(ctx, conn, part.IDs[:end], limit)
 		part.add(own, byID)
 		return byID, n, err
 	}
@@ -143,7 +146,7 @@ const firstStep = 16
 // leave as the only join: that follows the order of the list, so an id that was skipped has no row.
 func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, bytes int, byID map[string]*Row) (n, size int, err error) {
 	l := t.NewList(pgx.NamedArgs{}, "listed", ids)
-	rows, err := conn.Query(ctx, `select r.* from `+l.Unnested()+`, lateral (`+l.Found(t.rowColumns())+`) as r`, l.args)
+	rows, err := conn.Query(ctx, `select `+t.rowResults()+` from `+l.Unnested()+`, lateral (`+l.Found(t.rowColumns())+`) as r`, l.args)
 	if err != nil {
 		return 0, 0, err
 	}
@@ -167,29 +170,63 @@ func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, by
 	return n, size, rows.Err()
 }
 
-// rowColumns are the columns of a row e that scanRow takes.
+// rowColumns are the columns of a row e that rowResults takes.
 func (t Table) rowColumns() string { return "e.retried_attempts, " + t.values() }
 
-// scanRow reads one row of rowColumns.
+// WithMaxBytes returns the table for reading only events up to that size.
+func (t Table) WithMaxBytes(size int) Table {
+	t.Columns.MaxBytes = size
+	return t
+}
+
+// rowResults selects from a row r of rowColumns, and adds the event's size. Postgres sends only the small values of an event that
+// is too large.
+func (t Table) rowResults() string {
+	var sizes []string
+	fields := t.Columns.Fields(&event.Event{})
+	for i, field := range fields {
+		value := fmt.Sprintf("r.value%d", i)
+		if isBytes := field.Usual == "payload" && t.Columns.Bytea(); !isBytes && t.Columns.Charset.Name != "UTF8" {
+			value = "convert_to(" + value + ", 'UTF8')"
+		}
+		sizes = append(sizes, "coalesce(octet_length("+value+"), 0)")
+	}
+	size := "0::bigint + " + strings.Join(sizes, " + ")
+	results := "r.retried_attempts"
+	for i, field := range fields {
+		results += fmt.Sprintf(", case when octet_length(r.value%[1]d) <= %[2]d or %[3]s <= %[4]d then r.value%[1]d end as %[5]s",
+			i, event.SmallValue, size, t.maxBytes(), postgres.Quote(field.Name))
+	}
+	return results + ", " + size + " as event_size"
+}
+
+func (t Table) maxBytes() int { return cmp.Or(t.Columns.MaxBytes, math.MaxInt32) }
+
+// scanRow reads one row of rowResults.
 func (t Table) scanRow(r pgx.CollectableRow) (*Row, error) {
 	row := &Row{}
 	dest := []any{&row.Attempts}
 	for _, field := range t.Columns.Fields(&row.Event) {
 		dest = append(dest, field.Value)
 	}
-	return row, r.Scan(dest...)
+	var size int
+	err := r.Scan(append(dest, &size)...)
+	if size > t.maxBytes() {
+		row.Unprintable = event.TooLarge(size, t.maxBytes())
+	}
+	return row, err
 }
 
 // values lists the event's columns in the order of Columns.Fields. A column that the table lacks is read as
 // null.
 func (t Table) values() string {
 	var list []string
-	for _, field := range t.Columns.Fields(&event.Event{}) {
+	for i, field := range t.Columns.Fields(&event.Event{}) {
+		value := "null::text"
 		if t.Layout.Columns[field.Name] {
-			list = append(list, t.value("e", field))
-		} else {
-			list = append(list, "null::text")
+			value = t.value("e", field)
 		}
+		list = append(list, fmt.Sprintf("%s as value%d", value, i))
 	}
 	return strings.Join(list, ", ")
 }

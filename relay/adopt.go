@@ -127,7 +127,7 @@ func (a *Adoption) checkIDs(ctx context.Context) error {
 	}
 	var ids []string
 	for _, m := range tail {
-		if !m.Gone && m.Other == "" {
+		if !m.Gone && m.Other == "" && e.db.canBeID(m.ID) {
 			ids = append(ids, m.ID)
 			if run := strings.LastIndexByte(m.ID, ':'); run > 0 { // of a replay: see event.MessageID
 				ids = append(ids, m.ID[:run])

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgcharset"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
@@ -121,6 +122,9 @@ func (e *ends) loadTable(ctx context.Context) error {
 	}
 	if err == nil {
 		err = table.CheckPublication(ctx, db.sql)
+	}
+	if err == nil {
+		table.Columns.Charset, err = pgcharset.Load(ctx, db.sql)
 	}
 	if err != nil {
 		return err

@@ -14,6 +14,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
+	"outbox-relay/internal/fault"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -50,8 +51,11 @@ func (e *ends) explainReading(err error, confirmed pglogrepl.LSN) error {
 	switch {
 	case noPublication:
 		what, before = "events that were committed while the publication was missing can't be read from the slot", "create it with `outbox-relay migrate`, then"
-	case errors.Is(err, replication.ErrWalsender) && outbox.Unprintable(err):
-		what, before = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot",
+	case isUnsendable(err) && e.outbox().Unmarked() == "": // outside a transaction: see afterUnsendable
+		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
+			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
+	case isUnsendable(err):
+		what, before = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)",
 			"set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"
 	case errors.Is(err, decoder.ErrNoID):
 		return e.outbox().RestartFault(fmt.Sprintf("events of table %s came without an id: %s; they are in the table with status 'pending'", e.db.table, err),
@@ -71,6 +75,9 @@ type database struct {
 	store *checkpoint.Store // uses sql
 	table outbox.Table      // as configured; once it was inspected, as the catalog has it
 }
+
+// canBeID reports whether a row can have the id of a message. Other publishers' ids can be any bytes, which Postgres refuses to look up.
+func (d *database) canBeID(id string) bool { return d.table.Columns.Charset.CanStore([]byte(id)) }
 
 // explainSchema replaces an error about a missing table, column or right by what is wrong with the table or
 // its publication, if anything is.

@@ -69,6 +69,7 @@ func newHousekeepingMetrics(counter func(name, help string) prometheus.Counter) 
 type limits interface {
 	Refresh(context.Context) error // asks for the limits as they are now
 	Fits(*event.Event) error       // nil: by the limits of the last answer it can be sent
+	LargestEvent() int             // a larger event is not read
 }
 
 // housekeeper removes old rows and retries failed ones while the relay streams. It has its own connection,
@@ -430,7 +431,7 @@ func (h *housekeeper) fitting(ctx context.Context, due []outbox.Failure) ([]stri
 	}
 	var ids []string
 	for _, failure := range due {
-		rows, err := h.failures().Rows(ctx, h.conn, []string{failure.ID})
+		rows, err := h.failures().WithMaxBytes(h.limits.LargestEvent()).Rows(ctx, h.conn, []string{failure.ID})
 		if err != nil {
 			return nil, err
 		}

@@ -48,6 +48,8 @@ func (l *fakeLimits) Refresh(context.Context) error {
 	return l.err
 }
 
+func (l *fakeLimits) LargestEvent() int { return event.MaxKept }
+
 func (l *fakeLimits) Fits(e *event.Event) error {
 	l.looked = append(l.looked, string(e.ID))
 	if l.tooLarge[string(e.ID)] {

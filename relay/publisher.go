@@ -245,6 +245,7 @@ func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reas
 		return halted
 	}
 	whole := &tracker.Rejected{Reason: reason}
+	collectGarbageFor(e.Size())
 	e.CopyTo(&whole.Event, nil)
 	p.tracker.Park(index, whole)
 	p.report.metrics.parked(e)

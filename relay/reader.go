@@ -60,6 +60,10 @@ func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
 	if err == nil && kind == decoder.BadRequest {
 		kind, err = r.decodeWithOtherSecrets(data)
 	}
+	return r.handleDecoded(kind, err)
+}
+
+func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 	if err == nil && kind != decoder.Nothing && kind != decoder.Other {
 		err = r.release(kind == decoder.Commit)
 	}
@@ -100,11 +104,15 @@ func (r *reader) meet(other decoder.OtherTable) error {
 	return nil
 }
 
-// decode decodes the message whose walStart is start, and checks the LSNs that will be recorded or
-// confirmed: a number that arrived damaged must not become the checkpoint. A Commit's start is the end of
-// its transaction, so the two must be equal.
+// decode decodes and checks the message whose walStart is start.
 func decode(d *decoder.Decoder, start pglogrepl.LSN, data []byte) (decoder.Kind, error) {
 	kind, err := d.Decode(data)
+	return checkDecoded(d, start, kind, err)
+}
+
+// checkDecoded checks the LSNs that will be recorded or confirmed: a number that arrived damaged must not become the checkpoint. A
+// Commit's start is the end of its transaction, so the two must be equal.
+func checkDecoded(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error) (decoder.Kind, error) {
 	if err == nil && kind == decoder.Commit && d.End != start {
 		err = fmt.Errorf("%w: Commit says that its transaction ends at %s", decoder.ErrMalformed, d.End)
 	}
@@ -223,7 +231,7 @@ type heldEvent struct {
 	event   event.Event
 	memory  []byte   // of its values
 	missing []string // its columns that WAL doesn't have
-	defect  string   // which of its values can't be converted to UTF-8; empty: all can
+	defect  string   // see decoder.Decoder.Defect
 	full    bool     // there is such an event
 }
 
@@ -233,6 +241,7 @@ const heldMemory = 64 << 10
 // hold copies the event.
 func (h *heldEvent) hold(e *event.Event, missing []string, defect string) {
 	if n := e.Size(); n > cap(h.memory) || cap(h.memory) > max(4*n, heldMemory) {
+		collectGarbageFor(n)
 		h.memory = make([]byte, 0, max(n, heldMemory))
 	}
 	e.CopyTo(&h.event, h.memory)
@@ -250,7 +259,7 @@ func (r *reader) release(last bool) error {
 	if err != nil || stored {
 		return err
 	}
-	if r.held.defect != "" { // no message has a place for such bytes
+	if r.held.defect != "" {
 		return r.publisher.reject(index, e, r.held.defect)
 	}
 	if len(r.held.missing) > 0 {

@@ -144,9 +144,15 @@ func (t *tableRows) publish(b record.TableBatch, progress *backfillProgress) err
 func (t *tableRows) read(ids []string) (map[string]*outbox.Row, int, error) {
 	var rows map[string]*outbox.Row
 	var n int
+	if parked := t.publisher.barrier.bytes; parked > barrierBytes { // the next row may be as large
+		if err := t.publisher.awaitBarrier(); err != nil {
+			return nil, 0, err
+		}
+		collectGarbageFor(parked)
+	}
 	t.publisher.chain.Flush() // what is published does not wait for Postgres
 	err := t.recorder.do(t.publisher.ctx, func(ctx context.Context, db *database) (err error) {
-		rows, n, err = db.table.FirstRows(ctx, db.sql, ids, batchBytes)
+		rows, n, err = db.table.WithMaxBytes(t.publisher.chain.LargestEvent()).FirstRows(ctx, db.sql, ids, batchBytes)
 		if err != nil || t.recorder.rows.leftovers.waiting == 0 || t.publisher.source == record.Replay {
 			return err
 		}

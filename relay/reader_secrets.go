@@ -51,14 +51,21 @@ func (s *secrets) remember(table outbox.Layout, proof event.Proof) {
 	}
 }
 
+// refreshSecrets reads the secrets if the open transaction may have signed with a new one.
+func (r *reader) refreshSecrets() error {
+	xid := r.decoder.Event.XID
+	if read := r.secrets.readAfter; read != nil && read.Visible(xid) {
+		return nil
+	}
+	r.publisher.chain.Flush()
+	return r.recorder.visible(r.publisher.ctx, xid, r.secrets.refresh)
+}
+
 // decodeWithOtherSecrets decodes a message again that the decoder's secret has not signed. The decoder keeps the
 // secret that fits, so the following messages cost nothing extra.
 func (r *reader) decodeWithOtherSecrets(data []byte) (decoder.Kind, error) {
-	if xid, read := r.decoder.Event.XID, r.secrets.readAfter; read == nil || !read.Visible(xid) {
-		r.publisher.chain.Flush()
-		if err := r.recorder.visible(r.publisher.ctx, xid, r.secrets.refresh); err != nil {
-			return decoder.Nothing, err
-		}
+	if err := r.refreshSecrets(); err != nil {
+		return decoder.Nothing, err
 	}
 	for _, table := range r.table.All() {
 		for _, proof := range r.secrets.replaced[table.Layout.OID] {

@@ -102,7 +102,12 @@ func (s *session) run(ctx context.Context) error {
 	} else {
 		s.reader.streaming()
 	}
-	err := s.ends.explainReading(s.wal.Run(reading, s.reader), s.confirmed)
+	err := s.wal.Run(reading, s.reader)
+	after := s.ends.afterUnsendable(err, s.reader.decoder)
+	if after != 0 {
+		err = s.skipUnsendable(reading, after, err)
+	}
+	err = s.ends.explainReading(err, s.confirmed)
 	if cause := context.Cause(reading); errors.Is(cause, errMissed) {
 		err = cause
 	}
@@ -112,7 +117,7 @@ func (s *session) run(ctx context.Context) error {
 	switch {
 	case s.publisher.halted.Load() != nil || (ctx.Err() != nil && work.Err() == nil):
 		s.end(work)
-	case errors.Is(err, errMissed) && work.Err() == nil:
+	case errors.Is(err, errMissed) && work.Err() == nil && after == 0:
 		_ = s.drain(work) // the next session finds out what is left
 	}
 	cancel()

@@ -201,7 +201,7 @@ func (e *ends) reportOpenTransactions(ctx context.Context) {
 // publishing begins, before anything is sent.
 func (o *opening) resume(ctx context.Context) (err error) {
 	e, from := o.ends, &o.from
-	if err := o.takeSlot(ctx); err != nil {
+	if err := o.takeSlot(ctx, 0); err != nil {
 		return err
 	}
 	if from.batch, err = e.db.store.Batch(ctx); err != nil {
@@ -258,7 +258,8 @@ func (o *opening) resume(ctx context.Context) (err error) {
 
 // takeSlot starts to read from the slot, and then claims the checkpoint. In this order only the relay that
 // holds the slot ever claims, so the newest epoch always belongs to the relay that reads.
-func (o *opening) takeSlot(ctx context.Context) error {
+// skipTo is 0, except for a look that continues at that LSN.
+func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	e := o.ends
 	slot, err := replication.ReadSlot(ctx, e.db.sql, e.db.table.Slot)
 	if err != nil {
@@ -273,7 +274,8 @@ func (o *opening) takeSlot(ctx context.Context) error {
 	if slot.Lost() {
 		return errSlotLost
 	}
-	if o.from.wal, err = e.walsender.Start(ctx, e.db.table.Slot, e.db.table.Publication, slot.Confirmed); err != nil {
+	e.walsender.SetCharset(e.db.table.Columns.Charset)
+	if o.from.wal, err = e.walsender.StartAt(ctx, e.db.table.Slot, e.db.table.Publication, slot.Confirmed, skipTo); err != nil {
 		return err
 	}
 	if err := o.claim(ctx); err != nil {
@@ -342,7 +344,8 @@ func (o *opening) reportPlan() {
 
 // restart starts to read from the slot again, after a look has read some events without publishing them.
 // The result so far stays as it is, unless somebody has used or changed the slot in the moment without a reader.
-func (o *opening) restart(ctx context.Context) error {
+// skipTo is 0, except for a look that continues at that LSN.
+func (o *opening) restart(ctx context.Context, skipTo pglogrepl.LSN) error {
 	// What has landed in the stream since is for the chain to find, and a publication that has changed
 	// since for the recorder.
 	matched, from, plan := o.ends.stream, o.from.checkpoint, o.plan
@@ -353,7 +356,7 @@ func (o *opening) restart(ctx context.Context) error {
 		if err := o.ends.connectReplication(ctx); err != nil {
 			return err
 		}
-		err := o.takeSlot(ctx)
+		err := o.takeSlot(ctx, skipTo)
 		switch {
 		case err == nil && o.from.checkpoint.Sequence != from.Sequence:
 			return fmt.Errorf("%w meanwhile", window.ErrForgotten) // and the checkpoint has gone back

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/postgres/frame"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -45,7 +46,13 @@ func (o *opening) look(ctx context.Context, end pglogrepl.LSN, take func(decoder
 	cancel()
 	<-asked
 	if errors.Is(err, errEnough) {
-		return o.restart(ctx)
+		return o.restart(ctx, 0)
+	}
+	if after := e.afterUnsendable(err, ahead.decoder); after != 0 { // the reader will skip the same events
+		if err := o.restart(ctx, after); err != nil {
+			return err
+		}
+		return o.look(ctx, end, take)
 	}
 	return cmp.Or(context.Cause(ctx), e.explainReading(err, o.from.confirmed))
 }
@@ -61,7 +68,16 @@ type lookahead struct {
 }
 
 func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
-	kind, err := decode(l.decoder, start, data)
+	return l.handleDecoded(decode(l.decoder, start, data))
+}
+
+// LargeData reads only small values: a look needs no more than id and status.
+func (l *lookahead) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
+	kind, err := l.decoder.DecodeLarge(message, 0, nil)
+	return l.handleDecoded(checkDecoded(l.decoder, start, kind, err))
+}
+
+func (l *lookahead) handleDecoded(kind decoder.Kind, err error) error {
 	switch {
 	case err != nil:
 		return err

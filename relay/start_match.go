@@ -78,7 +78,7 @@ func markUndone(tail []window.Message, server replication.System) {
 func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (others []window.Message, err error) {
 	var ids []string
 	for _, m := range messages {
-		if !m.Undone {
+		if !m.Undone && o.ends.db.canBeID(m.ID) {
 			ids = append(ids, m.ID)
 		}
 	}

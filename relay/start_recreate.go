@@ -32,7 +32,7 @@ func (o *opening) recreate(ctx context.Context) error {
 	o.plan = plan
 	cp := &o.plan.Checkpoint
 	e.report.log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
-		"loss", "rows that were inserted and deleted since then are lost")
+		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost")
 	e.report.metrics.stream.healed.Inc()
 	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
 		return o.reportUnmatched(window.Found{Unmatched: without}, true)
@@ -167,7 +167,7 @@ func (o *opening) recordUnmatched(ctx context.Context, messages []window.Message
 func (o *opening) rowsOf(ctx context.Context, messages []window.Message) (without []window.Message, items []tracker.Item, err error) {
 	ids := []string{}
 	for _, m := range messages {
-		if m.Undone {
+		if m.Undone || !o.ends.db.canBeID(m.ID) {
 			continue
 		}
 		items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence})
@@ -183,7 +183,7 @@ func (o *opening) rowsOf(ctx context.Context, messages []window.Message) (withou
 		gone[id] = true
 	}
 	for _, m := range messages {
-		if gone[m.ID] || m.Undone {
+		if gone[m.ID] || m.Undone || !o.ends.db.canBeID(m.ID) {
 			without = append(without, m)
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"strconv"
 	"strings"
@@ -19,9 +20,11 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/frame"
 	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/replication/pace"
@@ -38,6 +41,7 @@ var ErrSlotInUse = errors.New("the slot is in use")
 // still closes it.
 type Conn struct {
 	pg      *pgconn.PgConn
+	frames  *frame.Reader   // reads the stream; pg reads all other messages through it
 	charset charset.Charset // the encoding of the database, in which the walsender's text may come
 	session *Session        // started on this connection; nil: none was
 }
@@ -72,12 +76,20 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 	}
 	config.DialFunc, config.ConnectTimeout = paced(dial), cmp.Or(config.ConnectTimeout, ConnectTimeout)
 	config.AfterConnect = postgres.NoTransactionTimeout
+	var frames *frame.Reader
+	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend { // the last call is for the host that is chosen
+		frames = frame.NewReader(r)
+		return pgproto3.NewFrontend(frames, w)
+	}
 	pg, err := pgconn.ConnectConfig(ctx, config)
 	if err != nil {
 		return nil, err
 	}
-	return &Conn{pg: pg, charset: charset.Of(pg.ParameterStatus("server_encoding"))}, nil
+	return &Conn{pg: pg, frames: frames, charset: charset.Of(pg.ParameterStatus("server_encoding"))}, nil
 }
+
+// SetCharset gives the database's encoding as the decoder has it. If that has a table, text comes unconverted. Call it before Start.
+func (c *Conn) SetCharset(text charset.Charset) { c.charset = text }
 
 // ConnectTimeout bounds connecting to one host if the URL doesn't. Without it, a server that accepts and
 // then says nothing would keep the relay from the next host.

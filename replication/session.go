@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
-	"outbox-relay/internal/charset"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/frame"
 	"outbox-relay/internal/wait"
 	"outbox-relay/replication/pace"
 )
@@ -72,6 +72,17 @@ type Handler interface {
 	Lost(err error)
 }
 
+// largeHandler is a Handler that can read a message in parts. It gets the messages above largestWhole in place of Data, and the
+// session skips the rest of each.
+type largeHandler interface {
+	LargeData(walStart pglogrepl.LSN, message *frame.Reader) error
+}
+
+const (
+	largestWhole   = 4 << 20 // in bytes; more than any request has
+	xLogDataHeader = 25      // the size of kind, start, end and time
+)
+
 // Session reads from a slot. The goroutine that calls Run reads. Another goroutine writes, from Start until
 // Finish or the end of the connection, because the walsender must hear from the session even while nobody
 // reads.
@@ -95,13 +106,19 @@ type Session struct {
 // Start starts to stream from the slot's confirmed LSN. The caller passes that LSN, which is reported to
 // the server until Confirm raises it. If another relay reads from the slot, the error is ErrSlotInUse.
 func (c *Conn) Start(ctx context.Context, slot, publication string, confirmed pglogrepl.LSN) (*Session, error) {
+	return c.StartAt(ctx, slot, publication, confirmed, 0)
+}
+
+// StartAt is Start without the transactions that commit before from. They stay in the slot until a later LSN is confirmed.
+func (c *Conn) StartAt(ctx context.Context, slot, publication string, confirmed, from pglogrepl.LSN) (*Session, error) {
 	if confirmed == 0 {
 		return nil, errors.New("start replication: the slot's confirmed LSN is 0")
 	}
-	if err := c.takeRaw(ctx, publication); err != nil {
+	publication, err := c.takeRaw(ctx, publication)
+	if err != nil {
 		return nil, fmt.Errorf("start replication from slot %s: %w", slot, err)
 	}
-	err := pglogrepl.StartReplication(ctx, c.pg, postgres.Quote(slot), 0, pglogrepl.StartReplicationOptions{
+	err = pglogrepl.StartReplication(ctx, c.pg, postgres.Quote(slot), from, pglogrepl.StartReplicationOptions{
 		Mode: pglogrepl.LogicalReplication,
 		PluginArgs: []string{
 			"proto_version '1'",
@@ -126,18 +143,19 @@ func (c *Conn) Start(ctx context.Context, slot, publication string, confirmed pg
 // takeRaw makes the walsender send text without converting it, if the relay can convert the database's
 // encoding itself. A walsender that converts fails at text that doesn't, and can't be led past that row.
 // With SQL_ASCII at either end Postgres converts nothing. What is sent to it must then be in the database's
-// encoding, too, and the name of the publication is.
+// encoding, too, so takeRaw returns the publication's name as it is to be sent.
 //
 // Source: pg_server_to_any in src/backend/utils/mb/mbutils.c.
-func (c *Conn) takeRaw(ctx context.Context, publication string) error {
-	switch {
-	case !c.charset.Raw():
-		return nil
-	case !charset.ASCII(publication):
-		return fmt.Errorf("the database's encoding is %s: OUTBOX_PUBLICATION must then be an ASCII name, not %s", c.charset.Name, publication)
+func (c *Conn) takeRaw(ctx context.Context, publication string) (string, error) {
+	if !c.charset.Raw() {
+		return publication, nil
 	}
-	_, err := c.pg.Exec(ctx, "set client_encoding to 'SQL_ASCII'").ReadAll()
-	return err
+	results, err := c.pg.Exec(ctx, fmt.Sprintf(`set client_encoding to 'SQL_ASCII';
+		select pg_catalog.convert_from(pg_catalog.decode('%x', 'hex'), 'UTF8')`, publication)).ReadAll()
+	if err != nil {
+		return "", err
+	}
+	return string(results[1].Rows[0][0]), nil
 }
 
 // explain converts an error of the server to UTF-8.
@@ -202,24 +220,15 @@ func (s *Session) Run(ctx context.Context, handler Handler) error {
 
 // read hands each message to the handler, until something fails.
 func (s *Session) read(handler Handler) error {
-	frontend := s.conn.pg.Frontend()
 	for {
-		msg, err := frontend.Receive()
-		if err != nil {
-			return fmt.Errorf("read from slot %s after %s: %w", s.slot, s.at, err)
-		}
-		switch msg := msg.(type) {
-		case *pgproto3.CopyData:
-			err = s.handle(msg.Data, handler)
-		case *pgproto3.ErrorResponse:
-			err = fmt.Errorf("slot %s after %s: %w: %w", s.slot, s.at, ErrWalsender, s.conn.explain(msg))
-		case *pgproto3.NoticeResponse:
-			err = s.notice(msg, handler)
-		case *pgproto3.ParameterStatus:
-		case *pgproto3.CopyDone:
-			err = fmt.Errorf("slot %s: %w", s.slot, ErrEnded)
+		isCopyData, err := s.conn.frames.Next()
+		switch {
+		case err != nil:
+			err = s.readError(err)
+		case isCopyData:
+			err = s.readCopyData(handler)
 		default:
-			err = fmt.Errorf("slot %s after %s: %w: unexpected %T", s.slot, s.at, ErrMalformed, msg)
+			err = s.readOther(handler)
 		}
 		if err != nil {
 			return err
@@ -227,16 +236,73 @@ func (s *Session) read(handler Handler) error {
 	}
 }
 
+func (s *Session) readError(err error) error {
+	return fmt.Errorf("read from slot %s after %s: %w", s.slot, s.at, err)
+}
+
+func (s *Session) readCopyData(handler Handler) error {
+	if s.conn.frames.Len() > largestWhole {
+		if large, ok := handler.(largeHandler); ok {
+			return s.readLarge(large)
+		}
+	}
+	data, err := s.conn.frames.Rest()
+	if err != nil {
+		return s.readError(err)
+	}
+	return s.handle(data, handler)
+}
+
+func (s *Session) readLarge(handler largeHandler) error {
+	message := s.conn.frames
+	header, err := message.Peek(xLogDataHeader)
+	if err != nil {
+		return s.readError(err)
+	}
+	if header[0] != pglogrepl.XLogDataByteID {
+		return fmt.Errorf("slot %s after %s: %w: %d bytes, %.1q", s.slot, s.at, ErrMalformed, message.Len(), header)
+	}
+	s.noteStart(header)
+	if err := message.Discard(xLogDataHeader); err != nil {
+		return s.readError(err)
+	}
+	return handler.LargeData(s.at, message)
+}
+
+// noteStart keeps the LSN of an XLogData message. A Relation has none.
+func (s *Session) noteStart(header []byte) {
+	if start := pglogrepl.LSN(binary.BigEndian.Uint64(header[1:])); start != 0 {
+		s.at = start
+	}
+}
+
+// readOther reads a message that is not CopyData.
+func (s *Session) readOther(handler Handler) error {
+	msg, err := s.conn.pg.Frontend().Receive()
+	if err != nil {
+		return s.readError(err)
+	}
+	switch msg := msg.(type) {
+	case *pgproto3.ErrorResponse:
+		return fmt.Errorf("slot %s after %s: %w: %w", s.slot, s.at, ErrWalsender, s.conn.explain(msg))
+	case *pgproto3.NoticeResponse:
+		return s.notice(msg, handler)
+	case *pgproto3.ParameterStatus:
+		return nil
+	case *pgproto3.CopyDone:
+		return fmt.Errorf("slot %s: %w", s.slot, ErrEnded)
+	}
+	return fmt.Errorf("slot %s after %s: %w: unexpected %T", s.slot, s.at, ErrMalformed, msg)
+}
+
 // handle takes one CopyData: 'w' is XLogData (start, end, time, then the
 // message), 'k' a keepalive.
 // Source: https://www.postgresql.org/docs/current/protocol-replication.html
 func (s *Session) handle(data []byte, handler Handler) error {
 	switch {
-	case len(data) >= 25 && data[0] == pglogrepl.XLogDataByteID:
-		if start := pglogrepl.LSN(binary.BigEndian.Uint64(data[1:])); start != 0 { // a Relation has none
-			s.at = start
-		}
-		return handler.Data(s.at, data[25:])
+	case len(data) >= xLogDataHeader && data[0] == pglogrepl.XLogDataByteID:
+		s.noteStart(data)
+		return handler.Data(s.at, data[xLogDataHeader:])
 	case len(data) > 0 && data[0] == pglogrepl.PrimaryKeepaliveMessageByteID:
 		keepalive, err := pglogrepl.ParsePrimaryKeepaliveMessage(data[1:])
 		if err != nil {
@@ -351,7 +417,11 @@ func (s *Session) Finish(ctx context.Context) error {
 		return fmt.Errorf("send CopyDone: %w", err)
 	}
 	for {
-		msg, err := frontend.Receive()
+		var msg pgproto3.BackendMessage
+		isCopyData, err := s.conn.frames.Next()
+		if err == nil && !isCopyData {
+			msg, err = frontend.Receive()
+		}
 		if err != nil {
 			return fmt.Errorf("wait for CopyDone: %w", err)
 		}

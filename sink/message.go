@@ -43,6 +43,10 @@ const (
 	maxToken       = 200       // the relay's own limit for one token of a subject, in bytes
 )
 
+// maxMetadata bounds the values of which subject and headers are made, since parsing and escaping them takes many times their size. It
+// is far above the limits of NATS.
+const maxMetadata = 2 << 20
+
 // RejectedError says that no message can carry an event as it is, and why.
 type RejectedError struct{ Reason string }
 
@@ -123,6 +127,9 @@ var typeBytes, typeJSON = []byte("application/octet-stream"), []byte("applicatio
 // largest message that the server and the stream accept, in bytes. A *RejectedError says that no message
 // can carry the event.
 func (b *builder) build(e *event.Event, limit int) error {
+	if size := e.Size() - len(e.Payload); size > maxMetadata {
+		return rejected("the columns besides the payload have %d bytes: at most %d are accepted", size, maxMetadata)
+	}
 	b.reset(e)
 	// Readers of headers trim blanks and tabs, so such an id would arrive as another one, and couldn't be
 	// matched.

@@ -4,6 +4,8 @@ import (
 	"context"
 	"strings"
 
+	"outbox-relay/outbox/event"
+
 	"github.com/nats-io/nats.go"
 )
 
@@ -16,6 +18,10 @@ func (c *Client) maxPayload() int {
 	}
 	return int(c.nc.MaxPayload())
 }
+
+// LargestEvent returns the size up to which an event is worth reading: a larger one can be neither published nor kept when it is
+// parked. Safe for concurrent use.
+func (ch *Chain) LargestEvent() int { return max(event.MaxKept, ch.client.maxPayload()) }
 
 // askMaxPayload asks the server how large a message it takes now. The server says so only to a new connection: if
 // its configuration was loaded again, or the account's limits were changed, the others hear nothing. If there can't

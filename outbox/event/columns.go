@@ -23,6 +23,8 @@ type Columns struct {
 	// First is the first of several tables; zero: the relay has only one. With several, the subject's {schema} and {table} are
 	// no columns, but the names of the event's table.
 	First TableName
+	// MaxBytes is the size of the largest event that is read from the table; 0 means no limit.
+	MaxBytes int
 }
 
 // Field is a column and where its value goes.

@@ -33,17 +33,11 @@ var errEmitted = errors.New("read an emitted event: it is not in the format that
 // The first line has the lengths of id, aggregate_type, event_type, aggregate_id, headers and created_at, or - for null.
 // These follow, and then the payload.
 func (e *Event) ReadEmitted(content []byte) error {
-	fields := [...]*[]byte{&e.ID, &e.AggregateType, &e.EventType, &e.AggregateID, &e.Headers, &e.CreatedAt}
-	var lengths [len(fields)]int
-	for i := range lengths {
-		end := byte(' ')
-		if i == len(lengths)-1 {
-			end = '\n'
-		}
-		if lengths[i], content = cutLength(content, end); content == nil {
-			return errEmitted
-		}
+	var lengths emittedLengths
+	if content = lengths.cut(content); content == nil {
+		return errEmitted
 	}
+	fields := e.beginEmitted()
 	for i, n := range lengths {
 		if *fields[i] = nil; n == null {
 			continue
@@ -53,12 +47,33 @@ func (e *Event) ReadEmitted(content []byte) error {
 		}
 		*fields[i], content = content[:n:n], content[n:]
 	}
-	e.Payload, e.Version, e.Status, e.Emitted = content, versionless, nil, true
-	clear(e.Extra)
+	e.Payload = content
 	if len(e.ID) == 0 {
 		return errEmitted
 	}
 	return nil
+}
+
+// beginEmitted sets the fields that all emitted events share, and returns those whose lengths the first line has.
+func (e *Event) beginEmitted() [len(emittedLengths{})]*[]byte {
+	e.Version, e.Status, e.Emitted = versionless, nil, true
+	clear(e.Extra)
+	return [...]*[]byte{&e.ID, &e.AggregateType, &e.EventType, &e.AggregateID, &e.Headers, &e.CreatedAt}
+}
+
+// emittedLengths is the first line of an emitted event.
+type emittedLengths [6]int
+
+// cut reads the line, and returns the content after it, or nil if the line is malformed.
+func (l *emittedLengths) cut(content []byte) []byte {
+	for i := range l {
+		end := byte(' ')
+		if i == len(l)-1 {
+			end = '\n'
+		}
+		l[i], content = cutLength(content, end)
+	}
+	return content
 }
 
 const null = -1 // the length of a null

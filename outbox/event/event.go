@@ -24,6 +24,8 @@ type Event struct {
 	CreatedAt     []byte   // timestamptz as text: ISO, UTC
 	Extra         [][]byte // further columns that the subject names, in Columns.Extra's order
 
+	LeftOut map[string]int // sizes of the values that were too large to read, by column; nil if there are none
+
 	Run string // of the replay that publishes it again; empty: no replay
 }
 

@@ -68,12 +68,16 @@ func (p Proof) Open(prefix string, xid uint32, commit time.Time, content []byte)
 // sign is what outbox_relay_ask computes. It doesn't copy the request, since outbox_emit signs each event so.
 func (p Proof) sign(prefix string, xid uint32, request []byte) (signature [sha256.Size]byte) {
 	var room [128]byte
-	head := append(append(room[:0], p.Secret...), prefix...)
-	head = append(strconv.AppendUint(append(head, ' '), uint64(xid), 10), ' ')
 	hash := sha256.New()
-	hash.Write(head)
+	hash.Write(p.appendHead(room[:0], prefix, xid))
 	hash.Write(request)
 	return sha256.Sum256(hash.Sum(append(room[:0], p.Secret...)))
+}
+
+// appendHead appends the bytes that are signed before the content.
+func (p Proof) appendHead(to []byte, prefix string, xid uint32) []byte {
+	to = append(append(to, p.Secret...), prefix...)
+	return append(strconv.AppendUint(append(to, ' '), uint64(xid), 10), ' ')
 }
 
 // ParseRequest parses {"retry": [{"id": …, "attempt": …}, …]} or

@@ -126,8 +126,8 @@ func TestSlotBringsRowsThatDoNotConvert(t *testing.T) {
 		more := b.insert(2)
 		b.requireStatus("published", more)
 		b.requireStream(append(good, more...))
-		if healed := strings.Contains(r.Logs(), "recovering missed events"); healed != (encoding == "EUC_JP") {
-			t.Errorf("healed is %t", healed)
+		if strings.Contains(r.Logs(), "recovering missed events") {
+			t.Error("the slot was not read past the rows")
 		}
 	})
 }
@@ -184,9 +184,6 @@ func TestHaltBeforeRowsThatDoNotConvert(t *testing.T) {
 		r := b.streaming("ON_REJECT=halt")
 		after := b.insertText("payload", encodings[encoding].bad)
 		last := b.insert(1)
-		if encoding == "EUC_JP" {
-			r.WaitLog("halted before event " + after)
-		}
 		requireEnd(t, r, 1, "halted before event "+after, "0x", "outbox-relay park "+after)
 		requireEnd(t, testenv.StartRelay(t, b.env, "park", after), 0, after+" is now marked as failed")
 		b.streaming("ON_REJECT=halt")
@@ -238,7 +235,12 @@ func TestNamesInAnotherEncoding(t *testing.T) {
 			if encoding != "UTF8" {
 				table = append(table, "PUBLICATION=veröffentlicht", "SLOT="+b.slot()+"_other", "STREAM=OTHER", "SUBJECT=other.{event_type}")
 				b.migrate(table...)
-				requireEnd(t, b.start(table...), 1, "OUTBOX_PUBLICATION", "ASCII")
+				r = b.streaming(table...)
+				b.exec(`insert into "für" values ('2', 'maß', 'created', '1')`)
+				testenv.Eventually(t, "the second event", func() bool { return b.count(`select count(*) from "für" where status = 'published'`) == 2 })
+				if strings.Contains(r.Logs(), "recovering missed events") {
+					t.Error("the walsender didn't find the publication")
+				}
 			}
 		})
 	}

@@ -41,6 +41,7 @@ var tableStatements = []model{
 	})},
 	{"set phase = $1, format = 1, system_identifier", change((*statementCall).renew)},
 	{"pg_drop_replication_slot(slot_name)", (*statementCall).dropSlot},
+	{"as event_size from unnest(", (*statementCall).lookUp},
 	{"select r.* from unnest(", (*statementCall).lookUp},
 }
 
@@ -138,7 +139,7 @@ func (s *statementCall) lookUp() (result [][]any) {
 		var found []any
 		for _, f := range s.types.Fields {
 			switch value, ok := values[f.Name]; {
-			case f.Name == "retried_attempts":
+			case f.Name == "retried_attempts", f.Name == "event_size":
 				found = append(found, 0)
 			case ok:
 				found = append(found, value)

@@ -1,0 +1,78 @@
+package checkpoint
+
+import (
+	"bufio"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"maps"
+
+	"outbox-relay/outbox/event"
+)
+
+// writeKeptEvent writes a parked event as a JSON object of its columns that jsonb takes in the database's encoding. A payload of
+// another type than jsonb, or one that jsonb refuses, becomes a string with exactly its text. Bytes that are no text of the database
+// are in hex, as Postgres writes bytea. "left_out" has the sizes of values that are too large to keep. No value is copied as a whole.
+func writeKeptEvent(to io.Writer, e *event.Event, columns event.Columns) error {
+	w := keptWriter{bufio.NewWriter(to)}
+	w.printf(`{"commit_lsn":"%s","ordinal":%d`, e.Position.Commit, e.Position.Number())
+	leftOut := map[string]int{}
+	maps.Copy(leftOut, e.LeftOut)
+	for _, field := range columns.Fields(e) {
+		if value := *field.Value; len(value) > event.MaxKept {
+			leftOut[field.Name] = len(value)
+		} else if value != nil {
+			w.writeName(",", field.Name)
+			w.writeValue(field, columns)
+		}
+	}
+	before := `,"left_out":{`
+	for name, size := range leftOut {
+		w.writeName(before, name)
+		w.printf("%d", size)
+		before = ","
+	}
+	if len(leftOut) > 0 {
+		w.printf("}")
+	}
+	w.printf("}")
+	return w.out.Flush()
+}
+
+// keptWriter writes JSON. Its methods return no errors, since out keeps the first one for Flush.
+type keptWriter struct{ out *bufio.Writer }
+
+func (w keptWriter) printf(format string, args ...any) { _, _ = fmt.Fprintf(w.out, format, args...) }
+
+func (w keptWriter) writeName(before, name string) {
+	w.printf("%s", before)
+	w.writeString([]byte(name))
+	w.printf(":")
+}
+
+func (w keptWriter) writeValue(field event.Field, columns event.Columns) {
+	isJSON := field.Usual == "headers" || field.Usual == "payload" && (columns.Payload == "" || columns.Payload == "jsonb")
+	switch value := *field.Value; {
+	case field.Usual == "payload" && columns.Bytea(), !columns.Charset.CanStore(value):
+		w.printf(`"\\x`)
+		_, _ = hex.NewEncoder(w.out).Write(value)
+		w.printf(`"`)
+	case isJSON && fitsJSONB(value, columns.Charset):
+		_, _ = w.out.Write(value)
+	default:
+		w.writeString(value)
+	}
+}
+
+// writeString escapes only ASCII. encoding/json also escapes U+2028, which jsonb refuses in SQL_ASCII.
+func (w keptWriter) writeString(text []byte) {
+	w.printf(`"`)
+	for _, b := range text {
+		if b < ' ' || b == '"' || b == '\\' {
+			w.printf(`\u%04x`, b)
+		} else {
+			_ = w.out.WriteByte(b)
+		}
+	}
+	w.printf(`"`)
+}

@@ -1,0 +1,80 @@
+package checkpoint
+
+import (
+	"bytes"
+	"encoding/json"
+	"strconv"
+	"unicode/utf16"
+	"unicode/utf8"
+
+	"outbox-relay/internal/charset"
+)
+
+// These limits are well within those of Postgres.
+const (
+	maxJSONDepth    = 200     // its parser recurses up to max_stack_depth
+	maxJSONElements = 1 << 20 // each takes some dozen bytes of its memory, and an array at most 1 GiB
+	maxJSONDigits   = 1000
+)
+
+// fitsJSONB reports whether jsonb takes the text. It refuses some valid JSON, which events without a row and columns of the types json
+// and text can have: escapes of characters that the database lacks, numbers that are out of range, and deep nesting.
+func fitsJSONB(value []byte, text charset.Charset) bool {
+	depth, elements, fits := 0, 0, json.Valid(value)
+	for fits && len(value) > 0 {
+		size := 1
+		switch b := value[0]; {
+		case b == '"':
+			size, fits = scanString(value, text)
+		case b >= '0' && b <= '9':
+			size, fits = scanNumber(value)
+		case b == '[' || b == '{':
+			depth, elements = depth+1, elements+1
+		case b == ']' || b == '}':
+			depth--
+		case b == ',':
+			elements++
+		}
+		value, fits = value[size:], fits && depth <= maxJSONDepth && elements <= maxJSONElements
+	}
+	return fits
+}
+
+// scanNumber returns the size of the number with which value begins, and whether jsonb takes it.
+func scanNumber(value []byte) (size int, fits bool) {
+	size = len(value) - len(bytes.TrimLeft(value, "0123456789.eE+-"))
+	exponent := bytes.IndexAny(value[:size], "eE")
+	return size, size <= maxJSONDigits && (exponent < 0 || size-exponent <= len("e+999"))
+}
+
+// scanString returns the size of the valid string with which value begins, and whether jsonb takes its escapes.
+// Source: pg_unicode_to_server in src/backend/utils/mb/mbutils.c.
+func scanString(value []byte, text charset.Charset) (size int, fits bool) {
+	for size = 1; value[size] != '"'; {
+		switch {
+		case value[size] != '\\':
+			size++
+		case value[size+1] != 'u':
+			size += 2
+		default:
+			r, n := decodeEscape(value[size:])
+			if utf16.IsSurrogate(r) || r >= utf8.RuneSelf && text.Name == "SQL_ASCII" || !text.CanStore([]byte(string(r))) {
+				return size, false
+			}
+			size += n
+		}
+	}
+	return size + 1, true
+}
+
+// decodeEscape decodes the valid \u escape, or the surrogate pair, with which value begins.
+func decodeEscape(value []byte) (r rune, size int) {
+	first, _ := strconv.ParseUint(string(value[2:6]), 16, 16)
+	if bytes.HasPrefix(value[6:], []byte(`\u`)) {
+		second, _ := strconv.ParseUint(string(value[8:12]), 16, 16)
+		if pair := utf16.DecodeRune(rune(first), rune(second)); pair != utf8.RuneError {
+			return pair, 12
+		}
+	}
+	return rune(first), 6
+}

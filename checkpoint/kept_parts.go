@@ -1,0 +1,84 @@
+package checkpoint
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/outbox/event"
+)
+
+// An argument of a statement is copied several times on its way to Postgres. So a large parked event is sent ahead in parts, which
+// wait in settings of the session, and the statement that records it gets their names.
+
+// partSize is about the size of one part, in bytes.
+const partSize = 1 << 20
+
+// eventArgument returns the event as JSON, or sends it ahead and returns the names of its parts.
+func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event.Columns) (string, error) {
+	columns.Charset = s.table.Columns.Charset
+	first := len(s.parts)
+	w := partWriter{send: func(part []byte) error { return s.sendPart(ctx, part) }}
+	err := writeKeptEvent(&w, e, columns)
+	if len(s.parts) == first {
+		return string(w.rest), err
+	}
+	if err == nil {
+		err = s.sendPart(ctx, w.rest)
+	}
+	return strings.Join(s.parts[first:], ","), fault.Wrap(err, "send parked event %s", e.ID)
+}
+
+// eventExpression returns the SQL that makes jsonb of the column event, which has results of eventArgument.
+func (s *Store) eventExpression() string {
+	if len(s.parts) == 0 {
+		return `event::jsonb`
+	}
+	return `(case when starts_with(event, '{') then event else (select string_agg(current_setting(part), '' order by place)
+		from unnest(string_to_array(event, ',')) with ordinality as parts(part, place)) end)::jsonb`
+}
+
+func (s *Store) sendPart(ctx context.Context, part []byte) error {
+	name := fmt.Sprintf("outbox_relay.part_%d", len(s.parts))
+	s.parts = append(s.parts, name)
+	_, err := s.conn.Exec(ctx, `select pg_catalog.set_config($1, $2, false) is null`, name, string(part))
+	return err
+}
+
+// dropParts frees the server's memory. If that fails, the parts stay until they are overwritten or the connection ends.
+func (s *Store) dropParts(ctx context.Context) {
+	if len(s.parts) > 0 {
+		_, _ = s.conn.Exec(ctx, `select pg_catalog.set_config(part, '', false) from unnest($1::text[]) as part`, s.parts)
+		s.parts = nil
+	}
+}
+
+// partWriter cuts UTF-8 text into parts that Postgres can convert one by one.
+type partWriter struct {
+	send func(part []byte) error
+	rest []byte // not sent yet
+}
+
+func (w *partWriter) Write(text []byte) (int, error) {
+	for some := range slices.Chunk(text, partSize/2) {
+		if w.rest = append(w.rest, some...); len(w.rest) < partSize+2*utf8.UTFMax {
+			continue
+		}
+		end := partSize
+		for !utf8.RuneStart(w.rest[end]) {
+			end++
+		}
+		if r, size := utf8.DecodeRune(w.rest[end:]); unicode.IsMark(r) { // EUC_JIS_2004 has some marks only with their letter
+			end += size
+		}
+		if err := w.send(w.rest[:end]); err != nil {
+			return 0, err
+		}
+		w.rest = append(w.rest[:0], w.rest[end:]...)
+	}
+	return len(text), nil
+}

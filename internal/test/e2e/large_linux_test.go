@@ -1,0 +1,90 @@
+package e2e
+
+import (
+	"os"
+	"strings"
+	"testing"
+
+	"outbox-relay/internal/testenv"
+)
+
+// startCapped starts a relay with the memory settings of deploy/.
+func (b *bundle) startCapped(changes ...string) *testenv.Relay {
+	b.env["GOMEMLIMIT"] = "230MiB"
+	return b.streaming(changes...)
+}
+
+// requirePeakBelow checks the highest resident memory, at which a container is killed. The race detector multiplies it.
+func (b *bundle) requirePeakBelow(r *testenv.Relay, mebibytes int) {
+	b.Helper()
+	peak := b.peakMemory(r) >> 20
+	b.Logf("the relay took at most %d MiB", peak)
+	if peak >= mebibytes && os.Getenv("RELAY_RACE") != "1" {
+		b.Errorf("the relay took %d MiB, want less than %d", peak, mebibytes)
+	}
+}
+
+// setupLarge has its own server, since every slot of a server reads its large WAL.
+func setupLarge(t *testing.T, options testenv.NATSOptions) *bundle {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	return setupFreshOn(t, testenv.OwnPostgres(t, nil), options)
+}
+
+func (b *bundle) insertOfSize(mebibytes int) (id string) {
+	return b.text(`insert into events (aggregate_type, event_type, payload) values ('order', 'large', to_jsonb(repeat('x', $1::int << 20))) returning id`, mebibytes)
+}
+
+func TestLargeInputIsNotHeld(t *testing.T) {
+	b := setupLarge(t, testenv.NATSOptions{})
+	backlog := b.insertOfSize(80)
+	r := b.startCapped()
+	const large = `repeat('x', 80 << 20)`
+	for _, arguments := range []string{`false, 'audit', ` + large, `true, ` + large + `, 'x'`,
+		`true, 'outbox_relay:' || 'events'::regclass::oid, ` + large,
+		`true, 'outbox_event:' || 'events'::regclass::oid, repeat('0', 64) || E' 1 1 1 - - -\n' || ` + large} {
+		b.exec(`select pg_logical_emit_message(` + arguments + `)`)
+	}
+	row, emitted := b.insertOfSize(80), b.emitOne(`repeat('x', 64 << 20)`)
+	next := b.insert(1)
+	b.requireStatus("published", next)
+	b.requireStream(next)
+	b.requirePeakBelow(r, 80)
+	b.requireFailed(backlog, "the relay reads at most")
+	b.requireFailed(row, "the relay reads at most")
+	if got := b.text(`select string_agg(id || (event ->> 'left_out'), ',') from outbox_relay_leftovers`); got != emitted+`{"payload": 67108864}` {
+		t.Errorf("the leftovers are %s", got)
+	}
+}
+
+func TestLargestEventsAreKeptWithinMemoryLimit(t *testing.T) {
+	b := setupLarge(t, testenv.NATSOptions{})
+	r := b.startCapped()
+	const bytes, text = `decode(repeat('ff', 32 << 20), 'hex')`, `repeat('x', 32 << 20)`
+	b.exec(`begin`)
+	first, second := b.emitOne(bytes), b.emitOne(text)
+	row := b.insertOfSize(31)
+	b.emitOne(`'1', aggregate_id => repeat('%', 31 << 20)`)
+	next := b.insert(1)
+	b.exec(`commit`)
+	b.requireStatus("published", next)
+	b.requirePeakBelow(r, 256)
+	b.requireFailed(row, "max_payload")
+	if b.count(`select count(*) from outbox_relay_leftovers where case id
+		when $1 then (event ->> 'payload')::bytea = `+bytes+` when $2 then event ->> 'payload' = `+text+` end`, first, second) != 2 {
+		t.Error("the payloads are not kept")
+	}
+}
+
+func TestLargeEventsArePublishedVerbatim(t *testing.T) {
+	b := setupLarge(t, testenv.NATSOptions{MaxPayload: 16 << 20})
+	b.startCapped()
+	b.exec(`truncate outbox_relay_secret; insert into outbox_relay_secret (since) values ('epoch')`) // the relay doesn't know this one yet
+	messages := b.requireStream([]string{b.insertOfSize(5), b.emitOne(`'"' || repeat('x', 5 << 20) || '"'`)})
+	for _, m := range messages {
+		if string(m.Data) != `"`+strings.Repeat("x", 5<<20)+`"` {
+			t.Errorf("%s has %d bytes: %.20s", m.id, len(m.Data), m.Data)
+		}
+	}
+}

@@ -1,0 +1,42 @@
+package relay
+
+import (
+	"fmt"
+	"runtime/debug"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/internal/postgres/frame"
+)
+
+// LargeData is Data for a message that is read in parts.
+func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
+	if err := r.prepareForLarge(message); err != nil {
+		return fmt.Errorf("read the message at %s: %w", start, err)
+	}
+	kind, err := r.decoder.DecodeLarge(message, r.publisher.chain.LargestEvent(), r.secrets.replaced)
+	err = r.handleDecoded(checkDecoded(r.decoder, start, kind, err))
+	r.decoder.Event.Payload = nil // the held event is a copy
+	return err
+}
+
+// prepareForLarge frees the memory of parked events. It also reads the secrets, since the message can't be decoded a second time.
+func (r *reader) prepareForLarge(message *frame.Reader) error {
+	if err := r.publisher.awaitBarrier(); err != nil {
+		return err
+	}
+	collectGarbageFor(message.Len())
+	first, err := message.Peek(1)
+	if err == nil && pglogrepl.MessageType(first[0]) == pglogrepl.MessageTypeMessage && r.decoder.InTransaction() {
+		err = r.refreshSecrets()
+	}
+	return err
+}
+
+// collectGarbageFor makes room for a very large allocation. Go lets garbage grow up to GOMEMLIMIT, and then exceeds that limit by the
+// size of the next allocation, which can be more than a container has left.
+func collectGarbageFor(size int) {
+	if size > 8<<20 {
+		debug.FreeOSMemory()
+	}
+}
