@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
+	"net/http"
 	"net/url"
 	"slices"
 	"strings"
@@ -331,4 +333,21 @@ func (b *bundle) now() (t time.Time) {
 	b.Helper()
 	b.must(b.sql.QueryRow(b.Context(), `select clock_timestamp()`).Scan(&t))
 	return t
+}
+
+const insertTexts = `insert into events (aggregate_type, event_type, payload)
+	select 'order', 'created', jsonb_build_object('text', repeat('x', 300)) from generate_series(1, $1)`
+
+// requireReady waits until /readyz answers so.
+func (b *bundle) requireReady(address string, code int, text string) {
+	b.Helper()
+	testenv.Eventually(b, "readiness "+text, func() bool {
+		answer, err := http.Get("http://" + address + "/readyz")
+		if err != nil {
+			return false
+		}
+		defer answer.Body.Close()
+		body, err := io.ReadAll(answer.Body)
+		return err == nil && answer.StatusCode == code && strings.Contains(string(body), text)
+	})
 }

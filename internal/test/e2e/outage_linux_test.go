@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"fmt"
-	"io"
 	"net/http"
 	"os"
 	"regexp"
@@ -115,18 +114,4 @@ func TestStreamFull(t *testing.T) {
 			t.Errorf("the log has %d times %q", n, said)
 		}
 	}
-}
-
-// requireReady waits until /readyz answers so.
-func (b *bundle) requireReady(address string, code int, text string) {
-	b.Helper()
-	testenv.Eventually(b, "readiness "+text, func() bool {
-		answer, err := http.Get("http://" + address + "/readyz")
-		if err != nil {
-			return false
-		}
-		defer answer.Body.Close()
-		body, err := io.ReadAll(answer.Body)
-		return err == nil && answer.StatusCode == code && strings.Contains(string(body), text)
-	})
 }

@@ -32,9 +32,6 @@ var (
 	flood   = load{first: 30_000, rows: 200, every: 100 * time.Millisecond}
 )
 
-const insertTexts = `insert into events (aggregate_type, event_type, payload)
-	select 'order', 'created', jsonb_build_object('text', repeat('x', 300)) from generate_series(1, $1)`
-
 // apply inserts on a connection of its own until stop is called, which returns when
 // the last transaction has ended: one that is canceled may still commit behind that.
 func (b *bundle) apply(l load) (stop func()) {
