@@ -30,9 +30,8 @@ type step struct {
 func (t Target) steps() []step {
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
-		t.ownTableSteps(), t.secretSteps(),
+		t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
 		t.outboxSteps(), t.triggerSteps(), t.functionSteps(),
-		t.versionSteps(),
 	))
 }
 

@@ -79,13 +79,13 @@ func (t Target) functionSteps() []step {
 	definers := `from pg_proc where prosecdef and oid in (` + strings.Join(private, ",\n        ") + `)`
 	open := definers + ` and has_function_privilege('public', oid, 'execute')`
 	lockedOut := `select proowner ` + definers + ` and prosrc like '%outbox_relay_secret%' and not has_table_privilege(proowner, to_regclass({'secret'}), 'select')`
-	return append(steps, step{
+	return append(steps, t.handOverStep(), step{
 		// A database that was copied without privileges is like this.
 		drift: "every role may execute functions that run as their owner",
 		when:  []string{`exists (select ` + open + `)`},
 		fix:   executeEach(`select format('revoke execute on function %s from public', oid::regprocedure) ` + open),
 	}, step{
-		// An administrator has recreated the secret next to functions of another role.
+		// The secret and these functions have different owners.
 		drift: "the functions that sign can't read the secret",
 		when:  []string{`exists (` + lockedOut + `)`},
 		fix:   grantTo(lockedOut, "select", `{'secret'}`),

@@ -13,6 +13,17 @@ func (t Target) outboxRefusals() []step {
 		refusal: `select format('%s is not a table', {outbox}), 'name a table in OUTBOX_TABLE'
     from pg_class where oid = {outbox} and relkind not in ('r', 'p')`,
 	}, {
+		// Its former schema still has its functions, and the checkpoint and the secret that belong to the slot.
+		drift: "the outbox was moved to this schema",
+		when: []string{`to_regprocedure({'retry'} || '(text[])') is null`, `exists (select ` + slots + `)
+    and exists (select from pg_publication as p join pg_publication_rel on prpubid = p.oid where pubname = {publication_name} and prrelid = {outbox})`},
+		refusal: `select format('table %s was moved here from schema %s, without the relay''s tables', {outbox}, pronamespace::regnamespace),
+        'move it back, or move them, too: ' || string_agg(format('ALTER TABLE %s SET SCHEMA %s', c.oid::regclass, {'schema'}), '; ')
+    from pg_proc join pg_class as c on relnamespace = pronamespace and relname = any (` + textArray(ownTableNames()...) + `::name[])
+    where proname = ` + quoteLiteral(RetryFunction(t.Table)) + `
+        and not exists (select from pg_class where relnamespace = pronamespace and relname = ` + quoteLiteral(t.Table) + `)
+    group by pronamespace`,
+	}, {
 		// Adding the column again would silently leave its values out of the messages.
 		drift: "a published column was renamed",
 		when:  []string{lacksColumn("{outbox}", published...)},

@@ -11,14 +11,6 @@ const currentRole = `(select oid from pg_roles where rolname = current_user)`
 // A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role was
 // made its member, or if it installed the outbox: it owns the publication and can act as the table's owner.
 func (t Target) ownerRefusals(migrator string) []step {
-	tables := []string{"outbox_relay_secret"}
-	for _, table := range ownTables {
-		tables = append(tables, table.name)
-	}
-	functions := []string{postgres.TriggerName(t.Table)}
-	for _, f := range t.functions() {
-		functions = append(functions, f.name)
-	}
 	return t.expandSteps([]step{{
 		drift: "the schema is missing",
 		refusal: `select ` + quoteLiteral("schema "+postgres.Name(t.Schema)+" does not exist") + `, format('create it (CREATE SCHEMA %s) or name another', {'schema'})
@@ -32,14 +24,14 @@ func (t Target) ownerRefusals(migrator string) []step {
             'and revoke CREATE on schema %I from roles that you don''t trust', object, migrator.rolname, nspname)
     from pg_namespace as home, pg_roles as migrator, lateral (
         select 'ROUTINE ' || f.oid::regprocedure as object, proowner as owner from pg_proc as f
-        where pronamespace = home.oid and (proname = any (` + textArray(functions...) + `)
+        where pronamespace = home.oid and (proname = any (` + textArray(t.functionNames()...) + `)
             or proname = '` + ulidName + `' and ` + t.needsULID() + `
             or exists (select from pg_proc where proname = f.proname and pronamespace = 'pg_catalog'::regnamespace offset 0))
         union all
         select 'OPERATOR ' || oid::regoperator, oprowner from pg_operator where oprnamespace = home.oid
         union all
         select 'TABLE ' || oid::regclass, relowner from pg_class
-        where relnamespace = home.oid and relname = any (` + textArray(tables...) + `::name[]) or oid = to_regclass({'versions'}) and ` + hasVersionTable + `) as found
+        where ` + isOwnTable() + `) as found
     where home.oid = to_regnamespace({'schema'}) and migrator.oid = ` + migrator + `
         and not pg_has_role(owner, migrator.oid, 'member') and not pg_has_role(owner, nspowner, 'member')
         and (migrator.rolsuper or not pg_has_role(migrator.oid, owner, 'member'))
@@ -47,6 +39,39 @@ func (t Target) ownerRefusals(migrator string) []step {
             where pubname = {publication_name} and pubowner = owner and c.oid = {outbox} and pg_has_role(owner, c.relowner, 'member'))
     order by object`,
 	}})
+}
+
+// isOwnTable returns the condition that a row of pg_class is one of the relay's tables.
+func isOwnTable() string {
+	return `(relnamespace = to_regnamespace({'schema'}) and relname = any (` + textArray(ownTableNames()...) + `::name[])
+            or oid = to_regclass({'versions'}) and ` + hasVersionTable + `)`
+}
+
+// functionNames lists the outbox's functions, except gen_random_ulid, which an application can have, too.
+func (t Target) functionNames() []string {
+	names := []string{postgres.TriggerName(t.Table)}
+	for _, f := range t.functions() {
+		names = append(names, f.name)
+	}
+	return names
+}
+
+// handOverStep applies if an administrator migrates an outbox that its owner has installed. It gives that owner
+// the objects that this transaction has written, so that it can still use them, and migrate again.
+func (t Target) handOverStep() step {
+	statements := `with objects (object, owner, written) as (
+            select 'table ' || oid::regclass, relowner, xmin from pg_class where ` + isOwnTable() + `
+            union all
+            select 'function ' || oid::regprocedure, proowner, xmin from pg_proc where pronamespace = to_regnamespace({'schema'})
+                and (proname = any (` + textArray(t.functionNames()...) + `::name[]) or oid = ` + ulidOID + ` and age(xmin) <= 0))
+        select format('alter %s owner to %s', object, relowner::regrole) from objects, pg_class as outbox
+        where outbox.oid = {outbox} and owner = ` + currentRole + ` and owner <> relowner and age(written) <= 0
+            and relowner in (select owner from objects) and has_schema_privilege(relowner, relnamespace, 'create')`
+	return step{
+		drift: "new objects don't belong to the outbox's owner",
+		when:  []string{`pg_current_xact_id_if_assigned() is not null`, `exists (` + statements + `)`},
+		fix:   executeEach(statements),
+	}
 }
 
 // revokeFromOthers returns PL/pgSQL that leaves a new object to its owner alone: default privileges may have
@@ -69,9 +94,14 @@ func rolesThatMay(privilege, table, columns string) string {
         where c.oid = ` + table + ` and privilege_type = '` + privilege + `' and grantee not in (0, relowner)`
 }
 
+// notByDefault leaves out a role that default privileges give every new table to, unless it can replicate.
+const notByDefault = `
+            and (grantee not in (select (aclexplode(defaclacl)).grantee from pg_default_acl where defaclobjtype = 'r')
+                or (select rolreplication from pg_roles where oid = grantee))`
+
 // A new object is granted to the roles whose other privileges show that they need it.
 var (
-	relayRoles    = rolesThatMay("UPDATE", "to_regclass({'checkpoints'})", "epoch")
-	retryingRoles = rolesThatMay("UPDATE", "{outbox}", "retried_attempts")
+	relayRoles    = rolesThatMay("UPDATE", "to_regclass({'checkpoints'})", "epoch") + notByDefault
+	retryingRoles = rolesThatMay("UPDATE", "{outbox}", "retried_attempts") + notByDefault
 	writerRoles   = rolesThatMay("INSERT", "{outbox}", "%")
 )

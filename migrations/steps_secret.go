@@ -3,6 +3,9 @@ package migrations
 // newSecret is an expression for 32 random bytes.
 const newSecret = `sha256(convert_to(gen_random_uuid()::text || gen_random_uuid()::text, 'UTF8'))`
 
+// slots is a FROM clause with the slots that can be a relay's.
+const slots = `from pg_replication_slots where database = current_database() and plugin = 'pgoutput'`
+
 // secretSteps leave outbox_relay_secret with exactly one row. Its secret signs requests and emitted events.
 // Requests that were committed before its time, since, need no signature.
 //
@@ -14,10 +17,21 @@ func (t Target) secretSteps() []step {
 		readable = `has_table_privilege(` + table + `, 'select')`
 	)
 	complete := missingColumns(table, "since", "secret") + " is null"
+	warnOfLoss := `if ` + t.functionOID("outbox_relay_ask", askArguments) + ` is not null and exists (select ` + slots + `) then
+    raise warning 'the secret was deleted, and is new now: only a relay that has run since before can publish the unread events of outbox_emit and requests that the old one signed';
+end if;
+`
 	return []step{{
+		drift: "outbox_relay_secret was renamed",
+		when:  []string{table + ` is null`},
+		refusal: `select format('table %s does not exist, but %s looks like it, and its secret may have signed unread events', {'secret'}, c.oid::regclass),
+        format('restore its name: ALTER TABLE %s RENAME TO outbox_relay_secret', c.oid::regclass)
+    from pg_class as c where relnamespace = to_regnamespace({'schema'}) and relkind = 'r'
+        and array(select attname from pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped order by attname) = '{"secret", "since"}'`,
+	}, {
 		drift: describeMissing("table", "outbox_relay_secret"),
 		when:  []string{table + ` is null`},
-		fix: `create table {secret} (since timestamptz not null);
+		fix: warnOfLoss + `create table {secret} (since timestamptz not null);
 -- A running relay of a release without signatures may still write requests.
 insert into {secret} (since)
 select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null and exists (select from {checkpoints})
@@ -39,7 +53,7 @@ select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null
 		refusal: `select format('table %s has several secrets, and slot %s may hold events that one of them has signed', ` + table + `, slot_name),
         format('delete the rows that were added, and restart the relay. To keep only the oldest: BEGIN; ALTER TABLE %1$s REPLICA IDENTITY FULL; '
             'DELETE FROM %1$s WHERE ctid <> (SELECT ctid FROM %1$s ORDER BY age(xmin) DESC, ctid LIMIT 1); ALTER TABLE %1$s REPLICA IDENTITY DEFAULT; COMMIT', ` + table + `)
-    from pg_replication_slots where database = current_database() and plugin = 'pgoutput'`,
+    ` + slots,
 	}, {
 		drift: "outbox_relay_secret doesn't have exactly one row",
 		when:  []string{readable, complete, `(select count(*) <> 1 from {secret})`},
@@ -48,6 +62,8 @@ select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null
 begin
     lock table {secret};
     select since, secret into kept from {secret} order by ctid desc limit 1; -- the row that relays read last
+    if not found then
+` + warnOfLoss + `    end if;
     truncate {secret};
     insert into {secret} (since, secret) values (coalesce(kept.since, to_timestamp(0)), ` + newSecret + `);
     -- A setting carries the value, so that it is in no statement's text, and in no log.

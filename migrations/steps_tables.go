@@ -40,6 +40,7 @@ func (t Target) ownTableSteps() []step {
 		fix: `alter table {checkpoints} drop constraint outbox_relay_checkpoints_phase_check;`,
 	}}
 	for _, table := range ownTables {
+		steps = append(steps, t.renamedTableRefusal(table.name))
 		steps = append(steps, table.steps(t.relationOID(table.name))...)
 	}
 	// Another tool's publication of all tables needs an identity for each row, and the history has no key.
@@ -48,6 +49,25 @@ func (t Target) ownTableSteps() []step {
 		when:  []string{`(select relreplident <> 'f' from pg_class where oid = ` + t.relationOID("outbox_relay_history") + `)`},
 		fix:   `alter table {schema}.outbox_relay_history replica identity full;`,
 	})
+}
+
+// renamedTableRefusal recognizes one of the relay's tables under another name, by its primary key.
+func (t Target) renamedTableRefusal(name string) step {
+	return step{
+		drift: name + " was renamed",
+		when:  []string{t.relationOID(name) + " is null"},
+		refusal: `select format('table ` + name + ` was renamed to %s', indrelid::regclass), format('restore its name: ALTER TABLE %s RENAME TO ` + name + `', indrelid::regclass)
+    from pg_index where indexrelid = ` + t.relationOID(name+"_primary_key"),
+	}
+}
+
+// ownTableNames lists the tables that all outboxes of a schema share.
+func ownTableNames() []string {
+	names := []string{"outbox_relay_secret"}
+	for _, table := range ownTables {
+		names = append(names, table.name)
+	}
+	return names
 }
 
 // steps returns the steps of one table; oid is an expression for it.

@@ -147,7 +147,8 @@ func (t Target) triggerSteps() []step {
 	return append(steps, step{
 		drift: "the trigger is out of date",
 		when:  []string{`exists (select from ` + outdated + `)`},
-		fix:   executeEach(`select format('drop trigger %I on %s', tgname, {outbox}) from ` + outdated),
+		fix: executeEach(`select format('drop trigger %I on %s', tgname, {outbox}) from `+outdated) +
+			`raise warning 'if the table was renamed, its old functions fail: call % and % instead', {'emit'}, {'retry'};`,
 	}, step{
 		drift: describeMissing("trigger", postgres.TriggerName(t.Table)),
 		when:  []string{`{outbox} is not null and not ` + t.hasTrigger(), `not ` + wasAdopted, `not ` + applicationGivesIDs},

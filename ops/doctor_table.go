@@ -100,7 +100,12 @@ func (e *examination) checkRows(ctx context.Context) {
 	e.check("children", t.CheckChildren(ctx, e.sql), "no table inherits from it")
 	e.check("rules", t.CheckRules(ctx, e.sql), "none prevents recording outcomes")
 	e.check("subscriptions", t.CheckSubscriptions(ctx, e.sql), "none inserts into the table")
-	e.check("replica_identity", t.CheckIdentity(ctx, e.sql), "no publication prevents recording outcomes")
+	err = t.CheckIdentity(ctx, e.sql)
+	if !e.table && postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.UndefinedColumn) {
+		e.skip("the table differs from what migrate creates", "replica_identity")
+		return
+	}
+	e.check("replica_identity", err, "no publication prevents recording outcomes")
 }
 
 // checkTrigger checks that new rows get their id, status and created_at. A missing trigger is only a

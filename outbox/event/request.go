@@ -45,7 +45,7 @@ type Proof struct {
 	Since  time.Time // what was committed before needs no signature: a release without it wrote that
 }
 
-var errUnsigned = errors.New("read a request: it is not signed: only outbox_relay_ask() creates valid requests")
+var errUnsigned = errors.New("read a request: it is not signed: it is forged, or a request or an event of outbox_emit() whose secret was deleted, and nothing of it is published")
 
 // Open returns the request that a logical message contains: what is behind the signature
 // of outbox_relay_ask, which is valid for this prefix and this transaction alone.

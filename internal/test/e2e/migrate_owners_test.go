@@ -52,7 +52,10 @@ func TestSuperuserRepairsTheOutboxOfAnotherRole(t *testing.T) {
 	installer := b.someone("_installer", `grant create on schema public to %s`, b.text(`select format('grant create on database %I to %%s', current_database())`))
 	_, err := installer.Exec(t.Context(), b.printMigration())
 	b.must(err)
-	b.exec(`drop table outbox_relay_secret`)
+	b.exec(`drop table outbox_relay_secret, events_migrations; drop function outbox_relay_ask`)
 	b.migrate()
+	_, err = installer.Exec(t.Context(), `select outbox_relay_ask('events', '{}') from outbox_relay_secret, events_migrations limit 0`)
+	b.must(err)
+	b.requireNothingToMigrate()
 	b.requireOutboxWorks("public", "events")
 }

@@ -158,6 +158,12 @@ func TestMigrateKeepsHistory(t *testing.T) {
 	_, remedy, _ := strings.Cut(b.requireMigrateRefuses("several secrets"), "the oldest: ")
 	b.exec(remedy)
 
+	for _, table := range []string{"outbox_relay_secret", "outbox_relay_checkpoints"} {
+		b.exec(`alter table ` + table + ` rename to renamed`)
+		_, remedy, _ = strings.Cut(b.requireMigrateRefuses("public.renamed"), "restore its name: ")
+		b.exec(remedy)
+	}
+
 	b.exec(`insert into outbox_relay_secret table outbox_relay_secret; drop table outbox_relay_backlog, events_migrations; drop function outbox_relay_publish`)
 	b.migrate()
 	if after := b.text(history); after != before {
@@ -165,6 +171,20 @@ func TestMigrateKeepsHistory(t *testing.T) {
 	}
 	b.streaming()
 	b.requireStream(ids)
+}
+
+func TestMigrateAfterTheOutboxChangedItsSchema(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	requireLeaves(t, b.streaming())
+	ids := append(b.insert(1), b.text(`select outbox_emit('order', 'placed', '{}')`))
+	b.exec(`create schema shop; alter table events set schema shop`)
+	b.env["OUTBOX_TABLE"] = "shop.events"
+	_, remedy, _ := strings.Cut(b.requireMigrateRefuses("was moved here from schema public"), "move them, too: ")
+	b.exec(remedy)
+	b.migrate()
+	b.streaming()
+	b.requireStream(append(ids, b.text(`select shop.outbox_emit('order', 'placed', '{}')`)))
 }
 
 const applicationOutbox = `create table events (id text primary key, aggregate_type text, event_type text, payload jsonb, created_at timestamptz default now());`
@@ -356,7 +376,7 @@ func TestSecretIsReplacedWhileRunning(t *testing.T) {
 
 	for _, damage := range []string{`truncate outbox_relay_secret`, `drop table outbox_relay_secret`} {
 		b.exec(damage)
-		requireEnd(t, b.startCommand("migrate"), 0)
+		requireEnd(t, b.startCommand("migrate"), 0, "the secret was deleted")
 		id := b.text(emit)
 		b.requireStatus("published", b.insert(1))
 		if messages := b.messages(); messages[len(messages)-2].id != id {

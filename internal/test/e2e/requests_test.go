@@ -138,6 +138,7 @@ func TestDefaultPrivilegesGiveNothingAway(t *testing.T) {
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	stranger := b.someone("_stranger")
 	b.exec(`alter default privileges in schema public grant select on tables to public`)
+	b.exec(`alter default privileges in schema public grant all on tables to ` + stranger.Config().User)
 	b.exec(`alter default privileges in schema public grant execute on functions to public`)
 	b.migrate()
 	b.grant()
