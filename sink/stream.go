@@ -75,7 +75,7 @@ var (
 	// its configuration, or of ours, helps.
 	ErrStream = errors.New("the stream cannot be used")
 	// ErrNoStream says that the stream is not there, and not to be made.
-	ErrNoStream = errors.New("OUTBOX_STREAM_CREATE is false")
+	ErrNoStream = errors.New("the relay may not create it")
 	// ErrNoLeader says that too few of the stream's servers are running, or that they elect a leader.
 	ErrNoLeader = errors.New("has no leader: its servers elect one, or too few of them are running")
 	// errNoJetStream says that the server, or the account, has JetStream switched off.
