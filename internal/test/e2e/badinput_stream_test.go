@@ -99,11 +99,11 @@ func TestStreamOfAnotherRelay(t *testing.T) {
 	ids := b.insert(3)
 	b.requireStatus("published", ids)
 	b.requireStream(ids)
-	own := regexp.MustCompile(`set OUTBOX_(STREAM=\S+) and OUTBOX_(SUBJECT=\S+)`).FindStringSubmatch(refused.Logs())
+	own := regexp.MustCompile(`set OUTBOX_(STREAM=\S+) and OUTBOX_SUBJECT='(\S+)'`).FindStringSubmatch(refused.Logs())
 	if own == nil {
 		t.Fatal("it does not say what to set")
 	}
-	second := other.streaming("NATS_URL="+b.nats.URL(), own[1], own[2])
+	second := other.streaming("NATS_URL="+b.nats.URL(), own[1], "SUBJECT="+own[2])
 	other.requireStatus("published", other.insert(3))
 	requireLeaves(t, second)
 	requireLeaves(t, r)
