@@ -72,7 +72,8 @@ func (b *bundle) own() (ids []string) {
 // in order, without a new session; and everybody is told why they go one at a time.
 func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
 	testenv.Full(t)
-	t.Parallel()
+	testenv.OneVersion(t)
+	// Not parallel: an event gets through only if the relay is quicker than the next message of the others.
 	b := setup(t)
 	r := b.streaming("HTTP_ADDR=127.0.0.1:0")
 	ids, stop := b.besideOthers(r)
