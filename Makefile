@@ -19,7 +19,7 @@ INTEGRATION = $(E2E) ./ops ./relay ./internal/test/simulation $(PROTOCOL)
 E2E = ./internal/test/e2e
 
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1.
-FULL = $(GO) test -count=1 -tags full -timeout 60m
+FULL = $(GO) test -vet=off -count=1 -tags full -timeout 60m
 
 .PHONY: test test-all test-full test-race test-containers test-upgrade test-versions chaos simulate simulate-core simulate-whole \
 	simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
