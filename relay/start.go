@@ -42,6 +42,8 @@ type opening struct {
 	plan recovery.Plan // asked for again once this relay holds the slot: only then nobody else changes the facts
 	made pglogrepl.LSN // where the slot began that was created here; 0: none was
 	from start         // the result
+
+	namesakes map[string]bool // the ids that reportNamesakes has logged
 }
 
 // open returns where a session with these ends starts. It holds the slot then. The caller closes the

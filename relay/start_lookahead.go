@@ -71,9 +71,10 @@ func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
 	return l.handleDecoded(decode(l.decoder, start, data))
 }
 
-// LargeData reads only small values: a look needs no more than id and status.
+// LargeData is Data for a message that is read in parts.
 func (l *lookahead) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
-	kind, err := l.decoder.DecodeLarge(message, 0, nil)
+	collectGarbageFor(message.Len())
+	kind, err := l.decoder.DecodeLarge(message, event.MaxKept, nil)
 	return l.handleDecoded(checkDecoded(l.decoder, start, kind, err))
 }
 
@@ -128,6 +129,7 @@ func (c *collector) take(kind decoder.Kind, d *decoder.Decoder) error {
 		return nil
 	}
 	c.events.IDs = append(c.events.IDs, string(e.ID))
+	c.events.Evidence = append(c.events.Evidence, window.EvidenceOf(e))
 	if c.left == 0 || e.Position.Commit < c.left {
 		c.events.Old = len(c.events.IDs)
 	}

@@ -11,7 +11,6 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
 	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
 )
@@ -33,12 +32,13 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		e.report.log.Info("matching the stream with the slot", "messages", e.stream.Last-cp.Sequence)
 		markUndone(tail, e.system)
 		if unfinished > 0 {
-			return batchEvents(from.batch), nil
+			return e.db.readBatchEvents(ctx, from.batch)
 		}
 		c := &collector{after: cp.Position, left: o.plan.Left, limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		err := o.look(ctx, end, c.take)
 		return c.events, err
 	})
+	o.reportNamesakes(from.found.Namesakes)
 	if err == nil {
 		from.found.Unmatched, err = o.recordLanded(ctx, from.found.Unmatched)
 	}
@@ -76,6 +76,9 @@ func markUndone(tail []window.Message, server replication.System) {
 // recordLanded marks the rows of events as published that had failed, and whose messages are in the stream all
 // the same: a copy can take long on its way. It returns the other messages.
 func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (others []window.Message, err error) {
+	if _, err := o.compareWithRows(ctx, messages); err != nil {
+		return nil, err
+	}
 	var ids []string
 	for _, m := range messages {
 		if !m.Undone && o.ends.db.canBeID(m.ID) {
@@ -87,16 +90,6 @@ func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (
 		o.ends.report.log.Warn("parked event found in the stream: its row is published now", "id", id)
 	}
 	return slices.DeleteFunc(messages, func(m window.Message) bool { return !m.Undone && slices.Contains(landed, m.ID) }), err
-}
-
-// batchEvents returns the messages that are still to come of an unfinished batch. All of them may be in the
-// stream already.
-func batchEvents(b record.TableBatch) window.Events {
-	events := window.Events{Old: len(b.Left())}
-	for _, id := range b.Left() {
-		events.IDs = append(events.IDs, event.MessageID(id, b.Run))
-	}
-	return events
 }
 
 // reopenBacklog opens the backlog if a backfill is to be done and there is no complete list of its rows. A

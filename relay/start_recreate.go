@@ -118,7 +118,7 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 			id = m.ID
 		}
 	}
-	without, items, err := o.rowsOf(ctx, present)
+	without, items, err := o.findStoredRows(ctx, present)
 	if err != nil {
 		return nil, err
 	}
@@ -148,7 +148,7 @@ func (o *opening) recordUnmatched(ctx context.Context, messages []window.Message
 	if len(messages) == 0 {
 		return messages, nil
 	}
-	without, items, err := o.rowsOf(ctx, messages)
+	without, items, err := o.findStoredRows(ctx, messages)
 	if err != nil {
 		return nil, err
 	}
@@ -162,28 +162,17 @@ func (o *opening) recordUnmatched(ctx context.Context, messages []window.Message
 	})
 }
 
-// rowsOf returns the outcome "stored" for the row of each message, and lists the messages without a row. One whose
-// transaction was undone has none, whatever its id.
-func (o *opening) rowsOf(ctx context.Context, messages []window.Message) (without []window.Message, items []tracker.Item, err error) {
-	ids := []string{}
-	for _, m := range messages {
-		if m.Undone || !o.ends.db.canBeID(m.ID) {
-			continue
-		}
-		items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence})
-		ids = append(ids, m.ID)
-	}
-	// This must come before the outcomes are written: that may delete the rows.
-	rowless, err := o.ends.db.table.WithoutRow(ctx, o.ends.db.sql, ids)
+// findStoredRows returns the outcome "stored" for the row of each message, and lists the messages that belong to no
+// row. It must come before the outcomes are written, which may delete the rows.
+func (o *opening) findStoredRows(ctx context.Context, messages []window.Message) (without []window.Message, items []tracker.Item, err error) {
+	stored, err := o.compareWithRows(ctx, messages)
 	if err != nil {
 		return nil, nil, err
 	}
-	gone := make(map[string]bool, len(rowless))
-	for _, id := range rowless {
-		gone[id] = true
-	}
 	for _, m := range messages {
-		if gone[m.ID] || m.Undone || !o.ends.db.canBeID(m.ID) {
+		if stored[m.ID] && !m.Undone {
+			items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence})
+		} else {
 			without = append(without, m)
 		}
 	}

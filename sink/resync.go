@@ -109,7 +109,7 @@ func (ch *Chain) repair(ctx context.Context) (done bool, err error) {
 	if err != nil || late {
 		return false, err
 	}
-	late, err = ch.reject(ctx)
+	late, err = ch.reject(ctx, stream)
 	if err != nil || late {
 		return false, err
 	}
@@ -252,13 +252,18 @@ func (ch *Chain) match(ctx context.Context, stream Stream, accounted uint64, loo
 
 // reject removes from the front of the window the events that the stream can never take. late is as in
 // match.
-func (ch *Chain) reject(ctx context.Context) (late bool, err error) {
+func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err error) {
 	for {
 		ch.mu.Lock()
 		r, refused := ch.window.Refused()
 		ch.mu.Unlock()
 		if !refused || r.Late {
 			return r.Late, nil
+		}
+		if r.Duplicate {
+			// The message is older than now. The second makes up for the fraction that the format cuts off.
+			free := time.Now().Add(stream.duplicateWindow + time.Second).UTC()
+			r.Reason += ": `outbox-relay retry` works from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
 		}
 		if err := ch.listener.Rejected(ctx, r.Index, r.Event, r.Reason); err != nil {
 			return false, &outcomeError{err}

@@ -63,6 +63,8 @@ type Stream struct {
 	Expires    bool      // it takes messages that expire by themselves (allow_msg_ttl)
 	Replicated bool      // its leader may be behind for a moment after a change
 	Servers    string    // names of those that keep it, the leader first; empty: the server stands alone, or has just created it
+
+	duplicateWindow time.Duration // how long it refuses an id that it has stored
 }
 
 // window returns what package window needs to know of the stream.
@@ -116,6 +118,8 @@ func stream(info *jetstream.StreamInfo) Stream {
 		MaxMsgSize: int(info.Config.MaxMsgSize),
 		Expires:    info.Config.AllowMsgTTL,
 		Replicated: info.Config.Replicas > 1,
+
+		duplicateWindow: info.Config.Duplicates,
 	}
 	if info.Cluster != nil {
 		var others []string
@@ -401,6 +405,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 		Message struct {
 			Subject string `json:"subject"`
 			Headers string `json:"hdrs"` // base64
+			Data    []byte `json:"data"`
 		} `json:"message"`
 	}
 	if err := json.Unmarshal(reply.Data, &answer); err != nil {
@@ -417,7 +422,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
 	}
 	headers := parseHeaders(block)
-	m = window.Message{Sequence: sequence, ID: cmp.Or(headers.Get(natsID), headers.Get(outboxID))}
+	m = window.Message{Sequence: sequence, ID: cmp.Or(headers.Get(natsID), headers.Get(outboxID)), Payload: window.DigestOf(answer.Message.Data)}
 	position := headers.Get("Outbox-Position")
 	if position == "" && !covered(answer.Message.Subject, []string{c.config.Stream.Subjects}) {
 		m.Other = answer.Message.Subject

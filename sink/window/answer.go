@@ -112,6 +112,9 @@ func (w *Window) judge(en *entry, a Ack, round uint64) {
 	if round >= en.since {
 		w.answered(en)
 	}
+	if a.Duplicate && en.sends == 1 && !w.origin.InTransit.includes(en.index, en.event.Position.Commit) {
+		en.idTaken = true
+	}
 	switch {
 	case round == w.round:
 		w.take(en, a)
@@ -129,14 +132,12 @@ func (w *Window) answered(en *entry) {
 }
 
 // take judges the answer to the latest copy of an event: it is stored at the sequence that it was sent for,
-// or the window breaks. Only a new message says that the stream ends there, so that others may follow at once:
-// a duplicate can have any number of messages behind it.
+// or the window breaks. A duplicate breaks it even at that sequence: the server has compared only the id, so the
+// message must be read.
 func (w *Window) take(en *entry, a Ack) {
 	reason, err := w.complaint(a, en.sequence)
 	if err == nil {
-		if en.stored = true; a.Duplicate {
-			return
-		}
+		en.stored = true
 		w.allLanded(w.heard)
 		if w.state == Alone && w.Others(w.heard) == "" {
 			w.state = Sending
@@ -208,6 +209,8 @@ func (w *Window) complaint(a Ack, sequence uint64) (Reason, error) {
 		return a.reason(), fmt.Errorf("the stream refuses a message: %s (JetStream error %d)", a.Text, a.Code)
 	case a.Sequence != sequence:
 		return Duplicate, fmt.Errorf("a message is stored at sequence %d, where it was not expected", a.Sequence)
+	case a.Duplicate:
+		return Duplicate, fmt.Errorf("message %d already has the event's id: comparing them", a.Sequence)
 	}
 	return "", nil
 }

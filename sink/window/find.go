@@ -2,8 +2,9 @@ package window
 
 // Events are the events behind the checkpoint, in order, for matching at a start.
 type Events struct {
-	IDs []string // of their messages
-	Old int      // how many of the first ones can be stored; the others were committed after any earlier session had ended
+	IDs      []string   // of their messages
+	Evidence []Evidence // of each; nil: only the ids are known
+	Old      int        // how many of the first ones can be stored; the others were committed after any earlier session had ended
 }
 
 // Find matches the messages behind the checkpoint's sequence with the events behind its position. At most
@@ -13,6 +14,9 @@ func Find(stream string, tail []Message, events Events, bound int, foreign bool)
 	candidates := make([]Candidate, len(events.IDs))
 	for i, id := range events.IDs {
 		candidates[i] = Candidate{ID: id, Maybe: i < min(bound, events.Old)}
+	}
+	for i, evidence := range events.Evidence {
+		candidates[i].Evidence = evidence
 	}
 	f, err := Match(tail, candidates, foreign)
 	return f, inStream(stream, err)

@@ -17,10 +17,11 @@ type Message struct {
 	Gone     bool   // it was there, and was consumed, expired or purged
 	Other    string // its subject, if the relay never publishes on that: the message is foreign whatever it says; otherwise empty
 	Before   int    // how many other messages of that kind stand right before it, and are not listed
+	Payload  Digest
 	// Timeline and Commit are those of its Outbox-Position; zero: it has none, or its event came from the table.
 	Timeline int32
 	Commit   pglogrepl.LSN
-	Undone   bool // a failover has undone its transaction, so the database can give its ID to another event
+	Undone   bool // the database no longer has its event, as after a failover or restore, and can give its ID to another
 }
 
 // At returns the entry of a tail that stands for the message at a sequence; nil: it has none.
@@ -44,8 +45,9 @@ func Append(tail []Message, next Message) []Message {
 
 // Candidate is an event that may be in the stream.
 type Candidate struct {
-	ID    string // the Nats-Msg-Id of its message
-	Maybe bool   // a copy of it may have been stored; false: none was sent, or all were refused
+	ID       string // the Nats-Msg-Id of its message
+	Evidence Evidence
+	Maybe    bool // a copy of it may have been stored; false: none was sent, or all were refused
 	// Doubtful says that every copy may have been refused, which happens if others publish to the stream. A
 	// message that is gone may have been theirs.
 	Doubtful bool
@@ -56,6 +58,7 @@ type Found struct {
 	Proved    int            // the candidates up to the last stored one; those that Stored lacks were overtaken
 	Stored    map[int]uint64 // the sequences of stored candidates, by index
 	Unmatched []Message      // messages that belong to no candidate
+	Namesakes []string       // the ids of those among them that a different candidate has, too
 	Lost      int            // how many sequences are gone and belonged to no candidate
 	Others    Others         // messages that are foreign for certain
 }
@@ -119,8 +122,8 @@ func (e *AmbiguousError) Error() string {
 // both in order. foreign says that messages of other publishers were ever seen in the stream. The error is
 // an *AmbiguousError.
 //
-// A message with an event's id proves that this event is stored, and so is every event before it, since
-// events are stored in order: each of those was stored at a sequence that is gone by now. A run of gone
+// A message with an event's id and evidence proves that this event is stored, and so is every event before it,
+// since events are stored in order: each of those was stored at a sequence that is gone by now. A run of gone
 // sequences at the end counts as the next events, one each, unless something else may have been stored
 // there.
 func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
@@ -139,7 +142,10 @@ func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
 			f.Others = Others{f.Others.Messages + m.Before + 1, m.Other}
 			continue
 		}
-		i := f.place(places[m.ID])
+		i := f.findCandidate(m, events, places[m.ID])
+		if i < 0 && len(places[m.ID]) > 0 {
+			f.Namesakes = append(f.Namesakes, m.ID)
+		}
 		if i < 0 || m.ID == "" || m.Undone {
 			f.Unmatched = append(f.Unmatched, m)
 			continue
@@ -162,18 +168,20 @@ func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
 // been foreign, too.
 func (f *Found) foreign() bool { return len(f.Unmatched)+f.Others.Messages > 0 }
 
-// place returns which of the events with a message's id is meant: the next one, or one that was overtaken.
-// -1: there is none.
-func (f *Found) place(places []int) int {
-	for _, i := range places {
-		if i >= f.Proved {
+// findCandidate returns the index of the message's event: the next one that agrees with it, or else one that was
+// overtaken; -1 if there is none. sameID are the indexes of the events with the message's id.
+func (f *Found) findCandidate(m Message, events []Candidate, sameID []int) int {
+	overtaken := -1
+	for _, i := range sameID {
+		switch {
+		case !m.Agrees(events[i].Evidence):
+		case i >= f.Proved:
 			return i
+		case overtaken < 0:
+			overtaken = i
 		}
 	}
-	if len(places) == 0 {
-		return -1
-	}
-	return places[0]
+	return overtaken
 }
 
 // before decides about the events between the last match and event i. Each one that is stored must have one

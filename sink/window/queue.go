@@ -18,9 +18,11 @@ type entry struct {
 	round     uint64      // that of the last copy
 	shared    bool        // the first of these copies is answered on the shared subject: see the type shared
 	stored    bool        // the stream has the event
+	sends     int         // copies that this session has sent
+	idTaken   bool        // its very first copy was answered as a duplicate, so the message at elsewhere is another event's
 	overtook  bool        // the event was overtaken or has overtaken another, so a checkpoint can't be at it
 	refusal   string      // why the server can never store the event; empty: nothing is known against it
-	elsewhere uint64      // an answer named this sequence as the event's although another was expected; 0: none did
+	elsewhere uint64      // an answer named this sequence for the event's id, without proving that it is stored; 0: none did
 }
 
 // queue holds the events of the window in the order of their numbers, which count from 0, and the memory

@@ -7,7 +7,7 @@ const (
 	Disconnected Reason = "disconnected"    // the connection was lost, or did not take a message
 	Unanswered   Reason = "unanswered"      // an answer is overdue, or there is no JetStream to give one
 	OutOfOrder   Reason = "out_of_sequence" // another message, a foreign one or a late copy, had taken the place in the stream
-	Duplicate    Reason = "duplicate"       // the stream has a message with the id, at another sequence
+	Duplicate    Reason = "duplicate"       // the stream already has a message with the id
 	Refused      Reason = "refused"         // the stream refused a message for another reason
 	Misrouted    Reason = "misrouted"       // an answer came that isn't from our stream
 	Shifted      Reason = "shifted"         // events get other sequences than an earlier session gave them

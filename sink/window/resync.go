@@ -110,7 +110,7 @@ type Verdict struct {
 func (w *Window) Match(s Stream, tail []Message) (Verdict, error) {
 	v := Verdict{base: w.queue.head}
 	var err error
-	v.Found, err = Match(w.unknown(tail), w.candidates(), w.origin.Foreign)
+	v.Found, err = Match(w.unknown(tail), w.candidates(tail), w.origin.Foreign)
 	w.explain(v.Found, s)
 	var ambiguous *AmbiguousError
 	switch {
@@ -154,7 +154,8 @@ func (w *Window) explain(f Found, s Stream) {
 }
 
 // unknown returns the messages of the tail that no answer has accounted for since it was read. If an answer
-// has named a message that is gone, the message gets its id back.
+// has named a message that is gone, the message gets its id back, unless that was a duplicate of an event
+// that had never been sent.
 func (w *Window) unknown(tail []Message) []Message {
 	for len(tail) > 0 && tail[0].Sequence <= w.accounted {
 		tail = tail[1:]
@@ -165,15 +166,20 @@ func (w *Window) unknown(tail []Message) []Message {
 		if en.stored {
 			at = en.sequence
 		}
-		if m := At(tail, at); m != nil && m.Gone {
+		if m := At(tail, at); m != nil && m.Gone && (en.stored || !en.idTaken) {
 			m.Gone, m.ID = false, en.event.MessageID()
 		}
 	}
 	return tail
 }
 
-// candidates returns the events of the window as candidates for Match.
-func (w *Window) candidates() []Candidate {
+// candidates returns the events of the window as candidates for Match. It hashes only the payloads of events
+// whose id is in the tail.
+func (w *Window) candidates(tail []Message) []Candidate {
+	inTail := make(map[string]bool, len(tail))
+	for _, m := range tail {
+		inTail[m.ID] = true
+	}
 	events := make([]Candidate, 0, w.queue.len())
 	for n := w.queue.head; n < w.queue.tail; n++ {
 		en := w.queue.at(n)
@@ -181,6 +187,9 @@ func (w *Window) candidates() []Candidate {
 			ID: en.event.MessageID(), Doubtful: w.doubted(en),
 			Maybe: en.copies > 0 || en.stored || w.sentEarlier(en.index, en.event.Position.Commit),
 		})
+		if last := &events[len(events)-1]; inTail[last.ID] {
+			last.Evidence = EvidenceOf(&en.event)
+		}
 	}
 	return events
 }
@@ -254,10 +263,11 @@ func (w *Window) writeOff() {
 
 // Refusal says that the stream can never store the first event of the window.
 type Refusal struct {
-	Index  uint64       // by which the owner knows the event
-	Event  *event.Event // valid until Drop
-	Reason string       // for people, and for the row of the event
-	Late   bool         // late copies of any event must get their time first: see Verdict.Late
+	Index     uint64       // by which the owner knows the event
+	Event     *event.Event // valid until Drop
+	Reason    string       // for people, and for the row of the event
+	Duplicate bool         // the stream refuses it only until its duplicate window has passed
+	Late      bool         // late copies of any event must get their time first: see Verdict.Late
 }
 
 // Refused returns the first event of the window if the stream can never store it.
@@ -268,6 +278,7 @@ func (w *Window) Refused() (r Refusal, ok bool) {
 	en := w.queue.at(w.queue.head)
 	r = Refusal{Index: en.index, Event: &en.event, Reason: en.refusal}
 	if r.Reason == "" && en.elsewhere != 0 && en.elsewhere <= w.accounted {
+		r.Duplicate = true
 		r.Reason = fmt.Sprintf("duplicate id: message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name)
 	}
 	if r.Reason == "" {

@@ -285,6 +285,8 @@ func readTail(d *datadriven.TestData, after uint64) (tail []Message) {
 			m.ID = "of others"
 		case arg.Key == "!":
 			m.ID, m.Other = "e1", "audit.login"
+		case strings.HasSuffix(arg.Key, "-other"):
+			m.ID, m.Payload = strings.TrimSuffix(arg.Key, "-other"), DigestOf([]byte("another payload"))
 		}
 		tail = append(tail, m)
 	}
@@ -401,7 +403,7 @@ func (s *story) sendRest() {
 }
 
 func (s *story) show(*datadriven.TestData) error {
-	for i, c := range s.w.candidates() {
+	for i, c := range s.w.candidates(nil) {
 		en := s.w.queue.at(s.w.queue.head + uint64(i))
 		s.say("%s: %d unanswered%s%s%s", c.ID, en.copies, map[bool]string{true: ", may be stored"}[c.Maybe], map[bool]string{true: ", in doubt"}[c.Doubtful],
 			map[bool]string{true: ", stored"}[en.stored])

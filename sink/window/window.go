@@ -93,6 +93,11 @@ type InTransit struct {
 	Until  time.Time // nothing lands after this time: see TransitWait
 }
 
+// includes reports whether an earlier session may have sent the event.
+func (t InTransit) includes(index uint64, commit pglogrepl.LSN) bool {
+	return index < uint64(t.Events) && commit < t.End
+}
+
 // Limits says how much may be in flight: the number of messages, and the bytes of their events. A full
 // window accepts nothing until a quarter of it is free. Otherwise each answer would make room for one
 // message, and each message would be a write of its own.
@@ -279,12 +284,13 @@ func (w *Window) place(number uint64, now time.Time, named bool) Copy {
 	w.next++
 	en.sequence, en.sent, en.refusal = w.next, now, ""
 	if en.elsewhere <= w.accounted { // a message behind that has landed since the stream was read
-		en.elsewhere = 0
+		en.elsewhere, en.idTaken = 0, false
 	}
 	if en.copies == 0 {
 		en.since = w.round
 	}
 	en.round = w.round
+	en.sends++
 	en.copies++
 	w.unanswered++
 	w.active = now
@@ -366,7 +372,7 @@ func (w *Window) Reconnected(now time.Time) { w.active = now }
 // sentEarlier reports whether an earlier session may have sent the event, and its copy may have
 // landed since the stream was read.
 func (w *Window) sentEarlier(index uint64, commit pglogrepl.LSN) bool {
-	return w.early && index < uint64(w.origin.InTransit.Events) && commit < w.origin.InTransit.End
+	return w.early && w.origin.InTransit.includes(index, commit)
 }
 
 // earlierMayLand reports whether copies of earlier sessions can have a place behind what is accounted for,

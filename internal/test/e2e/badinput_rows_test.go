@@ -310,7 +310,7 @@ func TestIDUsedTwiceInOneTransaction(t *testing.T) {
 	if body := string(messages[1].Data); body != "1" {
 		t.Fatalf("body %s", body)
 	}
-	r.WaitLog(`id=twice reason="duplicate id: message 2 of stream EVENTS already has it"`)
+	r.WaitLog(`id=twice reason="duplicate id: message 2 of stream EVENTS already has it: `)
 	requireLeaves(t, r)
 }
 

@@ -165,8 +165,9 @@ func eventThatOnlyTheHubRefuses(t *testing.T, behind int) {
 	if n := strings.Count(r.Logs(), "msg=streaming"); n != 1 {
 		t.Errorf("%d sessions", n)
 	}
-	// A copy of it lands after all.
-	b.publish(nats.Header{"Nats-Msg-Id": {large}, "Outbox-Position": {"0/1"}})
+	// A copy of it lands after all. The hub takes only a small one, so the row shrinks, too.
+	b.exec(`update events set payload = '"x"' where id = $1`, large)
+	b.publishCopy(large)
 	ids = append(ids, b.insert(1)...)
 	b.requireStatus("published", append(ids, large))
 	if b.count(`select count(*) from outbox_relay_checkpoints where foreign_seen`) > 0 {

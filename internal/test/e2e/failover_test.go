@@ -329,7 +329,7 @@ func TestRestore(t *testing.T) {
 	lost := b.insert(2)
 	b.exec(`update outbox_relay_checkpoints set timeline = 1`)
 	b.publish(nats.Header{"Nats-Msg-Id": {"event_phantom"}})
-	b.publish(nats.Header{"Nats-Msg-Id": {lost[0]}})
+	b.publishCopy(lost[0])
 	requireEnd(t, b.start("AFTER_PUBLISH=keep"), 1, "is gone", "on timeline 1 (this is 2", "backup restored", "DELETE FROM")
 	r = b.streaming()
 	r.WaitLog("is gone, and its checkpoint")

@@ -6,8 +6,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/nats-io/nats.go"
-
 	"outbox-relay/internal/testenv"
 )
 
@@ -237,7 +235,7 @@ func TestLateCopyWhileHealing(t *testing.T) {
 		b.must(err)
 		r = b.start(noWindow, after)
 		r.WaitLog("creating the slot")
-		b.publish(nats.Header{"Nats-Msg-Id": {missed[1]}})
+		b.publishCopy(missed[1])
 		b.must(open.Rollback(t.Context()))
 		r.WaitLog("msg=streaming")
 		b.requireDone(mode, missed)
@@ -341,7 +339,7 @@ func TestOvertakenAndKilled(t *testing.T) {
 	b.exec(`update outbox_relay_checkpoints set unrecorded_bound = 65536`)
 	late := b.insert(3000)
 	for _, id := range late[2000:2500] {
-		b.publish(nats.Header{"Nats-Msg-Id": {id}})
+		b.publishCopy(id)
 	}
 	all, told := uint64(len(ids)+len(late)), false
 	for from := b.last(); from < all; from = b.last() { // read once: what was killed can still land

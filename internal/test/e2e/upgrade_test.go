@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
@@ -48,7 +47,7 @@ func TestUpgradeAndRollBack(t *testing.T) {
 	first := b.text(`select pg_current_wal_lsn()::text`)
 	ids = append(ids, b.insert(2)...)
 	for _, id := range ids[:2] {
-		b.publish(nats.Header{"Nats-Msg-Id": {id}})
+		b.publishCopy(id)
 	}
 	b.exec(firstAdvance, first, ids[0])
 
@@ -73,7 +72,7 @@ func TestUpgradeAndRollBack(t *testing.T) {
 
 	// It does, and the relay takes it up again.
 	ids = append(ids, b.insert(1)...)
-	b.publish(nats.Header{"Nats-Msg-Id": {ids[len(ids)-1]}})
+	b.publishCopy(ids[len(ids)-1])
 	b.exec(firstAdvance, b.text(`select pg_current_wal_lsn()::text`), ids[len(ids)-1])
 	r = b.streaming()
 	ids = append(ids, b.insert(2)...)

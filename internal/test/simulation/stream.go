@@ -21,10 +21,11 @@ type stream struct {
 }
 
 type message struct {
-	id    string
-	other string // a subject that no relay uses; empty: it has one of the events'
-	gone  bool
-	at    time.Time
+	id       string
+	other    string // a subject that no relay uses; empty: it has one of the events'
+	gone     bool
+	evidence window.Evidence
+	at       time.Time
 }
 
 func (s *stream) last() uint64 { return uint64(len(s.messages)) }
@@ -41,11 +42,11 @@ func (s *stream) reported(now time.Time) uint64 {
 func (s *stream) read(sequence uint64, seen []window.Message) window.Message {
 	if sequence <= s.last() {
 		if m := s.messages[sequence-1]; !m.gone {
-			return window.Message{Sequence: sequence, ID: m.id, Other: m.other}
+			return window.Message{Sequence: sequence, ID: m.id, Other: m.other, Payload: m.evidence.Payload}
 		}
 	}
 	if was := window.At(seen, sequence); was != nil {
-		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other}
+		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other, Payload: was.Payload}
 	}
 	return window.Message{Sequence: sequence, Gone: true}
 }
@@ -53,13 +54,14 @@ func (s *stream) read(sequence uint64, seen []window.Message) window.Message {
 // packet is a publish on its way. Its size is that of the event; one that is larger than any link takes cuts the
 // link.
 type packet struct {
-	id    string
-	after uint64
-	size  int
-	from  *chain
-	reply window.Reply
-	probe *bool // set once it is answered; nil: it is an event
-	sent  time.Time
+	id       string
+	after    uint64
+	size     int
+	evidence window.Evidence
+	from     *chain
+	reply    window.Reply
+	probe    *bool // set once it is answered; nil: it is an event
+	sent     time.Time
 }
 
 // uncarried is the size that a server on the way does not take: it closes the link instead.
@@ -87,7 +89,7 @@ func (w *world) publish(p packet) (a window.Ack, answered bool) {
 	case large:
 		a.Code, a.Text = 10054, "message size exceeds maximum allowed"
 	default:
-		s.messages = append(s.messages, message{id: p.id, at: w.now})
+		s.messages = append(s.messages, message{id: p.id, evidence: p.evidence, at: w.now})
 		a.Sequence = last + 1
 		w.tell("%s is stored at %d", p.id, a.Sequence)
 	}

@@ -386,6 +386,7 @@ func (r *streamRig) readTail(after uint64) {
 		}
 		want := s.tail(after, stream.Last)
 		for i := range min(len(want), len(tail)) {
+			want[i].Payload = tail[i].Payload // the rig tells the model only the sizes of payloads
 			if want[i] != tail[i] {
 				s.tell("it has %+v, and the model %+v", tail[i], want[i])
 				return false

@@ -24,7 +24,7 @@ const (
 
 var faults = []fault{
 	// Missed: it takes a leader that is behind at the start, and messages that are consumed meanwhile; window.TestStories has it.
-	{"a duplicate counts as the stream's last message", answer, "en.stored = true; a.Duplicate {", "en.stored = true; false {"},
+	{"a duplicate counts as the stream's last message", answer, "case a.Duplicate:", "case false:"},
 	{"after a silence events are not sent alone", window, "now.Sub(w.heard) > probeAfter || ", ""},
 	// Missed: only the order next to messages of others changes, which the checker excuses; window.TestStories has it.
 	{"next to others events are not sent alone", window, ` || w.Others(now) != "")`, ")"},

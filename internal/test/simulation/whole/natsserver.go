@@ -3,7 +3,6 @@ package whole
 import (
 	"bufio"
 	"bytes"
-	"encoding/base64"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -94,7 +93,7 @@ func (n *natsClient) message(fields []string, headers bool) error {
 		n.serving.Go(func() { n.answer(reply, func() any { return n.request(api, body[head:]) }) })
 		return nil
 	}
-	n.publish(reply, body[:head])
+	n.publish(reply, body[:head], body[head:])
 	return nil
 }
 
@@ -167,19 +166,20 @@ func (n *natsClient) read(sequence uint64) any {
 	var found struct {
 		Message struct {
 			Subject string `json:"subject"`
-			Headers string `json:"hdrs"`
+			Headers []byte `json:"hdrs"`
+			Data    []byte `json:"data"`
 		} `json:"message"`
 	}
 	found.Message.Subject = m.other
 	if m.other == "" {
 		found.Message.Subject = "events.order.created"
-		found.Message.Headers = base64.StdEncoding.EncodeToString([]byte("NATS/1.0\r\nNats-Msg-Id: " + m.id + "\r\nOutbox-Position: 1/0/1\r\n\r\n"))
+		found.Message.Headers, found.Message.Data = m.headers, m.payload
 	}
 	return found
 }
 
 // publish stores an event's message or refuses it, and answers.
-func (n *natsClient) publish(reply string, headers []byte) {
+func (n *natsClient) publish(reply string, headers, payload []byte) {
 	_, lines, _ := bytes.Cut(headers, []byte("\r\n"))
 	h, _ := textproto.NewReader(bufio.NewReader(bytes.NewReader(lines))).ReadMIMEHeader()
 	after, err := strconv.ParseUint(h.Get("Nats-Expected-Last-Sequence"), 10, 64)
@@ -188,7 +188,7 @@ func (n *natsClient) publish(reply string, headers []byte) {
 	}
 	n.pause()
 	n.lock()
-	a := n.w.publish(h.Get("Nats-Msg-Id"), after)
+	a := n.w.publish(message{id: h.Get("Nats-Msg-Id"), headers: headers, payload: payload}, after)
 	n.mu.Unlock()
 	n.deliver(reply, ackText(a))
 }

@@ -158,14 +158,16 @@ type message struct {
 	id    string
 	other string // a subject that no relay uses; empty: it has one of the events'
 	gone  bool
+
+	headers, payload []byte // as a relay sent them; nil for the messages of others
 }
 
 func (s *stream) last() uint64 { return uint64(len(s.messages)) }
 
 // publish stores a message, or refuses it, as nats-server does. Which check comes first depends on the release, and on
 // the replicas.
-func (w *world) publish(id string, after uint64) window.Ack {
-	last := w.stream.last()
+func (w *world) publish(m message, after uint64) window.Ack {
+	id, last := m.id, w.stream.last()
 	switch {
 	case w.mix.Large && id == large && (after == last || w.one(2)):
 		return window.Ack{Stream: []byte(streamName), Code: 10054, Text: "message size exceeds maximum allowed"}
@@ -173,7 +175,7 @@ func (w *world) publish(id string, after uint64) window.Ack {
 		w.tell("%s is refused behind %d: the stream ends at %d", id, after, last)
 		return window.Ack{Stream: []byte(streamName), Code: 10071, Text: "wrong last sequence"}
 	}
-	w.stream.messages = append(w.stream.messages, message{id: id})
+	w.stream.messages = append(w.stream.messages, m)
 	w.tell("%s is stored at %d", id, last+1)
 	return window.Ack{Stream: []byte(streamName), Sequence: last + 1}
 }

@@ -1,0 +1,128 @@
+package e2e
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+
+	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/testenv/pgserver"
+)
+
+// With these settings, JetStream always or never refuses an id that it has seen.
+const (
+	longWindow      = "STREAM_DUPLICATE_WINDOW=1h"
+	noDeduplication = "MESSAGE_ID=Outbox-Id"
+)
+
+// publishCopy stores the message of a row, as a relay did that could not record it.
+func (b *bundle) publishCopy(id string) {
+	b.Helper()
+	payload := b.text(`select payload::text from events where id = $1`, id)
+	_, err := b.js.PublishMsg(b.Context(), &nats.Msg{Subject: "events.order.created", Header: nats.Header{"Nats-Msg-Id": {id}}, Data: []byte(payload)})
+	b.must(err)
+}
+
+// setupSerial has an application's outbox whose ids come from a sequence.
+func setupSerial(t *testing.T, cluster *pgserver.Cluster) *bundle {
+	t.Helper()
+	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
+	b.exec(`create table events (id bigserial primary key, aggregate_type text default 'order', event_type text default 'created', payload text)`)
+	b.env["OUTBOX_TABLE"], b.env["OUTBOX_COLUMN_ID"] = "events", "id"
+	b.migrate()
+	return b
+}
+
+// insertAndWait inserts an event for each payload, and waits until no row is pending.
+func (b *bundle) insertAndWait(payloads ...string) {
+	b.Helper()
+	b.exec(`insert into events (payload) select unnest($1::text[])`, payloads)
+	b.awaitNonePending()
+}
+
+func (b *bundle) awaitNonePending() {
+	b.Helper()
+	testenv.Eventually(b, "an outcome for every row", func() bool { return b.count(`select count(*) from events where status = 'pending'`) == 0 })
+}
+
+// requireContents compares the stream with messages written as id=payload.
+func (b *bundle) requireContents(want ...string) {
+	b.Helper()
+	var got []string
+	for _, m := range b.messages() {
+		got = append(got, fmt.Sprintf("%s=%s", m.id, m.Data))
+	}
+	if !slices.Equal(got, want) {
+		b.Fatalf("the stream has %q, want %q", got, want)
+	}
+}
+
+// A restored disk snapshot stays on its timeline, and its sequence gives ids that the stream already has.
+func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for name, c := range map[string]struct {
+		setting    string
+		slotIsLost bool
+	}{
+		"kept slot":         {noDeduplication, false},
+		"lost slot":         {noDeduplication, true},
+		"within the window": {longWindow, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setupSerial(t, testenv.OwnPostgres(t, nil))
+			r := b.streaming(c.setting)
+			b.insertAndWait("kept")
+			requireLeaves(t, r)
+			b.must(b.cluster.Stop(t.Context(), pgserver.Fast))
+			snapshot := testenv.CopyPostgres(t, b.cluster, "", nil)
+			b.must(b.cluster.Restart(t.Context()))
+			b.sql = b.connect()
+			r = b.streaming(c.setting)
+			b.insertAndWait("old")
+			requireLeaves(t, r)
+
+			b.must(snapshot.Restart(t.Context()))
+			b.url = snapshot.URL(b.database())
+			b.sql, b.env["OUTBOX_POSTGRES_URL"] = b.connect(), b.url
+			if c.slotIsLost {
+				b.dropSlot()
+			}
+			b.exec(`insert into events (payload) values ('new'), ('last')`)
+			r = b.start(c.setting)
+			b.awaitNonePending()
+			if c.setting == longWindow {
+				b.requireContents("1=kept", "2=old", "3=last")
+				r.WaitLog("`outbox-relay retry` works from")
+				requireLeaves(t, r)
+				requireLeaves(t, b.streaming())
+				if status := b.text(`select status from events where id = 2`); status != "failed" {
+					t.Errorf("the refused event is %s", status)
+				}
+				return
+			}
+			b.requireContents("1=kept", "2=old", "2=new", "3=last")
+			r.WaitLog("messages have the ids of different events")
+		})
+	}
+}
+
+// Another outbox stores its event 1 exactly where this relay sends its own. JetStream answers "duplicate" with
+// the expected sequence.
+func TestDuplicateOfAnotherOutbox(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupSerial(t, testenv.Postgres(t))
+	b.streaming(longWindow)
+	b.publish(nats.Header{"Nats-Msg-Id": {"1"}})
+	b.insertAndWait("ours")
+	if status := b.text(`select status from events`); status != "failed" {
+		t.Errorf("the event is %s, but the stream has only the other outbox's", status)
+	}
+	b.requireContents(`1="foreign"`)
+}
