@@ -101,6 +101,12 @@ func (n *NATSServer) Reload(edit func(*server.Options)) {
 func (n *NATSServer) Restart() {
 	n.tb.Helper()
 	n.Stop()
+	for _, port := range []int{n.options.Port, n.options.Cluster.Port, n.options.LeafNode.Port} {
+		if port > 0 {
+			address := fmt.Sprintf("127.0.0.1:%d", port)
+			Eventually(n.tb, address+" to be free", func() bool { return !pgserver.IsListening(address) })
+		}
+	}
 	var err error
 	if n.server, err = server.NewServer(n.options.Clone()); err != nil {
 		n.tb.Fatalf("make NATS server %s: %v", n.options.ServerName, err)

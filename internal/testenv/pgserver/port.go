@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"sync"
+	"syscall"
 )
 
 // Ports below those that the OS gives to outgoing connections (Linux: from
@@ -36,14 +37,22 @@ func reserve(address string) bool {
 	if err != nil {
 		return false
 	}
-	listener, err := net.Listen("tcp", address)
-	if err != nil {
-		socket.Close()
+	if IsListening(address) {
+		_ = socket.Close()
 		return false
 	}
-	listener.Close()
 	reserved.Lock()
 	defer reserved.Unlock()
 	reserved.sockets = append(reserved.sockets, socket)
 	return true
+}
+
+// IsListening reports whether a TCP address accepts connections. It doesn't try to listen there itself: a process
+// that is being started holds copies of its parent's sockets until its exec, so a closed listener can keep its port.
+func IsListening(address string) bool {
+	conn, err := net.Dial("tcp", address)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return !errors.Is(err, syscall.ECONNREFUSED)
 }
