@@ -69,6 +69,7 @@ func (s *Store) Failed(ctx context.Context, id string) (failed bool, err error) 
 
 // Landed writes that these failed events are stored after all, and returns the ids of those whose rows or leftovers said that
 // they had failed, or that they were asked for again since. A row that the application has locked stays as it is.
+// A row that was parked as a duplicate stays: the message with its id is another event's.
 func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err error) {
 	if s.table.Mode == outbox.Keep || len(ids) == 0 {
 		return nil, nil
@@ -79,6 +80,7 @@ func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err 
 	}
 	for _, part := range s.table.Parts(ids) {
 		rows, _ := s.conn.Query(ctx, s.of(part.Table, write+` where {id} = any (array(select {id} from {events} e where {id} = any ($1::text[]) and (status = 'failed' or status = 'pending' and retried_attempts > 0)
+			and not coalesce(starts_with(failed_reasons[cardinality(failed_reasons)], 'duplicate id:'), false)
 			for no key update skip locked)) returning {id}`), part.IDs)
 		own, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {

@@ -217,6 +217,11 @@ func (s *Store) NoteForeign(ctx context.Context) error {
 	return s.change(ctx, "record another publisher's message in the", `foreign_seen = true`, ``, pgx.NamedArgs{})
 }
 
+// ForgetForeign records that the messages of other publishers have lapsed.
+func (s *Store) ForgetForeign(ctx context.Context) error {
+	return s.change(ctx, "forget other publishers in the", `foreign_seen = false`, ``, pgx.NamedArgs{})
+}
+
 // NoteMissed records that the slot has missed events for another reason than a change of the publication. The fingerprint
 // then differs from the publication's, and the next start publishes the pending rows of the table. It needs no claim: a
 // start that finds the reason has none.

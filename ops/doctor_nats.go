@@ -43,7 +43,7 @@ func (e *examination) nats(ctx context.Context) {
 		e.skip("no stream to check", streamChecks...)
 		return
 	}
-	e.checkStreamFaults()
+	e.checkStreamFaults(ctx)
 	e.checkRepublish(ctx)
 	e.checkStreamLimits()
 	e.checkPermissions(ctx)
@@ -178,7 +178,7 @@ func (e *examination) grantNATS(err error) *fault.Error {
 }
 
 // checkStreamFaults reports why the relay would refuse the stream, if it would.
-func (e *examination) checkStreamFaults() {
+func (e *examination) checkStreamFaults(ctx context.Context) {
 	faults, config := e.stream.Faults, e.stream.Config
 	e.check("stream_kind", faults.Kind, "%s storage, and no setting that adds other messages", strings.ToLower(config.Storage.String()))
 	if cp := e.checkpoint(); faults.Subjects == nil && cp != nil && cp.Others != "" {
@@ -191,9 +191,27 @@ func (e *examination) checkStreamFaults() {
 		e.skip("the owner can't be checked without Postgres", "stream_owner")
 	case !e.judge("stream_owner", e.ExplainStream(faults.Owner, e.streams())):
 	case !e.stream.Owned:
-		e.ok("stream_owner", "not created by a relay: check that no other relay uses it")
+		e.checkUnownedStream(ctx)
 	default:
 		e.ok("stream_owner", "created by this relay")
+	}
+}
+
+// checkUnownedStream reads from the messages whose stream it is, since its metadata names no relay.
+func (e *examination) checkUnownedStream(ctx context.Context) {
+	owner := e.Config.Sink(e.system).Stream
+	last, err := e.client.LastWithOrigin(ctx, e.stream.Stream)
+	switch {
+	case err != nil:
+		e.skip("the stream's metadata names no relay, and its messages can't be read: see may_read", "stream_owner")
+	case last == nil:
+		e.warn("stream_owner", &fault.Error{What: "neither the stream's metadata nor its last messages name a relay: a second outbox could publish there",
+			Remedy: "if no other relay uses the stream, reserve it: " + owner.OwnCommand(), Shell: owner.OwnCommand()})
+	case last.Origin == owner.Origin():
+		e.ok("stream_owner", "its metadata names no relay; its last event is this relay's")
+	case e.checkpoint() != nil || e.judge("stream_owner", e.CheckStreamUnused(ctx, e.stream.Stream)):
+		e.warn("stream_owner", &fault.Error{What: fmt.Sprintf("the stream's last event, message %d, is from another outbox", last.Sequence),
+			Remedy: "if that outbox is still in use, give each outbox its own stream: see docs/streams.md"})
 	}
 }
 

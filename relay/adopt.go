@@ -250,7 +250,7 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e, cp := a.ends, a.Facts.Checkpoint
 	cp.Bound = max(cp.Bound, 1) // the other relay published after the copy, so a message that is gone may have been an event
-	o := &opening{ends: e, past: &past{}}
+	o := &opening{ends: e, past: &past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
 		if len(without) > 0 {
 			e.report.log.Warn("stream contains events without a row here: inserted in the other cluster after the copy, or deleted since",

@@ -91,3 +91,8 @@ func (e *Examination) AddStream(ctx context.Context, f *recovery.Facts) error {
 func (e *Examination) ExplainStream(err error, known bool) error {
 	return e.ends.explainStream(err, known)
 }
+
+// CheckStreamUnused returns the fault with which a first run would refuse the stream because of its messages.
+func (e *Examination) CheckStreamUnused(ctx context.Context, stream sink.Stream) error {
+	return e.ends.checkStreamUnused(ctx, stream)
+}

@@ -226,7 +226,10 @@ func (m *Metrics) observe(r *Relay) {
 		}, func() float64 { return 1 }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: namespace, Name: "nats_reconnects_total", Help: "Times that the connection to NATS was lost and regained.",
-		}, r.reconnects))
+		}, r.reconnects),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Namespace: namespace, Name: "events_inferred_total", Help: "Events that count as stored because as many messages are gone from the stream.",
+		}, r.counted))
 }
 
 // indicator is 1 for true.

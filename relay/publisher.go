@@ -59,9 +59,9 @@ type foundEvents struct {
 	found     window.Found // the result of matching them with the stream
 	overtaken int          // the place of the first one that a later one overtook; -1: none was
 	passed    int64        // how many of them the publisher already got; the chain's goroutine reads it, too, so atomically
-	// unmatched has the sequences of messages that belong to none of them, by id. A standby can be behind with the relay's
+	// unmatched has the messages that belong to none of them, by id. A standby can be behind with the relay's
 	// progress: after a failover the slot can bring events, committed before end, that had come from the table.
-	unmatched map[string]uint64
+	unmatched map[string]window.Message
 	end       pglogrepl.LSN
 }
 
@@ -73,13 +73,15 @@ func newFoundEvents(from start) foundEvents {
 func (f *foundEvents) done() bool { return atomic.LoadInt64(&f.passed) >= int64(f.found.Proved) }
 
 // next advances to the next event. If the stream has it, stored is true and sequence says where. Otherwise
-// it must be sent: it is not in the stream, or later events overtook it there.
-func (f *foundEvents) next(commit pglogrepl.LSN, id []byte) (sequence uint64, stored bool) {
+// it must be sent: it is not in the stream, or later events overtook it there. e is nil for a row of the
+// table, which the start has compared already.
+func (f *foundEvents) next(commit pglogrepl.LSN, id []byte, e *event.Event) (sequence uint64, stored bool) {
 	if f.done() {
-		if commit < f.end {
-			sequence, stored = f.unmatched[string(id)]
+		if len(f.unmatched) == 0 || commit >= f.end {
+			return 0, false
 		}
-		return sequence, stored
+		m, found := f.unmatched[string(id)]
+		return m.Sequence, found && (e == nil || m.Agrees(window.EvidenceOf(e, "")))
 	}
 	sequence, stored = f.found.Stored[int(f.passed)]
 	atomic.AddInt64(&f.passed, 1)
@@ -110,24 +112,26 @@ func (p *publisher) add(at event.Position, xid uint32, id, aggregateType []byte)
 	if index, err = p.tracker.Add(p.ctx, at, xid, id); err != nil {
 		return 0, false, err
 	}
-	return index, p.stored(index, at, id, aggregateType), nil
+	return index, p.stored(index, at, id, aggregateType, nil), nil
 }
 
 // addEvent is add for an event that the slot brings, which can be without a row.
 func (p *publisher) addEvent(e *event.Event) (index uint64, stored bool, err error) {
-	if !e.Emitted {
-		return p.add(e.Position, e.XID, e.ID, e.AggregateType)
-	}
-	if index, err = p.tracker.AddEmitted(p.ctx, e.Position, e.XID, e.ID); err != nil {
+	if err := p.recorder.checkCommit(p.ctx, e.Position.Commit); err != nil {
 		return 0, false, err
 	}
-	return index, p.stored(index, e.Position, e.ID, e.AggregateType), nil
+	if e.Emitted {
+		index, err = p.tracker.AddEmitted(p.ctx, e.Position, e.XID, e.ID)
+	} else {
+		index, err = p.tracker.Add(p.ctx, e.Position, e.XID, e.ID)
+	}
+	return index, err == nil && p.stored(index, e.Position, e.ID, e.AggregateType, e), err
 }
 
 // stored reports whether the stream already has the event that was added last, and says so to the tracker.
-func (p *publisher) stored(index uint64, at event.Position, id, aggregateType []byte) bool {
+func (p *publisher) stored(index uint64, at event.Position, id, aggregateType []byte, e *event.Event) bool {
 	p.position = at
-	sequence, stored := p.found.next(at.Commit, id)
+	sequence, stored := p.found.next(at.Commit, id, e)
 	if stored {
 		p.tracker.Stored(index, sequence, p.found.divides(index))
 		counts := p.report.metrics.types.of(aggregateType)
@@ -274,6 +278,9 @@ func (p *publisher) halts(ctx context.Context, e *event.Event) (bool, error) {
 // Stored implements sink.Listener: the stream has the event.
 func (p *publisher) Stored(s window.Stored) {
 	e := s.Event
+	if s.EndsForeign {
+		p.recorder.foreignUntil.Store(s.Sequence)
+	}
 	p.tracker.Stored(s.Index, s.Sequence, s.Divides && p.found.divides(s.Index))
 	m := p.report.metrics
 	counts := m.types.of(e.AggregateType)
@@ -302,6 +309,7 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // the chain sends anything behind them.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
 	p.report.foreignMessages(messages)
+	p.recorder.foreignUntil.Store(0)
 	return p.recorder.do(ctx, func(ctx context.Context, db *database) error { return db.store.NoteForeign(ctx) })
 }
 

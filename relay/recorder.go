@@ -36,7 +36,7 @@ const (
 // recorder writes outcomes to Postgres together with the checkpoint, and confirms LSNs to the slot. It runs
 // in its own goroutine, so that publishing never waits for a commit. It owns the SQL connection of the
 // session and lends it to the other parts. Its fields belong to that goroutine, or to whoever has borrowed
-// the connection, except urgent and seen.
+// the connection, except urgent, foreignUntil and seen.
 type recorder struct {
 	conn    connection // lent by do
 	report  reports
@@ -62,6 +62,8 @@ type recorder struct {
 	stop context.CancelCauseFunc
 	// urgent receives when a round is wanted at once. It has room for one, so nobody waits to ask.
 	urgent chan struct{}
+	// foreignUntil is the sequence at which the checkpoint may forget foreign messages; 0: there is none. The chain sets it.
+	foreignUntil atomic.Uint64
 	// seen is what others ask of the recorder.
 	seen seen
 }
@@ -403,7 +405,42 @@ func (r *recorder) record(ctx context.Context, b tracker.Batch) error {
 	if len(b.Items) > 0 {
 		r.seen.recorded.Store(true)
 	}
-	return nil
+	return r.forgetForeign(ctx, b.Sequence)
+}
+
+// forgetForeign clears the checkpoint's note of foreign messages if they have lapsed at its sequence.
+func (r *recorder) forgetForeign(ctx context.Context, sequence uint64) error {
+	until := r.foreignUntil.Load()
+	if until == 0 || sequence < until {
+		return nil
+	}
+	err := r.conn.db.store.ForgetForeign(ctx)
+	if err == nil {
+		r.foreignUntil.CompareAndSwap(until, 0)
+	}
+	return err
+}
+
+// walSlack is how far a commit may be past the last known end of WAL before checkCommit asks Postgres.
+const walSlack = 1 << 30
+
+// checkCommit refuses a commit LSN that is far past the end of WAL. A damaged LSN must not get into messages,
+// which would then not match their events. Safe for concurrent use.
+func (r *recorder) checkCommit(ctx context.Context, commit pglogrepl.LSN) error {
+	if uint64(commit) < r.seen.walEnd.Load()+walSlack {
+		return nil
+	}
+	return r.do(ctx, func(ctx context.Context, db *database) error {
+		state, err := db.table.Now(ctx, db.sql)
+		if err != nil {
+			return err
+		}
+		if commit >= state.WALEnd {
+			return fmt.Errorf("%w: a transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, commit, state.WALEnd)
+		}
+		r.seen.walEnd.Store(uint64(state.WALEnd))
+		return nil
+	})
 }
 
 // step returns how far the items take the batch from the table. Nothing of the slot is published before the whole batch is

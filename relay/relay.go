@@ -12,7 +12,7 @@
 //     that a standby could take over. stayup.go waits out fatal errors.
 //   - Start of a session: conns_connect.go, conns_server.go and conns.go connect both ends and read the facts; start.go
 //     carries out what package recovery decides, with start_recreate.go for a lost slot; start_lookahead.go and
-//     start_match.go find out what the stream already has.
+//     start_match.go find out what the stream already has, and start_rival.go whether another outbox publishes there.
 //   - Running session: session.go starts the parts and stops them. reader.go and reader_rows.go give events to
 //     publisher.go, which sends them. recorder.go records their outcomes with recorder_confirm.go, recorder_rowwriter.go,
 //     recorder_refusal.go and recorder_partitions.go, over the SQL connection of recorder_connection.go. housekeeper.go, syncguard.go and watch.go run
@@ -135,6 +135,14 @@ func New(config Config, log *slog.Logger, metrics *Metrics) *Relay {
 func (r *Relay) reconnects() float64 {
 	if client := r.client.Load(); client != nil {
 		return float64(client.Reconnects())
+	}
+	return 0
+}
+
+// counted returns how many events count as stored without a message that proves it. Safe for concurrent use.
+func (r *Relay) counted() float64 {
+	if client := r.client.Load(); client != nil {
+		return float64(client.Counted())
 	}
 	return 0
 }

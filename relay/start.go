@@ -21,14 +21,14 @@ import (
 
 // start is where a session begins: everything that the parts of a session need to know of earlier ones.
 type start struct {
-	wal        *replication.Session // reads from the slot, behind the checkpoint
-	confirmed  pglogrepl.LSN        // the slot's confirmed LSN when reading began
-	checkpoint record.Checkpoint    // as claimed by this session
-	batch      record.TableBatch    // to be finished first; found is then about the rest of this batch
-	found      window.Found         // which of the next events the stream already has
-	unmatched  map[string]uint64    // after a failover, the sequences of messages that belong to none of these, by id
-	earlier    window.InTransit     // which of the next events earlier sessions may have sent
-	trial      window.Trial         // how the first event of the last session fared when it was sent alone
+	wal        *replication.Session      // reads from the slot, behind the checkpoint
+	confirmed  pglogrepl.LSN             // the slot's confirmed LSN when reading began
+	checkpoint record.Checkpoint         // as claimed by this session
+	batch      record.TableBatch         // to be finished first; found is then about the rest of this batch
+	found      window.Found              // which of the next events the stream already has
+	unmatched  map[string]window.Message // after a failover, the messages that belong to none of these, by id
+	earlier    window.InTransit          // which of the next events earlier sessions may have sent
+	trial      window.Trial              // how the first event of the last session fared when it was sent alone
 	// The rows that the slot doesn't bring, if they are still to be listed; nil: the list exists, or there
 	// are none.
 	backlog *outbox.Backlog
@@ -43,7 +43,9 @@ type opening struct {
 	made pglogrepl.LSN // where the slot began that was created here; 0: none was
 	from start         // the result
 
-	namesakes map[string]bool // the ids that reportNamesakes has logged
+	claimed   record.Checkpoint // as it was at the last claim
+	arrivals  arrivals          // since the stream was first read
+	namesakes map[string]bool   // the ids that reportNamesakes has logged
 }
 
 // open returns where a session with these ends starts. It holds the slot then. The caller closes the
@@ -78,6 +80,12 @@ func (o *opening) makeSlot(ctx context.Context) (err error) {
 	}
 	if err := o.ends.openStream(ctx, facts.Checkpoint); err != nil {
 		return err
+	}
+	o.arrivals = arrivals{after: o.ends.stream.Last, latest: time.Now()}
+	if facts.Checkpoint == nil {
+		if err := o.ends.checkStreamUnused(ctx, o.ends.stream); err != nil {
+			return err
+		}
 	}
 	switch o.plan.Action {
 	case recovery.Create:
@@ -236,7 +244,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	}
 	from.earlier = window.InTransit{Events: cp.Bound, End: now.WALEnd}
 	if o.plan.Left != 0 {
-		from.earlier.End, from.unmatched = o.plan.Left, map[string]uint64{}
+		from.earlier.End, from.unmatched = o.plan.Left, map[string]window.Message{}
 	}
 	if err := o.match(ctx, now.WALEnd); err != nil {
 		return err
@@ -321,7 +329,7 @@ func (o *opening) claim(ctx context.Context) error {
 	if store.Epoch() != o.past.epoch+1 || cp.Timeline != o.ends.system.Timeline {
 		o.ends.client.MayLand(time.Now())
 	}
-	o.past.epoch = store.Epoch()
+	o.past.epoch, o.claimed = store.Epoch(), cp
 	return nil
 }
 

@@ -111,6 +111,8 @@ func (l *lookahead) Keepalive(walEnd pglogrepl.LSN, _ bool) error {
 type collector struct {
 	after  event.Position       // the checkpoint's position: events up to it are recorded
 	left   pglogrepl.LSN        // events that committed from here on can't have been published by an earlier session; 0: all can
+	since  time.Time            // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
+	origin string               // of the outbox
 	limit  int                  // the largest number of events
 	enough func(id string) bool // is true for the id with which every message of the stream has its event
 	events window.Events        // what was collected
@@ -129,8 +131,8 @@ func (c *collector) take(kind decoder.Kind, d *decoder.Decoder) error {
 		return nil
 	}
 	c.events.IDs = append(c.events.IDs, string(e.ID))
-	c.events.Evidence = append(c.events.Evidence, window.EvidenceOf(e))
-	if c.left == 0 || e.Position.Commit < c.left {
+	c.events.Evidence = append(c.events.Evidence, window.EvidenceOf(e, c.origin))
+	if (c.left == 0 || e.Position.Commit < c.left) && (c.since.IsZero() || e.Commit.Before(c.since)) {
 		c.events.Old = len(c.events.IDs)
 	}
 	if c.enough(string(e.ID)) || len(c.events.IDs) >= c.limit {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/jackc/pglogrepl"
@@ -32,12 +33,15 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		e.report.log.Info("matching the stream with the slot", "messages", e.stream.Last-cp.Sequence)
 		markUndone(tail, e.system)
 		if unfinished > 0 {
-			return e.db.readBatchEvents(ctx, from.batch)
+			return e.db.readBatchEvents(ctx, from.batch, o.origin())
 		}
-		c := &collector{after: cp.Position, left: o.plan.Left, limit: max(bound, len(tail)), enough: window.AllFound(tail)}
+		c := &collector{after: cp.Position, left: o.plan.Left, since: o.serverStart(), origin: o.origin(), limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		err := o.look(ctx, end, c.take)
 		return c.events, err
 	})
+	if rival := o.checkRivals(ctx, from.found); rival != nil {
+		return rival
+	}
 	o.reportNamesakes(from.found.Namesakes)
 	if err == nil {
 		from.found.Unmatched, err = o.recordLanded(ctx, from.found.Unmatched)
@@ -45,7 +49,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if from.unmatched != nil { // the slot may bring their events again
 		for _, m := range from.found.Unmatched {
 			if !m.Undone {
-				from.unmatched[m.ID] = m.Sequence
+				from.unmatched[m.ID] = m
 			}
 		}
 	}
@@ -74,18 +78,13 @@ func markUndone(tail []window.Message, server replication.System) {
 }
 
 // recordLanded marks the rows of events as published that had failed, and whose messages are in the stream all
-// the same: a copy can take long on its way. It returns the other messages.
+// the same: a copy can take long on its way. A parked event without a row stays parked. It returns the other messages.
 func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (others []window.Message, err error) {
-	if _, err := o.compareWithRows(ctx, messages); err != nil {
+	stored, err := o.compareWithRows(ctx, messages)
+	if err != nil {
 		return nil, err
 	}
-	var ids []string
-	for _, m := range messages {
-		if !m.Undone && o.ends.db.canBeID(m.ID) {
-			ids = append(ids, m.ID)
-		}
-	}
-	landed, err := o.ends.db.store.Landed(ctx, ids)
+	landed, err := o.ends.db.store.Landed(ctx, slices.Sorted(maps.Keys(stored)))
 	for _, id := range landed {
 		o.ends.report.log.Warn("parked event found in the stream: its row is published now", "id", id)
 	}

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
@@ -34,11 +35,16 @@ func (o *opening) recreate(ctx context.Context) error {
 	e.report.log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
 		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost")
 	e.report.metrics.stream.healed.Inc()
+	sentSince := false
 	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
+		sentSince = sentSince || slices.ContainsFunc(without, o.isFromTwin)
 		return o.reportUnmatched(window.Found{Unmatched: without}, true)
 	})
 	if err != nil {
 		return err
+	}
+	if sentSince { // a relay ran after this checkpoint's clean stop, and its messages may still arrive
+		cp.Bound = max(cp.Bound, 1)
 	}
 	if plan.DropSlot {
 		if err := o.dropSlot(ctx); err != nil {

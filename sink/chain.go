@@ -92,7 +92,7 @@ const limitValid = time.Second
 type Origin struct {
 	Stream    Stream           // as it was matched: the first message must follow its last one
 	Message   MessageConfig    // how an event is written as a message
-	Foreign   bool             // messages of other publishers were ever seen in the stream
+	Foreign   bool             // messages of other publishers were seen lately in the stream
 	Others    string           // subject on which others published lately; empty: they didn't
 	Trial     window.Trial     // of the chain before
 	InTransit window.InTransit // what earlier sessions may have sent; NewChain sets its Until
@@ -105,6 +105,7 @@ type Origin struct {
 // NewChain returns a chain that publishes behind the stream's last message.
 func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 	from.InTransit.Until = c.Landing()
+	from.Message.origin = c.config.Stream.Origin()
 	ch := &Chain{
 		client: c, log: c.log, listener: listener,
 		message: from.Message,
@@ -113,7 +114,7 @@ func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 		sending: make(chan struct{}, 1),
 		builder: newBuilder(from.Message),
 		window: window.New(window.Origin{Stream: from.Stream.window(), Foreign: from.Foreign, Others: from.Others, Trial: from.Trial, InTransit: from.InTransit, Shifted: from.Shifted,
-			Limits: window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}}),
+			Outbox: from.Message.origin, Limits: window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}}),
 		broken: make(chan struct{}, 1),
 		back:   make(chan struct{}, 1),
 	}

@@ -74,6 +74,7 @@ type Client struct {
 
 	chain      atomic.Pointer[Chain]  // the one that runs; nil: none does
 	reconnects atomic.Uint64          // since Connect
+	counted    atomic.Uint64          // see Counted
 	closed     atomic.Pointer[error]  // why the library has given up the connection: see ErrClosed; nil: it hasn't
 	reported   atomic.Pointer[error]  // the last error that belongs to no call; nil: none since it connected
 	denied     atomic.Pointer[string] // the last permission that NATS denied; nil: none since publishing last worked

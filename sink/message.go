@@ -15,6 +15,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
 )
 
@@ -33,6 +34,8 @@ type MessageConfig struct {
 	Source      string        // the ce-source; {schema} and {table} are those of the event's table, if the relay has several
 	Timeline    int32         // of the Postgres cluster, for Outbox-Position
 	Columns     event.Columns // names and types of the table's columns
+
+	origin string // the value of originHeader, which NewChain sets; empty: there is no such header
 }
 
 // Limits of a message. Sources: nats-server, server/const.go
@@ -141,6 +144,7 @@ func (b *builder) build(e *event.Event, limit int) error {
 		return err
 	}
 	b.position()
+	b.origin()
 	if b.config.CloudEvents {
 		b.cloudEvent()
 	}
@@ -319,6 +323,15 @@ func (b *builder) position() {
 	}
 }
 
+// origin adds the header that names the outbox.
+func (b *builder) origin() {
+	if b.config.origin != "" {
+		b.name(originHeader)
+		b.headers = append(b.headers, b.config.origin...)
+		b.end()
+	}
+}
+
 // appendLSN appends what LSN.String prints, without its allocations.
 func appendLSN(dst []byte, lsn pglogrepl.LSN) []byte {
 	dst = appendUpperHex(dst, uint32(lsn>>32))
@@ -356,21 +369,6 @@ func (b *builder) cloudEvent() {
 	b.time()
 }
 
-var zone = []byte("+00")
-
-// fraction reports whether nothing but a fraction of a second is left of a time.
-func fraction(rest []byte) bool {
-	if len(rest) == 0 {
-		return true
-	}
-	for _, c := range rest[1:] {
-		if c < '0' || c > '9' {
-			return false
-		}
-	}
-	return rest[0] == '.'
-}
-
 // percent appends a value as CloudEvents wants it in a header.
 func percent(dst, value []byte) []byte {
 	done := 0 // bytes of value that are appended; most values are appended at once
@@ -383,20 +381,12 @@ func percent(dst, value []byte) []byte {
 	return append(dst, value[done:]...)
 }
 
-// time adds ce-time: Postgres's "2026-11-23 13:15:00.123456+00" as RFC 3339. A
-// timestamp without time zone is UTC. What RFC 3339 can't say (infinity, other
-// than four digits of year) is left out.
+// time adds ce-time, unless the event has no time that RFC 3339 can express.
 func (b *builder) time() {
-	value := bytes.TrimSuffix(b.event.CreatedAt, zone)
-	if len(value) < 19 || value[4] != '-' || value[10] != ' ' || !fraction(value[19:]) {
-		return
+	var room [len(time.RFC3339Nano)]byte
+	if value := pgtime.AppendRFC3339(room[:0], b.event.CreatedAt); len(value) > 0 {
+		b.plain("ce-time", value)
 	}
-	b.name("ce-time")
-	b.headers = append(b.headers, value[:10]...)
-	b.headers = append(b.headers, 'T')
-	b.headers = append(b.headers, value[11:]...)
-	b.headers = append(b.headers, 'Z')
-	b.end()
 }
 
 // rowHeaders adds the members of the row's headers object as headers. Their order is random, as that of a

@@ -33,9 +33,14 @@ func (c *Client) Own(ctx context.Context, owner StreamConfig) error {
 	}
 	err = c.call(ctx, "STREAM.UPDATE."+owner.Name, string(config), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		shell := edited(owner.Name, fmt.Sprintf(`.metadata["%s"] = "%s" | .metadata["%s"] = "%s"`, metaSystem, owner.SystemID, metaSlot, owner.Slot))
+		shell := owner.OwnCommand()
 		return &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
 			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
 	}
 	return fault.Wrap(err, "update stream %s", owner.Name)
+}
+
+// OwnCommand returns the command that does the same as Client.Own.
+func (c StreamConfig) OwnCommand() string {
+	return edited(c.Name, fmt.Sprintf(`.metadata["%s"] = "%s" | .metadata["%s"] = "%s"`, metaSystem, c.SystemID, metaSlot, c.Slot))
 }

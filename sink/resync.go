@@ -242,6 +242,7 @@ func (ch *Chain) match(ctx context.Context, stream Stream, accounted uint64, loo
 			return false, &outcomeError{err}
 		}
 	}
+	ch.client.reportGone(stream.Name, v.Found)
 	ch.do(func(w *window.Window) {
 		if o := w.Accept(v, stream.Last, looked); o != nil {
 			ch.client.reportOvertaken(stream.Name, string(o.First.ID), string(o.Last.ID))

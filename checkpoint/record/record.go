@@ -35,7 +35,7 @@ type Checkpoint struct {
 	Sequence      uint64         // the stream's sequence at exactly Position
 	MessageID     string         // of the message at Sequence; empty: it isn't known, or isn't ours
 	Bound         int            // how many events may be stored and not recorded; 0: the relay stopped cleanly
-	Foreign       bool           // a message of another publisher was ever seen in the stream
+	Foreign       bool           // a message of another publisher was seen in the stream, and has not lapsed
 	Others        string         // a subject of their own on which others have published to it lately; empty: they haven't
 	Publication   string         // fingerprint of the publication; empty: the next start accepts it as it is
 	Backfilled    int64          // rows that the present or last backfill has published or parked

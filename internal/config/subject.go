@@ -109,13 +109,14 @@ func (s subject) join(column func(sink.Token) string) string {
 
 // ownStream returns variables that give a relay a stream and subjects that no other has. They have the name of
 // the database or, if the relay uses that already, of the slot as well.
-func ownStream(now sink.StreamConfig, template subject, database string) string {
+func ownStream(now sink.StreamConfig, template subject, database string) (stream, variables string) {
 	name := identifier(database)
 	if name == "" || strings.EqualFold(name, now.Name) || name == template[0].Literal {
 		name = identifier(database + "_" + now.Slot)
 	}
 	own := append(subject{{Literal: name}}, template[1:]...)
-	return fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", strings.ToUpper(name), quote.Shell(own.String()))
+	stream = strings.ToUpper(name)
+	return stream, fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", stream, quote.Shell(own.String()))
 }
 
 // identifier replaces each character that can't be in a literal token.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 )
@@ -13,11 +14,16 @@ import (
 // Message is what the stream has at a sequence.
 type Message struct {
 	Sequence uint64
-	ID       string // its Nats-Msg-Id; empty: it has none, or is gone
-	Gone     bool   // it was there, and was consumed, expired or purged
-	Other    string // its subject, if the relay never publishes on that: the message is foreign whatever it says; otherwise empty
-	Before   int    // how many other messages of that kind stand right before it, and are not listed
-	Payload  Digest
+	ID       string    // its Nats-Msg-Id; empty: it has none, or is gone
+	Gone     bool      // it was there, and was consumed, expired or purged
+	Other    string    // its subject, if the relay never publishes on that: the message is foreign whatever it says; otherwise empty
+	Before   int       // how many other messages of that kind stand right before it, and are not listed
+	Deleted  bool      // it is gone, and no limit or consumer explains that: somebody has deleted it
+	StoredAt time.Time // by the server's clock, and never evidence of an event
+	// Payload, Origin and Created are as in Evidence.
+	Payload Digest
+	Origin  string
+	Created string
 	// Timeline and Commit are those of its Outbox-Position; zero: it has none, or its event came from the table.
 	Timeline int32
 	Commit   pglogrepl.LSN
@@ -59,6 +65,8 @@ type Found struct {
 	Stored    map[int]uint64 // the sequences of stored candidates, by index
 	Unmatched []Message      // messages that belong to no candidate
 	Namesakes []string       // the ids of those among them that a different candidate has, too
+	Counted   []string       // the ids of stored candidates that no message proves: each stands for a sequence that is gone
+	Deleted   int            // how many of the lost sequences were deleted, and may have been candidates that are sent again
 	Lost      int            // how many sequences are gone and belonged to no candidate
 	Others    Others         // messages that are foreign for certain
 }
@@ -119,7 +127,7 @@ func (e *AmbiguousError) Error() string {
 }
 
 // Match compares the messages behind the last known sequence with the events behind the last known event,
-// both in order. foreign says that messages of other publishers were ever seen in the stream. The error is
+// both in order. foreign says that messages of other publishers were seen lately in the stream. The error is
 // an *AmbiguousError.
 //
 // A message with an event's id and evidence proves that this event is stored, and so is every event before it,
@@ -144,7 +152,7 @@ func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
 		}
 		i := f.findCandidate(m, events, places[m.ID])
 		if i < 0 && len(places[m.ID]) > 0 {
-			f.Namesakes = append(f.Namesakes, m.ID)
+			f.Namesakes, m.Undone = append(f.Namesakes, m.ID), true
 		}
 		if i < 0 || m.ID == "" || m.Undone {
 			f.Unmatched = append(f.Unmatched, m)
@@ -207,13 +215,15 @@ func (f *Found) before(events []Candidate, i int, gone []Message, foreign bool) 
 	default:
 		for n, k := range maybe {
 			f.Stored[k] = gone[n].Sequence
+			f.Counted = append(f.Counted, events[k].ID)
 		}
 	}
 	return nil
 }
 
 // trailing decides about the gone sequences behind the last match. No later message proves anything there,
-// so they count as events only if nothing else can have been stored.
+// so they count as events only if nothing else can have been stored. A deleted message never counts: it may have
+// been a test by hand, so the events are sent.
 func (f *Found) trailing(events []Candidate, gone []Message, foreign bool) error {
 	if len(gone) == 0 {
 		return nil
@@ -229,6 +239,9 @@ func (f *Found) trailing(events []Candidate, gone []Message, foreign bool) error
 	case maybe == 0:
 		f.Lost += len(gone)
 		return nil
+	case gone[0].Deleted: // then all are, since limits remove the oldest messages first
+		f.Lost, f.Deleted = f.Lost+len(gone), len(gone)
+		return nil
 	case foreign:
 		return ambiguous(gone, "messages of other publishers were seen in the stream")
 	case slices.ContainsFunc(events[f.Proved:f.Proved+maybe], Candidate.inDoubt):
@@ -240,6 +253,7 @@ func (f *Found) trailing(events []Candidate, gone []Message, foreign bool) error
 	}
 	for _, m := range gone {
 		f.Stored[f.Proved] = m.Sequence
+		f.Counted = append(f.Counted, events[f.Proved].ID)
 		f.Proved++
 	}
 	return nil

@@ -126,6 +126,7 @@ func (w *Window) Match(s Stream, tail []Message) (Verdict, error) {
 	}
 	v.Foreign = v.Found.Lost > 0 || err != nil
 	w.origin.Foreign = w.origin.Foreign || v.Foreign
+	w.runBegin = max(w.runBegin, s.Last)
 	return v, inStream(w.origin.Stream.Name, err)
 }
 
@@ -188,7 +189,7 @@ func (w *Window) candidates(tail []Message) []Candidate {
 			Maybe: en.copies > 0 || en.stored || w.sentEarlier(en.index, en.event.Position.Commit),
 		})
 		if last := &events[len(events)-1]; inTail[last.ID] {
-			last.Evidence = EvidenceOf(&en.event)
+			last.Evidence = EvidenceOf(&en.event, w.origin.Outbox)
 		}
 	}
 	return events

@@ -73,6 +73,9 @@ const (
 	// othersWait is how long after the last message of others, on a subject of their own, events are still
 	// sent one at a time.
 	othersWait = time.Minute
+	// trustRun is how many events the stream must acknowledge in a row, with no other message between them,
+	// before a foreign message lapses: gone messages then count as events again.
+	trustRun = 32
 )
 
 // Stream is what a window has to know of its stream, as the leader reported it.
@@ -106,7 +109,8 @@ type Limits struct{ Messages, Bytes int }
 // Origin is where a window begins.
 type Origin struct {
 	Stream    Stream // the first event follows its last message
-	Foreign   bool   // a message of others was ever seen in it
+	Outbox    string // the origin that the events' messages carry: see Evidence
+	Foreign   bool   // a message of others was seen in it, and has not lapsed: see trustRun
 	Others    string // subject on which others published lately; empty: they didn't
 	Trial     Trial  // of the session before
 	InTransit InTransit
@@ -125,6 +129,7 @@ type Window struct {
 	why    *Breakage // what has broken the window; nil: it isn't broken
 
 	accounted uint64 // every message of the stream up to this sequence is known
+	runBegin  uint64 // every known message after this sequence was acknowledged to this window
 	next      uint64 // the sequence for which the last event was sent
 	round     uint64 // counts how often the window was sent again; each answer says to which sending it belongs
 	shared    shared // the present run of copies whose answers don't name their event
@@ -156,7 +161,7 @@ const (
 
 // New returns an empty window that sends nothing yet: see Start.
 func New(from Origin) *Window {
-	return &Window{origin: from, accounted: from.Stream.Last, next: from.Stream.Last, early: from.InTransit.Events > 0, trial: from.Trial}
+	return &Window{origin: from, accounted: from.Stream.Last, next: from.Stream.Last, runBegin: from.Stream.Last, early: from.InTransit.Events > 0, trial: from.Trial}
 }
 
 // Start allows events to be sent, because answers can be heard from now on. If the events are shifted, the
@@ -312,6 +317,8 @@ type Stored struct {
 	Event    *event.Event
 	Sent     time.Time // when the copy that was answered was sent; zero: the event was found in the stream
 	Answered time.Time // when the stream last answered
+	// EndsForeign says that foreign messages lapse with this event. The checkpoint may forget them once it has reached it.
+	EndsForeign bool
 }
 
 // Stored takes the events at the head that are stored out of the window, in order. What it
@@ -323,7 +330,9 @@ func (w *Window) Stored(yield func(Stored) bool) {
 			return
 		}
 		w.accounted = max(w.accounted, en.sequence)
-		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard})
+		endsForeign := w.origin.Foreign && en.sequence >= w.runBegin+trustRun
+		w.origin.Foreign = w.origin.Foreign && !endsForeign
+		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard, endsForeign})
 		w.drop()
 		if !more {
 			return

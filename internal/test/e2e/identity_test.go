@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/sink"
 )
 
 // With these settings, JetStream always or never refuses an id that it has seen.
@@ -59,55 +60,102 @@ func (b *bundle) requireContents(want ...string) {
 	}
 }
 
+// origin returns the name that the relay's messages carry.
+func (b *bundle) origin() string {
+	return sink.StreamConfig{SystemID: b.text(`select system_identifier::text from pg_control_system()`), Slot: b.slot()}.Origin()
+}
+
+// takeSnapshot copies the cluster's files. The copy isn't started.
+func (b *bundle) takeSnapshot(signal string) *pgserver.Cluster {
+	b.Helper()
+	b.must(b.cluster.Stop(b.Context(), pgserver.Fast))
+	snapshot := testenv.CopyPostgres(b, b.cluster, signal, nil)
+	b.must(b.cluster.Restart(b.Context()))
+	b.sql = b.connect()
+	return snapshot
+}
+
+// startCopy starts a copy of the cluster, and returns a bundle with its outbox and the same stream.
+func (b *bundle) startCopy(snapshot *pgserver.Cluster) *bundle {
+	b.Helper()
+	b.must(snapshot.Restart(b.Context()))
+	twin := *b
+	twin.cluster, twin.url = snapshot, snapshot.URL(b.database())
+	twin.env, twin.sql = b.with("POSTGRES_URL="+twin.url), twin.connect()
+	return &twin
+}
+
 // A restored disk snapshot stays on its timeline, and its sequence gives ids that the stream already has.
 func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
-		setting    string
+		settings   []string
+		payload    string // of the event that gets the id of "old"
 		slotIsLost bool
 	}{
-		"kept slot":         {noDeduplication, false},
-		"lost slot":         {noDeduplication, true},
-		"within the window": {longWindow, false},
+		"only the position differs": {[]string{noDeduplication, "HEADERS=minimal"}, "old", false},
+		"only the payload differs":  {[]string{noDeduplication, "HEADERS=minimal"}, "new", true},
+		"only the time differs":     {[]string{noDeduplication}, "old", true},
+		"within the window":         {[]string{longWindow, "HEADERS=minimal"}, "old", false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setupSerial(t, testenv.OwnPostgres(t, nil))
-			r := b.streaming(c.setting)
+			r := b.streaming(c.settings...)
 			b.insertAndWait("kept")
 			requireLeaves(t, r)
-			b.must(b.cluster.Stop(t.Context(), pgserver.Fast))
-			snapshot := testenv.CopyPostgres(t, b.cluster, "", nil)
-			b.must(b.cluster.Restart(t.Context()))
-			b.sql = b.connect()
-			r = b.streaming(c.setting)
+			snapshot := b.takeSnapshot("")
+			r = b.streaming(c.settings...)
 			b.insertAndWait("old")
 			requireLeaves(t, r)
 
-			b.must(snapshot.Restart(t.Context()))
-			b.url = snapshot.URL(b.database())
-			b.sql, b.env["OUTBOX_POSTGRES_URL"] = b.connect(), b.url
+			b = b.startCopy(snapshot)
 			if c.slotIsLost {
 				b.dropSlot()
 			}
-			b.exec(`insert into events (payload) values ('new'), ('last')`)
-			r = b.start(c.setting)
+			b.exec(`select pg_switch_wal()`)
+			b.exec(`insert into events (payload) values ($1), ('last')`, c.payload)
+			r = b.start(c.settings...)
 			b.awaitNonePending()
-			if c.setting == longWindow {
+			if c.settings[0] == longWindow {
 				b.requireContents("1=kept", "2=old", "3=last")
 				r.WaitLog("`outbox-relay retry` works from")
 				requireLeaves(t, r)
+				b.exec(`update outbox_relay_checkpoints set stream_sequence = 1, message_id = null`) // as if "last" had not followed
 				requireLeaves(t, b.streaming())
 				if status := b.text(`select status from events where id = 2`); status != "failed" {
 					t.Errorf("the refused event is %s", status)
 				}
 				return
 			}
-			b.requireContents("1=kept", "2=old", "2=new", "3=last")
+			b.requireContents("1=kept", "2=old", "2="+c.payload, "3=last")
 			r.WaitLog("messages have the ids of different events")
 		})
+	}
+}
+
+// The events that a restore has lost were consumed. Their sequences are not those of the events that came after it.
+func TestSnapshotRestoreOnAWorkQueue(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupSerial(t, testenv.OwnPostgres(t, nil))
+	b.workQueue()
+	b.streaming(noDeduplication).Kill()
+	snapshot := b.takeSnapshot("")
+	r := b.streaming(noDeduplication)
+	b.insertAndWait("old")
+	requireLeaves(t, r)
+	b.consume(1)
+
+	b = b.startCopy(snapshot)
+	b.exec(`insert into events (payload) values ('new'), ('last')`)
+	b.start(noDeduplication)
+	b.awaitNonePending()
+	if last := b.last(); last != 3 {
+		t.Errorf("the stream ends at %d, want 3", last)
 	}
 }
 

@@ -78,7 +78,7 @@ func (c *chain) publish(t *task, index uint64, e *event.Event) (condemned string
 func (c *chain) send(e *event.Event, to window.Copy) {
 	r := c.session.relay
 	r.tell("sends %s to %d", e.MessageID(), to.Sequence)
-	r.link.out = append(r.link.out, packet{id: e.MessageID(), after: to.Sequence - 1, size: len(e.Payload), evidence: window.EvidenceOf(e), from: c, reply: to.Reply, sent: r.w.now})
+	r.link.out = append(r.link.out, packet{id: e.MessageID(), after: to.Sequence - 1, size: len(e.Payload), evidence: window.EvidenceOf(e, ""), from: c, reply: to.Reply, sent: r.w.now})
 }
 
 // answer takes the stream's answer to a publish.

@@ -302,7 +302,7 @@ func (s *session) candidates(tail []window.Message) (events window.Events) {
 		}
 		id := p.rows[c.row].id
 		events.IDs = append(events.IDs, id)
-		events.Evidence = append(events.Evidence, window.Evidence{Payload: window.DigestOf(make([]byte, p.rows[c.row].size))})
+		events.Evidence = append(events.Evidence, window.EvidenceOf(s.event(&p.rows[c.row], c.at, ""), ""))
 		if left := s.from.plan.Left; left == 0 || c.at.Commit < left {
 			events.Old = len(events.IDs)
 		}

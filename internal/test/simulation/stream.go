@@ -42,11 +42,11 @@ func (s *stream) reported(now time.Time) uint64 {
 func (s *stream) read(sequence uint64, seen []window.Message) window.Message {
 	if sequence <= s.last() {
 		if m := s.messages[sequence-1]; !m.gone {
-			return window.Message{Sequence: sequence, ID: m.id, Other: m.other, Payload: m.evidence.Payload}
+			return window.Message{Sequence: sequence, ID: m.id, Other: m.other, Payload: m.evidence.Payload, Commit: m.evidence.Commit}
 		}
 	}
 	if was := window.At(seen, sequence); was != nil {
-		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other, Payload: was.Payload}
+		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other, Payload: was.Payload, Commit: was.Commit}
 	}
 	return window.Message{Sequence: sequence, Gone: true}
 }

@@ -145,7 +145,7 @@ func (n *natsClient) request(subject string, body []byte) any {
 		if n.created.IsZero() {
 			return apiError{jetstream.APIError{Code: 404, ErrorCode: 10059, Description: "stream not found"}}
 		}
-		return jetstream.StreamInfo{Config: n.config, Created: n.created, State: jetstream.StreamState{FirstSeq: 1, LastSeq: stream.last()},
+		return jetstream.StreamInfo{Config: n.config, Created: n.created, State: jetstream.StreamState{FirstSeq: stream.first(), LastSeq: stream.last()},
 			Cluster: &jetstream.ClusterInfo{Leader: "nats"}}
 	case strings.HasPrefix(subject, "STREAM.MSG.GET."):
 		var question struct{ Seq uint64 }

@@ -35,6 +35,7 @@ var statements = append(tableStatements, []model{
 	})},
 	{"set unrecorded_bound = 0 ", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Bound = 0 })},
 	{"set foreign_seen = true ", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Foreign = true })},
+	{"set foreign_seen = false ", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Foreign = false })},
 	{"set others_subject = nullif(", change(func(s *statementCall, cp *record.Checkpoint) { cp.Others = s.param("nullif(").(string) })},
 	{"set commit_lsn = $1::pg_lsn, ordinal = $2", (*statementCall).advance},
 	{"select pg_catalog.pg_current_snapshot()::text", (*statementCall).readSnapshot},

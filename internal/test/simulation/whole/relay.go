@@ -4,6 +4,7 @@
 //
 //	world.go         what both servers have, and what must hold
 //	relay.go         a relay as a process, and what strikes it
+//	restore.go       snapshots of the database
 //	network.go       connections in memory
 //	natsserver.go    NATS, as far as the relay uses it
 //	pgserver.go      the protocol of Postgres; catalog.go asks a real one for what a history doesn't change
@@ -52,6 +53,7 @@ type servers struct {
 	mu      sync.Mutex // guards the fields below, and w
 	moved   sync.Cond  // WAL has grown, or the slot's reader has changed
 	w       *world
+	down    bool                   // Postgres takes no connections
 	version int                    // of the checkpoint's row
 	tables  fromTable              // the relay's own, besides the checkpoint
 	conns   []*conn                // the clients' ends of all connections
@@ -146,7 +148,7 @@ func (p *process) dial(postgres bool, serve func(*conn)) func(context.Context, s
 	return func(context.Context, string, string) (net.Conn, error) {
 		p.lock()
 		defer p.mu.Unlock()
-		if p.dead {
+		if p.dead || postgres && p.down {
 			return nil, syscall.ECONNREFUSED
 		}
 		client, server := newConn()
@@ -233,6 +235,7 @@ const (
 type history struct {
 	*servers
 	processes []*process
+	snapshot  *snapshot      // the next restore goes back to it; nil: there is none
 	running   sync.WaitGroup // relays, also those that are dead for the rest of the world
 }
 
@@ -306,6 +309,8 @@ func (h *history) strike() {
 	switch {
 	case h.w.mix.Others > 0 && h.w.one(2):
 		h.w.other()
+	case h.w.mix.Restores && h.w.one(2):
+		h.snapshotOrRestore()
 	case kind == 0:
 		h.w.tell("relay %d is killed", p.name)
 		p.dead = true

@@ -156,7 +156,7 @@ func (p *pgClient) relation(number int) []byte {
 // columns returns what the row has in its columns.
 func (r row) columns() map[string]string {
 	_, id := r.own()
-	return map[string]string{"id": id, "version": "1", "aggregate_type": "order", "event_type": "created", "payload": "{}", "status": r.status,
+	return map[string]string{"id": id, "version": "1", "aggregate_type": "order", "event_type": "created", "payload": r.payload, "status": r.status,
 		"created_at": "2026-01-01 00:00:00+00"}
 }
 

@@ -27,6 +27,8 @@ var mixes = []Mix{
 	{Name: "a large event", Events: 40, Faults: 6, Relays: 2, Large: true},
 	{Name: "others apart", Events: 40, Faults: 14, Relays: 2, Others: 10, Apart: true},
 	{Name: "others on the relay's subjects", Events: 40, Faults: 8, Others: 3},
+	{Name: "a second outbox", Events: 40, Faults: 8, Others: 3, Rival: true},
+	{Name: "restored snapshots", Events: 40, Faults: 10, Restores: true},
 }
 
 func TestMain(m *testing.M) { testenv.Main(m) }

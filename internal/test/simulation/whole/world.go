@@ -25,6 +25,8 @@ type Mix struct {
 	Large     bool // the stream refuses one event for its size
 	Others    int  // messages of other publishers
 	Apart     bool // they have subjects of their own
+	Rival     bool // they come from a second outbox, with the ids and payloads of this one
+	Restores  bool // the database goes back to a snapshot, on the same timeline, and gives ids and LSNs again
 	Several   bool // the outbox has two tables
 	Emitted   bool // some events have no row
 }
@@ -52,6 +54,7 @@ type world struct {
 	postgres postgres
 	stream   stream
 
+	committed int    // events, with those that a restore has lost
 	faults    int    // that struck
 	overtaken bool   // events have overtaken each other, and that was reported
 	fault     string // what is wrong; empty: nothing so far
@@ -79,11 +82,12 @@ type postgres struct {
 }
 
 type row struct {
-	id     string // as the relay knows it
-	at     event.Position
-	end    pglogrepl.LSN // of its commit
-	status string        // emitted: there is no row
-	healed bool          // it is published from the table, and so not in the order of commits
+	id      string // as the relay knows it
+	payload string // no other event has it
+	at      event.Position
+	end     pglogrepl.LSN // of its commit
+	status  string        // emitted: there is no row
+	healed  bool          // it is published from the table, and so not in the order of commits
 }
 
 type slot struct {
@@ -125,6 +129,8 @@ func (w *world) commit(events int) {
 	commit := p.wal + 8
 	for i := range events {
 		r := row{id: fmt.Sprint("e", len(p.rows)), at: event.Position{Commit: commit, Ordinal: uint64(i + 1)}, end: commit + 8, status: "pending"}
+		w.committed++
+		r.payload = fmt.Sprint(w.committed)
 		if plain := w.mix.Large && r.id == large; !plain {
 			if w.mix.Several && w.one(2) {
 				r.id = tables[1].ids + r.id
@@ -140,8 +146,12 @@ func (w *world) commit(events int) {
 
 // waits reports whether the event has no outcome yet.
 func (w *world) waits(e row) bool {
-	stored := func(m message) bool { return m.id == e.id }
-	return e.status == "pending" || e.status == emitted && !slices.ContainsFunc(w.stream.messages, stored)
+	return e.status == "pending" || e.status == emitted && !slices.ContainsFunc(w.stream.messages, e.isCarriedBy)
+}
+
+// isCarriedBy reports whether the message is the event's, by its content.
+func (r row) isCarriedBy(m message) bool {
+	return !m.foreign && m.id == r.id && string(m.payload) == r.payload
 }
 
 // outcome writes the status of a row.
@@ -155,14 +165,23 @@ func (p *postgres) outcome(id, status string) {
 type stream struct{ messages []message }
 
 type message struct {
-	id    string
-	other string // a subject that no relay uses; empty: it has one of the events'
-	gone  bool
+	id      string
+	other   string // a subject that no relay uses; empty: it has one of the events'
+	gone    bool
+	foreign bool // another client has published it
 
-	headers, payload []byte // as a relay sent them; nil for the messages of others
+	headers, payload []byte // as a relay sent them; nil for the messages of clients that are no relay
 }
 
 func (s *stream) last() uint64 { return uint64(len(s.messages)) }
+
+// first returns the sequence of the oldest message that is not gone.
+func (s *stream) first() uint64 {
+	if i := slices.IndexFunc(s.messages, func(m message) bool { return !m.gone }); i >= 0 {
+		return uint64(i + 1)
+	}
+	return s.last() + 1
+}
 
 // publish stores a message, or refuses it, as nats-server does. Which check comes first depends on the release, and on
 // the replicas.
@@ -201,7 +220,15 @@ func (w *world) consume() {
 // other lets another client publish to the stream.
 func (w *world) other() {
 	w.mix.Others--
-	m := message{id: fmt.Sprint("x", w.mix.Others)}
+	m := message{id: fmt.Sprint("x", w.mix.Others), foreign: true}
+	if w.mix.Rival {
+		twin := row{id: fmt.Sprint("e", len(w.postgres.rows)), payload: fmt.Sprint(w.committed + 1)} // of the next event
+		if i := slices.IndexFunc(w.postgres.rows, w.waits); i >= 0 {
+			twin = w.postgres.rows[i]
+		}
+		m.id, m.payload = twin.id, []byte(twin.payload)
+		m.headers = fmt.Appendf(nil, "NATS/1.0\r\nNats-Msg-Id: %s\r\nOutbox-Position: 1/%s\r\nOutbox-Origin-Id: rival\r\n\r\n", twin.id, twin.at)
+	}
 	if w.mix.Apart {
 		m.other = "audit.login"
 	}
@@ -228,13 +255,14 @@ func (w *world) check() {
 
 // verdict compares the stream with the events: each must be there once, in order.
 func (w *world) verdict() string {
-	places := map[string][]int{}
-	for i, m := range w.stream.messages {
-		places[m.id] = append(places[m.id], i+1)
-	}
 	before := 0
 	for _, e := range w.postgres.rows {
-		at := places[e.id]
+		var at []int
+		for i, m := range w.stream.messages {
+			if e.isCarriedBy(m) {
+				at = append(at, i+1)
+			}
+		}
 		switch refused := w.mix.Large && e.id == large; {
 		case refused && len(at) == 0 && e.status == "failed":
 			continue

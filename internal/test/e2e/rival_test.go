@@ -1,0 +1,117 @@
+package e2e
+
+import (
+	"regexp"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/testenv"
+)
+
+// createUnownedStream creates the stream as a tool does that knows nothing of the relay's metadata.
+func (b *bundle) createUnownedStream() {
+	b.Helper()
+	_, err := b.js.CreateStream(b.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}})
+	b.must(err)
+}
+
+// Two services write the same ids and payloads. The one that publishes first keeps the stream.
+func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	first, idle, late := setupSerial(t, testenv.Postgres(t)), setupSerial(t, testenv.Postgres(t)), setupSerial(t, testenv.Postgres(t))
+	first.createUnownedStream()
+	idle.env["OUTBOX_NATS_URL"], late.env["OUTBOX_NATS_URL"] = first.nats.URL(), first.nats.URL()
+	requireWords(t, first.output("doctor", "--json"), "a second outbox could publish there")
+	first.streaming("HEADERS=minimal")
+	refused := idle.streaming("HEADERS=minimal")
+	first.insertAndWait("same", "same")
+	requireWords(t, first.output("doctor", "--json"), "its last event is this relay's")
+
+	requireEnd(t, late.start(), 1, "another outbox publishes to stream EVENTS", "start again after")
+	if code := testenv.StartRelay(t, late.env, "doctor").Wait(time.Minute); code != 1 {
+		t.Errorf("doctor exits with %d before a first run that would stop", code)
+	}
+	if n := late.count(`select count(*) from outbox_relay_checkpoints`); n != 0 {
+		t.Error("the refused first run left a checkpoint")
+	}
+
+	idle.exec(`insert into events (payload) values ('same'), ('same')`)
+	requireEnd(t, refused, 1, "another outbox publishes to stream EVENTS")
+	requireEnd(t, idle.start(), 1, "another outbox publishes to stream EVENTS")
+	if n := idle.count(`select count(*) from events where status = 'pending'`); n != 2 {
+		t.Fatalf("%d of the second outbox's 2 rows are pending", n)
+	}
+	first.insertAndWait("more")
+	first.requireContents("1=same", "2=same", "3=more")
+
+	remedy := regexp.MustCompile(`set OUTBOX_STREAM=(\S+) and OUTBOX_SUBJECT='(\S+)', and (UPDATE [^;]*)`).FindStringSubmatch(refused.Logs())
+	if remedy == nil {
+		t.Fatal("the log has no remedy")
+	}
+	idle.exec(remedy[3])
+	r := idle.streaming("STREAM="+remedy[1], "SUBJECT="+remedy[2])
+	idle.awaitNonePending()
+	requireLeaves(t, r)
+	own, err := first.js.Stream(t.Context(), remedy[1])
+	first.must(err)
+	if n := own.CachedInfo().State.Msgs; n != 2 {
+		t.Errorf("the second outbox's own stream has %d messages, want 2", n)
+	}
+}
+
+// A backfilled message has no position, so only its origin shows that it is another outbox's.
+func TestNoMessageStopsAnEstablishedRelay(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupSerial(t, testenv.Postgres(t))
+	b.createUnownedStream()
+	r := b.streaming(noDeduplication)
+	b.insertAndWait("first")
+	requireLeaves(t, r)
+	b.publish(nats.Header{"Outbox-Id": {"2"}, "Outbox-Position": {"1/0/0/1"}, "Outbox-Origin-Id": {"0badcafe"}})
+	b.exec(`insert into events (payload) values ('"foreign"')`)
+	b.streaming(noDeduplication)
+	b.awaitNonePending()
+	b.requireContents("1=first", `2="foreign"`, `2="foreign"`)
+}
+
+func TestCloneStopsBesideItsOriginal(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupSerial(t, testenv.OwnPostgres(t, nil))
+	b.streaming()
+	b.insertAndWait("production")
+	promoted, snapshot := b.startCopy(b.takeSnapshot("standby.signal")), b.startCopy(b.takeSnapshot(""))
+	promoted.exec(`select pg_promote()`)
+	promoted.dropSlot()
+	b.insertAndWait("production")
+
+	clones := map[*bundle]*testenv.Relay{}
+	for _, clone := range []*bundle{promoted, snapshot} {
+		clone.exec(`insert into events (payload) values ('staging')`)
+		clones[clone] = clone.start()
+	}
+	pace := time.NewTicker(time.Second / 2)
+	defer pace.Stop()
+	for clone, r := range clones {
+		testenv.Eventually(t, "the clone's relay to stop", func() bool {
+			<-pace.C
+			if status := clone.text(`select status from events where payload = 'staging'`); status != "pending" {
+				t.Fatalf("the clone's event is %s", status)
+			}
+			b.insertAndWait("production")
+			return !r.Running()
+		})
+		requireEnd(t, r, 1, "another copy of this database still publishes")
+	}
+	if rows, messages := b.count(`select count(*) from events`), len(b.messages()); rows != messages {
+		t.Errorf("production has %d rows and %d messages", rows, messages)
+	}
+}

@@ -1,0 +1,223 @@
+package sink
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/textproto"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
+
+	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/sink/window"
+)
+
+const (
+	tailReaders = 32      // messages that tail asks for at the same time, at most
+	tailBytes   = 4 << 20 // that their answers may have together, since a server cuts a connection that is slow to take them
+	tailBlock   = 8 << 10 // messages that it holds before it drops those of others
+)
+
+// tail reads the ids of the messages behind the sequence after, up to the stream's last one. It asks the
+// leader, since a direct get may be answered by a replica that is behind.
+//
+// If a purge has removed many messages at the beginning, it lists only the last limit+1 of them: that is
+// already more than limit events can account for.
+//
+// A message that has gone since the tail was last read is listed as it was. So a session that ends with
+// ErrUnmatched leaves what it has seen to the next one, even if a consumer is quick.
+//
+// If the stream has forgotten its end since s was read, the error is window.ErrForgotten: no event was stored and
+// consumed there.
+func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([]window.Message, error) {
+	if first := min(s.First, s.Last+1); first > after+1+uint64(limit+1) {
+		after = first - 1 - uint64(limit+1)
+	}
+	var tail []window.Message
+	gone := false // any of its messages
+	for ; after < s.Last; after = min(after+tailBlock, s.Last) {
+		block, err := c.block(ctx, s, after, min(after+tailBlock, s.Last))
+		if err != nil {
+			return nil, err
+		}
+		for _, m := range block {
+			tail, gone = window.Append(tail, c.seen.recall(s.Created, m)), gone || m.Gone
+		}
+	}
+	if gone {
+		if err := c.explainGone(ctx, s, tail); err != nil {
+			return nil, err
+		}
+	}
+	c.seen.remember(s.Created, tail)
+	return tail, nil
+}
+
+// explainGone checks that the stream still reaches as far as it did, and marks the gone messages that none of
+// its limits can have removed. It reads the stream's state again, since messages expire while the tail is read.
+func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Message) error {
+	info, err := c.info(ctx, was.Name)
+	if err != nil {
+		return err
+	}
+	if info.State.LastSeq < was.Last {
+		return fmt.Errorf("%w: stream %s ends at sequence %d, but had acknowledged %d", window.ErrForgotten, was.Name, info.State.LastSeq, was.Last)
+	}
+	if removesOldestOnly(info.Config) {
+		for i, m := range tail {
+			tail[i].Deleted = m.Deleted || m.Gone && m.Sequence > info.State.FirstSeq
+		}
+	}
+	return nil
+}
+
+// removesOldestOnly reports whether such a stream never removes a message while it keeps an older one.
+func removesOldestOnly(c jetstream.StreamConfig) bool {
+	return c.Retention == jetstream.LimitsPolicy && c.MaxMsgsPerSubject <= 0 && !c.AllowMsgTTL && !c.AllowRollup
+}
+
+// block reads the messages behind the sequence after, up to last.
+func (c *Client) block(ctx context.Context, s Stream, after, last uint64) ([]window.Message, error) {
+	block := make([]window.Message, last-after)
+	room := semaphore.NewWeighted(tailBytes)
+	g, ctx := errgroup.WithContext(ctx)
+	for i := range block {
+		sequence := after + 1 + uint64(i)
+		if sequence < s.First {
+			block[i] = window.Message{Sequence: sequence, Gone: true}
+			continue
+		}
+		size := min(max(c.seen.size.Load(), tailBytes/tailReaders), tailBytes)
+		if room.Acquire(ctx, size) != nil { // a read has failed
+			break
+		}
+		g.Go(func() (err error) {
+			defer room.Release(size)
+			block[i], err = c.message(ctx, s.Name, sequence)
+			if errors.Is(err, errGone) {
+				block[i], err = window.Message{Sequence: sequence, Gone: true}, nil
+			}
+			return err
+		})
+	}
+	return block, g.Wait()
+}
+
+// seen has the tail of the stream as it was last read. Safe for concurrent use.
+type seen struct {
+	size   atomic.Int64 // bytes of the latest answers to reads of messages, about; 0: there was none
+	mu     sync.Mutex   // guards the fields below
+	stream time.Time    // creation time of the stream that it is from
+	tail   []window.Message
+}
+
+// recall returns the message as it was when the tail was last read, if it has gone since.
+func (s *seen) recall(stream time.Time, m window.Message) window.Message {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	was := window.At(s.tail, m.Sequence)
+	if !m.Gone || !s.stream.Equal(stream) || was == nil {
+		return m
+	}
+	known := *was // or it is one of those before
+	known.Sequence, known.Before = m.Sequence, 0
+	return known
+}
+
+// remember keeps the tail for the next time.
+func (s *seen) remember(stream time.Time, tail []window.Message) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.stream, s.tail = stream, slices.Clone(tail)
+}
+
+// Gone reports whether the error says that there is no message at the sequence.
+func Gone(err error) bool { return errors.Is(err, errGone) }
+
+// MessageID reads the id of the message at a sequence from the stream's leader. It is empty if the message
+// has none. If the message is gone, Gone is true for the error.
+func (c *Client) MessageID(ctx context.Context, stream string, sequence uint64) (string, error) {
+	m, err := c.message(ctx, stream, sequence)
+	return m.ID, err
+}
+
+// message reads the message at a sequence from the stream's leader. If it is gone, the error is errGone.
+//
+// The relay's messages have Outbox-Position. So a message without it, on a subject that the relay doesn't
+// use, is another publisher's, even if its id is that of an event. One with it may be from before a change
+// of OUTBOX_SUBJECT.
+func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
+	ctx, cancel := c.patient(ctx, true)
+	defer cancel()
+	reply, err := c.nc.RequestWithContext(ctx, c.api+"STREAM.MSG.GET."+stream, fmt.Appendf(nil, `{"seq":%d}`, sequence))
+	if err != nil {
+		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
+	}
+	c.seen.size.Store(max(int64(len(reply.Data)), c.seen.size.Load()*7/8))
+	var answer struct {
+		Error   *jetstream.APIError `json:"error"`
+		Message struct {
+			Subject string    `json:"subject"`
+			Headers string    `json:"hdrs"` // base64
+			Data    []byte    `json:"data"`
+			Time    time.Time `json:"time"`
+		} `json:"message"`
+	}
+	if err := json.Unmarshal(reply.Data, &answer); err != nil {
+		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
+	}
+	switch {
+	case answer.Error != nil && answer.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
+		return m, errGone
+	case answer.Error != nil:
+		return m, judged(fmt.Errorf("read message %d of stream %s: %w", sequence, stream, answer.Error))
+	}
+	block, err := base64.StdEncoding.DecodeString(answer.Message.Headers)
+	if err != nil {
+		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
+	}
+	headers := parseHeaders(block)
+	m = window.Message{Sequence: sequence, ID: cmp.Or(headers.Get(natsID), headers.Get(outboxID)), Payload: window.DigestOf(answer.Message.Data)}
+	position := headers.Get("Outbox-Position")
+	if position == "" && !covered(answer.Message.Subject, []string{c.config.Stream.Subjects}) {
+		m.Other = answer.Message.Subject
+	}
+	m.Timeline, m.Commit = parsePosition(position)
+	m.StoredAt = answer.Message.Time
+	if m.Origin = headers.Get(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
+		m.Created = headers.Get("ce-time")
+	}
+	return m, nil
+}
+
+// parsePosition reads the timeline and the commit LSN from Outbox-Position (see builder.position); zero: there is none.
+func parsePosition(position string) (timeline int32, commit pglogrepl.LSN) {
+	first, rest, _ := strings.Cut(position, "/")
+	number, err := strconv.ParseInt(first, 10, 32)
+	commit, bad := lsn.Parse(rest[:max(strings.LastIndexByte(rest, '/'), 0)])
+	if err != nil || bad != nil {
+		return 0, 0
+	}
+	return int32(number), commit
+}
+
+// parseHeaders reads a block of headers, as the publisher sent it.
+func parseHeaders(block []byte) textproto.MIMEHeader {
+	_, lines, _ := bytes.Cut(block, []byte("\r\n")) // behind NATS/1.0
+	headers, _ := textproto.NewReader(bufio.NewReader(bytes.NewReader(lines))).ReadMIMEHeader()
+	return headers
+}
