@@ -15,6 +15,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -66,7 +67,7 @@ type Decoder struct {
 	first       uint32               // OID of the only or first table
 	resumed     event.Position       // see Resume
 	tables      map[uint32]*Table    // whose rows are events, by OID
-	prefixes    map[string]*Table    // the same, by the prefixes of logical messages: see event.RequestPrefix and event.EmittedPrefix
+	prefixes    map[string]route     // the same, by the prefixes of logical messages: see event.RequestPrefix and event.EmittedPrefix
 	columns     event.Columns        // which columns the events have, and the encoding of text
 	relations   map[uint32]*relation // by OID, of all tables in this session: an Insert without one is malformed
 	transaction transaction
@@ -83,11 +84,17 @@ type OtherTable struct {
 
 // Table is a table whose rows are events.
 type Table struct {
-	OID     uint32       // of the root if it is partitioned
-	Naming  event.Naming // how its ids are written outside of it
-	Proof   event.Proof  // checks that a request comes from somebody who may ask
-	emitted string       // prefix of the logical messages that are its events without a row
-	named   []byte       // its last id that got a prefix
+	OID          uint32       // of the root if it is partitioned
+	Naming       event.Naming // how its ids are written outside of it
+	Proof        event.Proof  // checks that a request comes from somebody who may ask
+	Predecessors []uint32     // OIDs of tables that it has replaced: their emitted events are its own
+	named        []byte       // its last id that got a prefix
+}
+
+// route says whose logical messages have a prefix.
+type route struct {
+	table   uint32
+	emitted string // the prefix, if the messages are events; empty: they are requests
 }
 
 // transaction is the one that is being read, or was read last.
@@ -95,6 +102,7 @@ type transaction struct {
 	open    bool                    // between Begin and Commit
 	all     bool                    // its numbers count the inserts into all tables: see event.AllTables
 	ordinal uint64                  // of its last event; the first one has 1, 0: there was none yet
+	refused uint64                  // LSN of the last emitted event if that was a BadRequest; otherwise 0
 	other   OtherTable              // of the last Other
 	begin   pglogrepl.BeginMessage  // kept here, so that a transaction costs no allocation
 	commit  pglogrepl.CommitMessage // kept here for the same reason
@@ -103,17 +111,18 @@ type transaction struct {
 // relation says where the values of a tuple go. It comes from the Relation message, which pgoutput sends
 // before the rows of a table.
 type relation struct {
-	oid     uint32
-	table   *Table        // nil: its rows are no events
-	slots   []*[]byte     // for each column of the tuple, its place in Event; nil: not wanted
-	missing []string      // names of the event's columns that the tuple doesn't have
-	fields  []event.Field // their places, which become NULL with each row
+	oid      uint32
+	table    *Table        // nil: its rows are no events
+	replaced bool          // it is a predecessor of the first table, so its rows keep their numbers
+	slots    []*[]byte     // for each column of the tuple, its place in Event; nil: not wanted
+	missing  []string      // names of the event's columns that the tuple doesn't have
+	fields   []event.Field // their places, which become NULL with each row
 }
 
 // New returns a decoder for one session. It decodes the events of the table with that OID, and the requests
 // that proof accepts.
 func New(table uint32, columns event.Columns, proof event.Proof) *Decoder {
-	d := &Decoder{first: table, tables: map[uint32]*Table{}, prefixes: map[string]*Table{}, columns: columns, relations: map[uint32]*relation{}, bytes: []byte{}}
+	d := &Decoder{first: table, tables: map[uint32]*Table{}, prefixes: map[string]route{}, columns: columns, relations: map[uint32]*relation{}, bytes: []byte{}}
 	d.fields = columns.Fields(&d.Event)
 	d.Add(Table{OID: table, Proof: proof})
 	return d
@@ -133,9 +142,13 @@ func (d *Decoder) countsAll(commit pglogrepl.LSN) bool {
 
 // Add adds a table, or says more of one that New has.
 func (d *Decoder) Add(t Table) {
-	t.emitted = event.EmittedPrefix(t.OID)
 	d.tables[t.OID] = &t
-	d.prefixes[event.RequestPrefix(t.OID)], d.prefixes[t.emitted] = &t, &t
+	d.prefixes[event.RequestPrefix(t.OID)] = route{table: t.OID}
+	for _, oid := range append([]uint32{t.OID}, t.Predecessors...) {
+		if prefix := event.EmittedPrefix(oid); oid == t.OID || d.tables[oid] == nil {
+			d.prefixes[prefix] = route{t.OID, prefix}
+		}
+	}
 }
 
 // Other returns the table of the last Other.
@@ -195,6 +208,7 @@ func (d *Decoder) begin(data []byte) error {
 		d.transaction.ordinal = event.AllTables
 	}
 	d.Event.Position.Commit = begin.FinalLSN
+	d.transaction.refused = 0
 	d.Event.XID = begin.Xid
 	d.Event.Commit = begin.CommitTime
 	return nil
@@ -227,6 +241,7 @@ func (d *Decoder) relation(data []byte) error {
 	}
 	rel := &relation{oid: msg.RelationID, slots: make([]*[]byte, len(msg.Columns))}
 	if rel.table = d.tables[msg.RelationID]; rel.table == nil {
+		rel.replaced = d.prefixes[event.EmittedPrefix(rel.oid)].table == d.first
 		d.relations[msg.RelationID] = rel
 		return nil
 	}
@@ -301,7 +316,7 @@ func (d *Decoder) beginInsert(data []byte) (*relation, error) {
 // endInsert counts a row whose values were read.
 func (d *Decoder) endInsert(rel *relation) Kind {
 	if rel.table == nil {
-		if d.transaction.all {
+		if d.transaction.all || rel.replaced {
 			d.transaction.ordinal++
 		}
 		d.transaction.other = OtherTable{OID: rel.oid}
@@ -407,12 +422,12 @@ func (d *Decoder) message(data []byte) (Kind, error) {
 	transactional := data[1] == 1
 	prefix, block, _ := bytes.Cut(data[10:], []byte{0}) // behind the LSN
 	content := block[4:]                                // behind its length
-	table, kind, err := d.routeMessage(transactional, prefix)
+	table, emitted, kind, err := d.routeMessage(transactional, prefix)
 	if table == nil {
 		return kind, err
 	}
-	if string(prefix) == table.emitted {
-		return d.emit(content, table)
+	if emitted != "" {
+		return d.emit(content, table, emitted, binary.BigEndian.Uint64(data[2:])), nil
 	}
 	request, err := table.Proof.Open(string(prefix), d.Event.XID, d.Event.Commit, content)
 	if err == nil {
@@ -429,18 +444,19 @@ func (d *Decoder) message(data []byte) (Kind, error) {
 	return Request, nil
 }
 
-// routeMessage returns the table that a logical message is for. If that is nil, kind and err are the result, whatever the content is.
-func (d *Decoder) routeMessage(transactional bool, prefix []byte) (table *Table, kind Kind, err error) {
-	table = d.prefixes[string(prefix)]
-	switch {
-	case transactional && table == nil:
-		return nil, d.otherMessage(string(prefix)), nil
+// routeMessage returns the table that a logical message is for, and route.emitted. If the table is nil, kind and err are the result,
+// whatever the content is.
+func (d *Decoder) routeMessage(transactional bool, prefix []byte) (table *Table, emitted string, kind Kind, err error) {
+	to, known := d.prefixes[string(prefix)]
+	switch table = d.tables[to.table]; {
+	case transactional && !known:
+		return nil, "", d.otherMessage(string(prefix)), nil
 	case !transactional || d.leftOut(table):
-		return nil, Nothing, nil
+		return nil, "", Nothing, nil
 	case !d.transaction.open:
-		return nil, Nothing, fmt.Errorf("%w: transactional message outside a transaction", ErrMalformed)
+		return nil, "", Nothing, fmt.Errorf("%w: transactional message outside a transaction", ErrMalformed)
 	}
-	return table, Nothing, nil
+	return table, to.emitted, Nothing, nil
 }
 
 // otherMessage decodes a message for a table that the decoder doesn't have. An event counts in the transaction's numbers, as a row does: when the
@@ -457,25 +473,33 @@ func (d *Decoder) otherMessage(prefix string) Kind {
 	return Other
 }
 
-// emit decodes an event that has no row.
-func (d *Decoder) emit(content []byte, table *Table) (Kind, error) {
-	signed := event.Proof{Secret: table.Proof.Secret} // no release has ever written one without a signature
-	emitted, err := signed.Open(table.emitted, d.Event.XID, d.Event.Commit, content)
+// emit decodes the message at lsn as an event that has no row. One that was refused can be decoded again with other secrets.
+func (d *Decoder) emit(content []byte, table *Table, prefix string, lsn uint64) Kind {
+	if lsn != 0 && lsn == d.transaction.refused {
+		d.transaction.ordinal--
+	}
+	signed := table.Proof
+	signed.Since = time.Time{} // no release has ever written one without a signature
+	emitted, err := signed.Open(prefix, d.Event.XID, d.Event.Commit, content)
 	if err == nil {
 		err = d.Event.ReadEmitted(emitted)
 	}
-	return d.endEmitted(table, err), nil
+	if d.transaction.refused = 0; err != nil {
+		d.transaction.refused = lsn
+	}
+	return d.endEmitted(table, err)
 }
 
-// endEmitted counts an emitted event, unless err says why it is none.
+// endEmitted counts an emitted event. It does so even if err says why it is refused: an earlier session may have had its secret, and
+// the following events must keep their positions.
 func (d *Decoder) endEmitted(table *Table, err error) Kind {
+	d.transaction.ordinal++
+	d.Event.Position.Ordinal = d.transaction.ordinal
 	if d.BadRequest = err; err != nil {
 		return BadRequest
 	}
 	d.Missing, d.Defect, d.Event.LeftOut = nil, "", nil
 	d.name(table)
-	d.transaction.ordinal++
-	d.Event.Position.Ordinal = d.transaction.ordinal
 	return Insert
 }
 

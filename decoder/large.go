@@ -13,9 +13,8 @@ import (
 
 // DecodeLarge is Decode for a message that may not fit in memory. It holds only values of the outbox's events: the small ones, and
 // others up to limit bytes together. If it leaves a value out, the event has a Defect. The caller skips the unread rest of the message.
-// proofs has, by OID, those that are accepted in addition to a table's own.
-func (d *Decoder) DecodeLarge(source Source, limit int, proofs map[uint32][]event.Proof) (kind Kind, err error) {
-	m := largeMessage{decoder: d, in: input{source: source}, proofs: proofs, room: limit, leftOut: map[string]int{}}
+func (d *Decoder) DecodeLarge(source Source, limit int) (kind Kind, err error) {
+	m := largeMessage{decoder: d, in: input{source: source}, room: limit, leftOut: map[string]int{}}
 	switch first := m.in.take(1)[0]; first {
 	case 'I':
 		kind, err = m.decodeInsert()
@@ -38,7 +37,6 @@ func (d *Decoder) DecodeLarge(source Source, limit int, proofs map[uint32][]even
 type largeMessage struct {
 	decoder *Decoder
 	in      input
-	proofs  map[uint32][]event.Proof
 	room    int            // bytes that values which aren't small may still take
 	size    int            // of all values of the event
 	leftOut map[string]int // see event.Event.LeftOut
@@ -147,24 +145,23 @@ func (m *largeMessage) decodeLogical() (Kind, error) {
 	}
 	size := m.in.takeLength()
 	m.in.require(size == m.in.source.Len())
-	table, kind, err := m.decoder.routeMessage(flags == 1, prefix)
+	table, emitted, kind, err := m.decoder.routeMessage(flags == 1, prefix)
 	switch {
 	case table == nil:
 		return kind, err
-	case string(prefix) != table.emitted:
+	case emitted == "":
 		m.decoder.BadRequest = fmt.Errorf("read a request: it has %d bytes", size)
 		return BadRequest, nil
 	}
-	return m.decoder.endEmitted(table, m.readEmitted(table)), nil
+	return m.decoder.endEmitted(table, m.readEmitted(table, emitted)), nil
 }
 
 // readEmitted reads an emitted event, and checks its signature over all values, including those that it leaves out.
-func (m *largeMessage) readEmitted(table *Table) error {
+func (m *largeMessage) readEmitted(table *Table, prefix string) error {
 	e := &m.decoder.Event
 	signature := bytes.TrimSuffix(m.in.takeThrough(' '), []byte(" "))
 	var malformed error
-	proofs := append([]event.Proof{table.Proof}, m.proofs[table.OID]...)
-	unsigned := event.VerifyParts(proofs, table.emitted, e.XID, signature, func(add func([]byte)) {
+	unsigned := event.VerifyParts(table.Proof, prefix, e.XID, e.Commit, signature, func(add func([]byte)) {
 		m.in.tee = add
 		line := m.in.takeThrough('\n')
 		malformed = e.ReadEmittedParts(line, m.in.source.Len(), m.readValue)

@@ -40,11 +40,11 @@ func TestDecodeLargeAgreesWithDecodeUpToItsLimit(t *testing.T) {
 		message := insert(table, values...)
 		want, d := decoderInTransaction(t, c.columns), decoderInTransaction(t, c.columns)
 		decode(t, want, message, message)
-		kind, err := d.DecodeLarge(&source{message}, size-1, nil)
+		kind, err := d.DecodeLarge(&source{message}, size-1)
 		if e := d.Event; err != nil || kind != decoder.Insert || string(e.ID) != "e1" || e.Payload != nil || e.LeftOut["payload"] != size || d.Defect == "" {
 			t.Errorf("%s above the limit: %v, left out %v, defect %q", name, err, e.LeftOut, d.Defect)
 		}
-		_, err = d.DecodeLarge(&source{message}, size, nil)
+		_, err = d.DecodeLarge(&source{message}, size)
 		if err != nil || fields(&d.Event) != fields(&want.Event) || d.Event.Position != want.Event.Position || d.Defect != want.Defect || d.Event.LeftOut != nil {
 			t.Errorf("%s at the limit: %v, defect %q, %.100s", name, err, d.Defect, fields(&d.Event))
 		}
@@ -54,7 +54,7 @@ func TestDecodeLargeAgreesWithDecodeUpToItsLimit(t *testing.T) {
 func TestDecodeLargeRefusesTruncatedInsert(t *testing.T) {
 	message := insert(table, row("e1")...)
 	for n := range len(message) {
-		if _, err := decoderInTransaction(t, event.Columns{}).DecodeLarge(&source{message[:n]}, 0, nil); !errors.Is(err, decoder.ErrMalformed) {
+		if _, err := decoderInTransaction(t, event.Columns{}).DecodeLarge(&source{message[:n]}, 0); !errors.Is(err, decoder.ErrMalformed) {
 			t.Errorf("%d bytes: %v", n, err)
 		}
 	}

@@ -30,6 +30,10 @@ func (t Target) placeholders() *strings.Replacer {
 	pairs := []string{
 		"{version}", strconv.Itoa(schemaVersion),
 		"{outbox}", t.relationOID(t.Table),
+		"{table_name}", quoteLiteral(t.Table),
+		"{new_secret}", newSecret,
+		"{emit_signed}", emitSigned,
+		"{live_slots}", liveSlots,
 		"{publication_name}", quoteLiteral(t.Publication) + "::name",
 	}
 	for key, parts := range map[string][]string{
@@ -39,6 +43,8 @@ func (t Target) placeholders() *strings.Replacer {
 		"created_at":       {t.columnName("created_at")},
 		"checkpoints":      {t.Schema, "outbox_relay_checkpoints"},
 		"secret":           {t.Schema, "outbox_relay_secret"},
+		"readers":          {t.Schema, "outbox_relay_readers"},
+		"deferred":         {t.Schema, "outbox_relay_deferred"},
 		"versions":         {t.Schema, t.versionTable()},
 		"ulid":             {t.Schema, ulidName},
 		"trigger":          {postgres.TriggerName(t.Table)},

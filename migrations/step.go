@@ -31,7 +31,7 @@ func (t Target) steps() []step {
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
 		t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
-		t.outboxSteps(), t.triggerSteps(), t.functionSteps(),
+		t.outboxSteps(), t.triggerSteps(), []step{t.readerStep()}, t.functionSteps(),
 	))
 }
 

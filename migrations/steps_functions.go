@@ -55,6 +55,9 @@ func (t Target) functions() []function {
 		{file: "outbox_relay_ask", name: "outbox_relay_ask", arguments: askArguments, private: true, grants: allowRetries},
 		{file: "outbox_retry", name: RetryFunction(t.Table), arguments: "text[]", grants: allowRetries},
 		{file: "outbox_retry_all", name: RetryAllFunction(t.Table)},
+		shared("outbox_relay_rotate_secret", ""),
+		{file: "outbox_relay_emit_deferred", name: "outbox_relay_emit_deferred", arguments: "regclass, name", private: true,
+			grants: grantExecute(verifyingRoles, "outbox_relay_emit_deferred", "regclass, name")},
 		emit("outbox_emit", emitBytesArguments),
 		emit("outbox_emit_text", emitTextArguments),
 	}
@@ -78,18 +81,13 @@ func (t Target) functionSteps() []step {
 	}
 	definers := `from pg_proc where prosecdef and oid in (` + strings.Join(private, ",\n        ") + `)`
 	open := definers + ` and has_function_privilege('public', oid, 'execute')`
-	lockedOut := `select proowner ` + definers + ` and prosrc like '%outbox_relay_secret%' and not has_table_privilege(proowner, to_regclass({'secret'}), 'select')`
-	return append(steps, t.handOverStep(), step{
+	steps = append(steps, t.handOverStep(), step{
 		// A database that was copied without privileges is like this.
 		drift: "every role may execute functions that run as their owner",
 		when:  []string{`exists (select ` + open + `)`},
 		fix:   executeEach(`select format('revoke execute on function %s from public', oid::regprocedure) ` + open),
-	}, step{
-		// The secret and these functions have different owners.
-		drift: "the functions that sign can't read the secret",
-		when:  []string{`exists (` + lockedOut + `)`},
-		fix:   grantTo(lockedOut, "select", `{'secret'}`),
 	})
+	return append(steps, t.definerSteps(definers)...)
 }
 
 // step returns the function's step. oid is an expression for the function, and definition has its final names.

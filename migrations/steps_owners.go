@@ -104,4 +104,6 @@ var (
 	relayRoles    = rolesThatMay("UPDATE", "to_regclass({'checkpoints'})", "epoch") + notByDefault
 	retryingRoles = rolesThatMay("UPDATE", "{outbox}", "retried_attempts") + notByDefault
 	writerRoles   = rolesThatMay("INSERT", "{outbox}", "%")
+	// verifyingRoles include the relay of an additional table, whose checkpoints are in another schema.
+	verifyingRoles = relayRoles + " union " + rolesThatMay("SELECT", "to_regclass({'secret'})", "secret")
 )

@@ -7,7 +7,8 @@ const newSecret = `sha256(convert_to(gen_random_uuid()::text || gen_random_uuid(
 const slots = `from pg_replication_slots where database = current_database() and plugin = 'pgoutput'`
 
 // secretSteps leave outbox_relay_secret with exactly one row. Its secret signs requests and emitted events.
-// Requests that were committed before its time, since, need no signature.
+// Requests that were committed before its time, since, need no signature. The column retired lists the secrets
+// that outbox_relay_rotate_secret has replaced.
 //
 // The secret gets into the row only by a rewrite of the table. Logical decoding doesn't show a rewrite, so a
 // publication of all tables never carries the secret elsewhere.
@@ -27,7 +28,7 @@ end if;
 		refusal: `select format('table %s does not exist, but %s looks like it, and its secret may have signed unread events', {'secret'}, c.oid::regclass),
         format('restore its name: ALTER TABLE %s RENAME TO outbox_relay_secret', c.oid::regclass)
     from pg_class as c where relnamespace = to_regnamespace({'schema'}) and relkind = 'r'
-        and array(select attname from pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped order by attname) = '{"secret", "since"}'`,
+        and array(select attname from pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped and attname <> 'retired' order by attname) = '{"secret", "since"}'`,
 	}, {
 		drift: describeMissing("table", "outbox_relay_secret"),
 		when:  []string{table + ` is null`},
@@ -43,9 +44,10 @@ select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null
     from pg_attribute where attrelid = ` + table + ` and atttypid = 'bytea'::regtype and ` + lacksColumn(table, "secret"),
 	}, {
 		drift: "outbox_relay_secret lacks columns",
-		when:  []string{lacksColumn(table, "since", "secret")},
+		when:  []string{lacksColumn(table, "since", "secret", "retired")},
 		fix: `alter table {secret} add column if not exists since timestamptz not null default to_timestamp(0),
-    add column if not exists secret bytea not null default ` + newSecret + `;`,
+    add column if not exists secret bytea not null default ` + newSecret + `,
+    add column if not exists retired jsonb not null default '[]';`,
 	}, {
 		// Without a slot, no signed message of this database will ever be read, so no secret is in use.
 		drift: "outbox_relay_secret has several secrets that may be in use",
@@ -61,15 +63,17 @@ select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null
     kept pg_catalog.record;
 begin
     lock table {secret};
-    select since, secret into kept from {secret} order by ctid desc limit 1; -- the row that relays read last
+    select since, secret, retired into kept from {secret} order by ctid desc limit 1; -- the row that relays read last
     if not found then
 ` + warnOfLoss + `    end if;
     truncate {secret};
     insert into {secret} (since, secret) values (coalesce(kept.since, to_timestamp(0)), ` + newSecret + `);
     -- A setting carries the value, so that it is in no statement's text, and in no log.
     perform set_config('outbox_relay.secret', encode(coalesce(kept.secret, ` + newSecret + `), 'hex'), true);
-    alter table {secret} alter column secret type bytea using decode(current_setting('outbox_relay.secret'), 'hex');
-    perform set_config('outbox_relay.secret', '', true);
+    perform set_config('outbox_relay.retired', coalesce(kept.retired::text, '[]'), true);
+    alter table {secret} alter column secret type bytea using decode(current_setting('outbox_relay.secret'), 'hex'),
+        alter column retired type jsonb using current_setting('outbox_relay.retired')::jsonb;
+    perform set_config('outbox_relay.secret', '', true), set_config('outbox_relay.retired', '', true);
 end;`,
 	}}
 }

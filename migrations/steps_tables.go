@@ -13,14 +13,19 @@ type ownTable struct {
 	name string
 	// optional are the columns that older schemas lack. Their defaults are true of every existing row.
 	optional []string
+	// private says that only functions write it: a role that could write it could publish events, or lose them.
+	private bool
 }
 
 var ownTables = []ownTable{
-	{"outbox_relay_checkpoints", []string{"backfilled", "backlog_end", "others_subject"}},
-	{"outbox_relay_history", nil},
-	{"outbox_relay_leftovers", []string{"refused", "refused_at"}},
-	{"outbox_relay_batches", nil},
-	{"outbox_relay_backlog", nil},
+	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject"}},
+	{name: "outbox_relay_history"},
+	{name: "outbox_relay_leftovers", optional: []string{"refused", "refused_at"}},
+	{name: "outbox_relay_batches"},
+	{name: "outbox_relay_backlog"},
+	{name: "outbox_relay_skipped"},
+	{name: "outbox_relay_readers", private: true},
+	{name: "outbox_relay_deferred", private: true},
 }
 
 // tableElement matches a line of CREATE TABLE: the whole definition, the word constraint if it is one, and
@@ -89,7 +94,7 @@ func (o ownTable) steps(oid string) []step {
 	return append([]step{{
 		drift: describeMissing("table", o.name),
 		when:  []string{oid + " is null"},
-		fix:   definition + grantTo(relayRoles, "select, insert, update, delete", oid),
+		fix:   definition + o.initialGrants(oid),
 	}, {
 		drift: o.name + " has lost recorded values",
 		when:  []string{lacksColumn(oid, required...)},
@@ -100,6 +105,14 @@ func (o ownTable) steps(oid string) []step {
 		when:  []string{lacksColumn(oid, columns...)},
 		fix:   "alter table " + table + strings.Join(additions, ",") + ";",
 	}}, constraints...)
+}
+
+// initialGrants returns PL/pgSQL that sets the privileges of the new table.
+func (o ownTable) initialGrants(oid string) string {
+	if o.private {
+		return revokeFromOthers(oid, `select relacl, relowner from pg_class where oid = `+oid) + grantTo(verifyingRoles, "select", oid)
+	}
+	return grantTo(relayRoles, "select, insert, update, delete", oid)
 }
 
 // constraintStep adds a constraint that is missing. A primary key counts under any name.

@@ -29,14 +29,15 @@ import (
 // ErrUsage. A command that wants something of the relay asks it in WAL, so the relay need not run at that
 // time.
 type Admin struct {
-	Postgres func() (string, error) // the URL; asked again for each connection
-	Table    outbox.Table           // as configured: what only the catalog knows is not set
-	Sink     sink.Config            // only status connects to NATS
-	HTTP     string                 // where the relay of this machine serves; empty: it does not
-	StayUp   bool                   // the relay of this machine has relay.Config.StayUp
-	In       io.Reader              // answers to questions; read only if it is a terminal
-	Out      io.Writer              // results
-	Err      io.Writer              // progress, and questions
+	Postgres   func() (string, error) // the URL; asked again for each connection
+	Table      outbox.Table           // as configured: what only the catalog knows is not set
+	Sink       sink.Config            // only status connects to NATS
+	HTTP       string                 // where the relay of this machine serves; empty: it does not
+	StayUp     bool                   // the relay of this machine has relay.Config.StayUp
+	NoBackfill bool                   // the relay leaves rows from before its slot alone
+	In         io.Reader              // answers to questions; read only if it is a terminal
+	Out        io.Writer              // results
+	Err        io.Writer              // progress, and questions
 
 	unpublished []string // tables that match OUTBOX_TABLE and are not in the publication: no command works with them
 }

@@ -62,7 +62,7 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 	case there.Kept > 0:
 		return fmt.Errorf("outbox_relay_leftovers holds %d parked events of slot %s whose rows are gone: save what you need, then pass --force", there.Kept, slot)
 	case there.Waiting > 0:
-		return fmt.Errorf("outbox_relay_leftovers holds the outcomes of %d rows of slot %s that the application held locked: run the relay until they are written, or pass --force and leave these rows pending", there.Waiting, slot)
+		return fmt.Errorf("outbox_relay_leftovers holds the outcomes of %d rows of slot %s that are locked, or that Postgres refuses to change: run the relay until they are written, or pass --force and leave these rows pending", there.Waiting, slot)
 	}
 	return nil
 }

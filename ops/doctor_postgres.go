@@ -19,30 +19,32 @@ import (
 
 // postgresChecks are the names of the checks that are skipped without a connection to Postgres, besides
 // those of the table and the slot.
-var postgresChecks = []string{"server_version", "primary", "wal_level", "encoding", "pooler", "tls", "replication", "replication_slots", "wal_senders",
+var postgresChecks = []string{"server_version", "primary", "wal_level", "encoding", "read_only", "pooler", "tls", "replication", "replication_slots", "wal_senders",
 	"slot_limits", "standbys", "synchronous", "privileges"}
 
 // postgres makes the checks of Postgres, from the connection to the slot. The first thing that prevents
 // others skips those.
 func (e *examination) postgres(ctx context.Context) {
 	if !e.connectPostgres(ctx) {
-		e.skip("no connection to Postgres", slices.Concat(postgresChecks, tableChecks, slotChecks)...)
+		e.skip("no connection to Postgres", slices.Concat(postgresChecks, tableChecks, eventChecks, slotChecks)...)
 		return
 	}
 	e.checkServer()
+	e.checkReadOnly(ctx)
 	e.checkLink(ctx)
 	e.checkReplication(ctx)
 	e.checkRoom(ctx)
 	e.checkStandbyNames(ctx)
 	if e.server.Recovery {
-		e.skip("the server is in recovery", slices.Concat([]string{"privileges"}, tableChecks, slotChecks)...)
+		e.skip("the server is in recovery", slices.Concat([]string{"privileges"}, tableChecks, eventChecks, slotChecks)...)
 		return
 	}
 	if !e.checkPrivileges(ctx) {
-		e.skip("the role has no access to the schema", slices.Concat(tableChecks, slotChecks)...)
+		e.skip("the role has no access to the schema", slices.Concat(tableChecks, eventChecks, slotChecks)...)
 		return
 	}
 	e.checkTable(ctx)
+	e.checkEvents(ctx)
 	e.checkSlots(ctx)
 }
 

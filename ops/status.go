@@ -46,6 +46,8 @@ type Status struct {
 	unpublished  []string // tables that match OUTBOX_TABLE and whose events stay pending
 	addressTaken bool     // a relay that stays up can't serve, because another program listens on its address
 	standbyNames syncrep.Names
+	readOnly     bool           // default_transaction_read_only is on
+	findings     []*fault.Error // events that are skipped or deferred
 }
 
 // RelayStatus is what the relay on this machine reports of itself.
@@ -181,6 +183,10 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 		if s.standbyNames, err = syncrep.Read(ctx, conn); err != nil {
 			return err
 		}
+		if s.readOnly, err = postgres.IsReadOnlyByDefault(ctx, conn); err != nil {
+			return err
+		}
+		s.findings = findAll(ctx, conn, a.Table, findSkips, findDeferred)
 		s.take(slot, progress)
 		s.unpublished = a.unpublished
 		return a.count(ctx, conn, &s)
@@ -242,6 +248,7 @@ func (a Admin) count(ctx context.Context, conn *pgx.Conn, s *Status) error {
 		var failed int64
 		failed, s.Rows.FailedExact, s.Failures, err = a.Table.Failures(ctx, conn, listedFailures)
 		s.Rows.Failed = &failed
+		s.findings = append(s.findings, findAll(ctx, conn, a.Table, findUnknownStatuses)...)
 	}
 	switch {
 	case postgres.HasCode(err, pgerrcode.QueryCanceled) && ctx.Err() == nil: // by statement_timeout
@@ -375,7 +382,13 @@ func (s *Status) problems() []Problem {
 		f := s.standbyNames.Fault()
 		add(f.What, f.Remedy)
 	}
+	if s.readOnly {
+		add(readOnlyFault.What, readOnlyFault.Remedy)
+	}
 	s.streamProblems(add)
+	for _, f := range s.findings {
+		add(f.What, f.Remedy)
+	}
 	s.rowProblems(add)
 	return found
 }
@@ -473,7 +486,7 @@ func (s *Status) rowProblems(add func(what, remedy string)) {
 			"change the trigger, constraint or foreign key that refuses it: the relay tries again once a minute")
 	}
 	if n := s.Leftovers.Waiting - s.Leftovers.Refused; n > 0 {
-		add(rowsAre(int64(n))+" locked by the application: their outcome is written later", "end the transactions that hold them")
+		add(rowsAre(int64(n))+" locked by the application, or not tried again yet: their outcome is written later", "if this lasts, end the transactions that hold them")
 	}
 }
 

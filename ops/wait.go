@@ -3,6 +3,7 @@ package ops
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -18,41 +19,102 @@ import (
 	"outbox-relay/replication"
 )
 
-// Wait returns once every event that was committed before is published or parked, and its row says so: also those without a
-// row, which no query finds. It writes a message to WAL, and waits until the relay has confirmed it to the slot: only
-// then the publication was checked for events that have passed it by. A slot that somebody else has made or moved confirms
-// nothing, so the checkpoint must say the same.
+// Wait returns nil once every event that was committed before is published or parked, and its row says so: also those without a
+// row, which no query finds. It returns an error if the relay has passed events without either.
 func (a Admin) Wait(ctx context.Context) error {
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
-		end, err := markWAL(ctx, conn)
-		if err != nil {
+		w := waiter{admin: a, conn: conn, relay: follower{table: a.Table, moved: time.Now()}, told: time.Now()}
+		// Deferred events get their place in WAL first, so that they are before the mark.
+		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.awaitPending} {
+			if err := step(ctx); err != nil {
+				return err
+			}
+		}
+		return w.printVerdict(ctx)
+	})
+}
+
+// waiter is the state of one Wait.
+type waiter struct {
+	admin   Admin
+	conn    *pgx.Conn
+	relay   follower
+	told    time.Time     // when it last printed why it waits
+	pending []pendingRows // rows that were pending at the start, and were not seen with an outcome since
+}
+
+// poll repeats check until it is done. Now and then it prints why it waits: the relay's state, or else check's reason.
+func (w *waiter) poll(ctx context.Context, pause time.Duration, check func() (done bool, why string, err error)) error {
+	for {
+		if err := w.relay.look(ctx, w.conn); err != nil {
 			return err
 		}
-		relay, told := follower{table: a.Table, moved: time.Now()}, time.Now()
-		for {
-			if err := relay.look(ctx, conn); err != nil {
-				return err
+		done, why, err := check()
+		if done || err != nil {
+			return err
+		}
+		if time.Since(w.told) >= tellPause {
+			w.told = time.Now()
+			if why := cmp.Or(w.relay.waiting(), why); why != "" {
+				printLine(w.admin.Err, "%s", why)
 			}
-			c := relay.progress.Checkpoint
-			if relay.slot != nil && c != nil && c.Phase == record.Streaming && min(relay.slot.Confirmed, c.Confirmed) >= end && relay.progress.Waiting == 0 {
-				fmt.Fprintln(a.Out, "Every event committed before this command is published or parked.")
-				return nil
-			}
-			if time.Since(told) >= tellPause {
-				told = time.Now()
-				if why := cmp.Or(relay.waiting(), unwritten(relay.progress)); why != "" {
-					fmt.Fprintln(a.Err, why)
-				}
-				// The relay writes no checkpoint for WAL that it may have caused itself, as it can take the first message for.
-				if _, err := markWAL(ctx, conn); err != nil {
-					return err
-				}
-			}
-			if err := wait.For(ctx, lookPause); err != nil {
+			// The relay writes no checkpoint for WAL that it may have caused itself, as it can take the first message for.
+			if _, err := markWAL(ctx, w.conn); err != nil {
 				return err
 			}
 		}
+		if err := wait.For(ctx, pause); err != nil {
+			return err
+		}
+	}
+}
+
+func (w *waiter) awaitDeferred(ctx context.Context) error {
+	return w.poll(ctx, tablesPause, func() (bool, string, error) {
+		found, err := findDeferred(ctx, w.conn, w.admin.Table)
+		if len(found) == 0 {
+			return true, "", err
+		}
+		return false, "waiting: " + found[0].Error(), nil
 	})
+}
+
+// awaitMark writes a message to WAL, and waits until the relay has confirmed it to the slot: only then the publication was checked
+// for events that have passed it by. A slot that somebody else has made or moved confirms nothing, so the checkpoint must say the same.
+func (w *waiter) awaitMark(ctx context.Context) error {
+	end, err := markWAL(ctx, w.conn)
+	if err != nil {
+		return err
+	}
+	return w.poll(ctx, lookPause, func() (bool, string, error) {
+		slot, p := w.relay.slot, w.relay.progress
+		c := p.Checkpoint
+		return slot != nil && c != nil && c.Phase == record.Streaming && min(slot.Confirmed, c.Confirmed) >= end && p.Waiting == 0, unwritten(p), nil
+	})
+}
+
+// printVerdict prints the events that the relay has passed, or that there are none.
+func (w *waiter) printVerdict(ctx context.Context) error {
+	a := w.admin
+	finders := []finder{findSkips, a.findUnpublishedTables}
+	if !a.NoBackfill {
+		finders = append(finders, findUnknownStatuses)
+	}
+	found := findAll(ctx, w.conn, a.Table, finders...)
+	for _, f := range found {
+		printLine(a.Err, "%s", f.Error())
+	}
+	if len(found) > 0 {
+		return errors.New("not every event committed before this command is known to be published")
+	}
+	if kept := w.relay.progress.Kept; kept > 0 {
+		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
+	}
+	if a.NoBackfill {
+		printLine(a.Out, "OUTBOX_BACKFILL is false: rows that the slot doesn't deliver are left out.")
+	}
+	printLine(a.Out, "Every event committed before this command is published or parked.")
+	return nil
 }
 
 // unwritten says why rows don't have their outcomes yet; empty: they do.
@@ -61,7 +123,7 @@ func unwritten(p checkpoint.Progress) string {
 	case p.Refused > 0:
 		return "waiting: Postgres refuses to write the outcome of " + rows(int64(p.Refused)) + ": " + p.Refusal
 	case p.Waiting > 0:
-		return "waiting: the application holds " + rows(int64(p.Waiting)) + " locked: their outcome is written later"
+		return "waiting: " + rowsAre(int64(p.Waiting)) + " locked by the application, or not tried again yet: their outcome is written later"
 	}
 	return ""
 }
@@ -78,9 +140,10 @@ func markWAL(ctx context.Context, conn *pgx.Conn) (end pglogrepl.LSN, err error)
 
 // Pauses of a command that follows the relay.
 const (
-	lookPause = 25 * time.Millisecond // between two looks at the relay's progress
-	tellPause = 3 * time.Second       // between two lines of progress, where there is no bar
-	stallTime = 10 * time.Second      // without an advance, until the progress says that something is wrong
+	lookPause   = 25 * time.Millisecond  // between two looks at the relay's progress
+	tablesPause = 500 * time.Millisecond // between two looks at all tables
+	tellPause   = 3 * time.Second        // between two lines of progress, where there is no bar
+	stallTime   = 10 * time.Second       // without an advance, until the progress says that something is wrong
 )
 
 // follower watches how far the relay comes.

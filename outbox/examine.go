@@ -134,11 +134,14 @@ func (t Table) grants(uses Uses) []grant {
 		update.columns = append(update.columns, "retried_at", "retried_attempts")
 	}
 	all := []grant{events, update, t.ownGrant("outbox_relay_checkpoints", "SELECT", "INSERT", "UPDATE")}
-	for _, name := range []string{"outbox_relay_leftovers", "outbox_relay_history", "outbox_relay_batches", "outbox_relay_backlog"} {
+	for _, name := range []string{"outbox_relay_leftovers", "outbox_relay_history", "outbox_relay_batches", "outbox_relay_backlog", "outbox_relay_skipped"} {
 		all = append(all, t.ownGrant(name, "SELECT", "INSERT", "UPDATE", "DELETE"))
 	}
 	all = append(all, t.executeGrant("outbox_relay_publication_state(name, regclass)"), t.executeGrant("outbox_relay_check_partition_key(regclass)"))
-	all = append(all, t.ownGrant("outbox_relay_secret", "SELECT"))
+	for _, name := range []string{"outbox_relay_secret", "outbox_relay_readers", "outbox_relay_deferred"} { // each schema has its own
+		all = append(all, grant{object: t.own(name), name: t.own(name), rights: []string{"SELECT"}})
+	}
+	all = append(all, t.executeGrant("outbox_relay_emit_deferred(regclass, name)"))
 	if uses.Retries {
 		all = append(all, t.executeGrant("outbox_relay_ask(regclass, text)"), t.executeGrant(t.ownName("outbox_retry")+"(text[])"),
 			t.executeGrant(t.ownName("outbox_retry_all")+"()"))
@@ -154,9 +157,6 @@ func (t Table) grants(uses Uses) []grant {
 // ownGrant is rights on one of the relay's own tables.
 func (t Table) ownGrant(name string, rights ...string) grant {
 	own := t.Kept(name)
-	if name == "outbox_relay_secret" {
-		own = t.own(name)
-	}
 	return grant{object: own, name: own, rights: rights}
 }
 

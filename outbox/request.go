@@ -21,12 +21,12 @@ func (t Table) ReadProof(ctx context.Context, conn *pgx.Conn) (event.Proof, erro
 // they have one.
 func readProofs(ctx context.Context, conn *pgx.Conn, tables []Table, to []Layout) error {
 	rows, _ := conn.Query(ctx, union(tables, func(i int, t Table) string {
-		return fmt.Sprintf(`select %d, secret, since from %s`, i, t.own("outbox_relay_secret"))
+		return fmt.Sprintf(`select %d, secret, since, to_jsonb(s) -> 'retired' from %s as s`, i, t.own("outbox_relay_secret")) // schema 11 lacks the column
 	}), pgx.QueryExecModeDescribeExec)
 	var i int
 	var p event.Proof
-	_, err := pgx.ForEachRow(rows, []any{&i, &p.Secret, &p.Since}, func() error {
-		to[i].Proof = p
+	_, err := pgx.ForEachRow(rows, []any{&i, &p.Secret, &p.Since, &p.Retired}, func() error {
+		to[i].Proof, p = p, event.Proof{}
 		return nil
 	})
 	for i, t := range tables {

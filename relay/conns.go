@@ -134,7 +134,7 @@ func (e *ends) loadTable(ctx context.Context) error {
 	}
 	db.table = table
 	db.store = checkpoint.NewStore(db.sql, db.table)
-	return nil
+	return db.loadPredecessors(ctx)
 }
 
 // noteUnlogged records in the checkpoint that events were missed if err says that a partition is unlogged. Once that is

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgversion"
 )
 
@@ -65,4 +66,13 @@ func (s Server) CheckWALLevel() error {
 	const sql = "ALTER SYSTEM SET wal_level = 'logical'"
 	return &fault.Error{What: fmt.Sprintf("wal_level is %q: the relay needs logical decoding", s.WALLevel),
 		Remedy: sql + ", then restart Postgres", SQL: sql, Cause: errWALLevel}
+}
+
+// reportReadOnly warns if the relay's sessions override default_transaction_read_only.
+func (r reports) reportReadOnly(ctx context.Context, conn *pgx.Conn) error {
+	readOnly, err := postgres.IsReadOnlyByDefault(ctx, conn)
+	if readOnly {
+		r.log.Warn("default_transaction_read_only is on: the relay overrides it, so that the slot frees WAL")
+	}
+	return fault.Wrap(err, "read default_transaction_read_only")
 }

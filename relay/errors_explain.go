@@ -74,6 +74,8 @@ type database struct {
 	sql   *pgx.Conn
 	store *checkpoint.Store // uses sql
 	table outbox.Table      // as configured; once it was inspected, as the catalog has it
+
+	predecessors map[uint32][]uint32 // by the OID of their successor: see loadPredecessors
 }
 
 // canBeID reports whether a row can have the id of a message. Other publishers' ids can be any bytes, which Postgres refuses to look up.

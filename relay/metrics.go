@@ -8,6 +8,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -30,6 +31,9 @@ type Metrics struct {
 	sessions                      prometheus.Counter // that ended by an error
 	publishSeconds, commitSeconds prometheus.Histogram
 	standbyMatch                  prometheus.Gauge // 1 while synchronous_standby_names matches the relay
+	deferredBlocked               prometheus.Gauge // tables whose deferred events can't be emitted
+	rowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
+	skipped                       map[skipped.Reason]prometheus.Counter
 	stream                        streamMetrics
 	housekeeping                  housekeepingMetrics
 }
@@ -52,7 +56,14 @@ type totals struct {
 
 // NewMetrics registers the relay's metrics.
 func NewMetrics(registry prometheus.Registerer) *Metrics {
-	m := &Metrics{registry: registry, types: newByType(registry), stream: streamMetrics{resyncs: newResyncs(registry)}}
+	m := &Metrics{registry: registry, types: newByType(registry)}
+	m.stream.resyncs = newByReason(registry, window.Reasons, "resyncs_total", "Times that publishing was interrupted and resynchronized with the stream.")
+	m.skipped = newByReason(registry, skipped.Reasons, "skipped_total", "Rows and messages that were neither published nor parked.")
+	gauge := func(name, help string) prometheus.Gauge {
+		g := prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Name: name, Help: help})
+		registry.MustRegister(g)
+		return g
+	}
 	counter := func(name, help string) prometheus.Counter {
 		c := prometheus.NewCounter(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help})
 		registry.MustRegister(c)
@@ -70,27 +81,29 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.stream.healed = counter("heals_total", "Times that events lost with a slot were published from the table.")
 	m.ignored = counter("inserts_ignored_total", "Inserts whose status was not pending.")
 	m.recorded = counter("events_recorded_total", "Events whose outcome is durable in Postgres.")
-	m.leftovers = counter("rows_locked_total", "Rows that the application held locked when their outcome was recorded.")
+	m.leftovers = counter("rows_locked_total", "Rows that were locked, or that Postgres refused to change, when their outcome was recorded.")
 	m.sessions = counter("sessions_lost_total", "Replication sessions that ended with an error.")
 	m.stream.foreign = counter("foreign_messages_total", "Messages in the stream that are not this relay's.")
 	m.stream.phantoms = counter("phantom_events_total", "Messages in the stream whose transactions were lost in a failover or restore.")
 	m.stream.forgotten = counter("broker_forgot_total", "Times that the stream had lost messages which it had acknowledged.")
 	m.publishSeconds = histogram("publish_duration_seconds", "From sending an event to its ack.")
 	m.commitSeconds = histogram("commit_to_ack_seconds", "From an event's commit, by Postgres's clock, to its ack.")
-	m.standbyMatch = prometheus.NewGauge(prometheus.GaugeOpts{Namespace: namespace, Name: "synchronous_standby_match",
-		Help: "1 while synchronous_standby_names matches the relay."})
-	registry.MustRegister(m.standbyMatch)
+	m.standbyMatch = gauge("synchronous_standby_match", "1 while synchronous_standby_names matches the relay.")
+	blocked := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: namespace, Name: "tables_blocked",
+		Help: "Tables with events that the relay doesn't publish at present."}, []string{"reason"})
+	registry.MustRegister(blocked)
+	m.deferredBlocked = blocked.WithLabelValues("deferred")
+	m.rowsRefused = gauge("rows_refused", "Waiting rows whose outcome Postgres refuses to write, up to 10,000.")
 	m.housekeeping = newHousekeepingMetrics(counter)
 	return m
 }
 
-// newResyncs returns a counter for each reason: one that never was counts 0.
-func newResyncs(registry prometheus.Registerer) map[window.Reason]prometheus.Counter {
-	vector := prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: namespace, Name: "resyncs_total",
-		Help: "Times that publishing was interrupted and resynchronized with the stream."}, []string{"reason"})
+// newByReason returns a counter for each reason: one that never was counts 0.
+func newByReason[R ~string](registry prometheus.Registerer, reasons []R, name, help string) map[R]prometheus.Counter {
+	vector := prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: namespace, Name: name, Help: help}, []string{"reason"})
 	registry.MustRegister(vector)
-	counters := map[window.Reason]prometheus.Counter{}
-	for _, reason := range window.Reasons {
+	counters := map[R]prometheus.Counter{}
+	for _, reason := range reasons {
 		counters[reason] = vector.WithLabelValues(string(reason))
 	}
 	return counters
@@ -178,7 +191,7 @@ var gauges = []struct {
 	{describe("inflight_bytes", "Bytes of unacknowledged events."), func(s *Status) float64 { return float64(s.InFlight.Bytes) }},
 	{describe("inflight_bytes_limit", "Maximum bytes of unacknowledged events (OUTBOX_MAX_INFLIGHT_BYTES)."), func(s *Status) float64 { return float64(s.InFlight.BytesLimit) }},
 	{describe("unrecorded_events", "Events read whose outcome is not recorded."), func(s *Status) float64 { return float64(s.Unrecorded) }},
-	{describe("rows_waiting", "Rows whose outcome waits because the application has locked them."), func(s *Status) float64 { return float64(s.RowsWaiting) }},
+	{describe("rows_waiting", "Rows whose outcome waits because they are locked, or Postgres refuses to change them."), func(s *Status) float64 { return float64(s.RowsWaiting) }},
 	{describe("received_lsn_bytes", "LSN up to which WAL was received, in bytes."), func(s *Status) float64 { return float64(s.WAL.Received) }},
 	{describe("confirmed_lsn_bytes", "LSN that was confirmed to the slot, in bytes."), func(s *Status) float64 { return float64(s.WAL.Confirmed) }},
 	{describe("backfill_rows", "Rows that the last backfill had to publish when it began or resumed."), func(s *Status) float64 { return float64(s.Backfill.Rows) }},

@@ -11,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -235,6 +236,7 @@ func (p *publisher) drain() error {
 // the chain call it.
 func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reason string) error {
 	if p.source == record.Replay {
+		p.recorder.skips.add(skipped.Skip{Reason: skipped.Request, Position: e.Position})
 		p.tracker.Skip(index)
 		p.report.log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)
 		return nil

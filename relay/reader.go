@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -41,6 +42,8 @@ type reader struct {
 	others map[decoder.OtherTable]pglogrepl.LSN
 	// secrets lets the decoder follow a secret that is replaced.
 	secrets secrets
+	// lastNotice was handled already: a transaction has one notice for each deferred event.
+	lastNotice notice
 	// held is the last event that was read, until the next message shows whether its transaction has more.
 	held heldEvent
 	// received is the LSN up to which WAL was read. Status reads it from other goroutines.
@@ -58,7 +61,10 @@ type firstWork struct {
 func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
 	kind, err := decode(r.decoder, start, data)
 	if err == nil && kind == decoder.BadRequest {
-		kind, err = r.decodeWithOtherSecrets(data)
+		kind, err = r.decodeWithPresentSecrets(data)
+	}
+	if err == nil && kind != decoder.Insert {
+		err = r.handleUndecoded(kind, parseLogicalMessage(data, false))
 	}
 	return r.handleDecoded(kind, err)
 }
@@ -74,8 +80,6 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 		return r.insert(&r.decoder.Event)
 	case kind == decoder.Request:
 		return r.request(r.decoder.Event.Position, r.decoder.Event.XID, r.decoder.Request)
-	case kind == decoder.BadRequest:
-		r.rows.ignoreRequest(r.decoder.BadRequest, r.decoder.Event.Position)
 	case kind == decoder.Commit:
 		r.cover(r.decoder.End)
 	case kind == decoder.Other && r.table.Several():
@@ -200,13 +204,12 @@ func (r *reader) request(end event.Position, xid uint32, request event.Request) 
 }
 
 // newDecoder returns a decoder for the events of the relay's tables behind a position.
-func newDecoder(t outbox.Table, from event.Position) *decoder.Decoder {
+func newDecoder(db *database, from event.Position) *decoder.Decoder {
+	t := db.table
 	d := decoder.New(t.Layout.OID, t.Columns, t.Layout.Proof)
 	d.Resume(from)
-	if t.Several() {
-		for _, m := range t.All() {
-			d.Add(decoder.Table{OID: m.Layout.OID, Naming: m.Naming, Proof: m.Layout.Proof})
-		}
+	for _, m := range t.All() {
+		d.Add(decoder.Table{OID: m.Layout.OID, Naming: m.Naming, Proof: m.Layout.Proof, Predecessors: db.predecessors[m.Layout.OID]})
 	}
 	return d
 }
@@ -220,6 +223,9 @@ func (r *reader) insert(e *event.Event) error {
 		r.report.metrics.ignored.Inc()
 		r.report.causes.ignored.Again("ignored an inserted row whose status isn't pending", "id", string(e.ID), "status", string(e.Status), "position", e.Position.String())
 		r.report.causes.ignored.Lapse("no more inserted rows ignored")
+		if status := string(e.Status); status != "published" && status != "failed" { // a row that is inserted as done is no event
+			r.recorder.skips.add(skipped.Skip{Reason: skipped.Status, Position: e.Position, ID: r.storableID(e.ID)})
+		}
 		return nil
 	}
 	r.held.hold(e, r.decoder.Missing, r.decoder.Defect)

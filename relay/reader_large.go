@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"bytes"
 	"fmt"
 	"runtime/debug"
 
@@ -11,26 +12,32 @@ import (
 
 // LargeData is Data for a message that is read in parts.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
-	if err := r.prepareForLarge(message); err != nil {
+	head, err := r.prepareForLarge(message)
+	if err != nil {
 		return fmt.Errorf("read the message at %s: %w", start, err)
 	}
-	kind, err := r.decoder.DecodeLarge(message, r.publisher.chain.LargestEvent(), r.secrets.replaced)
+	kind, err := r.decoder.DecodeLarge(message, r.publisher.chain.LargestEvent())
+	if err == nil {
+		err = r.handleUndecoded(kind, head)
+	}
 	err = r.handleDecoded(checkDecoded(r.decoder, start, kind, err))
 	r.decoder.Event.Payload = nil // the held event is a copy
 	return err
 }
 
 // prepareForLarge frees the memory of parked events. It also reads the secrets, since the message can't be decoded a second time.
-func (r *reader) prepareForLarge(message *frame.Reader) error {
+// It returns the beginning of a logical message.
+func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
 	if err := r.publisher.awaitBarrier(); err != nil {
-		return err
+		return logicalMessage{}, err
 	}
 	collectGarbageFor(message.Len())
-	first, err := message.Peek(1)
-	if err == nil && pglogrepl.MessageType(first[0]) == pglogrepl.MessageTypeMessage && r.decoder.InTransaction() {
+	first, err := message.Peek(min(message.Len(), 4<<10))
+	head := parseLogicalMessage(bytes.Clone(first), true)
+	if err == nil && head.prefix != nil && r.decoder.InTransaction() {
 		err = r.refreshSecrets()
 	}
-	return err
+	return head, err
 }
 
 // collectGarbageFor makes room for a very large allocation. Go lets garbage grow up to GOMEMLIMIT, and then exceeds that limit by the

@@ -7,6 +7,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -47,6 +48,7 @@ func (t *tableRows) request(end event.Position, xid uint32, r event.Request) err
 	// others don't wait.
 	if outbox.Unprintable(err) || lacksRight(err) && t.recorder.conn.db.table.Several() {
 		t.ignoreRequest(err, end)
+		t.recorder.skips.add(skipped.Skip{Reason: skipped.Request, Position: end})
 		return p.skipRequest(end, xid)
 	}
 	if err != nil {

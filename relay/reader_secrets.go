@@ -10,14 +10,14 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// keptSecrets is how many secrets of a table a session remembers.
-const keptSecrets = 4
+// keptSecrets is how many replaced secrets of a table a session remembers.
+const keptSecrets = 20
 
 // secrets are those that a session has seen. A secret can be replaced while the slot still holds messages that
-// it has signed, so a message is valid if any of its table's secrets has signed it.
+// it has signed. The database keeps it after a rotation; after any other change, only the session does.
 type secrets struct {
-	// replaced has, by OID, the secrets of each table whose secret has changed, oldest first.
-	replaced map[uint32][]event.Proof
+	// proofs has, by OID, the proofs that were read since the start.
+	proofs map[uint32]event.Proof
 	// readAfter was taken before the secrets were last read; nil: they were read only at the start. A transaction
 	// that it sees has signed with no newer secret.
 	readAfter *outbox.Snapshot
@@ -33,7 +33,7 @@ func (s *secrets) refresh(ctx context.Context, db *database) error {
 	for _, table := range db.table.All() {
 		switch proof, err := table.ReadProof(ctx, db.sql); {
 		case err == nil:
-			s.remember(table.Layout, proof)
+			s.proofs[table.Layout.OID] = mergeProofs(proof, s.proofOf(table))
 		case ctx.Err() != nil || passes(err):
 			return err
 		}
@@ -41,39 +41,44 @@ func (s *secrets) refresh(ctx context.Context, db *database) error {
 	return nil
 }
 
-func (s *secrets) remember(table outbox.Layout, proof event.Proof) {
-	known := s.replaced[table.OID]
-	if known == nil {
-		known = []event.Proof{table.Proof}
+func (s *secrets) proofOf(table outbox.Table) event.Proof {
+	if proof, ok := s.proofs[table.Layout.OID]; ok {
+		return proof
 	}
-	if !slices.ContainsFunc(known, func(p event.Proof) bool { return bytes.Equal(p.Secret, proof.Secret) }) {
-		s.replaced[table.OID] = append(known[max(0, len(known)-keptSecrets+1):], proof)
-	}
+	return table.Layout.Proof
 }
 
-// refreshSecrets reads the secrets if the open transaction may have signed with a new one.
+// mergeProofs adds those secrets of the earlier proof to the present one that it doesn't list.
+func mergeProofs(present, earlier event.Proof) event.Proof {
+	for _, old := range append([]event.Proof{{Secret: earlier.Secret}}, earlier.Retired...) {
+		isSame := func(p event.Proof) bool { return bytes.Equal(p.Secret, old.Secret) }
+		if len(present.Retired) < keptSecrets && !isSame(present) && !slices.ContainsFunc(present.Retired, isSame) {
+			present.Retired = append(present.Retired, old)
+		}
+	}
+	return present
+}
+
+// refreshSecrets gives the decoder the present secrets if the open transaction may have signed with a new one.
 func (r *reader) refreshSecrets() error {
 	xid := r.decoder.Event.XID
 	if read := r.secrets.readAfter; read != nil && read.Visible(xid) {
 		return nil
 	}
 	r.publisher.chain.Flush()
-	return r.recorder.visible(r.publisher.ctx, xid, r.secrets.refresh)
+	if err := r.recorder.visible(r.publisher.ctx, xid, r.secrets.refresh); err != nil {
+		return err
+	}
+	for _, table := range r.table.All() {
+		r.decoder.Add(decoder.Table{OID: table.Layout.OID, Naming: table.Naming, Proof: r.secrets.proofOf(table)})
+	}
+	return nil
 }
 
-// decodeWithOtherSecrets decodes a message again that the decoder's secret has not signed. The decoder keeps the
-// secret that fits, so the following messages cost nothing extra.
-func (r *reader) decodeWithOtherSecrets(data []byte) (decoder.Kind, error) {
+// decodeWithPresentSecrets decodes a message again that none of the decoder's secrets has signed.
+func (r *reader) decodeWithPresentSecrets(data []byte) (decoder.Kind, error) {
 	if err := r.refreshSecrets(); err != nil {
 		return decoder.Nothing, err
 	}
-	for _, table := range r.table.All() {
-		for _, proof := range r.secrets.replaced[table.Layout.OID] {
-			r.decoder.Add(decoder.Table{OID: table.Layout.OID, Naming: table.Naming, Proof: proof})
-			if kind, err := r.decoder.Decode(data); err != nil || kind != decoder.BadRequest {
-				return kind, err
-			}
-		}
-	}
-	return decoder.BadRequest, nil
+	return r.decoder.Decode(data)
 }

@@ -55,6 +55,10 @@ type recorder struct {
 	confirms confirmations
 	// rows writes the outcomes to the table, and keeps what could not be written.
 	rows rowWriter
+	// skips has the rows and messages that were skipped. Other goroutines add to it.
+	skips *skipLog
+	// deferred drains the table in which outbox_emit keeps events.
+	deferred deferredEvents
 	// attached finds new partitions, whose rows never came through the slot.
 	attached    attached
 	publication publication
@@ -104,6 +108,8 @@ func newRecorder(e *ends, from start, tracker *checkpoint.Tracker, vitals *vital
 		at:          recordedAt{position: cp.Position, confirm: cp.Confirmed},
 		confirms:    confirmations{delay: e.config.ConfirmDelay},
 		rows:        rowWriter{db: e.db, report: e.report, leftovers: leftovers{waiting: 1}}, // not known: look
+		skips:       newSkipLog(e.report),
+		deferred:    deferredEvents{report: e.report, due: map[uint32]dueTable{}},
 		publication: publication{fingerprint: cp.Publication}, urgent: make(chan struct{}, 1),
 	}
 }
@@ -218,7 +224,11 @@ func (r *recorder) visible(ctx context.Context, xid uint32, f func(context.Conte
 // record.
 func (r *recorder) attempt(ctx context.Context) (full bool, err error) {
 	err = r.conn.use(func() (err error) {
-		full, err = r.round(ctx)
+		if full, err = r.round(ctx); err == nil {
+			var more bool
+			more, err = r.deferred.emit(ctx, r.conn.db)
+			full = full || more
+		}
 		return err
 	})
 	switch {
@@ -256,6 +266,9 @@ func (r *recorder) round(ctx context.Context) (full bool, err error) {
 	batch, full := r.nextBatch(state)
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
+	}
+	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
+		return false, err
 	}
 	if len(batch.Items) > 0 || batch.Last != nil || r.worthConfirming(batch) {
 		if err := r.record(ctx, batch); err != nil {

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -160,4 +161,16 @@ func (r reports) recordOrHold(items []tracker.Item, write func(checkpoint.Outcom
 func (r reports) refusal(err error) {
 	r.causes.unwritten.Again("Postgres refuses to write outcomes to rows: they wait in outbox_relay_leftovers", "error", because(err))
 	r.causes.unwritten.Lapse("Postgres accepts outcomes again")
+}
+
+// countRefused exports how many of the waiting rows Postgres refuses, so that alerts can tell them from locked ones.
+func (w *rowWriter) countRefused(ctx context.Context) (err error) {
+	var progress checkpoint.Progress
+	if w.leftovers.waiting > 0 {
+		progress, err = w.db.store.Progress(ctx)
+	}
+	if err == nil {
+		w.report.metrics.rowsRefused.Set(float64(progress.Refused))
+	}
+	return err
 }

@@ -130,10 +130,11 @@ func (w *rowWriter) sweep(ctx context.Context) error {
 		return err
 	}
 	done, err := w.write(ctx, batch)
-	if err == nil {
-		l.step(batch, done, last)
+	if err != nil {
+		return err
 	}
-	return err
+	l.step(batch, done, last)
+	return w.countRefused(ctx)
 }
 
 // refusedAlone is how many single rows Postgres may refuse in a row before the rest of the batch is left

@@ -62,11 +62,13 @@ type causes struct {
 
 	standbyNames *repeat.Cause // synchronous_standby_names matches the relay
 	guard        *repeat.Cause // the connection of the syncGuard fails
+	skips        *repeat.Cause // skips can't be recorded
+	deferred     *repeat.Cause // deferred events can't be emitted
 }
 
 func newCauses(log *slog.Logger) *causes {
 	cause := func() *repeat.Cause { return repeat.New(log) }
 	return &causes{session: cause(), standby: cause(), refused: cause(), unwritten: cause(), stall: repeat.First(log), notice: cause(), open: cause(), ignored: cause(), foreign: cause(),
 		housework: repeat.First(log), retention: cause(), retries: cause(), unremoved: cause(), unretried: cause(), joined: cause(), partitions: cause(),
-		standbyNames: cause(), guard: cause()}
+		standbyNames: cause(), guard: cause(), skips: cause(), deferred: cause()}
 }

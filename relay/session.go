@@ -63,8 +63,8 @@ func newSession(e *ends, from start, vitals *vitals) *session {
 
 	backfill := from.checkpoint.Phase == record.Backfilling
 	s.reader = &reader{publisher: s.publisher, recorder: s.recorder, table: e.db.table, report: e.report, slot: e.db.table.Slot,
-		decoder: newDecoder(e.db.table, from.checkpoint.Position), others: map[decoder.OtherTable]pglogrepl.LSN{}, done: from.checkpoint.Position, batch: from.batch,
-		secrets: secrets{replaced: map[uint32][]event.Proof{}},
+		decoder: newDecoder(e.db, from.checkpoint.Position), others: map[decoder.OtherTable]pglogrepl.LSN{}, done: from.checkpoint.Position, batch: from.batch,
+		secrets: secrets{proofs: map[uint32]event.Proof{}},
 		first:   firstWork{due: backfill || len(from.batch.Left()) > 0, backfill: backfill},
 		rows: &tableRows{publisher: s.publisher, recorder: s.recorder, report: e.report, bar: e.config.Bar, backlog: from.backlog,
 			number: uint64(from.checkpoint.Backfilled)}}
@@ -97,12 +97,7 @@ func (s *session) run(ctx context.Context) error {
 	group.Go(func() error { return s.keeper.run(work) })
 	group.Go(func() error { return s.guard.run(work) })
 	group.Go(func() error { return s.observe(work) })
-	if s.reader.first.due {
-		s.wal.Ask() // so that there is something to take at once
-	} else {
-		s.reader.streaming()
-	}
-	err := s.wal.Run(reading, s.reader)
+	err := s.readSlot(reading)
 	after := s.ends.afterUnsendable(err, s.reader.decoder)
 	if after != 0 {
 		err = s.skipUnsendable(reading, after, err)
@@ -127,6 +122,19 @@ func (s *session) run(ctx context.Context) error {
 		return halted
 	}
 	return s.ends.explainStream(cmp.Or(failed, ended(err)), true)
+}
+
+// readSlot runs the reader. The slot is registered first, so that outbox_emit defers no event once the relay streams.
+func (s *session) readSlot(ctx context.Context) error {
+	if err := s.recorder.do(ctx, s.recorder.deferred.start); err != nil && ctx.Err() == nil {
+		return err
+	}
+	if s.reader.first.due {
+		s.wal.Ask() // so that there is something to take at once
+	} else {
+		s.reader.streaming()
+	}
+	return s.wal.Run(ctx, s.reader)
 }
 
 // endState returns the supervisor's state after this session.

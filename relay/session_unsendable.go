@@ -8,7 +8,9 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 )
 
@@ -38,6 +40,7 @@ func (s *session) skipUnsendable(ctx context.Context, after pglogrepl.LSN, cause
 	if err := s.publisher.drain(); err != nil {
 		return err
 	}
+	s.recorder.skips.add(skipped.Skip{Reason: skipped.Unsendable, Position: event.Position{Commit: s.reader.decoder.Event.Position.Commit}})
 	if err := s.recorder.flush(ctx, s.publisher.found.done()); err != nil {
 		return err
 	}

@@ -55,6 +55,9 @@ func open(ctx context.Context, e *ends, past *past) (start, error) {
 	if _, err := e.report.reportStandbyNames(ctx, e.db.sql); err != nil {
 		return start{}, err
 	}
+	if err := e.report.reportReadOnly(ctx, e.db.sql); err != nil {
+		return start{}, err
+	}
 	o := &opening{ends: e, past: past, from: start{trial: past.trial}}
 	err := o.makeSlot(ctx)
 	if err == nil {

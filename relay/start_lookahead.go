@@ -18,7 +18,7 @@ import (
 // the session again, so that the slot gives the same events again to the reader.
 func (o *opening) look(ctx context.Context, end pglogrepl.LSN, take func(decoder.Kind, *decoder.Decoder) error) error {
 	e, wal := o.ends, o.from.wal
-	ahead := &lookahead{decoder: newDecoder(e.db.table, o.from.checkpoint.Position), end: end, take: take}
+	ahead := &lookahead{decoder: newDecoder(e.db, o.from.checkpoint.Position), end: end, take: take}
 	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
 	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
 	if err := flushWAL(ctx, e.db.sql); err != nil {
@@ -74,7 +74,7 @@ func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
 // LargeData is Data for a message that is read in parts.
 func (l *lookahead) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	collectGarbageFor(message.Len())
-	kind, err := l.decoder.DecodeLarge(message, event.MaxKept, nil)
+	kind, err := l.decoder.DecodeLarge(message, event.MaxKept)
 	return l.handleDecoded(checkDecoded(l.decoder, start, kind, err))
 }
 

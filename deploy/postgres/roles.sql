@@ -22,7 +22,7 @@ grant usage on schema public to relay, outbox_writer;
 
 -- These work with the owner's rights. A database that was copied without privileges lets everybody execute them.
 revoke execute on function outbox_emit(text, text, bytea, text, jsonb), outbox_relay_ask(regclass, text),
-    outbox_relay_drop_partitions(regclass, interval) from public;
+    outbox_relay_drop_partitions(regclass, interval), outbox_relay_emit_deferred(regclass, name) from public;
 
 -- The application: GRANT outbox_writer TO its role. It inserts events and learns
 -- their ids; it reads and changes none.
@@ -32,9 +32,10 @@ grant execute on function outbox_emit(text, text, text, text, jsonb), outbox_emi
 -- The relay. Insert, update and delete are on its own tables alone.
 grant select, update (status, published_at, failed_at, failed_reasons, failed_attempts) on events to relay;
 grant select, insert, update on outbox_relay_checkpoints to relay;
-grant select on outbox_relay_secret to relay;
+grant select on outbox_relay_secret, outbox_relay_readers, outbox_relay_deferred to relay;
+grant execute on function outbox_relay_emit_deferred(regclass, name) to relay;
 grant execute on function outbox_relay_publication_state(name, regclass), outbox_relay_check_partition_key(regclass) to relay;
-grant select, insert, update, delete on outbox_relay_leftovers, outbox_relay_history, outbox_relay_batches, outbox_relay_backlog to relay;
+grant select, insert, update, delete on outbox_relay_leftovers, outbox_relay_history, outbox_relay_batches, outbox_relay_backlog, outbox_relay_skipped to relay;
 
 -- Only with OUTBOX_AFTER_PUBLISH=delete, or OUTBOX_RETENTION:
 -- grant delete on events to relay;

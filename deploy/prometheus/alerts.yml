@@ -149,14 +149,42 @@ groups:
           description: A failover or a restore lost transactions whose events were published.
           runbook_url: docs/operating.md#outboxrelayphantomevents
 
-      - alert: OutboxRelayRowsLocked
-        expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0
+      - alert: OutboxRelayRowsLocked # unless most of the waiting rows are refused
+        expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0 unless outbox_relay_rows_refused >= clamp_max(outbox_relay_rows_waiting / 2, 10000)
         for: 30m
         labels: {severity: warning}
         annotations:
           summary: The application holds rows of relay {{ $labels.instance }} locked
           description: "{{ $value }} rows can't be marked, for an hour: a transaction is open for that long."
           runbook_url: docs/operating.md#outboxrelayrowslocked
+
+      - alert: OutboxRelayRowsRefused
+        expr: outbox_relay_rows_refused > 0 and outbox_relay_rows_waiting > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Postgres refuses to change rows of relay {{ $labels.instance }}
+          description: "A constraint, trigger or privilege keeps {{ $value }} rows from being marked."
+          runbook_url: docs/operating.md#outboxrelayrowsrefused
+
+      - alert: OutboxRelayEventsSkipped
+        expr: |
+          increase(outbox_relay_skipped_total[1h]) > 0
+          or (outbox_relay_skipped_total > 0 unless outbox_relay_skipped_total offset 1h)
+        labels: {severity: critical}
+        annotations:
+          summary: The relay {{ $labels.instance }} has skipped events ({{ $labels.reason }})
+          description: They are neither published nor parked. outbox-relay status lists them.
+          runbook_url: docs/operating.md#outboxrelayeventsskipped
+
+      - alert: OutboxRelayTablesBlocked
+        expr: outbox_relay_tables_blocked > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The relay {{ $labels.instance }} leaves events of some tables unpublished ({{ $labels.reason }})
+          description: "{{ $value }} tables are affected. outbox-relay status names them."
+          runbook_url: docs/operating.md#outboxrelaytablesblocked
 
       - alert: OutboxRelayMatchesStandbyNames
         expr: outbox_relay_synchronous_standby_match == 1

@@ -467,6 +467,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="OutboxRelayRowsLocked"}', value: 1}
 
+  - name: refused rows are not called locked, and events that are left behind are reported
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_rows_waiting{job="outbox-relay", instance="a:8080"}', values: '0x10 3x200'}
+      - {series: 'outbox_relay_rows_refused{job="outbox-relay", instance="a:8080"}', values: '0x10 3x200'}
+      - {series: 'outbox_relay_skipped_total{job="outbox-relay", instance="a:8080", reason="status"}', values: '0x100 20x100'}
+      - {series: 'outbox_relay_tables_blocked{job="outbox-relay", instance="a:8080", reason="deferred"}', values: '0x100 1x100'}
+    promql_expr_test:
+      - eval_time: 80m
+        expr: sum by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayRowsRefused"}', value: 1}
+          - {labels: '{alertname="OutboxRelayEventsSkipped"}', value: 1}
+          - {labels: '{alertname="OutboxRelayTablesBlocked"}', value: 1}
+
   # A pod that starts after an outage reads the backlog within a second and parks an event before it is scraped first: its
   # counter begins with 1. (foreign_messages, broker_forgot and phantom_events have a second half for that.)
   - name: an event is parked as the relay starts

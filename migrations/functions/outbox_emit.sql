@@ -8,30 +8,51 @@
 -- line with the lengths of what follows (id, aggregate_type, event_type, aggregate_id, headers,
 -- created_at; -: null), then these in UTF-8, then the payload.
 --
+-- Without a secret, or a slot that a relay reads, the message would never arrive. The event is then
+-- deferred: it waits in a table, and a notice tells a relay that has started before the commit.
+-- A relay of schema 11 registers no slot, but the fifth word of its fingerprint is its table.
+--
 -- Roles that may insert events may emit them. An outbox whose ids the application makes has no such
 -- function.
 create or replace function {emit}(aggregate_type text, event_type text, payload bytea,
                                   aggregate_id text default null, headers jsonb default null) returns text as $$
 declare
     made   constant text := 'event_' || {ulid}();
-    prefix constant text := concat('outbox_event:', {'table'}::regclass::oid);
-    secret constant bytea := (select s.secret from {secret} as s);
+    target constant regclass := {'table'}::regclass;
+    prefix constant text := concat('outbox_event:', target::oid);
+    at     constant text := to_char(now() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00');
+    object constant text := headers::text;
+    secret bytea;
+    slots  name[];
     body   bytea;
+    lsn    pg_lsn; -- an assignment is cheaper than PERFORM
 begin
     if coalesce(trim(aggregate_type), '') = '' or coalesce(trim(event_type), '') = '' or payload is null then
         raise exception 'an event needs aggregate_type, event_type and payload' using errcode = 'check_violation';
     elsif octet_length(payload) > 64 << 20 then
         raise exception 'the payload has % bytes: at most 64 MiB are taken', octet_length(payload) using errcode = 'program_limit_exceeded';
     end if;
-    select convert_to(string_agg(coalesce(octet_length(part)::text, '-'), ' ' order by place) || e'\n', 'UTF8')
-           || string_agg(coalesce(part, ''::bytea), ''::bytea order by place) || payload
-    into body
-    from unnest(array[made, aggregate_type, event_type, aggregate_id, headers::text,
-                      to_char(now() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00')]) with ordinality as given (value, place),
-         lateral (select convert_to(given.value, 'UTF8') as part) as converted;
-    perform pg_logical_emit_message(true, prefix, convert_to(encode(sha256(
-        secret || sha256(secret || convert_to(prefix || ' ' || pg_current_xact_id()::xid::text || ' ', 'UTF8') || body)), 'hex') || ' ', 'UTF8') || body);
+    body := convert_to(concat(octet_length(convert_to(made, 'UTF8')), ' ', octet_length(convert_to(aggregate_type, 'UTF8')), ' ',
+        octet_length(convert_to(event_type, 'UTF8')), ' ', coalesce(octet_length(convert_to(aggregate_id, 'UTF8'))::text, '-'), ' ',
+        coalesce(octet_length(convert_to(object, 'UTF8'))::text, '-'), ' ', octet_length(at), e'\n',
+        made, aggregate_type, event_type, aggregate_id, object, at), 'UTF8') || payload;
+    if octet_length(body) > 65 << 20 then
+        raise exception 'the event has % bytes: at most 65 MiB are taken', octet_length(body) using errcode = 'program_limit_exceeded';
+    end if;
+    select (select s.secret from {secret} as s), r.slots into secret, slots from {readers} as r where outbox = target;
+    if not found then
+        secret := (select s.secret from {secret} as s);
+        slots := array(select slot from {checkpoints} where split_part(publication_state, ' ', 5) = target::oid::text);
+    end if;
+    perform from {live_slots} and slot_name = any (slots);
+    if found and secret is not null then
+        lsn := {emit_signed};
+    else
+        insert into {deferred} (id, outbox, outbox_name, body) values (made, target, {table_name}, body);
+        lsn := pg_logical_emit_message(true, concat('outbox_notice:', target::oid), '');
+    end if;
     return made;
 end;
 $$ language plpgsql volatile security definer
-    set search_path = pg_catalog, pg_temp;
+    set search_path = pg_catalog, pg_temp
+    set plan_cache_mode = force_generic_plan;

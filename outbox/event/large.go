@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash"
 	"slices"
+	"time"
 )
 
 const (
@@ -22,9 +23,10 @@ func TooLarge(size, limit int) string {
 	return fmt.Sprintf("the event has %d bytes: the relay reads at most %d (32 MiB, or max_payload if that is higher)", size, limit)
 }
 
-// VerifyParts checks that one of the proofs has signed content that is too large for Proof.Open. The signature is in hex. read passes
+// VerifyParts checks that one of the proof's secrets has signed content that is too large for Proof.Open. The signature is in hex. read passes
 // all parts of the content to add.
-func VerifyParts(proofs []Proof, prefix string, xid uint32, signature []byte, read func(add func(part []byte))) error {
+func VerifyParts(proof Proof, prefix string, xid uint32, commit time.Time, signature []byte, read func(add func(part []byte))) error {
+	proofs := slices.DeleteFunc(append([]Proof{proof}, proof.Retired...), func(p Proof) bool { return !p.isValidAt(commit) })
 	hashes := make([]hash.Hash, len(proofs))
 	for i, p := range proofs {
 		hashes[i] = sha256.New()
@@ -37,7 +39,7 @@ func VerifyParts(proofs []Proof, prefix string, xid uint32, signature []byte, re
 	})
 	for i, p := range proofs {
 		valid := sha256.Sum256(hashes[i].Sum(slices.Clone(p.Secret)))
-		if len(p.Secret) > 0 && hmac.Equal(signature, hex.AppendEncode(nil, valid[:])) {
+		if hmac.Equal(signature, hex.AppendEncode(nil, valid[:])) {
 			return nil
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -41,8 +42,15 @@ const requestPrefix = "outbox_relay:"
 // Proof tells requests of those who may ask from others: anybody who may connect can write
 // a logical message, and it carries no role. The zero value takes none.
 type Proof struct {
-	Secret []byte
-	Since  time.Time // what was committed before needs no signature: a release without it wrote that
+	Secret  []byte
+	Since   time.Time // what was committed before needs no signature: a release without it wrote that
+	Until   time.Time // the secret is void for later commits; zero: it has no end
+	Retired []Proof   // earlier secrets, whose messages can still be in WAL
+}
+
+// isValidAt reports whether the secret can have signed a transaction that committed at that time.
+func (p Proof) isValidAt(commit time.Time) bool {
+	return len(p.Secret) > 0 && (p.Until.IsZero() || !commit.After(p.Until))
 }
 
 var errUnsigned = errors.New("read a request: it is not signed: it is forged, or a request or an event of outbox_emit() whose secret was deleted, and nothing of it is published")
@@ -59,7 +67,11 @@ func (p Proof) Open(prefix string, xid uint32, commit time.Time, content []byte)
 	if !signed && commit.Before(p.Since) {
 		return content, nil
 	}
-	if valid := p.sign(prefix, xid, request); signed && len(p.Secret) > 0 && hmac.Equal(given[:], valid[:]) {
+	hasSigned := func(by Proof) bool {
+		valid := by.sign(prefix, xid, request)
+		return by.isValidAt(commit) && hmac.Equal(given[:], valid[:])
+	}
+	if signed && (hasSigned(p) || slices.ContainsFunc(p.Retired, hasSigned)) {
 		return request, nil
 	}
 	return nil, errUnsigned

@@ -56,9 +56,23 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	for _, timeout := range []string{"statement_timeout", "idle_session_timeout", "idle_in_transaction_session_timeout"} {
 		settings[timeout] = "0"
 	}
-	config.RuntimeParams, config.AfterConnect = settings, postgres.NoTransactionTimeout
+	config.RuntimeParams, config.AfterConnect = settings, prepareSession
 	nameAttributes(config)
 	return config, nil
+}
+
+// prepareSession overrides the defaults that can't be set at the start of a session.
+//
+// Managed services turn default_transaction_read_only on when the disk is full, and only a relay that writes its
+// checkpoint frees WAL. This runs after the check of target_session_attrs, which so still sees the default. A
+// connection that has asked to be read-only stays so.
+func prepareSession(ctx context.Context, conn *pgconn.PgConn) error {
+	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, 'off', false) from pg_catalog.pg_settings
+		where name = 'default_transaction_read_only' and source <> 'client'`).ReadAll()
+	if err != nil {
+		return err
+	}
+	return postgres.NoTransactionTimeout(ctx, conn)
 }
 
 // unusable is the error about a string that pgx can't parse. It repeats what pgx says only where that
@@ -157,6 +171,9 @@ func nameAttributes(config *pgx.ConnConfig) {
 		err := validate(ctx, conn)
 		if _, preferred := err.(*pgconn.NotPreferredError); err == nil || preferred {
 			return err // the driver asks for this very type
+		}
+		if conn.ParameterStatus("default_transaction_read_only") == "on" && conn.ParameterStatus("in_hot_standby") == "off" {
+			err = fmt.Errorf("%w (default_transaction_read_only is on: target_session_attrs=primary accepts that)", err)
 		}
 		return fmt.Errorf("%w: %w", ErrAttributes, err)
 	}

@@ -27,6 +27,9 @@ var elsewhere = map[string]string{
 	"outbox_relay_slot_lag_seconds":          "TestVitals",
 	"outbox_relay_trouble":                   "TestSlowRecordIsToldBeforeItIsAStall",
 	"outbox_relay_record_seconds":            "TestSlowRecordIsToldBeforeItIsAStall",
+	"outbox_relay_skipped_total":             "TestUnknownStatusIsReported",
+	"outbox_relay_rows_refused":              "TestRefusedRowsAreCountedApart",
+	"outbox_relay_tables_blocked":            "TestDeferredEventsWaitForAPrivilege",
 	"outbox_relay_stalled":                   "TestRestartThatDoesNotHelpIsNotRepeated",
 }
 

@@ -1,0 +1,50 @@
+// Package deferred reads and drains the tables behind outbox_emit: the events that it has deferred for want of a
+// secret or a slot, and the registry of slots by which it decides that. Each schema has its own.
+package deferred
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// Outboxes returns those of the tables that have an outbox_emit which can defer events. It reads only the catalog.
+func Outboxes(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (found []outbox.Table, err error) {
+	var schemas, functions []string
+	for _, t := range tables {
+		schemas, functions = append(schemas, t.Schema), append(functions, postgres.FunctionName("outbox_emit", t.Name))
+	}
+	places, err := postgres.Value[[]int](ctx, conn, `select array(
+		select place - 1 from unnest($1::name[], $2::name[]) with ordinality as given (schema, function, place)
+		where exists (select from pg_proc where proname = function and proargtypes = '25 25 17 25 3802' -- the form for bytea
+			and pronamespace = (select oid from pg_namespace where nspname = schema) and prosrc like '%outbox_relay_deferred%' offset 0))`, schemas, functions)
+	for _, place := range places {
+		found = append(found, tables[place])
+	}
+	return found, fault.Wrap(err, "look for outbox_emit")
+}
+
+// Emit registers the table's slot, and moves some of its deferred events to WAL. It returns their number.
+func Emit(ctx context.Context, conn *pgx.Conn, t outbox.Table) (int, error) {
+	n, err := postgres.Value[int](ctx, conn, `select `+postgres.Quote(t.Schema, "outbox_relay_emit_deferred")+`($1::oid::regclass, $2::name)`,
+		pgx.QueryExecModeDescribeExec, t.Layout.OID, t.Slot)
+	return n, fault.Wrap(err, "emit the deferred events of %s", t)
+}
+
+// Exist reports whether the table has deferred events.
+func Exist(ctx context.Context, conn *pgx.Conn, t outbox.Table) (bool, error) {
+	exist, err := postgres.Value[bool](ctx, conn, `select exists (select from `+postgres.Quote(t.Schema, "outbox_relay_deferred")+`
+		where outbox = to_regclass($1) or outbox_name = $2)`, t.String(), t.Name)
+	return exist, fault.Wrap(err, "look for deferred events of %s", t)
+}
+
+// Predecessors returns the OIDs of the tables that the same slot has read under t's name.
+func Predecessors(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]uint32, error) {
+	oids, err := postgres.Value[[]uint32](ctx, conn, `select array(select outbox::oid from `+postgres.Quote(t.Schema, "outbox_relay_readers")+`
+		where outbox_name = $1 and $2::name = any (slots) and outbox::oid <> $3)`, pgx.QueryExecModeDescribeExec, t.Name, t.Slot, t.Layout.OID)
+	return oids, fault.Wrap(err, "look for tables that %s has replaced", t)
+}

@@ -1,0 +1,68 @@
+// Package skipped is the durable record of rows and messages that a relay has neither published nor parked.
+// The relay writes it before its checkpoint passes them. The commands report it until an operator deletes it.
+package skipped
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
+)
+
+// TableName is the record's table, in the schema of the checkpoints.
+const TableName = "outbox_relay_skipped"
+
+// Reason says why something was skipped. The values are stored, and are labels of a metric.
+type Reason string
+
+// The reasons; explanations describes them.
+const (
+	Status     Reason = "status"
+	Signature  Reason = "signature"
+	Request    Reason = "request"
+	Unsendable Reason = "unsendable"
+)
+
+// Reasons lists all reasons.
+var Reasons = []Reason{Status, Signature, Request, Unsendable}
+
+var explanations = map[Reason]struct{ subject, remedy string }{
+	Status:     {"rows that were inserted with an unknown status", "insert them again with the status 'pending'"},
+	Signature:  {"events of outbox_emit whose signature can't be checked", "review them as in docs/operating.md#skipped-events"},
+	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/operating.md#skipped-events"},
+	Unsendable: {"ends of transactions that Postgres can't send", "emit their events of outbox_emit again, if they had any"},
+}
+
+// Total sums up the skips of one reason.
+type Total struct {
+	Reason  Reason
+	Times   int64
+	Example string // an id or an LSN
+}
+
+// ReadTotals returns the slot's skips. table is quoted for SQL. A database without that table has none.
+func ReadTotals(ctx context.Context, conn *pgx.Conn, table, slot string) ([]Total, error) {
+	rows, _ := conn.Query(ctx, `select reason, sum(times)::bigint, coalesce('id ' || min(id), 'the commit at ' || max(commit_lsn))
+		from `+table+` where slot = $1 group by reason order by reason`, slot)
+	totals, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Total])
+	if postgres.HasCode(err, pgerrcode.UndefinedTable) {
+		return nil, nil
+	}
+	return totals, fault.Wrap(err, "read %s", table)
+}
+
+// Describe returns a fault with the skips, and how to end the report.
+func (t Total) Describe(table, slot string) *fault.Error {
+	explanation, known := explanations[t.Reason]
+	if !known { // a newer release wrote it
+		explanation.subject, explanation.remedy = "events for the reason "+string(t.Reason), "see the relay's log"
+	}
+	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, postgres.Literal(slot), postgres.Literal(string(t.Reason)))
+	return &fault.Error{What: fmt.Sprintf("the relay skipped %s: %d, such as %s", explanation.subject, t.Times, t.Example),
+		Remedy: explanation.remedy + "; then " + quote.Statement(sql), SQL: sql}
+}

@@ -1,0 +1,144 @@
+package e2e
+
+import (
+	"testing"
+
+	"outbox-relay/internal/testenv"
+)
+
+// setupLean is setup for a parallel test of the last tier that runs on one version of Postgres.
+func setupLean(t *testing.T) *bundle {
+	t.Helper()
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	return setup(t)
+}
+
+// emitMany emits n events in one transaction, and returns their ids in order.
+func (b *bundle) emitMany(n int) (ids []string) {
+	b.Helper()
+	b.must(b.sql.QueryRow(b.Context(), `select array(select outbox_emit('order', 'placed', '{}') from generate_series(1, $1))`, n).Scan(&ids))
+	return ids
+}
+
+// It runs on every version, since outbox_emit reads the slots by a function of the catalog.
+func TestEmitWithoutSlotOrSecret(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	ids := b.emitMany(1200)
+	requireEnd(t, b.startCommand("status"), 0, "outbox_relay_deferred")
+	r := b.streaming(noWindow)
+	b.requireStream(ids)
+
+	b.exec(`truncate outbox_relay_secret`)
+	if _, err := b.sql.Exec(t.Context(), `select outbox_relay_ask('events', '{}')`); err == nil {
+		t.Error("a request without a secret vanishes without an error")
+	}
+	ids = append(ids, b.emitMany(2)...)
+	b.requireStream(ids)
+
+	requireLeaves(t, r)
+	b.dropSlot()
+	ids = append(ids, b.emitMany(2)...)
+	b.streaming(noWindow)
+	b.requireStream(ids)
+}
+
+// Neither another slot nor the relay's unfinished one is a reason to write an event to WAL.
+func TestEmitWhileTheSlotIsCreated(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b.exec(`select pg_create_logical_replication_slot('another', 'pgoutput')`)
+	spanning, late := *b, *b
+	spanning.sql, late.sql = b.connect(), b.connect()
+	late.exec(`begin isolation level repeatable read; select 1`) // it will see no checkpoint
+	spanning.exec(`begin`)
+	ids := spanning.emitMany(1)
+	b.start(noWindow)
+	testenv.Eventually(t, "the unfinished slot", func() bool { return b.count(`select count(*) from pg_replication_slots`) == 2 })
+	ids = append(ids, b.emitMany(1)...)
+	spanning.exec(`commit`)
+	b.requireStream(ids)
+
+	ids = append(ids, late.emitMany(1)...)
+	late.exec(`commit`)
+	b.requireStream(ids)
+}
+
+func TestEmittedEventsSurviveARotation(t *testing.T) {
+	b := setupLean(t)
+	spy := b.spy()
+	r := b.streaming(noWindow)
+	release := b.holdRecording()
+	ids := b.emitMany(2)
+	b.requireStream(ids)
+	b.killUnrecorded(r, release)
+	for range 2 {
+		b.exec(`select outbox_relay_rotate_secret()`)
+		ids = append(ids, b.emitMany(2)...)
+	}
+	r = b.streaming(noWindow)
+	b.requireStream(ids)
+	if n := b.count(`select count(*) from pg_logical_slot_peek_changes($1, null, null) where data like '%secret[bytea]%'`, spy); n > 0 {
+		t.Errorf("logical decoding shows the secret %d times", n)
+	}
+
+	// The running relay stops accepting a secret when its time is over.
+	b.exec(`alter table outbox_relay_secret replica identity full; create temp table leaked as select secret from outbox_relay_secret;
+		select outbox_relay_rotate_secret(); create temp table present as select secret from outbox_relay_secret;
+		update outbox_relay_secret set retired = jsonb_set(retired, '{0,until}', to_jsonb(now()))`)
+	b.exec(`update outbox_relay_secret set secret = (table leaked); select outbox_emit('order', 'forged', '{}'); update outbox_relay_secret set secret = (table present)`)
+	r.WaitLog("ignored a request")
+	b.requireStream(append(ids, b.emitMany(1)...))
+}
+
+func TestEmittedEventsSurviveTheirTable(t *testing.T) {
+	b := setupLean(t)
+	requireLeaves(t, b.streaming())
+	ids := b.emitMany(2)
+	b.exec(`drop table events cascade`)
+	b.migrate()
+	b.grant()
+	ids = append(ids, b.emitMany(1)...)
+	b.streaming()
+	b.requireStream(ids)
+}
+
+// A relay of schema 11 registers no slot, and still gets the events of all its tables.
+func TestEmitToAnOlderRelay(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	old := testenv.ReleaseBinary(t, "5f09a50")
+	b := setupUnmigrated(t)
+	b.exec(`create schema tenant`)
+	b.env["OUTBOX_TABLE"] = "public.events,tenant.events"
+	requireEnd(t, testenv.StartBinary(t, old, b.env, "migrate"), 0)
+	r := b.streaming() // this release, before it has migrated
+	ids := b.emitMany(1)
+	b.requireStream(ids)
+	requireLeaves(t, r)
+
+	testenv.StartBinary(t, old, b.env).WaitLog("msg=streaming")
+	b.migrate()
+	b.exec(`delete from outbox_relay_readers`) // as if it had started after the migration
+	ids = append(ids, b.emitMany(1)...)
+	b.requireStream(append(ids, `"tenant"."events":`+b.text(`select tenant.outbox_emit('order', 'placed', '{}')`)))
+}
+
+func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
+	b := setupLean(t)
+	b.serveMetrics()
+	deferred := b.emitMany(1)
+	b.exec(`revoke execute on function outbox_relay_emit_deferred from ` + testenv.RelayName)
+	b.streaming()
+	b.awaitMetric(`outbox_relay_tables_blocked{reason="deferred"}`, 1)
+	ids := b.insert(1)
+	b.requireStream(ids)
+	b.startCommand("wait").WaitLog("wait in outbox_relay_deferred")
+	b.grant()
+	b.requireStream(append(ids, deferred...))
+}

@@ -1,0 +1,43 @@
+package migrations
+
+// emitSigned is an expression that writes an event to WAL, from the variables prefix, secret and body.
+const emitSigned = `pg_logical_emit_message(true, prefix, convert_to(encode(sha256(
+            secret || sha256(secret || convert_to(prefix || ' ' || pg_current_xact_id()::xid::text || ' ', 'UTF8') || body)), 'hex') || ' ', 'UTF8') || body)`
+
+// liveSlots is a FROM item and a condition for the slots that will deliver the calling transaction. A slot gets
+// its confirmed LSN at the end of its creation, and delivers every transaction that commits later. Slots are not
+// subject to the transaction's snapshot. The view pg_replication_slots would cost a join for each event.
+const liveSlots = `pg_get_replication_slots() where confirmed_flush_lsn is not null and wal_status <> 'lost'
+            and datoid = (select oid from pg_database where datname = current_database())`
+
+// readerStep keeps emitted events flowing to a running relay of schema 11, which doesn't register its slot. It must
+// run before that release's outbox_emit is replaced.
+func (t Target) readerStep() step {
+	return step{
+		drift: "the slot of an older relay is not registered",
+		when: []string{`exists (select ` + slots + `) and (select prosrc not like '%outbox_relay_readers%' from pg_proc
+    where oid = ` + t.functionOID(t.emitFunction(), emitBytesArguments) + `)`},
+		fix: `insert into {readers} (outbox, outbox_name, slots) values ({outbox}, {table_name}, array(select slot_name ` + slots + `)) on conflict do nothing;`,
+	}
+}
+
+// definerSteps grant the owners of the functions that run as their owner the tables that these use. Functions and
+// tables can have different owners. definers is a FROM clause for the functions.
+func (t Target) definerSteps(definers string) (steps []step) {
+	for _, use := range []struct{ table, privileges string }{
+		{"outbox_relay_secret", "select"},
+		{"outbox_relay_checkpoints", "select"},
+		{"outbox_relay_readers", "select, insert, update"},
+		{"outbox_relay_deferred", "select, insert, update, delete"},
+	} {
+		table := t.relationOID(use.table)
+		lockedOut := `select proowner ` + definers + ` and prosrc like '%` + use.table + `%'
+        and exists (select from string_to_table('` + use.privileges + `', ', ') as needed where not has_table_privilege(proowner, ` + table + `, needed))`
+		steps = append(steps, step{
+			drift: "the functions that sign can't use " + use.table,
+			when:  []string{`exists (` + lockedOut + `)`},
+			fix:   grantTo(lockedOut, use.privileges, table),
+		})
+	}
+	return steps
+}

@@ -1,0 +1,44 @@
+package ops
+
+import (
+	"context"
+
+	"outbox-relay/internal/fault"
+)
+
+// eventChecks are the names of the checks for events that the relay doesn't publish.
+var eventChecks = []string{"statuses", "skipped"}
+
+// checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
+func (e *examination) checkEvents(ctx context.Context) {
+	tables, _, err := e.Config.Table.Join(ctx, e.sql)
+	if err != nil || !e.table {
+		e.skip("the table differs from what migrate creates", eventChecks...)
+		return
+	}
+	check := func(name, state string, find finder, good string) {
+		switch found, err := find(ctx, e.sql, tables); {
+		case err != nil:
+			e.skip(err.Error(), name)
+		case len(found) > 0:
+			e.add(name, state, joinFaults(found))
+		default:
+			e.ok(name, "%s", good)
+		}
+	}
+	severity := stateFault
+	if !e.Config.Backfill { // rows from before the slot are left alone on purpose
+		severity = stateWarning
+	}
+	check("statuses", severity, findUnknownStatuses, "the newest rows are pending, published or failed")
+	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
+}
+
+// joinFaults lists all faults in one line of the report, with the remedy of the first.
+func joinFaults(faults []*fault.Error) *fault.Error {
+	joined := *faults[0]
+	for _, f := range faults[1:] {
+		joined.What += "; " + f.What
+	}
+	return &joined
+}

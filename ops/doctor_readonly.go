@@ -1,0 +1,33 @@
+package ops
+
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+)
+
+var readOnlyFault = fault.Error{What: "default_transaction_read_only is on: the application may be unable to write; the relay overrides it to free WAL",
+	Remedy: "managed services set it when the disk is full: let the relay catch up, free space, and turn it off"}
+
+// checkReadOnly reports default_transaction_read_only. It needs a second connection, since the doctor's own sets it.
+func (e *examination) checkReadOnly(ctx context.Context) {
+	config := e.sql.Config()
+	delete(config.RuntimeParams, "default_transaction_read_only")
+	config.AfterConnect = nil
+	conn, err := pgx.ConnectConfig(ctx, config)
+	if err != nil {
+		e.skip("no second connection to Postgres", "read_only")
+		return
+	}
+	defer hangUp(conn)
+	switch readOnly, err := postgres.IsReadOnlyByDefault(ctx, conn); {
+	case !e.judge("read_only", err):
+	case readOnly:
+		e.warn("read_only", &readOnlyFault)
+	default:
+		e.ok("read_only", "default_transaction_read_only is off")
+	}
+}

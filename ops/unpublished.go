@@ -1,0 +1,92 @@
+package ops
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/deferred"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/outbox"
+)
+
+// This file finds events that the checkpoint has passed, or will pass, without publishing them.
+
+// newestRows returns a subquery for the table's newest rows, so that no check costs more as the table grows.
+func newestRows(t outbox.Table) string {
+	return fmt.Sprintf(`(select %s as id, status from %s e order by e.%s desc limit %d) as newest`, t.ID("e"), t, t.Column("id"), outbox.CensusNewest)
+}
+
+// findSkips describes the skips that the relay has recorded.
+func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	totals, err := skipped.ReadTotals(ctx, conn, t.Kept(skipped.TableName), t.Slot)
+	for _, total := range totals {
+		found = append(found, total.Describe(t.Own(skipped.TableName), t.Slot))
+	}
+	return found, err
+}
+
+// findUnknownStatuses describes the tables whose newest rows have a status that the relay doesn't know. The relay
+// has no record of those that are older than its slot.
+func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	for _, table := range t.All() {
+		var n int64
+		var example string
+		err := conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(status), 40)) from `+newestRows(table)+`
+			where status not in ('pending', 'published', 'failed')`).Scan(&n, &example)
+		if err != nil {
+			return nil, fmt.Errorf("read the statuses of %s: %w", table, err)
+		}
+		if n > 0 {
+			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", table, rows(n), example),
+				Remedy: "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"})
+		}
+	}
+	return found, nil
+}
+
+// findDeferred describes the tables that have deferred events.
+func findDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	tables, err := deferred.Outboxes(ctx, conn, t.All())
+	if err != nil {
+		return nil, err
+	}
+	for _, table := range tables {
+		switch exist, err := deferred.Exist(ctx, conn, table); {
+		case err != nil:
+			return nil, err
+		case exist:
+			found = append(found, &fault.Error{What: fmt.Sprintf("events of outbox_emit for table %s wait in outbox_relay_deferred", table),
+				Remedy: "start a relay of this release, or see its log"})
+		}
+	}
+	return found, nil
+}
+
+// findUnpublishedTables describes the tables that have rows and match OUTBOX_TABLE, but are not in the publication.
+func (a Admin) findUnpublishedTables(ctx context.Context, conn *pgx.Conn, _ outbox.Table) (found []*fault.Error, _ error) {
+	for _, name := range a.unpublished {
+		if hasRows, err := postgres.Value[bool](ctx, conn, `select exists (select from `+name+`)`); hasRows || err != nil { // it has no grants yet
+			found = append(found, &fault.Error{What: "table " + name + " matches OUTBOX_TABLE and isn't published", Remedy: "run `outbox-relay migrate`"})
+		}
+	}
+	return found, nil
+}
+
+// finder is one of the functions above.
+type finder func(context.Context, *pgx.Conn, outbox.Table) ([]*fault.Error, error)
+
+// findAll runs the finders. One that fails is a finding, since nothing may be claimed without a check.
+func findAll(ctx context.Context, conn *pgx.Conn, t outbox.Table, finders ...finder) (all []*fault.Error) {
+	for _, find := range finders {
+		found, err := find(ctx, conn, t)
+		if err != nil {
+			found = []*fault.Error{{What: "not checked: " + err.Error(), Remedy: "run `outbox-relay doctor` as the same role"}}
+		}
+		all = append(all, found...)
+	}
+	return all
+}
