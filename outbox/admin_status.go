@@ -121,21 +121,24 @@ type FailedRow struct {
 // failed_at, which also has rows that failed once and were retried since. Where it has more than
 // CensusFailed, it looks at the newest and the oldest of these; exact is false then, and failed is a lower bound.
 func (t Table) Failures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
-	if t.Several() {
-		exact = true
-		for _, m := range t.All() {
-			n, all, rows, err := m.Failures(ctx, conn, list)
-			if err != nil {
-				return 0, false, nil, err
-			}
-			for i := range rows {
-				rows[i].ID = m.Naming.Name(rows[i].ID)
-			}
-			failed, exact, newest = failed+n, exact && all, append(newest, rows...)
+	tables := t.set()
+	exact, newest = true, []FailedRow{}
+	for _, one := range tables.tables {
+		n, all, rows, err := one.readFailures(ctx, conn, list)
+		if err != nil {
+			return 0, false, nil, err
 		}
-		slices.SortFunc(newest, func(a, b FailedRow) int { return b.FailedAt.Compare(a.FailedAt) })
-		return failed, exact, newest[:min(list, len(newest))], nil
+		for i := range rows {
+			rows[i].ID = tables.storedID(Part{Table: one}, rows[i].ID)
+		}
+		failed, exact, newest = failed+n, exact && all, append(newest, rows...)
 	}
+	slices.SortStableFunc(newest, func(a, b FailedRow) int { return b.FailedAt.Compare(a.FailedAt) })
+	return failed, exact, newest[:min(list, len(newest))], nil
+}
+
+// readFailures is Failures for one table, with its own ids.
+func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
 	rows := `select ` + t.ID("e") + ` as id, ` + t.Column("aggregate_type") + `::text as aggregate_type, ` + t.Column("event_type") + `::text as event_type,
 			failed_at, failed_reasons, failed_attempts, status from ` + t.String() + ` e`
 	seen := ` from (with newest as materialized (` + rows + ` where failed_at is not null order by failed_at desc limit $1)

@@ -73,7 +73,7 @@ type Uses struct {
 // MissingGrants returns the rights that the role lacks, as the statements that give them. count is how many
 // rights were checked. It needs no right but that to connect.
 func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (missing []string, count int, err error) {
-	for _, other := range t.others {
+	for _, other := range t.All()[1:] {
 		lacks, n, err := other.MissingGrants(ctx, conn, uses)
 		if err != nil {
 			return nil, 0, err

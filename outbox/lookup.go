@@ -77,7 +77,7 @@ func (l *List) Found(columns string) string {
 		created := "e." + l.Table.Column("created_at")
 		where += " and " + created + " >= u.since and " + created + " < u.until"
 	}
-	return "select " + columns + " from " + l.Table.String() + " e where " + where + l.Within() + " offset 0"
+	return "select " + columns + " from " + l.Table.String() + " e where " + where + l.Within() + l.Table.sameTableGuard() + " offset 0"
 }
 
 // Within is a condition that bounds e to the time of the whole list. Its bounds are arguments and not
@@ -145,17 +145,14 @@ func (t Table) Near(ids []string) int {
 // Reach returns how many of the ids, from the front, one statement should write: those of so many tables, and of each
 // table those that are near each other.
 func (t Table) Reach(ids []string) int {
-	if !t.Several() {
-		return t.Near(ids)
-	}
-	reach := len(ids)
-	parts := t.Parts(ids)
+	reach, tables := len(ids), t.set()
+	parts := tables.split(ids)
 	if len(parts) > mostTables {
 		reach = slices.Index(ids, parts[mostTables].Known(parts[mostTables].IDs[0]))
 	}
 	for _, part := range parts[:min(len(parts), mostTables)] {
 		if near := part.Table.Near(part.IDs); near < len(part.IDs) {
-			reach = min(reach, slices.Index(ids, part.Known(part.IDs[near])))
+			reach = min(reach, slices.Index(ids, tables.storedID(part, part.IDs[near])))
 		}
 	}
 	return reach

@@ -74,7 +74,7 @@ func (t Table) state(ctx context.Context, conn *pgx.Conn, fingerprint string, ar
 // so that a table which joins or leaves is noticed. A relay that had one table before takes that for a change, too, and publishes
 // the pending rows of all.
 func (t Table) othersState() string {
-	if !t.Several() {
+	if len(t.More) == 0 {
 		return ""
 	}
 	return ` || ' ' || (select pg_catalog.md5(coalesce(string_agg(concat_ws(' ', r.oid, r.xmin, r.prrelid), ',' order by r.oid), ''))

@@ -40,41 +40,39 @@ type RowState struct {
 // has no row.
 func (t Table) RowStates(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]RowState, error) {
 	states := make(map[string]RowState, len(ids))
-	if t.Several() {
-		for _, part := range t.Parts(ids) {
-			own, err := part.Table.RowStates(ctx, conn, part.IDs)
-			if err != nil {
-				return nil, err
-			}
-			for id, state := range own {
-				states[part.Known(id)] = state
-			}
+	tables := t.set()
+	for _, part := range tables.split(ids) {
+		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, e.status, e.retried_attempts", func(r pgx.CollectableRow) (id string, err error) {
+			var state RowState
+			err = r.Scan(&id, &state.Status, &state.Attempts)
+			states[tables.storedID(part, id)] = state
+			return id, err
+		})
+		if err != nil {
+			return nil, fmt.Errorf("read rows of %s: %w", part.Table, err)
 		}
-		return states, nil
 	}
-	err := t.lookUp(ctx, conn, ids, t.ID("e")+" as id, e.status, e.retried_attempts", func(r pgx.CollectableRow) (id string, err error) {
-		var state RowState
-		err = r.Scan(&id, &state.Status, &state.Attempts)
-		states[id] = state
-		return id, err
-	})
-	return states, fault.Wrap(err, "read rows of %s", t)
+	return states, nil
 }
 
 // Rows reads the rows with these ids at once, so there should be few. An id that is not in the result has
 // no row.
 func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
 	byID := make(map[string]*Row, len(ids))
-	if t.Several() {
-		for _, part := range t.Parts(ids) {
-			own, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).Rows(ctx, conn, part.IDs)
-			if err != nil {
-				return nil, err
-			}
-			part.add(own, byID)
+	tables := t.set()
+	for _, part := range tables.split(ids) {
+		rows, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).readRows(ctx, conn, part.IDs)
+		if err != nil {
+			return nil, err
 		}
-		return byID, nil
+		maps.Copy(byID, tables.withStoredIDs(part, rows))
 	}
+	return byID, nil
+}
+
+// readRows is Rows for one table and its own ids.
+func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
+	byID := make(map[string]*Row, len(ids))
 	if len(ids) == 0 {
 		return byID, nil
 	}
@@ -96,17 +94,21 @@ func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[stri
 // without a row is gone. Rows that are not in the partition that their id implies are read afterwards, with
 // the same limit.
 func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*Row, n int, err error) {
-	byID = map[string]*Row{}
-	if t.Several() && len(ids) > 0 { // those of the first table among them: a batch has no others
-		part := t.Parts(ids)[0]
-		end := 0
-		for end < len(part.IDs) && part.Known(part.IDs[end]) == ids[end] {
-			end++
-		}
-		own, n, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).FirstRows(ctx, conn, part.IDs[:end], limit)
-		part.add(own, byID)
-		return byID, n, err
+	if len(ids) == 0 {
+		return map[string]*Row{}, 0, nil
 	}
+	tables := t.set()
+	part, end := tables.split(ids)[0], 0 // the ids up to the first one of another table
+	for end < len(part.IDs) && tables.storedID(part, part.IDs[end]) == ids[end] {
+		end++
+	}
+	byID, n, err = part.Table.WithMaxBytes(t.Columns.MaxBytes).readFirstRows(ctx, conn, part.IDs[:end], limit)
+	return tables.withStoredIDs(part, byID), n, err
+}
+
+// readFirstRows is FirstRows for one table and its own ids.
+func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*Row, n int, err error) {
+	byID = map[string]*Row{}
 	bytes := limit
 	for step := firstStep; n < len(ids) && bytes > 0; { // rows that are read beyond the limit are discarded, so the first steps are short
 		some := ids[n:min(n+step, len(ids))]
@@ -130,7 +132,7 @@ func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limi
 		return byID, n, nil
 	}
 	missing := slices.DeleteFunc(slices.Clone(ids[:n]), func(id string) bool { return byID[id] != nil })
-	misplaced, found, err := t.Anywhere().FirstRows(ctx, conn, missing, limit)
+	misplaced, found, err := t.Anywhere().readFirstRows(ctx, conn, missing, limit)
 	maps.Copy(byID, misplaced)
 	if found < len(missing) {
 		n = slices.Index(ids, missing[found])

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,11 +14,10 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/lsn"
-	"outbox-relay/outbox/event"
 )
 
 // A relay can publish several tables through one slot. The first one is the Table itself: its schema has the relay's own
-// tables, and its rows keep their ids. The others are found by Join. Methods that take ids take those that the relay knows
+// tables, and its rows keep their ids. The others are found by Join, and the Table then stands for their set (set.go). Methods that take ids take those that the relay knows
 // (see event.Naming), and ask each table for its own.
 
 // Pattern names further tables: both parts are patterns of LIKE. One without a wildcard names one table, which must exist.
@@ -31,13 +31,11 @@ func (p Pattern) exact() (t Table, ok bool) {
 }
 
 // Several reports whether the relay may have more than one table.
-func (t Table) Several() bool { return len(t.More) > 0 }
+func (t Table) Several() bool { return len(t.More) > 0 || t.joined != nil }
 
 // All returns each table by itself, the first one first. Their methods take and return the tables' own ids.
 func (t Table) All() []Table {
-	first := t
-	first.More, first.others = nil, nil
-	return append([]Table{first}, t.others...)
+	return append([]Table{t.alone()}, t.set().tables[1:]...)
 }
 
 // Join finds the other tables by their names, and returns the table with them: Inspect then checks all. unpublished are tables
@@ -53,16 +51,16 @@ func (t Table) Join(ctx context.Context, conn *pgx.Conn) (joined Table, unpublis
 			unpublished = append(unpublished, m.table.String())
 			continue
 		}
-		others = append(others, t.other(m.table))
+		others = append(others, m.table)
 	}
-	return t.with(others), unpublished, err
+	return t.WithTables(others), unpublished, err
 }
 
 // CheckFirst refuses another first table than the one with which the relay began: ids without a table's name would be taken for
 // those of the new one. The publication's fingerprint (State) has its OID in the fifth place.
 func (t Table) CheckFirst(fingerprint string) error {
 	words := strings.Fields(fingerprint)
-	for _, o := range t.others {
+	for _, o := range t.All()[1:] {
 		if len(words) > 4 && words[4] == fmt.Sprint(o.Layout.OID) {
 			return &fault.Error{What: fmt.Sprintf("OUTBOX_TABLE begins with %s, but %s was the first table so far", t, o),
 				Remedy: fmt.Sprintf("put %s first: ids without the name of a table are its own", o)}
@@ -108,12 +106,6 @@ func (t Table) patterns() (schemas, names []string) {
 	return schemas, names
 }
 
-// with returns the first of several tables with the others.
-func (t Table) with(others []Table) Table {
-	t.Naming, t.others = event.Naming{Prefix: t.String() + ":", First: true}, others
-	return t
-}
-
 // Exact returns the tables that are named without a wildcard: migrate makes those that don't exist.
 func (t Table) Exact() []Table {
 	all := t.All()[:1]
@@ -140,7 +132,10 @@ func (t Table) ToMigrate(ctx context.Context, conn *pgx.Conn) ([]Table, error) {
 // other gives another table what all tables of the relay share.
 func (t Table) other(o Table) Table {
 	o.Publication, o.Slot, o.Mode, o.Columns, o.home = t.Publication, t.Slot, t.Mode, t.Columns, t.Schema
-	o.Naming = event.Naming{Prefix: o.String() + ":"}
+	o.Naming.Prefix = cmp.Or(o.Naming.Prefix, o.String()+":")
+	if o.Layout.OID != 0 {
+		return o.As(o.Layout)
+	}
 	return o
 }
 
@@ -201,7 +196,7 @@ func (t Table) match(ctx context.Context, conn *pgx.Conn) (found []matching, err
 
 // checkAlike refuses tables whose ids or payloads are of different types.
 func (t Table) checkAlike() error {
-	for _, other := range t.others {
+	for _, other := range t.All()[1:] {
 		for _, c := range []struct{ column, first, own string }{{"id", t.Columns.ID, other.Columns.ID}, {"payload", t.Columns.Payload, other.Columns.Payload}} {
 			if c.first != c.own {
 				return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type %s, but that of %s is of type %s", postgres.Quote(t.Columns.Name(c.column)), other, c.own, t, c.first),
@@ -223,44 +218,7 @@ func (p Part) Known(id string) string { return p.Table.Naming.Name(id) }
 
 // Parts splits ids that the relay knows by their tables, in the order of their first ones. Ids of tables that the relay no
 // longer has, and those that it doesn't write, are a part of their own: they stay as they are, and are looked for in the first table.
-func (t Table) Parts(ids []string) []Part {
-	if !t.Several() {
-		return []Part{{t, ids}}
-	}
-	all := t.All()
-	tables := make(map[string]int, len(all)+1) // by the prefixes of their ids
-	for i, m := range all {
-		tables[m.Naming.Prefix] = i
-	}
-	tables[""] = 0
-	gone := len(all)
-	all = append(all, all[0])
-	all[gone].Naming = event.Naming{}
-	var parts []Part
-	places := map[int]int{} // in parts, by table
-	for _, id := range ids {
-		prefix, own := event.CutTable(id)
-		table, known := tables[prefix]
-		if !known || all[table].Naming.First && all[table].Naming.Name(own) != id { // the relay has written no such id
-			table, own = gone, id
-		}
-		if _, there := places[table]; !there {
-			places[table] = len(parts)
-			parts = append(parts, Part{Table: all[table]})
-		}
-		part := &parts[places[table]]
-		part.IDs = append(part.IDs, own)
-	}
-	return parts
-}
-
-// add adds rows of the part to others, all by the ids that the relay knows.
-func (p Part) add(own map[string]*Row, to map[string]*Row) {
-	for id, row := range own {
-		row.Event.ID = []byte(p.Known(id))
-		to[string(row.Event.ID)] = row
-	}
-}
+func (t Table) Parts(ids []string) []Part { return t.set().split(ids) }
 
 // Known is an SQL expression: a column with an id of the table, as the relay knows it.
 func (t Table) Known(column string) string {

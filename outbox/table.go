@@ -57,7 +57,7 @@ type Table struct {
 	More   []Pattern    // further tables of the same relay, which Join finds
 	Naming event.Naming // how the relay writes the ids of the table's rows; the zero value where there is only one table
 	Layout Layout       // what the catalog says of it; set by As
-	others []Table      // those that Join has found, each complete
+	joined *set         // the table with those that Join has found; nil: it stands for itself alone
 	home   string       // the schema of the relay's own tables; empty: the table's own
 }
 
@@ -65,6 +65,9 @@ type Table struct {
 // partitioning.
 func (t Table) As(l Layout) Table {
 	t.Columns.Payload, t.Columns.ID, t.Columns.Charset, t.ByTime, t.Layout = l.Payload, l.ID, l.Charset, l.ByTime, l
+	if t.joined != nil {
+		return t.WithTables(t.joined.tables[1:])
+	}
 	return t
 }
 
@@ -117,17 +120,20 @@ func (t Table) Inspect(ctx context.Context, conn *pgx.Conn) (Table, error) {
 
 // as is As for all tables.
 func (t Table) as(layouts []Layout) Table {
-	t = t.As(layouts[0])
-	t.others = slices.Clone(t.others)
-	for i := range t.others {
-		t.others[i] = t.others[i].As(layouts[i+1])
+	if additional := t.All()[1:]; len(additional) > 0 {
+		for i := range additional {
+			additional[i].Layout = layouts[i+1]
+		}
+		t = t.WithTables(additional)
 	}
-	return t
+	return t.As(layouts[0])
 }
 
 // given is the list $1 of tables in a statement, by their names, each with its number and its oid. OFFSET 0 has Postgres look the
-// oid up once, and not for each row that it compares.
-const given = `(select name, number, pg_catalog.to_regclass(name) as oid from unnest($1::text[]) with ordinality as g(name, number) offset 0) as given`
+// oid up once, and not for each row that it compares. Unlike to_regclass, it needs no privilege on the schema.
+const given = `(select name, number, (select c.oid from pg_catalog.pg_class c where c.relname = part[2]::name
+		and c.relnamespace = (select n.oid from pg_catalog.pg_namespace n where n.nspname = part[1]::name)) as oid
+	from unnest($1::text[]) with ordinality as g(name, number), pg_catalog.parse_ident(name) as part offset 0) as given`
 
 // tree returns a subquery for the oids (relid) of a table and all its partitions. It locks none of them, as
 // pg_partition_tree does: whoever rewrites a partition has it locked for as long as that takes.
