@@ -88,6 +88,8 @@ type Table struct {
 	Naming       event.Naming // how its ids are written outside of it
 	Proof        event.Proof  // checks that a request comes from somebody who may ask
 	Predecessors []uint32     // OIDs of tables that it has replaced: their emitted events are its own
+	Dropped      bool         // its rows are gone, so its events count as emitted
+	RowsOnly     bool         // its requests and emitted events are reported as Other
 	named        []byte       // its last id that got a prefix
 }
 
@@ -112,6 +114,7 @@ type transaction struct {
 // before the rows of a table.
 type relation struct {
 	oid      uint32
+	name     event.TableName
 	table    *Table        // nil: its rows are no events
 	replaced bool          // it is a predecessor of the first table, so its rows keep their numbers
 	slots    []*[]byte     // for each column of the tuple, its place in Event; nil: not wanted
@@ -143,12 +146,23 @@ func (d *Decoder) countsAll(commit pglogrepl.LSN) bool {
 // Add adds a table, or says more of one that New has.
 func (d *Decoder) Add(t Table) {
 	d.tables[t.OID] = &t
+	if t.RowsOnly {
+		return
+	}
 	d.prefixes[event.RequestPrefix(t.OID)] = route{table: t.OID}
 	for _, oid := range append([]uint32{t.OID}, t.Predecessors...) {
 		if prefix := event.EmittedPrefix(oid); oid == t.OID || d.tables[oid] == nil {
 			d.prefixes[prefix] = route{t.OID, prefix}
 		}
 	}
+}
+
+// NameInWAL returns the name that a table had at its last insert of this session; empty: there was none.
+func (d *Decoder) NameInWAL(oid uint32) event.TableName {
+	if rel := d.relations[oid]; rel != nil {
+		return rel.name
+	}
+	return event.TableName{}
 }
 
 // Other returns the table of the last Other.
@@ -240,6 +254,7 @@ func (d *Decoder) relation(data []byte) error {
 		return err
 	}
 	rel := &relation{oid: msg.RelationID, slots: make([]*[]byte, len(msg.Columns))}
+	rel.name = event.TableName{Schema: d.columns.Charset.Text(msg.Namespace), Table: d.columns.Charset.Text(msg.RelationName)}
 	if rel.table = d.tables[msg.RelationID]; rel.table == nil {
 		rel.replaced = d.prefixes[event.EmittedPrefix(rel.oid)].table == d.first
 		d.relations[msg.RelationID] = rel
@@ -248,7 +263,11 @@ func (d *Decoder) relation(data []byte) error {
 	for _, field := range d.columns.Fields(&d.Event) {
 		bound := rel.bind(msg.Columns, field, d.columns.Charset)
 		if !bound && field.Usual == "id" {
-			return ErrNoID
+			if rel.oid == d.first {
+				return ErrNoID
+			}
+			rel = &relation{oid: rel.oid, name: rel.name, slots: make([]*[]byte, len(msg.Columns))} // its inserts are Other
+			break
 		}
 		if !bound {
 			rel.missing = append(rel.missing, field.Name)
@@ -283,7 +302,7 @@ func (d *Decoder) insert(data []byte) (Kind, error) {
 		d.convert()
 	}
 	if rel.table != nil && d.columns.Bytea() {
-		if err := d.unhex(); err != nil {
+		if err := d.unhex(); err != nil && !rel.table.Dropped { // nobody can check the types of a dropped table
 			return Nothing, err
 		}
 	}
@@ -325,7 +344,7 @@ func (d *Decoder) endInsert(rel *relation) Kind {
 	if d.leftOut(rel.table) {
 		return Nothing
 	}
-	d.Missing, d.Event.Emitted = rel.missing, false
+	d.Missing, d.Event.Emitted = rel.missing, rel.table.Dropped
 	d.name(rel.table)
 	d.transaction.ordinal++
 	d.Event.Position.Ordinal = d.transaction.ordinal

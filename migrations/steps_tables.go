@@ -18,7 +18,7 @@ type ownTable struct {
 }
 
 var ownTables = []ownTable{
-	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject"}},
+	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables"}},
 	{name: "outbox_relay_history"},
 	{name: "outbox_relay_leftovers", optional: []string{"refused", "refused_at"}},
 	{name: "outbox_relay_batches"},

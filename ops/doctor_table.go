@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 )
 
@@ -68,13 +69,7 @@ func (e *examination) checkTable(ctx context.Context) {
 func (e *examination) checkOthers(ctx context.Context) {
 	joined, unpublished, err := e.Config.Table.Join(ctx, e.sql)
 	if err == nil {
-		_, err = joined.Inspect(ctx, e.sql)
-	}
-	if err == nil {
-		err = joined.CheckSubscriptions(ctx, e.sql)
-	}
-	if err == nil {
-		err = joined.CheckPublication(ctx, e.sql)
+		_, err = tableset.Check(ctx, e.sql, joined)
 	}
 	if err == nil && len(unpublished) > 0 {
 		err = &fault.Error{What: "not published: " + strings.Join(unpublished, ", "), Remedy: "their events stay pending: run migrate", Shell: "outbox-relay migrate"}

@@ -186,7 +186,10 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 		if s.readOnly, err = postgres.IsReadOnlyByDefault(ctx, conn); err != nil {
 			return err
 		}
-		s.findings = findAll(ctx, conn, a.Table, findSkips, findDeferred)
+		if s.findings, a.Table, err = readTableProblems(ctx, conn, a.Table); err != nil {
+			return err
+		}
+		s.findings = append(s.findings, findAll(ctx, conn, a.Table, findSkips, findDeferred)...)
 		s.take(slot, progress)
 		s.unpublished = a.unpublished
 		return a.count(ctx, conn, &s)

@@ -25,7 +25,7 @@ type Backlog struct {
 	Known   map[string]bool // ids that have an outcome, or come out of the slot
 	Retried map[string]int  // ids, where the row's retried_attempts is still this number
 
-	Unread []string // further tables that the role may not read: their rows are missing
+	Unread []string // those of several tables that were locked, gone or not granted: their rows are missing
 
 	left []Table  // whose rows are still to be read, the first one being read
 	rows pgx.Rows // of the first of these; nil: reading has not begun
@@ -33,7 +33,11 @@ type Backlog struct {
 
 // OpenBacklog begins a transaction. Take or the first query takes its snapshot. The session must have no timeouts.
 func (t Table) OpenBacklog(ctx context.Context, conn *pgx.Conn) (*Backlog, error) {
-	if _, err := conn.Exec(ctx, `begin isolation level repeatable read, read only`); err != nil {
+	begin := `begin isolation level repeatable read, read only`
+	if t.Several() {
+		begin += `; ` + postgres.LimitLockWaits
+	}
+	if _, err := conn.Exec(ctx, begin); err != nil {
 		return nil, fmt.Errorf("begin to read the backlog of %s: %w", t, err)
 	}
 	return &Backlog{table: t, conn: conn, left: t.All(), Known: map[string]bool{}, Retried: map[string]int{}}, nil
@@ -79,12 +83,15 @@ func (b *Backlog) Snapshot(ctx context.Context) (Snapshot, error) {
 func (b *Backlog) Next(ctx context.Context, limit int) ([]string, error) {
 	for len(b.left) > 0 {
 		ids, err := b.next(ctx, limit)
-		if table := b.left[0]; table.home != "" && postgres.HasCode(err, pgerrcode.InsufficientPrivilege) {
-			b.Unread = append(b.Unread, table.String())
-			_, err = b.conn.Exec(ctx, `rollback to savepoint reading`)
+		if b.table.Several() && postgres.IsTableUnreadable(err) {
+			b.Unread, err = append(b.Unread, b.left[0].String()), nil
 		}
 		if err != nil || len(ids) > 0 {
 			return ids, err
+		}
+		// This releases the table's locks: Postgres has no room for those of all tables and partitions.
+		if _, err := b.conn.Exec(ctx, `rollback to savepoint reading; release savepoint reading`); err != nil {
+			return nil, fmt.Errorf("read the backlog of %s: %w", b.left[0], err)
 		}
 		b.left, b.rows = b.left[1:], nil
 	}
@@ -137,7 +144,7 @@ func (b *Backlog) lock(ctx context.Context, table Table) error {
 
 // read starts the query for the ids. It reads each page of the table once. EXCEPT subtracts the sets by
 // sorting, which uses the disk where memory does not suffice: by hashing, a set that the statistics don't
-// know could take any amount of memory, and by a join any amount of time. A leftover is an outcome, so its
+// know could take any amount of memory, and by a join any amount of time. A waiting leftover is an outcome, so its
 // row is not part of the backlog.
 func (b *Backlog) read(ctx context.Context, table Table) error {
 	if _, err := b.conn.Exec(ctx, `savepoint reading`); err != nil {
@@ -166,10 +173,10 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 	var err error
 	b.rows, err = b.conn.Query(ctx, `select id from (
 			select id from (
-				select `+table.ID("e")+` as id, e.retried_attempts from `+table.String()+` e where e.status = 'pending'`+behind+`
+				select `+table.ID("e")+` as id, e.retried_attempts from `+table.String()+` e where e.status = 'pending'`+behind+table.sameTableGuard()+`
 				except select `+table.ownID("id")+`, attempts from unnest(@retried::text[], @attempts::int[]) as r(id, attempts)) as pending
 			except select `+table.ownID("id")+` from unnest(@known::text[]) as k(id)
-			except select `+table.ownID("id")+` from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot) as left_over
+			except select `+table.ownID("id")+` from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting) as left_over
 		order by `+table.ordered("id"), args)
 	return fault.Wrap(err, "read the backlog of %s", table)
 }

@@ -49,3 +49,22 @@ func TestFaultOfAnotherTable(t *testing.T) {
 		})
 	}
 }
+
+// Postgres has no room for the locks of all tables and partitions, so a backlog holds those of one table at a time.
+func TestBacklogLocksOneTable(t *testing.T) {
+	t.Parallel()
+	b := setupFresh(t)
+	b.exec(`create table orders as select 'a' as id, 'pending' as status, 0 as retried_attempts`)
+	b.table.More = []outbox.Pattern{{Schema: "public", Name: "orders"}}
+	table, _, err := b.table.Join(t.Context(), b.relay)
+	b.must(err)
+	backlog, err := table.OpenBacklog(t.Context(), b.connect())
+	b.must(err)
+	defer backlog.Close()
+	ids, err := backlog.Next(t.Context(), 10)
+	b.must(err)
+	holders, err := table.UsedBy(t.Context(), b.relay)
+	if err != nil || len(ids) != 1 || len(holders) > 0 {
+		t.Errorf("after reading %q, the first table is locked by %q: %v", ids, holders, err)
+	}
+}

@@ -171,7 +171,7 @@ func (t Table) find(ctx context.Context, conn *pgx.Conn) ([]matching, error) {
 }
 
 // match looks up the tables that the patterns name, in the order of their names. Partitions are not among them: their roots
-// are.
+// are. Nor is an unrelated table, which has no column of an event and which only a wildcard matches.
 func (t Table) match(ctx context.Context, conn *pgx.Conn) (found []matching, err error) {
 	if !t.Several() {
 		return nil, nil
@@ -180,15 +180,19 @@ func (t Table) match(ctx context.Context, conn *pgx.Conn) (found []matching, err
 	exact := t.Exact()
 	// OFFSET 0 has Postgres read pg_class once, and not for each schema.
 	rows, _ := conn.Query(ctx, `select n.nspname::text, c.relname::text, exists (select from pg_catalog.pg_publication p
-			join pg_catalog.pg_publication_rel r on r.prpubid = p.oid where p.pubname = $3 and r.prrelid = c.oid)
+			join pg_catalog.pg_publication_rel r on r.prpubid = p.oid where p.pubname = $3 and r.prrelid = c.oid),
+			exists (select from pg_catalog.pg_attribute a, unnest($5::text[]) as e(name) where a.attrelid = c.oid and lower(a.attname) = lower(e.name))
 		from (select * from pg_catalog.pg_class where relkind in ('r', 'p') and not relispartition and oid is distinct from pg_catalog.to_regclass($4) offset 0) c
 		join pg_catalog.pg_namespace n on n.oid = c.relnamespace
 		where exists (select from unnest($1::text[], $2::text[]) as m(schema, name) where n.nspname like m.schema and c.relname like m.name offset 0)
-		order by 1, 2`, schemas, names, t.Publication, t.String())
+		order by 1, 2`, schemas, names, t.Publication, t.String(), []string{t.Columns.Name("aggregate_type"), t.Columns.Name("event_type"), t.Columns.Name("payload")})
 	var m matching
-	_, err = pgx.ForEachRow(rows, []any{&m.table.Schema, &m.table.Name, &m.published}, func() error {
+	var isOutbox bool
+	_, err = pgx.ForEachRow(rows, []any{&m.table.Schema, &m.table.Name, &m.published, &isOutbox}, func() error {
 		m.exact = slices.ContainsFunc(exact, func(one Table) bool { return one.String() == m.table.String() })
-		found = append(found, m)
+		if m.exact || m.published || isOutbox {
+			found = append(found, m)
+		}
 		return nil
 	})
 	return found, fault.Wrap(err, "look for the tables of OUTBOX_TABLE")

@@ -14,7 +14,6 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/pgcharset"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
@@ -107,34 +106,6 @@ func (e *ends) checkServer(ctx context.Context) error {
 		return err
 	}
 	return cmp.Or(server.CheckVersion(), server.CheckRecovery(), server.CheckWALLevel())
-}
-
-// loadTable reads the layouts of the tables from the catalog, and refuses a table or a publication from which
-// events can't come.
-func (e *ends) loadTable(ctx context.Context) error {
-	db := e.db
-	table, unpublished, err := db.table.Join(ctx, db.sql)
-	if err == nil {
-		table, err = table.Inspect(ctx, db.sql)
-	}
-	if err == nil {
-		err = table.CheckSubscriptions(ctx, db.sql)
-	}
-	if err == nil {
-		err = table.CheckPublication(ctx, db.sql)
-	}
-	if err == nil {
-		table.Columns.Charset, err = pgcharset.Load(ctx, db.sql)
-	}
-	if err != nil {
-		return err
-	}
-	for _, table := range unpublished {
-		e.report.log.Warn("table matches OUTBOX_TABLE and isn't published: its events stay pending", "table", table, "publication", db.table.Publication, "remedy", "outbox-relay migrate")
-	}
-	db.table = table
-	db.store = checkpoint.NewStore(db.sql, db.table)
-	return db.loadPredecessors(ctx)
 }
 
 // noteUnlogged records in the checkpoint that events were missed if err says that a partition is unlogged. Once that is
@@ -303,6 +274,9 @@ func (e *ends) addPublication(ctx context.Context, f *recovery.Facts) error {
 		return err
 	}
 	f.Publication = state.Publication
+	if f.Checkpoint != nil && e.config.Backfill && e.db.tables != nil && e.db.tables.NeedsBackfill() {
+		f.Checkpoint.Publication += " backlog due" // a fingerprint that differs causes a backfill
+	}
 	if cp := f.Checkpoint; cp == nil || cp.Publication == "" || cp.Publication == state.Publication {
 		return nil
 	}

@@ -15,6 +15,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/quote"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/replication/pace"
@@ -42,7 +43,7 @@ func (e *HaltError) Error() string {
 func passes(err error) bool {
 	for _, passing := range []error{
 		checkpoint.ErrSuperseded, checkpoint.ErrNotReplicated, replication.ErrSlotInUse, replication.ErrNoSlot, replication.ErrEnded, pace.ErrLost, errSlotFree, errStalled,
-		window.ErrForgotten, window.ErrUnmatched, sink.ErrClosed, sink.ErrNoLeader, errRecovery, errTwoServers, errMissed, errSlotLost, outbox.ErrSnapshotGone, outbox.ErrRewritten,
+		window.ErrForgotten, window.ErrUnmatched, sink.ErrClosed, sink.ErrNoLeader, errRecovery, errTwoServers, errMissed, tableset.ErrChanged, errSlotLost, outbox.ErrSnapshotGone, outbox.ErrRewritten,
 		io.EOF, io.ErrUnexpectedEOF, net.ErrClosed, os.ErrDeadlineExceeded, context.DeadlineExceeded, pgconn.ErrConnClosed,
 		nats.ErrNoResponders, nats.ErrTimeout, nats.ErrDisconnected, nats.ErrConnectionClosed, nats.ErrConnectionReconnecting,
 		nats.ErrReconnectBufExceeded, nats.ErrNoServers, nats.ErrStaleConnection, jetstream.ErrNoStreamResponse,

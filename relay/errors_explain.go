@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -15,6 +14,8 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -75,6 +76,7 @@ type database struct {
 	store *checkpoint.Store // uses sql
 	table outbox.Table      // as configured; once it was inspected, as the catalog has it
 
+	tables       *tableset.Set       // nil before loadTable
 	predecessors map[uint32][]uint32 // by the OID of their successor: see loadPredecessors
 }
 
@@ -91,53 +93,16 @@ func (d *database) explainSchema(ctx context.Context, err error) error {
 	return err
 }
 
-// checkSchema returns what is wrong with the table or its publication now, or nil. One of several tables may go: then the next
-// session has the others.
+// checkSchema returns the present fault of the first table or of the publication, or nil.
 func (d *database) checkSchema(ctx context.Context) error {
-	joined, _, err := d.table.Join(ctx, d.sql)
-	if err != nil {
+	first := d.table.All()[0]
+	if _, err := first.Inspect(ctx, d.sql); err != nil {
 		return err
 	}
-	if gone := joined.Lacks(d.table); len(gone) > 0 {
-		return fmt.Errorf("%s is not published any more: %w", strings.Join(gone, ", "), errMissed)
-	}
-	if _, err := d.table.Inspect(ctx, d.sql); err != nil {
-		return err
-	}
-	return d.table.CheckPublication(ctx, d.sql)
+	return first.CheckPublication(ctx, d.sql)
 }
 
-// checkJoining returns what is wrong with the tables that the next session would have, or nil.
-func (d *database) checkJoining(ctx context.Context) error {
-	joined, _, err := d.table.Join(ctx, d.sql)
-	if err == nil && joined.Several() {
-		joined, err = joined.Inspect(ctx, d.sql)
-	}
-	if err == nil {
-		err = joined.CheckSubscriptions(ctx, d.sql)
-	}
-	if err == nil {
-		err = joined.CheckPublication(ctx, d.sql)
-	}
-	return err
-}
-
-// notOurs returns the LSN before which no event of the table is for the relay; 0: it is one that the relay can't use yet, and the event
-// has no row. The error is errMissed if the next session has the table.
-func (d *database) notOurs(ctx context.Context, other decoder.OtherTable) (before pglogrepl.LSN, err error) {
-	const never = ^pglogrepl.LSN(0)
-	matches, published, end, err := d.table.Joined(ctx, d.sql, other.OID)
-	switch {
-	case err != nil:
-		return 0, err
-	case !matches:
-		return never, nil
-	case !published:
-		return end, nil
-	case d.checkJoining(ctx) == nil:
-		return 0, errMissed
-	case other.Emitted:
-		return 0, nil
-	}
-	return never, nil
+// failsAlone reports whether the error concerns one table of several, for which the others don't wait.
+func (d *database) failsAlone(err error) bool {
+	return d.table.Several() && postgres.IsTableUnreadable(err)
 }

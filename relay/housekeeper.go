@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/repeat"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
@@ -128,7 +129,7 @@ type chore struct {
 
 // newHousekeeper returns the housekeeper of a session. Nothing runs before run.
 func newHousekeeper(e *ends, limits limits, recorderIdle sync.Locker, streaming func() bool) *housekeeper {
-	h := &housekeeper{config: e.config, report: e.report, tables: e.db.table.All(), limits: limits,
+	h := &housekeeper{config: e.config, report: e.report, tables: e.db.tables.Usable().All(), limits: limits,
 		recorderIdle: recorderIdle, streaming: streaming, retries: retries{unfit: map[unfit]time.Time{}}}
 	if h.config.Housekeeping.Retention > 0 {
 		h.chores = append(h.chores, &chore{name: "retention", do: h.retain, cause: e.report.causes.retention})
@@ -170,6 +171,10 @@ func (h *housekeeper) attempt(ctx context.Context, c *chore) time.Duration {
 	h.work.begin(c.name)
 	rest, err := c.do(ctx)
 	h.work.end()
+	if len(h.tables) > 1 && postgres.IsTableUnreadable(err) { // the chore has turned to the next table
+		c.cause.Again("housekeeping skips a table", "chore", c.name, "error", withGrants(err))
+		return rest
+	}
 	if err != nil {
 		return h.fail(ctx, &c.failed, c.cause, c, err)
 	}
@@ -229,7 +234,7 @@ func (h *housekeeper) disconnect() {
 func (h *housekeeper) retain(ctx context.Context) (rest time.Duration, err error) {
 	defer func() {
 		if err != nil {
-			h.nextOld()
+			rest = h.nextOld()
 		}
 	}()
 	if h.retention.byTime == nil {
@@ -384,8 +389,7 @@ func (h *housekeeper) retry(ctx context.Context) (time.Duration, error) {
 		err = h.ask(ctx, ids)
 	}
 	if err != nil {
-		h.nextFailures()
-		return 0, err
+		return h.nextFailures(), err
 	}
 	if len(due) == retryStep {
 		h.retries.place = due[len(due)-1]

@@ -15,6 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/migrations"
@@ -113,7 +114,7 @@ func (h *house) keeper(keeping Housekeeping) *housekeeper {
 	e := newEnds(config, reports{log: log, metrics: NewMetrics(h.registry), causes: newCauses(log)})
 	table, err := table.Inspect(h.Context(), h.sql)
 	h.must(err)
-	e.db.table = table
+	e.db.tables = &tableset.Set{Table: table}
 	h.state = Streaming
 	return newHousekeeper(e, h.limits, &sync.Mutex{}, func() bool { return h.state == Streaming })
 }

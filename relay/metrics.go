@@ -34,6 +34,7 @@ type Metrics struct {
 	deferredBlocked               prometheus.Gauge // tables whose deferred events can't be emitted
 	rowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
 	skipped                       map[skipped.Reason]prometheus.Counter
+	tablesFailing                 prometheus.Gauge // those of several tables that can't be used
 	stream                        streamMetrics
 	housekeeping                  housekeepingMetrics
 }
@@ -93,6 +94,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		Help: "Tables with events that the relay doesn't publish at present."}, []string{"reason"})
 	registry.MustRegister(blocked)
 	m.deferredBlocked = blocked.WithLabelValues("deferred")
+	m.tablesFailing = blocked.WithLabelValues("failing")
 	m.rowsRefused = gauge("rows_refused", "Waiting rows whose outcome Postgres refuses to write, up to 10,000.")
 	m.housekeeping = newHousekeepingMetrics(counter)
 	return m

@@ -12,7 +12,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -26,7 +26,7 @@ type reader struct {
 	publisher *publisher              // gets the events
 	rows      *tableRows              // gets the requests, and publishes what comes before the first event
 	recorder  *recorder               // reads rows that lack columns in WAL
-	table     outbox.Table            // says which columns the tables have now
+	table     outbox.Table            // stands for the tables that can be used
 	report    reports
 	slot      string // its name
 	streaming func() // called once, when events are published as they come
@@ -38,8 +38,8 @@ type reader struct {
 	first firstWork
 	// batch is a batch from the table that an earlier session has not finished; empty: there is none.
 	batch record.TableBatch
-	// others are tables that the session doesn't have: what was committed before that LSN is not for the relay.
-	others map[decoder.OtherTable]pglogrepl.LSN
+	// ignored has tables that the decoder doesn't have.
+	ignored ignoredTables
 	// secrets lets the decoder follow a secret that is replaced.
 	secrets secrets
 	// lastNotice was handled already: a transaction has one notice for each deferred event.
@@ -55,6 +55,7 @@ type reader struct {
 type firstWork struct {
 	due      bool // there is such work, and it has not begun
 	backfill bool // a backfill is part of it, besides the rest of a batch
+	interim  bool // the session ends after the rest of the batch: see tableset.Set
 }
 
 // Data implements replication.Handler.
@@ -82,28 +83,8 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 		return r.request(r.decoder.Event.Position, r.decoder.Event.XID, r.decoder.Request)
 	case kind == decoder.Commit:
 		r.cover(r.decoder.End)
-	case kind == decoder.Other && r.table.Several():
-		return r.meet(r.decoder.Other())
-	}
-	return nil
-}
-
-// meet ends the session if the table has joined the relay's since it began: the next one has it, and reads this event again. Nothing
-// behind it is sent before, so the stream never lacks an event in front of others. While the table can't be used, its rows stay
-// pending, and are published from the table later; an event without a row is waited for.
-func (r *reader) meet(other decoder.OtherTable) error {
-	for r.decoder.Event.Position.Commit >= r.others[other] {
-		r.publisher.chain.Flush()
-		err := r.recorder.do(r.publisher.ctx, func(ctx context.Context, db *database) (err error) {
-			r.others[other], err = db.notOurs(ctx, other)
-			return err
-		})
-		if err == nil && r.others[other] == 0 {
-			err = wait.For(r.publisher.ctx, checkEvery)
-		}
-		if err != nil {
-			return err
-		}
+	case kind == decoder.Other:
+		return r.handleUnknownTable(r.decoder.Other())
 	}
 	return nil
 }
@@ -185,6 +166,9 @@ func (r *reader) doFirst() error {
 			return err
 		}
 	}
+	if r.first.interim {
+		return tableset.ErrChanged
+	}
 	if r.first.backfill {
 		if err := r.rows.backfill(); err != nil {
 			return fmt.Errorf("backfill: %w", err)
@@ -201,17 +185,6 @@ func (r *reader) request(end event.Position, xid uint32, request event.Request) 
 		return err
 	}
 	return r.rows.request(end, xid, request)
-}
-
-// newDecoder returns a decoder for the events of the relay's tables behind a position.
-func newDecoder(db *database, from event.Position) *decoder.Decoder {
-	t := db.table
-	d := decoder.New(t.Layout.OID, t.Columns, t.Layout.Proof)
-	d.Resume(from)
-	for _, m := range t.All() {
-		d.Add(decoder.Table{OID: m.Layout.OID, Naming: m.Naming, Proof: m.Layout.Proof, Predecessors: db.predecessors[m.Layout.OID]})
-	}
-	return d
 }
 
 // insert takes a row that was inserted, unless it is done already or is no event.
@@ -288,7 +261,7 @@ func pending(e *event.Event) bool { return e.Status == nil || string(e.Status) =
 // columns. A column that the table doesn't have either is NULL. defect says why the event can't be
 // published; empty: it can be.
 func (r *reader) fill(e *event.Event) (defect string, err error) {
-	columns := r.table.Parts([]string{string(e.ID)})[0].Table.Layout.Columns
+	columns := r.recorder.conn.db.table.Parts([]string{string(e.ID)})[0].Table.Layout.Columns
 	names := slices.DeleteFunc(slices.Clone(r.held.missing), func(name string) bool { return !columns[name] })
 	if len(names) == 0 {
 		return "", nil

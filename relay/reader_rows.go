@@ -2,11 +2,13 @@ package relay
 
 import (
 	"context"
-	"strings"
 	"time"
+
+	"github.com/jackc/pgerrcode"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
@@ -23,6 +25,7 @@ type tableRows struct {
 	report    reports
 	bar       func(what string, total int) Bar // shows a backfill on a terminal; nil: the log does
 	backlog   *outbox.Backlog                  // what is still to be listed; nil: the list is complete, or there is no backlog
+	backfills bool                             // OUTBOX_BACKFILL: a later backfill can publish pending rows that are skipped now
 	number    uint64                           // rows that the backfill has published so far: the ordinal in their messages
 }
 
@@ -39,14 +42,19 @@ func (t *tableRows) request(end event.Position, xid uint32, r event.Request) err
 	if err := p.drain(); err != nil {
 		return err
 	}
+	if err := t.recorder.visible(p.ctx, xid, func(context.Context, *database) error { return nil }); err != nil {
+		return err
+	}
 	var states map[string]outbox.RowState
-	err := t.recorder.visible(p.ctx, xid, func(ctx context.Context, db *database) (err error) {
+	postponed, err := t.readOrPostpone(r.IDs[0], r.Run != "", func(ctx context.Context, db *database) (err error) {
 		states, err = db.table.RowStates(ctx, db.sql, r.IDs)
 		return err
 	})
-	// What was asked for may be no text of this database, and so no row's id, or a table that the relay may not read, for which the
-	// others don't wait.
-	if outbox.Unprintable(err) || lacksRight(err) && t.recorder.conn.db.table.Several() {
+	if postponed {
+		return p.skipRequest(end, xid)
+	}
+	// An id may be no text of this database, and the others don't wait for the replay of a table that isn't granted.
+	if outbox.Unprintable(err) || t.recorder.conn.db.failsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.recorder.skips.add(skipped.Skip{Reason: skipped.Request, Position: end})
 		return p.skipRequest(end, xid)
@@ -74,6 +82,35 @@ func (t *tableRows) request(end event.Position, xid uint32, r event.Request) err
 		return err
 	}
 	return t.publish(batch, nil)
+}
+
+// readOrPostpone runs read, which reads rows of the table of this id. If that one of several tables can't be read,
+// its pending rows are left to a later backfill. No backfill finds the rows of a replay, so that waits for a lock.
+func (t *tableRows) readOrPostpone(id string, isReplay bool, read func(context.Context, *database) error) (postponed bool, err error) {
+	for {
+		var skipped, locked bool
+		err := t.recorder.do(t.publisher.ctx, func(ctx context.Context, db *database) error {
+			err := read(ctx, db)
+			if !db.failsAlone(err) {
+				return err
+			}
+			if changed := db.tables.CheckCatalog(ctx); changed != nil {
+				return changed
+			}
+			if locked = postgres.HasCode(err, pgerrcode.LockNotAvailable) && (isReplay || !t.backfills); locked {
+				return nil
+			}
+			if skipped = !isReplay; skipped {
+				return db.tables.Postpone(ctx, db.table.Parts([]string{id})[0].Table, err)
+			}
+			return err
+		})
+		if err != nil || !locked {
+			return err == nil && skipped, err
+		}
+		t.report.causes.joined.Again("all tables wait for requested rows of a locked table", "id", id, "remedy", "end the transaction that holds the lock: pg_locks has its process id")
+		t.report.causes.joined.Lapse("no more events wait for their table")
+	}
 }
 
 // reportRequest logs how many rows of a request are published, and how many are left out.
@@ -153,7 +190,7 @@ func (t *tableRows) read(ids []string) (map[string]*outbox.Row, int, error) {
 		collectGarbageFor(parked)
 	}
 	t.publisher.chain.Flush() // what is published does not wait for Postgres
-	err := t.recorder.do(t.publisher.ctx, func(ctx context.Context, db *database) (err error) {
+	postponed, err := t.readOrPostpone(ids[0], t.publisher.source == record.Replay, func(ctx context.Context, db *database) (err error) {
 		rows, n, err = db.table.WithMaxBytes(t.publisher.chain.LargestEvent()).FirstRows(ctx, db.sql, ids, batchBytes)
 		if err != nil || t.recorder.rows.leftovers.waiting == 0 || t.publisher.source == record.Replay {
 			return err
@@ -167,6 +204,9 @@ func (t *tableRows) read(ids []string) (map[string]*outbox.Row, int, error) {
 	})
 	if err != nil { // the recorder may still be at it
 		return nil, 0, err
+	}
+	if postponed { // a batch has rows of only one table
+		return nil, len(ids), nil
 	}
 	return rows, n, nil
 }
@@ -284,11 +324,8 @@ func (t *tableRows) listBacklog() error {
 	t.backlog.Close()
 	t.backlog = nil
 	return t.recorder.do(ctx, func(ctx context.Context, db *database) error {
-		if len(unread) > 0 {
-			t.report.log.Warn("tables can't be read: rows that the slot doesn't deliver stay pending", "table", strings.Join(unread, ", "), "remedy", "grant the role the privileges in deploy/postgres/roles.sql, and restart the relay")
-			if err := db.store.NoteMissed(ctx); err != nil {
-				return err
-			}
+		if err := db.tables.NoteListed(ctx, unread); err != nil {
+			return err
 		}
 		return db.store.EndBacklog(ctx, rows)
 	})

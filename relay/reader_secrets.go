@@ -16,6 +16,8 @@ const keptSecrets = 20
 // secrets are those that a session has seen. A secret can be replaced while the slot still holds messages that
 // it has signed. The database keeps it after a rotation; after any other change, only the session does.
 type secrets struct {
+	// tables are those whose signed messages the decoder takes.
+	tables []outbox.Table
 	// proofs has, by OID, the proofs that were read since the start.
 	proofs map[uint32]event.Proof
 	// readAfter was taken before the secrets were last read; nil: they were read only at the start. A transaction
@@ -30,7 +32,7 @@ func (s *secrets) refresh(ctx context.Context, db *database) error {
 		return err
 	}
 	s.readAfter = &now.Snapshot
-	for _, table := range db.table.All() {
+	for _, table := range s.tables {
 		switch proof, err := table.ReadProof(ctx, db.sql); {
 		case err == nil:
 			s.proofs[table.Layout.OID] = mergeProofs(proof, s.proofOf(table))
@@ -69,7 +71,7 @@ func (r *reader) refreshSecrets() error {
 	if err := r.recorder.visible(r.publisher.ctx, xid, r.secrets.refresh); err != nil {
 		return err
 	}
-	for _, table := range r.table.All() {
+	for _, table := range r.secrets.tables {
 		r.decoder.Add(decoder.Table{OID: table.Layout.OID, Naming: table.Naming, Proof: r.secrets.proofOf(table)})
 	}
 	return nil

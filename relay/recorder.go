@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/decoder"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -107,7 +108,7 @@ func newRecorder(e *ends, from start, tracker *checkpoint.Tracker, vitals *vital
 		tracker: tracker, wal: from.wal, vitals: vitals,
 		at:          recordedAt{position: cp.Position, confirm: cp.Confirmed},
 		confirms:    confirmations{delay: e.config.ConfirmDelay},
-		rows:        rowWriter{db: e.db, report: e.report, leftovers: leftovers{waiting: 1}}, // not known: look
+		rows:        newRowWriter(e.db, e.report),
 		skips:       newSkipLog(e.report),
 		deferred:    deferredEvents{report: e.report, due: map[uint32]dueTable{}},
 		publication: publication{fingerprint: cp.Publication}, urgent: make(chan struct{}, 1),
@@ -306,6 +307,9 @@ func (r *recorder) confirm(ctx context.Context) (outbox.State, error) {
 	}
 	state, err := db.table.State(ctx, db.sql)
 	if err == nil {
+		err = r.watchTables(ctx)
+	}
+	if err == nil {
 		r.publication.changed, err = r.publicationChanged(ctx, state)
 	}
 	if err != nil {
@@ -349,17 +353,14 @@ func (r *recorder) publicationChanged(ctx context.Context, state outbox.State) (
 	if err == nil {
 		_, err = r.outbox.PublicationChanged()
 	}
-	if err != nil && !errors.Is(err, errMissed) {
+	switch {
+	case err != nil:
 		return true, err
+	case db.tables.Roster != nil: // the next start reports whether events may have been missed
+		r.stop(tableset.ErrChanged)
+	default:
+		r.stop(errMissed)
 	}
-	if joining := db.checkJoining(ctx); joining != nil {
-		// The next session could not begin, so this one continues without the table. It may confirm what it reads: the table's rows
-		// stay pending, and the checkpoint keeps the old fingerprint, so the next session publishes them.
-		r.report.causes.joined.Again("a table was added to the publication and can't be used yet: its events stay pending", "error", withGrants(joining))
-		r.report.causes.joined.Lapse("no more tables that can't be used")
-		return false, nil
-	}
-	r.stop(cmp.Or(err, errMissed))
 	return true, nil
 }
 

@@ -63,7 +63,7 @@ func (d *deferredEvents) emit(ctx context.Context, db *database) (more bool, err
 
 // start registers the slot for all tables, and begins to emit the events that were deferred before the session.
 func (d *deferredEvents) start(ctx context.Context, db *database) error {
-	err := d.markDue(ctx, db, db.table.All()...)
+	err := d.markDue(ctx, db, db.tables.Usable().All()...)
 	if err == nil {
 		_, err = d.emit(ctx, db)
 	}

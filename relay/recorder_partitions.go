@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 )
 
@@ -37,7 +38,7 @@ type partition struct {
 // an example, not every row.
 const attachedRows = 1000
 
-// watchPartitions lists the partitions every lookEvery. If one is unlogged, it returns an error.
+// watchPartitions lists the partitions every lookEvery. One that is unlogged ends the session.
 func (r *recorder) watchPartitions(ctx context.Context, state outbox.State) error {
 	a, db := &r.attached, r.conn.db
 	if time.Since(a.looked) < lookEvery {
@@ -45,23 +46,36 @@ func (r *recorder) watchPartitions(ctx context.Context, state outbox.State) erro
 	}
 	a.looked = time.Now()
 	var partitions []outbox.Partition
-	for _, table := range db.table.All() {
+	for i, table := range db.tables.Usable().All() {
 		if !table.Layout.Partitioned {
 			continue
 		}
 		of, err := table.Partitions(ctx, db.sql)
-		if err != nil {
+		switch {
+		case db.failsAlone(err):
+			continue
+		case err != nil:
 			return err
+		case slices.ContainsFunc(of, func(p outbox.Partition) bool { return p.Unlogged }):
+			return r.handleUnlogged(ctx, table, i == 0)
 		}
 		partitions = append(partitions, of...)
 	}
-	if slices.ContainsFunc(partitions, func(p outbox.Partition) bool { return p.Unlogged }) {
-		if err := db.store.NoteMissed(ctx); err != nil {
-			return err
-		}
-		return cmp.Or(db.table.CheckPublication(ctx, db.sql), errMissed) // it can be logged again by now
-	}
 	return r.searchAttached(ctx, partitions, state)
+}
+
+// handleUnlogged records that the slot misses rows of the table, and ends the session. The next one refuses the
+// first table, and continues without another.
+func (r *recorder) handleUnlogged(ctx context.Context, table outbox.Table, isFirst bool) error {
+	db := r.conn.db
+	if !isFirst {
+		defer r.stop(tableset.ErrChanged)
+		return db.tables.Postpone(ctx, table, outbox.ErrUnlogged)
+	}
+	if err := db.store.NoteMissed(ctx); err != nil {
+		return err
+	}
+	return cmp.Or(table.CheckPublication(ctx, db.sql), errMissed) // it can be logged again by now
 }
 
 // searchAttached searches a new partition for rows that the slot has not brought, once everything that the slot had for
@@ -86,7 +100,11 @@ func (r *recorder) searchAttached(ctx context.Context, partitions []outbox.Parti
 	for len(a.fresh) > 0 && r.tracker.Safe() >= a.fresh[0].walEnd {
 		p := a.fresh[0]
 		ids, locked, err := p.table.Root.PendingSeen(ctx, db.sql, p.table, p.seen, attachedRows)
-		if err != nil || locked { // then the next look tries again
+		if locked || db.failsAlone(err) { // the next look tries again, after the others
+			a.fresh = append(a.fresh[1:], p)
+			return nil
+		}
+		if err != nil {
 			return err
 		}
 		a.fresh = a.fresh[1:]

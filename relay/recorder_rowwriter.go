@@ -3,11 +3,14 @@ package relay
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"time"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
 )
 
 // rowWriter writes the outcomes of events to their rows, together with the checkpoint. If the application
@@ -17,14 +20,63 @@ import (
 type rowWriter struct {
 	db        *database // the recorder's connection
 	report    reports
-	refusals  refusals  // how many outcomes one statement may write
-	leftovers leftovers // how far the present pass over the leftovers is
+	refusals  refusals          // how many outcomes one statement may write
+	leftovers leftovers         // how far the present pass over the leftovers is
+	faulty    checkpoint.Tables // the session leaves their rows alone
+	// unavailable has the tables that were locked or gone at the last attempt, and when the next one is due.
+	unavailable map[string]time.Time
+}
+
+// unavailablePause is how long a table is left alone after it has made the others wait for its lock.
+const unavailablePause = 3 * time.Second
+
+func newRowWriter(db *database, report reports) rowWriter {
+	w := rowWriter{db: db, report: report, faulty: checkpoint.Tables{}, unavailable: map[string]time.Time{},
+		leftovers: leftovers{waiting: 1}} // not known: look
+	for _, m := range db.tables.Members {
+		if m.Fault != nil {
+			w.faulty[m.Table.String()] = true
+		}
+	}
+	return w
+}
+
+// untouchedTables returns the tables that no statement is to name at present.
+func (w *rowWriter) untouchedTables() checkpoint.Tables {
+	tables := maps.Clone(w.faulty)
+	for name, due := range w.unavailable {
+		if time.Now().Before(due) {
+			tables[name] = true
+		}
+	}
+	return tables
+}
+
+// noteUnavailable reports whether the error says that one of several tables is unavailable, and pauses that table.
+func (w *rowWriter) noteUnavailable(err error) bool {
+	var of *checkpoint.TableError
+	if !errors.As(err, &of) || !postgres.IsTableUnavailable(err) {
+		return false
+	}
+	w.unavailable[of.Table] = time.Now().Add(unavailablePause)
+	w.report.causes.unwritten.Again("a table is locked or was changed: its outcomes wait in outbox_relay_leftovers", "table", of.Table, "error", because(err),
+		"remedy", "if this lasts, end the transaction that holds the lock, or run `outbox-relay doctor`")
+	w.report.causes.unwritten.Lapse("Postgres accepts outcomes again")
+	return true
+}
+
+// isFailing reports whether outcomes wait because the last write to one of several tables failed.
+func (w *rowWriter) isFailing(table outbox.Table) bool {
+	_, unavailable := w.unavailable[table.String()]
+	return w.leftovers.waiting > 0 && (unavailable || w.refusals.tables[table.String()] != nil)
 }
 
 // record moves the checkpoint and writes the outcomes of its events. written is false if Postgres has
 // refused one of the rows: nothing was written then, and a smaller batch is to be tried.
 func (w *rowWriter) record(ctx context.Context, a checkpoint.Advance, items []tracker.Item) (written bool, err error) {
-	for held := w.refusals.hold(time.Now()); ; {
+	held := w.refusals.hold(time.Now())
+	maps.Copy(held, w.untouchedTables())
+	for {
 		recorded, err := w.db.store.Advance(ctx, a, checkpoint.Outcomes{Items: items, Hold: held})
 		table, refused := refusedBy(err)
 		switch {
@@ -32,6 +84,9 @@ func (w *rowWriter) record(ctx context.Context, a checkpoint.Advance, items []tr
 			w.wrote(items, held)
 			w.tell(recorded, len(items))
 			return true, nil
+		case !held[table] && w.noteUnavailable(err):
+			held[table] = true
+			continue
 		case !refused || held[table]:
 			return false, err
 		}
@@ -152,13 +207,18 @@ func (w *rowWriter) write(ctx context.Context, batch []checkpoint.Leftover) (don
 			byID[l.ID] = l
 		}
 	}
+	untouched := w.untouchedTables()
 	for _, of := range w.db.table.Parts(ids) {
+		if untouched[of.Table.String()] {
+			continue
+		}
+		delete(w.unavailable, of.Table.String())
 		var own []checkpoint.Leftover
 		for _, id := range of.IDs {
 			own = append(own, byID[of.Known(id)])
 		}
 		n, err := w.writeTable(ctx, own)
-		if done += n; err != nil {
+		if done += n; err != nil && !w.noteUnavailable(err) {
 			return done, err
 		}
 	}

@@ -34,8 +34,10 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -103,14 +105,15 @@ type phase struct {
 // past is what earlier sessions of this process have shown. Fields that are not atomic belong to the
 // goroutine of Run.
 type past struct {
-	streamed   bool                   // a session has opened the slot, so the configuration was right once: see fatal
-	unreadable *unreadable            // a slot that can't be read any further; nil: none is known
-	trial      window.Trial           // how the first event of the last session fared when it was sent alone
-	epoch      int64                  // that was claimed last; 0: none was
-	replicated bool                   // the last session's server sent only what its standbys had: see recovery.Facts
-	recorded   atomic.Bool            // an outcome was recorded, so the role had the rights for it
-	unclean    atomic.Bool            // the process before this one didn't stop cleanly: see Status.Restart
-	last       atomic.Pointer[Status] // what the last session left, for Status; nil: there was none
+	streamed     bool                   // a session has opened the slot, so the configuration was right once: see fatal
+	unreadable   *unreadable            // a slot that can't be read any further; nil: none is known
+	trial        window.Trial           // how the first event of the last session fared when it was sent alone
+	epoch        int64                  // that was claimed last; 0: none was
+	replicated   bool                   // the last session's server sent only what its standbys had: see recovery.Facts
+	tableSecrets map[uint32]event.Proof // of the last session's tables, by OID
+	recorded     atomic.Bool            // an outcome was recorded, so the role had the rights for it
+	unclean      atomic.Bool            // the process before this one didn't stop cleanly: see Status.Restart
+	last         atomic.Pointer[Status] // what the last session left, for Status; nil: there was none
 }
 
 // New returns a relay, and registers its metrics: they can be used for one relay only. Nothing runs before
@@ -177,6 +180,11 @@ func (r *Relay) Run(ctx context.Context) error {
 		case r.fatal(err):
 			r.phase.Store(&phase{Halted, err.Error()})
 			return err
+		case errors.Is(err, tableset.ErrChanged): // no failure; the pause lets Postgres release the slot
+			if attempt = 0; wait.For(ctx, retryDelay(err, 0)) != nil {
+				return nil
+			}
+			continue
 		}
 		r.report.metrics.sessions.Inc()
 		if time.Since(began) > time.Minute || errors.Is(err, window.ErrUnmatched) {

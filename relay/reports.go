@@ -58,6 +58,7 @@ type causes struct {
 	unremoved  *repeat.Cause // Postgres refuses to remove published rows
 	unretried  *repeat.Cause // Postgres refuses to set failed rows back to pending
 	joined     *repeat.Cause // a new table or partition has pending rows that are not published
+	tables     *repeat.Cause // one of several tables can't be used
 	partitions *repeat.Cause // Postgres sends notices about housekeeping
 
 	standbyNames *repeat.Cause // synchronous_standby_names matches the relay
@@ -69,6 +70,6 @@ type causes struct {
 func newCauses(log *slog.Logger) *causes {
 	cause := func() *repeat.Cause { return repeat.New(log) }
 	return &causes{session: cause(), standby: cause(), refused: cause(), unwritten: cause(), stall: repeat.First(log), notice: cause(), open: cause(), ignored: cause(), foreign: cause(),
-		housework: repeat.First(log), retention: cause(), retries: cause(), unremoved: cause(), unretried: cause(), joined: cause(), partitions: cause(),
+		housework: repeat.First(log), retention: cause(), retries: cause(), unremoved: cause(), unretried: cause(), joined: cause(), tables: cause(), partitions: cause(),
 		standbyNames: cause(), guard: cause(), skips: cause(), deferred: cause()}
 }

@@ -13,7 +13,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/decoder"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
@@ -62,12 +62,12 @@ func newSession(e *ends, from start, vitals *vitals) *session {
 	s.publisher.others.Store(&from.checkpoint.Others)
 
 	backfill := from.checkpoint.Phase == record.Backfilling
-	s.reader = &reader{publisher: s.publisher, recorder: s.recorder, table: e.db.table, report: e.report, slot: e.db.table.Slot,
-		decoder: newDecoder(e.db, from.checkpoint.Position), others: map[decoder.OtherTable]pglogrepl.LSN{}, done: from.checkpoint.Position, batch: from.batch,
-		secrets: secrets{proofs: map[uint32]event.Proof{}},
-		first:   firstWork{due: backfill || len(from.batch.Left()) > 0, backfill: backfill},
+	s.reader = &reader{publisher: s.publisher, recorder: s.recorder, table: e.db.tables.Usable(), report: e.report, slot: e.db.table.Slot,
+		decoder: newDecoder(e.db, from.checkpoint.Position), ignored: ignoredTables{}, done: from.checkpoint.Position, batch: from.batch,
+		secrets: secrets{tables: e.db.tables.Signers(), proofs: map[uint32]event.Proof{}},
+		first:   firstWork{due: backfill || len(from.batch.Left()) > 0 || e.db.tables.Interim, backfill: backfill, interim: e.db.tables.Interim},
 		rows: &tableRows{publisher: s.publisher, recorder: s.recorder, report: e.report, bar: e.config.Bar, backlog: from.backlog,
-			number: uint64(from.checkpoint.Backfilled)}}
+			backfills: e.config.Backfill, number: uint64(from.checkpoint.Backfilled)}}
 	s.reader.streaming = func() {
 		s.state.Store(Streaming)
 		s.ends.report.log.Info("streaming", "slot", e.db.table.Slot, "stream", e.stream.Name, "position", s.publisher.position.String(), "sequence", e.stream.Last)
@@ -103,7 +103,7 @@ func (s *session) run(ctx context.Context) error {
 		err = s.skipUnsendable(reading, after, err)
 	}
 	err = s.ends.explainReading(err, s.confirmed)
-	if cause := context.Cause(reading); errors.Is(cause, errMissed) {
+	if cause := context.Cause(reading); isPlannedRestart(cause) {
 		err = cause
 	}
 
@@ -112,7 +112,7 @@ func (s *session) run(ctx context.Context) error {
 	switch {
 	case s.publisher.halted.Load() != nil || (ctx.Err() != nil && work.Err() == nil):
 		s.end(work)
-	case errors.Is(err, errMissed) && work.Err() == nil && after == 0:
+	case isPlannedRestart(err) && work.Err() == nil && after == 0:
 		_ = s.drain(work) // the next session finds out what is left
 	}
 	cancel()
@@ -135,6 +135,11 @@ func (s *session) readSlot(ctx context.Context) error {
 		s.reader.streaming()
 	}
 	return s.wal.Run(ctx, s.reader)
+}
+
+// isPlannedRestart reports whether a session ends only so that the next one starts from new facts.
+func isPlannedRestart(err error) bool {
+	return errors.Is(err, errMissed) || errors.Is(err, tableset.ErrChanged)
 }
 
 // endState returns the supervisor's state after this session.

@@ -153,7 +153,7 @@ func (e *ends) createSlot(ctx context.Context) (created replication.Created, err
 // reportPending warns about pending rows that are not published because OUTBOX_BACKFILL is false.
 func (o *opening) reportPending(ctx context.Context) error {
 	e := o.ends
-	pending, err := e.db.table.HasPending(ctx, e.db.sql)
+	pending, err := e.db.tables.Usable().HasPending(ctx, e.db.sql)
 	if pending {
 		e.report.log.Warn("pending rows from before the slot are not published", "table", e.db.table.String(), "remedy", "OUTBOX_BACKFILL=true")
 	}
@@ -174,7 +174,7 @@ func (o *opening) openBacklog(ctx context.Context) error {
 		return ExplainConnect(err)
 	}
 	if err = e.checkSameServer(ctx, conn); err == nil {
-		o.from.backlog, err = e.db.table.OpenBacklog(ctx, conn)
+		o.from.backlog, err = e.db.tables.Usable().OpenBacklog(ctx, conn)
 	}
 	if err != nil {
 		closeSQL(conn)
@@ -227,23 +227,14 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if !o.past.streamed {
 		o.past.unclean.Store(cp.Bound > 0)
 	}
-	if o.plan.Missed != "" {
-		e.report.log.Warn("recovering missed events from the table", "reason", o.plan.Missed)
-		e.report.metrics.stream.healed.Inc()
-	}
 	// This relay holds the slot now, so an earlier session can't have sent an event that commits behind the
 	// present end of WAL.
 	now, err := e.db.table.State(ctx, e.db.sql)
 	if err != nil {
 		return err
 	}
-	// A table that joined after this session looked for its tables is part of that fingerprint, and none of the session's.
-	joined, _, err := e.db.table.Join(ctx, e.db.sql)
-	if err != nil {
+	if err := o.beginTables(ctx, now.Publication); err != nil {
 		return err
-	}
-	if len(e.db.table.Lacks(joined)) > 0 || len(joined.Lacks(e.db.table)) > 0 {
-		return errMissed
 	}
 	from.earlier = window.InTransit{Events: cp.Bound, End: now.WALEnd}
 	if o.plan.Left != 0 {
@@ -298,7 +289,8 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	if o.plan, err = e.decide(ctx, o.past); err != nil {
 		return err
 	}
-	if left := time.Until(e.client.Landing()); o.plan.AwaitCopies && left > 0 {
+	// An interim session will record that no more messages can land.
+	if left := time.Until(e.client.Landing()); (o.plan.AwaitCopies || e.db.tables.Interim) && left > 0 {
 		e.report.log.Info("waiting for messages of an earlier session that may still arrive", "duration", left.Round(time.Second))
 		if err = wait.For(ctx, left); err == nil {
 			o.plan, err = e.decide(ctx, o.past)

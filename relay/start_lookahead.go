@@ -151,7 +151,7 @@ type slotRows struct {
 func (s *slotRows) take(kind decoder.Kind, d *decoder.Decoder) error {
 	switch {
 	case d.Event.Position.Compare(s.after) <= 0:
-	case kind == decoder.Insert && pending(&d.Event):
+	case kind == decoder.Insert && pending(&d.Event) && !d.Event.Emitted:
 		s.known[string(d.Event.ID)] = true
 	case kind == decoder.Request && d.Request.Run == "":
 		for i, id := range d.Request.IDs {

@@ -26,15 +26,17 @@ const (
 	Signature  Reason = "signature"
 	Request    Reason = "request"
 	Unsendable Reason = "unsendable"
+	Table      Reason = "table"
 )
 
 // Reasons lists all reasons.
-var Reasons = []Reason{Status, Signature, Request, Unsendable}
+var Reasons = []Reason{Status, Signature, Request, Unsendable, Table}
 
 var explanations = map[Reason]struct{ subject, remedy string }{
 	Status:     {"rows that were inserted with an unknown status", "insert them again with the status 'pending'"},
 	Signature:  {"events of outbox_emit whose signature can't be checked", "review them as in docs/operating.md#skipped-events"},
 	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/operating.md#skipped-events"},
+	Table:      {"runs of events whose table was replaced or has left", "see the relay's log, and write these events again if you need them"},
 	Unsendable: {"ends of transactions that Postgres can't send", "emit their events of outbox_emit again, if they had any"},
 }
 

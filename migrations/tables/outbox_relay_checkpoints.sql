@@ -20,6 +20,7 @@ create table {schema}.outbox_relay_checkpoints
     backfilled        bigint      not null default 0,
     backlog_end       bigint      null,
     others_subject    text        null,
+    tables            jsonb       null,
     constraint outbox_relay_checkpoints_primary_key primary key (slot),
     constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'backfilling', 'streaming'))
 ) with (fillfactor = 50);
@@ -60,3 +61,5 @@ comment on column {schema}.outbox_relay_checkpoints.backlog_end is
     'what backfilled will be once all rows of outbox_relay_backlog are published; null: there is no whole list';
 comment on column {schema}.outbox_relay_checkpoints.others_subject is
     'a subject of their own on which others have published to the stream lately; null: they have not';
+comment on column {schema}.outbox_relay_checkpoints.tables is
+    'the tables of a relay that has several, by OID: the names in their ids, and their problems';

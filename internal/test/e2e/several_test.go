@@ -264,12 +264,12 @@ func TestTenantJoinsWithoutGrants(t *testing.T) {
 	now := b.text(`select pg_current_wal_insert_lsn()::text`)
 	want = append(want, b.insert(1)...)
 	testenv.Eventually(t, "the slot to move", func() bool { return b.confirmedPast(now) })
-	// Nothing else has an event without a row, so what follows waits for it.
 	want = append(want, name("tenant_8", b.text(`select tenant_8.outbox_emit('order', 'placed', '{}')`)))
 	b.schemas = append(b.schemas, "tenant_8")
 	want = append(want, b.insert(1)...)
 	b.migrate("TABLE=tenant_8.events")
 	b.requireNone("pending")
+	testenv.Eventually(t, "all events", func() bool { return b.last() >= uint64(len(want)) })
 	requireSame(t, b.messages(), want)
 	requireLeaves(b.bundle, r)
 }

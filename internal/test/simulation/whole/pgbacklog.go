@@ -57,7 +57,7 @@ func (s *statementCall) readBacklog() [][]any {
 	known := texts(s.params(") as pending")[0])
 	var ids []string
 	for _, r := range s.rows() {
-		if s.pending(r) && !slices.Contains(known, r.id) {
+		if s.pending(r) && !slices.ContainsFunc(known, func(id string) bool { return originalName(id) == r.id }) {
 			_, id := r.own()
 			ids = append(ids, id)
 		}
@@ -132,7 +132,7 @@ func (s *statementCall) dropSlot() [][]any {
 func (s *statementCall) lookUp() (result [][]any) {
 	for _, id := range texts(s.param("unnest(")) {
 		r := s.w.postgres.row(tables[s.table()].ids + id)
-		if r == nil || r.status == emitted {
+		if r == nil || r.status == emitted || r.columns()["id"] != id {
 			continue
 		}
 		values := r.columns()

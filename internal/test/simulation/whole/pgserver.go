@@ -57,7 +57,7 @@ func (p *pgClient) handle(message pgproto3.FrontendMessage) {
 		p.query(m.String)
 		p.ready()
 	case *pgproto3.Parse:
-		p.statements[m.Name] = m.Query
+		p.statements[m.Name] = originalName(m.Query)
 		p.wire.Send(&pgproto3.ParseComplete{})
 	case *pgproto3.Describe:
 		p.describe(m)
@@ -173,7 +173,7 @@ func (p *pgClient) row(names []string, values ...string) {
 func (p *pgClient) execute(sql string) [][][]byte {
 	statement := p.catalog.statement(sql)
 	if statement.answer == nil {
-		return p.catalog.rows(sql, p.bound.Parameters, p.bound.ParameterFormatCodes, p.bound.ResultFormatCodes)
+		return p.askCatalog(sql)
 	}
 	s := &statementCall{pgClient: p, sql: sql, types: statement.StatementDescription}
 	return s.encode(statement.answer(s))

@@ -19,6 +19,8 @@ import (
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
 var statements = append(tableStatements, []model{
+	{" as roster, ", (*statementCall).readRoster},
+	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
 	{"select pg_catalog.pg_current_snapshot()::text,", (*statementCall).readState},
 	{"with created as (insert into", (*statementCall).create},

@@ -9,6 +9,7 @@
 //	natsserver.go    NATS, as far as the relay uses it
 //	pgserver.go      the protocol of Postgres; catalog.go asks a real one for what a history doesn't change
 //	pgstatements.go  the statements on the relay's own tables; pgbacklog.go those about rows that are published from the table
+//	renames.go       the second table's changing name
 //	walsender.go     what comes out of the slot
 package whole
 
@@ -56,6 +57,8 @@ type servers struct {
 	down    bool                   // Postgres takes no connections
 	version int                    // of the checkpoint's row
 	tables  fromTable              // the relay's own, besides the checkpoint
+	roster  any                    // the checkpoint's, as JSON
+	renamed string                 // the second table's name; empty: it has its original one
 	conns   []*conn                // the clients' ends of all connections
 	reader  *pgClient              // that reads from the slot; nil: nobody does
 	created time.Time              // of the stream; zero: there is none
@@ -163,7 +166,7 @@ func (p *process) dial(postgres bool, serve func(*conn)) func(context.Context, s
 func (p *process) run(ctx context.Context) error {
 	table := outbox.Table{Schema: "public", Name: "events", Publication: "outbox_relay", Slot: relaySlot, Mode: outbox.Mark}
 	for _, further := range p.w.mix.tables()[1:] {
-		table.More = append(table.More, outbox.Pattern{Schema: "public", Name: further})
+		table.More = append(table.More, outbox.Pattern{Schema: "public", Name: further[:len(further)-1] + "_"})
 		table.Columns.First = event.TableName{Schema: table.Schema, Table: table.Name}
 	}
 	config := relay.Config{
@@ -306,6 +309,10 @@ func (h *history) strike() {
 	i, kind, late := h.w.IntN(len(h.processes)), h.w.IntN(7), h.w.one(2)
 	p := h.processes[i]
 	h.w.faults++
+	// A rename comes together with the fault. A restore that undoes one can repeat events: see docs/streams.md.
+	if h.w.mix.Several && !h.w.mix.Restores && h.w.one(3) {
+		h.renameTable()
+	}
 	switch {
 	case h.w.mix.Others > 0 && h.w.one(2):
 		h.w.other()

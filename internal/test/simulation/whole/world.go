@@ -109,6 +109,7 @@ func (r row) own() (table int, id string) {
 
 // row returns the row with the id; nil: there is none.
 func (p *postgres) row(id string) *row {
+	id = originalName(id)
 	for i := range p.rows {
 		if p.rows[i].id == id {
 			return &p.rows[i]
@@ -151,7 +152,7 @@ func (w *world) waits(e row) bool {
 
 // isCarriedBy reports whether the message is the event's, by its content.
 func (r row) isCarriedBy(m message) bool {
-	return !m.foreign && m.id == r.id && string(m.payload) == r.payload
+	return !m.foreign && originalName(m.id) == r.id && string(m.payload) == r.payload
 }
 
 // outcome writes the status of a row.

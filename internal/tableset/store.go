@@ -1,0 +1,111 @@
+package tableset
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// record is the checkpoint's roster, with the facts that decide whether it may change.
+type record struct {
+	roster      Roster        // nil: none was recorded in this database
+	unrecorded  bool          // the stream may have events after the checkpoint
+	fingerprint string        // of the publication: see outbox.State
+	confirmed   pglogrepl.LSN // of the slot
+	walEnd      pglogrepl.LSN
+	waiting     []string // prefixes of the leaving tables that have outcomes waiting for their rows
+}
+
+// hasLeft reports whether the relay is done with a leaving table.
+func (r record) hasLeft(e Entry) bool {
+	return e.LeavesAt != 0 && e.LeavesAt <= r.confirmed && (e.Dropped || !slices.Contains(r.waiting, e.Name.Prefix()))
+}
+
+// database identifies the database of the checkpoint c. A restored dump has other OIDs, so its roster is ignored.
+const database = `concat_ws(' ', c.system_identifier, c.tableoid)`
+
+// readRecord also works before migrate has added the roster's column.
+func readRecord(ctx context.Context, conn *pgx.Conn, first outbox.Table) (r record, err error) {
+	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+database+` as roster, unrecorded_bound > 0, coalesce(publication_state, ''),
+			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text
+		from `+first.Kept("outbox_relay_checkpoints")+` c where slot = $1`, first.Slot).Scan(&r.roster, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return r, nil
+	}
+	var leaving []string
+	for _, e := range r.roster {
+		if e.LeavesAt != 0 {
+			leaving = append(leaving, e.Name.Prefix())
+		}
+	}
+	if err == nil && leaving != nil {
+		err = conn.QueryRow(ctx, `select array(select prefix from unnest($2::text[]) as prefix where exists (
+			select from `+first.Kept("outbox_relay_leftovers")+` where slot = $1 and waiting and starts_with(id, prefix)))`, first.Slot, leaving).Scan(&r.waiting)
+	}
+	return r, fault.Wrap(err, "read the tables of slot %s", first.Slot)
+}
+
+// ReadRoster returns the roster that the relay has recorded last; nil: it has only one table.
+func ReadRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table) (Roster, error) {
+	r, err := readRecord(ctx, conn, first)
+	return r.roster, err
+}
+
+// replaceRoster writes the roster, and gives the stored ids of renamed tables their new prefixes. Outcomes for a
+// dropped table (after is null) stop waiting, since another table can get its name and its ids. ORDER BY has all
+// leftovers deleted before one is inserted, so two tables can swap names. Older checkpoints go if ids change.
+const replaceRoster = `with changed as (update {checkpoints} c set tables = pg_catalog.jsonb_build_object(` + database + `, @roster::jsonb)
+		where slot = @slot and epoch = @epoch returning slot),
+	renames as (select r.* from changed, unnest(@old::text[], @new::text[]) as r(before, after)),
+	moved as (delete from {leftovers} l using renames r where l.slot = @slot and l.waiting and starts_with(l.id, r.before) returning l.*, r.*),
+	leftovers as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
+		select slot, {renamed}, outcome, reason, event, after is not null, recorded_at from moved
+		where after is not null or outcome = 'failed' order by 2 on conflict do nothing),
+	batch as (update {batches} {rename ids}),
+	backlog as (update {backlog} {rename ids}),
+	older as (delete from {history} h using changed where h.slot = changed.slot and @differs::bool)
+	select exists (select from changed)`
+
+const (
+	renamedID = `coalesce(after || substr(id, length(before) + 1), id)`
+	renameIDs = `set ids = array(select ` + renamedID + ` from unnest(ids) with ordinality as u(id, place) left join renames on starts_with(id, before) order by place)
+		where slot = @slot and exists (select from renames where after is not null)`
+)
+
+// writeRoster replaces the recorded roster if the epoch still holds.
+func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch int64, was, next Roster) error {
+	var before []string
+	var after []*string
+	for oid, old := range was {
+		switch e, stays := next[oid]; {
+		case e.Dropped && !old.Dropped:
+			before, after = append(before, old.Name.Prefix()), append(after, nil)
+		case stays && !e.Left && e.Name != old.Name:
+			before, after = append(before, old.Name.Prefix()), append(after, new(e.Name.Prefix()))
+		}
+	}
+	words := []string{"{renamed}", renamedID, "{rename ids}", renameIDs}
+	for _, own := range outbox.OwnTables {
+		words = append(words, "{"+strings.TrimPrefix(own, "outbox_relay_")+"}", first.Kept(own))
+	}
+	claimed, err := postgres.Value[bool](ctx, conn, strings.NewReplacer(words...).Replace(replaceRoster), pgx.NamedArgs{"roster": next, "slot": first.Slot, "epoch": epoch,
+		"old": before, "new": after, "differs": was != nil && !maps.Equal(was.decodedNames(), next.decodedNames())})
+	switch {
+	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
+		return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
+	case err == nil && !claimed:
+		err = checkpoint.ErrSuperseded
+	}
+	return fault.Wrap(err, "record the tables of slot %s", first.Slot)
+}

@@ -1,0 +1,23 @@
+package chaos
+
+import (
+	"fmt"
+	"strings"
+)
+
+var renameFaults = []fault{
+	{name: "a tenant is renamed", on: postgres, weight: 3, fits: func(p plan) bool { return p.several }, strike: renameTenant},
+}
+
+// renameTenant renames the schema of an additional table while its events are under way. Its writers fail until
+// the schema has its name back.
+func renameTenant(s *season) injury {
+	s.Helper()
+	additional := s.writers.tables.all()[1:]
+	schema, _, _ := strings.Cut(additional[s.random.IntN(len(additional))], ".")
+	rename := func(from, to string) {
+		s.exec(fmt.Sprintf(`do $$ begin if to_regnamespace('%[1]s') is not null then alter schema %[1]s rename to %s; end if; end $$`, from, to))
+	}
+	rename(schema, "joined_renamed")
+	return injury{s.between(200, 3000), func() { rename("joined_renamed", schema) }}
+}
