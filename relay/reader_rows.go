@@ -202,6 +202,11 @@ func (t *tableRows) read(ids []string) (map[string]*outbox.Row, int, error) {
 		}
 		return err
 	})
+	if t.publisher.source == record.Replay && t.recorder.conn.db.failsAlone(err) {
+		t.ignoreRequest(err, t.publisher.position)
+		t.recorder.skips.add(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
+		return nil, len(ids), nil
+	}
 	if err != nil { // the recorder may still be at it
 		return nil, 0, err
 	}

@@ -140,7 +140,7 @@ func (e *Examination) rehearsePostgres(ctx context.Context) (f recovery.Facts, e
 // the enabled housekeeping.
 func (e *Examination) checkGrants(ctx context.Context) error {
 	keeping := e.ends.config.Housekeeping
-	missing, _, err := e.ends.db.table.MissingGrants(ctx, e.ends.db.sql, keeping.Uses())
+	missing, _, err := e.ends.db.tables.Usable().MissingGrants(ctx, e.ends.db.sql, keeping.Uses())
 	if err != nil || len(missing) == 0 {
 		return err
 	}

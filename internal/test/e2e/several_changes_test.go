@@ -179,15 +179,17 @@ func TestSetReportsReplacedFirstTable(t *testing.T) {
 	b.start("TABLE=public.ob").WaitLog("a table that was replaced")
 }
 
-// A locked table delays neither the backfill, the outcomes nor the retention of the others, and catches up.
+// A locked table with a retry delays neither the backfill, the outcomes nor the retention of the others, and catches up.
 func TestSetWithLockedTable(t *testing.T) {
 	t.Parallel()
 	for _, locked := range []string{"public.ob", "t_a.ob"} {
 		t.Run(locked, func(t *testing.T) {
 			b := setupOwnTenants(t)
 			requireLeaves(t, b.streaming())
-			b.add(locked)
-			b.exec(`select pg_replication_slot_advance($1, pg_current_wal_lsn())`, b.slot()) // only a backfill finds that row
+			b.add(locked, locked)
+			b.exec(`select pg_replication_slot_advance($1, pg_current_wal_lsn())`, b.slot()) // only a backfill finds these rows
+			b.exec(`update ` + locked + ` set status = 'failed', failed_at = now() where id = 2`)
+			b.output("retry", "--all")
 			b.add(locked, "t_b.ob")
 			release := b.holdLock(`lock ` + locked)
 			b.env["OUTBOX_HTTP_ADDR"] = fmt.Sprintf("127.0.0.1:%d", testenv.FreePort(t))
