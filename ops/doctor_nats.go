@@ -167,7 +167,7 @@ func (e *examination) grantNATS(err error) *fault.Error {
 	if config.Domain != "" {
 		api = "$JS." + config.Domain + ".API"
 	}
-	publish := []string{config.Stream.Subjects}
+	publish := e.publishedSubjects()
 	for _, request := range []string{"STREAM.INFO", "STREAM.MSG.GET", "STREAM.CREATE"} {
 		if request != "STREAM.CREATE" || config.Stream.Create {
 			publish = append(publish, api+"."+request+"."+config.Stream.Name)
@@ -175,6 +175,14 @@ func (e *examination) grantNATS(err error) *fault.Error {
 	}
 	return &fault.Error{What: f.What, Cause: err, Remedy: fmt.Sprintf(`permissions for the relay's user: { publish: { allow: ["%s"] }, subscribe: { allow: ["%s.>"] } }`,
 		strings.Join(publish, `", "`), config.InboxPrefix)}
+}
+
+// publishedSubjects returns the patterns of the subjects that the relay publishes on.
+func (e *examination) publishedSubjects() []string {
+	if given := e.Config.Sink(e.system).Stream.Subjects; given != "" {
+		return strings.Fields(given)
+	}
+	return slices.Clone(e.stream.Config.Subjects)
 }
 
 // checkStreamFaults reports why the relay would refuse the stream, if it would.
@@ -331,7 +339,7 @@ func (e *examination) checkPermissions(ctx context.Context) {
 	} else if err := e.client.TryPublish(ctx, owner); err != nil {
 		e.add("may_publish", stateFault, e.grantNATS(err))
 	} else {
-		e.ok("may_publish", "on %s, and receive the answer: test message rejected, as expected", owner.Subjects)
+		e.ok("may_publish", "on %s, and receive the answer: test message rejected, as expected", strings.Join(e.publishedSubjects(), ", "))
 	}
 	if err := e.client.TryRead(ctx, e.stream.Stream); err != nil {
 		e.add("may_read", stateFault, e.grantNATS(err))

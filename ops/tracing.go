@@ -84,9 +84,7 @@ func tracingWanted() (bool, error) {
 // headers as traceparent; without it there is no span.
 func (t *Tracing) Done(done relay.Done) {
 	var headers propagation.MapCarrier
-	if json.Unmarshal(done.Event.Headers, &headers) != nil {
-		return // a header is no string: the event is parked for that reason
-	}
+	_ = json.Unmarshal(done.Event.Headers, &headers) // it skips the members that are no strings
 	ctx := propagation.TraceContext{}.Extract(context.Background(), headers)
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		return

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -105,7 +106,7 @@ type Origin struct {
 // NewChain returns a chain that publishes behind the stream's last message.
 func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 	from.InTransit.Until = c.Landing()
-	from.Message.origin = c.config.Stream.Origin()
+	from.Message.origin, from.Message.inbox = c.config.Stream.Origin(), c.config.InboxPrefix
 	ch := &Chain{
 		client: c, log: c.log, listener: listener,
 		message: from.Message,
@@ -425,7 +426,7 @@ func (ch *Chain) look(ctx context.Context) (Stream, error) {
 // takeConfig takes over what the stream and the server accept. The sending token and ch.mu are held.
 func (ch *Chain) takeConfig(stream Stream) {
 	ch.window.Configure(stream.window())
-	ch.builder.expires = stream.Expires
+	ch.builder.expires, ch.builder.accepted = stream.Expires, strings.Fields(stream.subjects)
 	ch.limit.bytes = ch.client.maxPayload()
 	if stream.MaxMsgSize >= 0 {
 		ch.limit.bytes = min(ch.limit.bytes, stream.MaxMsgSize)
@@ -437,7 +438,7 @@ func (ch *Chain) takeConfig(stream Stream) {
 func (ch *Chain) Fits(e *event.Event) error {
 	b := newBuilder(ch.message)
 	ch.mu.Lock()
-	b.expires = ch.builder.expires
+	b.expires, b.accepted = ch.builder.expires, ch.builder.accepted
 	limit := ch.limit.bytes
 	ch.mu.Unlock()
 	return b.build(e, limit)

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -21,7 +22,7 @@ func (c StreamConfig) stream() jetstream.StreamConfig {
 	config := jetstream.StreamConfig{
 		Name:        c.Name,
 		Description: "events of a Postgres outbox, published by outbox-relay",
-		Subjects:    []string{c.Subjects},
+		Subjects:    c.patterns(),
 		Retention:   jetstream.LimitsPolicy,
 		Storage:     jetstream.FileStorage,
 		Replicas:    c.Replicas,
@@ -44,12 +45,15 @@ func (c StreamConfig) Command() string {
 		limit = fmt.Sprintf("--discard=new --max-bytes=%d", c.MaxBytes)
 	}
 	flags := fmt.Sprintf("--subjects=%s --storage=file --retention=limits %s --replicas=%d --max-age=%s --dupe-window=%s --allow-direct --defaults",
-		quote.Shell(c.Subjects), limit, c.Replicas, c.MaxAge, c.DuplicateWindow)
+		quote.Shell(cmp.Or(strings.Join(c.patterns(), ","), "SUBJECTS")), limit, c.Replicas, c.MaxAge, c.DuplicateWindow)
 	return natscli.StreamCommand("add", c.Name, flags)
 }
 
 // create creates the stream with the relay's identity in its metadata.
 func (c *Client) create(ctx context.Context, owner StreamConfig) (*jetstream.StreamInfo, error) {
+	if err := owner.checkSubjectsGiven(); err != nil {
+		return nil, err
+	}
 	limited, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
 	s, err := c.js.CreateStream(limited, owner.stream())
@@ -62,6 +66,15 @@ func (c *Client) create(ctx context.Context, owner StreamConfig) (*jetstream.Str
 	}
 	c.log.Info("created the stream", "stream", owner.Name, "subjects", owner.Subjects, "replicas", owner.Replicas)
 	return s.CachedInfo(), nil
+}
+
+// checkSubjectsGiven refuses to create a stream whose subjects only the rows know.
+func (c StreamConfig) checkSubjectsGiven() error {
+	if c.Subjects != "" {
+		return nil
+	}
+	return fmt.Errorf("%w: %w", ErrStream, &fault.Error{What: fmt.Sprintf("stream %s does not exist, and OUTBOX_SUBJECT doesn't say which subjects it needs", c.Name),
+		Remedy: "set OUTBOX_STREAM_SUBJECTS, such as 'orders.>,billing.>'; or set OUTBOX_STREAM to the stream that has the rows' subjects"})
 }
 
 // explainCreate adds to a refusal what helps against it. If waiting can't, it is an ErrStream.
@@ -103,6 +116,9 @@ func remedyCreate(code jetstream.ErrorCode, owner StreamConfig) string {
 // TryCreate checks whether the relay could create the stream, without creating it. It returns the error that
 // creation would.
 func (c *Client) TryCreate(ctx context.Context, owner StreamConfig) error {
+	if err := owner.checkSubjectsGiven(); err != nil {
+		return err
+	}
 	refusal, err := c.refusal(ctx, owner)
 	if err != nil || refusal == nil {
 		return err
@@ -117,7 +133,7 @@ func (c *Client) TryCreate(ctx context.Context, owner StreamConfig) error {
 // server judges later is looked up.
 func (c *Client) refusal(ctx context.Context, owner StreamConfig) (*jetstream.APIError, error) {
 	config := owner.stream()
-	config.RePublish = &jetstream.RePublish{Destination: owner.Subjects}
+	config.RePublish = &jetstream.RePublish{Destination: config.Subjects[0]}
 	refusal, err := c.tryCreate(ctx, config)
 	if err != nil || refusal.ErrorCode != codeInvalidConfig {
 		return refusal, err
@@ -186,22 +202,28 @@ func Tier(account jetstream.AccountInfo, replicas int) (tier jetstream.Tier, ok 
 
 // overlaps reports whether a stream takes messages on the relay's subjects, while its own doesn't exist.
 func (c *Client) overlaps(ctx context.Context, owner StreamConfig) bool {
-	takers, err := c.Takers(ctx, owner.Subjects)
-	if err != nil { // the relay's user may lack the permission, which the relay doesn't need
-		return c.holder(ctx, owner) != ""
+	for _, pattern := range owner.patterns() {
+		takers, err := c.Takers(ctx, pattern)
+		if err != nil { // the relay's user may lack the permission, which the relay doesn't need
+			return c.holder(ctx, owner) != ""
+		}
+		if len(takers) > 0 {
+			return true
+		}
 	}
-	return len(takers) > 0
+	return false
 }
 
 // holder returns the stream that takes the relay's messages; empty: none does, or only some of them. It sends a
 // message that this stream must refuse, and that names itself in the answer.
 func (c *Client) holder(ctx context.Context, owner StreamConfig) string {
-	var answer struct{ Stream string }
-	reply, err := c.ask(ctx, probe(owner))
-	if err != nil || json.Unmarshal(reply.Data, &answer) != nil {
-		return ""
+	for _, pattern := range owner.patterns() {
+		var answer struct{ Stream string }
+		if reply, err := c.ask(ctx, probe(owner.Name, pattern)); err == nil && json.Unmarshal(reply.Data, &answer) == nil {
+			return answer.Stream
+		}
 	}
-	return answer.Stream
+	return ""
 }
 
 // Takers returns the names of the streams that take messages on subjects which the pattern matches. The relay

@@ -152,9 +152,9 @@ func (c *Client) request(ctx context.Context, request, body string) (refusal *je
 const beyond = "4611686018427387904" // 2^62
 
 // probe returns a message on one of the relay's subjects that every stream must refuse.
-func probe(owner StreamConfig) *nats.Msg {
-	return &nats.Msg{Subject: strings.NewReplacer("*", "outbox_relay_doctor", ">", "outbox_relay_doctor").Replace(owner.Subjects), Header: nats.Header{
-		"Nats-Expected-Stream":        {owner.Name},
+func probe(stream, pattern string) *nats.Msg {
+	return &nats.Msg{Subject: strings.NewReplacer("*", "outbox_relay_doctor", ">", "outbox_relay_doctor").Replace(pattern), Header: nats.Header{
+		"Nats-Expected-Stream":        {stream},
 		"Nats-Expected-Last-Sequence": {beyond},
 		"Outbox-Doctor":               {"probe"},
 	}}
@@ -164,7 +164,24 @@ func probe(owner StreamConfig) *nats.Msg {
 // that the stream must refuse, because it expects an impossible last sequence, so nothing is stored. nil
 // says that the stream has refused it for that reason.
 func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
-	message := probe(owner)
+	patterns := owner.patterns()
+	if len(patterns) == 0 {
+		info, err := c.info(ctx, owner.Name)
+		if err != nil {
+			return err
+		}
+		patterns = info.Config.Subjects
+	}
+	for _, pattern := range patterns {
+		if err := c.sendProbe(ctx, probe(owner.Name, pattern)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// sendProbe returns nil if the stream refuses the probe for its sequence.
+func (c *Client) sendProbe(ctx context.Context, message *nats.Msg) error {
 	subject := message.Subject
 	reply, err := c.ask(ctx, message)
 	if err != nil {

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"bytes"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -36,23 +37,27 @@ func tokenOf(value string) (token string, whole bool) {
 
 // forRows reports whether a row's headers may be a message's, and returns them.
 func forRows(headers string) (map[string]string, bool) {
-	var object map[string]*string
-	if headers == "" {
+	var object map[string]json.RawMessage
+	if text := strings.TrimSpace(headers); text == "" || text == "[]" {
 		return nil, true
 	}
-	if json.Unmarshal([]byte(headers), &object) != nil || object == nil {
+	if json.Unmarshal(bytes.TrimSpace([]byte(headers)), &object) != nil {
 		return nil, false
 	}
 	given := map[string]string{}
-	for name, value := range object {
+	for name, member := range object {
+		if string(member) == "null" {
+			continue
+		}
+		value := string(headerValue(member))
 		lower := strings.ToLower(name)
 		own := regexp.MustCompile(`^(nats-.*|outbox-.*|ce-(specversion|source|id|type|aggregatetype|eventversion|subject|time))$`).MatchString(lower)
-		if value == nil || own || !regexp.MustCompile(`^[!-9;-~]+$`).MatchString(name) || regexp.MustCompile(`[\x00-\x08\x0A-\x1F\x7F]`).MatchString(*value) {
+		if own || !regexp.MustCompile(`^[!-9;-~]+$`).MatchString(name) || regexp.MustCompile(`[\x00-\x08\x0A-\x1F\x7F]`).MatchString(value) {
 			return nil, false
 		}
-		given[name] = strings.TrimLeft(*value, " \t") // who reads a header trims it
+		given[name] = strings.TrimLeft(value, " \t") // who reads a header trims it
 		if strings.HasPrefix(lower, "ce-") && lower != "ce-" {
-			given[name] = string(percent(nil, []byte(*value)))
+			given[name] = string(percent(nil, []byte(value)))
 		}
 	}
 	return given, true

@@ -3,12 +3,9 @@ package sink
 import (
 	"bytes"
 	"cmp"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"fmt"
+	"math"
 	"net/url"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -28,13 +25,15 @@ type Token struct {
 
 // MessageConfig says what a message looks like.
 type MessageConfig struct {
-	Subject     []Token       // joined by dots
+	Subject     []Token       // joined by dots; a Rest token that stands alone is the subject verbatim
 	CloudEvents bool          // add the headers of the CloudEvents NATS binding
 	IDHeader    string        // has the id: Nats-Msg-Id, by which the server knows repeated messages, or Outbox-Id
 	Source      string        // the ce-source; {schema} and {table} are those of the event's table, if the relay has several
 	Timeline    int32         // of the Postgres cluster, for Outbox-Position
 	Columns     event.Columns // names and types of the table's columns
+	Table       string        // the name of the only table; the ce-type of an event that has no type and no topic
 
+	inbox  string // the prefix of the relay's inboxes, which NewChain sets
 	origin string // the value of originHeader, which NewChain sets; empty: there is no such header
 }
 
@@ -74,6 +73,7 @@ type builder struct {
 	config   MessageConfig
 	columns  []*[]byte                  // for each token of the subject, where in event its value is; nil for a literal
 	expires  bool                       // the stream takes messages that expire by themselves (Nats-TTL)
+	accepted []string                   // the stream's subjects; nil: they are not known
 	schema   []byte                     // of the event's table, if the relay has several
 	table    []byte                     // its name
 	constant []byte                     // header lines that are the same in every message of the table; nil: not looked up yet
@@ -232,83 +232,6 @@ func (b *builder) appendPublish(dst, reply []byte, sequence uint64) []byte {
 	return append(dst, "\r\n"...)
 }
 
-// makeSubject joins the subject's tokens. If a value is too long for a token and is cut, a header has it
-// whole.
-func (b *builder) makeSubject() error {
-	for i, token := range b.config.Subject {
-		if i > 0 {
-			b.subject = append(b.subject, '.')
-		}
-		if token.Column == "" {
-			b.subject = append(b.subject, token.Literal...)
-			continue
-		}
-		write := appendToken
-		if token.Rest {
-			write = appendTokens
-		}
-		var whole bool
-		if b.subject, whole = write(b.subject, *b.columns[i]); !whole {
-			b.encoded("Outbox-"+token.Column, *b.columns[i])
-		}
-	}
-	if n := len(b.subject); n > maxControlLine-replyRoom {
-		return rejected("the subject has %d bytes: NATS accepts at most %d", n, maxControlLine-replyRoom)
-	}
-	return nil
-}
-
-var dot = []byte(".")
-
-const upperHex = "0123456789ABCDEF"
-
-// appendToken appends a value as one subject token: bytes outside
-// [A-Za-z0-9_-] become =XX, nothing is a lone =, and what is longer than 200
-// bytes is cut and ends in =~ and the value's hash (whole is false then).
-func appendToken(dst, value []byte) (out []byte, whole bool) {
-	if len(value) == 0 {
-		return append(dst, '='), true
-	}
-	start := len(dst)
-	cut := start
-	for _, c := range value {
-		if len(dst)-start <= maxToken {
-			cut = len(dst)
-		}
-		if plain(c) {
-			dst = append(dst, c)
-		} else {
-			dst = append(dst, '=', upperHex[c>>4], upperHex[c&15])
-		}
-		if len(dst)-start > maxToken {
-			sum := sha256.Sum256(value)
-			dst = append(dst[:cut], "=~"...)
-			return hex.AppendEncode(dst, sum[:8]), false
-		}
-	}
-	return dst, true
-}
-
-// appendTokens appends a value with a token for each part between its dots. whole is false if one was cut.
-func appendTokens(dst, value []byte) (out []byte, whole bool) {
-	whole = true
-	for more := true; more; {
-		var part []byte
-		var fits bool
-		part, value, more = bytes.Cut(value, dot)
-		dst, fits = appendToken(dst, part)
-		if whole = whole && fits; more {
-			dst = append(dst, '.')
-		}
-	}
-	return dst, whole
-}
-
-// plain reports whether a byte can be part of a subject's token as it is.
-func plain(c byte) bool {
-	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_' || c == '-'
-}
-
 // position adds Outbox-Position, "<timeline>/<commit LSN>/<ordinal>", and Outbox-Last at the end of a transaction.
 func (b *builder) position() {
 	b.name("Outbox-Position")
@@ -360,13 +283,40 @@ func (b *builder) cloudEvent() {
 	}
 	b.headers = append(b.headers, b.constant...)
 	b.encoded("ce-id", b.event.ID)
-	b.encoded("ce-type", b.event.EventType)
-	b.encoded("ce-aggregatetype", b.event.AggregateType)
-	b.encoded("ce-eventversion", b.event.Version)
+	b.encoded("ce-type", b.eventType())
+	if b.event.AggregateType != nil {
+		b.encoded("ce-aggregatetype", b.event.AggregateType)
+	}
+	if b.event.Version != nil {
+		b.encoded("ce-eventversion", b.event.Version)
+	}
 	if len(b.event.AggregateID) > 0 {
 		b.encoded("ce-subject", b.event.AggregateID)
 	}
 	b.time()
+}
+
+// eventType returns the ce-type, which must not be empty. It falls back to the topic, and then to the table's name.
+func (b *builder) eventType() []byte {
+	switch last := len(b.columns) - 1; {
+	case len(b.event.EventType) > 0:
+		return b.event.EventType
+	case last >= 0 && b.config.Subject[last].Rest && len(*b.columns[last]) > 0:
+		return *b.columns[last]
+	case len(b.table) > 0:
+		return b.table
+	}
+	return []byte(b.config.Table)
+}
+
+// Preview returns the event's message as text: subject, headers and payload. A *RejectedError says that no stream would accept it.
+func Preview(config MessageConfig, e *event.Event) (string, error) {
+	b := newBuilder(config)
+	b.expires = true
+	if err := b.build(e, math.MaxInt); err != nil {
+		return "", err
+	}
+	return fmt.Sprintf("Subject: %s\n%s\n%s", b.subject, bytes.ReplaceAll(b.headers, []byte("\r"), nil), e.Payload), nil
 }
 
 // percent appends a value as CloudEvents wants it in a header.
@@ -387,106 +337,6 @@ func (b *builder) time() {
 	if value := pgtime.AppendRFC3339(room[:0], b.event.CreatedAt); len(value) > 0 {
 		b.plain("ce-time", value)
 	}
-}
-
-// rowHeaders adds the members of the row's headers object as headers. Their order is random, as that of a
-// Go map. typed says that the payload's content type is among them.
-func (b *builder) rowHeaders() (typed bool, err error) {
-	if b.event.Headers == nil || string(b.event.Headers) == "{}" {
-		return false, nil
-	}
-	var object map[string]any
-	if err := json.Unmarshal(b.event.Headers, &object); err != nil || object == nil {
-		return false, rejected("the row's headers are not a JSON object")
-	}
-	for name, member := range object {
-		value, ok := member.(string)
-		if !ok {
-			return false, rejected("the row's header %q is not a string", name)
-		}
-		if err := b.rowHeader(name, []byte(value)); err != nil {
-			return false, err
-		}
-		typed = typed || strings.EqualFold(name, "content-type")
-	}
-	return typed, nil
-}
-
-// rowHeader adds one member of the row's headers.
-func (b *builder) rowHeader(name string, value []byte) error {
-	attribute := len(name) > 3 && strings.EqualFold(name[:3], "ce-")
-	switch {
-	case !legalName(name):
-		return rejected("the row's header %q cannot be a header's name: it is empty, or has a space, a colon or a character that is not printable ASCII", name)
-	case strings.EqualFold(name, "Nats-TTL"):
-		if err := b.checkTTL(string(value)); err != nil {
-			return err
-		}
-		name = "Nats-TTL" // the server knows it by this name only
-	case reserved(name):
-		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", name)
-	case !legalValue(value):
-		return rejected("the row's header %q has a control character in its value", name)
-	}
-	if attribute {
-		b.encoded(name, value)
-	} else {
-		b.plain(name, value)
-	}
-	return nil
-}
-
-// checkTTL refuses a lifetime that the stream wouldn't take: a server that doesn't know the header ignores it.
-//
-// Source: nats-server, server/stream.go (parseMessageTTL).
-func (b *builder) checkTTL(value string) error {
-	if !b.expires {
-		return rejected("the row's header Nats-TTL needs a stream that allows it: set allow_msg_ttl (nats-server 2.11 or newer)")
-	}
-	lifetime, err := time.ParseDuration(value)
-	if seconds, notSeconds := strconv.ParseUint(value, 10, 33); notSeconds == nil { // a sign is refused
-		lifetime, err = time.Duration(seconds)*time.Second, nil
-	}
-	if value != "never" && (err != nil || lifetime < time.Second) {
-		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second, such as 90s or 24h, or never", value)
-	}
-	return nil
-}
-
-// legalName reports whether a header can have the name.
-func legalName(name string) bool {
-	for i := range len(name) {
-		if c := name[i]; c <= ' ' || c > '~' || c == ':' {
-			return false
-		}
-	}
-	return name != ""
-}
-
-func blank(c byte) bool { return c == ' ' || c == '\t' }
-
-// legalValue reports whether a header can have the value. A line break in it could add headers, or a
-// message.
-func legalValue(value []byte) bool {
-	for _, c := range value {
-		if c < ' ' && c != '\t' || c == 0x7F {
-			return false
-		}
-	}
-	return true
-}
-
-// attributes are the CloudEvents attributes that the relay sets.
-var attributes = []string{"ce-specversion", "ce-source", "ce-id", "ce-type", "ce-aggregatetype", "ce-eventversion", "ce-subject", "ce-time"}
-
-// reserved reports whether the relay or NATS give the header a meaning.
-func reserved(name string) bool {
-	for _, prefix := range []string{"nats-", "outbox-"} {
-		if len(name) >= len(prefix) && strings.EqualFold(name[:len(prefix)], prefix) {
-			return true
-		}
-	}
-	return slices.ContainsFunc(attributes, func(set string) bool { return strings.EqualFold(name, set) })
 }
 
 // checkSize refuses a message that the server or the stream wouldn't accept. It counts the longest possible

@@ -295,11 +295,7 @@ func TestRejections(t *testing.T) {
 		{"an id with UTF-8 and spaces", id("événement 1"), ""},
 
 		{"headers: a string", headers(`"x"`), "not a JSON object"},
-		{"headers: an array", headers(`[]`), "not a JSON object"},
-		{"headers: JSON's null", headers(`null`), "not a JSON object"},
-		{"a number", headers(`{"a": 1}`), `"a" is not a string`},
-		{"a null", headers(`{"a": null}`), `"a" is not a string`},
-		{"an object", headers(`{"a": {}}`), `"a" is not a string`},
+		{"headers: an array", headers(`["a"]`), "not a JSON object"},
 		{"an empty name", headers(`{"": "v"}`), "printable ASCII"},
 		{"a name with a space", headers(`{"a b": "v"}`), "printable ASCII"},
 		{"a name with a colon", headers(`{"a:b": "v"}`), "printable ASCII"},

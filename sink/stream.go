@@ -23,7 +23,7 @@ import (
 type StreamConfig struct {
 	Name            string
 	Create          bool          // create the stream if it doesn't exist
-	Subjects        string        // what the messages' subjects match, with * for each column
+	Subjects        string        // patterns that the messages' subjects match, separated by spaces; empty: those of the existing stream
 	Replicas        int           // servers that keep a copy
 	MaxAge          time.Duration // of messages; 0: they don't expire
 	MaxBytes        int64         // of all messages together; a full stream takes no more. 0: no limit
@@ -33,6 +33,9 @@ type StreamConfig struct {
 	Own             string        // variables that give this relay a stream and subjects of its own, for remedies
 	OwnName         string        // the stream that Own names
 }
+
+// patterns returns Subjects as a list.
+func (c StreamConfig) patterns() []string { return strings.Fields(c.Subjects) }
 
 // Metadata keys of a stream that a relay created. They keep two relays from publishing to one stream.
 const (
@@ -54,6 +57,7 @@ type Stream struct {
 	Servers    string    // names of those that keep it, the leader first; empty: the server stands alone, or has just created it
 	Owned      bool      // its metadata names a relay
 
+	subjects        string        // separated by spaces
 	duplicateWindow time.Duration // how long it refuses an id that it has stored
 }
 
@@ -110,6 +114,7 @@ func stream(info *jetstream.StreamInfo) Stream {
 		Replicated: info.Config.Replicas > 1,
 		Owned:      info.Config.Metadata[metaSlot] != "",
 
+		subjects:        strings.Join(info.Config.Subjects, " "),
 		duplicateWindow: info.Config.Duplicates,
 	}
 	if info.Cluster != nil {
@@ -180,10 +185,10 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: "change or replace it, or choose another OUTBOX_STREAM",
 			Shell: edited(config.Name, edit)}
 	}
-	if !covered(owner.Subjects, config.Subjects) {
-		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), owner.Subjects),
+	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return covered(pattern, config.Subjects) }); len(missing) > 0 {
+		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
 			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM",
-			Shell:  natscli.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(append(slices.Clone(config.Subjects), owner.Subjects), ",")))}
+			Shell:  natscli.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
 		f.Owner = &fault.Error{What: fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s): one stream has one relay", config.Name, slot, system),

@@ -1,6 +1,14 @@
 package sink
 
 import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/hex"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
 	"outbox-relay/outbox/event"
 )
 
@@ -14,3 +22,119 @@ func Subject(config MessageConfig, e *event.Event) string {
 	}
 	return string(b.subject)
 }
+
+// makeSubject writes the subject.
+func (b *builder) makeSubject() (err error) {
+	if b.config.isVerbatim() {
+		b.subject = append(b.subject, *b.columns[0]...)
+		err = b.checkVerbatim(string(b.subject))
+	} else {
+		b.joinTokens()
+	}
+	if n := len(b.subject); n > maxControlLine-replyRoom {
+		return rejected("the subject has %d bytes: NATS accepts at most %d", n, maxControlLine-replyRoom)
+	}
+	return err
+}
+
+// joinTokens fills in the template. If a value is too long for a token and is cut, a header has it whole.
+func (b *builder) joinTokens() {
+	for i, token := range b.config.Subject {
+		if i > 0 {
+			b.subject = append(b.subject, '.')
+		}
+		if token.Column == "" {
+			b.subject = append(b.subject, token.Literal...)
+			continue
+		}
+		write := appendToken
+		if token.Rest {
+			write = appendTokens
+		}
+		var whole bool
+		if b.subject, whole = write(b.subject, *b.columns[i]); !whole {
+			b.encoded("Outbox-"+token.Column, *b.columns[i])
+		}
+	}
+}
+
+var dot = []byte(".")
+
+const upperHex = "0123456789ABCDEF"
+
+// appendToken appends a value as one subject token: bytes outside
+// [A-Za-z0-9_-] become =XX, nothing is a lone =, and what is longer than 200
+// bytes is cut and ends in =~ and the value's hash (whole is false then).
+func appendToken(dst, value []byte) (out []byte, whole bool) {
+	if len(value) == 0 {
+		return append(dst, '='), true
+	}
+	start := len(dst)
+	cut := start
+	for _, c := range value {
+		if len(dst)-start <= maxToken {
+			cut = len(dst)
+		}
+		if plain(c) {
+			dst = append(dst, c)
+		} else {
+			dst = append(dst, '=', upperHex[c>>4], upperHex[c&15])
+		}
+		if len(dst)-start > maxToken {
+			sum := sha256.Sum256(value)
+			dst = append(dst[:cut], "=~"...)
+			return hex.AppendEncode(dst, sum[:8]), false
+		}
+	}
+	return dst, true
+}
+
+// appendTokens appends a value with a token for each part between its dots. whole is false if one was cut.
+func appendTokens(dst, value []byte) (out []byte, whole bool) {
+	whole = true
+	for more := true; more; {
+		var part []byte
+		var fits bool
+		part, value, more = bytes.Cut(value, dot)
+		dst, fits = appendToken(dst, part)
+		if whole = whole && fits; more {
+			dst = append(dst, '.')
+		}
+	}
+	return dst, whole
+}
+
+// plain reports whether a byte can be part of a subject's token as it is.
+func plain(c byte) bool {
+	return c >= 'a' && c <= 'z' || c >= 'A' && c <= 'Z' || c >= '0' && c <= '9' || c == '_' || c == '-'
+}
+
+// isVerbatim reports whether the subject is one column's value, without escaping.
+func (c MessageConfig) isVerbatim() bool { return len(c.Subject) == 1 && c.Subject[0].Rest }
+
+// checkVerbatim refuses a row's subject that the stream wouldn't store, or that would reach a service of NATS.
+func (b *builder) checkVerbatim(subject string) error {
+	problem := ""
+	tokens := strings.Split(subject, ".")
+	switch {
+	case slices.Contains(tokens, ""):
+		problem = "it is empty, or has an empty token"
+	case strings.ContainsAny(subject, "*>"):
+		problem = "it has a wildcard"
+	case !utf8.ValidString(subject) || strings.ContainsFunc(subject, func(r rune) bool { return unicode.IsSpace(r) || unicode.IsControl(r) }):
+		problem = "it has whitespace, a control character or invalid UTF-8"
+	case slices.ContainsFunc(reservedPrefixes, func(prefix string) bool { return strings.HasPrefix(subject, prefix) }),
+		strings.HasPrefix(subject+".", b.config.inbox+"."):
+		problem = "NATS uses it for its own services or for replies"
+	case len(b.accepted) > 0 && !covered(subject, b.accepted):
+		problem = "the stream has only the subjects " + strings.Join(b.accepted, ", ")
+	default:
+		return nil
+	}
+	return rejected("the row's subject %.200q can't be used: %s", subject, problem)
+}
+
+// reservedPrefixes begin the subjects of APIs, inboxes, service imports and gateways.
+//
+// Source: nats-server, server/accounts.go (replyPrefix) and server/gateway.go (gwReplyPrefix).
+var reservedPrefixes = []string{"$", "_INBOX", "_R_.", "_GR_."}

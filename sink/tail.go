@@ -193,7 +193,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	headers := parseHeaders(block)
 	m = window.Message{Sequence: sequence, ID: cmp.Or(headers.Get(natsID), headers.Get(outboxID)), Payload: window.DigestOf(answer.Message.Data)}
 	position := headers.Get("Outbox-Position")
-	if position == "" && !covered(answer.Message.Subject, []string{c.config.Stream.Subjects}) {
+	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !covered(answer.Message.Subject, ours.patterns()) {
 		m.Other = answer.Message.Subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)

@@ -111,8 +111,8 @@ func (e *environment) config(f *faults) Config {
 	// The subject may use the usual names of columns or the table's own, so those are read before it.
 	subject := read(f, e.Subject, parseSubject)
 	r.Table.Columns.Extra = subject.extra(r.Table.Columns)
-	c.Subject, to.Stream.Subjects, to.Stream.Slot = subject.String(), subject.wildcard(), r.Table.Slot
-	to.Message = sink.MessageConfig{Subject: subject, Columns: r.Table.Columns,
+	c.Subject, to.Stream.Subjects, to.Stream.Slot = subject.String(), e.streamSubjects(f, subject), r.Table.Slot
+	to.Message = sink.MessageConfig{Subject: subject, Columns: r.Table.Columns, Table: r.Table.Name,
 		CloudEvents: read(f, e.Headers, oneOf("cloudevents", "minimal")) == "cloudevents",
 		IDHeader:    read(f, e.MessageID, oneOf("Nats-Msg-Id", "Outbox-Id"))}
 	from := read(f, e.Source, parseSource)

@@ -51,11 +51,12 @@ type environment struct {
 	NatsInboxPrefix       text `split_words:"true" default:"_INBOX_outbox" desc:"inbox prefix, for restricted accounts"`
 	Stream                text `group:"Stream" main:"true" split_words:"true" default:"EVENTS" desc:"name of the stream"`
 	StreamCreate          text `split_words:"true" default:"true" desc:"create the stream if it is missing"`
+	StreamSubjects        text `split_words:"true" desc:"comma-separated subjects of the stream, if the subject is a column; unset: those of the existing stream"`
 	StreamReplicas        text `split_words:"true" default:"1" desc:"replicas, 1 to 5, normally 3 on a NATS cluster; used at creation only"`
 	StreamMaxAge          text `split_words:"true" default:"0" desc:"age limit of messages, such as 30d; 0: none; used at creation only"`
 	StreamMaxBytes        text `split_words:"true" default:"0" desc:"size limit, such as 10GiB; the relay waits while the stream is full; 0: none; used at creation only"`
 	StreamDuplicateWindow text `split_words:"true" default:"2m" desc:"duplicate window; used at creation only"`
-	Subject               text `group:"Messages" main:"true" split_words:"true" default:"events.{aggregate_type}.{event_type}" desc:"subject; tokens after the first can be a column's value: {column}"`
+	Subject               text `group:"Messages" main:"true" split_words:"true" default:"events.{aggregate_type}.{event_type}" desc:"subject; tokens after the first can be a column's value: {column}; {column>} alone is the column verbatim"`
 	Headers               text `split_words:"true" default:"cloudevents" desc:"headers of each message: cloudevents or minimal"`
 	MessageID             text `split_words:"true" default:"Nats-Msg-Id" desc:"header for the event's id: Nats-Msg-Id, or Outbox-Id, which JetStream doesn't check for duplicates"`
 	Source                text `split_words:"true" default:"/{database}/{slot}" desc:"the CloudEvents source; can contain {database}, {slot}, {schema} and {table}"`

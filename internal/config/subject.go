@@ -12,7 +12,7 @@ import (
 )
 
 // subject is the template of a message's subject. Its first token is literal, so that the stream's wildcard
-// does not claim the subjects of everybody.
+// does not claim the subjects of everybody. The exception is {column>} alone, whose stream has given subjects.
 type subject []sink.Token
 
 // parseSubject reads a template such as events.{aggregate_type}.{event_type}. A column may be in it once:
@@ -32,8 +32,8 @@ func parseSubject(s string) (subject, error) {
 		}
 		tokens = append(tokens, token)
 	}
-	if tokens[0].Literal == "" {
-		return nil, fmt.Errorf("is %q, whose first token is a column: begin with a literal one, such as events", s)
+	if tokens[0].Literal == "" && !tokens[0].Rest {
+		return nil, fmt.Errorf("is %q, whose first token is a column: begin with a literal one, such as events; or write {%s>} if the column has the whole subject", s, tokens[0].Column)
 	}
 	return tokens, nil
 }
@@ -85,6 +85,37 @@ func (s subject) String() string {
 	})
 }
 
+// isColumn reports whether one column has the whole subject.
+func (s subject) isColumn() bool { return len(s) == 1 && s[0].Rest }
+
+// streamSubjects returns the subjects that the stream must have, as in sink.StreamConfig.
+func (e *environment) streamSubjects(f *faults, template subject) string {
+	given := read(f, e.StreamSubjects, parseStreamSubjects)
+	if template.isColumn() {
+		return given
+	}
+	if given != "" && template != nil && given != template.wildcard() {
+		f.add(e.StreamSubjects.name, "is only for a subject that is a column, such as %s='{topic>}': unset it, since the template gives %s", e.Subject.name, template.wildcard())
+	}
+	return template.wildcard()
+}
+
+// parseStreamSubjects reads a list of patterns such as orders.>, billing.*.
+func parseStreamSubjects(s string) (string, error) {
+	patterns := strings.Fields(strings.ReplaceAll(s, ",", " "))
+	for _, pattern := range patterns {
+		tokens := strings.Split(pattern, ".")
+		switch {
+		case slices.Contains(tokens, ""), slices.Contains(tokens[:len(tokens)-1], ">"),
+			slices.ContainsFunc(tokens, func(token string) bool { return len(token) > 1 && strings.ContainsAny(token, "*>") }):
+			return "", fmt.Errorf("has %q: write subjects such as orders.> or billing.*.paid, with commas between them", pattern)
+		case strings.ContainsAny(pattern[:1], "*>$"), strings.HasPrefix(pattern, "_INBOX"):
+			return "", fmt.Errorf("has %q, which matches subjects that NATS itself uses: begin with a name of your own, as in orders.>", pattern)
+		}
+	}
+	return strings.Join(patterns, " "), nil
+}
+
 // wildcard returns the subject that a stream needs to take all messages: each column is a *, or > if it is the rest.
 func (s subject) wildcard() string {
 	return s.join(func(t sink.Token) string {
@@ -114,7 +145,10 @@ func ownStream(now sink.StreamConfig, template subject, database string) (stream
 	if name == "" || strings.EqualFold(name, now.Name) || name == template[0].Literal {
 		name = identifier(database + "_" + now.Slot)
 	}
-	own := append(subject{{Literal: name}}, template[1:]...)
+	if !template.isColumn() {
+		template = template[1:]
+	}
+	own := append(subject{{Literal: name}}, template...)
 	stream = strings.ToUpper(name)
 	return stream, fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", stream, quote.Shell(own.String()))
 }

@@ -19,7 +19,7 @@ type Event struct {
 	AggregateID   []byte
 	EventType     []byte
 	Payload       []byte // jsonb as text, verbatim
-	Headers       []byte // a JSON object of strings
+	Headers       []byte // a JSON object
 	Status        []byte
 	CreatedAt     []byte   // timestamptz as text: ISO, UTC
 	Extra         [][]byte // further columns that the subject names, in Columns.Extra's order

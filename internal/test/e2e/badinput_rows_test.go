@@ -59,9 +59,9 @@ func TestRowsThatNoMessageCanCarry(t *testing.T) {
 		{`'{"Ce-Id": "forged"}'`, `'1'`, []string{`header "Ce-Id" is reserved`}},
 		{`'{"a\r\nNats-Rollup": "all"}'`, `'1'`, []string{`header "a\r\nNats-Rollup" cannot be a header's name`}},
 		{`'{"a": "b\r\nNats-Rollup: all"}'`, `'1'`, []string{`header "a" has a control character in its value`}},
-		{`'{"retries": 3}'`, `'1'`, []string{`header "retries" is not a string`}},
+		{`'{"re tries": 3}'`, `'1'`, []string{`header "re tries" cannot be`}},
 		{`'["a"]'`, `'1'`, []string{"headers are not a JSON object"}},
-		{`'null'`, `'1'`, []string{"headers are not a JSON object"}},
+		{`'7'`, `'1'`, []string{"headers are not a JSON object"}},
 	}
 	for _, together := range []bool{false, true} {
 		t.Run(fmt.Sprintf("together=%t", together), func(t *testing.T) {

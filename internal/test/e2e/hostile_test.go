@@ -43,8 +43,6 @@ func hostileRows() []hostile {
 	headers(`{"a": "x\r\nNats-Rollup: all"}`, "control character")
 	headers(`{"a": "x\r\n\r\nbody"}`, "control character")
 	headers(`{"a": "\u0001"}`, "control character")
-	headers(`{"a": 1}`, "not a string")
-	headers(`{"a": {"b": "c"}}`, "not a string")
 	headers(`[{"a": "b"}]`, "not a JSON object")
 	headers(`"Nats-Rollup: all"`, "not a JSON object")
 	for _, payload := range []string{`"\r\n\r\nPUB events.forged.x 0\r\n\r\n"`, `{}`, `null`, `"` + strings.Repeat("x", 500_000) + `"`} {

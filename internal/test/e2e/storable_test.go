@@ -28,7 +28,7 @@ func TestParkedEventIsKeptInEveryEncoding(t *testing.T) {
 			kept := map[string]string{}
 			for _, payload := range []string{`["5 \u20ac \ud83d\ude00"]`, `["5 € 😀"]`, "a\u2028b", "a\x00\xff",
 				strings.Repeat("[", 9999) + strings.Repeat("]", 9999), "x" + strings.Repeat(letter, 1<<20)} {
-				kept[b.text(`select outbox_emit('order', 'created', $1::bytea, headers => '{"attempt": 1}')`, []byte(payload))] = payload
+				kept[b.text(`select outbox_emit('order', 'created', $1::bytea, headers => '{"at tempt": 1}')`, []byte(payload))] = payload
 			}
 			next := b.insert(1)
 			b.requireStatus("published", next)
