@@ -33,6 +33,7 @@ func (t Target) placeholders() *strings.Replacer {
 		"{table_name}", quoteLiteral(t.Table),
 		"{new_secret}", newSecret,
 		"{emit_signed}", emitSigned,
+		"{database}", databaseOID,
 		"{live_slots}", liveSlots,
 		"{publication_name}", quoteLiteral(t.Publication) + "::name",
 	}

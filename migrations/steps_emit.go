@@ -4,11 +4,13 @@ package migrations
 const emitSigned = `pg_logical_emit_message(true, prefix, convert_to(encode(sha256(
             secret || sha256(secret || convert_to(prefix || ' ' || pg_current_xact_id()::xid::text || ' ', 'UTF8') || body)), 'hex') || ' ', 'UTF8') || body)`
 
-// liveSlots is a FROM item and a condition for the slots that will deliver the calling transaction. A slot gets
+// liveSlots is a FROM item and a condition for the slots of all databases that will deliver open transactions. A slot gets
 // its confirmed LSN at the end of its creation, and delivers every transaction that commits later. Slots are not
 // subject to the transaction's snapshot. The view pg_replication_slots would cost a join for each event.
-const liveSlots = `pg_get_replication_slots() where confirmed_flush_lsn is not null and wal_status <> 'lost'
-            and datoid = (select oid from pg_database where datname = current_database())`
+const liveSlots = `pg_get_replication_slots() where confirmed_flush_lsn is not null and wal_status <> 'lost'`
+
+// databaseOID is an expression that is too slow for each event, so outbox_relay_readers keeps its value.
+const databaseOID = `(select oid from pg_database where datname = current_database())`
 
 // readerStep keeps emitted events flowing to a running relay of schema 11, which doesn't register its slot. It must
 // run before that release's outbox_emit is replaced.
@@ -17,7 +19,8 @@ func (t Target) readerStep() step {
 		drift: "the slot of an older relay is not registered",
 		when: []string{`exists (select ` + slots + `) and (select prosrc not like '%outbox_relay_readers%' from pg_proc
     where oid = ` + t.functionOID(t.emitFunction(), emitBytesArguments) + `)`},
-		fix: `insert into {readers} (outbox, outbox_name, slots) values ({outbox}, {table_name}, array(select slot_name ` + slots + `)) on conflict do nothing;`,
+		fix: `insert into {readers} (outbox, outbox_name, slots, datname, datid)
+values ({outbox}, {table_name}, array(select slot_name ` + slots + `), current_database(), {database}) on conflict do nothing;`,
 	}
 }
 

@@ -18,12 +18,10 @@ create or replace function {emit}(aggregate_type text, event_type text, payload 
                                   aggregate_id text default null, headers jsonb default null) returns text as $$
 declare
     made   constant text := 'event_' || {ulid}();
-    target constant regclass := {'table'}::regclass;
-    prefix constant text := concat('outbox_event:', target::oid);
+    prefix constant text := concat('outbox_event:', {'table'}::regclass::oid);
     at     constant text := to_char(now() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00');
     object constant text := headers::text;
     secret bytea;
-    slots  name[];
     body   bytea;
     lsn    pg_lsn; -- an assignment is cheaper than PERFORM
 begin
@@ -32,27 +30,28 @@ begin
     elsif octet_length(payload) > 64 << 20 then
         raise exception 'the payload has % bytes: at most 64 MiB are taken', octet_length(payload) using errcode = 'program_limit_exceeded';
     end if;
-    body := convert_to(concat(octet_length(convert_to(made, 'UTF8')), ' ', octet_length(convert_to(aggregate_type, 'UTF8')), ' ',
+    body := convert_to(concat(octet_length(made), ' ', octet_length(convert_to(aggregate_type, 'UTF8')), ' ',
         octet_length(convert_to(event_type, 'UTF8')), ' ', coalesce(octet_length(convert_to(aggregate_id, 'UTF8'))::text, '-'), ' ',
         coalesce(octet_length(convert_to(object, 'UTF8'))::text, '-'), ' ', octet_length(at), e'\n',
         made, aggregate_type, event_type, aggregate_id, object, at), 'UTF8') || payload;
     if octet_length(body) > 65 << 20 then
         raise exception 'the event has % bytes: at most 65 MiB are taken', octet_length(body) using errcode = 'program_limit_exceeded';
     end if;
-    select (select s.secret from {secret} as s), r.slots into secret, slots from {readers} as r where outbox = target;
-    if not found then
-        secret := (select s.secret from {secret} as s);
-        slots := array(select slot from {checkpoints} where split_part(publication_state, ' ', 5) = target::oid::text);
+    -- Unlike SELECT INTO, this form refuses several secrets, and it is cheaper than a subquery.
+    secret := s.secret from {secret} as s, {readers} where outbox = {'table'}::regclass and datname = current_database()
+        and exists (select from {live_slots} and slot_name = any (slots) and datoid = datid);
+    if secret is null then
+        secret := (select s.secret from {secret} as s where exists (select from {live_slots}
+            and datoid = {database}
+            and slot_name in (select slot from {checkpoints} where split_part(publication_state, ' ', 5) = {'table'}::regclass::oid::text)));
     end if;
-    perform from {live_slots} and slot_name = any (slots);
-    if found and secret is not null then
+    if secret is not null then
         lsn := {emit_signed};
     else
-        insert into {deferred} (id, outbox, outbox_name, body) values (made, target, {table_name}, body);
-        lsn := pg_logical_emit_message(true, concat('outbox_notice:', target::oid), '');
+        insert into {deferred} (id, outbox, outbox_name, body) values (made, {'table'}::regclass, {table_name}, body);
+        lsn := pg_logical_emit_message(true, concat('outbox_notice:', {'table'}::regclass::oid), '');
     end if;
     return made;
 end;
 $$ language plpgsql volatile security definer
-    set search_path = pg_catalog, pg_temp
-    set plan_cache_mode = force_generic_plan;
+    set search_path = pg_catalog, pg_temp;

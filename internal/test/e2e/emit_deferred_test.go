@@ -3,6 +3,9 @@ package e2e
 import (
 	"testing"
 
+	"github.com/jackc/pgerrcode"
+
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
 )
 
@@ -141,4 +144,12 @@ func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
 	b.startCommand("wait").WaitLog("wait in outbox_relay_deferred")
 	b.grant()
 	b.requireStream(append(ids, deferred...))
+}
+
+func TestEmitRefusesAnEventThatNoStreamTakes(t *testing.T) {
+	b := setupLean(t)
+	_, err := b.sql.Exec(t.Context(), `select outbox_emit('order', 'placed', '{}', aggregate_id => repeat(repeat('x', 1 << 20), 65))`)
+	if !postgres.HasCode(err, pgerrcode.ProgramLimitExceeded) {
+		t.Errorf("got %v", err)
+	}
 }

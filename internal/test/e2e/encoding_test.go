@@ -281,6 +281,7 @@ func TestRowsThatPostgresCannotPrint(t *testing.T) {
 			b.requireStream(want)
 			if !before {
 				r.WaitLog("can't be read from the slot")
+				requireEnd(t, b.startCommand("status"), 0, "'unsendable'")
 			}
 		})
 	}
