@@ -15,11 +15,6 @@ import (
 
 // This file finds events that the checkpoint has passed, or will pass, without publishing them.
 
-// newestRows returns a subquery for the table's newest rows, so that no check costs more as the table grows.
-func newestRows(t outbox.Table) string {
-	return fmt.Sprintf(`(select %s as id, status from %s e order by e.%s desc limit %d) as newest`, t.ID("e"), t, t.Column("id"), outbox.CensusNewest)
-}
-
 // findSkips describes the skips that the relay has recorded.
 func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
 	totals, err := skipped.ReadTotals(ctx, conn, t.Kept(skipped.TableName), t.Slot)
@@ -33,12 +28,9 @@ func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fa
 // has no record of those that are older than its slot.
 func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
 	for _, table := range t.All() {
-		var n int64
-		var example string
-		err := conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(status), 40)) from `+newestRows(table)+`
-			where status not in ('pending', 'published', 'failed')`).Scan(&n, &example)
+		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table)
 		if err != nil {
-			return nil, fmt.Errorf("read the statuses of %s: %w", table, err)
+			return nil, err
 		}
 		if n > 0 {
 			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", table, rows(n), example),

@@ -6,6 +6,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
 )
 
@@ -22,7 +23,7 @@ func (w *waiter) listPending(ctx context.Context) error {
 		return nil
 	}
 	for _, table := range w.admin.Table.All() {
-		ids, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(id, getdatabaseencoding()) from `+newestRows(table)+` where status = 'pending')`)
+		ids, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(id, getdatabaseencoding()) from `+skipped.NewestRows(table)+` where status = 'pending')`)
 		if err != nil {
 			return fmt.Errorf("list the pending rows of %s: %w", table, err)
 		}

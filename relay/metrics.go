@@ -34,6 +34,7 @@ type Metrics struct {
 	deferredBlocked               prometheus.Gauge // tables whose deferred events can't be emitted
 	rowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
 	skipped                       map[skipped.Reason]prometheus.Counter
+	tablesUnpublished             prometheus.Gauge // those that match OUTBOX_TABLE and aren't in the publication
 	tablesFailing                 prometheus.Gauge // those of several tables that can't be used
 	stream                        streamMetrics
 	housekeeping                  housekeepingMetrics
@@ -94,6 +95,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 		Help: "Tables with events that the relay doesn't publish at present."}, []string{"reason"})
 	registry.MustRegister(blocked)
 	m.deferredBlocked = blocked.WithLabelValues("deferred")
+	m.tablesUnpublished = blocked.WithLabelValues("unpublished")
 	m.tablesFailing = blocked.WithLabelValues("failing")
 	m.rowsRefused = gauge("rows_refused", "Waiting rows whose outcome Postgres refuses to write, up to 10,000.")
 	m.housekeeping = newHousekeepingMetrics(counter)

@@ -332,6 +332,7 @@ func (t *tableRows) listBacklog() error {
 		if err := db.tables.NoteListed(ctx, unread); err != nil {
 			return err
 		}
+		t.recorder.skips.countUnknownStatuses(ctx, db)
 		return db.store.EndBacklog(ctx, rows)
 	})
 }

@@ -78,6 +78,7 @@ type publication struct {
 	fingerprint string    // under which the session reads; if it changes, inserts may have been missed
 	compared    time.Time // when that was last compared with the present one
 	changed     bool      // whether they differed
+	counted     time.Time // when the tables that it lacks were last counted
 }
 
 // recordedAt is where the durable checkpoint is.

@@ -8,8 +8,10 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/skipped"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
 )
 
 // The slot brings nothing of two kinds of partitions. One that is unlogged writes no WAL: the relay stops, and publishes its
@@ -109,6 +111,7 @@ func (r *recorder) searchAttached(ctx context.Context, partitions []outbox.Parti
 		}
 		a.fresh = a.fresh[1:]
 		if len(ids) > 0 {
+			r.skips.add(skipped.Skip{Reason: skipped.Partition, Position: event.Position{Commit: p.walEnd, Ordinal: uint64(p.table.OID)}, ID: ids[0]})
 			r.report.causes.joined.Again("attached partition has pending rows: they are not published",
 				"partition", p.table.Name, "rows", len(ids), "first_id", ids[0], "remedy", "to publish them, set their status to failed, and retry them; to leave them, set it to published")
 			r.report.causes.joined.Lapse("no more partitions attached with pending rows")

@@ -49,3 +49,14 @@ func (l *skipLog) write(ctx context.Context, db *database) error {
 	}
 	return nil
 }
+
+// countUnknownStatuses counts the rows that a backfill leaves out for their status. They need no record, since the
+// commands find them by the same query. A table that can't be read is reported elsewhere.
+func (l *skipLog) countUnknownStatuses(ctx context.Context, db *database) {
+	for _, table := range db.tables.Usable().All() {
+		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.sql, table); n > 0 {
+			l.report.metrics.skipped[skipped.Status].Add(float64(n))
+			l.report.log.Warn("rows with an unknown status are not published", "table", table.String(), "rows", n, "status", example)
+		}
+	}
+}

@@ -3,6 +3,7 @@ package relay
 import (
 	"context"
 	"errors"
+	"time"
 
 	"outbox-relay/internal/tableset"
 )
@@ -15,6 +16,7 @@ func (r *recorder) watchTables(ctx context.Context) error {
 	if tables.Interim {
 		return nil
 	}
+	r.countUnpublished(ctx)
 	err := tables.CheckCatalog(ctx)
 	if err == nil {
 		err = tables.CheckMembers(ctx)
@@ -39,5 +41,17 @@ func (r *recorder) reportTableProblems(tables *tableset.Set) {
 	r.report.metrics.tablesFailing.Set(float64(failing))
 	if failing == 0 {
 		r.report.causes.tables.Over("no more tables that can't be used")
+	}
+}
+
+// countUnpublished exports, once a minute, how many tables match OUTBOX_TABLE and aren't published: nothing in the slot
+// shows them. A relay of one table runs no statement for it.
+func (r *recorder) countUnpublished(ctx context.Context) {
+	if time.Since(r.publication.counted) < time.Minute {
+		return
+	}
+	r.publication.counted = time.Now()
+	if _, unpublished, err := r.conn.db.table.Join(ctx, r.conn.db.sql); err == nil { // the start reports a missing table
+		r.report.metrics.tablesUnpublished.Set(float64(len(unpublished)))
 	}
 }

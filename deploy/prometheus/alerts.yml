@@ -178,7 +178,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelayeventsskipped
 
       - alert: OutboxRelayTablesBlocked
-        expr: outbox_relay_tables_blocked > 0
+        expr: outbox_relay_tables_blocked > 0 unless on (job, instance) outbox_relay_state{state="standby"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

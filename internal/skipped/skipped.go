@@ -27,16 +27,18 @@ const (
 	Request    Reason = "request"
 	Unsendable Reason = "unsendable"
 	Table      Reason = "table"
+	Partition  Reason = "partition"
 )
 
 // Reasons lists all reasons.
-var Reasons = []Reason{Status, Signature, Request, Unsendable, Table}
+var Reasons = []Reason{Status, Signature, Request, Unsendable, Table, Partition}
 
 var explanations = map[Reason]struct{ subject, remedy string }{
-	Status:     {"rows that were inserted with an unknown status", "insert them again with the status 'pending'"},
+	Status:     {"rows that were inserted with an unknown status", "insert rows as 'pending', and publish these as in docs/operating.md#skipped-events"},
 	Signature:  {"events of outbox_emit whose signature can't be checked", "review them as in docs/operating.md#skipped-events"},
 	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/operating.md#skipped-events"},
 	Table:      {"runs of events whose table was replaced or has left", "see the relay's log, and write these events again if you need them"},
+	Partition:  {"partitions that were attached with pending rows", "see docs/operating.md#attaching-a-partition"},
 	Unsendable: {"ends of transactions that Postgres can't send", "emit their events of outbox_emit again, if they had any"},
 }
 

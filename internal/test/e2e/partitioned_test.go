@@ -134,6 +134,7 @@ func TestTableIsAttachedWithPendingRows(t *testing.T) {
 	r = b.streaming()
 	r.WaitLog("partition=public.old_2018 rows=1")
 	requireLeaves(t, r)
+	requireEnd(t, b.startCommand("status"), 0, "'partition'")
 }
 
 // Whoever rewrites an old partition has it locked for as long as that takes. The relay needs nothing of it, not even to

@@ -67,7 +67,7 @@ func TestUnknownStatusIsReported(t *testing.T) {
 	b.exec(insert, "z-skipped", "Pending")
 	b.exec(`delete from events where id = 'z-skipped'`)
 	requireEnd(t, b.startCommand("wait"), 1, "unknown status: 1, such as id z-skipped", "'new'")
-	b.awaitMetric(`outbox_relay_skipped_total{reason="status"}`, 1)
+	b.awaitMetric(`outbox_relay_skipped_total{reason="status"}`, 2)
 	requireEnd(t, b.startCommand("status"), 0, "z-skipped", "'new'")
 	requireEnd(t, b.startCommand("doctor"), 1, "z-skipped", "'new'")
 
@@ -80,10 +80,12 @@ func TestUnknownStatusIsReported(t *testing.T) {
 func TestWaitChecksTablesAndRows(t *testing.T) {
 	b := setupLean(t)
 	b.env["OUTBOX_TABLE"] = "public.events,tenant_*.events"
+	b.exec(`create schema tenant_b; create table tenant_b.events as select * from events limit 2`)
+	b.serveMetrics()
 	b.streaming()
+	b.awaitMetric(`outbox_relay_tables_blocked{reason="unpublished"}`, 1)
 	ids := b.insert(1)
 	b.requireStatus("published", ids)
-	b.exec(`create schema tenant_b; create table tenant_b.events as select * from events limit 2`)
 	b.exec(`update events set status = 'pending' where id = $1`, ids[0]) // the slot doesn't deliver this
 	waiting := b.startCommand("wait")
 	waiting.WaitLog("1 row is pending although")
