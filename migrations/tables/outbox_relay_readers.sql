@@ -16,3 +16,6 @@ comment on column {schema}.outbox_relay_readers.slots is
     'after an upgrade, all slots that can be the relay''s, until the relay registers its own';
 comment on column {schema}.outbox_relay_readers.datname is
     'with datid: the slots'' database; in a copy of the database, the row counts for nothing';
+
+-- Without statistics, Postgres assumes ten pages, and outbox_emit pays for an index scan.
+analyze {schema}.outbox_relay_readers;
