@@ -120,7 +120,7 @@ func TestEmitToAnOlderRelay(t *testing.T) {
 	b.exec(`create schema tenant`)
 	b.env["OUTBOX_TABLE"] = "public.events,tenant.events"
 	requireEnd(t, testenv.StartBinary(t, old, b.env, "migrate"), 0)
-	r := b.streaming() // this release, before it has migrated
+	r := b.streaming("TABLE=public.events") // this release needs no migration for one table
 	ids := b.emitMany(1)
 	b.requireStream(ids)
 	requireLeaves(t, r)
