@@ -179,18 +179,19 @@ func (t Table) match(ctx context.Context, conn *pgx.Conn) (found []matching, err
 	schemas, names := t.patterns()
 	exact := t.Exact()
 	// OFFSET 0 has Postgres read pg_class once, and not for each schema.
-	rows, _ := conn.Query(ctx, `select n.nspname::text, c.relname::text, exists (select from pg_catalog.pg_publication p
-			join pg_catalog.pg_publication_rel r on r.prpubid = p.oid where p.pubname = $3 and r.prrelid = c.oid),
-			exists (select from pg_catalog.pg_attribute a, unnest($5::text[]) as e(name) where a.attrelid = c.oid and lower(a.attname) = lower(e.name))
+	rows, _ := conn.Query(ctx, `select nspname::text, relname::text, published, published or exists (select from pg_catalog.pg_attribute a
+			where a.attrelid = matched.oid and a.attnum > 0 and lower(a.attname) = any (lower($5::text[]::text)::text[]) offset 0)
+		from (select n.nspname, c.relname, c.oid, exists (select from pg_catalog.pg_publication p
+			join pg_catalog.pg_publication_rel r on r.prpubid = p.oid where p.pubname = $3 and r.prrelid = c.oid) as published
 		from (select * from pg_catalog.pg_class where relkind in ('r', 'p') and not relispartition and oid is distinct from pg_catalog.to_regclass($4) offset 0) c
 		join pg_catalog.pg_namespace n on n.oid = c.relnamespace
 		where exists (select from unnest($1::text[], $2::text[]) as m(schema, name) where n.nspname like m.schema and c.relname like m.name offset 0)
-		order by 1, 2`, schemas, names, t.Publication, t.String(), []string{t.Columns.Name("aggregate_type"), t.Columns.Name("event_type"), t.Columns.Name("payload")})
+		offset 0) as matched order by 1, 2`, schemas, names, t.Publication, t.String(), []string{t.Columns.Name("aggregate_type"), t.Columns.Name("event_type"), t.Columns.Name("payload")})
 	var m matching
 	var isOutbox bool
 	_, err = pgx.ForEachRow(rows, []any{&m.table.Schema, &m.table.Name, &m.published, &isOutbox}, func() error {
 		m.exact = slices.ContainsFunc(exact, func(one Table) bool { return one.String() == m.table.String() })
-		if m.exact || m.published || isOutbox {
+		if m.exact || isOutbox {
 			found = append(found, m)
 		}
 		return nil

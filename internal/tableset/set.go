@@ -73,7 +73,7 @@ const firstTableWords = 5
 func (s *Set) chooseRoster(ctx context.Context) (err error) {
 	was, first := s.recorded, s.first.Layout.OID
 	if was.roster == nil && len(strings.Fields(was.fingerprint)) == firstTableWords {
-		was.roster = Roster{first: {Name: s.catalog[first].name}}
+		was.roster = Roster{first: {Name: s.catalog[first].name, BacklogDue: true}} // the change causes a backfill
 	}
 	wasOurs := map[uint32]bool{}
 	for oid, e := range was.roster {

@@ -102,6 +102,8 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 	claimed, err := postgres.Value[bool](ctx, conn, strings.NewReplacer(words...).Replace(replaceRoster), pgx.NamedArgs{"roster": next, "slot": first.Slot, "epoch": epoch,
 		"old": before, "new": after, "differs": was != nil && !maps.Equal(was.decodedNames(), next.decodedNames())})
 	switch {
+	case postgres.HasCode(err, pgerrcode.UndefinedColumn) && !next.hasWorkLeft(): // before migrate, the catalog must do
+		return nil
 	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
 		return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
 	case err == nil && !claimed:
