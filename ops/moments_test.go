@@ -62,7 +62,7 @@ func TestCommandsBesideAnUnmigratedTable(t *testing.T) {
 	t.Parallel()
 	d := setup(t)
 	d.tenant("tenant_1")
-	d.exec(`create schema tenant_2; create table tenant_2.events (id bigint primary key, what text)`)
+	d.exec(`create schema tenant_2; create table tenant_2.events (id bigint primary key, what text, payload jsonb)`)
 	d.fail(d.insert(1, "order", "placed")...)
 	d.must(d.admin.Status(t.Context(), false))
 	d.says(d.out.take(), `not published: "tenant_2"."events"`, "outbox-relay migrate")
