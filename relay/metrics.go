@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
+	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
 
@@ -243,10 +244,13 @@ func (m *Metrics) observe(r *Relay) {
 		}, func() float64 { return 1 }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: namespace, Name: "nats_reconnects_total", Help: "Times that the connection to NATS was lost and regained.",
-		}, r.reconnects),
+		}, r.clientCounter((*sink.Client).Reconnects)),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
 			Namespace: namespace, Name: "events_inferred_total", Help: "Events that count as stored because as many messages are gone from the stream.",
-		}, r.counted))
+		}, r.clientCounter((*sink.Client).Counted)),
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Namespace: namespace, Name: "events_unreadable_total", Help: "Events published with a header that some clients can't read.",
+		}, r.clientCounter((*sink.Client).Unreadable)))
 }
 
 // indicator is 1 for true.

@@ -134,20 +134,14 @@ func New(config Config, log *slog.Logger, metrics *Metrics) *Relay {
 	return r
 }
 
-// reconnects returns how often the connection to NATS was lost and regained. Safe for concurrent use.
-func (r *Relay) reconnects() float64 {
-	if client := r.client.Load(); client != nil {
-		return float64(client.Reconnects())
+// clientCounter returns a function that reads a counter of the connection to NATS. Safe for concurrent use.
+func (r *Relay) clientCounter(read func(*sink.Client) uint64) func() float64 {
+	return func() float64 {
+		if client := r.client.Load(); client != nil {
+			return float64(read(client))
+		}
+		return 0
 	}
-	return 0
-}
-
-// counted returns how many events count as stored without a message that proves it. Safe for concurrent use.
-func (r *Relay) counted() float64 {
-	if client := r.client.Load(); client != nil {
-		return float64(client.Counted())
-	}
-	return 0
 }
 
 // Run relays until ctx ends. That is a clean stop: what was read is published, recorded and confirmed

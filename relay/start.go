@@ -28,6 +28,7 @@ type start struct {
 	found      window.Found              // which of the next events the stream already has
 	unmatched  map[string]window.Message // after a failover, the messages that belong to none of these, by id
 	earlier    window.InTransit          // which of the next events earlier sessions may have sent
+	newcomer   bool                      // see window.Origin
 	trial      window.Trial              // how the first event of the last session fared when it was sent alone
 	// The rows that the slot doesn't bring, if they are still to be listed; nil: the list exists, or there
 	// are none.

@@ -53,7 +53,8 @@ func describeRival(stream sink.Stream, m window.Message) string {
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
 	cp := o.claimed
 	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
-	if i := slices.IndexFunc(found.Unmatched, o.isFromOtherOutbox); i >= 0 && !hasPublished && !o.ends.stream.Owned {
+	o.from.newcomer = !hasPublished && !o.ends.stream.Owned
+	if i := slices.IndexFunc(found.Unmatched, o.isFromOtherOutbox); i >= 0 && o.from.newcomer {
 		return o.ends.otherOutboxFault(found.Unmatched[i])
 	}
 	if !o.past.streamed && o.mayBeCopy() && slices.ContainsFunc(found.Unmatched, o.isFromTwin) {

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/nats-io/nats.go"
+
 	"outbox-relay/sink/window"
 )
 
@@ -45,6 +47,24 @@ func parseAck(data []byte) (window.Ack, error) {
 		return window.Ack{}, fmt.Errorf("parse the answer to a publish: no sequence: %.200s", data)
 	}
 	return a, nil
+}
+
+// isNoResponders reports whether the server says that nobody listens on the subject of a request.
+func isNoResponders(reply *nats.Msg) bool {
+	return len(reply.Data) == 0 && reply.Header.Get("Status") == "503"
+}
+
+// isAck reports whether a stream has sent the answer to a publish.
+func isAck(data []byte) bool {
+	a, err := parseAck(data)
+	return err == nil && len(a.Stream) > 0
+}
+
+// reportSubscriber reports an answer to a publish that no stream has sent.
+func (c *Client) reportSubscriber(reply []byte) {
+	c.causes.subscriber.Again("a core NATS subscriber replies to events: ignoring its replies", "reply", fmt.Sprintf("%.40s", reply),
+		"remedy", "read the events with a JetStream consumer, or stop calling Ack or Respond in the plain subscription")
+	c.causes.subscriber.Lapse("no more replies from a core NATS subscriber")
 }
 
 var (

@@ -10,7 +10,8 @@ import (
 	"github.com/nats-io/nkeys"
 )
 
-// Auth says how to authenticate with NATS; at most one way is set. A function returns a secret as it is
+// Auth says how to authenticate with NATS; at most one way is set, but Creds may come with a token or a user for an auth callout.
+// A function returns a secret as it is
 // now. It is called for each connection, so a rotated secret needs no restart.
 type Auth struct {
 	Creds    string                 // path of a credentials file, with a JWT and a seed

@@ -28,7 +28,7 @@ type Listener interface {
 	// stored then. The chain sends nothing until it returns, and leaves the event out after that. e is
 	// valid until it returns.
 	Rejected(ctx context.Context, index uint64, e *event.Event, reason string) error
-	// Foreign is called before the chain sends anything behind messages of other publishers that are gone.
+	// Foreign is called before the chain sends anything behind messages of other publishers that are gone, or on the relay's subjects.
 	Foreign(ctx context.Context, messages int) error
 	// Others is called before the chain sends anything behind messages of other publishers on subjects of
 	// their own, and with the zero value about every half minute while there are none.
@@ -95,6 +95,7 @@ type Origin struct {
 	Message   MessageConfig    // how an event is written as a message
 	Foreign   bool             // messages of other publishers were seen lately in the stream
 	Others    string           // subject on which others published lately; empty: they didn't
+	Newcomer  bool             // see window.Origin
 	Trial     window.Trial     // of the chain before
 	InTransit window.InTransit // what earlier sessions may have sent; NewChain sets its Until
 	Shifted   bool             // events don't get the sequences that earlier sessions gave them: see window.Origin
@@ -115,7 +116,7 @@ func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 		sending: make(chan struct{}, 1),
 		builder: newBuilder(from.Message),
 		window: window.New(window.Origin{Stream: from.Stream.window(), Foreign: from.Foreign, Others: from.Others, Trial: from.Trial, InTransit: from.InTransit, Shifted: from.Shifted,
-			Outbox: from.Message.origin, Limits: window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}}),
+			Outbox: from.Message.origin, Newcomer: from.Newcomer, Limits: window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}}),
 		broken: make(chan struct{}, 1),
 		back:   make(chan struct{}, 1),
 	}
@@ -267,6 +268,9 @@ func (ch *Chain) publish(ctx context.Context, index uint64, e *event.Event, size
 	}
 	c := ch.window.Push(index, e, size, now)
 	ch.mu.Unlock()
+	if ch.builder.unreadable != "" {
+		ch.client.reportUnreadable(e.ID, ch.builder.unreadable)
+	}
 	if err := ch.send(ctx, c); err != nil {
 		ch.fail(fmt.Errorf("publish to %s: %w", ch.builder.subject, err))
 	}
@@ -492,23 +496,24 @@ func (ch *Chain) lockSending(ctx context.Context) error {
 	}
 }
 
-// answer takes one answer to a publish. The client library calls it, for one answer at a time. An empty
-// answer is the server's "no responders": nobody in JetStream listens on the subject.
+// answer takes one answer to a publish. The client library calls it, for one answer at a time. The reply
+// of a core subscriber says nothing about the event, and the stream's answer still comes.
 func (ch *Chain) answer(msg *nats.Msg) {
 	to, ok := parseReply(ch.inbox, msg.Subject)
 	if !ok {
 		return
 	}
 	a, err := parseAck(msg.Data)
+	if (err != nil || len(a.Stream) == 0) && !isNoResponders(msg) {
+		ch.client.reportSubscriber(msg.Data)
+		return
+	}
 	now := time.Now()
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	switch {
-	case len(msg.Data) == 0:
+	if err != nil {
 		ch.window.NoAnswer(to, window.Unanswered, nats.ErrNoResponders)
-	case err != nil:
-		ch.window.NoAnswer(to, window.Misrouted, err)
-	default:
+	} else {
 		ch.window.Answer(to, a, now)
 	}
 	ch.carryOut()

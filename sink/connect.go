@@ -75,6 +75,7 @@ type Client struct {
 	chain      atomic.Pointer[Chain]  // the one that runs; nil: none does
 	reconnects atomic.Uint64          // since Connect
 	counted    atomic.Uint64          // see Counted
+	unreadable atomic.Uint64          // see Unreadable
 	closed     atomic.Pointer[error]  // why the library has given up the connection: see ErrClosed; nil: it hasn't
 	reported   atomic.Pointer[error]  // the last error that belongs to no call; nil: none since it connected
 	denied     atomic.Pointer[string] // the last permission that NATS denied; nil: none since publishing last worked
@@ -92,6 +93,8 @@ type causes struct {
 	reported   *repeat.Cause // errors that the client library reports outside of any call
 	permission *repeat.Cause // NATS denies a permission
 	publishing *repeat.Cause // nothing is stored at present
+	unreadable *repeat.Cause // rows have headers that some clients can't read
+	subscriber *repeat.Cause // a core subscriber replies to events
 }
 
 // Connect connects to NATS. It waits and retries until ctx ends. Credentials that the server refuses, and a
@@ -101,7 +104,8 @@ func Connect(ctx context.Context, config Config, log *slog.Logger) (*Client, err
 	life, end := context.WithCancel(context.WithoutCancel(ctx)) // ends with ctx now, and with Close later
 	defer context.AfterFunc(ctx, end)()
 	c := &Client{config: config, log: log, wire: newWire(life, config.Dial, config.Servers, config.TLS), end: end,
-		causes: causes{away: repeat.New(log), reported: repeat.New(log), permission: repeat.New(log), publishing: repeat.First(log)}}
+		causes: causes{away: repeat.New(log), reported: repeat.New(log), permission: repeat.New(log), publishing: repeat.First(log),
+			unreadable: repeat.New(log), subscriber: repeat.New(log)}}
 	var err error
 	if c.auth, err = config.Auth.options(); err != nil {
 		end()
@@ -177,7 +181,7 @@ func (c *Client) options() []nats.Option {
 			c.reconnects.Add(1)
 			c.reported.Store(nil)
 			c.causes.reported.Forget()
-			c.causes.away.Over("connected to NATS again", "server", describeServer(nc))
+			c.causes.away.Over("connected to NATS again", "server", c.describeServer(nc))
 			if chain := c.chain.Load(); chain != nil {
 				chain.reconnected()
 			}
@@ -221,12 +225,12 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 // dial connects, and repeats that with growing pauses as long as waiting can help.
 func (c *Client) dial(ctx context.Context) error {
 	for attempt := 0; ; attempt++ {
-		nc, err := nats.Connect(strings.Join(c.config.Servers, ","), c.options()...)
+		nc, err := nats.Connect(strings.Join(libraryURLs(c.config.Servers), ","), c.options()...)
 		if err == nil {
 			c.nc = nc
 			c.wire.connected(nc)
 			c.causes.away.Over("no longer waiting for NATS")
-			c.log.Info("connected to NATS", "server", describeServer(nc), "version", nc.ConnectedServerVersion())
+			c.log.Info("connected to NATS", "server", c.describeServer(nc), "version", nc.ConnectedServerVersion())
 			return nil
 		}
 		if remedy := remedy(err); remedy != "" {
@@ -245,12 +249,15 @@ func (c *Client) dial(ctx context.Context) error {
 
 // describeServer returns the URL of the connected server without credentials. The library's
 // ConnectedUrlRedacted hides only a password, and a token is in the place of the user.
-func describeServer(nc *nats.Conn) string {
+func (c *Client) describeServer(nc *nats.Conn) string {
 	u, err := url.Parse(nc.ConnectedUrl())
 	if err != nil {
 		return ""
 	}
 	u.User = nil
+	if endpoint := c.wire.websockets.find(u.Host); endpoint != nil {
+		u.Scheme = endpoint.Scheme
+	}
 	return u.String()
 }
 
@@ -343,7 +350,7 @@ func (c *Client) Reconnects() uint64 { return c.reconnects.Load() }
 func (c *Client) Close() {
 	c.end()
 	c.nc.Close()
-	for _, cause := range []*repeat.Cause{c.causes.away, c.causes.reported, c.causes.permission, c.causes.publishing} {
+	for _, cause := range []*repeat.Cause{c.causes.away, c.causes.reported, c.causes.permission, c.causes.publishing, c.causes.unreadable, c.causes.subscriber} {
 		cause.Forget()
 	}
 }

@@ -25,12 +25,9 @@ type Server struct {
 
 // Server returns what the connection knows of the server. It asks nobody.
 func (c *Client) Server() Server {
-	s := Server{URL: describeServer(c.nc), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
-	if dialed := c.wire.dialed.Load(); dialed != nil {
-		if secured, ok := dialed.Conn.(*tls.Conn); ok {
-			state := secured.ConnectionState()
-			s.TLS = &state
-		}
+	s := Server{URL: c.describeServer(c.nc), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
+	if dialed := c.wire.dialed.Load(); dialed != nil && dialed.secured != nil {
+		s.TLS = new(dialed.secured.ConnectionState())
 	}
 	return s
 }
@@ -99,10 +96,13 @@ func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error)
 		return nil, err
 	}
 	reply, err := replies.NextMsgWithContext(ctx)
+	for err == nil && !strings.HasPrefix(subject, c.api) && !isAck(reply.Data) && !isNoResponders(reply) { // a core subscriber's
+		reply, err = replies.NextMsgWithContext(ctx)
+	}
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("no answer to a message on %s: %w", subject, err)
-	case len(reply.Data) == 0 && reply.Header.Get("Status") == "503":
+	case isNoResponders(reply):
 		return nil, fmt.Errorf("publish on %s: %w", subject, nats.ErrNoResponders)
 	}
 	return reply, nil

@@ -3,33 +3,32 @@ package sink
 import (
 	"bytes"
 	"encoding/json"
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 )
 
-// rowHeaders adds the members of the row's headers object as headers. Their order is random, as that of a
-// Go map. typed says that the payload's content type is among them.
-func (b *builder) rowHeaders() (typed bool, err error) {
+// rowHeaders adds the members of the row's headers object as headers. Their order is random, as that of a Go map.
+func (b *builder) rowHeaders() error {
 	text := bytes.TrimSpace(b.event.Headers)
 	if len(text) == 0 || string(text) == "{}" || string(text) == "[]" { // PHP writes an empty map as []
-		return false, nil
+		return nil
 	}
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal(text, &object); err != nil {
-		return false, rejected("the row's headers are not a JSON object")
+		return rejected("the row's headers are not a JSON object")
 	}
 	for name, member := range object {
 		if string(member) == "null" {
 			continue
 		}
 		if err := b.rowHeader(name, headerValue(member)); err != nil {
-			return false, err
+			return err
 		}
-		typed = typed || strings.EqualFold(name, "content-type")
 	}
-	return typed, nil
+	return nil
 }
 
 // headerValue returns the content of a string, and any other value as JSON on one line. member is valid JSON.
@@ -58,7 +57,16 @@ func (b *builder) rowHeader(name string, value []byte) error {
 		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", name)
 	case !legalValue(value):
 		return rejected("the row's header %q has a control character in its value", name)
+	case isStatus(name, value) && len(b.event.Payload) == 0:
+		return rejected("the row's header Status, with an empty payload, makes clients take the event for a control message: rename the header")
 	}
+	if problem := b.findClientProblem(name, value); problem != "" {
+		b.unreadable = fmt.Sprintf("%.100q: %s", name, problem)
+		if b.config.ParkUnreadable {
+			return rejected("some clients can't read the row's header %s", b.unreadable)
+		}
+	}
+	value = b.declared.note(name, value)
 	if attribute {
 		b.encoded(name, value)
 	} else {
@@ -66,6 +74,10 @@ func (b *builder) rowHeader(name string, value []byte) error {
 	}
 	return nil
 }
+
+// maxTTL keeps a message's expiry before the year 2262. After it, the server's nanoseconds overflow, and the message
+// expires at once.
+const maxTTL = 200 * 365 * 24 * time.Hour
 
 // checkTTL refuses a lifetime that the stream wouldn't take: a server that doesn't know the header ignores it.
 //
@@ -78,8 +90,8 @@ func (b *builder) checkTTL(value string) error {
 	if seconds, notSeconds := strconv.ParseUint(value, 10, 33); notSeconds == nil { // a sign is refused
 		lifetime, err = time.Duration(seconds)*time.Second, nil
 	}
-	if value != "never" && (err != nil || lifetime < time.Second) {
-		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second, such as 90s or 24h, or never", value)
+	if value != "never" && (err != nil || lifetime < time.Second || lifetime > maxTTL) {
+		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", value)
 	}
 	return nil
 }

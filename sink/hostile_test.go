@@ -113,7 +113,7 @@ func requireExactly(t *testing.T, server *echo, e *event.Event, given map[string
 	}
 	want := map[string]string{
 		"Nats-Msg-Id": "event_01", "Outbox-Position": "3/1/ABCDE0/7", "ce-specversion": "1.0", "ce-id": "event_01",
-		"ce-source": "/shop/gr%C3%B6%C3%9Fe%20slot", "content-type": "application/json", "ce-time": "2026-01-02T03:04:05.6789Z",
+		"ce-source": "/shop/gr%C3%B6%C3%9Fe%20slot", "content-type": "application/json", "ce-datacontenttype": "application/json", "ce-time": "2026-01-02T03:04:05.6789Z",
 		"ce-type": string(percent(nil, e.EventType)), "ce-aggregatetype": string(percent(nil, e.AggregateType)), "ce-eventversion": string(percent(nil, e.Version)),
 	}
 	if len(e.AggregateID) > 0 {
@@ -121,7 +121,7 @@ func requireExactly(t *testing.T, server *echo, e *event.Event, given map[string
 	}
 	for name := range given {
 		if strings.EqualFold(name, "content-type") { // instead of the relay's
-			delete(want, "content-type")
+			want["content-type"], want["ce-datacontenttype"] = given[name], given[name]
 		}
 	}
 	maps.Copy(want, given)

@@ -32,6 +32,8 @@ type MessageConfig struct {
 	Timeline    int32         // of the Postgres cluster, for Outbox-Position
 	Columns     event.Columns // names and types of the table's columns
 	Table       string        // the name of the only table; the ce-type of an event that has no type and no topic
+	// ParkUnreadable refuses an event with a header that plain consumers read and some client libraries don't.
+	ParkUnreadable bool
 
 	inbox  string // the prefix of the relay's inboxes, which NewChain sets
 	origin string // the value of originHeader, which NewChain sets; empty: there is no such header
@@ -81,6 +83,9 @@ type builder struct {
 	event    event.Event                // a shallow copy of the one being built: its bytes belong to the caller
 	subject  []byte                     // of the message
 	headers  []byte                     // header lines of the message, without the expected sequence, which is known later
+
+	declared   declaredType // by the row's headers
+	unreadable string       // one of them that some clients can't read, with the reason; empty: there is none
 }
 
 func newBuilder(config MessageConfig) *builder {
@@ -148,12 +153,11 @@ func (b *builder) build(e *event.Event, limit int) error {
 	if b.config.CloudEvents {
 		b.cloudEvent()
 	}
-	typed, err := b.rowHeaders()
-	if err != nil {
+	if err := b.rowHeaders(); err != nil {
 		return err
 	}
-	if b.config.CloudEvents && !typed {
-		b.plain("content-type", b.config.contentType())
+	if b.config.CloudEvents {
+		b.addContentType()
 	}
 	return b.checkSize(limit)
 }
@@ -161,6 +165,7 @@ func (b *builder) build(e *event.Event, limit int) error {
 // reset starts a new message. It keeps the memory of the last one.
 func (b *builder) reset(e *event.Event) {
 	b.subject, b.headers = b.subject[:0], b.headers[:0]
+	b.declared, b.unreadable = declaredType{}, ""
 	extra := b.event.Extra
 	b.event = *e
 	b.event.Extra = append(extra[:0], e.Extra...) // columns points into it

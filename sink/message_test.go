@@ -202,7 +202,7 @@ func TestMessageArrives(t *testing.T) {
 		}
 		requireHeaders(t, msg.Header, map[string]string{
 			"Nats-Msg-Id": "event_01", "Outbox-Position": "3/1/ABCDE0/7",
-			"ce-specversion": "1.0", "ce-source": "/shop/gr%C3%B6%C3%9Fe%20slot", "content-type": "application/json",
+			"ce-specversion": "1.0", "ce-source": "/shop/gr%C3%B6%C3%9Fe%20slot", "content-type": "application/json", "ce-datacontenttype": "application/json",
 			"ce-id": "event_01", "ce-type": "order.created%0A", "ce-aggregatetype": "order", "ce-eventversion": "0",
 			"ce-subject": "o%20%227%22%20%25%C3%BC", "ce-time": "2026-01-02T03:04:05.6789Z",
 			"traceparent": "00-4bf9-01", "X-Name": "Ä é \t: x ", "empty": "",
@@ -483,7 +483,7 @@ func FuzzMessage(f *testing.F) {
 			}
 		}
 		delete(header, "Outbox-event_type") // there where the token is not whole
-		if len(header) != 11 {              // these three, and eight of CloudEvents
+		if len(header) != 12 {              // these three, and nine of CloudEvents
 			t.Fatalf("headers %q", header)
 		}
 		_, position, _ := strings.Cut(header["Outbox-Position"][0], "/")

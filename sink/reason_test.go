@@ -3,6 +3,7 @@ package sink
 import (
 	"testing"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
@@ -47,7 +48,10 @@ func TestReasons(t *testing.T) {
 	for want, meddle := range map[window.Reason]func(b *broker){
 		window.Disconnected: func(b *broker) { b.server.Stop() },
 		window.Unanswered:   func(b *broker) { b.deleteStream() },
-		window.OutOfOrder:   func(b *broker) { _, err := b.js.Publish(b.Context(), "events.of.others", nil); b.must(err) },
+		window.OutOfOrder: func(b *broker) {
+			_, err := b.js.PublishMsg(b.Context(), &nats.Msg{Subject: "events.late.copy", Header: nats.Header{"Outbox-Position": {"1/0/0/1"}}})
+			b.must(err)
+		},
 		window.Crowded: func(b *broker) {
 			stream, err := b.js.Stream(b.Context(), owner.Name)
 			b.must(err)

@@ -230,7 +230,7 @@ func (ch *Chain) match(ctx context.Context, stream Stream, accounted uint64, loo
 		ch.report(why)
 	}
 	if v.Foreign {
-		if err := ch.listener.Foreign(ctx, v.Found.Lost); err != nil {
+		if err := ch.listener.Foreign(ctx, v.Found.Lost+v.Strangers); err != nil {
 			return false, &outcomeError{err}
 		}
 	}
@@ -238,7 +238,8 @@ func (ch *Chain) match(ctx context.Context, stream Stream, accounted uint64, loo
 		return v.Late, err
 	}
 	if v.Found.Others.Messages > 0 {
-		if err := ch.listener.Others(ctx, v.Found.Others); err != nil {
+		apart := window.Others{Messages: v.Found.Others.Messages - v.Strangers, Subject: v.Found.Others.Subject}
+		if err := ch.listener.Others(ctx, apart); err != nil {
 			return false, &outcomeError{err}
 		}
 	}

@@ -201,6 +201,9 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	if m.Origin = headers.Get(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
 		m.Created = headers.Get("ce-time")
 	}
+	if m.Other == "" && (position == "" || m.Origin != "" && m.Origin != c.config.Stream.Origin()) {
+		m.Stranger = answer.Message.Subject
+	}
 	return m, nil
 }
 

@@ -38,6 +38,8 @@ type wire struct {
 	hosts  map[string]bool // of the configured servers, without ports
 	name   string          // the first configured host that has a name: see serverName
 
+	websockets websockets // nil: the servers speak the plain protocol
+
 	dialed atomic.Pointer[wireConn] // the last connection that was made; the library may not have introduced itself yet
 	live   atomic.Pointer[wireConn] // the connection on which publishes may be written; nil: there is none
 }
@@ -55,8 +57,8 @@ func newWire(life context.Context, dial DialFunc, servers []string, trust TLS) *
 	if dial == nil {
 		dial = (&net.Dialer{Timeout: dialWait}).DialContext
 	}
-	w := &wire{life: life, dial: dial, trust: trust, hosts: map[string]bool{}, secure: trust != TLS{}}
-	for _, server := range servers {
+	w := &wire{life: life, dial: dial, trust: trust, hosts: map[string]bool{}, secure: trust != TLS{}, websockets: findWebsockets(servers)}
+	for _, server := range libraryURLs(servers) {
 		scheme, rest, _ := strings.Cut(server, "://")
 		w.secure = w.secure || scheme == "tls"
 		host := rest[strings.LastIndexByte(rest, '@')+1:]
@@ -95,6 +97,9 @@ func (w *wire) Dial(network, address string) (net.Conn, error) {
 // whether the server wants TLS, and comes first, unless the handshake does. It is kept, since the library
 // has to read it, too.
 func (w *wire) open(c *wireConn, address string) error {
+	if endpoint := w.websockets.find(address); endpoint != nil {
+		return w.upgrade(c, address, endpoint)
+	}
 	if w.trust.First {
 		if err := w.handshake(c, address); err != nil {
 			return err
@@ -142,7 +147,7 @@ func (w *wire) handshake(c *wireConn, address string) error {
 	if err := secured.Handshake(); err != nil {
 		return fmt.Errorf("%w: %w", nats.ErrTLS, err)
 	}
-	c.Conn = secured
+	c.Conn, c.secured = secured, secured
 	return nil
 }
 

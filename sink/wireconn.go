@@ -2,6 +2,7 @@ package sink
 
 import (
 	"context"
+	"crypto/tls"
 	"io"
 	"net"
 	"sync"
@@ -20,7 +21,8 @@ const (
 //
 // It has no deadlines: it ends when it shows no sign of life, see pulse.
 type wireConn struct {
-	net.Conn                         // the socket, or TLS over it
+	net.Conn                         // the socket, or TLS or a WebSocket over it
+	secured  *tls.Conn               // nil: there is no TLS
 	socket   *socket                 // the connection below TLS
 	info     io.Reader               // what the library reads: INFO, which was read already, and then the connection
 	life     context.Context         // ends with the connection; its cause says why

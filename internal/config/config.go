@@ -5,8 +5,8 @@
 // secret: neither a fault nor a printed Config shows one.
 //
 // White space around a value is dropped, except where it may belong to the value: in NATS_USER,
-// NATS_PASSWORD, NATS_TOKEN and in paths. A variable that is set but empty is a fault where it has a
-// default, except HTTP_ADDR, where it turns HTTP off; where there is no default it counts as unset.
+// NATS_PASSWORD, NATS_TOKEN and in paths. A variable that is set but empty counts as unset,
+// except HTTP_ADDR, where it turns HTTP off.
 //
 // environment.go has the table of variables, as texts; config.go turns it into a Config, and checks what
 // depends on several variables. Each value has a parser or a check: for Postgres in postgres.go and
@@ -119,6 +119,7 @@ func (e *environment) config(f *faults) Config {
 	r.Table.Mode = read(f, e.AfterPublish, oneOf(outbox.Mark, outbox.Delete, outbox.Keep))
 	r.Housekeeping.Retention = read(f, e.Retention, parseDuration)
 	r.Halt = read(f, e.OnReject, oneOf("park", "halt")) == "halt"
+	to.Message.ParkUnreadable = read(f, e.OnUnreadableHeader, oneOf("publish", "park")) == "park"
 	r.Housekeeping.Retries = outbox.Retries{
 		Attempts: read(f, e.RetryAttempts, between(0, 100)),
 		Backoff:  read(f, e.RetryBackoff, parseBackoff),
@@ -181,7 +182,7 @@ func (e *environment) stream(f *faults) sink.StreamConfig {
 }
 
 // checkNATS refuses half a client certificate, a password without a user, and more than one way to
-// authenticate. It looks at what was given, valid or not: a wrong value must not hide that it should not be
+// authenticate, except credentials with the token or user that an auth callout checks. It looks at what was given, valid or not: a wrong value must not hide that it should not be
 // there at all.
 func (e *environment) checkNATS(f *faults, servers []string) {
 	if e.NatsCert.given() != e.NatsKey.given() {
@@ -206,7 +207,7 @@ func (e *environment) checkNATS(f *faults, servers []string) {
 		name string
 	}{
 		{slices.ContainsFunc(servers, func(url string) bool { return strings.Contains(url, "@") }), "user information in " + e.NatsURL.name},
-		{e.NatsCreds.given(), e.NatsCreds.name},
+		{e.NatsCreds.given() && (e.NatsNkey.given() || e.NatsNkeyFile.given()), e.NatsCreds.name},
 		{e.NatsNkey.given() || e.NatsNkeyFile.given(), e.NatsNkey.name},
 		{e.NatsUser.given() || password, e.NatsUser.name},
 		{e.NatsToken.given() || e.NatsTokenFile.given(), e.NatsToken.name},

@@ -17,8 +17,8 @@ import (
 //
 // The other tags:
 //   - needed: the variable, or the one for its file, must be set.
-//   - default: what envconfig gives a variable that is not set. One that is set but empty is then a fault.
-//   - empty: an empty value is no fault, and means this.
+//   - default: the value of a variable that is not set, or empty.
+//   - empty: an empty value means this, and not the default.
 //   - desc: the meaning in `outbox-relay help`.
 //   - group: the heading there, also of the variables that follow. main: it is among those that most users set.
 type environment struct {
@@ -63,6 +63,7 @@ type environment struct {
 	AfterPublish          text `group:"Publishing" main:"true" split_words:"true" default:"mark" desc:"what happens to a row after publishing: mark (set its status to published), delete, or keep (leave it unchanged)"`
 	Retention             text `split_words:"true" default:"0" desc:"remove rows published longer ago than this, such as 7d; 0: off"`
 	OnReject              text `split_words:"true" default:"park" desc:"what to do with an event that JetStream can never accept: park it and continue, or halt"`
+	OnUnreadableHeader    text `split_words:"true" default:"publish" desc:"what to do with an event whose header only some clients can read: publish it and warn, or park"`
 	RetryAttempts         text `split_words:"true" default:"0" desc:"how many times to retry a failed event once it can be published, at most 100; 0: off"`
 	RetryBackoff          text `split_words:"true" default:"1m" desc:"delay before the first retry, doubled for each one after it; at least 1s"`
 	Backfill              text `split_words:"true" default:"true" desc:"publish rows that were pending before the slot was created"`
@@ -85,7 +86,6 @@ type text struct {
 	name      string // of the variable, with the prefix
 	value     string // empty: not given
 	mandatory bool   // an empty value is a fault
-	fallback  string // the default; empty: there is none
 }
 
 // Decode implements envconfig.Decoder.
@@ -102,8 +102,10 @@ func (e *environment) name() []Variable {
 	for i, field := range fields {
 		t := reflect.ValueOf(e).Elem().FieldByIndex(field.Index).Addr().Interface().(*text)
 		t.name = variables[i].Name
-		t.fallback = field.Tag.Get("default")
-		t.mandatory = field.Tag.Get("needed") != "" || t.fallback != "" && field.Tag.Get("empty") == ""
+		t.mandatory = field.Tag.Get("needed") != ""
+		if fallback := field.Tag.Get("default"); fallback != "" && strings.TrimSpace(t.value) == "" && field.Tag.Get("empty") == "" {
+			t.value = fallback
+		}
 	}
 	return variables
 }
@@ -148,9 +150,6 @@ func read[T any](f *faults, t text, parse func(string) (T, error)) T {
 	var none T
 	value := strings.TrimSpace(t.value)
 	if value == "" {
-		if t.mandatory {
-			f.add(t.name, "is empty: set it, or unset it for the default %s", t.fallback)
-		}
 		return none
 	}
 	v, err := parse(value)

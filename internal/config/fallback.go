@@ -20,6 +20,7 @@ func Fallback(cause error) (cfg Config, ok bool) {
 	if envconfig.Process(prefix, &env) != nil {
 		return Config{}, false
 	}
+	env.name()
 	partial := env.config(new(faults))
 	table, stream := partial.Relay.Table, env.stream(new(faults))
 	return Config{HTTP: HTTP{Addr: partial.HTTP.Addr}, Log: partial.Log, Relay: relay.Config{

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -19,11 +20,21 @@ const maxStreamName = 255
 func parseServers(s string) ([]string, error) {
 	var servers, problems []string
 	for i, part := range strings.Split(s, ",") {
-		server, err := parseServer(strings.TrimSpace(part))
+		if part = strings.TrimSpace(part); part == "" {
+			continue
+		}
+		server, err := parseServer(part)
 		if err != nil {
 			problems = append(problems, fmt.Sprintf("server %d %s", i+1, err))
 		}
 		servers = append(servers, server)
+	}
+	websockets := len(slices.DeleteFunc(slices.Clone(servers), func(url string) bool { return !strings.HasPrefix(url, "ws") }))
+	switch {
+	case len(servers) == 0:
+		problems = append(problems, "write nats://host:4222")
+	case len(problems) == 0 && websockets > 0 && websockets < len(servers):
+		problems = append(problems, "use WebSockets for all servers or for none")
 	}
 	if len(problems) > 0 {
 		return nil, errors.New("is not a list of servers: " + strings.Join(problems, "; "))
@@ -34,8 +45,8 @@ func parseServers(s string) ([]string, error) {
 // parseServer reads one server. What follows the port is often the rest of a password with an unescaped
 // character, so it is refused.
 func parseServer(s string) (string, error) {
-	if s == "" {
-		return "", errors.New("is empty: remove the extra comma")
+	if port := strings.TrimPrefix(s, ":"); isPort(port, 1) {
+		return "", errors.New("is a bare port: write nats://127.0.0.1:PORT for this machine, or nats://host:PORT")
 	}
 	if !strings.Contains(s, "://") {
 		return "", errors.New("has no scheme: write nats://host:4222")
@@ -44,10 +55,15 @@ func parseServer(s string) (string, error) {
 	if err != nil {
 		return "", errors.New("cannot be parsed: write nats://host:4222, with special characters of a password as %XX")
 	}
+	path := strings.Trim(u.Path, "/")
 	switch u.Scheme {
 	case "nats", "tls":
+	case "ws", "wss":
+		if !strings.Contains(path, "@") { // a proxy may route by the path
+			path = ""
+		}
 	default:
-		return "", errors.New("has a scheme other than nats or tls")
+		return "", errors.New("has a scheme other than nats, tls, ws or wss")
 	}
 	if u.Hostname() == "" {
 		return "", errors.New("has no host: write nats://host:4222")
@@ -55,7 +71,7 @@ func parseServer(s string) (string, error) {
 	if port := u.Port(); port != "" && !isPort(port, 1) {
 		return "", errors.New("has a port outside the range 1 to 65535")
 	}
-	if strings.Trim(u.Path, "/") != "" || u.RawQuery != "" || u.Fragment != "" {
+	if path != "" || u.RawQuery != "" || u.Fragment != "" {
 		return "", errors.New("has more text after the port: remove it, and write special characters of a password as %XX")
 	}
 	return strings.ReplaceAll(u.String(), ",", "%2C"), nil // nats.go splits the list at commas

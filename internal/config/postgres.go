@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strings"
 	"unicode"
@@ -24,6 +25,9 @@ func parseTables(s string) (outbox.Table, error) {
 	for err == nil && several {
 		var next string
 		next, rest, several = cutTable(rest)
+		if next == "" {
+			continue
+		}
 		var pattern outbox.Pattern
 		pattern, err = parsePattern(next)
 		table.More = append(table.More, pattern)
@@ -187,4 +191,13 @@ func parsePublication(s string) (string, error) {
 func checkPostgresURL(s string) error {
 	_, err := dsn.Parse(s)
 	return err
+}
+
+// databaseURLHint points to the variable that most applications have. The relay doesn't read it, since it
+// often names a pooler, or a role that may not replicate.
+func databaseURLHint() string {
+	if os.Getenv("DATABASE_URL") == "" {
+		return ""
+	}
+	return `; DATABASE_URL is set, which the relay doesn't read: if it leads to Postgres without a pooler, export OUTBOX_POSTGRES_URL="$DATABASE_URL"`
 }

@@ -25,7 +25,7 @@ func readSecret(f *faults, value, file text, check func(string) error) secret {
 		given, what = file, "names a file whose value "
 	case !value.given():
 		if value.mandatory {
-			f.add(value.name, "is not set: set it, or %s", file.name)
+			f.add(value.name, "is not set: set it, or %s%s", file.name, databaseURLHint())
 		}
 		return nil
 	}

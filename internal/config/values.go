@@ -1,12 +1,15 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
 	"math"
 	"net"
 	"net/url"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,7 +34,8 @@ func oneOf[T ~string](values ...T) func(string) (T, error) {
 
 // parseLevel takes four names. slog itself would also take offsets such as info+2.
 func parseLevel(s string) (slog.Level, error) {
-	name, err := oneOf("debug", "info", "warn", "error")(s)
+	synonyms := map[string]string{"information": "info", "warning": "warn", "err": "error"}
+	name, err := oneOf("debug", "info", "warn", "error")(cmp.Or(synonyms[strings.ToLower(s)], s))
 	if err != nil {
 		return 0, err
 	}
@@ -39,13 +43,15 @@ func parseLevel(s string) (slog.Level, error) {
 	return level, level.UnmarshalText([]byte(name))
 }
 
-// parseBool also takes 1, 0, t and f, as strconv.ParseBool does.
+// parseBool takes the usual words for yes and no, in any case.
 func parseBool(s string) (bool, error) {
-	b, err := strconv.ParseBool(s)
-	if err != nil {
-		return false, fmt.Errorf("is %q: it must be true or false", s)
+	switch strings.ToLower(s) {
+	case "true", "t", "yes", "y", "on", "enabled", "1":
+		return true, nil
+	case "false", "f", "no", "n", "off", "disabled", "0":
+		return false, nil
 	}
-	return b, nil
+	return false, fmt.Errorf("is %q: it must be true or false", s)
 }
 
 // between returns a parser of whole numbers from low to high, both included.
@@ -59,25 +65,54 @@ func between(low, high int) func(string) (int, error) {
 	}
 }
 
-// parseDuration reads a duration as Go writes it, which may begin with days: 7d, 1d12h. 0 needs no unit; what it means
+// durationUnits has the spellings of each unit. Months and years have no fixed length.
+var durationUnits = map[time.Duration][]string{
+	time.Nanosecond:    {"ns"},
+	time.Microsecond:   {"us", "µs", "μs"},
+	time.Millisecond:   {"ms", "millisecond", "milliseconds"},
+	time.Second:        {"s", "sec", "secs", "second", "seconds"},
+	time.Minute:        {"m", "min", "mins", "minute", "minutes"},
+	time.Hour:          {"h", "hr", "hrs", "hour", "hours"},
+	24 * time.Hour:     {"d", "day", "days"},
+	7 * 24 * time.Hour: {"w", "week", "weeks"},
+}
+
+// durationPart matches the first number of a duration, and its unit.
+var durationPart = regexp.MustCompile(`^\+?(\d+\.?\d*|\.\d+) *(\pL+) *`)
+
+// parseDuration reads numbers with units: 90s, 1d12h, 7 days. 0 needs no unit, and may be written as off; what it means
 // depends on the variable.
 func parseDuration(s string) (time.Duration, error) {
-	days, rest, has := strings.Cut(s, "d")
-	if !has {
-		days, rest = "0", s
-	}
-	n, err := strconv.ParseUint(days, 10, 16)
-	d := time.Duration(0)
-	if err == nil && (rest != "" || !has) {
-		d, err = time.ParseDuration(rest)
-	}
-	if err != nil {
-		return 0, fmt.Errorf("is %q: write a duration with its unit, like 10s, 2m, 24h or 7d", s)
-	}
-	if d < 0 {
+	switch {
+	case slices.Contains([]string{"0", "+0", "-0", "off"}, strings.ToLower(s)):
+		return 0, nil
+	case strings.HasPrefix(s, "-"):
 		return 0, fmt.Errorf("is %q: a duration can't be negative", s)
 	}
-	return d + time.Duration(n)*24*time.Hour, nil
+	sum := 0.0
+	for rest := s; ; {
+		part := durationPart.FindStringSubmatch(rest)
+		if part == nil || findUnit(part[2]) == 0 {
+			return 0, fmt.Errorf("is %q: write a duration with its unit, like 10s, 2m, 24h or 7d", s)
+		}
+		number, _ := strconv.ParseFloat(part[1], 64) // out of range, it is infinite
+		if sum += number * float64(findUnit(part[2])); sum >= math.MaxInt64 {
+			return 0, fmt.Errorf("is %q: write a duration of at most 292 years", s)
+		}
+		if rest = rest[len(part[0]):]; rest == "" {
+			return time.Duration(math.Round(sum)), nil
+		}
+	}
+}
+
+// findUnit returns the duration that a word stands for; 0 if there is none. M could be minutes or months.
+func findUnit(word string) time.Duration {
+	for unit, spellings := range durationUnits {
+		if word != "M" && slices.Contains(spellings, strings.ToLower(word)) {
+			return unit
+		}
+	}
+	return 0
 }
 
 // parseServerDuration reads a duration for a stream. A NATS server takes 0, or 100 ms and more.
@@ -104,12 +139,18 @@ var units = []struct {
 	bytes int64
 }{
 	{"KiB", 1 << 10}, {"MiB", 1 << 20}, {"GiB", 1 << 30}, {"TiB", 1 << 40},
+	{"Ki", 1 << 10}, {"Mi", 1 << 20}, {"Gi", 1 << 30}, {"Ti", 1 << 40},
 	{"KB", 1e3}, {"MB", 1e6}, {"GB", 1e9}, {"TB", 1e12}, {"B", 1},
 }
+
+var bareUnit = regexp.MustCompile(`(?i)^\d+ *[KMGT]$`)
 
 // parseSize reads a whole number of bytes, with or without a unit, in any case. KiB and its like are powers
 // of 1024, KB and its like powers of 1000.
 func parseSize(s string) (int64, error) {
+	if bareUnit.MatchString(s) {
+		return 0, fmt.Errorf("is %q, which is in powers of 1024 for Docker and of 1000 for Kubernetes: write %siB or %[2]sB", s, strings.ToUpper(s))
+	}
 	number, unit := s, int64(1)
 	for _, u := range units {
 		if len(s) > len(u.name) && strings.EqualFold(s[len(s)-len(u.name):], u.name) {
@@ -136,6 +177,12 @@ func parseInflightBytes(s string) (int, error) {
 // parseHTTPAddr reads an address to listen on. The host may be empty, for all addresses, and the port 0,
 // for any that is free.
 func parseHTTPAddr(s string) (string, error) {
+	switch {
+	case strings.EqualFold(s, "off"):
+		return "", nil
+	case isPort(s, 0):
+		return "", fmt.Errorf("is %q, a bare port: write 127.0.0.1:%[1]s for this machine only, or :%[1]s for all addresses", s)
+	}
 	_, port, err := net.SplitHostPort(s)
 	if err != nil || !isPort(port, 0) {
 		return "", fmt.Errorf("is %q: write host:port such as 127.0.0.1:8080, or leave it empty for no HTTP", s)

@@ -20,6 +20,9 @@ type NATSOptions struct {
 	Edit        func(*server.Options) // has the last word on the server's options
 }
 
+// OldestNATS is the oldest nats-server that the relay supports.
+const OldestNATS = "v2.10.27"
+
 // NATSServer is an embedded server with a port and a store that outlive its
 // stops. Its methods are for one goroutine, that of the test.
 type NATSServer struct {
@@ -101,7 +104,7 @@ func (n *NATSServer) Reload(edit func(*server.Options)) {
 func (n *NATSServer) Restart() {
 	n.tb.Helper()
 	n.Stop()
-	for _, port := range []int{n.options.Port, n.options.Cluster.Port, n.options.LeafNode.Port} {
+	for _, port := range []int{n.options.Port, n.options.Cluster.Port, n.options.LeafNode.Port, n.options.Websocket.Port} {
 		if port > 0 {
 			address := fmt.Sprintf("127.0.0.1:%d", port)
 			Eventually(n.tb, address+" to be free", func() bool { return !pgserver.IsListening(address) })

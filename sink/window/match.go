@@ -14,9 +14,11 @@ import (
 // Message is what the stream has at a sequence.
 type Message struct {
 	Sequence uint64
-	ID       string    // its Nats-Msg-Id; empty: it has none, or is gone
-	Gone     bool      // it was there, and was consumed, expired or purged
-	Other    string    // its subject, if the relay never publishes on that: the message is foreign whatever it says; otherwise empty
+	ID       string // its Nats-Msg-Id; empty: it has none, or is gone
+	Gone     bool   // it was there, and was consumed, expired or purged
+	Other    string // its subject, if the relay never publishes on that: the message is foreign whatever it says; otherwise empty
+	// Stranger is its subject, if that may be one of the relay's, and its headers show that no session of this outbox has sent it.
+	Stranger string
 	Before   int       // how many other messages of that kind stand right before it, and are not listed
 	Deleted  bool      // it is gone, and no limit or consumer explains that: somebody has deleted it
 	StoredAt time.Time // by the server's clock, and never evidence of an event

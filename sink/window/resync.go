@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"time"
 
 	"outbox-relay/outbox/event"
@@ -102,7 +103,9 @@ type Verdict struct {
 	// Foreign says that some of the messages are foreign, or may be. The owner must record that before it
 	// accepts the verdict, or before the error ends the session.
 	Foreign bool
-	base    uint64 // number of the event that is the first candidate
+	// Strangers is how many of Found.Others are on the relay's own subjects.
+	Strangers int
+	base      uint64 // number of the event that is the first candidate
 }
 
 // Match compares the messages behind the last known one, in order, with the window. It changes the tail. s is
@@ -111,6 +114,7 @@ func (w *Window) Match(s Stream, tail []Message) (Verdict, error) {
 	v := Verdict{base: w.queue.head}
 	var err error
 	v.Found, err = Match(w.unknown(tail), w.candidates(tail), w.origin.Foreign)
+	v.Strangers = w.countStrangersAsOthers(&v.Found)
 	w.explain(v.Found, s)
 	var ambiguous *AmbiguousError
 	switch {
@@ -124,10 +128,25 @@ func (w *Window) Match(s Stream, tail []Message) (Verdict, error) {
 		v.Late = true
 		return v, nil
 	}
-	v.Foreign = v.Found.Lost > 0 || err != nil
+	v.Foreign = v.Found.Lost+v.Strangers > 0 || err != nil
 	w.origin.Foreign = w.origin.Foreign || v.Foreign
 	w.runBegin = max(w.runBegin, s.Last)
 	return v, inStream(w.origin.Stream.Name, err)
+}
+
+// countStrangersAsOthers moves the unmatched messages that no session has sent to the others, and returns their
+// number. The slot can't explain them, so the session needn't end, and a busy publisher can't starve it. Only a
+// newcomer ends its session for another outbox, since it has to give way.
+func (w *Window) countStrangersAsOthers(f *Found) int {
+	unmatched, isNewcomer := len(f.Unmatched), w.origin.Newcomer && w.Done() == 0
+	f.Unmatched = slices.DeleteFunc(f.Unmatched, func(m Message) bool {
+		if m.Stranger == "" || m.Origin != "" && isNewcomer {
+			return false
+		}
+		f.Others = Others{f.Others.Messages + 1, m.Stranger}
+		return true
+	})
+	return unmatched - len(f.Unmatched)
 }
 
 // explain replaces a symptom that has broken the window by its cause, now that the stream was read.

@@ -112,6 +112,7 @@ type Origin struct {
 	Outbox    string // the origin that the events' messages carry: see Evidence
 	Foreign   bool   // a message of others was seen in it, and has not lapsed: see trustRun
 	Others    string // subject on which others published lately; empty: they didn't
+	Newcomer  bool   // the outbox has published nothing yet, and the stream isn't reserved for it
 	Trial     Trial  // of the session before
 	InTransit InTransit
 	// Shifted says that the events do not have the places that earlier sessions gave them: messages

@@ -86,7 +86,7 @@ func TestHostileRows(t *testing.T) {
 		b.requireFailed(id, reason)
 	}
 	b.requireStatus("published", want)
-	usual := []string{"Nats-Expected-Last-Sequence", "Nats-Msg-Id", "Outbox-Last", "Outbox-Origin-Id", "Outbox-Position", "ce-aggregatetype", "ce-eventversion", "ce-id", "ce-source", "ce-specversion",
+	usual := []string{"Nats-Expected-Last-Sequence", "Nats-Msg-Id", "Outbox-Last", "Outbox-Origin-Id", "Outbox-Position", "ce-aggregatetype", "ce-datacontenttype", "ce-eventversion", "ce-id", "ce-source", "ce-specversion",
 		"ce-subject", "ce-time", "ce-type", "content-type"}
 	named := regexp.MustCompile(`"([^"]+)": "`)
 	subject := regexp.MustCompile(`^events\.[A-Za-z0-9_=~-]+\.[A-Za-z0-9_=~-]+$`)

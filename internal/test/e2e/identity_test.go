@@ -22,7 +22,7 @@ const (
 func (b *bundle) publishCopy(id string) {
 	b.Helper()
 	payload := b.text(`select payload::text from events where id = $1`, id)
-	_, err := b.js.PublishMsg(b.Context(), &nats.Msg{Subject: "events.order.created", Header: nats.Header{"Nats-Msg-Id": {id}}, Data: []byte(payload)})
+	_, err := b.js.PublishMsg(b.Context(), &nats.Msg{Subject: "events.order.created", Header: nats.Header{"Nats-Msg-Id": {id}, "Outbox-Position": {"0/0/0/1"}}, Data: []byte(payload)})
 	b.must(err)
 }
 

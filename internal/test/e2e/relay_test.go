@@ -71,6 +71,7 @@ func (b *bundle) requireHeaders(got map[string][]string, w row, sequence uint64)
 		"Outbox-Origin-Id": {b.origin()},
 		"ce-specversion":   {"1.0"}, "ce-id": {w.id}, "ce-source": {b.source()}, "ce-type": {percentEncoded[w.event]},
 		"ce-time": {w.at + "Z"}, "ce-aggregatetype": {"Order"}, "ce-eventversion": {"0"}, "content-type": {"application/json"},
+		"ce-datacontenttype": {"application/json"},
 	}
 	if w.aggregate != nil {
 		want["ce-subject"] = []string{*w.aggregate}

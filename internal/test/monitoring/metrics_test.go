@@ -17,6 +17,8 @@ import (
 // packages relay and ops that see them move.
 var elsewhere = map[string]string{
 	"outbox_relay_synchronous_standby_match": "TestRelayReleasesNoCommit",
+	"outbox_relay_events_inferred_total":     "TestForeignMessageLapses",
+	"outbox_relay_events_unreadable_total":   "TestCloudEventsSDKReadsEvents",
 	"outbox_relay_heals_total":               "TestMetricsOfLostSlot",
 	"outbox_relay_phantom_events_total":      "TestFailoverThatLosesTransactions",
 	"outbox_relay_broker_forgot_total":       "TestBrokerForgetsWhatTheSlotStillHas",

@@ -133,7 +133,11 @@ const syncInterval = 5 * time.Second
 
 // foreign stores a message of others.
 func (w *world) foreign(subject string) {
-	w.stream.messages = append(w.stream.messages, message{id: fmt.Sprint("x", w.stream.last()), other: subject, at: w.now})
+	m := message{id: fmt.Sprint("x", w.stream.last()), other: subject, at: w.now}
+	if subject == "" && w.one(2) {
+		m.stranger = "events.user.seen"
+	}
+	w.stream.messages = append(w.stream.messages, m)
 	w.truth.foreign = true
 }
 

@@ -23,6 +23,7 @@ type stream struct {
 type message struct {
 	id       string
 	other    string // a subject that no relay uses; empty: it has one of the events'
+	stranger string // its subject, if its headers show that no relay has sent it
 	gone     bool
 	evidence window.Evidence
 	at       time.Time
@@ -42,11 +43,11 @@ func (s *stream) reported(now time.Time) uint64 {
 func (s *stream) read(sequence uint64, seen []window.Message) window.Message {
 	if sequence <= s.last() {
 		if m := s.messages[sequence-1]; !m.gone {
-			return window.Message{Sequence: sequence, ID: m.id, Other: m.other, Payload: m.evidence.Payload, Commit: m.evidence.Commit}
+			return window.Message{Sequence: sequence, ID: m.id, Other: m.other, Stranger: m.stranger, Payload: m.evidence.Payload, Commit: m.evidence.Commit}
 		}
 	}
 	if was := window.At(seen, sequence); was != nil {
-		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other, Payload: was.Payload, Commit: was.Commit}
+		return window.Message{Sequence: sequence, ID: was.ID, Gone: was.Gone, Other: was.Other, Stranger: was.Stranger, Payload: was.Payload, Commit: was.Commit}
 	}
 	return window.Message{Sequence: sequence, Gone: true}
 }

@@ -21,9 +21,6 @@ import (
 	"outbox-relay/sink"
 )
 
-// oldestNATS is the oldest nats-server that the relay works with.
-const oldestNATS = "v2.10.27"
-
 // streamRig is a stream on real servers next to its model.
 //
 // What becomes of a message whose connection is cut, or whose server dies, is open until something shows it. So the
@@ -63,7 +60,7 @@ type answer struct {
 var streams = []struct {
 	name, version string // of nats-server; empty: that of go.mod
 	servers       int
-}{{"oldest", oldestNATS, 1}, {"oldest with replicas", oldestNATS, 3}, {"newest", "", 1}, {"newest with replicas", "", 3}}
+}{{"oldest", testenv.OldestNATS, 1}, {"oldest with replicas", testenv.OldestNATS, 3}, {"newest", "", 1}, {"newest with replicas", "", 3}}
 
 // Whatever nats-server does with random operations is what the model of a stream allows. SIMULATE_SEED repeats the
 // operations, and SIMULATE_OPERATIONS says how many there are.
@@ -78,7 +75,7 @@ func TestStreamModel(t *testing.T) {
 		t.Run(s.name, func(t *testing.T) {
 			t.Parallel()
 			r := newStreamRig(t, binary, s.servers, seed)
-			r.forgets = s.version == oldestNATS && s.servers == 1
+			r.forgets = s.version == testenv.OldestNATS && s.servers == 1
 			for n := range operations {
 				if r.step(); n%60 == 30 {
 					r.restart()

@@ -1,0 +1,106 @@
+package sink
+
+// This file has the headers that client libraries act on. Those of the server begin with Nats-: see reserved.
+
+import (
+	"bytes"
+	"mime"
+	"net/url"
+	"regexp"
+	"strings"
+)
+
+// isStatus reports whether clients take the header for the status of a control message.
+//
+// Source: checkMsg in nats.go's jetstream/message.go, if the payload is empty; is_status_msg in nats.py's js/client.py.
+func isStatus(name string, value []byte) bool {
+	return name == "Status" && len(bytes.Trim(value, " \t")) > 0
+}
+
+// attributeName matches the name of a CloudEvents attribute, once its header is in lower case.
+var attributeName = regexp.MustCompile(`^[a-z0-9]+$`)
+
+// findClientProblem says why some clients would drop a message with this header; empty if none is known to.
+//
+// Source: the CloudEvents specification 1.0, "Context Attributes".
+func (b *builder) findClientProblem(name string, value []byte) string {
+	attribute, isAttribute := strings.CutPrefix(strings.ToLower(name), "ce-")
+	switch {
+	case isStatus(name, value):
+		return "nats.py takes the event for a control message"
+	case !b.config.CloudEvents:
+	case isAttribute && (!attributeName.MatchString(attribute) || attribute == "data"):
+		return "the name of a CloudEvents attribute has only letters and digits, and isn't data"
+	case isAttribute && attribute == "dataschema":
+		if uri, err := url.Parse(string(percent(nil, value))); err != nil || !uri.IsAbs() {
+			return "CloudEvents requires an absolute URI"
+		}
+	case isAttribute && attribute == "datacontenttype":
+		return findTypeProblem(percent(nil, compactType(value)))
+	case strings.EqualFold(name, contentTypeHeader):
+		return findTypeProblem(value)
+	}
+	return ""
+}
+
+func findTypeProblem(value []byte) string {
+	if _, _, err := mime.ParseMediaType(string(value)); err != nil {
+		return "CloudEvents requires a media type, such as text/plain"
+	}
+	return ""
+}
+
+// The payload's type is in two headers: the NATS binding of CloudEvents names the second, and its SDKs and plain
+// consumers read the first, in lower case.
+const (
+	contentTypeHeader    = "content-type"
+	contentTypeAttribute = "ce-datacontenttype"
+)
+
+// declaredType is the payload's type as a row's headers give it.
+type declaredType struct {
+	value                   []byte // nil: they give none
+	hasHeader, hasAttribute bool   // they have it under exactly that name
+}
+
+// note takes a header of the row, and returns the value to send.
+func (d *declaredType) note(name string, value []byte) []byte {
+	switch {
+	case strings.EqualFold(name, contentTypeHeader):
+		d.value, d.hasHeader = value, d.hasHeader || name == contentTypeHeader
+	case strings.EqualFold(name, contentTypeAttribute):
+		d.value, d.hasAttribute = value, d.hasAttribute || name == contentTypeAttribute
+		return compactType(value)
+	}
+	return value
+}
+
+// compactType removes the optional spaces of a media type. In an attribute they would be percent-encoded, which
+// the SDKs don't decode.
+func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte("; "), []byte(";")) }
+
+// addContentType adds the headers for the payload's type that the row doesn't have itself.
+func (b *builder) addContentType() {
+	header, attribute := b.config.contentType(), b.config.contentType()
+	if b.declared.value != nil {
+		header, attribute = b.declared.value, compactType(b.declared.value)
+		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute)) // an SDK would refuse it
+	}
+	if !b.declared.hasHeader {
+		b.plain(contentTypeHeader, header)
+	}
+	if !b.declared.hasAttribute {
+		b.plain(contentTypeAttribute, attribute)
+	}
+}
+
+// reportUnreadable reports an event that is published although some clients will drop it.
+func (c *Client) reportUnreadable(id []byte, header string) {
+	c.unreadable.Add(1)
+	c.causes.unreadable.Again("published an event with a header that some clients can't read", "id", string(id), "reason", header,
+		"remedy", "correct the header in the application; OUTBOX_ON_UNREADABLE_HEADER=park parks such events")
+	c.causes.unreadable.Lapse("no more events with headers that clients can't read")
+}
+
+// Unreadable returns how many events were sent since Connect with a header that some clients can't read.
+func (c *Client) Unreadable() uint64 { return c.unreadable.Load() }

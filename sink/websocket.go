@@ -1,0 +1,82 @@
+package sink
+
+// A WebSocket carries the same bytes in the same order as a plain connection, so the chain's guarantees hold over it.
+// The wire frames them itself, as it does TLS, and the client library sees a plain connection.
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/coder/websocket"
+)
+
+// websocketPorts has the default port of each WebSocket scheme.
+var websocketPorts = map[string]string{"ws": "80", "wss": "443"}
+
+// websockets are the configured servers that are reached by WebSocket.
+type websockets []*url.URL
+
+func findWebsockets(servers []string) (found websockets) {
+	for _, server := range servers {
+		if u, err := url.Parse(server); err == nil && websocketPorts[u.Scheme] != "" {
+			found = append(found, u)
+		}
+	}
+	return found
+}
+
+func websocketAddress(u *url.URL) string {
+	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), websocketPorts[u.Scheme]))
+}
+
+// find returns the URL to request at an address; nil if the servers are no WebSockets. A server that a cluster
+// has announced is reached like the first configured one.
+func (s websockets) find(address string) *url.URL {
+	if len(s) == 0 {
+		return nil
+	}
+	if i := slices.IndexFunc(s, func(u *url.URL) bool { return websocketAddress(u) == address }); i >= 0 {
+		return &url.URL{Scheme: s[i].Scheme, Host: s[i].Host, Path: s[i].Path}
+	}
+	return &url.URL{Scheme: s[0].Scheme, Host: address, Path: s[0].Path}
+}
+
+// libraryURLs returns the servers as the client library must see them.
+func libraryURLs(servers []string) []string {
+	var plain []string
+	for _, u := range findWebsockets(servers) {
+		server := url.URL{Scheme: "nats", User: u.User, Host: websocketAddress(u)}
+		plain = append(plain, strings.ReplaceAll(server.String(), ",", "%2C")) // the library splits its list at commas
+	}
+	if plain == nil {
+		return servers
+	}
+	return plain
+}
+
+// upgrade turns the connection into a WebSocket. TLS, if any, comes first.
+func (w *wire) upgrade(c *wireConn, address string, endpoint *url.URL) error {
+	if w.secure || endpoint.Scheme == "wss" {
+		if err := w.handshake(c, address); err != nil {
+			return err
+		}
+	}
+	conn := c.Conn
+	dialed := func(context.Context, string, string) (net.Conn, error) { return conn, nil }
+	client := &http.Client{Transport: &http.Transport{DialContext: dialed, DialTLSContext: dialed},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	ws, _, err := websocket.Dial(c.life, endpoint.String(), &websocket.DialOptions{HTTPClient: client}) //nolint:bodyclose // the library owns the body
+	if err != nil {
+		return fmt.Errorf("open a WebSocket (is this the port of the server's websocket block?): %w", err)
+	}
+	context.AfterFunc(c.life, func() { _ = ws.CloseNow() })
+	c.Conn = websocket.NetConn(c.life, ws, websocket.MessageBinary)
+	c.info = c.Conn
+	return nil
+}
