@@ -14,9 +14,10 @@ import (
 // normalizeCommandLine rewrites a command line so that cobra reads every released spelling. The first word
 // names the command, and the default is run.
 func normalizeCommandLine(root *cobra.Command, args []string) ([]string, error) {
+	envFiles, args := cutEnvFileFlags(args)
 	switch {
 	case len(args) == 0:
-		return []string{"run"}, nil
+		return append([]string{"run"}, envFiles...), nil
 	case isHelpFlag(args[0]):
 		return []string{"help"}, nil
 	case slices.Contains([]string{"-v", "-version", "--version"}, args[0]):
@@ -29,7 +30,7 @@ func normalizeCommandLine(root *cobra.Command, args []string) ([]string, error) 
 	if cmd.DisableFlagParsing {
 		return args, nil
 	}
-	return append([]string{cmd.Name()}, normalizeFlags(cmd.Flags(), args[1:])...), nil
+	return slices.Concat([]string{cmd.Name()}, envFiles, normalizeFlags(cmd.Flags(), args[1:])), nil
 }
 
 // normalizeFlags returns the flags with two hyphens each, then "--", then the other arguments. The released

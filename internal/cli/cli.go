@@ -61,6 +61,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		newVersionCommand(build, std),
 		help,
 	)
+	addEnvFileFlag(root, std)
 	root.SetOut(std.out)
 	root.SetErr(std.err)
 	root.SetHelpCommand(help)

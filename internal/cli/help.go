@@ -54,11 +54,14 @@ func formatCommands(commands ...*cobra.Command) string {
 	for _, cmd := range commands {
 		writeRow(commandWidth, "  outbox-relay "+cmd.Use, cmd.Short)
 		for _, flag := range listFlags(cmd) {
+			if flag.Name == envFileFlag {
+				continue
+			}
 			placeholder, usage := pflag.UnquoteUsage(flag)
 			writeRow(flagWidth, "      --"+flag.Name+" "+placeholder, usage)
 		}
 	}
-	return b.String()
+	return b.String() + "\n" + envFileHelp
 }
 
 // listFlags returns a command's flags in the order of their declaration, without cobra's --help.

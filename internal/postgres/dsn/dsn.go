@@ -32,6 +32,10 @@ var ErrAttributes = errors.New("the server doesn't match target_session_attrs in
 // the password. pgx blanks the password in its errors, but only by best effort: of one with an unescaped
 // space, slash or quote a part stays.
 func Parse(s string) (*pgx.ConnConfig, error) {
+	s, err := translateDialect(s)
+	if err != nil {
+		return nil, err
+	}
 	if strayCredentials(s) {
 		return nil, errors.New("has an @ outside the user information, so part of the password may be taken for the host, the database or a parameter: write special characters as %XX (@ as %40, / as %2F)")
 	}
