@@ -19,7 +19,7 @@ func main() {
 	js, err := jetstream.New(nc)
 	must(err)
 	consumer, err := js.CreateOrUpdateConsumer(ctx, "EVENTS", jetstream.ConsumerConfig{
-		Durable: "email", FilterSubject: "events.order.>", MaxAckPending: 1, // one at a time: in order
+		Durable: "printer", FilterSubject: "events.order.>", MaxAckPending: 1, // one at a time: in order
 	})
 	must(err)
 	consuming, err := consumer.Consume(func(msg jetstream.Msg) {

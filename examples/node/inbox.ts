@@ -10,7 +10,7 @@ export class Malformed extends Error {}
 /** What handle gets. T is the type of the payload. */
 export interface Event<T> {
   id: string // the row's, the same each time the event comes
-  type: string
+  type: string // empty with OUTBOX_HEADERS=minimal
   data: T
   traceparent: string // empty: there is none
 }
@@ -56,9 +56,9 @@ export async function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: Ab
 // take handles a message and answers it. An answer that is lost lets it come again.
 async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
   const header = (name: string) => msg.headers?.get(name) ?? ''
-  const id = header('ce-id')
+  const id = eventId(header)
   try {
-    if (!id) throw new Malformed('it has no ce-id')
+    if (!id) throw new Malformed('it has no id')
     const event = { id, type: header('ce-type'), data: parse<T>(msg), traceparent: header('traceparent') }
     const again = await once(inbox, event)
     console.log('handled', id, again ? 'again' : '')
@@ -72,6 +72,13 @@ async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
       msg.nak(Math.min(100 * 2 ** msg.info.deliveryCount, 60_000))
     }
   }
+}
+
+// eventId returns the id of a message's event, which a replay keeps; empty if the message has none.
+function eventId(header: (name: string) => string): string {
+  const messageId = header('Nats-Msg-Id') || header('Outbox-Id') // all there is with OUTBOX_HEADERS=minimal
+  const run = header('Outbox-Replay')
+  return header('ce-id') || (run ? messageId.slice(0, -`:${run}`.length) : messageId)
 }
 
 function parse<T>(msg: JsMsg): T {

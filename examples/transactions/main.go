@@ -16,6 +16,8 @@ import (
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay-examples/orders/inbox"
 )
 
 // patience is how long a group waits for the rest of its transaction: longer than an outage of the relay.
@@ -83,7 +85,7 @@ func handle(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg) []jets
 	must(pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		events := 0
 		for _, msg := range group {
-			tag, err := tx.Exec(ctx, `insert into inbox (consumer, event_id) values ('transactions', $1) on conflict do nothing`, msg.Headers().Get("ce-id"))
+			tag, err := tx.Exec(ctx, `insert into inbox (consumer, event_id) values ('transactions', $1) on conflict do nothing`, inbox.EventID(msg.Headers()))
 			if err != nil {
 				return err
 			}

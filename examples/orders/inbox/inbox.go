@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -33,10 +34,22 @@ var ErrMalformed = errors.New("malformed event")
 
 // Event is what Do gets.
 type Event struct {
-	ID     string // the row's, the same each time the event comes
-	Type   string
+	ID     string          // the row's, the same each time the event comes
+	Type   string          // empty with OUTBOX_HEADERS=minimal
 	Data   json.RawMessage // the payload
 	Header nats.Header     // all headers, such as traceparent
+}
+
+// EventID returns the id of a message's event, which a replay keeps; empty if the message has none.
+func EventID(header nats.Header) string {
+	if id := header.Get("ce-id"); id != "" {
+		return id
+	}
+	id := cmp.Or(header.Get("Nats-Msg-Id"), header.Get("Outbox-Id")) // with OUTBOX_HEADERS=minimal
+	if run := header.Get("Outbox-Replay"); run != "" {
+		return strings.TrimSuffix(id, ":"+run)
+	}
+	return id
 }
 
 // Consumer is a durable consumer with an inbox. Several processes can run the same.
@@ -94,7 +107,7 @@ func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
 func (c *Consumer) take(ctx context.Context, msg jetstream.Msg) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	event := Event{ID: msg.Headers().Get("ce-id"), Type: msg.Headers().Get("ce-type"), Data: msg.Data(), Header: msg.Headers()}
+	event := Event{ID: EventID(msg.Headers()), Type: msg.Headers().Get("ce-type"), Data: msg.Data(), Header: msg.Headers()}
 	log := slog.With("consumer", c.Name, "event", event.ID)
 	again, err := c.once(ctx, event)
 	switch {
@@ -118,7 +131,7 @@ func (c *Consumer) take(ctx context.Context, msg jetstream.Msg) {
 // that comes again changes nothing, also while another process works for it.
 func (c *Consumer) once(ctx context.Context, e Event) (again bool, err error) {
 	if e.ID == "" {
-		return false, fmt.Errorf("%w: it has no ce-id", ErrMalformed)
+		return false, fmt.Errorf("%w: it has no id", ErrMalformed)
 	}
 	err = pgx.BeginFunc(ctx, c.DB, func(tx pgx.Tx) error {
 		kept, err := tx.Exec(ctx, `insert into inbox (consumer, event_id) values ($1, $2) on conflict do nothing`, c.Name, e.ID)

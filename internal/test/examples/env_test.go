@@ -112,6 +112,15 @@ func (s *shop) publish(msgID, event, payload string) {
 	s.must(err)
 }
 
+// publishMinimal publishes an event and its replay as the relay does with OUTBOX_HEADERS=minimal, under each header for the id.
+func (s *shop) publishMinimal(event, payload string) {
+	s.Helper()
+	for _, header := range []nats.Header{{"Nats-Msg-Id": {event}}, {"Outbox-Id": {event + ":fix"}, "Outbox-Replay": {"fix"}}} {
+		_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: "events.order.placed", Data: []byte(payload), Header: header})
+		s.must(err)
+	}
+}
+
 // awaitAnswered waits until the consumer has answered so many messages for good,
 // and has none at hand.
 func (s *shop) awaitAnswered(consumer string, n uint64) {

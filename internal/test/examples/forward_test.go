@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"testing"
@@ -14,11 +15,12 @@ func forward(ctx context.Context, js jetstream.JetStream, msg jetstream.Msg, sub
 	event := nats.NewMsg(subject)
 	event.Data = msg.Data()
 	for name, values := range msg.Headers() {
-		if name == "Nats-Msg-Id" || !strings.HasPrefix(name, "Nats-") {
+		if !strings.HasPrefix(name, "Nats-") {
 			event.Header[name] = values
 		}
 	}
-	_, err := js.PublishMsg(ctx, event)
+	id := msg.Headers().Get("Outbox-Origin-Id") + "/" + cmp.Or(msg.Headers().Get("Nats-Msg-Id"), msg.Headers().Get("Outbox-Id"))
+	_, err := js.PublishMsg(ctx, event, jetstream.WithMsgID(id))
 	return err
 }
 
@@ -28,7 +30,7 @@ func TestForwardedEvents(t *testing.T) {
 	s := setupNoStream(t)
 	_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "PARTNER", Subjects: []string{"partner.>"}})
 	s.must(err)
-	s.publishTo(s.nats, nil)
+	s.publishTo(s.nats.URL(), nil)
 	s.insert(3)
 	for _, msg := range s.messages("EVENTS", 3)[1:] {
 		if _, err := s.js.PublishMsg(t.Context(), &nats.Msg{Subject: "partner.order", Header: msg.Headers(), Data: msg.Data()}); err == nil {
@@ -41,5 +43,8 @@ func TestForwardedEvents(t *testing.T) {
 	if last := got[1]; string(last.Data()) != "3" || last.Headers().Get("ce-type") != "placed" {
 		t.Errorf("the last one is %s %v", last.Data(), last.Headers())
 	}
-	requireEvents(t, s.js, "PARTNER", 2)
+	twin := s.messages("EVENTS", 3)[2] // the same id from another outbox
+	twin.Headers().Set("Outbox-Origin-Id", "0badcafe")
+	s.must(forward(t.Context(), s.js, twin, "partner.order"))
+	requireEvents(t, s.js, "PARTNER", 3)
 }

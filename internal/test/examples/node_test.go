@@ -79,6 +79,9 @@ func TestNodeConsumer(t *testing.T) {
 	consumer.WaitLog("handled event_1 again")
 	s.awaitAnswered("email", 3)
 	s.requireEffects("email")
+	s.publishMinimal("event_3", order)
+	consumer.WaitLog("handled event_3 again")
+	s.require(2, `select count(*) from mails`)
 	if code := consumer.Terminate(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}

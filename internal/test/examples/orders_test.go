@@ -45,6 +45,16 @@ func TestEventThatComesTwice(t *testing.T) {
 	}
 }
 
+// Neither minimal headers nor examples/consumer next to it cost the service an event.
+func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
+	s := setup(t)
+	s.publishMinimal("event_1", order)
+	printer := testenv.StartBinary(t, build(t, "consumer"), map[string]string{"NATS_URL": s.nats.URL()})
+	testenv.Eventually(t, "both messages to be printed", func() bool { return strings.Count(printer.Logs(), order) == 2 })
+	s.start("email", "again=true")
+	s.requireEffects("email")
+}
+
 // hold locks what the consumer must write, waits until it does wait there, and
 // returns what lets it continue.
 func (s *shop) hold(table string, publish func()) (release func()) {
@@ -147,7 +157,7 @@ func TestMalformedEvent(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := setup(t)
 			consumer := s.start("inventory", "msg=consuming")
-			s.publish("event_0", message[0], message[1])
+			s.publish(message[0], message[0], message[1])
 			s.publish("event_1", "event_1", order)
 			consumer.WaitLog("never handled")
 			s.awaitAnswered("inventory", 2)

@@ -3,13 +3,11 @@ package examples
 import (
 	"fmt"
 	"maps"
-	"net/url"
 	"os"
 	"regexp"
 	"strings"
 	"testing"
 
-	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -49,76 +47,99 @@ func layouts(t *testing.T) map[string]layout {
 	return sections
 }
 
-// The layouts of docs/streams.md work as the page has them.
+// The layouts of docs/streams.md work as the page has them, on the oldest and the newest server, with ids that collide.
 func TestStreamLayouts(t *testing.T) {
 	testenv.Full(t)
 	pages := layouts(t)
-	t.Run("several services", func(t *testing.T) {
-		t.Parallel()
-		l := pages["Several services"]
-		orders, billing := setupNoStream(t), setupNoStream(t)
-		orders.publishTo(orders.nats, l.relays[0])
-		billing.publishTo(orders.nats, l.relays[1])
-		for _, s := range []*shop{orders, billing} { // with ids that both have
-			s.exec(`alter table events disable trigger user`)
-			s.exec(`insert into events (id, status, created_at, aggregate_type, event_type, payload) select 'e' || n, 'pending', now(), 'x', 'y', to_jsonb(n) from generate_series(1, 50) as n`)
+	for _, version := range []string{testenv.OldestNATS, ""} {
+		binary := testenv.NATSBinary(t, version)
+		for title, test := range map[string]func(*testing.T, layout, string){
+			"Several services": testSeveralServices, "A stream that exists already": testExistingStream, "Another region": testAnotherRegion,
+		} {
+			t.Run(title+" "+version, func(t *testing.T) {
+				t.Parallel()
+				test(t, pages[title], binary)
+			})
 		}
-		requireEvents(t, orders.js, "ORDERS", 50)
-		requireEvents(t, orders.js, "BILLING", 50)
-		testenv.Shell(t, orders.nats.URL(), l.commands[0])
-		requireEvents(t, orders.js, "ALL", 100)
-	})
-	t.Run("a stream that exists", func(t *testing.T) {
-		t.Parallel()
-		l, s := pages["A stream that exists already"], setupNoStream(t)
-		_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "SHARED", Subjects: []string{"shared.>"}})
-		s.must(err)
-		s.publishTo(s.nats, l.relays[0])
-		s.insert(20)
-		requireEvents(t, s.js, "ORDERS", 20)
-		testenv.Shell(t, s.nats.URL(), l.commands[0])
-		_, err = s.js.Publish(t.Context(), "shared.other", nil)
-		s.must(err)
-		requireEvents(t, s.js, "SHARED", 21)
-		shared, err := s.js.Stream(t.Context(), "SHARED")
-		s.must(err)
-		last, err := shared.GetLastMsgForSubject(t.Context(), "shared.orders.order.placed")
-		if err != nil || string(last.Data) != "20" {
-			t.Errorf("the last event is %+v, %v", last, err)
-		}
-	})
-	t.Run("another region", func(t *testing.T) {
-		t.Parallel()
-		l, s := pages["Another region"], setupNoStream(t)
-		port := testenv.FreePort(t)
-		s.nats.RestartWith(func(o *server.Options) {
-			o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", port
-		})
-		leaf := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
-			o.ServerName, o.JetStreamDomain = "leaf", "eu"
-			o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{{Scheme: "nats", Host: fmt.Sprintf("127.0.0.1:%d", port)}}}}
-		}})
-		s.publishTo(s.nats, nil)
-		s.insert(20)
-		requireEvents(t, s.js, "EVENTS", 20)
-		testenv.Shell(t, s.nats.URL(), l.commands[0])
-		testenv.Shell(t, leaf.URL(), l.commands[1])
-		s.insert(20)
-		requireEvents(t, s.js, "EVENTS_EU", 40)
-		nc, err := nats.Connect(leaf.URL())
-		s.must(err)
-		t.Cleanup(nc.Close)
-		js, err := jetstream.New(nc)
-		s.must(err)
-		requireEvents(t, js, "EVENTS", 40)
-	})
+	}
+}
+
+// startServer returns the URL of a new server, and a connection to it.
+func startServer(t *testing.T, binary, config string) (string, jetstream.JetStream) {
+	t.Helper()
+	url := testenv.ConfiguredNATS(t, binary, 1, config)[0].URL()
+	nc, err := nats.Connect(url)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(nc.Close)
+	js, err := jetstream.New(nc)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return url, js
+}
+
+// startService starts a relay with an outbox of its own, whose events have the ids 1 to 20.
+func startService(t *testing.T, url string, variables map[string]string) *shop {
+	t.Helper()
+	s := setupNoStream(t)
+	s.publishTo(url, variables)
+	s.exec(`alter table events disable trigger user`)
+	s.insertNumbered(1, 20)
+	return s
+}
+
+func (s *shop) insertNumbered(first, last int) {
+	s.Helper()
+	s.exec(`insert into events (id, status, created_at, aggregate_type, event_type, payload)
+		select n, 'pending', now(), 'order', 'placed', to_jsonb(n) from generate_series($1::int, $2::int) as n`, first, last)
+}
+
+func testSeveralServices(t *testing.T, l layout, binary string) {
+	url, js := startServer(t, binary, "")
+	for _, variables := range l.relays {
+		startService(t, url, variables)
+	}
+	testenv.Shell(t, url, l.commands[0])
+	requireEvents(t, js, "ALL", 40)
+}
+
+func testExistingStream(t *testing.T, l layout, binary string) {
+	url, js := startServer(t, binary, "")
+	s := startService(t, url, l.relays[0])
+	shared, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "SHARED", Subjects: []string{"shared.>"}})
+	s.must(err)
+	_, err = js.Publish(t.Context(), "shared.other", nil, jetstream.WithMsgID("20"))
+	s.must(err)
+	testenv.Shell(t, url, l.commands[0])
+	requireEvents(t, js, "SHARED", 21)
+	if last, err := shared.GetLastMsgForSubject(t.Context(), "shared.orders.order.placed"); err != nil || string(last.Data) != "20" {
+		t.Errorf("the last event is %+v, %v", last, err)
+	}
+}
+
+func testAnotherRegion(t *testing.T, l layout, binary string) {
+	const domain = "server_name: %[1]s\njetstream: {domain: %[1]s, store_dir: %[2]q}\n"
+	port := testenv.FreePort(t)
+	hubURL, hub := startServer(t, binary, fmt.Sprintf(domain+"leafnodes: {listen: '127.0.0.1:%[3]d'}", "hub", t.TempDir(), port))
+	leafURL, leaf := startServer(t, binary, fmt.Sprintf(domain+"leafnodes: {remotes: [{url: 'nats://127.0.0.1:%[3]d'}]}", "eu", t.TempDir(), port))
+	s := startService(t, hubURL, map[string]string{"OUTBOX_MESSAGE_ID": "Outbox-Id"})
+	requireEvents(t, hub, "EVENTS", 20)
+	testenv.Shell(t, hubURL, l.commands[0])
+	testenv.Shell(t, leafURL, l.commands[1])
+	s.exec(`delete from events where length(id) <= 2`)
+	s.insertNumbered(1, 20)
+	requireEvents(t, hub, "EVENTS_EU", 40)
+	requireEvents(t, leaf, "EVENTS", 40)
 }
 
 // publishTo starts a relay of this database with these variables at a server.
-func (s *shop) publishTo(at *testenv.NATSServer, variables map[string]string) {
+func (s *shop) publishTo(url string, variables map[string]string) {
 	s.Helper()
-	env := map[string]string{"OUTBOX_NATS_URL": at.URL(), "OUTBOX_SLOT": testenv.SlotName(s, s.url)}
+	env := map[string]string{"OUTBOX_NATS_URL": url}
 	maps.Copy(env, variables)
+	env["OUTBOX_SLOT"] = testenv.SlotName(s, s.url) // the tests share a cluster
 	s.relay(env).WaitLog("msg=streaming")
 }
 

@@ -16,7 +16,7 @@ func TestTransactions(t *testing.T) {
 	publish := func(commit string, last bool) {
 		t.Helper()
 		number++
-		msg := &nats.Msg{Subject: "events.order.placed", Header: nats.Header{"Outbox-Position": {fmt.Sprintf("1/%s/%d", commit, number)}, "ce-id": {fmt.Sprint(number)}}}
+		msg := &nats.Msg{Subject: "events.order.placed", Header: nats.Header{"Outbox-Position": {fmt.Sprintf("1/%s/%d", commit, number)}, []string{"ce-id", "Nats-Msg-Id", "Outbox-Id"}[number%3]: {fmt.Sprint(number)}}}
 		if last {
 			msg.Header.Set("Outbox-Last", "true")
 		}
