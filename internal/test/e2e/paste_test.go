@@ -53,7 +53,7 @@ func TestPrintedCommandsCanBePasted(t *testing.T) {
 				create table second (like first including all)`)
 			b.env = b.with("TABLE=first,second", "COLUMN_ID=id", "ON_REJECT=halt", "PUBLICATION=both")
 			b.migrate()
-			b.exec(`insert into `+c.table+` values ($1, $1, 'placed', '{}', '{"n": 1}')`, c.id)
+			b.exec(`insert into `+c.table+` values ($1, $1, 'placed', '{}', '{"no name": 1}')`, c.id)
 			b.pasteCommand(b.runForTerminal("run"), "park")
 			b.runForTerminal("status")
 			b.runForTerminal("status", "--json")
