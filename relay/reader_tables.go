@@ -36,7 +36,7 @@ type ignoredTables map[decoder.OtherTable]*outbox.Snapshot
 // after the event is sent before, so the stream never lacks an event in front of others.
 func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	e, inWAL := &r.decoder.Event, tableset.Name(r.decoder.NameInWAL(other.OID))
-	if !r.table.Several() && inWAL != (tableset.Name{Schema: r.table.Schema, Table: r.table.Name}) {
+	if !r.table.Several() && !other.Emitted && inWAL != (tableset.Name{Schema: r.table.Schema, Table: r.table.Name}) {
 		return nil
 	}
 	if err := r.doFirst(); err != nil || r.first.due || e.Position.Commit < r.done.Commit {
@@ -69,7 +69,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.report.causes.joined.Lapse("no more events of tables that have left")
 	case tableset.Ignore, tableset.LeavePending:
 	}
-	if r.ignored[other] = nil; other.Emitted { // the table may join, and no backfill finds such events
+	// No backfill finds emitted events, so ask again where the table may join, or more may be lost.
+	if r.ignored[other] = nil; other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = &before.Snapshot
 	}
 	return nil

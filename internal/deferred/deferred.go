@@ -48,3 +48,16 @@ func Predecessors(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]uint32
 		where outbox_name = $1 and $2::name = any (slots) and outbox::oid <> $3)`, pgx.QueryExecModeDescribeExec, t.Name, t.Slot, t.Layout.OID)
 	return oids, fault.Wrap(err, "look for tables that %s has replaced", t)
 }
+
+// IsRegistered reports whether the outbox_emit of a table in this schema counts on the slot to deliver its events.
+// A registry that the role can't read belongs to another relay.
+func IsRegistered(ctx context.Context, conn *pgx.Conn, schema string, table uint32, slot string) (bool, error) {
+	readable, err := postgres.Value[bool](ctx, conn, `select exists (select from pg_class c join pg_namespace n on n.oid = relnamespace
+		where nspname = $1 and relname = 'outbox_relay_readers' and relkind = 'r' and has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select'))`, schema)
+	if err != nil || !readable {
+		return false, fault.Wrap(err, "look for the slots of schema %s", schema)
+	}
+	registered, err := postgres.Value[bool](ctx, conn, `select exists (select from `+postgres.Quote(schema, "outbox_relay_readers")+`
+		where outbox::oid = $1 and slots = array[$2::name])`, pgx.QueryExecModeDescribeExec, table, slot)
+	return registered, fault.Wrap(err, "read the slots of schema %s", schema)
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/deferred"
 )
 
 // Decision says how the reader treats an insert, a request or an emitted event that its decoder has no table for.
@@ -42,12 +43,18 @@ func (s *Set) Decide(ctx context.Context, other decoder.OtherTable, inWAL Name) 
 	}
 	found, err := readCatalog(ctx, s.conn, s.first, []uint32{other.OID}, false)
 	table, exists := found[other.OID]
+	wasRead := false
+	if err == nil && other.Emitted && exists && !table.isMember() {
+		wasRead, err = deferred.IsRegistered(ctx, s.conn, table.name.Schema, other.OID, s.first.Slot)
+	}
 	switch {
 	case err != nil:
 		return Ignore, err
 	case table.isMember():
 		return Restart, nil
 	case inWAL == Name{s.first.Schema, s.first.Name} && table.name != inWAL, other.Emitted && s.Roster[other.OID].Left:
+		return ReportLost, nil
+	case wasRead: // it was taken out of OUTBOX_TABLE
 		return ReportLost, nil
 	case inWAL == Name{}, s.Roster[other.OID].Left:
 		return Ignore, nil

@@ -259,3 +259,16 @@ func TestSetReportsEventsOfTableThatLeft(t *testing.T) {
 	})
 	r.WaitLog("replaced or has left")
 }
+
+func TestEmitOfTableTakenOutOfTheVariable(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupTenants(t, 1)
+	r := b.streaming()
+	testenv.Eventually(t, "the slot to be registered", func() bool { return b.count(`select count(*) from tenant_1.outbox_relay_readers`) == 1 })
+	requireLeaves(t, r)
+	b.exec(`select tenant_1.outbox_emit('order', 'placed', '{}')`)
+	b.streaming("TABLE=public.events").WaitLog("replaced or has left")
+	testenv.Eventually(t, "a skip", func() bool { return b.count(`select count(*) from outbox_relay_skipped where reason = 'table'`) == 1 })
+}
