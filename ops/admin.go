@@ -39,6 +39,7 @@ type Admin struct {
 	Out        io.Writer              // results
 	Err        io.Writer              // progress, and questions
 
+	onlyReads   bool     // the command needs no privilege to ask for rows
 	unpublished []string // tables that match OUTBOX_TABLE and are not in the publication: no command works with them
 }
 
@@ -118,7 +119,7 @@ func (a *Admin) use(ctx context.Context, settings map[string]string, do func(con
 // explainGrants is explain for a command's error. Where the role lacks rights, it names them as statements.
 func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) error {
 	if isDenied(err) {
-		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: true})
+		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: !a.onlyReads})
 		if asked == nil && len(missing) > 0 {
 			return fmt.Errorf("%w: run this as the table's owner: %s", err, quote.Statement(strings.Join(missing, "; ")))
 		}

@@ -171,6 +171,7 @@ func (a Admin) Status(ctx context.Context, asJSON bool) error {
 // read asks Postgres, the relay of this machine and NATS, in this order. Only Postgres has to answer.
 func (a Admin) read(ctx context.Context) (Status, error) {
 	s := Status{Table: a.Table.Schema + "." + a.Table.Name, AfterPublish: string(a.Table.Mode), Failures: []outbox.FailedRow{}}
+	a.onlyReads = true
 	err := a.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) error {
 		progress, err := checkpoint.NewStore(conn, a.Table).Progress(ctx)
 		if err != nil {
@@ -462,7 +463,8 @@ func (s *Status) streamProblems(add func(what, remedy string)) {
 		add(*s.Stream.Fault, s.Stream.remedy)
 	}
 	if s.Checkpoint != nil && s.Checkpoint.ForeignSeen {
-		add("other clients have published on the relay's subjects", "allow only the relay's user to publish there")
+		add("other clients have published on the relay's subjects, or a restore has lost events that the stream has",
+			"allow only the relay's user to publish there; this ends after 32 events without such a message")
 	}
 	if c := s.Checkpoint; c != nil && c.OthersSubject != nil {
 		f := relay.OthersFault(*c.OthersSubject)
@@ -489,7 +491,7 @@ func (s *Status) rowProblems(add func(what, remedy string)) {
 			"change the trigger, constraint or foreign key that refuses it: the relay tries again once a minute")
 	}
 	if n := s.Leftovers.Waiting - s.Leftovers.Refused; n > 0 {
-		add(rowsAre(int64(n))+" locked by the application, or not tried again yet: their outcome is written later", "if this lasts, end the transactions that hold them")
+		add(rowsAre(int64(n))+" locked by the application, or not tried again yet: their outcome is written later", "if this lasts, end the transactions that hold them, or fix the table that is reported")
 	}
 }
 

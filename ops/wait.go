@@ -22,6 +22,7 @@ import (
 // Wait returns nil once every event that was committed before is published or parked, and its row says so: also those without a
 // row, which no query finds. It returns an error if the relay has passed events without either.
 func (a Admin) Wait(ctx context.Context) error {
+	a.onlyReads = true
 	return a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
 		w := waiter{admin: a, conn: conn, relay: follower{table: a.Table, moved: time.Now()}, told: time.Now()}
 		// Deferred events get their place in WAL first, so that they are before the mark.

@@ -42,7 +42,7 @@ func (w *waiter) awaitPending(ctx context.Context) error {
 			n, err := postgres.Value[int64](ctx, w.conn, `select count(*) from `+table.String()+` e where status = 'pending'
 				and `+table.ID("e")+` = any (array(select convert_from(unnest($1::bytea[]), getdatabaseencoding())))`, w.pending[0].ids)
 			if err != nil || n > 0 {
-				return false, fmt.Sprintf("waiting: in table %s, %s pending although the relay has passed them: see its log and `outbox-relay doctor`", table, rowsAre(n)),
+				return false, fmt.Sprintf("waiting: in table %s, %s pending although the relay has passed them: see its log and `outbox-relay doctor`; a row that was set to pending by hand needs `outbox-relay park` and `retry`", table, rowsAre(n)),
 					fault.Wrap(err, "count the pending rows of %s", table)
 			}
 		}

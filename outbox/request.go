@@ -14,11 +14,15 @@ import (
 func (t Table) ReadProof(ctx context.Context, conn *pgx.Conn) (event.Proof, error) {
 	layouts := make([]Layout, 1)
 	err := readProofs(ctx, conn, []Table{t}, layouts)
+	if err == nil && layouts[0].Proof.Secret == nil {
+		err = &fault.Error{What: fmt.Sprintf("table %s has no row, so requests can't be verified", t.Own("outbox_relay_secret")),
+			Remedy: "run `outbox-relay migrate`, which creates a secret", Shell: "outbox-relay migrate"}
+	}
 	return layouts[0].Proof, err
 }
 
 // readProofs reads the secrets by which the signatures of the tables' retries and replays are checked, and since when
-// they have one.
+// they have one. A missing secret stops no rows, so it is no error.
 func readProofs(ctx context.Context, conn *pgx.Conn, tables []Table, to []Layout) error {
 	rows, _ := conn.Query(ctx, union(tables, func(i int, t Table) string {
 		return fmt.Sprintf(`select %d, secret, since, to_jsonb(s) -> 'retired' from %s as s`, i, t.own("outbox_relay_secret")) // schema 11 lacks the column
@@ -29,11 +33,5 @@ func readProofs(ctx context.Context, conn *pgx.Conn, tables []Table, to []Layout
 		to[i].Proof, p = p, event.Proof{}
 		return nil
 	})
-	for i, t := range tables {
-		if err == nil && to[i].Proof.Secret == nil {
-			return &fault.Error{What: fmt.Sprintf("table %s has no row, so requests can't be verified", t.Own("outbox_relay_secret")),
-				Remedy: "run `outbox-relay migrate`, which creates a secret", Shell: "outbox-relay migrate"}
-		}
-	}
 	return fault.Wrap(err, "read the secret that signs requests")
 }

@@ -9,7 +9,7 @@ import (
 // loadPredecessors finds the tables that the relay's have replaced. An emitted event names its table by OID, and
 // can still be in the slot.
 func (d *database) loadPredecessors(ctx context.Context) error {
-	tables, err := deferred.Outboxes(ctx, d.sql, d.table.All())
+	tables, err := deferred.Outboxes(ctx, d.sql, d.tables.Signers())
 	if err != nil {
 		return err
 	}

@@ -262,9 +262,12 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 		if !refused || r.Late {
 			return r.Late, nil
 		}
-		if r.Duplicate {
-			// The message is older than now. The second makes up for the fraction that the format cuts off.
-			free := time.Now().Add(stream.duplicateWindow + time.Second).UTC()
+		if r.DuplicateOf != 0 {
+			storedAt := time.Now() // an upper bound, if the message is gone
+			if m, err := ch.client.message(ctx, stream.Name, r.DuplicateOf); err == nil {
+				storedAt = m.StoredAt
+			}
+			free := storedAt.Add(stream.duplicateWindow + time.Second).UTC() // the format cuts off a fraction
 			r.Reason += ": `outbox-relay retry` works from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
 		}
 		if err := ch.listener.Rejected(ctx, r.Index, r.Event, r.Reason); err != nil {

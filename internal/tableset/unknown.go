@@ -56,6 +56,8 @@ func (s *Set) Decide(ctx context.Context, other decoder.OtherTable, inWAL Name) 
 		return ReportLost, nil
 	case wasRead: // it was taken out of OUTBOX_TABLE
 		return ReportLost, nil
+	case other.Emitted && !exists && slices.ContainsFunc(s.Members, func(m *Member) bool { return m.SecretHidden }):
+		return ReportLost, nil // it may be a predecessor of that member
 	case inWAL == Name{}, s.Roster[other.OID].Left:
 		return Ignore, nil
 	}

@@ -283,11 +283,11 @@ func (w *Window) writeOff() {
 
 // Refusal says that the stream can never store the first event of the window.
 type Refusal struct {
-	Index     uint64       // by which the owner knows the event
-	Event     *event.Event // valid until Drop
-	Reason    string       // for people, and for the row of the event
-	Duplicate bool         // the stream refuses it only until its duplicate window has passed
-	Late      bool         // late copies of any event must get their time first: see Verdict.Late
+	Index       uint64       // by which the owner knows the event
+	Event       *event.Event // valid until Drop
+	Reason      string       // for people, and for the row of the event
+	DuplicateOf uint64       // the message that has its id: the stream refuses it only within its duplicate window; 0: it is no duplicate
+	Late        bool         // late copies of any event must get their time first: see Verdict.Late
 }
 
 // Refused returns the first event of the window if the stream can never store it.
@@ -298,7 +298,7 @@ func (w *Window) Refused() (r Refusal, ok bool) {
 	en := w.queue.at(w.queue.head)
 	r = Refusal{Index: en.index, Event: &en.event, Reason: en.refusal}
 	if r.Reason == "" && en.elsewhere != 0 && en.elsewhere <= w.accounted {
-		r.Duplicate = true
+		r.DuplicateOf = en.elsewhere
 		r.Reason = fmt.Sprintf("duplicate id: message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name)
 	}
 	if r.Reason == "" {

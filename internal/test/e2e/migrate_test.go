@@ -128,7 +128,7 @@ func TestMigrateAfterASchemaOnlyDump(t *testing.T) {
 	schema := setup(t).dumpSchema()
 	b := setupDatabase(t, testenv.Postgres(t), testenv.Database(t, testenv.Postgres(t)), testenv.NATSOptions{})
 	b.runPsql(schema)
-	requireEnd(t, b.startCommand(), 1, "outbox_relay_secret has no row", "outbox-relay migrate")
+	requireEnd(t, b.startCommand("doctor"), 1, "outbox_relay_secret", "outbox-relay migrate")
 	spy := b.spy()
 	b.migrate()
 	if b.dumpSchema() != schema {

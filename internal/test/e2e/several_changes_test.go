@@ -272,3 +272,18 @@ func TestEmitOfTableTakenOutOfTheVariable(t *testing.T) {
 	b.streaming("TABLE=public.events").WaitLog("replaced or has left")
 	testenv.Eventually(t, "a skip", func() bool { return b.count(`select count(*) from outbox_relay_skipped where reason = 'table'`) == 1 })
 }
+
+// Neither an empty secret nor a schema that is being dropped keeps the relay from starting.
+func TestSetStartsWithoutSecretsOfItsTables(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupTenants(t, 1)
+	requireLeaves(t, b.streaming())
+	b.exec(`truncate outbox_relay_secret`)
+	id := b.text(`select outbox_emit('order', 'placed', '{}')`)
+	_, err := b.connect().Exec(t.Context(), `begin; drop schema tenant_1 cascade`)
+	b.must(err)
+	b.streaming()
+	b.requireStream([]string{id})
+}
