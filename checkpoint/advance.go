@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -77,11 +78,13 @@ type Recorded struct {
 	Misplaced       int // rows that aren't in the partition that their id tells: leftovers, looked for in all partitions later
 	Held            int // leftovers because of Outcomes.Hold
 	Kept            int // parked events whose row is gone: kept whole among the leftovers
+	MarkedByOthers  int // rows of stored events that were neither pending nor failed any more
 	sent            int // outcomes of stored events
 }
 
 // add adds the counts of another statement.
 func (r *Recorded) add(s Recorded) {
+	r.MarkedByOthers += s.MarkedByOthers
 	r.Published, r.PublishedLocked, r.Failed, r.FailedLocked = r.Published+s.Published, r.PublishedLocked+s.PublishedLocked, r.Failed+s.Failed, r.FailedLocked+s.FailedLocked
 	r.Unchanged, r.Misplaced, r.Held, r.Kept, r.sent = r.Unchanged+s.Unchanged, r.Misplaced+s.Misplaced, r.Held+s.Held, r.Kept+s.Kept, r.sent+s.sent
 }
@@ -210,33 +213,36 @@ const findRows = `,
 	{list} as materialized (select u.*, seen.status, free.yes is not null as free
 		from {list}_listed as u
 		left join lateral ({found}) as seen on true
-		left join lateral (select true as yes from {events} e where {id} = u.id{same}{within} and {takes:e.status} and {takes:seen.status}
-			for {lock} of e skip locked) as free on true)`
+		left join lateral ({free}) as free on true)`
 
-// Which rows take an outcome, as a condition on their status. What is in the stream is published, also if somebody has
-// parked it by hand meanwhile: as a failed row, it would be published again by a retry.
-const (
-	takesPublished = "? in ('pending', 'failed')"
-	takesFailed    = "? = 'pending'"
+// listKind says how a list of outcomes is written.
+type listKind struct {
+	// takes is the condition on a row's state, ?, under which it takes the outcome. An event that is in the stream is
+	// published even if somebody has parked it meanwhile: otherwise a retry would publish it again.
+	takes string
+	// state is the row's state, as exactly as takes needs it.
+	state func(mapping.Table) string
+	// locksFor is the outcome whose write needs the strongest lock.
+	locksFor string
+	// text follows the writes, which end in {list}_written. counts are the results.
+	text, counts string
+}
+
+var (
+	storedList = listKind{"? in ('pending', 'failed')", mapping.Table.Marker, "published", published, publishedCounts}
+	parkedList = listKind{"? = 'pending'", mapping.Table.State, "failed", failed, failedCounts}
 )
 
-// publish has what is done to the row of a stored event. With Keep no such outcome is recorded, so one that
-// comes up is a leftover from a time with another mode, and its row is marked.
-var publish = map[outbox.Mode]string{outbox.Mark: markPublished, outbox.Delete: deletePublished, outbox.Keep: markPublished}
+// listedRows returns the condition for the rows whose lines in a list satisfy which. An array is looked up in the
+// index, whatever the planner believes of its size and that of the table; a join could begin with the table.
+func listedRows(l *outbox.List, which string) string {
+	return l.Table.Mapping().Key() + " = any (array(select " + l.Key + " from " + l.Name + " where " + which + "))" + l.Within()
+}
 
-// What writes to the rows of a list returns their ids, and whether it is done: a trigger can
-// swallow a write, or take it back, and what Postgres returns of the row says so. An array is
-// looked up in the index, whatever the planner believes of its size, and that of the table; a
-// join could begin with the table.
-const (
-	markPublished = `update {events} e set status = 'published', published_at = now()
-			where {id} = any (array(select id from {list} where {which})){within} returning {id} as id, e.status = 'published' as done`
-	deletePublished = `delete from {events} e
-			where {id} = any (array(select id from {list} where {which})){within} returning {id} as id, true as done`
-	markFailed = `update {events} e set status = 'failed', failed_at = now(), failed_attempts = e.failed_attempts + 1,
-				failed_reasons = array_append(e.failed_reasons, (select jsonb_object(@{list}_id::text[], @{list}_reason::text[])) ->> ({id}))
-			where {id} = any (array(select id from {list} where {which})){within} returning {id} as id, e.status = 'failed' as done`
-)
+// listedReasons returns the reasons of a list as mapping.Table.Fail takes them.
+func listedReasons(l *outbox.List) string {
+	return "(select jsonb_object(@" + l.Name + "_id::text[], @" + l.Name + "_reason::text[]))"
+}
 
 // unchanged selects the ids of a list whose rows were free and were not written. It compares ids only if
 // fewer rows were written than were free, since normally all of them are.
@@ -247,20 +253,18 @@ const unchanged = `select id from (select id from {list} where free except selec
 // application holds locked (the outcome becomes a leftover), and rows that are gone or published already
 // (nothing is left to do).
 const published = `,
-	{list}_written as ({write}),
 	{list}_locked as (insert into {leftovers} (slot, id, outcome)
 		select @slot, {known}, 'published' from {list} where {takes:status} and not free or {misplaced}
 		union all select @slot, {known}, 'published' from (` + unchanged + `) as unchanged
 		on conflict (slot, id) do nothing returning 1)`
 
 const publishedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list} where {takes:status} and not free),
-	(select count(*) from (` + unchanged + `) as u), (select count(*) from {list} where {misplaced})`
+	(select count(*) from (` + unchanged + `) as u), (select count(*) from {list} where {misplaced}), (select count(*) from {list} where not {takes:status})`
 
 // failed does so for rejected events. An event whose row is gone is kept whole; it can be noted
 // already, without the event, by Store.Park. DISTINCT ON: one command can't come twice
 // upon the same leftover.
 const failed = `,
-	{list}_written as (` + markFailed + `),
 	{list}_locked as (insert into {leftovers} (slot, id, outcome, reason, event)
 		select @slot, {known}, 'failed', reason, {event} from {list}
 			where {takes:status} and not free or {misplaced} or id in (` + unchanged + `)
@@ -430,42 +434,37 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 		return nil
 	}
 	if r.sent = len(sent); r.sent > 0 {
-		q.add(table.NewList(q.args, "sent", sent), takesPublished, lock(table.Mode), strings.Replace(published, "{write}", publish[table.Mode], 1), publishedCounts,
-			&r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced)
+		l := table.NewList(q.args, "sent", sent)
+		q.add(l, storedList, table.Mapping().Publish("sent_written", listedRows(l, "free")), &r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced, &r.MarkedByOthers)
 	}
 	if len(bad) > 0 {
 		l := table.NewList(q.args, "bad", bad)
 		l.Add("reason", reasons)
 		l.Add("event", events)
-		q.add(l, takesFailed, "no key update", failed, failedCounts, &r.Failed, &r.FailedLocked, &r.Kept)
+		q.add(l, parkedList, table.Mapping().Fail("bad_written", listedRows(l, "free"), listedReasons(l)), &r.Failed, &r.FailedLocked, &r.Kept)
 	}
 	return nil
 }
 
-// lock returns the strength of the lock that writing an outcome needs. A deletion conflicts even with the
-// lock of a foreign key, so SKIP LOCKED must skip rows that have one.
-func lock(mode outbox.Mode) string {
-	if mode == outbox.Delete {
-		return "update"
-	}
-	return "no key update"
-}
-
 // add adds a list of events, what is done with the rows that take their outcomes, and what is counted of that.
-func (q *statement) add(l *outbox.List, takes, lock, text, counts string, dest ...any) {
-	columns, same, gone, misplaced := "e.status", "", "status is null", "false"
+func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...any) {
+	m := l.Table.Mapping()
+	takes := func(state string) string { return strings.ReplaceAll(kind.takes, "?", state) }
+	columns, same, gone, misplaced := kind.state(m)+" as status", "", "status is null", "false"
 	if l.Table.ByTime {
 		created := "e." + l.Table.Column("created_at")
 		columns, same = columns+", "+created+" as created_at", " and "+created+" = seen.created_at"
 		gone, misplaced = "(status is null and not isfinite(since))", "(status is null and isfinite(since))"
 	}
-	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{within}", l.Within(), "{same}", same,
-		"{lock}", lock, "{which}", "free", "{event}", q.store.eventExpression(),
-		"{takes:e.status}", strings.ReplaceAll(takes, "?", "e.status"), "{takes:seen.status}", strings.ReplaceAll(takes, "?", "seen.status"),
-		"{takes:status}", strings.ReplaceAll(takes, "?", "status"),
+	free := "select true as yes where " + takes("seen.status")
+	if lock := m.Lock(kind.locksFor, "skip locked"); lock != "" {
+		free = "select true as yes from " + m.Name + " e where " + m.Key() + " = u." + l.Key + same + l.Within() + " and " + takes(kind.state(m)) + " and " + takes("seen.status") + lock
+	}
+	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
+		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),
 		"{gone}", gone, // no row has the id
 		"{misplaced}", misplaced} // none was found in the partitions that the id tells, but there could be one in others
-	q.text += q.store.of(l.Table, findRows+text, names...)
-	q.results += q.store.of(l.Table, counts, names...)
+	q.text += q.store.sql(findRows+",\n\t{writes}"+kind.text, names...)
+	q.results += q.store.sql(kind.counts, names...)
 	q.dest = append(q.dest, dest...)
 }

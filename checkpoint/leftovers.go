@@ -3,12 +3,12 @@ package checkpoint
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox"
 )
 
@@ -72,8 +72,6 @@ func (s *Store) WriteLeftovers(ctx context.Context, leftovers []Leftover) (done 
 // dueWritten writes the outcomes of a list of leftovers, and deletes those that are done. advance.go
 // explains the expressions that it shares with an advance.
 const dueWritten = `,
-	{list}_published as ({publish}),
-	{list}_failed as ({fail}),
 	{list}_written as (select * from {list}_published union all select * from {list}_failed),
 	orphans as (update {leftovers} set waiting = false where slot = @slot
 		and id = any (array(select {known} from {list} where outcome = 'failed' and {gone})) returning 1),
@@ -81,8 +79,8 @@ const dueWritten = `,
 		and id = any (array(select {known} from {list}_written where done
 			union all select {known} from {list} as u where not {takes:status} or {gone} and outcome = 'published')) returning 1)`
 
-// takesDue is for a list with both outcomes.
-const takesDue = "(? = 'pending' or ? = 'failed' and u.outcome = 'published')"
+// dueList has both outcomes.
+var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", mapping.Table.State, "published", dueWritten, dueCounts}
 
 const dueCounts = `, (select count(*) from settled) + (select count(*) from orphans), array(` + unchanged + `),
 	array(select id from {list} where {misplaced})`
@@ -103,9 +101,10 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 	due := table.NewList(q.args, "due", part.IDs)
 	due.Add("outcome", outcomes)
 	due.Add("reason", reasons)
-	text := strings.NewReplacer("{publish}", strings.Replace(publish[table.Mode], "{which}", "free and outcome = 'published'", 1),
-		"{fail}", strings.Replace(markFailed, "{which}", "free and outcome = 'failed'", 1)).Replace(dueWritten)
-	q.add(due, takesDue, lock(table.Mode), text, dueCounts, &done, &unchanged, &misplaced)
+	m := table.Mapping()
+	writes := m.Publish("due_published", listedRows(due, "free and outcome = 'published'")) + ", " +
+		m.Fail("due_failed", listedRows(due, "free and outcome = 'failed'"), listedReasons(due))
+	q.add(due, dueList, writes, &done, &unchanged, &misplaced)
 	err = q.runClaimed(ctx)
 	for i, id := range unchanged {
 		unchanged[i] = part.Known(id)

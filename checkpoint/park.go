@@ -28,15 +28,16 @@ const (
 // operator removes.
 func (s *Store) Park(ctx context.Context, id, reason string, gone bool) (done Parking, status string, err error) {
 	part, reason := s.table.Parts([]string{id})[0], s.escape(reason)
+	m := part.Table.Mapping()
+	row, ids := m.IsAmong("$1"), m.Argument(part.IDs...)
 	err = pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
-		err := tx.QueryRow(ctx, s.of(part.Table, `select status from {events} e where {id} = $1 for no key update`), part.IDs[0]).Scan(&status)
+		err := tx.QueryRow(ctx, `select `+m.State()+` from `+m.Name+` e where `+row+m.Lock("failed", ""), ids).Scan(&status)
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):
 			done, status, err = s.parkGone(ctx, tx, id, reason, gone)
 		case err == nil && status == "pending":
 			done = ParkedRow
-			_, err = tx.Exec(ctx, s.of(part.Table, `update {events} e set status = 'failed', failed_at = now(), failed_attempts = e.failed_attempts + 1,
-				failed_reasons = array_append(e.failed_reasons, $2::text) where {id} = $1`), part.IDs[0], reason)
+			_, err = tx.Exec(ctx, `with `+m.Fail("parked", row, "jsonb_object($1::text[], array[$2::text])")+` select`, ids, reason)
 		case err == nil:
 			done = NotPending
 		}
@@ -62,8 +63,9 @@ func (s *Store) parkGone(ctx context.Context, tx pgx.Tx, id, reason string, gone
 // Failed reports whether the event has failed, according to its row or, if that is gone, to the leftovers.
 func (s *Store) Failed(ctx context.Context, id string) (failed bool, err error) {
 	part := s.table.Parts([]string{id})[0]
-	err = s.conn.QueryRow(ctx, s.of(part.Table, `select exists (select from {events} e where {id} = $1 and status = 'failed')
-		or exists (select from {leftovers} where slot = $2 and id = $3 and outcome = 'failed')`), part.IDs[0], s.table.Slot, id).Scan(&failed)
+	m := part.Table.Mapping()
+	err = s.conn.QueryRow(ctx, `select exists (select from `+m.Name+` e where `+m.IsAmong("$1")+` and `+m.State()+` = 'failed')`+s.sql(`
+		or exists (select from {leftovers} where slot = $2 and id = $3 and outcome = 'failed')`), m.Argument(part.IDs...), s.table.Slot, id).Scan(&failed)
 	return failed, fault.Wrap(err, "read the status of event %s", id)
 }
 
@@ -74,14 +76,12 @@ func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err 
 	if s.table.Mode == outbox.Keep || len(ids) == 0 {
 		return nil, nil
 	}
-	write := `update {events} e set status = 'published', published_at = now()`
-	if s.table.Mode == outbox.Delete {
-		write = `delete from {events} e`
-	}
 	for _, part := range s.table.Parts(ids) {
-		rows, _ := s.conn.Query(ctx, s.of(part.Table, write+` where {id} = any (array(select {id} from {events} e where {id} = any ($1::text[]) and (status = 'failed' or status = 'pending' and retried_attempts > 0)
-			and not coalesce(starts_with(failed_reasons[cardinality(failed_reasons)], 'duplicate id:'), false)
-			for no key update skip locked)) returning {id}`), part.IDs)
+		m := part.Table.Mapping()
+		failed := `array(select ` + m.ID() + ` from ` + m.Name + ` e where ` + m.IsAmong("$1") + `
+			and case ` + m.State() + ` when 'failed' then true when 'pending' then ` + m.Attempts() + ` > 0 end
+			and not starts_with(` + m.LastReason() + `, 'duplicate id:')` + m.Lock("published", "skip locked") + `)`
+		rows, _ := s.conn.Query(ctx, `with `+m.Publish("landed", m.IsAmong(failed))+` select id from landed`, m.Argument(part.IDs...))
 		own, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
 			return landed, fmt.Errorf("mark failed events as published: %w", err)

@@ -75,12 +75,6 @@ func (s *Store) sql(text string, more ...string) string {
 	return strings.NewReplacer(append(more, s.names...)...).Replace(text)
 }
 
-// of is sql for a text about one of the tables with events: {events} is the table, {id} is the id of its row e, as text, and
-// {known} is the column id of a list as the relay knows it.
-func (s *Store) of(table outbox.Table, text string, more ...string) string {
-	return s.sql(text, append(more, "{events}", table.String(), "{id}", table.ID("e"), "{known}", table.Known("id"))...)
-}
-
 // columns are those that scan reads, in its order, behind the epoch.
 const columns = `format, phase, system_identifier, timeline, commit_lsn::text, ordinal, confirmed_lsn::text,
 	stream, stream_created_at, stream_sequence, coalesce(message_id, ''), unrecorded_bound, foreign_seen, coalesce(others_subject, ''),

@@ -20,6 +20,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/charset"
+	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/outbox/event"
 )
 
@@ -71,9 +72,9 @@ type Decoder struct {
 	columns     event.Columns        // which columns the events have, and the encoding of text
 	relations   map[uint32]*relation // by OID, of all tables in this session: an Insert without one is malformed
 	transaction transaction
-	bytes       []byte        // the last payload, if it is bytea
-	fields      []event.Field // the places of all columns in Event
-	text        []byte        // the converted values of the last Insert
+	bytes       []byte           // the last payload, if it is bytea
+	binding     *binding.Binding // the places of all columns
+	text        []byte           // the converted values of the last Insert
 }
 
 // OtherTable is a table that the decoder doesn't have. It may have joined the relay's since the session began.
@@ -119,14 +120,18 @@ type relation struct {
 	replaced bool          // it is a predecessor of the first table, so its rows keep their numbers
 	slots    []*[]byte     // for each column of the tuple, its place in Event; nil: not wanted
 	missing  []string      // names of the event's columns that the tuple doesn't have
-	fields   []event.Field // their places, which become NULL with each row
+	fields   []event.Field // the places that the tuple doesn't set, which become NULL with each row
+	copies   []valueCopy   // for columns that have several places
 }
+
+// valueCopy gives a column's value to another of its places.
+type valueCopy struct{ from, to *[]byte }
 
 // New returns a decoder for one session. It decodes the events of the table with that OID, and the requests
 // that proof accepts.
 func New(table uint32, columns event.Columns, proof event.Proof) *Decoder {
 	d := &Decoder{first: table, tables: map[uint32]*Table{}, prefixes: map[string]route{}, columns: columns, relations: map[uint32]*relation{}, bytes: []byte{}}
-	d.fields = columns.Fields(&d.Event)
+	d.binding = binding.New(columns, &d.Event)
 	d.Add(Table{OID: table, Proof: proof})
 	return d
 }
@@ -260,7 +265,7 @@ func (d *Decoder) relation(data []byte) error {
 		d.relations[msg.RelationID] = rel
 		return nil
 	}
-	for _, field := range d.columns.Fields(&d.Event) {
+	for _, field := range d.binding.Fields {
 		bound := rel.bind(msg.Columns, field, d.columns.Charset)
 		if !bound && field.Usual == "id" {
 			if rel.oid == d.first {
@@ -281,10 +286,15 @@ func (d *Decoder) relation(data []byte) error {
 // bind finds the column of a field among those of the tuple, and reports whether it is there.
 func (r *relation) bind(columns []*pglogrepl.RelationMessageColumn, field event.Field, text charset.Charset) bool {
 	for i, column := range columns {
-		if text.Text(column.Name) == field.Name {
+		switch {
+		case text.Text(column.Name) != field.Name:
+			continue
+		case r.slots[i] == nil:
 			r.slots[i] = field.Value
-			return true
+		default:
+			r.copies, r.fields = append(r.copies, valueCopy{r.slots[i], field.Value}), append(r.fields, field)
 		}
+		return true
 	}
 	return false
 }
@@ -344,6 +354,10 @@ func (d *Decoder) endInsert(rel *relation) Kind {
 	if d.leftOut(rel.table) {
 		return Nothing
 	}
+	for _, c := range rel.copies {
+		*c.to = *c.from
+	}
+	d.binding.Finish()
 	d.Missing, d.Event.Emitted = rel.missing, rel.table.Dropped
 	d.name(rel.table)
 	d.transaction.ordinal++
@@ -366,7 +380,7 @@ func (d *Decoder) name(t *Table) {
 // convert converts the event's values to UTF-8. Values that are ASCII stay where they are.
 func (d *Decoder) convert() {
 	d.text = d.text[:0]
-	for _, field := range d.fields {
+	for _, field := range d.binding.Fields {
 		if charset.ASCII(*field.Value) {
 			continue
 		}

@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
-	"slices"
 
 	"outbox-relay/outbox/event"
 )
@@ -131,9 +130,14 @@ func (m *largeMessage) convertValue(field *[]byte, text []byte) {
 	d.noteDefect(m.columnName(field), defect)
 }
 
+// columnName is empty for a field of an emitted event for which the table has no column.
 func (m *largeMessage) columnName(field *[]byte) string {
-	fields := m.decoder.fields
-	return fields[slices.IndexFunc(fields, func(f event.Field) bool { return f.Value == field })].Name
+	for _, f := range m.decoder.binding.Fields {
+		if f.Value == field {
+			return f.Name
+		}
+	}
+	return ""
 }
 
 // decodeLogical decodes a logical message. Only an emitted event is read to its end: no valid request is large.

@@ -29,7 +29,7 @@ func readSQL(name string) string {
 func (t Target) placeholders() *strings.Replacer {
 	pairs := []string{
 		"{version}", strconv.Itoa(schemaVersion),
-		"{outbox}", t.relationOID(t.Table),
+		"{outbox}", "to_regclass(" + quoteLiteral(postgres.Quote(t.Schema, t.Table)) + ")",
 		"{table_name}", quoteLiteral(t.Table),
 		"{new_secret}", newSecret,
 		"{emit_signed}", emitSigned,
@@ -38,21 +38,21 @@ func (t Target) placeholders() *strings.Replacer {
 		"{publication_name}", quoteLiteral(t.Publication) + "::name",
 	}
 	for key, parts := range map[string][]string{
-		"schema":           {t.Schema},
+		"schema":           {t.home()},
 		"table":            {t.Schema, t.Table},
 		"id":               {t.columnName("id")},
 		"created_at":       {t.columnName("created_at")},
-		"checkpoints":      {t.Schema, "outbox_relay_checkpoints"},
-		"secret":           {t.Schema, "outbox_relay_secret"},
-		"readers":          {t.Schema, "outbox_relay_readers"},
-		"deferred":         {t.Schema, "outbox_relay_deferred"},
-		"versions":         {t.Schema, t.versionTable()},
-		"ulid":             {t.Schema, ulidName},
+		"checkpoints":      {t.home(), "outbox_relay_checkpoints"},
+		"secret":           {t.home(), "outbox_relay_secret"},
+		"readers":          {t.home(), "outbox_relay_readers"},
+		"deferred":         {t.home(), "outbox_relay_deferred"},
+		"versions":         {t.home(), t.versionTable()},
+		"ulid":             {t.home(), ulidName},
 		"trigger":          {postgres.TriggerName(t.Table)},
-		"trigger_function": {t.Schema, postgres.TriggerName(t.Table)},
-		"retry":            {t.Schema, RetryFunction(t.Table)},
-		"retry_all":        {t.Schema, RetryAllFunction(t.Table)},
-		"emit":             {t.Schema, t.emitFunction()},
+		"trigger_function": {t.home(), postgres.TriggerName(t.Table)},
+		"retry":            {t.home(), RetryFunction(t.Table)},
+		"retry_all":        {t.home(), RetryAllFunction(t.Table)},
+		"emit":             {t.home(), t.emitFunction()},
 	} {
 		pairs = append(pairs, "{"+key+"}", quoteName(parts...), "{'"+key+"'}", quoteLiteral(postgres.Quote(parts...)))
 	}
@@ -62,14 +62,14 @@ func (t Target) placeholders() *strings.Replacer {
 // derivedName returns the name of one of the table's constraints, indexes or companion tables.
 func (t Target) derivedName(suffix string) string { return postgres.DerivedName("", t.Table, suffix) }
 
-// relationOID returns an expression for a table or index in t's schema; it is null if there is none.
+// relationOID returns an expression for a table or index in the relay's schema; it is null if there is none.
 func (t Target) relationOID(name string) string {
-	return "to_regclass(" + quoteLiteral(postgres.Quote(t.Schema, name)) + ")"
+	return "to_regclass(" + quoteLiteral(postgres.Quote(t.home(), name)) + ")"
 }
 
 // functionOID is relationOID for a function with these argument types.
 func (t Target) functionOID(name, arguments string) string {
-	return "to_regprocedure(" + quoteLiteral(postgres.Quote(t.Schema, name)+"("+arguments+")") + ")"
+	return "to_regprocedure(" + quoteLiteral(postgres.Quote(t.home(), name)+"("+arguments+")") + ")"
 }
 
 // syntaxCharacter matches the characters that act even between quotes: a dollar sign can end a function's

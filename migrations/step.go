@@ -28,6 +28,9 @@ type step struct {
 // steps returns the whole definition of t, except the publication. The outbox is checked first, but changed
 // after the relay's own tables, so that the application never waits while migrate waits for a relay.
 func (t Target) steps() []step {
+	if t.isAsIs() {
+		return t.expandSteps(t.asIsSteps())
+	}
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
 		t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
@@ -90,6 +93,9 @@ func (t Target) stepsToRun(ctx context.Context, conn *pgx.Conn, migrator string)
 // publicationFix returns PL/pgSQL that makes the publication publish the columns that messages need. It
 // changes nothing if the publication already does.
 func (t Target) publicationFix() string {
+	if t.isAsIs() {
+		return t.placeholders().Replace(t.publishAsIs())
+	}
 	return t.placeholders().Replace(`if {outbox} is null then
     raise exception 'table % does not exist, and a newer release has migrated its schema', {'table'} using hint = 'Run migrate from that release.';
 end if;

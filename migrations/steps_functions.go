@@ -46,21 +46,26 @@ func (t Target) functions() []function {
 			grants: grantExecute(writerRoles, t.emitFunction(), arguments), needed: t.needsEmit()}
 	}
 	allowRetries := grantExecute(retryingRoles, "outbox_relay_ask", askArguments)
-	return []function{
+	common := []function{
 		shared("outbox_relay_publication_state", "name, regclass"),
 		shared("outbox_relay_publish", "name, regclass, text[]"),
+		{file: "outbox_relay_ask", name: "outbox_relay_ask", arguments: askArguments, private: true, grants: allowRetries},
+		shared("outbox_relay_rotate_secret", ""),
+	}
+	if t.isAsIs() {
+		return common
+	}
+	return append(common, []function{
 		shared("outbox_relay_check_partition_key", "regclass"),
 		shared("outbox_relay_add_partitions", "regclass, text, int"),
 		{file: "outbox_relay_drop_partitions", name: "outbox_relay_drop_partitions", arguments: "regclass, interval", private: true},
-		{file: "outbox_relay_ask", name: "outbox_relay_ask", arguments: askArguments, private: true, grants: allowRetries},
 		{file: "outbox_retry", name: RetryFunction(t.Table), arguments: "text[]", grants: allowRetries},
 		{file: "outbox_retry_all", name: RetryAllFunction(t.Table)},
-		shared("outbox_relay_rotate_secret", ""),
 		{file: "outbox_relay_emit_deferred", name: "outbox_relay_emit_deferred", arguments: "regclass, name", private: true,
 			grants: grantExecute(verifyingRoles, "outbox_relay_emit_deferred", "regclass, name")},
 		emit("outbox_emit", emitBytesArguments),
 		emit("outbox_emit_text", emitTextArguments),
-	}
+	}...)
 }
 
 func describeOutdated(function string) string {

@@ -5,14 +5,19 @@ import (
 	"strings"
 )
 
+var notATableRefusal = step{
+	drift: "the name is not a table's",
+	refusal: `select format('%s is not a table', {outbox}), 'name a table in OUTBOX_TABLE'
+    from pg_class where oid = {outbox} and relkind not in ('r', 'p')`,
+}
+
+// runInit is the remedy for an application's table, as part of an SQL literal.
+const runInit = "run `outbox-relay init` to use it as it is"
+
 // outboxRefusals refuse a table that migrate can't turn into a working outbox without harm.
 func (t Target) outboxRefusals() []step {
 	published := t.publishedColumns()
-	refusals := []step{{
-		drift: "the name is not a table's",
-		refusal: `select format('%s is not a table', {outbox}), 'name a table in OUTBOX_TABLE'
-    from pg_class where oid = {outbox} and relkind not in ('r', 'p')`,
-	}, {
+	refusals := []step{notATableRefusal, t.switchRefusal(), {
 		// Its former schema still has its functions, and the checkpoint and the secret that belong to the slot.
 		drift: "the outbox was moved to this schema",
 		when: []string{`to_regprocedure({'retry'} || '(text[])') is null`, `exists (select ` + slots + `)
@@ -60,20 +65,20 @@ func (t Target) adoptionRefusals() []step {
 	}, {
 		drift: "a configured column is missing",
 		refusal: `select format('table %s has no column %s', {outbox}, string_agg(format('%I (%s)', name, variable), ', ' order by variable)),
-        'name the columns that the table has, and unset the other variables' || ` + brokenTriggerHint() + `
+        'name the columns that the table has, and unset the other variables; or ` + runInit + `' || ` + brokenTriggerHint() + `
     from unnest(` + textArray(variables...) + `, ` + textArray(names...) + `) as needed (variable, name)
     where not exists (select from pg_attribute where attrelid = {outbox} and attname = name and attnum > 0) having count(*) > 0`,
 	}, {
 		drift: "the column status is the application's",
 		when:  []string{`not (` + lacksColumn("{outbox}", "status") + ` or ` + statusDefaultsToPending + ` or ` + isBuiltInTable + ` or ` + hasWorkingTrigger() + `)`},
 		refusal: `select format('table %s has a column status of its own, whose default is not pending', {outbox}),
-        'the relay writes pending, published or failed there: give the application''s column another name' || ` + brokenTriggerHint(),
+        'the relay writes pending, published or failed there: give the application''s column another name, or ` + runInit + `' || ` + brokenTriggerHint(),
 	}}
 }
 
 // builtInRefusals are for a table that gets the trigger, which must never fail the application's inserts.
 func (t Target) builtInRefusals() []step {
-	const keepOwnIDs = `'if it is your application''s own outbox, set OUTBOX_COLUMN_ID=id, so that it gets no trigger; otherwise name another table (OUTBOX_TABLE)'`
+	const keepOwnIDs = `'if it is your application''s own outbox, ` + runInit + `, or set OUTBOX_COLUMN_ID=id, so that it gets no trigger; otherwise name another table (OUTBOX_TABLE)'`
 	return []step{{
 		drift: "the outbox was renamed",
 		refusal: `select format('table %s does not exist, but its primary key belongs to table %s', {'table'}, indrelid::regclass),
@@ -86,7 +91,7 @@ func (t Target) builtInRefusals() []step {
 	}, {
 		drift: "the table has other names for its columns",
 		refusal: `select 'the table already exists and has no column ' || missing,
-        'if it is your application''s own outbox, such as Debezium''s, name its columns with OUTBOX_COLUMN_ID, OUTBOX_COLUMN_AGGREGATE_TYPE and so on; '
+        'if it is your application''s own outbox, such as Debezium''s, ` + runInit + `, or name its columns with OUTBOX_COLUMN_ID, OUTBOX_COLUMN_AGGREGATE_TYPE and so on; '
         'otherwise name another table (OUTBOX_TABLE)'
     from ` + missingColumns("{outbox}", essentialColumns...) + ` as found (missing) where missing is not null`,
 	}, {

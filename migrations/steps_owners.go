@@ -11,11 +11,15 @@ const currentRole = `(select oid from pg_roles where rolname = current_user)`
 // A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role was
 // made its member, or if it installed the outbox: it owns the publication and can act as the table's owner.
 func (t Target) ownerRefusals(migrator string) []step {
-	return t.expandSteps([]step{{
+	schema := step{
 		drift: "the schema is missing",
 		refusal: `select ` + quoteLiteral("schema "+postgres.Name(t.Schema)+" does not exist") + `, format('create it (CREATE SCHEMA %s) or name another', {'schema'})
     where to_regnamespace({'schema'}) is null`,
-	}, {
+	}
+	if t.isAsIs() {
+		schema = schemaOwnerRefusal(migrator)
+	}
+	return t.expandSteps([]step{schema, {
 		// A namesake of a built-in function is a danger to the trigger, which runs under the inserting
 		// session's search_path.
 		drift: "an untrusted role owns an object that the outbox could use",
@@ -66,7 +70,7 @@ func (t Target) handOverStep() step {
                 and (proname = any (` + textArray(t.functionNames()...) + `::name[]) or oid = ` + ulidOID + ` and age(xmin) <= 0))
         select format('alter %s owner to %s', object, relowner::regrole) from objects, pg_class as outbox
         where outbox.oid = {outbox} and owner = ` + currentRole + ` and owner <> relowner and age(written) <= 0
-            and relowner in (select owner from objects) and has_schema_privilege(relowner, relnamespace, 'create')`
+            and relowner in (select owner from objects) and has_schema_privilege(relowner, to_regnamespace({'schema'}), 'create')`
 	return step{
 		drift: "new objects don't belong to the outbox's owner",
 		when:  []string{`pg_current_xact_id_if_assigned() is not null`, `exists (` + statements + `)`},

@@ -15,6 +15,8 @@ type ownTable struct {
 	optional []string
 	// private says that only functions write it: a role that could write it could publish events, or lose them.
 	private bool
+	// layout says which outboxes have it.
+	layout layout
 }
 
 var ownTables = []ownTable{
@@ -24,8 +26,9 @@ var ownTables = []ownTable{
 	{name: "outbox_relay_batches"},
 	{name: "outbox_relay_backlog"},
 	{name: "outbox_relay_skipped"},
-	{name: "outbox_relay_readers", private: true},
-	{name: "outbox_relay_deferred", private: true},
+	{name: "outbox_relay_failures", layout: asIsOnly},
+	{name: "outbox_relay_readers", private: true, layout: managedOnly},
+	{name: "outbox_relay_deferred", private: true, layout: managedOnly},
 }
 
 // tableElement matches a line of CREATE TABLE: the whole definition, the word constraint if it is one, and
@@ -45,6 +48,9 @@ func (t Target) ownTableSteps() []step {
 		fix: `alter table {checkpoints} drop constraint outbox_relay_checkpoints_phase_check;`,
 	}}
 	for _, table := range ownTables {
+		if !t.has(table.layout) {
+			continue
+		}
 		steps = append(steps, t.renamedTableRefusal(table.name))
 		steps = append(steps, table.steps(t.relationOID(table.name))...)
 	}

@@ -46,6 +46,9 @@ type Target struct {
 	// Names are the table's own names of columns, by their usual ones. Not nil: the table is the
 	// application's, which creates it and gives the ids.
 	Names map[string]string
+	// OwnSchema, if not empty, says that the table is used as it is. It gets all the relay's objects, and is created if
+	// it is missing.
+	OwnSchema string
 	// BeforeCommit, if not nil, runs last in Up's transaction, on its connection. An error undoes the
 	// migration. It runs again if Up repeats the transaction.
 	BeforeCommit func(context.Context, *pgx.Conn) error
@@ -68,7 +71,24 @@ func RetryFunction(table string) string { return postgres.FunctionName("outbox_r
 func RetryAllFunction(table string) string { return postgres.FunctionName("outbox_retry_all", table) }
 
 // isAdopted reports whether the application creates the table and gives the ids.
-func (t Target) isAdopted() bool { return t.Names != nil }
+func (t Target) isAdopted() bool { return t.Names != nil || t.isAsIs() }
+
+// isAsIs reports whether the table must stay unchanged.
+func (t Target) isAsIs() bool { return t.OwnSchema != "" }
+
+// layout says which outboxes have an object.
+type layout int
+
+const (
+	anyLayout layout = iota
+	managedOnly
+	asIsOnly
+)
+
+func (t Target) has(l layout) bool { return l == anyLayout || (l == asIsOnly) == t.isAsIs() }
+
+// home returns the schema of the relay's objects.
+func (t Target) home() string { return cmp.Or(t.OwnSchema, t.Schema) }
 
 // columnName returns the table's own name of a column.
 func (t Target) columnName(usual string) string { return cmp.Or(t.Names[usual], usual) }
@@ -87,6 +107,9 @@ func (t Target) publishedColumns() []string {
 // validate returns all faults in the names of t.
 func (t Target) validate() error {
 	errs := []error{checkName("schema", t.Schema), checkName("table", t.Table), checkName("publication", t.Publication)}
+	if t.isAsIs() {
+		errs = append(errs, checkName("schema", t.OwnSchema))
+	}
 	for _, c := range t.Columns {
 		errs = append(errs, checkName("column", c))
 	}

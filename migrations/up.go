@@ -246,7 +246,8 @@ func (m *migration) logResult(took time.Duration) {
 
 // summarizeFixes lists a repair or an upgrade in full, but not each object of a first installation.
 func (m *migration) summarizeFixes() string {
-	if slices.Contains(m.fixed, describeMissing("table", m.target.versionTable())) && slices.Contains(m.fixed, describeOutdated(RetryFunction(m.target.Table))) {
+	if slices.Contains(m.fixed, describeMissing("schema", m.target.OwnSchema)) ||
+		slices.Contains(m.fixed, describeMissing("table", m.target.versionTable())) && slices.Contains(m.fixed, describeOutdated(RetryFunction(m.target.Table))) {
 		return "the outbox is not installed"
 	}
 	return strings.Join(slices.Compact(m.fixed), "; ")
@@ -262,7 +263,7 @@ func explain(err error, t Target, config *pgx.ConnConfig) error {
 	switch pgErr.Code {
 	case pgerrcode.InsufficientPrivilege:
 		return fmt.Errorf("%w; role %s lacks a privilege: migrate as the owner of %s and of the other objects named outbox_relay, "+
-			"with CREATE on schema %s and CREATE on database %s", err, postgres.Name(config.User), t, postgres.Name(t.Schema), postgres.Name(config.Database))
+			"with CREATE on schema %s and CREATE on database %s", err, postgres.Name(config.User), t, postgres.Name(t.home()), postgres.Name(config.Database))
 	case pgerrcode.UndefinedColumn:
 		return fmt.Errorf("%w; every column that the message uses must exist in %s: add it, or remove it from the configuration", err, t)
 	}

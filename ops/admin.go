@@ -30,7 +30,7 @@ import (
 // time.
 type Admin struct {
 	Postgres   func() (string, error) // the URL; asked again for each connection
-	Table      outbox.Table           // as configured: what only the catalog knows is not set
+	Table      outbox.Table           // as configured; use adds what only the catalog knows
 	Sink       sink.Config            // only status connects to NATS
 	HTTP       string                 // where the relay of this machine serves; empty: it does not
 	StayUp     bool                   // the relay of this machine has relay.Config.StayUp
@@ -63,9 +63,10 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	// What role and database set must not matter: times are read in UTC, and what a command has reported is
 	// durable. A command waits 10 s at most for a row that the application has locked.
 	maps.Copy(config.RuntimeParams, map[string]string{
-		"application_name": "outbox-relay command", "TimeZone": "UTC", "DateStyle": "ISO, MDY",
-		"lock_timeout": "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
+		"application_name": "outbox-relay command",
+		"lock_timeout":     "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
 	})
+	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
 	maps.Copy(config.RuntimeParams, settings)
 	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
 	// ten seconds.
@@ -76,6 +77,9 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	}
 	if err = a.check(ctx, conn); err == nil {
 		a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
+	}
+	if err == nil {
+		a.Table, err = a.Table.Resolve(ctx, conn)
 	}
 	if err != nil {
 		hangUp(conn)

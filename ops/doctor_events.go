@@ -12,6 +12,9 @@ var eventChecks = []string{"statuses", "skipped"}
 // checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
 func (e *examination) checkEvents(ctx context.Context) {
 	tables, _, err := e.Config.Table.Join(ctx, e.sql)
+	if err == nil {
+		tables, err = tables.Resolve(ctx, e.sql)
+	}
 	if err != nil || !e.table {
 		e.skip("the table differs from what migrate creates", eventChecks...)
 		return

@@ -56,6 +56,7 @@ func (e *examination) checkTable(ctx context.Context) {
 	if layout.OID == 0 {
 		e.skip("the table does not exist", tableChecks[1:8]...)
 	} else {
+		e.Config.Table = t.As(layout)
 		e.table = e.checkMigrations(ctx) && err == nil
 		e.checkRows(ctx)
 	}
@@ -96,7 +97,7 @@ func (e *examination) checkRows(ctx context.Context) {
 	e.check("rules", t.CheckRules(ctx, e.sql), "none prevents recording outcomes")
 	e.check("subscriptions", t.CheckSubscriptions(ctx, e.sql), "none inserts into the table")
 	err = t.CheckIdentity(ctx, e.sql)
-	if !e.table && postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.UndefinedColumn) {
+	if !e.table && (t.Columns.AsIs || postgres.HasCode(err, pgerrcode.UndefinedTable, pgerrcode.UndefinedColumn, pgerrcode.UndefinedFunction)) {
 		e.skip("the table differs from what migrate creates", "replica_identity")
 		return
 	}

@@ -13,6 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/progress"
 	"outbox-relay/internal/quote"
 	"outbox-relay/internal/wait"
@@ -58,6 +60,16 @@ func (r *Replay) check() error {
 	return nil
 }
 
+// checkColumns refuses filters for which the table has no column.
+func (r *Replay) checkColumns(m mapping.Table) error {
+	for usual, used := range map[string]bool{"created_at": !r.From.IsZero() || !r.To.IsZero(), "aggregate_type": r.AggregateType != "", "event_type": r.EventType != ""} {
+		if used && !m.Has(usual) {
+			return fmt.Errorf("%w: a filter needs OUTBOX_COLUMN_%s, which is not set: pass --id or --all", ErrUsage, strings.ToUpper(usual))
+		}
+	}
+	return nil
+}
+
 // newRun names a run by its time. The random end keeps two runs of the same second apart.
 func newRun(now time.Time) string {
 	return "replay-" + now.UTC().Format("20060102T150405Z") + "-" + strings.ToLower(rand.Text()[:4])
@@ -72,14 +84,18 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		return err
 	}
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
-		// By Postgres's clock, which also sets created_at.
-		if r.To.IsZero() {
-			if err := conn.QueryRow(ctx, `select pg_catalog.clock_timestamp()`).Scan(&r.To); err != nil {
-				return fmt.Errorf("ask Postgres for the time: %w", err)
-			}
+		if err := r.checkColumns(a.Table.Mapping()); err != nil {
+			return err
+		}
+		now, err := postgres.Value[time.Time](ctx, conn, `select pg_catalog.clock_timestamp()`) // the clock that sets created_at
+		if err != nil {
+			return fmt.Errorf("ask Postgres for the time: %w", err)
+		}
+		if r.To.IsZero() && a.Table.Mapping().Has("created_at") {
+			r.To = now
 		}
 		if r.Run == "" {
-			r.Run = newRun(r.To)
+			r.Run = newRun(cmp.Or(r.To, now))
 		}
 		r.IDs = unique(r.IDs)
 		table, known := a.Table.Named(cmp.Or(r.Of, a.Table.String()))
@@ -120,7 +136,11 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 		total += k.Rows
 		fmt.Fprintf(a.Out, "%12s  %s %s\n", grouped(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
 	}
-	fmt.Fprintf(a.Out, "%12s  %s\n", grouped(total), "in all, created before "+r.To.UTC().Format(time.RFC3339Nano))
+	label := "in all"
+	if !r.To.IsZero() {
+		label += ", created before " + r.To.UTC().Format(time.RFC3339Nano)
+	}
+	fmt.Fprintf(a.Out, "%12s  %s\n", grouped(total), label)
 	if total == 0 {
 		return 0, nil
 	}
@@ -314,7 +334,11 @@ func (r *replaying) command() string {
 	if !r.From.IsZero() {
 		add("--from", r.From.UTC().Format(time.RFC3339Nano))
 	}
-	add("--to", r.To.UTC().Format(time.RFC3339Nano))
+	if !r.To.IsZero() {
+		add("--to", r.To.UTC().Format(time.RFC3339Nano))
+	} else if r.All {
+		args = append(args, "--all")
+	}
 	add("--table", r.Of)
 	add("--aggregate-type", r.AggregateType)
 	add("--event-type", r.EventType)

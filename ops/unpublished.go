@@ -27,14 +27,18 @@ func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fa
 // findUnknownStatuses describes the tables whose newest rows have a status that the relay doesn't know. The relay
 // has no record of those that are older than its slot.
 func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	remedy := "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"
+	if t.Columns.AsIs {
+		remedy = "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered; otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
+	}
 	for _, table := range t.All() {
-		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table)
+		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table, false)
 		if err != nil {
 			return nil, err
 		}
 		if n > 0 {
 			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", table, rows(n), example),
-				Remedy: "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"})
+				Remedy: remedy})
 		}
 	}
 	return found, nil

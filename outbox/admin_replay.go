@@ -17,7 +17,7 @@ import (
 // Selection chooses rows to be published again. An empty field excludes nothing. Failed rows are never
 // chosen: they are for a retry.
 type Selection struct {
-	From, To      time.Time // created_at is in [From, To)
+	From, To      time.Time // created_at is in [From, To); a row without one is older than all
 	AggregateType string
 	EventType     string
 	IDs           []string // only these
@@ -26,26 +26,27 @@ type Selection struct {
 
 // where returns the selection as a condition on the rows e, with its arguments.
 func (s Selection) where(t Table) (condition string, args pgx.NamedArgs) {
-	parts := []string{"e.status <> 'failed'"}
+	m := t.Mapping()
+	parts, created := []string{m.State() + " <> 'failed'"}, m.Time("created_at")
 	args = pgx.NamedArgs{}
 	add := func(part, name string, value any) {
 		parts = append(parts, part)
 		args[name] = value
 	}
 	if !s.From.IsZero() {
-		add("e."+t.Column("created_at")+" >= @from", "from", s.From.UTC())
+		add(created+" >= @from", "from", s.From.UTC())
 	}
 	if !s.To.IsZero() {
-		add("e."+t.Column("created_at")+" < @to", "to", s.To.UTC())
+		add("("+created+" < @to or "+created+" is null)", "to", s.To.UTC())
 	}
 	if s.AggregateType != "" {
-		add("e."+t.Column("aggregate_type")+"::text = @aggregate_type", "aggregate_type", s.AggregateType)
+		add(m.Text("aggregate_type")+" = @aggregate_type", "aggregate_type", s.AggregateType)
 	}
 	if s.EventType != "" {
-		add("e."+t.Column("event_type")+"::text = @event_type", "event_type", s.EventType)
+		add(m.Text("event_type")+" = @event_type", "event_type", s.EventType)
 	}
 	if len(s.IDs) > 0 {
-		add(t.ID("e")+" = any (@ids)", "ids", s.IDs)
+		add(m.IsAmong("@ids"), "ids", m.Argument(s.IDs...))
 	}
 	if s.After != "" {
 		add(t.order()+" > "+t.ordered("@after"), "after", s.After)
@@ -63,7 +64,7 @@ type Kind struct {
 func (t Table) Chosen(ctx context.Context, conn *pgx.Conn, s Selection) ([]Kind, error) {
 	where, args := s.where(t)
 	kinds, err := shown(func(text func(string) string) ([]Kind, error) {
-		rows, _ := conn.Query(ctx, `select `+text(`e.`+t.Column("aggregate_type")+`::text`)+`, `+text(`e.`+t.Column("event_type")+`::text`)+`, count(*)
+		rows, _ := conn.Query(ctx, `select `+text(t.Mapping().Text("aggregate_type"))+`, `+text(t.Mapping().Text("event_type"))+`, count(*)
 			from `+t.String()+` e where `+where+` group by 1, 2 order by 1, 2`, args)
 		return pgx.CollectRows(rows, pgx.RowToStructByPos[Kind])
 	})

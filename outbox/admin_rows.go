@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 
+	"outbox-relay/internal/postgres"
+
 	"github.com/jackc/pgx/v5"
 )
 
@@ -11,11 +13,25 @@ import (
 // returns how many they are.
 func (t Table) RetryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err error) {
 	for _, m := range t.All() {
-		var n int64
-		if err := conn.QueryRow(ctx, `select `+m.own(m.ownName("outbox_retry_all"))+`()`).Scan(&n); err != nil {
+		n, err := m.retryParked(ctx, conn)
+		if err != nil {
 			return retried, fmt.Errorf("retry all failed rows of %s: %w", m, err)
 		}
 		retried += n
 	}
 	return retried, nil
+}
+
+// retryParked is RetryAll for one table.
+func (t Table) retryParked(ctx context.Context, conn *pgx.Conn) (int64, error) {
+	if !t.Columns.AsIs {
+		return postgres.Value[int64](ctx, conn, `select `+t.own(t.ownName("outbox_retry_all"))+`()`)
+	}
+	m := t.Mapping()
+	ids, err := postgres.Value[[]string](ctx, conn, `select array(select f.id from `+m.WithFailures()+` order by `+m.BacklogTime()+`, `+m.Key()+`)`)
+	if err != nil {
+		return 0, err
+	}
+	n, err := t.retryRows(ctx, conn, ids)
+	return int64(n), err
 }

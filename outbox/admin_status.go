@@ -64,8 +64,12 @@ func earlier(a, b *time.Time) *time.Time {
 func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Census, error) {
 	var c Census
 	var older, olderPublished int64
-	err := conn.QueryRow(ctx, `with newest as materialized (
-			select `+t.order()+` as id, status, `+t.Column("created_at")+` as created_at from `+t.String()+` e
+	m, newest := t.Mapping(), CensusNewest
+	if m.Unindexed { // finding the highest ids would read the whole table
+		newest = 0
+	}
+	rows := `select ` + t.order() + ` as id, ` + m.State() + ` as status, ` + t.finiteCreation() + ` as created_at from ` + m.Name + ` e`
+	err := conn.QueryRow(ctx, `with newest as materialized (`+rows+`
 			order by `+t.order()+` desc limit $2
 		), counted as materialized (
 			select count(*) as rows, (select id from newest order by id limit 1) as edge,
@@ -84,18 +88,18 @@ func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Cen
 		), older as (
 			select sum(sample.pending) as pending, sum(sample.published) as published, min(sample.oldest) as oldest, min(sample.since) as since
 			from every, counted,
-				generate_series(floor(start * step)::bigint, longest - 1, step) as page,
+				generate_series(floor(start * step)::bigint, longest - 1, step) as pages(page),
 				lateral (select
-						count(*) filter (where status = 'pending' and `+t.order()+` < edge) as pending,
-						count(*) filter (where status = 'published' and `+t.order()+` < edge) as published,
-						min(`+t.Column("created_at")+`) filter (where status = 'pending' and `+t.order()+` < edge) as oldest,
-						min(`+t.Column("created_at")+`) filter (where status = 'pending' and `+t.order()+` < edge and `+t.Column("created_at")+` >= $4::timestamptz) as since
-					from `+t.String()+` e
-					where ctid >= format('(%s,0)', page)::tid and ctid < format('(%s,0)', page + 1)::tid) as sample
+						count(*) filter (where status = 'pending') as pending,
+						count(*) filter (where status = 'published') as published,
+						min(created_at) filter (where status = 'pending') as oldest,
+						min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
+					from (`+rows+` where e.ctid >= format('(%s,0)', pages.page)::tid and e.ctid < format('(%s,0)', pages.page + 1)::tid offset 0) as page
+					where (id < edge) is not false) as sample
 		)
 		select c.rows, c.pending, c.published, coalesce((select step from every), 0),
 			coalesce(o.pending, 0)::bigint, coalesce(o.published, 0)::bigint, least(c.oldest, o.oldest), least(c.since, o.since)
-		from counted as c, older as o`, t.String(), CensusNewest, CensusPages, since).
+		from counted as c, older as o`, t.String(), newest, CensusPages, since).
 		Scan(&c.Newest, &c.NewestPending, &c.Published, &c.Step, &older, &olderPublished, &c.OldestPending, &c.OldestSince)
 	if err != nil {
 		return c, fmt.Errorf("count the rows of %s: %w", t, err)
@@ -139,10 +143,11 @@ func (t Table) Failures(ctx context.Context, conn *pgx.Conn, list int) (failed i
 
 // readFailures is Failures for one table, with its own ids.
 func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
-	rows := `select ` + t.ID("e") + ` as id, ` + t.Column("aggregate_type") + `::text as aggregate_type, ` + t.Column("event_type") + `::text as event_type,
-			failed_at, failed_reasons, failed_attempts, status from ` + t.String() + ` e`
-	seen := ` from (with newest as materialized (` + rows + ` where failed_at is not null order by failed_at desc limit $1)
-		select * from newest union all (` + rows + ` where failed_at < (select min(failed_at) from newest) order by failed_at limit $1)) as seen`
+	m := t.Mapping()
+	rows := `select f.id, ` + m.Text("aggregate_type") + ` as aggregate_type, ` + m.Text("event_type") + ` as event_type,
+			f.failed_at, ` + m.LastReason() + ` as reason, f.failed_attempts, ` + m.State() + ` as status from ` + m.WithFailures()
+	seen := ` from (with newest as materialized (` + rows + ` where f.failed_at is not null order by f.failed_at desc limit $1)
+		select * from newest union all (` + rows + ` where f.failed_at < (select min(failed_at) from newest) order by f.failed_at limit $1)) as seen`
 	var looked int
 	err = conn.QueryRow(ctx, `select count(*) filter (where status = 'failed'), count(*)`+seen, CensusFailed).Scan(&failed, &looked)
 	if err != nil {
@@ -150,7 +155,7 @@ func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (fail
 	}
 	newest, err = shown(func(text func(string) string) ([]FailedRow, error) {
 		rows, _ := conn.Query(ctx, `select `+text("id")+`, `+text("aggregate_type")+`, `+text("event_type")+`, failed_at,
-				`+text("coalesce(failed_reasons[cardinality(failed_reasons)], '')")+`, failed_attempts`+seen+`
+				`+text("reason")+`, failed_attempts`+seen+`
 			where status = 'failed' order by failed_at desc limit $2`, CensusFailed, list)
 		return pgx.CollectRows(rows, pgx.RowToStructByPos[FailedRow])
 	})

@@ -142,7 +142,7 @@ func (b *Backlog) lock(ctx context.Context, table Table) error {
 	return err
 }
 
-// read starts the query for the ids. It reads each page of the table once. EXCEPT subtracts the sets by
+// read starts the query for the ids. It reads each page of the table once. GROUP BY subtracts the sets by
 // sorting, which uses the disk where memory does not suffice: by hashing, a set that the statistics don't
 // know could take any amount of memory, and by a join any amount of time. A waiting leftover is an outcome, so its
 // row is not part of the backlog.
@@ -153,7 +153,11 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 	if err := b.lock(ctx, table); err != nil {
 		return fmt.Errorf("read the backlog of %s: %w", table, err)
 	}
-	for _, way := range []string{"enable_indexscan", "enable_indexonlyscan", "enable_bitmapscan", "enable_hashagg", "jit"} {
+	m, disabled := table.Mapping(), []string{"enable_indexonlyscan", "enable_bitmapscan", "enable_hashagg", "jit"}
+	if m.Failures == "" { // otherwise each pending row is looked up there
+		disabled = append(disabled, "enable_indexscan")
+	}
+	for _, way := range disabled {
 		if _, err := b.conn.Exec(ctx, "set local "+way+" = off"); err != nil {
 			return fmt.Errorf("read the backlog of %s: %w", table, err)
 		}
@@ -168,16 +172,19 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 	args := pgx.NamedArgs{"known": known, "retried": retried, "attempts": attempts, "slot": b.table.Slot}
 	behind := ""
 	if b.After != "" {
-		behind, args["after"] = " and "+table.order()+" > "+table.ordered("@after"), b.After
+		after := table.ordered("@after")
+		at := `coalesce((select min(` + m.BacklogTime() + `) from ` + m.Name + ` e where ` + table.order() + ` = ` + after + `), '-infinity')`
+		behind, args["after"] = " and ("+m.BacklogTime()+", "+table.order()+") > ("+at+", "+after+")", b.After
 	}
 	var err error
-	b.rows, err = b.conn.Query(ctx, `select id from (
-			select id from (
-				select `+table.ID("e")+` as id, e.retried_attempts from `+table.String()+` e where e.status = 'pending'`+behind+table.sameTableGuard()+`
-				except select `+table.ownID("id")+`, attempts from unnest(@retried::text[], @attempts::int[]) as r(id, attempts)) as pending
-			except select `+table.ownID("id")+` from unnest(@known::text[]) as k(id)
-			except select `+table.ownID("id")+` from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting) as left_over
-		order by `+table.ordered("id"), args)
+	b.rows, err = b.conn.Query(ctx, `select id from (select id, min(at) as at from (
+				select *, null::int as asked, false as known from (select `+m.ID()+` as id, `+m.BacklogTime()+` as at, `+m.Attempts()+` as attempts
+					from `+m.Name+` e where `+m.State()+` = 'pending'`+behind+table.sameTableGuard()+`) as pending
+				union all select `+table.ownID("id")+`, null, null, null, true from unnest(@known::text[]) as k(id)
+				union all select `+table.ownID("id")+`, null, null, null, true from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting
+				union all select `+table.ownID("id")+`, null, null, asked, false from unnest(@retried::text[], @attempts::int[]) as r(id, asked)) as mentions
+			group by id having not bool_or(known) and min(attempts) <> coalesce(min(asked), -1)) as left_over
+		order by at, `+table.ordered("id"), args)
 	return fault.Wrap(err, "read the backlog of %s", table)
 }
 

@@ -5,9 +5,13 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
+
+// initHint is for a user who has set no variables for a table of their own.
+const initHint = "for an outbox of your application's own, run `outbox-relay init`"
 
 // remedy says what to do about columns that the table lacks. They are missing because a variable names a
 // wrong column, because the subject needs one that is not there, or because migrate has not run.
@@ -22,17 +26,20 @@ func remedy(c event.Columns, missing []string) string {
 			return "add it, or leave it out of OUTBOX_SUBJECT"
 		}
 	}
-	if c.Names != nil {
+	switch {
+	case c.AsIs:
+		return "correct OUTBOX_PAYLOAD_COLUMNS"
+	case c.Names != nil:
 		return "run `outbox-relay migrate`, which adds it"
 	}
-	return "add it, or restore its name"
+	return "add it, or restore its name; " + initHint
 }
 
 // Column is the table's own name of a column, by its usual name, quoted for SQL.
 func (t Table) Column(usual string) string { return postgres.Quote(t.Columns.Name(usual)) }
 
 // ID is the id of a row of the table, as text. Whatever the type of the id, this is the text that pgoutput
-// sends. Where the type is no text type, migrate has made an index on this very expression.
+// sends.
 func (t Table) ID(row string) string { return row + "." + t.Column("id") + "::text" }
 
 // order is the expression that sorts the rows e: the id in its own type. Its text would sort 10 before 9,
@@ -44,12 +51,19 @@ func (t Table) ordered(text string) string {
 	return "(" + text + "::" + cmp.Or(t.Columns.ID, "text") + ")"
 }
 
-// value is a column as pgoutput sends it, which is its text, given the settings of the relay's sessions. A
-// payload of type bytea is read as its bytes.
-func (t Table) value(row string, field event.Field) string {
-	column := row + "." + postgres.Quote(field.Name)
-	if field.Usual == "payload" && t.Columns.Bytea() {
-		return column
+// Mapping returns the pieces of SQL for the rows of the first table. A table that is used as it is must come from As,
+// Resolve or Inspect.
+func (t Table) Mapping() mapping.Table {
+	m := mapping.Table{Name: t.String(), Columns: t.Columns, Types: t.Layout.types, Unindexed: t.Layout.unindexed,
+		Deletes: t.Mode == Delete, ReadOnly: t.Columns.AsIs && t.Mode == Keep}
+	if t.OwnSchema != "" {
+		m.Failures = t.Kept(mapping.FailuresTable)
 	}
-	return column + "::text"
+	return m
+}
+
+// finiteCreation is the creation time of the row e, or null if Go has no such time.
+func (t Table) finiteCreation() string {
+	at := t.Mapping().Time("created_at")
+	return "case when isfinite(" + at + ") then " + at + "::timestamptz end"
 }

@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -81,11 +83,12 @@ func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (mi
 		missing, count = append(missing, lacks...), count+n
 	}
 	var user, database string
-	var connects, enters bool
+	var connects bool
+	var closed []string
 	// The schema is looked up by its oid: by its name, one that does not exist would be an error.
 	err = conn.QueryRow(ctx, `select current_user, current_database(), has_database_privilege(current_database(), 'CONNECT'),
-		coalesce((select has_schema_privilege(oid, 'USAGE') from pg_catalog.pg_namespace where nspname = $1), true)`, t.Schema).
-		Scan(&user, &database, &connects, &enters)
+		array(select nspname::text from pg_catalog.pg_namespace where nspname in ($1, $2) and not has_schema_privilege(oid, 'USAGE') order by 1)`, t.Schema, t.OwnSchema).
+		Scan(&user, &database, &connects, &closed)
 	if err != nil {
 		return nil, 0, fmt.Errorf("read the role's rights: %w", err)
 	}
@@ -93,8 +96,11 @@ func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (mi
 	if !connects {
 		missing = append(missing, "GRANT CONNECT ON DATABASE "+postgres.Quote(database)+to)
 	}
-	if !enters { // without it nothing in the schema can be examined
-		return append(missing, "GRANT USAGE ON SCHEMA "+postgres.Quote(t.Schema)+to), 2, nil
+	for _, schema := range closed {
+		missing = append(missing, "GRANT USAGE ON SCHEMA "+postgres.Quote(schema)+to)
+	}
+	if len(closed) > 0 { // nothing in them can be examined
+		return missing, 2, nil
 	}
 	count += 2
 	for _, g := range t.grants(uses) {
@@ -125,26 +131,54 @@ type grant struct {
 // roles that it makes.
 func (t Table) grants(uses Uses) []grant {
 	events := grant{object: t.String(), name: t.String(), rights: []string{"SELECT"}}
-	update := grant{object: t.String(), name: t.String(), kind: "columns",
-		columns: []string{"status", "published_at", "failed_at", "failed_reasons", "failed_attempts"}}
+	update := grant{object: t.String(), name: t.String(), kind: "columns", columns: t.updatedColumns(uses)}
 	if t.Mode == Delete || uses.Retention {
 		events.rights = append(events.rights, "DELETE")
-	}
-	if uses.Retries {
-		update.columns = append(update.columns, "retried_at", "retried_attempts")
 	}
 	all := []grant{events, update, t.ownGrant("outbox_relay_checkpoints", "SELECT", "INSERT", "UPDATE")}
 	for _, name := range []string{"outbox_relay_leftovers", "outbox_relay_history", "outbox_relay_batches", "outbox_relay_backlog", "outbox_relay_skipped"} {
 		all = append(all, t.ownGrant(name, "SELECT", "INSERT", "UPDATE", "DELETE"))
 	}
-	all = append(all, t.executeGrant("outbox_relay_publication_state(name, regclass)"), t.executeGrant("outbox_relay_check_partition_key(regclass)"))
-	for _, name := range []string{"outbox_relay_secret", "outbox_relay_readers", "outbox_relay_deferred"} { // each schema has its own
+	secret := t.own("outbox_relay_secret")
+	all = append(all, t.executeGrant("outbox_relay_publication_state(name, regclass)"), grant{object: secret, name: secret, rights: []string{"SELECT"}})
+	if uses.Retries {
+		all = append(all, t.executeGrant("outbox_relay_ask(regclass, text)"))
+	}
+	if t.Columns.AsIs {
+		return append(all, t.ownGrant(mapping.FailuresTable, "SELECT", "INSERT", "UPDATE", "DELETE"))
+	}
+	return append(all, t.managedGrants(uses)...)
+}
+
+// updatedColumns lists the columns on which the relay needs UPDATE. It needs one to lock the rows that it deletes.
+func (t Table) updatedColumns(uses Uses) []string {
+	usual := []string{"status", "published_at", "failed_at", "failed_reasons", "failed_attempts"}
+	switch m := t.Mapping(); {
+	case m.ReadOnly:
+		return nil
+	case !m.Has("status") && !m.Has("published_at"):
+		return []string{cmp.Or(append([]string{t.Columns.Name("payload")}, t.Columns.PayloadColumns...)...)}
+	case uses.Retries:
+		usual = append(usual, "retried_at", "retried_attempts")
+	}
+	var columns []string
+	for _, name := range usual {
+		if own := t.Columns.Name(name); own != "" {
+			columns = append(columns, own)
+		}
+	}
+	return columns
+}
+
+// managedGrants are for the objects that only a managed table has.
+func (t Table) managedGrants(uses Uses) []grant {
+	all := []grant{t.executeGrant("outbox_relay_check_partition_key(regclass)")}
+	for _, name := range []string{"outbox_relay_readers", "outbox_relay_deferred"} { // each schema has its own
 		all = append(all, grant{object: t.own(name), name: t.own(name), rights: []string{"SELECT"}})
 	}
 	all = append(all, t.executeGrant("outbox_relay_emit_deferred(regclass, name)"))
 	if uses.Retries {
-		all = append(all, t.executeGrant("outbox_relay_ask(regclass, text)"), t.executeGrant(t.ownName("outbox_retry")+"(text[])"),
-			t.executeGrant(t.ownName("outbox_retry_all")+"()"))
+		all = append(all, t.executeGrant(t.ownName("outbox_retry")+"(text[])"), t.executeGrant(t.ownName("outbox_retry_all")+"()"))
 	}
 	if uses.Retention {
 		drop := t.executeGrant("outbox_relay_drop_partitions(regclass, interval)")
@@ -228,10 +262,9 @@ func (t Table) ReadTrigger(ctx context.Context, conn *pgx.Conn) (g Trigger, err 
 // publishes updates or deletes of the table, and the table has no replica identity or the publication does
 // not list its columns.
 func (t Table) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
-	statements := []string{`update ` + t.String() + ` e set status = status where ` + t.ID("e") + ` = ''`}
-	if t.Mode == Delete {
-		statements = append(statements, `delete from `+t.String()+` e where `+t.ID("e")+` = ''`)
-	}
+	m := t.Mapping()
+	row := m.IsAmong("array(select null::text)") // the planner can't tell that it finds none
+	statements := []string{`with ` + m.Publish("published", row) + `, ` + m.Fail("failed", row, "null::jsonb") + ` select`}
 	for _, own := range t.ownTables() {
 		statements = append(statements, `update `+own+` set slot = slot where slot = ''`)
 	}
@@ -285,8 +318,11 @@ func (t Table) identityFault(ctx context.Context, conn *pgx.Conn, refused *pgcon
 // Lacking returns the functions of migrate that do not exist, by their signatures. retry are those whose
 // names depend on the table's: package migrations knows them.
 func (t Table) Lacking(ctx context.Context, conn *pgx.Conn, retry ...string) (lacking []string, err error) {
-	for _, signature := range slices.Concat([]string{"outbox_relay_publication_state(name, regclass)", "outbox_relay_publish(name, regclass, text[])",
-		"outbox_relay_check_partition_key(regclass)", "outbox_relay_drop_partitions(regclass, interval)", "outbox_relay_ask(regclass, text)"}, retry) {
+	signatures := []string{"outbox_relay_publication_state(name, regclass)", "outbox_relay_publish(name, regclass, text[])", "outbox_relay_ask(regclass, text)"}
+	if !t.Columns.AsIs {
+		signatures = append(signatures, "outbox_relay_check_partition_key(regclass)", "outbox_relay_drop_partitions(regclass, interval)")
+	}
+	for _, signature := range slices.Concat(signatures, retry) {
 		var there bool
 		own := t.executeGrant(signature).name
 		if err := conn.QueryRow(ctx, `select pg_catalog.to_regprocedure($1) is not null`, own).Scan(&there); err != nil {

@@ -48,7 +48,30 @@ func (t Table) Grant(ctx context.Context, conn *pgx.Conn, roles Roles, uses Uses
 			return fmt.Errorf("%s: %w", p.statement(), err)
 		}
 	}
-	return nil
+	return postgres.Each(ctx, conn, t.catalogGrants(roles.Writer)...)
+}
+
+// catalogGrants returns a statement that grants the writer of an application's table the privileges whose objects only
+// the catalog knows: the sequences of its defaults, and its primary key for RETURNING.
+func (t Table) catalogGrants(writer string) []string {
+	if writer == "" || t.Columns.Names == nil {
+		return nil
+	}
+	return []string{"DO " + postgres.Literal(`declare
+    writer constant name := `+postgres.Literal(writer)+`;
+    outbox constant regclass := `+postgres.Literal(t.String())+`;
+    statement text;
+begin
+    for statement in
+        select format('GRANT USAGE ON SEQUENCE %s TO %I', s.oid::regclass, writer)
+        from pg_attrdef as d join pg_depend on classid = d.tableoid and objid = d.oid join pg_class as s on refclassid = s.tableoid and refobjid = s.oid
+        where adrelid = outbox and case relkind when 'S' then not has_sequence_privilege(writer, s.oid, 'USAGE') end
+        union
+        select format('GRANT SELECT (%I) ON %s TO %I', attname, outbox, writer)
+        from pg_constraint join pg_attribute on attrelid = conrelid and attnum = any (conkey)
+        where conrelid = outbox and contype = 'p' and not has_column_privilege(writer, outbox, attnum, 'SELECT')
+    loop execute statement; end loop;
+end`)}
 }
 
 // GrantStatements returns what Grant grants, for a table with these columns; nil: with all that it can have.
@@ -56,18 +79,21 @@ func (t Table) GrantStatements(roles Roles, uses Uses, columns map[string]bool) 
 	for _, p := range t.privileges(roles, uses, columns) {
 		statements = append(statements, p.statement())
 	}
-	return statements
+	return append(statements, t.catalogGrants(roles.Writer)...)
 }
 
 // privileges lists the privileges that the roles need; columns is as in GrantStatements.
 func (t Table) privileges(roles Roles, uses Uses, columns map[string]bool) []privilege {
 	onColumns := func(role, action string, names ...string) privilege {
-		existing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return columns != nil && !columns[name] })
+		existing := slices.DeleteFunc(append([]string{}, names...), func(name string) bool { return name == "" || columns != nil && !columns[name] })
 		return privilege{role, onTable, t.String(), []string{action}, existing}
 	}
 	var all []privilege
 	for _, role := range []string{roles.Relay, roles.Writer} {
 		all = append(all, privilege{role, onSchema, postgres.Quote(t.Schema), []string{"USAGE"}, nil})
+	}
+	if t.OwnSchema != "" {
+		all = append(all, privilege{roles.Relay, onSchema, postgres.Quote(t.OwnSchema), []string{"USAGE"}, nil})
 	}
 	for _, g := range t.grants(uses) {
 		switch g.kind {
@@ -79,20 +105,32 @@ func (t Table) privileges(roles Roles, uses Uses, columns map[string]bool) []pri
 			all = append(all, privilege{roles.Relay, onTable, g.name, g.rights, nil})
 		}
 	}
-	var written []string
-	for _, field := range t.Columns.Fields(&event.Event{}) {
-		if !slices.Contains([]string{"id", "version", "status", "created_at"}, field.Usual) {
-			written = append(written, field.Name)
-		}
+	insert := onColumns(roles.Writer, "INSERT", t.insertedColumns()...)
+	if t.Columns.AsIs { // all columns are the application's
+		insert.columns = nil
 	}
-	all = append(all, onColumns(roles.Writer, "INSERT", written...), onColumns(roles.Writer, "SELECT", t.Columns.Name("id")))
-	if len(t.Columns.Names) == 0 { // an outbox whose ids the application makes has no such function
+	all = append(all, insert, onColumns(roles.Writer, "SELECT", t.Columns.Name("id")))
+	if len(t.Columns.Names) == 0 && !t.Columns.AsIs { // an outbox whose ids the application makes has no such function
 		for _, payload := range []string{"text", "bytea"} {
 			emit := t.own(t.ownName("outbox_emit")) + "(text, text, " + payload + ", text, jsonb)"
 			all = append(all, privilege{roles.Writer, onFunction, emit, []string{"EXECUTE"}, nil})
 		}
 	}
-	return slices.DeleteFunc(all, func(p privilege) bool { return p.role == "" })
+	return slices.DeleteFunc(all, func(p privilege) bool { return p.role == "" || p.columns != nil && len(p.columns) == 0 })
+}
+
+// insertedColumns lists the columns of a managed table that the application fills.
+func (t Table) insertedColumns() (names []string) {
+	filled := []string{"version", "status"}
+	if t.Columns.Names == nil { // by the trigger
+		filled = append(filled, "id", "created_at")
+	}
+	for _, field := range t.Columns.Fields(&event.Event{}) {
+		if !slices.Contains(filled, field.Usual) {
+			names = append(names, field.Name)
+		}
+	}
+	return names
 }
 
 // privilege is one GRANT statement.

@@ -36,6 +36,8 @@ type List struct {
 	Table Table  // whose rows have the ids
 	Name  string // the prefix of the list's arguments: a statement can have several lists
 
+	Key string // the column that is compared with mapping.Table.Key
+
 	args    pgx.NamedArgs // of the whole statement
 	arrays  []string      // arguments of unnest, with their types
 	columns []string      // the names of these arrays as columns, in the same order
@@ -43,8 +45,12 @@ type List struct {
 
 // NewList adds the ids to args, which are the arguments of the statement, under names that begin with name.
 func (t Table) NewList(args pgx.NamedArgs, name string, ids []string) *List {
-	l := &List{Table: t, Name: name, args: args}
+	l := &List{Table: t, Name: name, Key: "id", args: args}
 	l.Add("id", ids)
+	if m := t.Mapping(); m.KeyType() != "text" {
+		l.Key = "key"
+		l.addArray(l.Key, "text[]::"+m.KeyType(), m.Argument(ids...))
+	}
 	if t.ByTime {
 		s := spansOf(ids)
 		l.addArray("since", "timestamptz", s.since)
@@ -72,12 +78,12 @@ func (l *List) Unnested() string {
 // Found is a subquery, for use in LATERAL, that selects these columns of the row e whose id is that of u;
 // no row: there is none. OFFSET 0 keeps the planner from making it a join (see above).
 func (l *List) Found(columns string) string {
-	where := l.Table.ID("e") + " = u.id"
+	sql := l.Table.Mapping().Find(columns, "u."+l.Key, "@"+l.Name+"_"+l.Key)
 	if l.Table.ByTime {
 		created := "e." + l.Table.Column("created_at")
-		where += " and " + created + " >= u.since and " + created + " < u.until"
+		sql += " and " + created + " >= u.since and " + created + " < u.until"
 	}
-	return "select " + columns + " from " + l.Table.String() + " e where " + where + l.Within() + l.Table.sameTableGuard() + " offset 0"
+	return sql + l.Within() + l.Table.sameTableGuard() + " offset 0"
 }
 
 // Within is a condition that bounds e to the time of the whole list. Its bounds are arguments and not

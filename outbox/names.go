@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
@@ -32,6 +33,8 @@ func (t Table) Absent(ctx context.Context, conn *pgx.Conn) error {
 		return fmt.Errorf("look for table %s: %w", t, err)
 	case other != "":
 		f.Remedy = "write OUTBOX_TABLE=" + quote.Shell(other) + ": a name without double quotes folds to lower case"
+	case t.Columns.AsIs:
+		f.Remedy = "let the application create it, or correct OUTBOX_TABLE"
 	default:
 		f.Remedy, f.Shell = "create it with `outbox-relay migrate`", "outbox-relay migrate"
 	}
@@ -51,14 +54,20 @@ func (l Layout) otherCase(name string) string {
 // rewrite says how to write the name of a missing column that exists in another case; empty: none of them
 // does.
 func rewrite(c event.Columns, missing []string, l Layout) string {
-	for _, field := range c.Fields(&event.Event{}) {
+	for _, field := range binding.New(c, &event.Event{}).Fields {
 		other := l.otherCase(field.Name)
 		switch {
-		case other == "" || !slices.Contains(missing, field.Name) || field.Usual == "status" || field.Usual == "version":
+		case other == "" || !slices.Contains(missing, field.Name) || field.Usual == "status" && !c.AsIs || field.Usual == "version":
+		case field.Usual == binding.Member:
+			return "write " + postgres.Quote(other) + " in OUTBOX_PAYLOAD_COLUMNS"
 		case field.Usual == "":
 			return "write {" + other + "} in OUTBOX_SUBJECT"
 		default:
-			return "write OUTBOX_COLUMN_" + strings.ToUpper(field.Usual) + "=" + quote.Shell(postgres.Quote(other)) + ": a name without double quotes folds to lower case"
+			remedy := "write OUTBOX_COLUMN_" + strings.ToUpper(field.Usual) + "=" + quote.Shell(postgres.Quote(other)) + ": a name without double quotes folds to lower case"
+			if c.Names == nil {
+				remedy += "; " + initHint
+			}
+			return remedy
 		}
 	}
 	return ""
@@ -72,6 +81,8 @@ func (t Table) CheckBefore(ctx context.Context, conn *pgx.Conn) error {
 	switch {
 	case err != nil:
 		return err
+	case t.Columns.AsIs:
+		return t.checkLayout(ctx, conn, l, c)
 	case len(l.Columns) == 0 && t.Columns.Names == nil:
 		return nil
 	case len(l.Columns) == 0:
@@ -88,7 +99,7 @@ func (t Table) CheckBefore(ctx context.Context, conn *pgx.Conn) error {
 // send: virtual ones never, stored ones from 18 on, where the publication lists them.
 // Source: https://www.postgresql.org/docs/18/logical-replication-gencols.html
 func (t Table) checkGenerated(c catalog) error {
-	for _, field := range t.Columns.Fields(&event.Event{}) {
+	for _, field := range binding.New(t.Columns, &event.Event{}).Fields {
 		if !c.unsent[field.Name] {
 			continue
 		}

@@ -58,9 +58,9 @@ func (t Table) PendingSeen(ctx context.Context, conn *pgx.Conn, p Partition, in 
 			return err
 		}
 		rows, _ := tx.Query(ctx, fmt.Sprintf(`select id, xmin from (select %[1]s as id, e.xmin::text::bigint from %[2]s e
-				where e.tableoid = $2 and e.status = 'pending' and (%[3]s)) as e(id, xmin)
+				where e.tableoid = $2 and %[7]s = 'pending' and (%[3]s)) as e(id, xmin)
 			where not exists (select from %[4]s l where l.slot = $1 and l.id = %[6]s) limit %[5]d`,
-			t.ID("e"), t, *condition, t.Kept("outbox_relay_leftovers"), limit, t.Known("e.id")), t.Slot, p.OID)
+			t.ID("e"), t, *condition, t.Kept("outbox_relay_leftovers"), limit, t.Known("e.id"), t.Mapping().State()), t.Slot, p.OID)
 		var id string
 		var xmin int64
 		_, err = pgx.ForEachRow(rows, []any{&id, &xmin}, func() error {

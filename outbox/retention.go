@@ -38,19 +38,21 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	var cutoff time.Time
 	// walked is the step; old are its rows that may go, locked; removed are those that Postgres did delete.
 	// last and final are the step's last row and the table's, for noneOlder.
+	m := t.Mapping()
 	err := conn.QueryRow(ctx, fmt.Sprintf(`with walked as materialized (
-			select %[5]s as id, %[6]s as created_at from %[1]s e where %[5]s > $1 order by %[5]s limit %[2]d),
+			select %[5]s as id, %[6]s as created_at from %[1]s e where %[8]s order by %[5]s limit %[2]d),
 		old as materialized (select %[5]s as id from %[1]s e where %[5]s = any (array(select id from walked))
-				and e.status = 'published' and e.published_at < now() - $2::interval
+				and %[9]s = 'published' and %[10]s < now() - $2::interval
 				and not exists (select from %[3]s l where l.slot = $3 and l.id = %[7]s and l.waiting)
 				and not exists (select from %[4]s b, unnest(b.ids[b.done + 1:]) as u(id) where u.id = %[7]s)
 			for update of e skip locked),
 		removed as (delete from %[1]s e where %[5]s = any (array(select id from old)) returning 1)
 		select (select count(*) from walked), (select count(*) from removed), (select count(*) from old) - (select count(*) from removed), now() - $2::interval,
-			last.id, last.created_at, final.id, final.created_at
+			last.id::text, coalesce(last.created_at, 'epoch'), final.id::text, coalesce(final.created_at, 'epoch')
 		from (select id, created_at from walked order by id desc limit 1) last,
 			(select %[5]s as id, %[6]s as created_at from %[1]s e order by %[5]s desc limit 1) final`,
-		t, limit, t.Kept("outbox_relay_leftovers"), t.Kept("outbox_relay_batches"), t.ID("e"), t.Column("created_at"), t.Known(t.ID("e"))), after, age, t.Slot).
+		t, limit, t.Kept("outbox_relay_leftovers"), t.Kept("outbox_relay_batches"), m.Key(), t.finiteCreation(), t.Known(m.ID()),
+		t.followsInWalk(after), m.Marker(), m.RetainedSince()), after, age, t.Slot).
 		Scan(&r.Walked, &r.Removed, &r.Unchanged, &cutoff, &last.id, &last.at, &final.id, &final.at)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // nothing is behind after
@@ -63,9 +65,18 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	return r, nil
 }
 
+// followsInWalk returns the condition that the row e comes after the id in $1. The empty id is before all.
+func (t Table) followsInWalk(after string) string {
+	if after == "" {
+		return "$1::text = ''"
+	}
+	m := t.Mapping()
+	return m.Key() + " > $1::text::" + m.KeyType()
+}
+
 // NextID returns the first id behind after, in the order of the walk; pgx.ErrNoRows: there is none.
 func (t Table) NextID(ctx context.Context, conn *pgx.Conn, after string) (id string, err error) {
-	err = conn.QueryRow(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+t.ID("e")+` > $1 order by `+t.ID("e")+` limit 1`, after).Scan(&id)
+	err = conn.QueryRow(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+t.followsInWalk(after)+` order by `+t.Mapping().Key()+` limit 1`, after).Scan(&id)
 	return id, fault.Wrap(err, "read the next id of %s", t)
 }
 

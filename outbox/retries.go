@@ -3,6 +3,7 @@ package outbox
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -31,15 +32,16 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 	args := pgx.NamedArgs{"backoff": r.Backoff, "attempts": r.Attempts, "except": except}
 	behind := ""
 	if after.ID != "" {
-		behind = fmt.Sprintf(" and (failed_at, %s) > (@at, %s)", t.order(), t.ordered("@after"))
+		behind = fmt.Sprintf(" and (f.failed_at, %s) > (@at, %s)", t.order(), t.ordered("@after"))
 		args["at"], args["after"] = after.At, after.ID
 	}
-	rows, _ := conn.Query(ctx, fmt.Sprintf(`select %[3]s, failed_at from %[1]s e
-		where failed_at <= now() - @backoff::interval and status = 'failed'%[5]s
-			and retried_attempts < @attempts
-			and extract(epoch from now() - failed_at) >= extract(epoch from @backoff::interval) * 2 ^ least(retried_attempts, 100)
-			and %[3]s <> all (coalesce(@except::text[], '{}'))
-		order by failed_at, %[4]s limit %[2]d for no key update skip locked`, t, limit, t.ID("e"), t.order(), behind), args)
+	m := t.Mapping()
+	rows, _ := conn.Query(ctx, fmt.Sprintf(`select f.id, f.failed_at from %s
+		where f.failed_at <= now() - @backoff::interval and %s = 'failed'%s
+			and f.retried_attempts < @attempts
+			and extract(epoch from now() - f.failed_at) >= extract(epoch from @backoff::interval) * 2 ^ least(f.retried_attempts, 100)
+			and f.id <> all (coalesce(@except::text[], '{}'))
+		order by f.failed_at, %s limit %d%s`, m.WithFailures(), m.State(), behind, t.order(), limit, m.Lock("pending", "skip locked")), args)
 	due, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Failure])
 	return due, fault.Wrap(err, "look for failed rows of %s", t)
 }
@@ -48,9 +50,28 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 // returns how many: rows that have not failed, or are gone, are skipped.
 func (t Table) Retry(ctx context.Context, conn *pgx.Conn, ids []string) (retried int, err error) {
 	for _, part := range t.Parts(ids) {
-		var n int
-		if err := conn.QueryRow(ctx, `select `+part.Table.retryFunction()+`(variadic $1::text[])`, part.IDs).Scan(&n); err != nil {
+		n, err := part.Table.retryRows(ctx, conn, part.IDs)
+		if err != nil {
 			return retried, fmt.Errorf("retry failed rows of %s: %w", part.Table, err)
+		}
+		retried += n
+	}
+	return retried, nil
+}
+
+// requestRows is how many rows one request may name.
+const requestRows = 1000
+
+// retryRows is Retry for one table and its own ids.
+func (t Table) retryRows(ctx context.Context, conn *pgx.Conn, ids []string) (retried int, err error) {
+	if !t.Columns.AsIs {
+		return postgres.Value[int](ctx, conn, `select `+t.retryFunction()+`(variadic $1::text[])`, ids)
+	}
+	m := t.Mapping()
+	for some := range slices.Chunk(ids, requestRows) {
+		var n int
+		if err := conn.QueryRow(ctx, m.Retry(t.own("outbox_relay_ask")), m.Argument(some...)).Scan(&n, nil); err != nil {
+			return retried, err
 		}
 		retried += n
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
@@ -42,7 +43,7 @@ func (t Table) RowStates(ctx context.Context, conn *pgx.Conn, ids []string) (map
 	states := make(map[string]RowState, len(ids))
 	tables := t.set()
 	for _, part := range tables.split(ids) {
-		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, e.status, e.retried_attempts", func(r pgx.CollectableRow) (id string, err error) {
+		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, "+part.Table.stateColumns(), func(r pgx.CollectableRow) (id string, err error) {
 			var state RowState
 			err = r.Scan(&id, &state.Status, &state.Attempts)
 			states[tables.storedID(part, id)] = state
@@ -161,7 +162,7 @@ func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, by
 		id := string(row.Event.ID)
 		at := slices.Index(ids[n:], id)
 		if at < 0 {
-			return 0, 0, fmt.Errorf("row %s is out of order", id)
+			return 0, 0, fmt.Errorf("row %s is out of order, or several rows have this id (OUTBOX_COLUMN_ID)", id)
 		}
 		byID[id] = row
 		n, size = n+at+1, size+row.Event.Size()
@@ -173,7 +174,13 @@ func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, by
 }
 
 // rowColumns are the columns of a row e that rowResults takes.
-func (t Table) rowColumns() string { return "e.retried_attempts, " + t.values() }
+func (t Table) rowColumns() string { return t.stateColumns() + ", " + t.values() }
+
+// stateColumns are the columns of a row e that make its RowState.
+func (t Table) stateColumns() string {
+	m := t.Mapping()
+	return m.State() + "::text as status, " + m.Attempts() + " as retried_attempts"
+}
 
 // WithMaxBytes returns the table for reading only events up to that size.
 func (t Table) WithMaxBytes(size int) Table {
@@ -185,7 +192,7 @@ func (t Table) WithMaxBytes(size int) Table {
 // is too large.
 func (t Table) rowResults() string {
 	var sizes []string
-	fields := t.Columns.Fields(&event.Event{})
+	fields := binding.New(t.Columns, &event.Event{}).Fields
 	for i, field := range fields {
 		value := fmt.Sprintf("r.value%d", i)
 		if isBytes := field.Usual == "payload" && t.Columns.Bytea(); !isBytes && t.Columns.Charset.Name != "UTF8" {
@@ -194,7 +201,7 @@ func (t Table) rowResults() string {
 		sizes = append(sizes, "coalesce(octet_length("+value+"), 0)")
 	}
 	size := "0::bigint + " + strings.Join(sizes, " + ")
-	results := "r.retried_attempts"
+	results := "r.status, r.retried_attempts"
 	for i, field := range fields {
 		results += fmt.Sprintf(", case when octet_length(r.value%[1]d) <= %[2]d or %[3]s <= %[4]d then r.value%[1]d end as %[5]s",
 			i, event.SmallValue, size, t.maxBytes(), postgres.Quote(field.Name))
@@ -207,26 +214,30 @@ func (t Table) maxBytes() int { return cmp.Or(t.Columns.MaxBytes, math.MaxInt32)
 // scanRow reads one row of rowResults.
 func (t Table) scanRow(r pgx.CollectableRow) (*Row, error) {
 	row := &Row{}
-	dest := []any{&row.Attempts}
-	for _, field := range t.Columns.Fields(&row.Event) {
+	var state []byte
+	bound := binding.New(t.Columns, &row.Event)
+	dest := append(make([]any, 0, len(bound.Fields)+3), &state, &row.Attempts)
+	for _, field := range bound.Fields {
 		dest = append(dest, field.Value)
 	}
 	var size int
 	err := r.Scan(append(dest, &size)...)
+	bound.Finish()
+	row.Event.Status = state
 	if size > t.maxBytes() {
 		row.Unprintable = event.TooLarge(size, t.maxBytes())
 	}
 	return row, err
 }
 
-// values lists the event's columns in the order of Columns.Fields. A column that the table lacks is read as
+// values lists the event's columns in the order of their binding. A column that the table lacks is read as
 // null.
 func (t Table) values() string {
 	var list []string
-	for i, field := range t.Columns.Fields(&event.Event{}) {
+	for i, field := range binding.New(t.Columns, &event.Event{}).Fields {
 		value := "null::text"
 		if t.Layout.Columns[field.Name] {
-			value = t.value("e", field)
+			value = t.Mapping().Value(field)
 		}
 		list = append(list, fmt.Sprintf("%s as value%d", value, i))
 	}

@@ -131,10 +131,11 @@ func (t Table) ToMigrate(ctx context.Context, conn *pgx.Conn) ([]Table, error) {
 
 // other gives another table what all tables of the relay share.
 func (t Table) other(o Table) Table {
-	o.Publication, o.Slot, o.Mode, o.Columns, o.home = t.Publication, t.Slot, t.Mode, t.Columns, t.Schema
+	o.Publication, o.Slot, o.Mode, o.Columns, o.home, o.OwnSchema = t.Publication, t.Slot, t.Mode, t.Columns, t.Schema, t.OwnSchema
 	o.Naming.Prefix = cmp.Or(o.Naming.Prefix, o.String()+":")
 	if o.Layout.OID != 0 {
-		return o.As(o.Layout)
+		o = o.As(o.Layout)
+		o.Columns.Types = t.Columns.Types // one decoder reads all tables
 	}
 	return o
 }
@@ -186,7 +187,8 @@ func (t Table) match(ctx context.Context, conn *pgx.Conn) (found []matching, err
 		from (select * from pg_catalog.pg_class where relkind in ('r', 'p') and not relispartition and oid is distinct from pg_catalog.to_regclass($4) offset 0) c
 		join pg_catalog.pg_namespace n on n.oid = c.relnamespace
 		where exists (select from unnest($1::text[], $2::text[]) as m(schema, name) where n.nspname like m.schema and c.relname like m.name offset 0)
-		offset 0) as matched order by 1, 2`, schemas, names, t.Publication, t.String(), []string{t.Columns.Name("aggregate_type"), t.Columns.Name("event_type"), t.Columns.Name("payload")})
+		offset 0) as matched order by 1, 2`, schemas, names, t.Publication, t.String(),
+		append([]string{t.Columns.Name("aggregate_type"), t.Columns.Name("event_type"), t.Columns.Name("payload")}, t.Columns.PayloadColumns...))
 	var m matching
 	var isOutbox bool
 	_, err = pgx.ForEachRow(rows, []any{&m.table.Schema, &m.table.Name, &m.published, &isOutbox}, func() error {

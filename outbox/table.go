@@ -28,6 +28,8 @@ import (
 
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
@@ -48,6 +50,7 @@ type Table struct {
 	Schema, Name string        // as the catalog has them, unquoted
 	Publication  string        // unquoted
 	Slot         string        // the rows of the relay's own tables are found by it
+	OwnSchema    string        // has all the relay's objects if Columns.AsIs; otherwise empty
 	Mode         Mode          // what becomes of a published row
 	Columns      event.Columns // the table's own names of columns, and their types
 	// ByTime says that the table is partitioned by range of created_at, a timestamptz. An id that says when
@@ -65,20 +68,35 @@ type Table struct {
 // partitioning.
 func (t Table) As(l Layout) Table {
 	t.Columns.Payload, t.Columns.ID, t.Columns.Charset, t.ByTime, t.Layout = l.Payload, l.ID, l.Charset, l.ByTime, l
+	t.Columns = withID(t.Columns, l.idColumn)
+	t.Columns.Types = l.types
 	if t.joined != nil {
 		return t.WithTables(t.joined.tables[1:])
 	}
 	return t
 }
 
+// Resolve returns the tables with the facts that statements about their rows need. Unlike Inspect, it doesn't check
+// that a relay can work with them.
+func (t Table) Resolve(ctx context.Context, conn *pgx.Conn) (Table, error) {
+	layouts, _, err := readColumns(ctx, conn, t.All())
+	if err != nil {
+		return t, err
+	}
+	t = t.as(layouts)
+	return t, t.checkIDIsKnown()
+}
+
 // String returns the name quoted for SQL.
 func (t Table) String() string { return postgres.Quote(t.Schema, t.Name) }
 
 // own is a function that migrate makes, or the secret, quoted for SQL.
-func (t Table) own(name string) string { return postgres.Quote(t.Schema, name) }
+func (t Table) own(name string) string { return postgres.Quote(cmp.Or(t.OwnSchema, t.Schema), name) }
 
 // Kept is one of the relay's own tables, quoted for SQL. All tables of a relay share them.
-func (t Table) Kept(name string) string { return postgres.Quote(cmp.Or(t.home, t.Schema), name) }
+func (t Table) Kept(name string) string {
+	return postgres.Quote(cmp.Or(t.OwnSchema, t.home, t.Schema), name)
+}
 
 // Layout is what the catalog says of the table when the relay starts. A later change of the columns shows
 // in the Relation messages of the slot.
@@ -92,6 +110,10 @@ type Layout struct {
 	Partitioned bool
 	Charset     charset.Charset // of the database's text
 	Proof       event.Proof     // what requests are checked by; only Inspect reads it
+
+	types     map[string]string // see catalog
+	idColumn  string            // of a table that is used as it is
+	unindexed bool              // no index of such a table finds an id
 }
 
 // Inspect reads the layouts of the table and of those that Join has found, checks that the relay can work with them, and
@@ -177,13 +199,18 @@ func (t Table) checkLayout(ctx context.Context, conn *pgx.Conn, l Layout, c cata
 		return &fault.Error{What: fmt.Sprintf("table %s has no column %s", t, strings.Join(missing, ", ")),
 			Remedy: cmp.Or(rewrite(t.Columns, missing, l), remedy(t.Columns, missing)), SQL: t.addColumns(missing, l)}
 	}
+	if t.Columns.AsIs {
+		return t.alone().As(l).checkMapping(c)
+	}
 	return cmp.Or(t.checkGenerated(c), t.checkPadding(c), t.checkTypes(c.types))
 }
 
 // catalog is what the catalog says of the columns beyond the Layout, by their names.
 type catalog struct {
-	types  map[string]string // as format_type has them; a domain has that of its base type
-	unsent map[string]bool   // generated, and not sent by logical decoding
+	types      map[string]string      // as format_type has them; a domain has that of its base type
+	unsent     map[string]bool        // generated, and not sent by logical decoding
+	collations map[string]string      // a COLLATE clause, unless it is the database's
+	facts      map[string]columnFacts // only of a table that is used as it is
 }
 
 // readColumns reads the columns of the tables from pg_attribute, one row for each. A table that does not exist has none,
@@ -194,18 +221,19 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 	layouts, catalogs := make([]Layout, len(tables)), make([]catalog, len(tables))
 	for i := range tables {
 		layouts[i] = Layout{Columns: map[string]bool{}, Charset: charset.Of(conn.PgConn().ParameterStatus("server_encoding"))}
-		catalogs[i] = catalog{map[string]string{}, map[string]bool{}}
+		catalogs[i] = catalog{map[string]string{}, map[string]bool{}, map[string]string{}, map[string]columnFacts{}}
+		layouts[i].types = catalogs[i].types
 	}
 	rows, _ := conn.Query(ctx, `select given.number - 1, a.attrelid, a.attname, pg_catalog.format_type(coalesce(nullif(t.typbasetype, 0), t.oid), null),
 			case when a.attcollation in (0, 'pg_catalog.default'::regcollation) then '' else (select ' collate ' || pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.collname)
 				from pg_catalog.pg_collation c join pg_catalog.pg_namespace n on n.oid = c.collnamespace where c.oid = a.attcollation) end,
-			exists (select from pg_catalog.pg_partitioned_table p where p.partrelid = a.attrelid and p.partstrat = 'r'
+			a.attnotnull and exists (select from pg_catalog.pg_partitioned_table p where p.partrelid = a.attrelid and p.partstrat = 'r'
 				and p.partnatts = 1 and p.partattrs[0] = a.attnum),
-			a.attgenerated = 'v' or a.attgenerated = 's' and current_setting('server_version_num')::int < 180000,
+			a.attgenerated = 'v' or a.attgenerated = 's' and ($2 or current_setting('server_version_num')::int < 180000),
 			(select c.relkind = 'p' from pg_catalog.pg_class c where c.oid = a.attrelid)
 		from `+given+`
 		join pg_catalog.pg_attribute a on a.attrelid = given.oid and a.attnum > 0 and not a.attisdropped
-		join pg_catalog.pg_type t on t.oid = a.atttypid`, names(tables))
+		join pg_catalog.pg_type t on t.oid = a.atttypid`, names(tables), tables[0].Columns.AsIs)
 	var i int
 	var oid uint32
 	var column, kind, collate string
@@ -213,7 +241,7 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 	_, err := pgx.ForEachRow(rows, []any{&i, &oid, &column, &kind, &collate, &key, &unsent, &partitioned}, func() error {
 		l, c, columns := &layouts[i], catalogs[i], tables[i].Columns
 		l.OID, l.Partitioned = oid, partitioned
-		l.Columns[column], c.unsent[column], c.types[column] = true, unsent, kind
+		l.Columns[column], c.unsent[column], c.types[column], c.collations[column] = true, unsent, kind, collate
 		switch column {
 		case columns.Name("id"):
 			l.ID = kind + collate
@@ -224,6 +252,9 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 		}
 		return nil
 	})
+	if err == nil && tables[0].Columns.AsIs {
+		err = readColumnFacts(ctx, conn, tables, layouts, catalogs)
+	}
 	return layouts, catalogs, fault.Wrap(err, "read the columns of %s", tables[0])
 }
 
@@ -250,7 +281,7 @@ func (t Table) CheckChildren(ctx context.Context, conn *pgx.Conn) error {
 // The function that migrate makes decides it, for tables that have partitions, as far as that is known.
 func (t Table) CheckPartitionKey(ctx context.Context, conn *pgx.Conn) error {
 	tables := slices.DeleteFunc(t.All(), func(one Table) bool { return one.Layout.OID != 0 && !one.Layout.Partitioned })
-	if len(tables) == 0 {
+	if len(tables) == 0 || t.Columns.AsIs { // see checkMarker
 		return nil
 	}
 	_, err := conn.Exec(ctx, union(tables, func(_ int, one Table) string {
@@ -299,6 +330,9 @@ func (t Table) CheckRowSecurity(ctx context.Context, conn *pgx.Conn) error {
 // DELETE.
 // Source: https://www.postgresql.org/docs/current/queries-with.html
 func (t Table) CheckRules(ctx context.Context, conn *pgx.Conn) error {
+	if t.Mapping().ReadOnly {
+		return nil
+	}
 	var table, rule, event string
 	err := conn.QueryRow(ctx, `select given.name, rulename, case ev_type when '2' then 'UPDATE' else 'DELETE' end
 		from `+given+` join pg_catalog.pg_rewrite on ev_class = given.oid
@@ -343,7 +377,7 @@ var columnTypes = map[string]string{"id": "text", "version": "int", "aggregate_t
 func (t Table) addColumns(missing []string, l Layout) string {
 	var add []string
 	for _, name := range missing {
-		if columnTypes[name] == "" || t.Columns.Names != nil || l.otherCase(name) != "" {
+		if columnTypes[name] == "" || t.Columns.Names != nil || !l.Columns["retried_attempts"] || l.otherCase(name) != "" {
 			return ""
 		}
 		add = append(add, "ADD COLUMN "+name+" "+columnTypes[name])
@@ -364,16 +398,20 @@ var (
 // checkTypes refuses columns of a type that the relay can't work with. A column that the table lacks is
 // judged by ReadLayout.
 func (t Table) checkTypes(types map[string]string) error {
+	ids, statuses, times := idTypes, statusTypes, timeTypes
+	if t.Columns.AsIs {
+		ids, statuses, times = slices.Concat(ids, []string{"character"}), nil, slices.Concat(times, []string{"bigint", "integer"})
+	}
 	for _, c := range []struct {
 		usual string
-		take  []string
+		take  []string // nil: any
 	}{
-		{"id", idTypes}, {"payload", payloadTypes}, {"headers", headerTypes}, {"status", statusTypes},
-		{"created_at", timeTypes}, {"published_at", timeTypes}, {"failed_at", timeTypes}, {"retried_at", timeTypes},
+		{"id", ids}, {"payload", payloadTypes}, {"headers", headerTypes}, {"status", statuses},
+		{"created_at", times}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
 		{"failed_reasons", []string{"text[]"}},
 	} {
 		name := t.Columns.Name(c.usual)
-		if kind := types[name]; kind != "" && !slices.Contains(c.take, kind) {
+		if kind := types[name]; kind != "" && c.take != nil && !slices.Contains(c.take, kind) {
 			return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type %s", postgres.Quote(name), t, kind),
 				Remedy: "it must be one of " + strings.Join(c.take, ", ")}
 		}
@@ -407,6 +445,9 @@ func (t Table) ownTables() (quoted []string) {
 // requiredTables are they and the secrets, of which each schema has one, quoted for SQL.
 func (t Table) requiredTables() []string {
 	quoted := t.ownTables()
+	if t.Columns.AsIs {
+		quoted = append(quoted, t.Kept(mapping.FailuresTable))
+	}
 	for _, one := range t.All() {
 		quoted = append(quoted, one.own("outbox_relay_secret"))
 	}
@@ -416,8 +457,8 @@ func (t Table) requiredTables() []string {
 // Own is the name of one of the relay's own tables in a statement that people are to paste. It is quoted
 // only where a schema was given, which may need it.
 func (t Table) Own(name string) string {
-	if t.Schema == "public" {
-		return t.Schema + "." + name
+	if schema := cmp.Or(t.OwnSchema, t.Schema); schema == "public" || schema == "outbox_relay" {
+		return schema + "." + name
 	}
 	return t.own(name)
 }
@@ -456,36 +497,46 @@ var ErrNoRow = errors.New("the row is gone")
 // new memory. ErrNoRow: the application has deleted the row.
 func (t Table) Fill(ctx context.Context, conn *pgx.Conn, e *event.Event, names []string) error {
 	part := t.Parts([]string{string(e.ID)})[0]
-	t = part.Table
+	m, row := part.Table.Mapping(), &event.Event{}
+	bound := binding.New(m.Columns, row)
+	isMissing := func(name string) bool { return slices.Contains(names, name) }
+	lacksMember := slices.ContainsFunc(m.Columns.PayloadColumns, isMissing)
 	var list []string
 	var dest []any
-	for _, field := range t.Columns.Fields(e) {
-		if slices.Contains(names, field.Name) {
-			list = append(list, t.value("e", field))
-			dest = append(dest, field.Value)
+	for _, field := range bound.Fields {
+		if isMissing(field.Name) || lacksMember && field.Usual == binding.Member {
+			list, dest = append(list, m.Value(field)), append(dest, field.Value)
 		}
 	}
-	err := conn.QueryRow(ctx, `select `+strings.Join(list, ", ")+` from `+t.String()+` e where `+t.ID("e")+` = $1`,
-		part.IDs[0]).Scan(dest...)
-	if errors.Is(err, pgx.ErrNoRows) {
+	switch err := conn.QueryRow(ctx, `select `+strings.Join(list, ", ")+` from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(part.IDs...)).Scan(dest...); {
+	case errors.Is(err, pgx.ErrNoRows):
 		return ErrNoRow
+	case err != nil:
+		return fmt.Errorf("read %s of event %s: %w", strings.Join(names, ", "), e.ID, err)
 	}
-	return fault.Wrap(err, "read %s of event %s", strings.Join(names, ", "), e.ID)
+	bound.Finish()
+	read := m.Columns.Fields(row)
+	for i, field := range m.Columns.Fields(e) {
+		if isMissing(field.Name) || lacksMember && field.Usual == "payload" {
+			*field.Value = *read[i].Value
+		}
+	}
+	return nil
 }
 
 // HasPending reports whether a row is pending.
 func (t Table) HasPending(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	return t.has(ctx, conn, "status = 'pending'")
+	return t.has(ctx, conn, " = 'pending'")
 }
 
 // HasOutcome reports whether a row says that its event was published or has failed.
 func (t Table) HasOutcome(ctx context.Context, conn *pgx.Conn) (bool, error) {
-	return t.has(ctx, conn, "status <> 'pending'")
+	return t.has(ctx, conn, " <> 'pending'")
 }
 
-func (t Table) has(ctx context.Context, conn *pgx.Conn, condition string) (found bool, err error) {
+func (t Table) has(ctx context.Context, conn *pgx.Conn, comparison string) (found bool, err error) {
 	for _, m := range t.All() {
-		err := conn.QueryRow(ctx, `select exists (select from `+m.String()+` where `+condition+`)`).Scan(&found)
+		err := conn.QueryRow(ctx, `select exists (select from `+m.String()+` e where `+m.Mapping().State()+comparison+`)`).Scan(&found)
 		if err != nil || found {
 			return found, fault.Wrap(err, "look for rows of %s", m)
 		}

@@ -56,9 +56,9 @@ func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause
 	row := &Row{Unprintable: fmt.Sprintf("Postgres can't send the row: %s (SQLSTATE %s)", pgErr.Message, pgErr.Code)}
 	row.Event.ID = []byte(id)
 	found := false
-	err := t.lookUp(ctx, conn, []string{id}, "e.retried_attempts, e.status::text", func(r pgx.CollectableRow) (string, error) {
+	err := t.lookUp(ctx, conn, []string{id}, t.stateColumns(), func(r pgx.CollectableRow) (string, error) {
 		found = true
-		return id, r.Scan(&row.Attempts, &row.Event.Status)
+		return id, r.Scan(&row.Event.Status, &row.Attempts)
 	})
 	switch {
 	case err != nil && !Unprintable(err):
@@ -73,7 +73,7 @@ func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause
 // The statement in it finds the row by its bytes.
 func (t Table) unprintableID(cause error) error {
 	id := t.ID("e")
-	find := fmt.Sprintf("SELECT ctid, convert_to(%[1]s, getdatabaseencoding()) FROM %[2]s e WHERE status = 'pending' AND %[1]s ~ '[^[:ascii:]]'", id, t)
+	find := fmt.Sprintf("SELECT ctid, convert_to(%[1]s, getdatabaseencoding()) FROM %[2]s e WHERE %[3]s = 'pending' AND %[1]s ~ '[^[:ascii:]]'", id, t, t.Mapping().Marker())
 	return &fault.Error{What: fmt.Sprintf("Postgres can't send the id of a pending row of %s: %s", t, cause), Cause: cause,
 		Remedy: "give the row another id; find the row with " + find, SQL: find}
 }

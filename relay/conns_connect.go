@@ -5,12 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/replication"
 )
@@ -53,12 +55,11 @@ func (c Config) sqlConfig(application string, settings map[string]string) (*pgx.
 		"plan_cache_mode":               "force_custom_plan",
 		"standard_conforming_strings":   "on",
 		"client_min_messages":           "notice", // a commit that is only local is a warning
-		"TimeZone":                      "UTC",
-		"DateStyle":                     "ISO, MDY",
 		"tcp_keepalives_idle":           "5", "tcp_keepalives_interval": "2", "tcp_keepalives_count": "3",
 	} {
 		config.RuntimeParams[name] = value
 	}
+	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
 	first := config.AfterConnect
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {

@@ -244,7 +244,7 @@ func (h *housekeeper) retain(ctx context.Context) (rest time.Duration, err error
 		}
 		h.retention.byTime = &byTime
 	}
-	if *h.retention.byTime {
+	if *h.retention.byTime && !h.old().Columns.AsIs { // the partitions of such a table are the application's
 		return h.drop(ctx)
 	}
 	return h.remove(ctx)

@@ -54,7 +54,7 @@ func (l *skipLog) write(ctx context.Context, db *database) error {
 // commands find them by the same query. A table that can't be read is reported elsewhere.
 func (l *skipLog) countUnknownStatuses(ctx context.Context, db *database) {
 	for _, table := range db.tables.Usable().All() {
-		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.sql, table); n > 0 {
+		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.sql, table, true); n > 0 {
 			l.report.metrics.skipped[skipped.Status].Add(float64(n))
 			l.report.log.Warn("rows with an unknown status are not published", "table", table.String(), "rows", n, "status", example)
 		}

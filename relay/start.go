@@ -154,6 +154,9 @@ func (e *ends) createSlot(ctx context.Context) (created replication.Created, err
 // reportPending warns about pending rows that are not published because OUTBOX_BACKFILL is false.
 func (o *opening) reportPending(ctx context.Context) error {
 	e := o.ends
+	if m := e.db.table.Mapping(); m.ReadOnly && !m.Has("status") && !m.Has("published_at") { // no row says that it is pending
+		return nil
+	}
 	pending, err := e.db.tables.Usable().HasPending(ctx, e.db.sql)
 	if pending {
 		e.report.log.Warn("pending rows from before the slot are not published", "table", e.db.table.String(), "remedy", "OUTBOX_BACKFILL=true")

@@ -12,6 +12,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"strconv"
 	"strings"
@@ -55,11 +56,6 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 		"replication":         "database",
 		"application_name":    syncrep.RelayName,
 		"client_encoding":     "UTF8",
-		"DateStyle":           "ISO, MDY",
-		"bytea_output":        "hex",
-		"TimeZone":            "UTC",
-		"IntervalStyle":       "postgres",
-		"extra_float_digits":  "1",
 		"statement_timeout":   "0",
 		"lock_timeout":        "0",
 		"wal_sender_timeout":  fmt.Sprint(senderTimeout.Milliseconds()),
@@ -74,6 +70,7 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 	} {
 		config.RuntimeParams[name] = value
 	}
+	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
 	config.DialFunc, config.ConnectTimeout = paced(dial), cmp.Or(config.ConnectTimeout, ConnectTimeout)
 	config.AfterConnect = postgres.NoTransactionTimeout
 	var frames *frame.Reader

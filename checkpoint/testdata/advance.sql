@@ -13,10 +13,9 @@ with advanced as (
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),
 	sent as materialized (select u.*, seen.status, free.yes is not null as free
 		from sent_listed as u
-		left join lateral (select e.status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
-		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status in ('pending', 'failed') and seen.status in ('pending', 'failed')
-			for no key update of e skip locked) as free on true),
-	sent_written as (update "public"."events" e set status = 'published', published_at = now()
+		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
+		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status in ('pending', 'failed') and seen.status in ('pending', 'failed') for no key update of e skip locked) as free on true),
+	sent_written as (update "public"."events" e set "status" = 'published', "published_at" = now()
 			where e."id"::text = any (array(select id from sent where free)) returning e."id"::text as id, e.status = 'published' as done),
 	sent_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
 		select @slot, id, 'published' from sent where status in ('pending', 'failed') and not free or false
@@ -26,11 +25,9 @@ with advanced as (
 	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[]) as u(id, reason, event)),
 	bad as materialized (select u.*, seen.status, free.yes is not null as free
 		from bad_listed as u
-		left join lateral (select e.status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
-		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status = 'pending' and seen.status = 'pending'
-			for no key update of e skip locked) as free on true),
-	bad_written as (update "public"."events" e set status = 'failed', failed_at = now(), failed_attempts = e.failed_attempts + 1,
-				failed_reasons = array_append(e.failed_reasons, (select jsonb_object(@bad_id::text[], @bad_reason::text[])) ->> (e."id"::text))
+		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
+		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status = 'pending' and seen.status = 'pending' for no key update of e skip locked) as free on true),
+	bad_written as (update "public"."events" e set "status" = 'failed', "failed_at" = now(), "failed_attempts" = e.failed_attempts + 1, "failed_reasons" = array_append(e.failed_reasons, (select jsonb_object(@bad_id::text[], @bad_reason::text[])) ->> (e."id"::text))
 			where e."id"::text = any (array(select id from bad where free)) returning e."id"::text as id, e.status = 'failed' as done),
 	bad_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome, reason, event)
 		select @slot, id, 'failed', reason, event::jsonb from bad
@@ -42,4 +39,4 @@ with advanced as (
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)
 	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from sent where status in ('pending', 'failed') and not free),
 	(select count(*) from (select id from (select id from sent where free except select id from sent_written where done) as u
-		where (select count(*) from sent_written where done) < (select count(*) from sent where free)) as u), (select count(*) from sent where false), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)
+		where (select count(*) from sent_written where done) < (select count(*) from sent where free)) as u), (select count(*) from sent where false), (select count(*) from sent where not status in ('pending', 'failed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)

@@ -46,8 +46,12 @@ func newMigrateCommand(std streams) *cobra.Command {
 
 // migrationTarget returns the outbox that `migrate` creates or updates for this table.
 func migrationTarget(table outbox.Table) migrations.Target {
-	return migrations.Target{Schema: table.Schema, Table: table.Name, Publication: table.Publication,
+	target := migrations.Target{Schema: table.Schema, Table: table.Name, Publication: table.Publication, OwnSchema: table.OwnSchema,
 		Columns: table.Columns.Extra, Names: table.Columns.Names}
+	if table.Columns.AsIs {
+		target.Columns = table.Columns.Required()
+	}
+	return target
 }
 
 // applyMigrations migrates each table in a transaction of its own. A fault of an additional table stops no other.

@@ -9,21 +9,27 @@ import (
 var ownColumns = []string{"version", "status", "published_at", "failed_at", "failed_reasons", "failed_attempts",
 	"retried_at", "retried_attempts"}
 
-// columns reads the names that the columns have in an outbox of the application's own, by their usual
-// names. Nil: no variable is set, so the table is as migrate makes it. No two columns may have the same
-// name, and none may have that of one of the relay's own.
-func (e *environment) columns(f *faults) map[string]string {
-	variables := []struct {
-		usual string
-		text  text
-	}{
+// columnVariable names the column that has a usual name.
+type columnVariable struct {
+	usual string
+	text  text
+}
+
+func (e *environment) columnVariables() []columnVariable {
+	return []columnVariable{
 		{"id", e.ColumnID}, {"aggregate_type", e.ColumnAggregateType}, {"aggregate_id", e.ColumnAggregateID},
 		{"event_type", e.ColumnEventType}, {"payload", e.ColumnPayload}, {"headers", e.ColumnHeaders},
 		{"created_at", e.ColumnCreatedAt},
 	}
+}
+
+// columns reads the names that the columns have in an outbox of the application's own, by their usual
+// names. Nil: no variable is set, so the table is as migrate makes it. No two columns may have the same
+// name, and none may have that of one of the relay's own.
+func (e *environment) columns(f *faults) map[string]string {
 	var names map[string]string
 	meant := map[string]string{} // usual names, by the table's own
-	for _, v := range variables {
+	for _, v := range e.columnVariables() {
 		name := v.usual
 		if v.text.given() {
 			name = read(f, v.text, parseColumn)

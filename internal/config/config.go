@@ -102,7 +102,7 @@ func (e *environment) config(f *faults) Config {
 	r.Table = read(f, e.Table, parseTables)
 	r.Table.Slot = read(f, e.Slot, parseSlot)
 	r.Table.Publication = read(f, e.Publication, parsePublication)
-	r.Table.Columns.Names = e.columns(f)
+	e.readLayout(f, &r.Table)
 	if r.Table.Several() {
 		r.Table.Columns.First = event.TableName{Schema: r.Table.Schema, Table: r.Table.Name}
 	}
@@ -151,6 +151,7 @@ func (e *environment) config(f *faults) Config {
 	e.checkStream(f, to.Stream)
 	e.checkRetention(f, c.Relay)
 	e.checkSeveral(f, c.Relay)
+	e.checkMarker(f, c.Relay)
 	return c
 }
 

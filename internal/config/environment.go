@@ -25,13 +25,21 @@ type environment struct {
 	PostgresURL           text `group:"Postgres" main:"true" split_words:"true" needed:"true" desc:"URL or DSN of the database; several hosts allowed"`
 	PostgresURLFile       text `split_words:"true" desc:"file that contains the URL, read again at each reconnect"`
 	Table                 text `split_words:"true" default:"public.events" desc:"the outbox table, or a comma-separated list; all but the first may contain * as a wildcard"`
-	ColumnID              text `split_words:"true" desc:"name of the id column, if it isn't id"`
+	TableLayout           text `split_words:"true" default:"managed" desc:"managed (migrate creates the table or adds columns), or as-is (the table stays unchanged, and only named columns are used)"`
+	Schema                text `split_words:"true" desc:"with as-is: schema of the relay's own objects, if it isn't outbox_relay"`
+	ColumnID              text `split_words:"true" desc:"name of the id column, if it isn't id (with as-is: the primary key)"`
 	ColumnAggregateType   text `split_words:"true" desc:"name of the aggregate type column, if it isn't aggregate_type"`
 	ColumnAggregateID     text `split_words:"true" desc:"name of the aggregate id column, if it isn't aggregate_id"`
 	ColumnEventType       text `split_words:"true" desc:"name of the event type column, if it isn't event_type"`
 	ColumnPayload         text `split_words:"true" desc:"name of the payload column, if it isn't payload"`
 	ColumnHeaders         text `split_words:"true" desc:"name of the headers column, if it isn't headers"`
 	ColumnCreatedAt       text `split_words:"true" desc:"name of the created_at column, if it isn't created_at"`
+	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column"`
+	ColumnPublishedAt     text `split_words:"true" desc:"with as-is: column for the time of publishing; without a status column, NULL is pending"`
+	ColumnStatus          text `split_words:"true" desc:"with as-is: column that shows whether a row is published"`
+	StatusPending         text `split_words:"true" desc:"comma-separated values of that column for a pending row; NULL is pending, too"`
+	StatusPublished       text `split_words:"true" desc:"its values for a published row; the relay writes the first"`
+	StatusFailed          text `split_words:"true" desc:"its values for a parked row, if it has any; the relay writes the first"`
 	Slot                  text `split_words:"true" default:"outbox_relay" desc:"replication slot; the first run creates it"`
 	Publication           text `split_words:"true" default:"outbox_relay" desc:"publication; migrate creates it"`
 	NatsURL               text `group:"NATS" main:"true" split_words:"true" default:"nats://127.0.0.1:4222" desc:"comma-separated NATS servers"`

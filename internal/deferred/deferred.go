@@ -23,7 +23,9 @@ func Outboxes(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (found
 		where exists (select from pg_proc where proname = function and proargtypes = '25 25 17 25 3802' -- the form for bytea
 			and pronamespace = (select oid from pg_namespace where nspname = schema) and prosrc like '%outbox_relay_deferred%' offset 0))`, schemas, functions)
 	for _, place := range places {
-		found = append(found, tables[place])
+		if !tables[place].Columns.AsIs { // otherwise the function is left from an earlier installation
+			found = append(found, tables[place])
+		}
 	}
 	return found, fault.Wrap(err, "look for outbox_emit")
 }

@@ -10,14 +10,27 @@ import (
 	"outbox-relay/outbox"
 )
 
-// NewestRows returns a subquery for id and status of the rows with the highest ids, so that no check costs more as the table grows.
+// NewestRows returns a subquery for the rows e with the highest ids, so that no check costs more as the table grows.
+// Without an index, they are any rows.
 func NewestRows(t outbox.Table) string {
-	return fmt.Sprintf(`(select %s as id, status from %s e order by e.%s desc limit %d) as newest`, t.ID("e"), t, t.Column("id"), outbox.CensusNewest)
+	order := " order by e." + t.Column("id") + " desc"
+	if t.Mapping().Unindexed {
+		order = ""
+	}
+	return fmt.Sprintf(`(select * from %s e%s limit %d) e`, t, order, outbox.CensusNewest)
 }
 
-// CountUnknownStatuses counts the newest rows whose status the relay doesn't know, and quotes one such status.
-func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (n int64, example string, err error) {
-	err = conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(status), 40)) from `+NewestRows(t)+`
-		where status not in ('pending', 'published', 'failed')`, pgx.QueryExecModeDescribeExec).Scan(&n, &example)
+// CountUnknownStatuses counts the newest rows whose status the relay doesn't know, and quotes one such status. If ids
+// don't show which rows are new, thorough makes it read the whole table.
+func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table, thorough bool) (n int64, example string, err error) {
+	m, rows := t.Mapping(), NewestRows(t)
+	if !m.Has("status") {
+		return 0, "", nil
+	}
+	if thorough && !m.IsOrderedByID() {
+		rows = m.Name + " e"
+	}
+	err = conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(`+m.Text("status")+`), 40)) from `+rows+`
+		where `+m.Marker()+` not in ('pending', 'published', 'failed')`, pgx.QueryExecModeDescribeExec).Scan(&n, &example)
 	return n, example, fault.Wrap(err, "read the statuses of %s", t)
 }

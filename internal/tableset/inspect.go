@@ -104,7 +104,8 @@ func (m *Member) readSecret(ctx context.Context, conn *pgx.Conn) (err error) {
 
 // probeRows needs the same locks and privileges as listing the table's backlog, and reads no row.
 func probeRows(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
-	_, err := conn.Exec(ctx, `lock table `+table.String()+` in access share mode; select `+table.ID("e")+`, retried_attempts from `+table.String()+` e where status = 'pending' limit 0`)
+	m := table.Mapping()
+	_, err := conn.Exec(ctx, `lock table `+m.Name+` in access share mode; select `+m.ID()+`, `+m.Attempts()+` from `+m.Name+` e where `+m.State()+` = 'pending' limit 0`)
 	return err
 }
 

@@ -1,5 +1,5 @@
 -- outbox_relay_publish makes the publication publish the outbox, with these
--- columns at least. It changes nothing that already does: the relay takes any
+-- columns at least (null: without a column list). It changes nothing that already does: the relay takes any
 -- change of the publication's rows for a gap. What it has to change it changes in
 -- one statement, keeps further columns and tables, and carries the fingerprint of
 -- every checkpoint that held the old one, so that a running relay goes on.
@@ -12,12 +12,12 @@ declare
     listed    text[];
     before    text;
     objects   text;
-    list      text := (select string_agg(quote_ident(name), ', ' order by n)
+    list      text := (select ' (' || string_agg(quote_ident(name), ', ' order by n) || ')'
                        from unnest(columns) with ordinality as c (name, n));
 begin
     select * into published from pg_publication where pubname = publication;
     if not found then
-        execute format('create publication %I for table only %s (%s)'
+        execute format('create publication %I for table only %s%s'
                        ' with (publish = ''insert'', publish_via_partition_root = true)',
                        publication, outbox, list);
         return;
@@ -36,14 +36,14 @@ begin
         -- A transaction that has written to the table before could go on without the slot's notice, on minor
         -- releases before April 2025: so it ends first.
         execute format('lock table %s in share row exclusive mode', outbox);
-        execute format('alter publication %I add table only %s (%s)', publication, outbox, list);
+        execute format('alter publication %I add table only %s%s', publication, outbox, list);
         return;
     end if;
 
     if entry.prqual is not null then
         raise exception 'publication % has a row filter for %: the relay would pass events over', quote_ident(publication), outbox
             using errcode = 'object_not_in_prerequisite_state',
-                  hint = format('Take it out: ALTER PUBLICATION %I SET TABLE %s (%s)', publication, outbox, list);
+                  hint = format('Take it out: ALTER PUBLICATION %I SET TABLE %s%s', publication, outbox, list);
     end if;
     if entry.prattrs is null then
         return; -- every column of it

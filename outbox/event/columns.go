@@ -1,6 +1,8 @@
 package event
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 
 	"outbox-relay/internal/charset"
@@ -9,7 +11,7 @@ import (
 // Columns says which columns of the table make an event.
 type Columns struct {
 	// Names are the table's own names of columns, by their usual ones. What is not
-	// in it has its usual name.
+	// in it has its usual name, or with AsIs doesn't exist.
 	Names map[string]string
 	Extra []string // beyond the fields of Event: what the subject names
 	// Payload is the type of the payload, as format_type has it: Layout says it.
@@ -25,7 +27,19 @@ type Columns struct {
 	First TableName
 	// MaxBytes is the size of the largest event that is read from the table; 0 means no limit.
 	MaxBytes int
+
+	// AsIs says that the table has none of the relay's columns. Its marker, if any, is status and published_at in Names.
+	AsIs bool
+	// Statuses are the values of the status column of such a table.
+	Statuses Statuses
+	// PayloadColumns make the payload, as a JSON object, if such a table has no payload column.
+	PayloadColumns []string
+	// Types are those of the first table's columns, by their own names: Layout says them.
+	Types map[string]string
 }
+
+// Statuses lists the values that mean each state. The relay writes the first of a list.
+type Statuses struct{ Pending, Published, Failed []string }
 
 // Field is a column and where its value goes.
 type Field struct {
@@ -57,15 +71,30 @@ func (c Columns) Fields(e *Event) []Field {
 	for i := range fields {
 		fields[i].Name = c.Name(fields[i].Usual)
 	}
+	if c.AsIs {
+		fields = mappedFields(fields)
+	}
 	for i, name := range c.Extra {
 		fields = append(fields, Field{"", name, &e.Extra[i], true})
 	}
 	return fields
 }
 
-// Name is the table's own name of a column.
+// mappedFields leaves out the fields for which a table has no column, and the status, which its marker gives. Every
+// event has an id and a payload.
+func mappedFields(fields []Field) []Field {
+	mapped := fields[:0]
+	for _, f := range fields {
+		if f.Usual == "id" || f.Usual == "payload" || f.Name != "" && f.Usual != "status" {
+			mapped = append(mapped, Field{f.Usual, cmp.Or(f.Name, f.Usual), f.Value, true})
+		}
+	}
+	return mapped
+}
+
+// Name is the table's own name of a column. It is empty if the table has none.
 func (c Columns) Name(usual string) string {
-	if name := c.Names[usual]; name != "" {
+	if name := c.Names[usual]; name != "" || c.AsIs {
 		return name
 	}
 	return usual
@@ -89,7 +118,14 @@ func (c Columns) Find(e *Event, name string) *[]byte {
 }
 
 // Required names the columns without which a row is no event.
-func (c Columns) Required() []string { return c.list(true) }
+func (c Columns) Required() []string {
+	if !c.AsIs {
+		return c.list(true)
+	}
+	names := slices.AppendSeq(slices.Concat(c.Extra, c.PayloadColumns), maps.Values(c.Names))
+	slices.Sort(names)
+	return slices.Compact(names)
+}
 
 // Optional names the columns that a table may lack.
 func (c Columns) Optional() []string { return c.list(false) }

@@ -12,7 +12,7 @@ var utcOffset = []byte("+00")
 // is UTC. It appends nothing for a time that RFC 3339 can't express: infinity, or a year without four digits.
 func AppendRFC3339(dst, text []byte) []byte {
 	text = bytes.TrimSuffix(text, utcOffset)
-	if len(text) < 19 || text[4] != '-' || text[10] != ' ' || !isFraction(text[19:]) {
+	if !isTimestamp(text) {
 		return dst
 	}
 	dst = append(append(dst, text[:10]...), 'T')
@@ -22,6 +22,11 @@ func AppendRFC3339(dst, text []byte) []byte {
 // Parse returns the time that the text stands for.
 func Parse(text string) (time.Time, error) {
 	return time.Parse(time.RFC3339Nano, string(AppendRFC3339(nil, []byte(text))))
+}
+
+// isTimestamp reports whether the text is a time without a zone whose year has four digits.
+func isTimestamp(text []byte) bool {
+	return len(text) >= 19 && text[4] == '-' && text[10] == ' ' && isFraction(text[19:])
 }
 
 // isFraction reports whether the text is empty or a fraction of a second.

@@ -282,7 +282,7 @@ func (s *statementCall) outcomes(version string) [][]any {
 	for _, kind := range []struct {
 		list, status string
 		counts       int // that the statement returns
-	}{{"sent_listed", "published", 4}, {"bad_listed", "failed", 3}} {
+	}{{"sent_listed", "published", 5}, {"bad_listed", "failed", 3}} {
 		_, list, found := strings.Cut(s.sql, kind.list)
 		if !found {
 			continue

@@ -1,0 +1,144 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay"
+)
+
+// readLayout reads how the table's columns make an event, and where the relay's objects are.
+func (e *environment) readLayout(f *faults, t *outbox.Table) {
+	switch read(f, e.TableLayout, oneOf("managed", "as-is")) {
+	case "as-is":
+		t.OwnSchema = cmp.Or(read(f, e.Schema, parseSchema), "outbox_relay")
+		t.Columns = event.Columns{AsIs: true, PayloadColumns: read(f, e.PayloadColumns, parseColumnList), Names: e.readMappedNames(f), Statuses: e.readStatuses(f)}
+		e.checkPayload(f, t.Columns)
+		e.fitDefaultSubject(t.Columns)
+	default:
+		t.Columns.Names = e.columns(f)
+		for _, v := range []text{e.Schema, e.PayloadColumns, e.ColumnStatus, e.ColumnPublishedAt, e.StatusPending, e.StatusPublished, e.StatusFailed} {
+			if v.given() {
+				f.add(v.name, "is only for %s=as-is: set that, or unset this", e.TableLayout.name)
+			}
+		}
+	}
+}
+
+// readMappedNames reads the columns of a table that is used as it is. One column can have several uses, unless the
+// relay writes it.
+func (e *environment) readMappedNames(f *faults) map[string]string {
+	names, usedBy := map[string]string{}, map[string]string{}
+	if !e.PayloadColumns.given() {
+		e.ColumnPayload.value = cmp.Or(strings.TrimSpace(e.ColumnPayload.value), "payload")
+	}
+	marker := []columnVariable{{"status", e.ColumnStatus}, {"published_at", e.ColumnPublishedAt}}
+	for _, v := range append(e.columnVariables(), marker...) {
+		name := read(f, v.text, parseColumn)
+		if other := usedBy[name]; other != "" && slices.Contains(marker, v) {
+			f.add(v.text.name, "is the column %s, which is already %s: the relay writes the marker, so name another", name, other)
+		}
+		if name != "" {
+			names[v.usual], usedBy[name] = name, v.text.name
+		}
+	}
+	return names
+}
+
+func (e *environment) readStatuses(f *faults) event.Statuses {
+	listedIn := map[string]string{}
+	readList := func(v text, required bool) []string {
+		switch given := strings.TrimSpace(v.value) != ""; {
+		case given && !e.ColumnStatus.given():
+			f.add(v.name, "is set without %s: name the column", e.ColumnStatus.name)
+		case !given && required && e.ColumnStatus.given():
+			f.add(v.name, "is required with %s: list the column's values for this state", e.ColumnStatus.name)
+		}
+		values := read(f, v, parseStatusList)
+		for _, value := range values {
+			if other := listedIn[value]; other != "" {
+				f.add(v.name, "has %q, which is already in %s: list each value once", value, other)
+			}
+			listedIn[value] = v.name
+		}
+		return values
+	}
+	return event.Statuses{Pending: readList(e.StatusPending, true), Published: readList(e.StatusPublished, true), Failed: readList(e.StatusFailed, false)}
+}
+
+// checkPayload refuses two payloads, and one that would change when its row is marked.
+func (e *environment) checkPayload(f *faults, c event.Columns) {
+	if c.PayloadColumns != nil && c.Name("payload") != "" {
+		f.add(e.PayloadColumns.name, "is set in addition to %s: keep one of them", e.ColumnPayload.name)
+	}
+	for _, name := range c.PayloadColumns {
+		if name == c.Name("status") || name == c.Name("published_at") {
+			f.add(e.PayloadColumns.name, "has the marker %s, which changes after the insert: leave it out", name)
+		}
+	}
+}
+
+// isExplicit reports whether the value comes from the environment, and is not the default.
+func (t text) isExplicit() bool { return strings.TrimSpace(os.Getenv(t.name)) != "" }
+
+// fitDefaultSubject leaves the tokens out of the default subject for which the table has no column.
+func (e *environment) fitDefaultSubject(c event.Columns) {
+	if e.Subject.isExplicit() {
+		return
+	}
+	e.Subject.value = "events"
+	for _, usual := range []string{"aggregate_type", "event_type"} {
+		if c.Name(usual) != "" {
+			e.Subject.value += ".{" + usual + "}"
+		}
+	}
+}
+
+// checkMarker refuses work for which the table has no column.
+func (e *environment) checkMarker(f *faults, r relay.Config) {
+	m := r.Table.Mapping()
+	if r.Table.Mode == outbox.Mark && !m.Has("status") && !m.Has("published_at") {
+		f.add(e.AfterPublish.name, "is %s, but the table has no marker: set %s or %s, or choose %s or %s",
+			outbox.Mark, e.ColumnStatus.name, e.ColumnPublishedAt.name, outbox.Delete, outbox.Keep)
+	}
+	if knowsAge := m.Has("published_at") || m.Has("status") && m.Has("created_at"); r.Housekeeping.Retention > 0 && !knowsAge {
+		f.add(e.Retention.name, "needs a time column: set %s, or both %s and %s", e.ColumnPublishedAt.name, e.ColumnStatus.name, e.ColumnCreatedAt.name)
+	}
+}
+
+func parseSchema(s string) (string, error) {
+	name, err := parseColumn(s)
+	if err != nil {
+		return "", fmt.Errorf("is %q: write the name of one schema, with special characters in double quotes", s)
+	}
+	return name, nil
+}
+
+func parseColumnList(s string) (names []string, err error) {
+	for rest, more := s, true; more; {
+		var name string
+		if name, rest, err = cutIdentifier(strings.TrimSpace(rest)); err != nil {
+			return nil, fmt.Errorf("is %q, which %w", s, err)
+		}
+		if rest, more = strings.CutPrefix(strings.TrimSpace(rest), ","); !more && rest != "" || slices.Contains(names, name) {
+			return nil, fmt.Errorf("is %q: list each column once, with commas between them and special characters in double quotes", s)
+		}
+		names = append(names, name)
+	}
+	return names, nil
+}
+
+func parseStatusList(s string) ([]string, error) {
+	values := strings.Split(s, ",")
+	for i := range values {
+		if values[i] = strings.TrimSpace(values[i]); values[i] == "" {
+			return nil, fmt.Errorf("is %q, which has an empty value: remove the extra comma", s)
+		}
+	}
+	return values, nil
+}

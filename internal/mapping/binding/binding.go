@@ -1,0 +1,95 @@
+// Package binding makes an event of a row's values. The decoder and the statements that read the table both use it,
+// so a row gives the same event from either. It is pure.
+package binding
+
+import (
+	"bytes"
+	"slices"
+
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/outbox/event"
+)
+
+// Binding connects the columns of a table with one event. The caller sets each field to the text of its column's
+// output function, and then calls Finish. Not safe for concurrent use.
+type Binding struct {
+	// Fields has the columns to read. A column with several uses has a field for each.
+	Fields []event.Field
+
+	columns             event.Columns
+	event               *event.Event
+	absent              []event.Field // of the event, for which the table has no column
+	members             []event.Field // of a payload that is made of columns
+	status, publishedAt []byte        // the marker's values
+	createdAt, payload  []byte        // memory for the event's values
+}
+
+// Member is the usual name of the fields of OUTBOX_PAYLOAD_COLUMNS.
+const Member = "payload_member"
+
+// New binds the columns to the event.
+func New(c event.Columns, e *event.Event) *Binding {
+	b := &Binding{Fields: c.Fields(e), columns: c, event: e}
+	if !c.AsIs {
+		return b
+	}
+	isAbsent := func(f event.Field) bool { return f.Usual != "" && c.Name(f.Usual) == "" }
+	b.absent = slices.DeleteFunc(event.Columns{Extra: c.Extra}.Fields(e), func(f event.Field) bool { return !isAbsent(f) })
+	b.Fields = slices.DeleteFunc(append(b.Fields,
+		event.Field{Usual: "status", Name: c.Name("status"), Value: &b.status},
+		event.Field{Usual: "published_at", Name: c.Name("published_at"), Value: &b.publishedAt}), isAbsent)
+	for _, name := range c.PayloadColumns {
+		b.members = append(b.members, event.Field{Usual: Member, Name: name, Value: new([]byte)})
+	}
+	b.Fields = append(b.Fields, b.members...)
+	return b
+}
+
+// keptMemory is the size of the largest payload whose memory is used again.
+const keptMemory = 1 << 20
+
+// Finish gives the event the form that the built-in table has by itself. The values that it computes are valid until
+// the next call.
+func (b *Binding) Finish() {
+	if !b.columns.AsIs {
+		return
+	}
+	e := b.event
+	for _, field := range b.absent {
+		*field.Value = nil
+	}
+	if b.columns.Types[b.columns.Name("id")] == "character" {
+		e.ID = bytes.TrimRight(e.ID, " ")
+	}
+	e.Status = b.readMarker()
+	if b.createdAt, e.CreatedAt = pgtime.AppendUTC(b.createdAt[:0], e.CreatedAt), nil; len(b.createdAt) > 0 {
+		e.CreatedAt = b.createdAt
+	}
+	if b.members != nil {
+		if e.Payload = appendObject(b.payload[:0], b.members, b.columns.Types); cap(e.Payload) <= keptMemory {
+			b.payload = e.Payload
+		}
+	}
+}
+
+var pending, published, failed = []byte("pending"), []byte("published"), []byte("failed")
+
+// readMarker applies the rule of mapping.Table.Marker.
+func (b *Binding) readMarker() []byte {
+	if b.columns.Name("status") == "" && b.publishedAt != nil && string(b.publishedAt) != "0" {
+		return published
+	}
+	value, lists := bytes.TrimRight(b.status, " "), &b.columns.Statuses
+	isValue := func(listed string) bool { // Postgres prints a boolean as t or f
+		return listed == string(value) || (listed == "true" || listed == "false") && listed[:1] == string(value)
+	}
+	switch {
+	case b.status == nil, slices.ContainsFunc(lists.Pending, isValue):
+		return pending
+	case slices.ContainsFunc(lists.Published, isValue):
+		return published
+	case slices.ContainsFunc(lists.Failed, isValue):
+		return failed
+	}
+	return []byte("'" + string(value) + "'")
+}

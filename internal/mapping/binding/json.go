@@ -1,0 +1,58 @@
+package binding
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/outbox/event"
+)
+
+// verbatimTypes are the types whose text is JSON, except for values such as NaN.
+var verbatimTypes = []string{"json", "jsonb", "smallint", "integer", "bigint", "numeric", "real", "double precision"}
+
+// appendObject appends a JSON object with the members in their order. Its bytes are evidence after a crash, so no
+// release may change them.
+func appendObject(dst []byte, members []event.Field, types map[string]string) []byte {
+	before := byte('{')
+	for _, member := range members {
+		dst = appendString(append(dst, before), []byte(member.Name))
+		dst, before = appendValue(append(dst, ':'), *member.Value, types[member.Name]), ','
+	}
+	return append(dst, '}')
+}
+
+// appendValue appends valid JSON even if the column had another type when the row was inserted.
+func appendValue(dst, text []byte, kind string) []byte {
+	switch {
+	case text == nil:
+		return append(dst, "null"...)
+	case kind == "boolean" && (string(text) == "t" || string(text) == "f"):
+		return strconv.AppendBool(dst, text[0] == 't')
+	case slices.Contains(verbatimTypes, kind) && json.Valid(text):
+		return append(dst, text...)
+	case strings.HasPrefix(kind, "timestamp "):
+		if at := pgtime.AppendRFC3339(nil, text); at != nil {
+			text = at
+		}
+	}
+	return appendString(dst, text)
+}
+
+func appendString(dst, text []byte) []byte {
+	dst = append(dst, '"')
+	for _, c := range text {
+		switch {
+		case c == '"', c == '\\':
+			dst = append(dst, '\\', c)
+		case c < ' ':
+			dst = fmt.Appendf(dst, `\u%04x`, c)
+		default:
+			dst = append(dst, c)
+		}
+	}
+	return append(dst, '"')
+}

@@ -1,0 +1,112 @@
+package mapping
+
+import (
+	"strings"
+
+	"outbox-relay/internal/postgres"
+)
+
+// Assignment is a value, in SQL, that the relay writes to a column of the marker.
+type Assignment struct{ Column, Value string }
+
+// Assignments returns the writes that make the marker show a state. There are none if it can't, or needn't.
+func (t Table) Assignments(state string) (set []Assignment) {
+	values := []string{state}
+	if lists := t.Columns.Statuses; t.Columns.AsIs {
+		values = map[string][]string{"pending": lists.Pending, "published": lists.Published, "failed": lists.Failed}[state]
+		if t.ReadOnly || state == "pending" && lists.Failed == nil {
+			return nil
+		}
+	}
+	if state == "published" && t.Deletes {
+		return nil
+	}
+	if len(values) > 0 {
+		set = append(set, Assignment{t.Columns.Name("status"), postgres.Literal(values[0])})
+	}
+	if state == "published" && t.Has("published_at") {
+		set = append(set, Assignment{t.Columns.Name("published_at"), t.now()})
+	}
+	return set
+}
+
+// now returns the present time for the marker. A bigint has the unit of the row's creation time, or milliseconds.
+func (t Table) now() string {
+	switch {
+	case !t.isInteger("published_at"):
+		return "now()"
+	case t.typeOf("published_at") != "bigint":
+		return "floor(extract(epoch from now()))"
+	case t.isInteger("created_at"):
+		return "floor(extract(epoch from now()) * coalesce(" + t.unitsPerSecond("created_at") + ", 1e3))"
+	}
+	return "floor(extract(epoch from now()) * 1e3)"
+}
+
+// Lock returns the locking clause for giving a row a state, with options such as SKIP LOCKED. It is empty if that
+// doesn't write the row. A deletion conflicts even with the lock of a foreign key.
+func (t Table) Lock(state, options string) string {
+	switch {
+	case state == "published" && t.Deletes:
+		return " for update of e " + options
+	case t.Assignments(state) == nil:
+		return ""
+	}
+	return " for no key update of e " + options
+}
+
+// mark returns a statement that gives the rows a state, as far as their marker shows it. It returns id and done,
+// which is false if a trigger has reverted the write.
+func (t Table) mark(state, where string, more ...Assignment) string {
+	var set []string
+	for _, a := range append(t.Assignments(state), more...) {
+		set = append(set, postgres.Quote(a.Column)+" = "+a.Value)
+	}
+	switch {
+	case state == "published" && t.Deletes:
+		return "delete from " + t.Name + " e where " + where + " returning " + t.ID() + " as id, true as done"
+	case set == nil:
+		return "select " + t.ID() + " as id, true as done from " + t.Name + " e where " + where
+	}
+	return "update " + t.Name + " e set " + strings.Join(set, ", ") + "\n\t\t\twhere " + where + " returning " + t.ID() + " as id, " + t.Marker() + " = '" + state + "' as done"
+}
+
+// Publish returns expressions for WITH that record the rows of a condition as published. The one called name has
+// their ids, and whether each is done.
+func (t Table) Publish(name, where string) string {
+	sql := name + " as (" + t.mark("published", where) + ")"
+	if t.Failures == "" {
+		return sql
+	}
+	return sql + ", " + name + "_cleared as (delete from " + t.ownFailures() + " and exists (select from " + t.ownFailures() + `)
+		and f.id = any (array(select id collate "default" from ` + name + " where done)))"
+}
+
+// Fail is Publish for parked rows. reasons is a jsonb object with a member for each id.
+func (t Table) Fail(name, where, reasons string) string {
+	if !t.Columns.AsIs {
+		return name + " as (" + t.mark("failed", where, Assignment{"failed_at", "now()"}, Assignment{"failed_attempts", "e.failed_attempts + 1"},
+			Assignment{"failed_reasons", "array_append(e.failed_reasons, " + reasons + " ->> (" + t.ID() + "))"}) + ")"
+	}
+	return name + " as (" + t.mark("failed", where) + "), " + name + "_noted as (insert into " + t.Failures + ` as f (outbox, id, status, failed_at, failed_attempts, failed_reasons)
+		select distinct on (id) ` + t.regclass() + ", id, 'failed', now(), 1, array[" + reasons + " ->> id] from " + name + ` where done
+		on conflict (outbox, id) do update set status = 'failed', failed_at = now(), failed_attempts = f.failed_attempts + 1,
+			failed_reasons = f.failed_reasons || excluded.failed_reasons)`
+}
+
+// Retry returns the statement that does the work of outbox_retry for a table that is used as it is. A function would
+// have to be replaced whenever the mapping changes. $1 is an Argument of at most 1000 ids, and ask is
+// outbox_relay_ask. The results are the number of rows, and the LSN of the request.
+func (t Table) Retry(ask string) string {
+	return `with failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.BacklogTime() + ` as at, ` + t.Attempts() + ` as attempts
+			from ` + t.Name + ` e where ` + t.IsAmong("$1") + ` and ` + t.State() + ` = 'failed' order by 2` + t.Lock("pending", "") + `),
+		reset as (` + t.mark("pending", t.IsAmong("array(select id from failed)")) + `),
+		retried as (insert into ` + t.Failures + ` as f (outbox, id, status, retried_at, retried_attempts)
+			select distinct on (id) ` + t.regclass() + `, id, 'pending', now(), attempts + 1 from failed where id in (select id from reset where done) order by id
+			on conflict (outbox, id) do update set status = 'pending', retried_at = now(), retried_attempts = excluded.retried_attempts
+				where f.retried_attempts < excluded.retried_attempts -- otherwise another retry came first
+			returning id, retried_attempts)
+		select count(*), case when count(*) > 0 then ` + ask + `(` + t.regclass() + `, json_build_object('retry',
+			json_agg(json_build_object('id', id, 'attempt', retried_attempts) order by at, key))::text)::text end
+		from retried join (select distinct on (id) * from failed) as once using (id)`
+}

@@ -1,0 +1,86 @@
+package mapping
+
+import (
+	"strings"
+
+	"outbox-relay/internal/postgres"
+)
+
+// Marker returns the state that the row itself shows: pending, published, failed, or an unknown status. It compares
+// text, so the status column can have any type. Package binding applies the same rule to a row in WAL.
+func (t Table) Marker() string {
+	switch {
+	case !t.Columns.AsIs:
+		return "e.status"
+	case t.Has("status"):
+		value, lists := "pg_catalog.rtrim("+t.column("status")+"::text)", t.Columns.Statuses
+		// The quotes keep an unknown status apart from the names of the states.
+		return "case " + value + mapValues(lists.Pending, "pending") + mapValues(lists.Published, "published") + mapValues(lists.Failed, "failed") +
+			" else coalesce('''' || " + value + " || '''', 'pending') end"
+	case t.Has("published_at"):
+		return "case when " + t.HasPublicationTime() + " then 'published' else 'pending' end"
+	}
+	return "'pending'::text"
+}
+
+func mapValues(values []string, state string) string {
+	var sql strings.Builder
+	for _, value := range values {
+		sql.WriteString(" when " + postgres.Literal(value) + " then '" + state + "'")
+	}
+	return sql.String()
+}
+
+// HasPublicationTime returns the condition that the marker's time, which the table must have, is set.
+func (t Table) HasPublicationTime() string {
+	if t.isInteger("published_at") {
+		return t.column("published_at") + " <> 0"
+	}
+	return t.column("published_at") + " is not null"
+}
+
+// State is Marker, corrected by the failure that the relay has recorded for the row.
+func (t Table) State() string {
+	if t.Failures == "" {
+		return t.Marker()
+	}
+	corrected := "'pending'"
+	if t.ReadOnly { // a retry can't reset the marker
+		corrected += ", 'failed'"
+	}
+	return "coalesce(case when " + t.Marker() + " in (" + corrected + ") then " + t.failure("status") + " end, " + t.Marker() + ")"
+}
+
+// Attempts returns how often the row was retried.
+func (t Table) Attempts() string { return "coalesce(" + t.failure("retried_attempts") + ", 0)" }
+
+// LastReason returns why the row last failed. It is empty if the row never did.
+func (t Table) LastReason() string {
+	return "coalesce(" + t.failure("failed_reasons[cardinality(failed_reasons)]") + ", '')"
+}
+
+// failure returns a column of the row's failure.
+func (t Table) failure(column string) string {
+	switch {
+	case !t.Columns.AsIs:
+		return "e." + column
+	case t.Failures == "":
+		return "null"
+	}
+	return "(select f." + column + " from " + t.ownFailures() + " and f.id = " + t.ID() + ` collate "default")`
+}
+
+func (t Table) regclass() string { return postgres.Literal(t.Name) + "::pg_catalog.regclass" }
+
+// ownFailures returns a FROM item f and a condition for the failures of this table.
+func (t Table) ownFailures() string { return t.Failures + " f where f.outbox = " + t.regclass() }
+
+// WithFailures returns a FROM list that has each row e with its failure f. An index finds them by f.failed_at, which
+// is null if the row never failed.
+func (t Table) WithFailures() string {
+	if !t.Columns.AsIs {
+		return t.Name + " e, lateral (select " + t.ID() + " as id, e.failed_at, e.failed_attempts, e.retried_attempts) f"
+	}
+	parked := t.ownFailures() + " and f.status = 'failed'"
+	return "(select * from " + parked + ") f, lateral (" + t.Find("*", "f.id::"+t.KeyType(), "array(select f.id from "+parked+")") + " offset 0) e"
+}

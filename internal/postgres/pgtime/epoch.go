@@ -1,0 +1,35 @@
+package pgtime
+
+import (
+	"bytes"
+	"strconv"
+	"time"
+)
+
+// The size of a number since 1970 shows its unit. Each limit is the year 5138 in its own unit, and 1973 in the next.
+const (
+	SecondsBelow      int64 = 1e11
+	MillisecondsBelow int64 = 1e14
+	MicrosecondsBelow int64 = 1e17
+)
+
+// AppendUTC appends a timestamptz, a timestamp or a number since 1970 as Postgres prints a timestamptz. It appends
+// nothing for a number that is out of range, or for a time that RFC 3339 can't express.
+func AppendUTC(dst, text []byte) []byte {
+	if text := bytes.TrimSuffix(text, utcOffset); isTimestamp(text) {
+		return append(append(dst, text...), utcOffset...)
+	}
+	if len(text) == 0 {
+		return dst
+	}
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	switch {
+	case err != nil, n <= 0, n >= MicrosecondsBelow:
+		return dst
+	case n < SecondsBelow:
+		n *= 1e6
+	case n < MillisecondsBelow:
+		n *= 1e3
+	}
+	return time.UnixMicro(n).UTC().AppendFormat(dst, "2006-01-02 15:04:05.999999-07")
+}
