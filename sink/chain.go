@@ -380,7 +380,7 @@ func (ch *Chain) askLimit(ctx context.Context) bool {
 // while nothing is in flight. Their messages are accounted for then: the next event follows them. A stream that has
 // forgotten messages is noticed here, too: later, the slot may no longer have their events.
 func (ch *Chain) lookAround(ctx context.Context) error {
-	looked, accounted := time.Now(), ch.accounted()
+	looked, acknowledged := time.Now(), ch.acknowledged()
 	stream, err := ch.look(ctx)
 	if err != nil {
 		return err
@@ -397,7 +397,7 @@ func (ch *Chain) lookAround(ctx context.Context) error {
 	ch.mu.Unlock()
 	if state != window.Broken && events == 0 {
 		if stream.Last != known {
-			if _, err := ch.match(ctx, stream, accounted, looked); err != nil {
+			if _, err := ch.match(ctx, stream, acknowledged, looked); err != nil {
 				return err
 			}
 		}

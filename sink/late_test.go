@@ -354,13 +354,13 @@ func TestAcksDuringALook(t *testing.T) {
 		}
 	}
 	publish(0, 1)
-	accounted, looked := chain.accounted(), time.Now()
+	acknowledged, looked := chain.acknowledged(), time.Now()
 	stream, err := chain.look(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	publish(1, 4)
-	if late, err := chain.match(t.Context(), stream, accounted, looked); late || err != nil {
+	if late, err := chain.match(t.Context(), stream, acknowledged, looked); late || err != nil {
 		t.Errorf("late: %t, error: %v", late, err)
 	}
 	if err := stop(); err != context.Canceled {

@@ -100,12 +100,12 @@ func (ch *Chain) repair(ctx context.Context) (done bool, err error) {
 	if err := ch.sendAhead(ctx); err != nil {
 		return false, err
 	}
-	looked, accounted := time.Now(), ch.accounted()
+	looked, acknowledged := time.Now(), ch.acknowledged()
 	stream, err := ch.look(ctx)
 	if err != nil {
 		return false, err
 	}
-	late, err := ch.match(ctx, stream, accounted, looked)
+	late, err := ch.match(ctx, stream, acknowledged, looked)
 	if err != nil || late {
 		return false, err
 	}
@@ -145,12 +145,12 @@ func (ch *Chain) sendAhead(ctx context.Context) error {
 		if e == nil {
 			return nil
 		}
-		accounted := ch.accounted()
+		acknowledged := ch.acknowledged()
 		stream, err := ch.lookClaimed(ctx)
 		if err != nil {
 			return err
 		}
-		c, err := ch.buildAhead(stream, accounted)
+		c, err := ch.buildAhead(stream, acknowledged)
 		if err != nil || c.Sequence == 0 {
 			return err
 		}
@@ -185,10 +185,10 @@ func (ch *Chain) lookClaimed(ctx context.Context) (stream Stream, err error) {
 
 // buildAhead builds the message of the event to be sent ahead, for the place behind the stream's last message. A
 // zero Copy says that it can't be sent so.
-func (ch *Chain) buildAhead(stream Stream, accounted uint64) (c window.Copy, err error) {
+func (ch *Chain) buildAhead(stream Stream, acknowledged uint64) (c window.Copy, err error) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if err := ch.window.Check(stream.window(), accounted, time.Now()); err != nil {
+	if err := ch.window.Check(stream.window(), acknowledged, time.Now()); err != nil {
 		return c, err
 	}
 	number, e := ch.window.Ahead(time.Now())
@@ -196,6 +196,13 @@ func (ch *Chain) buildAhead(stream Stream, accounted uint64) (c window.Copy, err
 		return c, nil
 	}
 	return ch.window.PlaceAhead(number, stream.Last, time.Now()), nil
+}
+
+// acknowledged returns the highest sequence that the stream is known to have had.
+func (ch *Chain) acknowledged() uint64 {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return ch.window.Acknowledged()
 }
 
 // accounted returns up to which sequence every message of the stream is known.
@@ -208,10 +215,10 @@ func (ch *Chain) accounted() uint64 {
 
 // match compares the messages behind the last known one with the window. late says that copies may still
 // land that change the result: they must be awaited, and the stream read again. stream is what the leader
-// said when it was asked at the time looked, and accounted is up to where the stream was known before.
-func (ch *Chain) match(ctx context.Context, stream Stream, accounted uint64, looked time.Time) (late bool, err error) {
+// said when it was asked at the time looked, and acknowledged is how far the stream had got before.
+func (ch *Chain) match(ctx context.Context, stream Stream, acknowledged uint64, looked time.Time) (late bool, err error) {
 	ch.mu.Lock()
-	err = ch.window.Check(stream.window(), accounted, time.Now())
+	err = ch.window.Check(stream.window(), acknowledged, time.Now())
 	after, events := ch.window.Unaccounted()
 	ch.mu.Unlock()
 	if err != nil {

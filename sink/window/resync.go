@@ -70,18 +70,18 @@ func (w *Window) awaitLate() bool {
 }
 
 // Check checks that the stream is the same one, and still has, or had, everything that it has acknowledged.
-// s is what the leader said, and accounted is what Unaccounted returned before the leader was asked: an
+// s is what the leader said, and acknowledged is what Acknowledged returned before the leader was asked: an
 // answer that comes between the two may name a later message. An ErrForgotten is final. Any other error
 // passes: the leader may be behind for a moment.
-func (w *Window) Check(s Stream, accounted uint64, now time.Time) error {
+func (w *Window) Check(s Stream, acknowledged uint64, now time.Time) error {
 	switch {
 	case !s.Created.Equal(w.origin.Stream.Created):
 		return fmt.Errorf("%w: stream %s now reports that it was created at %s", ErrForgotten, s.Name, s.Created)
-	case s.Last >= accounted:
+	case s.Last >= acknowledged:
 		w.behind = time.Time{}
 		return nil
 	}
-	err := fmt.Errorf("%w: stream %s ends at sequence %d, but had acknowledged %d", ErrForgotten, s.Name, s.Last, accounted)
+	err := fmt.Errorf("%w: stream %s ends at sequence %d, but had acknowledged %d", ErrForgotten, s.Name, s.Last, acknowledged)
 	if w.behind.IsZero() {
 		w.behind = now
 	}
@@ -89,6 +89,19 @@ func (w *Window) Check(s Stream, accounted uint64, now time.Time) error {
 		return fmt.Errorf("wait for the stream's leader: %s", err)
 	}
 	return err
+}
+
+// Acknowledged returns the highest sequence that the stream is known to have had. That includes answers for events
+// which still wait for an earlier one.
+func (w *Window) Acknowledged() uint64 {
+	highest := w.accounted
+	for n := w.queue.head; n < w.queue.tail; n++ {
+		en := w.queue.at(n)
+		if highest = max(highest, en.elsewhere); en.stored {
+			highest = max(highest, en.sequence)
+		}
+	}
+	return highest
 }
 
 // Unaccounted returns the sequence behind which the stream must be read, and how many of the messages there

@@ -342,7 +342,7 @@ func (s *story) resync(d *datadriven.TestData) error {
 	if d.HasArg("recreated") {
 		stream.Created = s.now
 	}
-	if err := s.w.Check(stream, after, s.now); err != nil {
+	if err := s.w.Check(stream, s.w.Acknowledged(), s.now); err != nil {
 		s.say("%v", err)
 		return nil
 	}

@@ -144,9 +144,9 @@ func (c *chain) repair(t *task) (done bool) {
 		c.awaitQuiet(t)
 	}
 	looked := t.w.now
-	accounted, _ := c.window.Unaccounted()
+	acknowledged := c.window.Acknowledged()
 	stream := c.session.relay.info(t)
-	return c.match(t, stream, accounted, looked) && c.reject(t) && c.sendAgain(t, stream)
+	return c.match(t, stream, acknowledged, looked) && c.reject(t) && c.sendAgain(t, stream)
 }
 
 // awaitQuiet waits until every copy is answered, or has had its time to land.
@@ -160,10 +160,10 @@ func (c *chain) sendAhead(t *task) (sent bool) {
 	if _, e := c.window.Ahead(t.w.now); e == nil {
 		return false
 	}
-	accounted, _ := c.window.Unaccounted()
+	acknowledged := c.window.Acknowledged()
 	stream := s.relay.info(t)
 	s.claimed(t, func(*postgres) {})
-	if !c.check(stream, accounted) {
+	if !c.check(stream, acknowledged) {
 		return false
 	}
 	n, e := c.window.Ahead(t.w.now)
@@ -176,8 +176,8 @@ func (c *chain) sendAhead(t *task) (sent bool) {
 }
 
 // check ends the session if the stream has forgotten messages. It returns false if its leader may be behind.
-func (c *chain) check(stream window.Stream, accounted uint64) bool {
-	err := c.window.Check(stream, accounted, c.session.relay.w.now)
+func (c *chain) check(stream window.Stream, acknowledged uint64) bool {
+	err := c.window.Check(stream, acknowledged, c.session.relay.w.now)
 	if errors.Is(err, window.ErrForgotten) {
 		c.session.end("%s", err)
 	}
@@ -185,9 +185,9 @@ func (c *chain) check(stream window.Stream, accounted uint64) bool {
 }
 
 // match compares the messages behind the last known one with the window. It returns false if that must be done again.
-func (c *chain) match(t *task, stream window.Stream, accounted uint64, looked time.Time) bool {
+func (c *chain) match(t *task, stream window.Stream, acknowledged uint64, looked time.Time) bool {
 	s, w := c.session, t.w
-	if !c.check(stream, accounted) {
+	if !c.check(stream, acknowledged) {
 		return false
 	}
 	after, _ := c.window.Unaccounted()
@@ -280,7 +280,7 @@ func (c *chain) probe(t *task) bool {
 // lookAround finds out whether others publish while nothing is in flight.
 func (c *chain) lookAround(t *task) {
 	looked := t.w.now
-	accounted, _ := c.window.Unaccounted()
+	acknowledged := c.window.Acknowledged()
 	stream := c.session.relay.info(t)
 	t.until(func() bool { return !c.sending })
 	c.sending = true
@@ -288,7 +288,7 @@ func (c *chain) lookAround(t *task) {
 	c.window.Configure(stream)
 	events, _ := c.window.Len()
 	if !c.broken() && events == 0 {
-		if known, _ := c.window.Unaccounted(); stream.Last == known || c.match(t, stream, accounted, looked) {
+		if known, _ := c.window.Unaccounted(); stream.Last == known || c.match(t, stream, acknowledged, looked) {
 			c.session.accounted(c.window)
 		}
 	}

@@ -3,6 +3,7 @@ package simulation
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -155,7 +156,9 @@ func (s *session) end(format string, args ...any) {
 // refuse ends the process: it stops rather than guess, and an operator has to choose.
 func (s *session) refuse(err error) {
 	w := s.relay.w
-	if !w.mix.Asks {
+	// A refusal that names no event, beside messages that are consumed already, looks the same as a stranger's message.
+	isUndecidable := w.mix.Consumers && strings.Contains(err.Error(), "was stored there or refused")
+	if !w.mix.Asks && !isUndecidable {
 		w.fail("the relay gives up: %s", err)
 	}
 	w.truth.asked = true

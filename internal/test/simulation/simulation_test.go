@@ -67,3 +67,17 @@ func TestSeedRepeatsHistory(t *testing.T) {
 		}
 	}
 }
+
+// Histories that are too rare for a short run to draw.
+func TestRareHistories(t *testing.T) {
+	testenv.OneVersion(t)
+	for name, seed := range map[string]uint64{
+		"a stream that forgets": 2533370624889596757, // an event that it acknowledged before an earlier one
+		"replicas":              7263816801218416802, // a session begins with a leader that is behind
+	} {
+		mix := Mixes[slices.IndexFunc(Mixes, func(m Mix) bool { return m.Name == name })]
+		if Run(mix, seed, Options{}).Verdict != "" {
+			t.Error(Shrink(mix, seed))
+		}
+	}
+}
