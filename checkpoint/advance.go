@@ -261,16 +261,16 @@ const published = `,
 const publishedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list} where {takes:status} and not free),
 	(select count(*) from (` + unchanged + `) as u), (select count(*) from {list} where {misplaced}), (select count(*) from {list} where not {takes:status})`
 
-// failed does so for rejected events. An event whose row is gone is kept whole; it can be noted
-// already, without the event, by Store.Park. DISTINCT ON: one command can't come twice
-// upon the same leftover.
+// failed does so for rejected events. An event is kept whole if no row can show its failure: the row is gone, or
+// is published for another event with that id. It can be noted already, without the event, by Store.Park.
+// DISTINCT ON: one command can't come twice upon the same leftover.
 const failed = `,
 	{list}_locked as (insert into {leftovers} (slot, id, outcome, reason, event)
 		select @slot, {known}, 'failed', reason, {event} from {list}
 			where {takes:status} and not free or {misplaced} or id in (` + unchanged + `)
 		on conflict (slot, id) do nothing returning 1),
 	{list}_gone as (insert into {leftovers} as l (slot, id, outcome, reason, event, waiting)
-		select distinct on (id) @slot, {known}, 'failed', reason, {event}, false from {list} where {gone}
+		select distinct on (id) @slot, {known}, 'failed', reason, {event}, false from {list} where {gone} or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)`
 
 const failedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list}_locked), (select count(*) from {list}_gone)`

@@ -74,10 +74,11 @@ func (s *Store) WriteLeftovers(ctx context.Context, leftovers []Leftover) (done 
 const dueWritten = `,
 	{list}_written as (select * from {list}_published union all select * from {list}_failed),
 	orphans as (update {leftovers} set waiting = false where slot = @slot
-		and id = any (array(select {known} from {list} where outcome = 'failed' and {gone})) returning 1),
+		and id = any (array(select {known} from {list} where outcome = 'failed' and ({gone} or status = 'published'))) returning 1),
 	settled as (delete from {leftovers} where slot = @slot
 		and id = any (array(select {known} from {list}_written where done
-			union all select {known} from {list} as u where not {takes:status} or {gone} and outcome = 'published')) returning 1)`
+			union all select {known} from {list} as u where not {takes:status} and (outcome, status) <> ('failed', 'published')
+				or {gone} and outcome = 'published')) returning 1)`
 
 // dueList has both outcomes.
 var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", mapping.Table.State, "published", dueWritten, dueCounts}

@@ -549,3 +549,21 @@ func TestStoredLeftovers(t *testing.T) {
 		t.Errorf("got %v", stored)
 	}
 }
+
+// After TRUNCATE … RESTART IDENTITY, two events have one row. It can show only one of their outcomes.
+func TestParkedNamesakeIsKept(t *testing.T) {
+	b := setup(t)
+	store, _ := b.begun("relay")
+	ids := b.rows()
+	for _, o := range []checkpoint.Outcomes{outcomes(ids[0]), outcomes(ids[1], ids[0], ids[1])} { // in turn, and in one statement
+		_, err := store.Record(t.Context(), o)
+		b.must(err)
+	}
+	waiting, _, err := store.NextLeftovers(t.Context(), "", 10)
+	b.must(err)
+	_, _, err = store.WriteLeftovers(t.Context(), waiting)
+	b.must(err)
+	if kept := b.text(`select count(event)::text from outbox_relay_leftovers where id = any ($1) and outcome = 'failed' and not waiting`, ids[:2]); kept != "2" {
+		t.Errorf("%s of 2 parked events are kept", kept)
+	}
+}

@@ -484,7 +484,7 @@ func (s *Status) rowProblems(add func(what, remedy string)) {
 		add(atLeast(s.Rows.FailedExact)+rowsAre(*failed)+" failed", "fix the cause, then `outbox-relay retry ID…` or `outbox-relay retry --all`")
 	}
 	if s.Leftovers.Kept > 0 {
-		add(fmt.Sprintf("outbox_relay_leftovers keeps %s of parked events: their rows were deleted", rows(int64(s.Leftovers.Kept))), "look at them, then delete them there")
+		add(fmt.Sprintf("outbox_relay_leftovers keeps %s of parked events: their rows were deleted, or are marked as published", rows(int64(s.Leftovers.Kept))), "look at them, then delete them there")
 	}
 	if l := s.Leftovers; l.Refusal != nil {
 		add(fmt.Sprintf("Postgres refuses to write the outcome of %s: %s", rows(int64(l.Refused)), *l.Refusal),

@@ -140,7 +140,7 @@ func TestOutcomesInMarkMode(t *testing.T) {
 
 	got := b.record(s, stored(ids[0]), stored(ids[1]), stored(ids[2]), stored("absent"),
 		parked(ids[3], "too big"), parked(ids[4], "bad \"header\", {}"), parked(ids[5], "locked"), parked(ids[6], "answered"), parked("gone", "kept"))
-	requireCounts(t, got, checkpoint.Recorded{Published: 2, PublishedLocked: 1, Failed: 2, FailedLocked: 1, Kept: 1}, 1)
+	requireCounts(t, got, checkpoint.Recorded{Published: 2, PublishedLocked: 1, Failed: 2, FailedLocked: 1, Kept: 2}, 1)
 	b.requireStatus(ids[0], "published published_at 0")
 	b.requireStatus(ids[1], "pending 0")
 	b.requireStatus(ids[2], "published published_at 1 {before}") // parked by hand: a retry would publish it again
@@ -149,7 +149,7 @@ func TestOutcomesInMarkMode(t *testing.T) {
 	b.requireStatus(ids[5], "pending 0")
 	b.requireStatus(ids[6], "published 0")
 	b.requireStatus(ids[7], "pending 0") // not in the batch
-	if got := b.leftovers(); got != "failed kept whole, failed locked, published" {
+	if got := b.leftovers(); got != "failed answered whole, failed kept whole, failed locked, published" {
 		t.Errorf("leftovers %s", got)
 	}
 
@@ -163,7 +163,7 @@ func TestOutcomesInMarkMode(t *testing.T) {
 	}
 	b.requireStatus(ids[1], "published published_at 0")
 	b.requireStatus(ids[5], "failed failed_at 1 {locked}")
-	if got := b.leftovers(); got != "failed kept whole" {
+	if got := b.leftovers(); got != "failed answered whole, failed kept whole" {
 		t.Errorf("leftovers %s", got)
 	}
 }

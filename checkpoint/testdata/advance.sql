@@ -35,7 +35,7 @@ with advanced as (
 		where (select count(*) from bad_written where done) < (select count(*) from bad where free))
 		on conflict (slot, id) do nothing returning 1),
 	bad_gone as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome, reason, event, waiting)
-		select distinct on (id) @slot, id, 'failed', reason, event::jsonb, false from bad where status is null
+		select distinct on (id) @slot, id, 'failed', reason, event::jsonb, false from bad where status is null or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)
 	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from sent where status in ('pending', 'failed') and not free),
 	(select count(*) from (select id from (select id from sent where free except select id from sent_written where done) as u
