@@ -32,9 +32,13 @@ func runWithConfig(do action) error {
 func loadConfig(offline bool) (config.Config, error) {
 	cfg, err := config.Load(offline)
 	if err != nil {
-		return cfg, exitError{exitUsage, "outbox-relay: configuration errors:\n" + err.Error()}
+		return cfg, newConfigError(err)
 	}
 	return cfg, nil
+}
+
+func newConfigError(err error) error {
+	return exitError{exitUsage, "outbox-relay: configuration errors:\n" + err.Error()}
 }
 
 // runUntilSignal runs the action, and stops it at SIGTERM or SIGINT.

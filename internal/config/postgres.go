@@ -9,6 +9,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/kelseyhightower/envconfig"
+
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/outbox"
 )
@@ -200,4 +202,19 @@ func databaseURLHint() string {
 		return ""
 	}
 	return `; DATABASE_URL is set, which the relay doesn't read: if it leads to Postgres without a pooler, export OUTBOX_POSTGRES_URL="$DATABASE_URL"`
+}
+
+// LoadPostgresURL reads the URL of Postgres, and no other variable.
+func LoadPostgresURL() (string, error) {
+	var env environment
+	if err := envconfig.Process(prefix, &env); err != nil {
+		return "", fmt.Errorf("read the environment: %w", err)
+	}
+	env.name()
+	var found faults
+	url := readSecret(&found, env.PostgresURL, env.PostgresURLFile, checkPostgresURL)
+	if len(found) > 0 {
+		return "", errors.Join(found...)
+	}
+	return url()
 }

@@ -1,0 +1,152 @@
+package cli
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/detect"
+	"outbox-relay/internal/postgres/dsn"
+	"outbox-relay/internal/progress"
+	"outbox-relay/internal/quote"
+	"outbox-relay/relay"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
+)
+
+func newInitCommand(std streams) *cobra.Command {
+	user := &initUser{std: std, answers: bufio.NewScanner(std.in)}
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "find your outbox table, and print the variables that use it as it is;\nit only reads",
+		Args:  rejectArguments,
+		// It changes nothing, so a signal may end the process, even in the middle of a question.
+		RunE: func(cmd *cobra.Command, _ []string) error { return proposeConfig(cmd.Context(), user, std) },
+	}
+	cmd.Flags().StringVar(&user.table, "table", "", "use the table `NAME` instead of searching")
+	cmd.Flags().BoolVar(&user.yes, "yes", false, "ask nothing: take safe guesses, or fail with the variable to set")
+	return cmd
+}
+
+// proposeConfig prints the variables to standard output, but only once the relay's own checks have accepted them.
+func proposeConfig(ctx context.Context, user detect.User, std streams) error {
+	conn, err := connectReadOnly(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	proposal, err := detect.Propose(ctx, conn, user)
+	if err != nil {
+		return err
+	}
+	var file, report strings.Builder
+	for _, s := range proposal.Settings {
+		value, err := quote.EnvValue(s.Value)
+		if err = cmp.Or(err, os.Setenv(s.Variable, s.Value)); err != nil {
+			return fmt.Errorf("%s: %w", s.Variable, err)
+		}
+		fmt.Fprintf(&file, "%s=%s\n", s.Variable, value)
+		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
+	}
+	cfg, err := loadConfig(false)
+	if err == nil && proposal.AsIs {
+		err = describeFirstRun(ctx, conn, cfg, &report)
+	}
+	for _, warning := range proposal.Warnings {
+		fmt.Fprintf(&report, "\nWarning: %s.\n", quote.Line(warning))
+	}
+	if _, unwritten := io.WriteString(std.err, report.String()); err != nil || unwritten != nil {
+		return cmp.Or(err, unwritten)
+	}
+	return std.printResult(file.String())
+}
+
+// connectReadOnly connects with the URL alone: the other variables are incomplete until init has proposed the rest.
+func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
+	url, err := config.LoadPostgresURL()
+	if err != nil {
+		return nil, newConfigError(err)
+	}
+	server, err := dsn.Parse(url)
+	if err != nil {
+		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
+	}
+	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
+		"lock_timeout": "10s", "jit": "off", "TimeZone": "UTC", "DateStyle": "ISO, MDY"})
+	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
+	conn, err := pgx.ConnectConfig(ctx, server)
+	if err != nil {
+		return nil, relay.ExplainConnect(err)
+	}
+	return conn, nil
+}
+
+// describeFirstRun reports how many rows the first run would publish, and shows one row as its message.
+func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, report *strings.Builder) error {
+	sample, err := cfg.Relay.Table.Sample(ctx, conn)
+	if err != nil {
+		return err
+	}
+	if !cfg.Relay.Backfill {
+		sample.Pending = 0
+	}
+	fmt.Fprintf(report, "\nRows that the first run would publish at once: %d\n", sample.Pending)
+	if sample.Event == nil {
+		report.WriteString("The table has no row to show as a message.\n")
+		return nil
+	}
+	message := cfg.Relay.Sink(replication.System{Database: conn.Config().Database, Timeline: 1}).Message
+	message.Columns = sample.Columns
+	text, rejection := sink.Preview(message, sample.Event)
+	if rejection != nil {
+		text = "It would be parked: " + rejection.Error()
+	}
+	fmt.Fprintf(report, "\nRow %s as a message:\n\n", quote.Line(string(sample.Event.ID)))
+	for line := range strings.SplitSeq(fmt.Sprintf("%.2000s", text), "\n") {
+		fmt.Fprintf(report, "    %s\n", quote.Line(line))
+	}
+	return nil
+}
+
+// initUser answers the questions of package detect from flags, variables and the terminal.
+type initUser struct {
+	std     streams
+	answers *bufio.Scanner
+	table   string
+	yes     bool
+}
+
+func (u *initUser) Given(variable string) string {
+	if variable == detect.TableVariable && u.table != "" {
+		return u.table
+	}
+	return strings.TrimSpace(os.Getenv(variable))
+}
+
+func (u *initUser) Ask(_ context.Context, q detect.Question) (string, error) {
+	prompt, remedy := q.Variable, "Set "+q.Variable+", and run init again"
+	if q.Safe != "" {
+		if u.yes {
+			return q.Safe, nil
+		}
+		prompt, remedy = prompt+" ["+q.Safe+"]", remedy+"; or pass --yes for "+q.Safe
+	}
+	for !u.yes && progress.IsTerminal(u.std.in) {
+		if _, err := fmt.Fprintf(u.std.err, "%s\n%s: ", quote.Line(q.Text), quote.Line(prompt)); err != nil || !u.answers.Scan() {
+			break
+		}
+		if answer := cmp.Or(strings.TrimSpace(u.answers.Text()), q.Safe); answer != "" {
+			return answer, nil
+		}
+	}
+	return "", fmt.Errorf("init needs a decision. %s %s", q.Text, remedy)
+}

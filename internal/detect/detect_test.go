@@ -1,0 +1,127 @@
+package detect
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/testenv"
+)
+
+func TestMain(m *testing.M) { testenv.Main(m) }
+
+// script has variables without their prefix, and takes safe answers only.
+type script map[string]string
+
+func (s script) Given(variable string) string { return s[strings.TrimPrefix(variable, "OUTBOX_")] }
+
+func (script) Ask(_ context.Context, q Question) (string, error) {
+	if q.Safe == "" {
+		return "", errors.New("asks " + q.Variable)
+	}
+	return q.Safe, nil
+}
+
+var shapes = []struct {
+	name, sql string
+	given     script
+	want      string // the variables without OUTBOX_ and COLUMN_, or the error
+	warning   string
+}{
+	{name: "status by its values",
+		sql: `create table mail_outbox (no serial primary key, kind text, body jsonb, state text, inserted_on timestamp);
+			insert into mail_outbox (state) values ('New'), ('Sent'), ('Error'), ('Sending')`,
+		want:    "TABLE=public.mail_outbox ID=no STATUS=state STATUS_PENDING=New STATUS_PUBLISHED=Sent STATUS_FAILED=Error EVENT_TYPE=kind CREATED_AT=inserted_on PAYLOAD=body",
+		warning: `"Sending" (rows: 1)`},
+	{name: "empty table with an enum",
+		sql: `create type phase as enum ('WAITING', 'DISPATCHED');
+			create table "Outbox" ("Key" uuid primary key, "Data" bytea, "Status" phase, "DispatchedUtc" timestamptz, "NotBefore" timestamptz)`,
+		want:    `TABLE=public."Outbox" ID="Key" PUBLISHED_AT="DispatchedUtc" STATUS="Status" STATUS_PENDING=WAITING STATUS_PUBLISHED=DISPATCHED PAYLOAD="Data"`,
+		warning: "due time"},
+	{name: "default that sounds done",
+		sql:  `create table outbox (id int primary key, payload json, status text default 'emitted' check (status in ('emitted', 'handled')))`,
+		want: "TABLE=public.outbox ID=id STATUS=status STATUS_PENDING=emitted STATUS_PUBLISHED=handled PAYLOAD=payload"},
+	{name: "inverted flag, and no payload",
+		sql:  `create table outbox (id int primary key, sku text, unsent boolean, last_error text, locked_by text)`,
+		want: "TABLE=public.outbox ID=id STATUS=unsent STATUS_PENDING=true STATUS_PUBLISHED=false PAYLOAD_COLUMNS=id,sku"},
+	{name: "marker by a partial index",
+		sql: `create table outbox (nr int primary key, inhalt jsonb, geprueft timestamptz, versandt timestamptz);
+			create index on outbox (nr) where versandt is null`,
+		want: "TABLE=public.outbox ID=nr PUBLISHED_AT=versandt PAYLOAD=inhalt"},
+	{name: "integer states",
+		sql:  `create table outbox (id int primary key, payload json, state int); insert into outbox values (1, '{}', 10), (2, '{}', 20)`,
+		want: "asks OUTBOX_STATUS_PENDING"},
+	{name: "integer states that are given",
+		sql:   `create table outbox (id int primary key, payload json, state int)`,
+		given: script{"STATUS_PENDING": "10", "STATUS_PUBLISHED": "20"},
+		want:  "TABLE=public.outbox ID=id STATUS=state STATUS_PENDING=10 STATUS_PUBLISHED=20 PAYLOAD=payload"},
+	{name: "integer states that a time explains",
+		sql: `create table outbox (id int primary key, payload json, state int default 10, sent_at timestamp);
+			insert into outbox values (1, '{}', 10, null), (2, '{}', 20, now())`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at STATUS=state STATUS_PENDING=10 STATUS_PUBLISHED=20 PAYLOAD=payload"},
+	{name: "status that the poller ignores",
+		sql: `create table outbox (id int primary key, payload json, status text check (status in ('pending', 'sent')), sent_at timestamp);
+			insert into outbox values (1, '{}', 'pending', now())`,
+		want: "asks OUTBOX_STATUS_PENDING"},
+	{name: "unexplained flag",
+		sql:  `create table outbox (id int primary key, payload json, erledigt boolean)`,
+		want: "asks OUTBOX_COLUMN_STATUS"},
+	{name: "no marker, and a composite key",
+		sql:     `create table outbox (tenant int, n bigserial, topic text, payload json, primary key (tenant, n))`,
+		want:    "TABLE=public.outbox ID=n PAYLOAD=payload SUBJECT=events.{topic>} AFTER_PUBLISH=keep BACKFILL=false",
+		warning: "publishes no old rows"},
+	{name: "composite key whose parts repeat",
+		sql:  `create table outbox (tenant int, id int, payload json, primary key (tenant, id))`,
+		want: "asks OUTBOX_COLUMN_ID"},
+	{name: "topic with given subjects, and headers that would be parked",
+		sql: `create table outbox (id int primary key, topic text, payload json, metadata json, sent_at timestamp);
+			insert into outbox values (1, 'shop.paid', '{}', '{"user name": "x"}')`,
+		given:   script{"STREAM_SUBJECTS": "shop.>"},
+		want:    "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload SUBJECT={topic>} STREAM_SUBJECTS=shop.>",
+		warning: "metadata isn't sent as headers"},
+	{name: "among similar tables",
+		sql: `create table integration_events (id int primary key, event_type text, payload json, sent boolean);
+			create table inbox_events (like integration_events); create table integration_events_archive (like integration_events)`,
+		want: "TABLE=public.integration_events ID=id STATUS=sent STATUS_PENDING=false STATUS_PUBLISHED=true EVENT_TYPE=event_type PAYLOAD=payload"},
+	{name: "two outboxes",
+		sql:  `create table a_outbox (payload json); create table b_outbox (payload json)`,
+		want: "asks OUTBOX_TABLE"},
+	{name: "no outbox",
+		sql: `create table posts (id int primary key, content text, published boolean); create table events (id int primary key, venue text);
+			create table messages (id int primary key, subject text, body text, sent_at timestamp); insert into messages values (1, 'Hi', 'Lunch?')`,
+		want: "TABLE=public.outbox_events"},
+}
+
+func TestProposals(t *testing.T) {
+	conn, err := pgx.Connect(t.Context(), testenv.Database(t, testenv.Postgres(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = conn.Close(t.Context()) }()
+	for _, shape := range shapes {
+		t.Run(shape.name, func(t *testing.T) {
+			if _, err := conn.Exec(t.Context(), `drop schema public cascade; create schema public; `+shape.sql); err != nil {
+				t.Fatal(err)
+			}
+			proposal, err := Propose(t.Context(), conn, shape.given)
+			var got []string
+			for _, s := range proposal.Settings {
+				if s.Variable != "OUTBOX_TABLE_LAYOUT" {
+					got = append(got, strings.TrimPrefix(strings.TrimPrefix(s.Variable, "OUTBOX_"), "COLUMN_")+"="+s.Value)
+				}
+			}
+			if err != nil {
+				got = []string{err.Error()}
+			}
+			if got := strings.Join(got, " "); got != shape.want {
+				t.Errorf("got  %s\nwant %s", got, shape.want)
+			}
+			if !strings.Contains(strings.Join(proposal.Warnings, "\n"), shape.warning) {
+				t.Errorf("the warnings %q lack %q", proposal.Warnings, shape.warning)
+			}
+		})
+	}
+}

@@ -1,0 +1,252 @@
+package detect
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const (
+	statusVariable      = "OUTBOX_COLUMN_STATUS"
+	publishedAtVariable = "OUTBOX_COLUMN_PUBLISHED_AT"
+)
+
+// chooseMarker finds out how the table shows that a row is done.
+func (s *survey) chooseMarker(ctx context.Context) error {
+	statusGuess := onlyOne(statusCandidates(s.unused()), "shows that a row is published", "its name and type")
+	hasStatus := statusGuess != guess{} || s.user.Given(statusVariable) != ""
+	publishedAt, err := s.chooseColumn(ctx, publishedAtVariable, s.guessPublishedAt(hasStatus))
+	if err != nil {
+		return err
+	}
+	if unexplained := filter(s.unused(), (*column).mayBeStatus); !hasStatus && publishedAt == nil && len(unexplained) > 0 {
+		statusGuess = askColumn(unexplained, "shows that a row is published")
+	}
+	status, err := s.chooseColumn(ctx, statusVariable, statusGuess)
+	if err != nil || status == nil {
+		return err
+	}
+	tallies, err := s.table.countValues(ctx, s.conn, status, publishedAt)
+	if err != nil {
+		return err
+	}
+	return s.chooseStates(ctx, status, withDeclared(tallies, status))
+}
+
+func statusCandidates(columns []*column) []*column {
+	return filter(columns, func(c *column) bool {
+		return statusNames.has(c.Name) && c.is(kindText, kindEnum, kindInteger, kindBoolean) && !c.holdsJSON() ||
+			c.isFlag() && c.is(kindBoolean, kindInteger, kindText)
+	})
+}
+
+func (c *column) isFlag() bool { return doneFlagNames.has(c.Name) || pendingFlagNames.has(c.Name) }
+
+// mayBeStatus reports whether a column that isn't named like a status has the type or the values of one.
+func (c *column) mayBeStatus() bool {
+	if c.isBookkeeping() || eventTypeNames.has(c.Name) || aggregateTypeNames.has(c.Name) || topicNames.has(c.Name) {
+		return false
+	}
+	return c.is(kindBoolean, kindEnum) || c.is(kindText, kindInteger) &&
+		(len(c.Checks) > 0 && c.Default != "" || slices.ContainsFunc(c.samples, publishedValues.has) || slices.ContainsFunc(c.samples, pendingValues.has))
+}
+
+// guessPublishedAt looks for a time that is NULL until the row is done.
+func (s *survey) guessPublishedAt(hasStatus bool) guess {
+	const role = "gets a time when the row is published"
+	unset := filter(s.unused(), func(c *column) bool {
+		return c.Nullable && len(constants(c.Default)) == 0 && !strings.Contains(c.Default, "()") && !strings.HasPrefix(c.Default, "CURRENT") &&
+			c.holdsTimes() && !c.isBookkeeping() && !createdNames.has(c.Name) && (c.is(kindTime) || !c.isFlag())
+	})
+	isAwaited := func(c *column) bool { return c.NullsIndex }
+	found := prefer(publishedAtNames.best(unset, kindTime, kindInteger), isAwaited)
+	switch unset = filter(unset, func(c *column) bool { return c.is(kindTime) }); {
+	case len(found) == 1 && s.mayBeLease(found[0]):
+		if len(found[0].samples) > 0 {
+			return askColumn(found, role)
+		}
+		s.warn("%s isn't taken as the done marker: in a queue it says that a worker holds the row. If it does mark published rows, set %s", found[0].SQL, publishedAtVariable)
+		return guess{}
+	case len(found) > 0 || hasStatus:
+		return onlyOne(found, role, "its name, and it is NULL in a new row")
+	case slices.ContainsFunc(unset, isAwaited):
+		return onlyOne(filter(unset, isAwaited), role, "a partial index finds the rows where it is NULL")
+	case len(unset) > 0:
+		return askColumn(unset, role)
+	}
+	return guess{}
+}
+
+var deliveredNames, queueNames = words(`delivered` + when), words(`queue(name)?`)
+
+// mayBeLease reports whether the column is a job queue's time of delivery to a worker, which deletes the row when it is done.
+func (s *survey) mayBeLease(c *column) bool {
+	return deliveredNames.has(c.Name) && len(queueNames.best(s.table.Columns, kindText)) > 0 && len(dueNames.best(s.table.Columns, kindTime, kindInteger)) > 0
+}
+
+// constant matches a string in an expression as Postgres prints it, or an expression that is a number or a boolean.
+var constant = regexp.MustCompile(`'((?:[^']|'')*)'|^(-?\d+|true|false)$`)
+
+func constants(sql string) (values []string) {
+	for _, match := range constant.FindAllStringSubmatch(sql, -1) {
+		values = append(values, strings.ReplaceAll(match[1], "''", "'")+match[2])
+	}
+	return values
+}
+
+// withDeclared adds the values that the column's type, default and constraints name, and no row has.
+func withDeclared(tallies []tally, c *column) []tally {
+	declared := slices.Concat(constants(c.Default), c.Labels)
+	for _, check := range c.Checks {
+		if strings.Contains(check, " = ") && !strings.Contains(check, "<>") {
+			declared = append(declared, constants(check)...)
+		}
+	}
+	switch {
+	case c.is(kindBoolean):
+		declared = append(declared, "false", "true")
+	case c.is(kindInteger) && c.isFlag():
+		declared = append(declared, "0", "1")
+	}
+	for _, value := range declared {
+		if !slices.ContainsFunc(tallies, func(t tally) bool { return t.Value == value }) {
+			tallies = append(tallies, tally{Value: value})
+		}
+	}
+	return tallies
+}
+
+// state is the meaning of a status value.
+type state int
+
+const (
+	unknown state = iota
+	pending
+	published
+	failed
+	inProgress
+)
+
+var yesValues, noValues = words(`true|1|y|yes`), words(`false|0|n|no`)
+
+// classify returns what a value of the status means, as far as the table shows it.
+func classify(c *column, t tally) state {
+	isDefault := slices.Contains(constants(c.Default), t.Value)
+	meaning := unknown
+	switch yes := yesValues.has(t.Value); {
+	case c.isFlag() && (yes || noValues.has(t.Value)) && !strings.HasPrefix(t.Value, "-"):
+		if meaning = pending; yes == doneFlagNames.has(c.Name) {
+			meaning = published
+		}
+	case isDefault, pendingValues.has(t.Value): // a new row isn't done, whatever its status is called
+		meaning = pending
+	case failedValues.has(t.Value):
+		meaning = failed
+	case inProgressValues.has(t.Value):
+		meaning = inProgress
+	case publishedValues.has(t.Value), t.Rows > 0 && t.Timed == t.Rows:
+		meaning = published
+	}
+	if meaning == pending && t.Timed > 0 || meaning == published && isDefault { // the evidence disagrees
+		return unknown
+	}
+	return meaning
+}
+
+// chooseStates sorts the values of the status. The relay writes the first value of each list.
+func (s *survey) chooseStates(ctx context.Context, status *column, tallies []tally) error {
+	byState := map[state][]tally{}
+	for _, t := range tallies {
+		meaning := classify(status, t)
+		byState[meaning] = append(byState[meaning], t)
+	}
+	// A value without a known meaning may be the one that the application inserts.
+	unexplained := slices.ContainsFunc(byState[unknown], func(t tally) bool { return t.Rows > 0 })
+	var listed []string
+	for _, list := range []struct {
+		variable, meaning string
+		values            []tally
+		unsure            bool
+	}{
+		{"OUTBOX_STATUS_PENDING", "is still to be published", byState[pending], unexplained || len(byState[pending]) == 0},
+		{"OUTBOX_STATUS_PUBLISHED", "is published", byState[published], len(byState[published]) != 1},
+		{"OUTBOX_STATUS_FAILED", "has failed", byState[failed], false},
+	} {
+		g := guess{reason: "such a row " + list.meaning + ", by the column's values, default and constraints"}
+		values := filter(list.values, func(t tally) bool { return !slices.Contains(listed, t.Value) })
+		if list.unsure {
+			g.question = fmt.Sprintf("Which values of %s say that a row %s? The relay needs OUTBOX_STATUS_PENDING and OUTBOX_STATUS_PUBLISHED, and the table has %s.",
+				status.SQL, list.meaning, describeTallies(tallies))
+		} else {
+			g.value = joinValues(values)
+		}
+		chosen, err := s.chooseValue(ctx, list.variable, g)
+		if err != nil {
+			return err
+		}
+		for value := range strings.SplitSeq(chosen, ",") {
+			listed = append(listed, strings.TrimSpace(value))
+		}
+	}
+	isLeftAlone := func(t tally) bool {
+		return t.Rows > 0 && (!slices.Contains(listed, t.Value) || classify(status, t) == failed)
+	}
+	if rest := filter(tallies, isLeftAlone); len(rest) > 0 {
+		s.warn("the relay doesn't publish the rows whose %s is %s. Let the poller finish them, or set them back before the first start", status.SQL, describeTallies(rest))
+	}
+	return nil
+}
+
+func joinValues(tallies []tally) string {
+	var values []string
+	for _, t := range tallies {
+		values = append(values, t.Value)
+	}
+	return strings.Join(values, ",")
+}
+
+func describeTallies(tallies []tally) string {
+	if len(tallies) == 0 {
+		return "no values yet"
+	}
+	var parts []string
+	for _, t := range tallies[:min(len(tallies), 10)] {
+		part := fmt.Sprintf("%q (rows: %d", t.Value, t.Rows)
+		if t.Timed > 0 {
+			part += fmt.Sprintf(", with a publication time: %d", t.Timed)
+		}
+		parts = append(parts, part+")")
+	}
+	return strings.Join(parts, ", ")
+}
+
+// chooseAfterPublish settles what happens to rows that the relay can't mark.
+func (s *survey) chooseAfterPublish(ctx context.Context) error {
+	hasMarker := s.columnOf(statusVariable) != nil || s.columnOf(publishedAtVariable) != nil
+	var after, backfill guess
+	switch id := s.columnOf(idVariable); {
+	case !id.Indexed:
+		after = guess{value: "keep", reason: "no index begins with " + id.SQL + ", so the relay can't find a row to mark or delete it"}
+	case !hasMarker:
+		after = guess{value: "keep", reason: "the table has no done marker; if your poller deletes the rows that it has published, set delete",
+			question: "The table has no done marker. Shall the relay delete or keep the rows that it has published?"}
+	}
+	mode, err := s.chooseValue(ctx, "OUTBOX_AFTER_PUBLISH", after)
+	if err != nil {
+		return err
+	}
+	if !hasMarker {
+		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
+			question: "Shall the relay publish the rows that are in the table already: true or false?"}
+	}
+	old, err := s.chooseValue(ctx, "OUTBOX_BACKFILL", backfill)
+	if mode == "keep" {
+		s.warn("the relay changes and deletes no rows: the table grows until you clean it up, and a lost slot needs your decision")
+	}
+	if old == "false" {
+		s.warn("the relay publishes no old rows, only those inserted after its first start")
+	}
+	return err
+}
