@@ -42,14 +42,24 @@ func setup(t testing.TB) *shop {
 
 func setupNoStream(t testing.TB) *shop {
 	t.Helper()
-	s := &shop{TB: t, url: testenv.SeasonedDatabase(t, testenv.Postgres(t)), nats: testenv.NATS(t, testenv.NATSOptions{})}
-	s.sql = s.connect()
+	s := setupOn(t, testenv.SeasonedDatabase(t, testenv.Postgres(t)))
 	tables, err := os.ReadFile(filepath.Join(folder, "orders", "tables.sql"))
 	s.must(err)
 	s.exec(string(tables))
 	s.exec(`insert into stock values ('cup', 10)`)
 	s.exec(`insert into shelf values ('cup', 10)`)
+	return s
+}
 
+func setupWithoutOutbox(t testing.TB) *shop {
+	t.Helper()
+	return setupOn(t, testenv.Database(t, testenv.Postgres(t)))
+}
+
+func setupOn(t testing.TB, database string) *shop {
+	t.Helper()
+	s := &shop{TB: t, url: database, nats: testenv.NATS(t, testenv.NATSOptions{})}
+	s.sql = s.connect()
 	nc, err := nats.Connect(s.nats.URL(), nats.MaxReconnects(-1))
 	s.must(err)
 	t.Cleanup(nc.Close)

@@ -1,11 +1,14 @@
 package examples
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -14,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/compose-spec/compose-go/v2/dotenv"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -114,7 +118,7 @@ func (s *shop) startPoller() *poller {
 	s.Helper()
 	p := &poller{shop: s, stop: make(chan struct{}), stopped: make(chan struct{})}
 	conn := s.connect()
-	_, err := s.js.CreateStream(s.Context(), jetstream.StreamConfig{Name: "OLD", Subjects: []string{"old.>"}})
+	_, err := s.js.CreateStream(s.Context(), jetstream.StreamConfig{Name: "ORDERS", Subjects: []string{"orders.>"}})
 	s.must(err)
 	ctx := context.WithoutCancel(s.Context())
 	round := func() error {
@@ -129,9 +133,9 @@ func (s *shop) startPoller() *poller {
 			if err := rows.Scan(&id, &topic, &payload); err != nil {
 				return err
 			}
-			msg := &nats.Msg{Subject: "old." + topic, Data: []byte(payload), Header: nats.Header{"ce-id": {fmt.Sprint(id)}}}
-			if _, err := s.js.PublishMsg(ctx, msg); err != nil {
-				return err
+			msg := &nats.Msg{Subject: topic, Data: []byte(payload), Header: nats.Header{"Nats-Msg-Id": {fmt.Sprint(id)}}}
+			if ack, err := s.js.PublishMsg(ctx, msg); err != nil || ack.Duplicate {
+				return errors.Join(err, fmt.Errorf("event %d was not stored", id))
 			}
 			ids = append(ids, id)
 		}
@@ -186,60 +190,68 @@ func (s *shop) startWriter() (end func() int) {
 	go func() {
 		n := 0
 		for ctx.Err() == nil {
-			if _, err := conn.Exec(context.WithoutCancel(ctx), `insert into outbox (topic, key, payload) values ('placed', $1, '{}')`, fmt.Sprint(n)); err != nil {
+			if _, err := conn.Exec(context.WithoutCancel(ctx), `insert into outbox (topic, key, payload) values ('orders.placed', $1, '{}')`, fmt.Sprint(n)); err != nil {
 				s.Errorf("writer: %v", err)
 				break
 			}
 			n++
+			time.Sleep(time.Millisecond) // a pace that the poller keeps up with
 		}
 		written <- n
 	}()
 	return func() int { cancel(); return <-written }
 }
 
-// The steps from a polling outbox in docs/switching.md publish each event once, by
-// the poller or by the relay, while the poller and a writer are at work.
-func TestComingFromPolling(t *testing.T) {
-	s := setupNoStream(t)
-	sql := switchingSQL(t, "From a polling outbox")
-	s.exec(sql[0]) // the table
+// command runs a command of the relay to its successful end.
+func (s *shop) command(env map[string]string, args ...string) {
+	s.Helper()
+	if code := s.relay(env, args...).Wait(3 * patience); code != 0 {
+		s.Fatalf("%s: exit code %d", args[0], code)
+	}
+}
+
+// initialize returns the variables that init proposes, as Compose reads them.
+func (s *shop) initialize(given ...string) map[string]string {
+	s.Helper()
+	var reasons strings.Builder
+	cmd := exec.CommandContext(s.Context(), testenv.Binary(s, "."), "init", "--yes")
+	cmd.Env, cmd.Stderr = append(given, "OUTBOX_POSTGRES_URL="+s.url), &reasons
+	out, err := cmd.Output()
+	if err != nil {
+		s.Fatalf("init: %v\n%s", err, &reasons)
+	}
+	env, err := dotenv.Parse(bytes.NewReader(out))
+	s.must(err)
+	env["OUTBOX_SLOT"] = testenv.SlotName(s, s.url) // the tests share a cluster
+	return env
+}
+
+// The steps of docs/switching.md lead from a poller to the relay and back, in the poller's stream and under load.
+func TestSwitchingFromAPollerAndBack(t *testing.T) {
+	s := setupWithoutOutbox(t)
+	s.exec(`create table outbox (id bigint generated always as identity primary key, topic text not null, key text, payload jsonb not null, processed_at timestamptz);
+		create index on outbox (id) where processed_at is null`)
 	poller, end := s.startPoller(), s.startWriter()
 	poller.await(100)
-	s.exec(sql[1]) // the aggregate type
+	env := s.initialize("OUTBOX_STREAM=ORDERS", "OUTBOX_SUBJECT={topic>}")
+	s.command(env, "migrate")
+	poller.await(50)
 
-	env := map[string]string{"OUTBOX_TABLE": "outbox", "OUTBOX_COLUMN_EVENT_TYPE": "topic", "OUTBOX_COLUMN_AGGREGATE_ID": "key",
-		"OUTBOX_SLOT": "moved", "OUTBOX_PUBLICATION": "moved"}
-	migrate := s.relay(env, "migrate")
-	if code := migrate.Wait(30 * time.Second); code != 0 {
-		t.Fatalf("migrate: exit code %d\n%s", code, migrate.Logs())
-	}
-	poller.await(50)
-	s.exec(sql[2])
-	poller.await(50)
 	poller.end()
-	s.exec(sql[2]) // again, for what the poller has published since
 	relay := s.relay(env)
 	relay.WaitLog("msg=streaming")
-	testenv.Eventually(t, "the relay to publish what is inserted now", func() bool {
-		return s.count(`select count(*) from outbox where processed_at is null and status = 'published'`) >= 200
-	})
-	written := end()
+	last := s.count(`select max(id) from outbox`)
+	testenv.Eventually(t, "the relay to mark new rows", func() bool { return s.count(`select count(processed_at) from outbox`) > last+200 })
 
-	old := int(poller.published.Load())
-	seen := map[string]int{}
-	for _, msg := range append(s.messages("OLD", old), s.messages("EVENTS", written-old)...) {
-		seen[msg.Headers().Get("ce-id")]++
-	}
-	for id, times := range seen {
-		if times != 1 {
-			t.Errorf("event %s was published %d times", id, times)
-		}
-	}
-	if len(seen) != written || old < 200 || written-old < 200 {
-		t.Errorf("%d events of %d, %d by the poller", len(seen), written, old)
-	}
+	s.command(env, "wait")
 	if code := relay.Terminate(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	s.exec(sql[3]) // nothing needs the poller's column any more
+	s.command(env, "drop", env["OUTBOX_SLOT"])
+	s.startPoller().await(100)
+	for i, msg := range s.messages("ORDERS", end()) {
+		if id := msg.Headers().Get("Nats-Msg-Id"); id != fmt.Sprint(i+1) || msg.Subject() != "orders.placed" {
+			t.Fatalf("message %d is event %s on %s", i+1, id, msg.Subject())
+		}
+	}
 }

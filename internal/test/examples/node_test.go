@@ -24,7 +24,7 @@ func (s *shop) node(example, file string) *exec.Cmd {
 		s.must(err)
 		s.must(os.WriteFile(filepath.Join(dir, filepath.Base(file)), text, 0o600))
 	}
-	s.must(os.Symlink(nodeModules(s, example), filepath.Join(dir, "node_modules")))
+	s.must(os.Symlink(nodeModules(s, filepath.Join(folder, example)), filepath.Join(dir, "node_modules")))
 	compile := exec.CommandContext(s.Context(), filepath.Join(dir, "node_modules", ".bin", "tsc"))
 	compile.Dir = dir
 	if out, err := compile.CombinedOutput(); err != nil {
@@ -33,11 +33,11 @@ func (s *shop) node(example, file string) *exec.Cmd {
 	return exec.Command("node", filepath.Join(dir, "dist", file+".js"))
 }
 
-// nodeModules returns a folder with what the example depends on, fetched by npm once.
-func nodeModules(t testing.TB, example string) string {
+// nodeModules returns a folder with the dependencies of a project, fetched by npm once.
+func nodeModules(t testing.TB, project string) string {
 	t.Helper()
 	testenv.Program(t, "npm")
-	manifest, err := os.ReadFile(filepath.Join(folder, example, "package.json"))
+	manifest, err := os.ReadFile(filepath.Join(project, "package.json"))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -29,9 +29,7 @@ func TestORMs(t *testing.T) {
 		"gorm":    func(s *shop) *exec.Cmd { return exec.Command(build(s, "gorm")) },
 		"typeorm": func(s *shop) *exec.Cmd { return s.node("typeorm", "place") },
 		"sqlalchemy": func(s *shop) *exec.Cmd {
-			python, err := conda.Installed(s.Context(), s.Logf, "python=3.13", "sqlalchemy=2", "psycopg=3")
-			s.must(err)
-			return exec.Command(filepath.Join(python, "bin", "python"), filepath.Join(folder, "sqlalchemy", "place.py"))
+			return exec.Command(s.python(), filepath.Join(folder, "sqlalchemy", "place.py"))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -53,6 +51,14 @@ func TestORMs(t *testing.T) {
 				strings.TrimSpace(string(out)))
 		})
 	}
+}
+
+// python returns an interpreter with the libraries that the tests use.
+func (s *shop) python() string {
+	s.Helper()
+	prefix, err := conda.Installed(s.Context(), s.Logf, "python=3.13", "sqlalchemy=2", "psycopg=3", "alembic=1")
+	s.must(err)
+	return filepath.Join(prefix, "bin", "python")
 }
 
 // asWriter is the URL of a role that may place orders, and write events as outbox_writer.
