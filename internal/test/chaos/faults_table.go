@@ -166,8 +166,9 @@ func passOver(s *season) injury {
 	s.Helper()
 	var one gap
 	s.inTransaction(func(ctx context.Context, tx pgx.Tx) (err error) {
-		columns, err := pg.Value[string](ctx, tx, `select string_agg(quote_ident(name), ', ') from pg_publication_tables, unnest(attnames) as name
-			where pubname = 'outbox_relay' and schemaname = 'public'`)
+		columns, err := pg.Value[string](ctx, tx, `select coalesce('(' || string_agg(quote_ident(attname), ', ') || ')', '')
+			from pg_publication p join pg_publication_rel on prpubid = p.oid join pg_attribute on attrelid = prrelid and attnum = any (prattrs)
+			where pubname = 'outbox_relay' and prrelid = 'events'::regclass`)
 		if err != nil {
 			return err
 		}
@@ -180,7 +181,7 @@ func passOver(s *season) injury {
 		if _, err := insertEvents(ctx, tx, "events", 1+s.random.IntN(500), `{"unpublished": true}`); err != nil {
 			return err
 		}
-		if _, err := tx.Exec(ctx, `alter publication outbox_relay add table events (`+columns+`)`); err != nil {
+		if _, err := tx.Exec(ctx, `alter publication outbox_relay add table events `+columns); err != nil {
 			return err
 		}
 		one.to, err = insertLSN(ctx, tx)
@@ -207,12 +208,12 @@ func (s *season) reject() {
 	}
 	s.inTransaction(func(ctx context.Context, tx pgx.Tx) (err error) {
 		rows, _ := tx.Query(ctx, `insert into events (aggregate_type, event_type, payload, headers)
-			select 'order', 'rejected', jsonb_build_object('n', i), $2 from generate_series(1, $1) i returning id`, n, illegalHeaders)
+			select 'order', 'rejected', jsonb_build_object('n', i), $2 from generate_series(1, $1) i returning id::text`, n, illegalHeaders)
 		ids, err = pgx.CollectRows(rows, pgx.RowTo[string])
 		return err
 	})
 	s.await("rows that have failed", func() bool {
-		return ask[int](s, `select count(*) from events where id = any ($1) and status = 'failed'`, ids) == n
+		return ask[int](s, `select count(*) from events where id::text = any ($1) and `+s.failedRows(), ids) == n
 	})
 }
 
@@ -229,7 +230,7 @@ func retryRows(s *season) injury {
 
 func retrySome(s *season) injury {
 	s.Helper()
-	s.exec(`update events set headers = null where status = 'failed' and random() < 0.9 and ` + notHistory)
+	s.exec(`update events set headers = null where random() < 0.9 and ` + s.failedRows())
 	s.retry(0.5)
 	return injury{}
 }
@@ -237,17 +238,22 @@ func retrySome(s *season) injury {
 // retry asks for failed rows again, each with that probability.
 func (s *season) retry(share float64) {
 	s.Helper()
-	s.inTransaction(func(ctx context.Context, tx pgx.Tx) error {
-		_, err := tx.Exec(ctx, `select outbox_retry(variadic array(select id from events where status = 'failed' and random() < $1 and `+notHistory+`))`, share)
-		return err
-	})
+	drawn := `array(select id::text from events where random() < $1 and ` + s.failedRows() + `)`
+	if s.shape == nil {
+		s.inTransaction(func(ctx context.Context, tx pgx.Tx) error {
+			_, err := tx.Exec(ctx, `select outbox_retry(variadic `+drawn+`)`, share)
+			return err
+		})
+	} else if ids := ask[[]string](s, `select `+drawn, share); len(ids) > 0 {
+		s.runAsOwner(s.writers.tables.all(), append([]string{"retry"}, ids...)...)
+	}
 }
 
 // retryAll continues until no row has failed.
 func (s *season) retryAll() {
 	s.Helper()
-	for ask[int](s, `select count(*) from events where status = 'failed' and `+notHistory) > 0 {
-		s.exec(`update events set headers = null where status = 'failed' and ` + notHistory)
+	for ask[int](s, `select count(*) from events where `+s.failedRows()) > 0 {
+		s.exec(`update events set headers = null where ` + s.failedRows())
 		s.retry(1)
 		s.awaitArrival(s.insertMarker(), false)
 	}
@@ -260,7 +266,7 @@ func replayRows(s *season) injury {
 	s.replays.runs++
 	run := fmt.Sprintf("run%d", s.replays.runs)
 	s.inTransaction(func(ctx context.Context, tx pgx.Tx) error {
-		rows, _ := tx.Query(ctx, `select id from events where headers is null and event_type <> '`+large+`' and `+notHistory+` order by random() limit $1`, 1+s.random.IntN(3000))
+		rows, _ := tx.Query(ctx, `select id::text from events where headers is null and event_type <> '`+large+`' and `+notHistory+` order by random() limit $1`, 1+s.random.IntN(3000))
 		ids, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
 			return err

@@ -121,11 +121,14 @@ func (c *checker) rankTable(m *message, e *event, number uint64, ranks *ranking)
 	c.since[m] = e.end
 	if !c.unheard(e) {
 		c.found.add(disorder, "message %d, event %s, comes from the table, and the slot has it at %s", m.sequence, m.id, e.inserted)
-	} else if number == ranks.number+1 && e.table == ranks.table && m.id < ranks.tableID {
+	} else if number == ranks.number+1 && e.table == ranks.table && compareIDs(m.id, ranks.tableID) < 0 {
 		c.found.add(disorder, "message %d, event %s, comes from the table behind %s", m.sequence, m.id, ranks.tableID)
 	}
 	ranks.number, ranks.table, ranks.tableID = number, e.table, m.id
 }
+
+// compareIDs orders ids of one length, and integers.
+func compareIDs(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) }
 
 // unheard reports whether a slot could not bring the event.
 func (c *checker) unheard(e *event) bool {

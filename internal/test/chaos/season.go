@@ -29,11 +29,12 @@ type plan struct {
 	nodes     int    // NATS servers, and replicas of the stream
 	relays    int    // processes, all on one slot
 	retention retention
-	backlog   int  // rows that are there before the slot
-	seasoned  bool // the database has been in use before
-	shared    bool // others publish to the stream, now and then
-	several   bool // the relay has two tables, and others join
-	emits     bool // some events have no row: only the slot brings them, so it is never lost
+	backlog   int    // rows that are there before the slot
+	seasoned  bool   // the database has been in use before
+	shared    bool   // others publish to the stream, now and then
+	several   bool   // the relay has two tables, and others join
+	emits     bool   // some events have no row: only the slot brings them, so it is never lost
+	shape     *shape // of the tables; nil: the built-in one
 }
 
 // retention is how messages leave the stream.
@@ -64,6 +65,9 @@ func (p plan) String() string {
 	outbox := ""
 	if p.several {
 		outbox = ", two tables"
+	}
+	if p.shape != nil {
+		outbox += ", as it is with " + p.shape.name
 	}
 	if p.emits {
 		outbox += ", events without a row"
@@ -183,13 +187,19 @@ func (s *season) must(err error) {
 
 func (s *season) openDatabase() {
 	s.Helper()
-	if s.seasoned {
+	switch {
+	case s.shape != nil:
+		s.openOwnDatabase()
+		s.migrate("public")
+	case s.seasoned:
 		s.database.url = testenv.SeasonedDatabase(s.T, s.database.cluster)
 		testenv.GrantRoles(s, s.database.url, "OUTBOX_AFTER_PUBLISH")
-		testenv.Busy(s, s.database.url, neighbourRate)
-	} else {
+	default:
 		s.database.url = testenv.Database(s.T, s.database.cluster)
 		s.migrate("public")
+	}
+	if s.seasoned {
+		testenv.Busy(s, s.database.url, neighbourRate)
 	}
 	if s.several {
 		s.exec(`create schema other`)
@@ -204,6 +214,10 @@ func (s *season) openDatabase() {
 
 func (s *season) migrate(schema string) {
 	s.Helper()
+	if s.shape != nil {
+		s.addOwnTable(schema)
+		return
+	}
 	config, err := pgx.ParseConfig(s.database.url)
 	s.must(err)
 	target := migrations.Target{Schema: schema, Table: "events", Publication: "outbox_relay"}
@@ -213,7 +227,7 @@ func (s *season) migrate(schema string) {
 // grant lets the relay's role, which a seasoned database has, work with the schema's table.
 func (s *season) grant(schema string) {
 	s.Helper()
-	if s.seasoned {
+	if s.seasoned && s.shape == nil {
 		table := outbox.Table{Schema: schema, Name: "events", Publication: "outbox_relay", Mode: outbox.Mode(s.after)}
 		s.once(func(ctx context.Context, conn *pgx.Conn) error {
 			return table.Grant(ctx, conn, outbox.Roles{Relay: testenv.RelayName}, outbox.Uses{})
@@ -427,6 +441,9 @@ func (s *season) newSeat() *seat {
 	}
 	if s.retention == expiring {
 		st.env["OUTBOX_STREAM_MAX_AGE"] = maxAge.String()
+	}
+	if s.shape != nil {
+		maps.Copy(st.env, s.shape.mapping())
 	}
 	maps.Copy(st.env, s.relay.settings)
 	return st

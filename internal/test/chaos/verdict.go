@@ -38,7 +38,7 @@ func (s *season) finish() (events int, found findings) {
 		if confirmed, err = confirmedLSN(ctx, conn, s.database.slot); err != nil {
 			return err
 		}
-		h.rows, err = readRows(ctx, conn, s.writers.tables.all())
+		h.rows, err = s.readRows(ctx, conn, s.writers.tables.all())
 		return err
 	})
 	s.once(s.oracle.read)
@@ -147,10 +147,14 @@ func (s *season) unacknowledged() (messages int) {
 	return messages
 }
 
-func readRows(ctx context.Context, conn *pgx.Conn, tables []string) ([]row, error) {
+func (p plan) readRows(ctx context.Context, conn *pgx.Conn, tables []string) ([]row, error) {
+	state := "status"
+	if p.shape != nil {
+		state = p.shape.state
+	}
 	var each []string
 	for _, table := range tables {
-		each = append(each, `select id, status, published_at from `+table+` where `+notHistory)
+		each = append(each, `select id::text, `+state+`, published_at from `+table+` where `+notHistory)
 	}
 	rows, _ := conn.Query(ctx, strings.Join(each, " union all "))
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (one row, err error) {

@@ -220,7 +220,7 @@ const someEvents = `select 'order' as kind, (array['placed', 'paid', 'shipped'])
 
 // insertEvents writes n events into a table, by one statement, and returns their ids.
 func insertEvents(ctx context.Context, on execer, into string, n int, payload string) ([]string, error) {
-	return idsOf(ctx, on, `insert into `+into+` (aggregate_type, event_type, aggregate_id, payload) `+someEvents+` returning id`, n, payload)
+	return idsOf(ctx, on, `insert into `+into+` (aggregate_type, event_type, aggregate_id, payload) `+someEvents+` returning id::text`, n, payload)
 }
 
 // emitEvents is insertEvents for events that have no row in the table.
