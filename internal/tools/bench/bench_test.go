@@ -40,7 +40,7 @@ func TestWorkloads(t *testing.T) {
 func factors(w, from Workload) (n int) {
 	for _, differs := range []bool{
 		w.PerTransaction != from.PerTransaction, w.Payload != from.Payload, w.AfterPublish != from.AfterPublish,
-		w.Headers != from.Headers, w.Replicas != from.Replicas, w.History != from.History,
+		w.Headers != from.Headers, w.Replicas != from.Replicas, w.History != from.History, w.OwnID != from.OwnID,
 		w.MessageID != from.MessageID, w.Emitted != from.Emitted, w.Remote != from.Remote,
 	} {
 		if differs {

@@ -23,6 +23,7 @@ type Workload struct {
 	Replicas       int    // of the stream; as many NATS servers run
 	Once           bool   // so large that only the last round has it
 	History        int    // published rows that the table has, vacuumed and analyzed; 0: a fresh table
+	OwnID          string // type of the id in an application's table, which is used as it is; empty: the built-in table
 	Emitted        bool   // the events have no rows
 	Remote         bool   // the relay runs on another host, and so neither Postgres nor NATS is reached over loopback
 	Like           string // the workload that it is compared with, from which it differs by one factor; empty: none
@@ -60,6 +61,12 @@ func workloads() []Workload {
 	vary("256 KiB", func(w *Workload) { w.Payload, w.Events = 256<<10, 1000 })
 	vary("mark", func(w *Workload) { w.AfterPublish = "mark" })
 	seasoned(all[len(all)-1])
+	builtIn := all[len(all)-1]
+	for _, idType := range []string{"bigint", "uuid"} {
+		own := builtIn
+		own.Name, own.OwnID, own.Like = builtIn.Name+", own table with "+idType, idType, builtIn.Name
+		all = append(all, own)
+	}
 	vary("delete", func(w *Workload) { w.AfterPublish = "delete" })
 	vary("minimal headers", func(w *Workload) { w.Headers = "minimal" })
 	slim := all[len(all)-1]

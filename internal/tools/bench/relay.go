@@ -46,7 +46,14 @@ func (s *servers) startRelay(d *measure.Database, b *broker, settings ...string)
 }
 
 func (w Workload) settings() []string {
-	return []string{"OUTBOX_AFTER_PUBLISH=" + w.AfterPublish, "OUTBOX_HEADERS=" + w.Headers, "OUTBOX_MESSAGE_ID=" + w.MessageID, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", w.Replicas)}
+	all := []string{"OUTBOX_AFTER_PUBLISH=" + w.AfterPublish, "OUTBOX_HEADERS=" + w.Headers, "OUTBOX_MESSAGE_ID=" + w.MessageID, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", w.Replicas)}
+	if w.OwnID == "" {
+		return all
+	}
+	for _, column := range []string{"aggregate_type", "aggregate_id", "event_type", "payload", "status", "created_at", "published_at"} {
+		all = append(all, "OUTBOX_COLUMN_"+strings.ToUpper(column)+"="+column)
+	}
+	return append(all, "OUTBOX_TABLE_LAYOUT=as-is", "OUTBOX_STATUS_PENDING=pending", "OUTBOX_STATUS_PUBLISHED=published")
 }
 
 // stop ends the relay. An exit code other than 0 is an error.

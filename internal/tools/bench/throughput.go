@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os/exec"
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/netns"
@@ -43,7 +44,7 @@ func (s *servers) round(ctx context.Context, w Workload, number int) (r Round, e
 		return r, err
 	}
 	defer func() { err = errors.Join(err, b.close()) }()
-	d, err := s.outboxes.NewDatabase(ctx, w.History)
+	d, err := s.newDatabase(ctx, w)
 	if err != nil {
 		return r, err
 	}
@@ -67,6 +68,23 @@ func (s *servers) round(ctx context.Context, w Workload, number int) (r Round, e
 		}
 	}
 	return r, nil
+}
+
+// newDatabase returns a migrated database with the workload's table.
+func (s *servers) newDatabase(ctx context.Context, w Workload) (*measure.Database, error) {
+	if w.OwnID == "" {
+		return s.outboxes.NewDatabase(ctx, w.History)
+	}
+	d, err := s.outboxes.NewOwnDatabase(ctx, w.History, w.OwnID)
+	if err != nil {
+		return nil, err
+	}
+	migrate := exec.CommandContext(ctx, s.path("relay"), "migrate")
+	migrate.Env = append(w.settings(), "OUTBOX_POSTGRES_URL="+d.URL)
+	if out, err := migrate.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("migrate: %w\n%s", err, out)
+	}
+	return d, postgres.Each(ctx, d.SQL, `set search_path = public, outbox_relay`)
 }
 
 // prepare makes everybody's slot, and then the backlog that they will read. It returns where WAL

@@ -63,7 +63,31 @@ type Database struct {
 // NewDatabase makes a database whose table has so many published rows; 0: a fresh one. It is a
 // copy of a template's files, since a large one's pages would be WAL that walsenders read.
 func (s *Server) NewDatabase(ctx context.Context, history int) (*Database, error) {
-	template, err := s.template(ctx, history)
+	return s.copyTemplate(ctx, fmt.Sprintf("outbox_%d", history), func(conn *pgx.Conn) error {
+		target := migrations.Target{Schema: "public", Table: "events", Publication: Publication}
+		if err := migrations.Up(ctx, conn.Config(), target, slog.New(slog.DiscardHandler)); err != nil || history == 0 {
+			return err
+		}
+		return WriteHistory(ctx, conn, history)
+	})
+}
+
+// NewOwnDatabase is NewDatabase with an application's table, whose ids are of type uuid or bigint. It is not migrated.
+func (s *Server) NewOwnDatabase(ctx context.Context, history int, idType string) (*Database, error) {
+	generator := map[string]string{"uuid": "default gen_random_uuid()", "bigint": "generated always as identity"}[idType]
+	return s.copyTemplate(ctx, fmt.Sprintf("own_%s_%d", idType, history), func(conn *pgx.Conn) error {
+		return postgres.Each(ctx, conn,
+			`create table events (id `+idType+` primary key `+generator+`, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+				status text not null default 'pending', created_at timestamptz not null default now(), published_at timestamptz)`,
+			fmt.Sprintf(`insert into events (status, published_at, aggregate_type, aggregate_id, event_type, payload)
+				select 'published', now(), 'order', 'order-' || i / 100, 'created', to_jsonb(repeat(md5(i::text), 6)) from generate_series(1, %d) i`, history),
+			`vacuum (analyze) events`)
+	})
+}
+
+// copyTemplate returns a new copy of a database that fill prepares once.
+func (s *Server) copyTemplate(ctx context.Context, template string, fill func(*pgx.Conn) error) (*Database, error) {
+	err := s.ensureTemplate(ctx, template, fill)
 	if err != nil {
 		return nil, fmt.Errorf("make the template: %w", err)
 	}
@@ -77,34 +101,19 @@ func (s *Server) NewDatabase(ctx context.Context, history int) (*Database, error
 	return d, err
 }
 
-// template makes, once, the database that is copied.
-func (s *Server) template(ctx context.Context, history int) (string, error) {
-	name := fmt.Sprintf("outbox_%d", history)
+func (s *Server) ensureTemplate(ctx context.Context, name string, fill func(*pgx.Conn) error) error {
 	if s.templates[name] {
-		return name, nil
+		return nil
 	}
 	if err := s.Admin(ctx, `create database `+name); err != nil {
-		return "", err
+		return err
 	}
-	config, err := pgx.ParseConfig(s.Postgres.URL(name))
+	conn, err := pgx.Connect(ctx, s.Postgres.URL(name))
 	if err != nil {
-		return "", err
-	}
-	target := migrations.Target{Schema: "public", Table: "events", Publication: Publication}
-	if err := migrations.Up(ctx, config, target, slog.New(slog.DiscardHandler)); err != nil {
-		return "", err
-	}
-	if history > 0 {
-		conn, err := pgx.ConnectConfig(ctx, config)
-		if err != nil {
-			return "", err
-		}
-		if err := errors.Join(WriteHistory(ctx, conn, history), conn.Close(ctx)); err != nil {
-			return "", err
-		}
+		return err
 	}
 	s.templates[name] = true
-	return name, nil
+	return errors.Join(fill(conn), conn.Close(ctx))
 }
 
 // Slot is the name of a reader's slot: names are the cluster's.
