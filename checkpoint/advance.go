@@ -78,13 +78,11 @@ type Recorded struct {
 	Misplaced       int // rows that aren't in the partition that their id tells: leftovers, looked for in all partitions later
 	Held            int // leftovers because of Outcomes.Hold
 	Kept            int // parked events whose row is gone: kept whole among the leftovers
-	MarkedByOthers  int // rows of stored events that were neither pending nor failed any more
 	sent            int // outcomes of stored events
 }
 
 // add adds the counts of another statement.
 func (r *Recorded) add(s Recorded) {
-	r.MarkedByOthers += s.MarkedByOthers
 	r.Published, r.PublishedLocked, r.Failed, r.FailedLocked = r.Published+s.Published, r.PublishedLocked+s.PublishedLocked, r.Failed+s.Failed, r.FailedLocked+s.FailedLocked
 	r.Unchanged, r.Misplaced, r.Held, r.Kept, r.sent = r.Unchanged+s.Unchanged, r.Misplaced+s.Misplaced, r.Held+s.Held, r.Kept+s.Kept, r.sent+s.sent
 }
@@ -125,6 +123,9 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 	s.version, err = s.runAll(ctx, steps)
 	for _, q := range steps {
 		r.add(q.recorded)
+		if a.Batch.Source != record.Replay { // whose rows are usually published
+			s.markedByOthers += q.markedByOthers
+		}
 	}
 	return r, s.durable(err)
 }
@@ -291,7 +292,8 @@ type statement struct {
 	dest    []any         // where the results go
 	rows    string        // the table whose rows it writes, if the relay has several: see TableError
 
-	recorded Recorded // what it did with outcomes, once it has run
+	recorded       Recorded // what it did with outcomes, once it has run
+	markedByOthers int      // see Store.TakeMarkedByOthers
 }
 
 // begin starts a statement with the expression "advanced", under our epoch.
@@ -435,7 +437,7 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 	}
 	if r.sent = len(sent); r.sent > 0 {
 		l := table.NewList(q.args, "sent", sent)
-		q.add(l, storedList, table.Mapping().Publish("sent_written", listedRows(l, "free")), &r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced, &r.MarkedByOthers)
+		q.add(l, storedList, table.Mapping().Publish("sent_written", listedRows(l, "free")), &r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced, &q.markedByOthers)
 	}
 	if len(bad) > 0 {
 		l := table.NewList(q.args, "bad", bad)

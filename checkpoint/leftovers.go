@@ -84,7 +84,7 @@ const dueWritten = `,
 var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", mapping.Table.State, "published", dueWritten, dueCounts}
 
 const dueCounts = `, (select count(*) from settled) + (select count(*) from orphans), array(` + unchanged + `),
-	array(select id from {list} where {misplaced})`
+	array(select id from {list} where {misplaced}), (select count(*) from {list} as u where outcome = 'published' and not {takes:status})`
 
 // writeLeftovers does that for the rows of one table. It also returns the table's ids of rows that are misplaced: they are
 // not in the partition that their id tells.
@@ -105,8 +105,9 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 	m := table.Mapping()
 	writes := m.Publish("due_published", listedRows(due, "free and outcome = 'published'")) + ", " +
 		m.Fail("due_failed", listedRows(due, "free and outcome = 'failed'"), listedReasons(due))
-	q.add(due, dueList, writes, &done, &unchanged, &misplaced)
+	q.add(due, dueList, writes, &done, &unchanged, &misplaced, &q.markedByOthers)
 	err = q.runClaimed(ctx)
+	s.markedByOthers += q.markedByOthers
 	for i, id := range unchanged {
 		unchanged[i] = part.Known(id)
 	}

@@ -57,6 +57,8 @@ type Store struct {
 	notReplicated bool
 	// parts names the settings that hold parts of events for the present statement: see eventArgument.
 	parts []string
+	// markedByOthers counts rows for TakeMarkedByOthers.
+	markedByOthers int
 }
 
 // NewStore returns a store for the slot of the table. To record outcomes, the table must be as

@@ -20,7 +20,7 @@ type ownTable struct {
 }
 
 var ownTables = []ownTable{
-	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables"}},
+	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at"}},
 	{name: "outbox_relay_history"},
 	{name: "outbox_relay_leftovers", optional: []string{"refused", "refused_at"}},
 	{name: "outbox_relay_batches"},

@@ -4,10 +4,11 @@ import (
 	"context"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/marker"
 )
 
-// eventChecks are the names of the checks for events that the relay doesn't publish.
-var eventChecks = []string{"statuses", "skipped"}
+// eventChecks are the names of the checks for events that would be published never, or twice.
+var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "other_publisher"}
 
 // checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
 func (e *examination) checkEvents(ctx context.Context) {
@@ -35,6 +36,10 @@ func (e *examination) checkEvents(ctx context.Context) {
 	}
 	check("statuses", severity, findUnknownStatuses, "the newest rows are pending, published or failed")
 	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
+	check("marker", stateFault, findInEach(marker.CheckValues), "no type or constraint refuses the values that the relay writes")
+	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
+	check("old_rows", stateFault, e.findOldRows, "none stops the next start")
+	check("other_publisher", stateWarning, findOtherPublisher, "the relay has lately found no row that somebody else had marked")
 }
 
 // joinFaults lists all faults in one line of the report, with the remedy of the first.

@@ -118,7 +118,7 @@ type RowsStatus struct {
 	PendingInNewest  *int64     `json:"pending_in_newest"`  // exact, whatever the others are
 	SampledEachPages int64      `json:"sampled_each_pages"` // one of so many pages was read for the other rows; 0: there are none
 	OldestPendingAt  *time.Time `json:"oldest_pending_at"`  // its created_at, among the rows that were read
-	LagSeconds       *float64   `json:"lag_seconds"`        // the age of that row; 0: none was pending
+	LagSeconds       *float64   `json:"lag_seconds"`        // the age of that row; 0: none was pending; null: it isn't known
 	Error            *string    `json:"error"`              // why the rows were not counted; null: they were
 	remedy           string     // what to do about Error; it becomes part of a Problem
 	waiting          *time.Time // created_at of the oldest pending row that was inserted since the checkpoint last moved
@@ -190,7 +190,7 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 		if s.findings, a.Table, err = readTableProblems(ctx, conn, a.Table); err != nil {
 			return err
 		}
-		s.findings = append(s.findings, findAll(ctx, conn, a.Table, findSkips, findDeferred)...)
+		s.findings = append(s.findings, findAll(ctx, conn, a.Table, findSkips, findDeferred, findOtherPublisher)...)
 		s.take(slot, progress)
 		s.unpublished = a.unpublished
 		return a.count(ctx, conn, &s)
@@ -298,6 +298,8 @@ func (r *RowsStatus) take(c outbox.Census, mode outbox.Mode, now time.Time) {
 	if c.OldestPending != nil {
 		r.OldestPendingAt = new(c.OldestPending.UTC())
 		*r.LagSeconds = max(0, now.Sub(*c.OldestPending).Seconds())
+	} else if c.Pending > 0 {
+		r.LagSeconds = nil
 	}
 }
 

@@ -109,6 +109,8 @@ func (s *Status) lagText(r *report) {
 	}
 	switch {
 	case s.Rows.Error != nil:
+	case s.Rows.LagSeconds == nil && s.Rows.Pending != nil:
+		r.line(label, "in time: unknown, because the pending rows have no creation time")
 	case s.Rows.LagSeconds == nil:
 		r.line(label, "in time: unknown, because rows carry no publish status in keep mode")
 	case s.Rows.OldestPendingAt == nil:

@@ -156,7 +156,7 @@ func (t Table) updatedColumns(uses Uses) []string {
 	switch m := t.Mapping(); {
 	case m.ReadOnly:
 		return nil
-	case !m.Has("status") && !m.Has("published_at"):
+	case !m.HasMarker():
 		return []string{cmp.Or(append([]string{t.Columns.Name("payload")}, t.Columns.PayloadColumns...)...)}
 	case uses.Retries:
 		usual = append(usual, "retried_at", "retried_attempts")

@@ -4,7 +4,8 @@
 // tables and in the rows, is package checkpoint's.
 //
 // table.go has the Table and the checks that every start makes; names.go and columns.go find and quote
-// names; publication.go examines the publication, and examine.go what only the doctor asks for. lookup.go
+// names; asis.go checks a table that is used as it is, and sample.go previews one. Package internal/mapping has
+// the SQL that depends on the columns. publication.go examines the publication, and examine.go what only the doctor asks for. lookup.go
 // is how rows are found by their ids; rows.go, snapshot.go and unprintable.go read them with it. backlog.go
 // and partitions.go find rows that the slot does not bring, retries.go those that have failed, and
 // retention.go removes rows. The files admin_*.go serve the operator's commands.

@@ -90,7 +90,7 @@ func (d *database) explainSchema(ctx context.Context, err error) error {
 	if errors.As(err, &pgErr) && slices.Contains([]string{"42703", "42P01", "42501"}, pgErr.Code) { // undefined column, undefined table, insufficient privilege: of row level security, too
 		return cmp.Or(d.checkSchema(ctx), err)
 	}
-	return err
+	return d.explainTypes(ctx, err)
 }
 
 // checkSchema returns the present fault of the first table or of the publication, or nil.

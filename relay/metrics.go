@@ -26,6 +26,7 @@ type Metrics struct {
 	tables   *byLabel[tableCounters] // counters for each table; nil: the relay has only one
 	first    event.TableName         // the first of several tables
 
+	markedByOthers                prometheus.Counter
 	ignored, unmatched            prometheus.Counter // inserts that are no events; requested rows that were left out
 	replayed, backfilled          prometheus.Counter // events published from the table
 	recorded, leftovers           prometheus.Counter // outcomes that are durable; those that could not be written to their row yet
@@ -82,6 +83,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.backfilled = counter("events_backfilled_total", "Events published from the table, since the slot did not deliver them.")
 	m.unmatched = counter("requests_unmatched_total", "Requested rows that were deleted or changed since, and requests that can't be read.")
 	m.stream.healed = counter("heals_total", "Times that events lost with a slot were published from the table.")
+	m.markedByOthers = counter("rows_marked_by_others_total", "Published rows that somebody else, such as a poller, had marked first.")
 	m.ignored = counter("inserts_ignored_total", "Inserts whose status was not pending.")
 	m.recorded = counter("events_recorded_total", "Events whose outcome is durable in Postgres.")
 	m.leftovers = counter("rows_locked_total", "Rows that were locked, or that Postgres refused to change, when their outcome was recorded.")

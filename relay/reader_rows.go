@@ -92,7 +92,7 @@ func (t *tableRows) readOrPostpone(id string, isReplay bool, read func(context.C
 		err := t.recorder.do(t.publisher.ctx, func(ctx context.Context, db *database) error {
 			err := read(ctx, db)
 			if !db.failsAlone(err) {
-				return err
+				return db.explainTypes(ctx, err)
 			}
 			if changed := db.tables.CheckCatalog(ctx); changed != nil {
 				return changed

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -56,6 +57,10 @@ type recorder struct {
 	confirms confirmations
 	// rows writes the outcomes to the table, and keeps what could not be written.
 	rows rowWriter
+	// marks reports rows that others have marked.
+	marks otherMarks
+	// columnsChecked is when watchColumns last read the catalog.
+	columnsChecked time.Time
 	// skips has the rows and messages that were skipped. Other goroutines add to it.
 	skips *skipLog
 	// deferred drains the table in which outbox_emit keeps events.
@@ -104,12 +109,14 @@ type seen struct {
 // newRecorder returns the recorder of a session that starts at from. Nothing runs before run.
 func newRecorder(e *ends, from start, tracker *checkpoint.Tracker, vitals *vitals) *recorder {
 	cp := from.checkpoint
+	e.db.store.TakeMarkedByOthers() // the start can record an outcome twice
 	return &recorder{
 		conn: connection{db: e.db, loans: make(chan loan)}, report: e.report, outbox: e.outbox(),
 		tracker: tracker, wal: from.wal, vitals: vitals,
 		at:          recordedAt{position: cp.Position, confirm: cp.Confirmed},
 		confirms:    confirmations{delay: e.config.ConfirmDelay},
 		rows:        newRowWriter(e.db, e.report),
+		marks:       newOtherMarks(e.report, from),
 		skips:       newSkipLog(e.report),
 		deferred:    deferredEvents{report: e.report, due: map[uint32]dueTable{}},
 		publication: publication{fingerprint: cp.Publication}, urgent: make(chan struct{}, 1),
@@ -255,7 +262,7 @@ func (r *recorder) attempt(ctx context.Context) (full bool, err error) {
 // and that found the publication unchanged. Otherwise inserts that the publication has skipped could be
 // confirmed, and the slot would not give them again.
 func (r *recorder) round(ctx context.Context) (full bool, err error) {
-	db := r.conn.db
+	db, began := r.conn.db, r.at.position
 	state, err := r.confirm(ctx)
 	if err != nil {
 		return false, err
@@ -285,7 +292,9 @@ func (r *recorder) round(ctx context.Context) (full bool, err error) {
 	if err := r.watchPartitions(ctx, state); err != nil {
 		return false, err
 	}
-	err = r.rows.sweep(ctx)
+	if err = r.rows.sweep(ctx); err == nil {
+		err = r.marks.check(ctx, db, began)
+	}
 	r.seen.rowsWaiting.Store(int64(r.rows.leftovers.waiting))
 	return full, err
 }
@@ -374,7 +383,7 @@ func (r *recorder) nextBatch(state outbox.State) (b tracker.Batch, full bool) {
 	if table := r.conn.db.table; table.ByTime || table.Several() {
 		ids := make([]string, n)
 		for i, item := range b.Items {
-			ids[i] = string(item.ID)
+			ids[i] = strings.TrimSuffix(string(item.ID), event.MessageID("", r.batch.Run))
 		}
 		if near := table.Reach(ids); near < n {
 			return r.tracker.Batch(near, state.Snapshot.Visible), true
@@ -402,7 +411,7 @@ func (r *recorder) record(ctx context.Context, b tracker.Batch) error {
 		advance.Batch = r.step(items)
 	}
 	if advance.Batch.Source == record.Replay {
-		items = nil // their rows say what became of them
+		items = withRowIDs(items, r.batch.Run) // a row that was still pending is published now
 	}
 	written, err := r.rows.record(ctx, advance, items)
 	if err != nil {

@@ -113,7 +113,7 @@ func (r *recorder) searchAttached(ctx context.Context, partitions []outbox.Parti
 		if len(ids) > 0 {
 			r.skips.add(skipped.Skip{Reason: skipped.Partition, Position: event.Position{Commit: p.walEnd, Ordinal: uint64(p.table.OID)}, ID: ids[0]})
 			r.report.causes.joined.Again("attached partition has pending rows: they are not published",
-				"partition", p.table.Name, "rows", len(ids), "first_id", ids[0], "remedy", "to publish them, set their status to failed, and retry them; to leave them, set it to published")
+				"partition", p.table.Name, "rows", len(ids), "first_id", ids[0], "remedy", "to publish them, park and retry them, or replay them; to leave them, mark them as published")
 			r.report.causes.joined.Lapse("no more partitions attached with pending rows")
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -83,6 +84,9 @@ func (w *rowWriter) record(ctx context.Context, a checkpoint.Advance, items []tr
 		case err == nil:
 			w.wrote(items, held)
 			w.tell(recorded, len(items))
+			if n := recorded.Answered(); n > 0 && a.Batch.Source != record.Replay {
+				w.report.log.Info("rows deleted or no longer pending: no outcome written", "rows", n)
+			}
 			return true, nil
 		case !held[table] && w.noteUnavailable(err):
 			held[table] = true
@@ -130,9 +134,6 @@ func (w *rowWriter) tell(recorded checkpoint.Recorded, events int) {
 	}
 	if n := recorded.Locked(); n > 0 {
 		w.report.log.Info("rows locked by the application: outcomes are written later", "rows", n)
-	}
-	if n := recorded.Answered(); n > 0 {
-		w.report.log.Info("rows deleted or no longer pending: no outcome written", "rows", n)
 	}
 	if n := recorded.Misplaced; n > 0 {
 		w.report.log.Info("rows not in the partition that their id implies: searching all partitions", "rows", n)

@@ -21,6 +21,9 @@ func (r *recorder) watchTables(ctx context.Context) error {
 	if err == nil {
 		err = tables.CheckMembers(ctx)
 	}
+	if err == nil {
+		err = r.watchColumns(ctx)
+	}
 	if errors.Is(err, tableset.ErrChanged) {
 		r.stop(err)
 		return nil

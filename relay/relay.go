@@ -55,6 +55,7 @@ type Config struct {
 	ConfirmDelay time.Duration
 	Grace        time.Duration // how long a stop may take; a quarter of it is left to the rest of the process
 	Backfill     bool          // publish the rows that were pending before the slot was created
+	BackfillAll  bool          // a first run also publishes pending rows that have a publication time, and doesn't stop
 	Housekeeping Housekeeping
 	Tracer       Tracer                           // nil: none
 	Bar          func(what string, total int) Bar // creates a progress bar on a terminal; nil: the log shows progress

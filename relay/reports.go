@@ -65,11 +65,13 @@ type causes struct {
 	guard        *repeat.Cause // the connection of the syncGuard fails
 	skips        *repeat.Cause // skips can't be recorded
 	deferred     *repeat.Cause // deferred events can't be emitted
+	marked       *repeat.Cause // somebody else marks rows
+	unindexed    *repeat.Cause // the index of an id was dropped
 }
 
 func newCauses(log *slog.Logger) *causes {
 	cause := func() *repeat.Cause { return repeat.New(log) }
 	return &causes{session: cause(), standby: cause(), refused: cause(), unwritten: cause(), stall: repeat.First(log), notice: cause(), open: cause(), ignored: cause(), foreign: cause(),
 		housework: repeat.First(log), retention: cause(), retries: cause(), unremoved: cause(), unretried: cause(), joined: cause(), tables: cause(), partitions: cause(),
-		standbyNames: cause(), guard: cause(), skips: cause(), deferred: cause()}
+		standbyNames: cause(), guard: cause(), skips: cause(), deferred: cause(), marked: cause(), unindexed: cause()}
 }

@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/marker"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
@@ -90,12 +91,28 @@ func (o *opening) makeSlot(ctx context.Context) (err error) {
 		if err := o.ends.checkStreamUnused(ctx, o.ends.stream); err != nil {
 			return err
 		}
+		if err := o.ends.checkOldRows(ctx); err != nil {
+			return err
+		}
 	}
 	switch o.plan.Action {
 	case recovery.Create:
 		return o.create(ctx)
 	case recovery.Recreate:
 		return o.recreate(ctx)
+	}
+	return nil
+}
+
+// checkOldRows stops a first run whose backfill would publish rows that seem to be published already.
+func (e *ends) checkOldRows(ctx context.Context) error {
+	if !e.config.Backfill || e.config.BackfillAll {
+		return nil
+	}
+	for _, table := range e.db.tables.Usable().All() {
+		if err := marker.CheckOldRows(ctx, e.db.sql, table); err != nil && !e.db.failsAlone(err) {
+			return err
+		}
 	}
 	return nil
 }
@@ -154,7 +171,7 @@ func (e *ends) createSlot(ctx context.Context) (created replication.Created, err
 // reportPending warns about pending rows that are not published because OUTBOX_BACKFILL is false.
 func (o *opening) reportPending(ctx context.Context) error {
 	e := o.ends
-	if m := e.db.table.Mapping(); m.ReadOnly && !m.Has("status") && !m.Has("published_at") { // no row says that it is pending
+	if m := e.db.table.Mapping(); m.ReadOnly && !m.HasMarker() { // no row says that it is pending
 		return nil
 	}
 	pending, err := e.db.tables.Usable().HasPending(ctx, e.db.sql)

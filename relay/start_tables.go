@@ -60,7 +60,7 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	if e.config.Backfill || !tables.NeedsBackfill() {
 		return nil
 	}
-	e.report.log.Warn("tables have joined or can be used again: their earlier pending rows are not published", "remedy", "set their status to failed, and retry them")
+	e.report.log.Warn("tables have joined or can be used again: their earlier pending rows are not published", "remedy", "park and retry them, or replay them")
 	return tables.NoteListed(ctx, nil)
 }
 

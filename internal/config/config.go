@@ -125,6 +125,7 @@ func (e *environment) config(f *faults) Config {
 		Backoff:  read(f, e.RetryBackoff, parseBackoff),
 	}
 	r.Backfill = read(f, e.Backfill, parseBool)
+	r.BackfillAll = r.Backfill && e.Backfill.isExplicit()
 	to.MaxInflight = read(f, e.MaxInflight, between(1, 65536))
 	to.MaxBytes = read(f, e.MaxInflightBytes, parseInflightBytes)
 	r.ConfirmDelay = read(f, e.ConfirmDelay, parseDuration)

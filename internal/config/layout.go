@@ -102,7 +102,7 @@ func (e *environment) fitDefaultSubject(c event.Columns) {
 // checkMarker refuses work for which the table has no column.
 func (e *environment) checkMarker(f *faults, r relay.Config) {
 	m := r.Table.Mapping()
-	if r.Table.Mode == outbox.Mark && !m.Has("status") && !m.Has("published_at") {
+	if r.Table.Mode == outbox.Mark && !m.HasMarker() {
 		f.add(e.AfterPublish.name, "is %s, but the table has no marker: set %s or %s, or choose %s or %s",
 			outbox.Mark, e.ColumnStatus.name, e.ColumnPublishedAt.name, outbox.Delete, outbox.Keep)
 	}

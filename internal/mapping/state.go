@@ -6,6 +6,9 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
+// HasMarker reports whether a row can show that it is published.
+func (t Table) HasMarker() bool { return t.Has("status") || t.Has("published_at") }
+
 // Marker returns the state that the row itself shows: pending, published, failed, or an unknown status. It compares
 // text, so the status column can have any type. Package binding applies the same rule to a row in WAL.
 func (t Table) Marker() string {

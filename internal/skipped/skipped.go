@@ -34,7 +34,7 @@ const (
 var Reasons = []Reason{Status, Signature, Request, Unsendable, Table, Partition}
 
 var explanations = map[Reason]struct{ subject, remedy string }{
-	Status:     {"rows that were inserted with an unknown status", "insert rows as 'pending', and publish these as in docs/operating.md#skipped-events"},
+	Status:     {"rows that were inserted with an unknown status", "insert rows as 'pending' (or as in OUTBOX_STATUS_PENDING), and publish these as in docs/operating.md#skipped-events"},
 	Signature:  {"events of outbox_emit whose signature can't be checked", "review them as in docs/operating.md#skipped-events"},
 	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/operating.md#skipped-events"},
 	Table:      {"runs of events whose table was replaced or has left", "see the relay's log, and write these events again if you need them"},

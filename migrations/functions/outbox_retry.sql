@@ -30,7 +30,7 @@ begin
     loop
         for part in
             select array_agg(distinct listed.id) as ids, day is not null as bounded,
-                   coalesce(day - interval '1 day', '-infinity') as since, coalesce(day + interval '25 hours', 'infinity') as until
+                   day - interval '1 day' as since, day + interval '25 hours' as until
             from unnest(ids) as listed (id),
                 lateral (select case
                     when not by_time then null
@@ -48,14 +48,14 @@ begin
                 select e.{id}::text as id
                 from {table} as e
                 where e.{id}::text = any (part.ids) and status = 'failed'
-                  and e.{created_at} >= part.since and e.{created_at} < part.until
+                  and (not part.bounded or e.{created_at} >= part.since and e.{created_at} < part.until)
                 order by e.{id}
                 for no key update
             ), retried as (
                 update {table} as e
                 set status = 'pending', retried_at = now(), retried_attempts = retried_attempts + 1
                 where e.{id}::text = any (array(select id from failed)) and status = 'failed'
-                  and e.{created_at} >= part.since and e.{created_at} < part.until
+                  and (not part.bounded or e.{created_at} >= part.since and e.{created_at} < part.until)
                 returning e.{id} as place, e.{id}::text as id, retried_attempts
             ), numbered as (
                 select place, id, retried_attempts as attempt, (row_number() over (order by place) - 1) / 1000 as message

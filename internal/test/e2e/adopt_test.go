@@ -30,6 +30,14 @@ func (b *bundle) pastRun(n int) (ids []string) {
 // NATS server. args are for pg_dump.
 func (b *bundle) dumped(args ...string) *bundle {
 	b.Helper()
+	to := b.copiedByDump(args...)
+	to.grant()
+	return to
+}
+
+// copiedByDump is dumped without the roles of the built-in table.
+func (b *bundle) copiedByDump(args ...string) *bundle {
+	b.Helper()
 	to := b.elsewhere(testenv.OwnPostgres(b, nil))
 	page, err := os.ReadFile("../../../docs/moving.md")
 	b.must(err)
@@ -42,7 +50,6 @@ func (b *bundle) dumped(args ...string) *bundle {
 	if out, err := copying.CombinedOutput(); err != nil {
 		b.Fatalf("%s: %v\n%s", copying, err, out)
 	}
-	to.grant()
 	return to
 }
 

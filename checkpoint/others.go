@@ -1,0 +1,33 @@
+package checkpoint
+
+import (
+	"context"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/postgres"
+)
+
+// TakeMarkedByOthers returns how many rows of stored events were neither pending nor failed when their outcomes were
+// to be written, since the last call.
+func (s *Store) TakeMarkedByOthers() (rows int) {
+	rows, s.markedByOthers = s.markedByOthers, 0
+	return rows
+}
+
+// NoteMarkedByOthers records that there were such rows just now. Before migrate has added the column, it does nothing.
+func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
+	err := s.change(ctx, "record another publisher's marks in the", `others_marked_at = now()`, ``, pgx.NamedArgs{})
+	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {
+		return nil
+	}
+	return err
+}
+
+// MarkedByOthersLately reports whether that was recorded in the last two minutes.
+func (s *Store) MarkedByOthersLately(ctx context.Context) (lately bool, err error) {
+	err = s.row(ctx, `select exists (select from {checkpoints} c where slot = $1
+		and (pg_catalog.to_jsonb(c) ->> 'others_marked_at')::timestamptz > now() - interval '2 minutes')`, s.table.Slot).Scan(&lately)
+	return lately, s.explain("read", err)
+}

@@ -1,0 +1,63 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/marker"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/outbox"
+)
+
+// findInEach returns a finder for the faults of a check of each table.
+func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) finder {
+	return func(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, _ error) {
+		for _, table := range t.All() {
+			err := check(ctx, conn, table)
+			if f, ok := errors.AsType[*fault.Error](err); ok {
+				found = append(found, f)
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		return found, nil
+	}
+}
+
+// findOldRows describes the rows for which the next start would stop.
+func (e *examination) findOldRows(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*fault.Error, error) {
+	if !e.Config.Backfill || e.Config.BackfillAll {
+		return nil, nil
+	}
+	if _, err := checkpoint.NewStore(conn, t).Read(ctx); !errors.Is(err, checkpoint.ErrNone) {
+		return nil, err
+	}
+	return findInEach(marker.CheckOldRows)(ctx, conn, t)
+}
+
+// checkUniqueIDs looks at the newest rows of an application's table, where no constraint may ensure it.
+func checkUniqueIDs(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	if t.Columns.Names == nil {
+		return nil
+	}
+	repeats, err := postgres.Value[bool](ctx, conn, `select count(*) > count(distinct e.`+t.Column("id")+`) from `+skipped.NewestRows(t))
+	if repeats {
+		return &fault.Error{What: fmt.Sprintf("several rows of table %s have the same id, or none", t), Remedy: "set OUTBOX_COLUMN_ID to a column whose values are unique"}
+	}
+	return fault.Wrap(err, "compare the ids of %s", t)
+}
+
+// findOtherPublisher reports that the relay has lately found rows that were already marked.
+func findOtherPublisher(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*fault.Error, error) {
+	if lately, err := checkpoint.NewStore(conn, t).MarkedByOthersLately(ctx); !lately {
+		return nil, err
+	}
+	return []*fault.Error{{What: "somebody else marks rows that the relay publishes: consumers may get these events twice",
+		Remedy: "stop the poller that still reads the table; this report ends two minutes later"}}, nil
+}
