@@ -237,7 +237,7 @@ var (
 // listedRows returns the condition for the rows whose lines in a list satisfy which. An array is looked up in the
 // index, whatever the planner believes of its size and that of the table; a join could begin with the table.
 func listedRows(l *outbox.List, which string) string {
-	return l.Table.Mapping().Key() + " = any (array(select " + l.Key + " from " + l.Name + " where " + which + "))" + l.Within()
+	return l.Table.Mapping().HasKeyIn("array(select "+l.Key+" from "+l.Name+" where "+which+")") + l.Within()
 }
 
 // listedReasons returns the reasons of a list as mapping.Table.Fail takes them.

@@ -57,7 +57,7 @@ func (s *Store) Drop(ctx context.Context, r Remains, slot bool) (Dropped, error)
 	d := Dropped{Rows: map[string]int64{}, Publication: r.Publication && r.Shared == ""}
 	err := pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
 		for _, own := range outbox.OwnTables {
-			tag, err := tx.Exec(ctx, `delete from `+postgres.Quote(s.table.Schema, own)+` where slot = $1`, s.table.Slot)
+			tag, err := tx.Exec(ctx, `delete from `+s.table.Kept(own)+` where slot = $1`, s.table.Slot)
 			if err != nil {
 				return fmt.Errorf("delete the rows of slot %s from %s: %w", s.table.Slot, own, err)
 			}

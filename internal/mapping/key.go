@@ -40,13 +40,18 @@ func WidestType(kind string) string {
 	return "text"
 }
 
-// Keys converts an array of ids, which come from rows or from Argument.
-func (t Table) Keys(ids string) string { return ids + "::text[]::" + t.KeyType() + "[]" }
+// IsAmong returns the condition that the row has one of an array of ids, which come from rows or from Argument.
+func (t Table) IsAmong(ids string) string { return t.HasKeyIn(ids + "::text[]::" + t.KeyType() + "[]") }
 
-// IsAmong returns the condition that the row has one of these ids: see Keys.
-func (t Table) IsAmong(ids string) string { return t.Key() + " = any (" + t.Keys(ids) + ")" }
+// HasKeyIn is IsAmong for an array of keys. Without an index, IS TRUE has Postgres hash them, and not plan a join.
+func (t Table) HasKeyIn(keys string) string {
+	if t.Unindexed {
+		return "(" + t.Key() + " in (select unnest(" + keys + "))) is true"
+	}
+	return t.Key() + " = any (" + keys + ")"
+}
 
-// Argument returns ids as an argument for Keys. An id that no row can have becomes null: ids also come from people
+// Argument returns ids as an argument for IsAmong. An id that no row can have becomes null: ids also come from people
 // and from other publishers' messages, and a failed cast would end the statement.
 func (t Table) Argument(ids ...string) any {
 	kind := t.KeyType()

@@ -174,9 +174,11 @@ func TestOldRowsStopTheFirstRun(t *testing.T) {
 func TestOtherPublisherIsReported(t *testing.T) {
 	g := setupTextbook(t, "")
 	g.migrate()
+	g.serveMetrics()
 	r := g.streaming()
 	g.exec(`insert into box default values; update box set state = 'Done'`)
 	r.WaitLog("somebody else marks rows")
+	g.awaitMetric("outbox_relay_rows_marked_by_others_total", 1)
 	g.awaitRows(1, "outbox_relay.outbox_relay_checkpoints where others_marked_at is not null")
 	g.expect(0, "stop the poller", "status")
 }
