@@ -66,7 +66,6 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 		"application_name": "outbox-relay command",
 		"lock_timeout":     "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
 	})
-	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
 	maps.Copy(config.RuntimeParams, settings)
 	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
 	// ten seconds.
@@ -75,7 +74,10 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	if err != nil {
 		return nil, relay.ExplainConnect(err)
 	}
-	if err = a.check(ctx, conn); err == nil {
+	if err = postgres.ApplyOutputSettings(ctx, conn); err == nil {
+		err = a.check(ctx, conn)
+	}
+	if err == nil {
 		a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
 	}
 	if err == nil {

@@ -23,7 +23,7 @@ func (t Table) Sample(ctx context.Context, conn *pgx.Conn) (s Sample, err error)
 	t = t.alone()
 	t.OwnSchema = "" // it may not exist yet
 	err = pgx.BeginTxFunc(ctx, conn, pgx.TxOptions{IsoLevel: pgx.RepeatableRead, AccessMode: pgx.ReadOnly}, func(pgx.Tx) error {
-		if _, err := conn.Exec(ctx, `select pg_catalog.set_config(key, value, true) from pg_catalog.jsonb_each_text($1)`, postgres.OutputSettings()); err != nil {
+		if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
 			return err
 		}
 		layout, err := t.ReadLayout(ctx, conn)

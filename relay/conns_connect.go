@@ -59,14 +59,15 @@ func (c Config) sqlConfig(application string, settings map[string]string) (*pgx.
 	} {
 		config.RuntimeParams[name] = value
 	}
-	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
+	all := postgres.OutputSettings()
+	maps.Copy(all, settings)
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
 	first := config.AfterConnect
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
-		if err := first(ctx, conn); err != nil || len(settings) == 0 {
+		if err := first(ctx, conn); err != nil {
 			return err
 		}
-		return set(ctx, conn, settings)
+		return set(ctx, conn, all)
 	}
 	return config, nil
 }

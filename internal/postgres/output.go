@@ -1,6 +1,23 @@
 package postgres
 
+import (
+	"context"
+
+	"github.com/jackc/pgx/v5"
+)
+
 // OutputSettings returns the settings on which the text of a value depends. Every session that reads events has them.
 func OutputSettings() map[string]string {
 	return map[string]string{"DateStyle": "ISO, MDY", "TimeZone": "UTC", "IntervalStyle": "postgres", "bytea_output": "hex", "extra_float_digits": "1"}
+}
+
+// ApplyOutputSettings sets them for the open transaction if there is one, and otherwise for the session. A pooler
+// would refuse some of them as parameters of the connection.
+func ApplyOutputSettings(ctx context.Context, conn *pgx.Conn) error {
+	var names, values []string
+	for name, value := range OutputSettings() {
+		names, values = append(names, name), append(values, value)
+	}
+	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, value, $3) from unnest($1::text[], $2::text[]) as s(name, value)`, names, values, conn.PgConn().TxStatus() != 'I')
+	return err
 }
