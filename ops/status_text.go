@@ -206,7 +206,11 @@ func (s *Status) failuresText(r *report) {
 			times = fmt.Sprintf(", %d times", f.Attempts)
 		}
 		printLine(r, "%-*s%s", labelWidth, label, quote.Shell(f.ID)) // as an argument for retry
-		r.line("", "  %s %s, %s UTC%s", f.AggregateType, f.EventType, f.FailedAt.Format(time.DateTime), times)
+		types := strings.TrimSpace(f.AggregateType + " " + f.EventType)
+		if types != "" {
+			types += ", "
+		}
+		r.line("", "  %s%s UTC%s", types, f.FailedAt.Format(time.DateTime), times)
 		for _, part := range wrap(f.Reason, textWidth-labelWidth-2) {
 			r.line("", "  %s", part)
 		}
