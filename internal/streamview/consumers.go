@@ -1,0 +1,124 @@
+package streamview
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// maxConsumerPages bounds the requests for one list. A page has up to 256 consumers.
+const maxConsumerPages = 8
+
+// Consumer is the state of a durable consumer.
+type Consumer struct {
+	Name           string     `json:"name"`
+	Pending        uint64     `json:"pending"`        // messages that were not delivered yet
+	Unacknowledged int        `json:"unacknowledged"` // messages that were delivered, and wait for their ack
+	Redelivered    int        `json:"redelivered"`    // unacknowledged messages that were delivered more than once
+	AckFloor       uint64     `json:"ack_floor"`      // the stream's sequence up to which it needs no more acks
+	LastActivity   *time.Time `json:"last_activity"`  // of the last delivery or ack; null if the server knows of none
+
+	info *jetstream.ConsumerInfo
+}
+
+// Consumers lists the durable consumers, the largest backlog first. complete is false if there may be more.
+func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bool, err error) {
+	offset, byName := 0, map[string]bool{}
+	for range maxConsumerPages {
+		var page struct {
+			Total, Limit int
+			Consumers    []*jetstream.ConsumerInfo
+		}
+		if err := s.callJSON(ctx, "CONSUMER.LIST."+s.Name, map[string]int{"offset": offset}, &page); err != nil {
+			return nil, false, fmt.Errorf("list the consumers of stream %s: %w", s.Name, err)
+		}
+		for _, info := range page.Consumers {
+			// A named consumer that never expires is durable, too. Pages overlap if a consumer is created meanwhile.
+			if !byName[info.Name] && (info.Config.Durable != "" || info.Config.InactiveThreshold == 0) {
+				durable = append(durable, newConsumer(info))
+			}
+			byName[info.Name] = true
+		}
+		if offset += page.Limit; offset >= page.Total {
+			complete = len(byName) >= page.Total
+			break
+		}
+	}
+	slices.SortFunc(durable, func(a, b Consumer) int {
+		return cmp.Or(cmp.Compare(b.backlog(), a.backlog()), strings.Compare(a.Name, b.Name))
+	})
+	return durable, complete, nil
+}
+
+func newConsumer(info *jetstream.ConsumerInfo) Consumer {
+	last := info.Delivered.Last
+	if acked := info.AckFloor.Last; acked != nil && (last == nil || acked.After(*last)) {
+		last = acked
+	}
+	return Consumer{Name: info.Name, Pending: info.NumPending, Unacknowledged: info.NumAckPending, Redelivered: info.NumRedelivered,
+		AckFloor: info.AckFloor.Stream, LastActivity: last, info: info}
+}
+
+func (c Consumer) backlog() uint64 { return c.Pending + uint64(c.Unacknowledged) }
+
+// Accepts reports whether the consumer's filters match the subject.
+func (c Consumer) Accepts(subject string) bool {
+	filters := c.info.Config.FilterSubjects
+	if len(filters) == 0 {
+		filters = []string{cmp.Or(c.info.Config.FilterSubject, AnySubject)}
+	}
+	return slices.ContainsFunc(filters, func(filter string) bool {
+		want, got := strings.Split(filter, "."), strings.Split(subject, ".")
+		if n := len(want) - 1; want[n] == ">" && len(got) > n {
+			want, got = want[:n], got[:n]
+		}
+		return slices.EqualFunc(want, got, func(w, g string) bool { return w == "*" || w == g })
+	})
+}
+
+// Delivery says how far one consumer is with one message.
+type Delivery struct {
+	Consumer string `json:"consumer"`
+	State    string `json:"state"`  // acknowledged, delivered, waiting or passed
+	Behind   uint64 `json:"behind"` // for waiting: an upper bound of the messages that come first
+	Text     string `json:"text"`   // the same for people
+}
+
+// DeliveryOf returns the state of a message that the consumer accepts. JetStream reports only how far deliveries and
+// gapless acks have come, and counts a terminated message as acknowledged.
+func (c Consumer) DeliveryOf(m *Message) Delivery {
+	d := Delivery{Consumer: c.Name}
+	switch delivered := c.info.Delivered.Stream; {
+	case m.Sequence > delivered:
+		d.State, d.Behind = "waiting", min(m.Sequence-delivered, max(c.Pending, 1))-1+uint64(c.Unacknowledged)
+		d.Text = fmt.Sprintf("waiting behind at most %d messages", d.Behind)
+	case c.mayStartAfter(m):
+		d.State, d.Text = "passed", "passed: the consumer may have started after this message"
+	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
+		d.State, d.Text = "delivered", "delivered; the consumer sends no acks"
+	case m.Sequence > c.AckFloor && c.Unacknowledged > 0:
+		d.State, d.Text = "delivered", "delivered; this or an earlier message waits for its ack"
+	case c.info.Config.MaxDeliver > 0:
+		d.State, d.Text = "acknowledged", "acknowledged, or given up after max_deliver attempts"
+	default:
+		d.State, d.Text = "acknowledged", "acknowledged"
+	}
+	return d
+}
+
+func (c Consumer) mayStartAfter(m *Message) bool {
+	switch config := c.info.Config; {
+	case config.DeliverPolicy == jetstream.DeliverAllPolicy:
+		return false
+	case config.OptStartSeq > 0:
+		return m.Sequence < config.OptStartSeq
+	case config.OptStartTime != nil:
+		return m.Stored.Before(*config.OptStartTime)
+	}
+	return m.Stored.Before(c.info.Created)
+}

@@ -1,0 +1,152 @@
+package streamview
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"errors"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// Clues describe the event whose message is sought. Only ID is required.
+type Clues struct {
+	ID              string
+	Run             string // the replay whose message is preferred; empty prefers the original
+	Subject         string
+	Created, Marked time.Time // the row's times
+	PayloadHash     [sha256.Size]byte
+}
+
+// Limits of a search.
+const (
+	nearRadius   = 16 // sequences on either side of a likely place
+	middleRadius = 1000
+	farRadius    = 20_000
+	subjectSteps = 32 // messages of the event's subject after its creation
+)
+
+// errSearchOver ends a scan early.
+var errSearchOver = errors.New("the search is over")
+
+// search is the state of one Locate.
+type search struct {
+	stream *Stream
+	info   jetstream.StreamInfo
+	clues  Clues
+	found  *Message
+}
+
+// Locate looks for an event's message at the places that its clues suggest, and then around them until the deadline.
+// JetStream has no lookup by id, so nil doesn't mean that the stream lacks the message.
+func (s *Stream) Locate(ctx context.Context, info jetstream.StreamInfo, clues Clues, deadline time.Time) (*Message, error) {
+	q := search{stream: s, info: info, clues: clues}
+	if err := q.run(ctx, deadline); err != nil && !errors.Is(err, errSearchOver) {
+		return nil, err
+	}
+	return q.found, nil
+}
+
+func (q *search) run(ctx context.Context, deadline time.Time) error {
+	var places []uint64
+	for _, guess := range []func(context.Context) (uint64, error){q.guessByOrder, q.followSubject, q.guessByMark, q.guessEnd} {
+		place, err := guess(ctx)
+		if err == nil && place != 0 && !slices.Contains(places, place) {
+			places = append(places, place)
+			err = q.scanAround(ctx, place, nearRadius, q.inspect)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for _, radius := range []uint64{middleRadius, farRadius} {
+		for _, place := range places {
+			if time.Now().After(deadline) {
+				return nil
+			}
+			err := q.scanAround(ctx, place, radius, stopAt(deadline, q.inspect))
+			if coversAll := q.info.State.LastSeq < q.info.State.FirstSeq+radius; err != nil || coversAll {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func stopAt(deadline time.Time, visit func(*Message) error) func(*Message) error {
+	return func(m *Message) error {
+		if time.Now().After(deadline) {
+			return errSearchOver
+		}
+		return visit(m)
+	}
+}
+
+func (q *search) scanAround(ctx context.Context, place, radius uint64, visit func(*Message) error) error {
+	return q.stream.Scan(ctx, q.info.Config, place-min(place, radius), min(place+radius, q.info.State.LastSeq), visit)
+}
+
+// inspect keeps the message if it is the event's. Ids can recur: a message with another time and payload is another event's.
+func (q *search) inspect(m *Message) error {
+	if m.EventID() != q.clues.ID {
+		return nil
+	}
+	if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() && !created.Equal(q.clues.Created) && sha256.Sum256(m.Payload) != q.clues.PayloadHash {
+		return nil
+	}
+	if q.found = m; m.Run() == q.clues.Run {
+		return errSearchOver
+	}
+	return nil
+}
+
+// guessByOrder uses that events are stored roughly in the order of their times and ids, however late the relay was.
+func (q *search) guessByOrder(ctx context.Context) (uint64, error) {
+	return q.stream.Bisect(ctx, q.info.State, func(m *Message) bool {
+		byTime := 0
+		if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() {
+			byTime = created.Compare(q.clues.Created)
+		}
+		return cmp.Or(byTime, CompareIDs(m.EventID(), q.clues.ID)) < 0
+	})
+}
+
+// followSubject inspects the first messages of the subject since the row was created, and returns where they begin.
+func (q *search) followSubject(ctx context.Context) (uint64, error) {
+	place, err := q.stream.SequenceAt(ctx, q.info.State, q.clues.Created)
+	for step, next := 0, place; err == nil && q.clues.Subject != "" && step < subjectSteps; step++ {
+		var m *Message
+		if m, err = q.stream.Next(ctx, next, q.clues.Subject); m == nil {
+			break
+		}
+		next, err = m.Sequence+1, q.inspect(m)
+	}
+	return place, err
+}
+
+func (q *search) guessByMark(ctx context.Context) (uint64, error) {
+	if q.clues.Marked.IsZero() {
+		return 0, nil
+	}
+	return q.stream.SequenceAt(ctx, q.info.State, q.clues.Marked)
+}
+
+func (q *search) guessEnd(context.Context) (uint64, error) { return q.info.State.LastSeq + 1, nil }
+
+// LocateAggregate returns up to limit of an aggregate's messages near the end of the stream, oldest first.
+func (s *Stream) LocateAggregate(ctx context.Context, info jetstream.StreamInfo, aggregateID string, limit int, deadline time.Time) (found []*Message, err error) {
+	q := search{stream: s, info: info}
+	err = q.scanAround(ctx, info.State.LastSeq, farRadius, stopAt(deadline, func(m *Message) error {
+		if id, _ := url.PathUnescape(m.Header.Get("ce-subject")); id == aggregateID {
+			found = append(found[max(0, len(found)+1-limit):], m)
+		}
+		return nil
+	}))
+	if errors.Is(err, errSearchOver) {
+		return found, nil
+	}
+	return found, err
+}

@@ -1,0 +1,116 @@
+// Package streamview reads a stream and its consumers for the operator's commands. It acknowledges and removes nothing.
+// It parses messages by itself, so that verify can find mistakes of the relay.
+package streamview
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/fault"
+)
+
+// ErrDenied says that the NATS user lacks a permission.
+var ErrDenied = errors.New("NATS denies a permission")
+
+// CallFunc sends a request to the JetStream API, and decodes the answer.
+type CallFunc func(ctx context.Context, request, body string, answer any) error
+
+// Stream reads one stream. It is not safe for concurrent use.
+type Stream struct {
+	Name string
+
+	conn *nats.Conn
+	api  string // the prefix of the API's subjects
+	call CallFunc
+
+	noConsumer error // why the last attempt to create the temporary consumer failed
+}
+
+// New returns a reader on a connection that the caller owns.
+func New(conn *nats.Conn, api, name string, call CallFunc) *Stream {
+	return &Stream{Name: name, conn: conn, api: api, call: call}
+}
+
+// Info asks the stream's leader for its configuration and state.
+func (s *Stream) Info(ctx context.Context) (info jetstream.StreamInfo, err error) {
+	err = s.call(ctx, "STREAM.INFO."+s.Name, "", &info)
+	if err == nil && info.Config.Replicas > 1 && (info.Cluster == nil || info.Cluster.Leader == "") {
+		err = errors.New("it has no leader: try again when enough of its servers are running")
+	}
+	return info, fault.Wrap(err, "read stream %s", s.Name)
+}
+
+// FirstSequenceKey is in the metadata of a stream that continues the sequence of a deleted one.
+const FirstSequenceKey = "outbox-relay.first-sequence"
+
+// FirstSequence returns the sequence of the first message that a stream ever had.
+func FirstSequence(config jetstream.StreamConfig) uint64 {
+	continued, _ := strconv.ParseUint(config.Metadata[FirstSequenceKey], 10, 64)
+	return max(continued, config.FirstSeq, 1)
+}
+
+// AnySubject is the filter that matches every message.
+const AnySubject = ">"
+
+// Next returns the first message at or after the sequence that matches the filter, or nil.
+func (s *Stream) Next(ctx context.Context, sequence uint64, filter string) (*Message, error) {
+	return s.getMessage(ctx, map[string]any{"seq": max(sequence, 1), "next_by_subj": filter})
+}
+
+// getMessage asks the leader for one message. It returns nil if there is none.
+func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Message, error) {
+	var answer struct {
+		Message struct {
+			Subject    string
+			Seq        uint64
+			Hdrs, Data []byte
+			Time       time.Time
+		}
+	}
+	switch err := s.callJSON(ctx, "STREAM.MSG.GET."+s.Name, request, &answer); {
+	case errors.Is(err, jetstream.ErrMsgNotFound):
+		return nil, nil
+	case err != nil:
+		return nil, fmt.Errorf("read message %d of stream %s: %w", request["seq"], s.Name, err)
+	}
+	m := answer.Message
+	header, _ := nats.DecodeHeadersMsg(m.Hdrs) // a message without readable headers is another publisher's
+	return &Message{Sequence: m.Seq, Stored: m.Time, Subject: m.Subject, Header: header, Payload: m.Data}, nil
+}
+
+func (s *Stream) callJSON(ctx context.Context, request string, body, answer any) error {
+	encoded, err := json.Marshal(body)
+	if err != nil {
+		return err
+	}
+	return s.call(ctx, request, string(encoded), answer)
+}
+
+// Bisect returns the sequence after the last message for which isBefore is true, if all such messages come first.
+func (s *Stream) Bisect(ctx context.Context, state jetstream.StreamState, isBefore func(*Message) bool) (uint64, error) {
+	low, high := max(state.FirstSeq, 1), state.LastSeq+1
+	for low < high {
+		middle := low + (high-low)/2
+		switch m, err := s.Next(ctx, middle, AnySubject); {
+		case err != nil:
+			return 0, err
+		case m != nil && isBefore(m):
+			low = m.Sequence + 1
+		default:
+			high = middle
+		}
+	}
+	return low, nil
+}
+
+// SequenceAt returns the sequence after the last message that was stored before that time.
+func (s *Stream) SequenceAt(ctx context.Context, state jetstream.StreamState, at time.Time) (uint64, error) {
+	return s.Bisect(ctx, state, func(m *Message) bool { return m.Stored.Before(at) })
+}
