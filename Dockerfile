@@ -10,8 +10,8 @@ ARG VERSION="" COMMIT="" TARGETOS TARGETARCH
 RUN --mount=type=cache,target=/go/pkg/mod --mount=type=cache,target=/root/.cache/go-build \
     CGO_ENABLED=0 GOOS=$TARGETOS GOARCH=$TARGETARCH \
     go build -trimpath -ldflags "-s -w -X main.version=$VERSION -X main.commit=$COMMIT" -o /image/outbox-relay .
-# The same commit gives the same layer, so no file has the time of the build.
-RUN mkdir -p /image/etc/ssl/certs && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs && find /image -exec touch -d @0 {} +
+# The same commit gives the same layer, so no file has the time of the build. /var/tmp is for verify.
+RUN mkdir -p /image/etc/ssl/certs /image/var/tmp && chmod 1777 /image/var/tmp && cp /etc/ssl/certs/ca-certificates.crt /image/etc/ssl/certs && find /image -exec touch -d @0 {} +
 
 FROM scratch
 ARG VERSION="" COMMIT=""

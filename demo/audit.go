@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -47,7 +48,23 @@ func audit(ctx context.Context, out *printer, s *servers, shop *shop) error {
 	if err := errors.Join(v.fault(), b.fault(), shop.ledger.fault(committed)); err != nil {
 		return fmt.Errorf("the audit failed: %w", err)
 	}
+	if err := s.verify(out); err != nil {
+		return err
+	}
 	out.title("All is well. Next, run the relay with your own Postgres: see README.md")
+	return nil
+}
+
+// verify runs the check that users have for their own outbox.
+func (s *servers) verify(out *printer) error {
+	out.title("The same check for your own outbox: outbox-relay verify")
+	report, err := s.command("verify").Output()
+	if err != nil {
+		return fmt.Errorf("outbox-relay verify: %w\n%s", err, report)
+	}
+	for line := range strings.Lines(string(report)) {
+		out.step("", "%s", strings.TrimSuffix(line, "\n"))
+	}
 	return nil
 }
 

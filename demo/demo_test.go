@@ -80,7 +80,7 @@ func TestDemo(t *testing.T) {
 	d := startDemo(t)
 	d.requireEnd(0)
 	for _, want := range []string{"packs 2 × espresso cup", "Thank you, Ada: 2", "rolled back", "status page   http://127.0.0.1:", "p50 ", "p99 ", "kill -9",
-		"6301 messages: lost 0, duplicated 0, out of order 0, never committed 0, changed 0", "packed 6301 orders in 6301 parcels", "thanked customers for 6301 orders in 6301 emails", "All is well"} {
+		"6301 messages: lost 0, duplicated 0, out of order 0, never committed 0, changed 0", "packed 6301 orders in 6301 parcels", "thanked customers for 6301 orders in 6301 emails", "6,301  matched", "No findings.", "All is well"} {
 		if !strings.Contains(d.said(), want) {
 			t.Errorf("it does not say %q", want)
 		}

@@ -20,7 +20,7 @@ type ownTable struct {
 }
 
 var ownTables = []ownTable{
-	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at"}},
+	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at"}},
 	{name: "outbox_relay_history"},
 	{name: "outbox_relay_leftovers", optional: []string{"refused", "refused_at"}},
 	{name: "outbox_relay_batches"},
@@ -54,6 +54,12 @@ func (t Target) ownTableSteps() []step {
 		steps = append(steps, t.renamedTableRefusal(table.name))
 		steps = append(steps, table.steps(t.relationOID(table.name))...)
 	}
+	// The default comes after the column, so that existing checkpoints get no invented time.
+	steps = append(steps, step{
+		drift: "outbox_relay_checkpoints.started_at has no default",
+		when:  []string{`exists (select from pg_attribute where attrelid = ` + t.relationOID("outbox_relay_checkpoints") + ` and attname = 'started_at' and not atthasdef)`},
+		fix:   `alter table {checkpoints} alter column started_at set default now();`,
+	})
 	// Another tool's publication of all tables needs an identity for each row, and the history has no key.
 	return append(steps, step{
 		drift: "outbox_relay_history has no replica identity",

@@ -31,7 +31,7 @@ import (
 type Admin struct {
 	Postgres   func() (string, error) // the URL; asked again for each connection
 	Table      outbox.Table           // as configured; use adds what only the catalog knows
-	Sink       sink.Config            // only status connects to NATS
+	Sink       sink.Config            // for status, verify and show
 	HTTP       string                 // where the relay of this machine serves; empty: it does not
 	StayUp     bool                   // the relay of this machine has relay.Config.StayUp
 	NoBackfill bool                   // the relay leaves rows from before its slot alone

@@ -16,8 +16,11 @@ import (
 // RetryRows sets these failed rows back to pending and asks the relay to publish them. It names those that
 // it leaves alone, with the reason. It is an error if no row is retried.
 func (a Admin) RetryRows(ctx context.Context, ids []string) error {
-	ids = unique(ids)
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
+		ids, err := a.resolveIDs(ctx, conn, ids...)
+		if err != nil {
+			return err
+		}
 		// The states from before the retry explain which rows it skipped: afterwards all would read
 		// pending.
 		before, err := a.Table.RowStates(ctx, conn, ids)
@@ -68,6 +71,13 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 		text += ": " + reason
 	}
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
+		if !gone { // otherwise another reading of the id could name the wrong row
+			ids, err := a.resolveIDs(ctx, conn, id)
+			if err != nil {
+				return err
+			}
+			id = ids[0]
+		}
 		done, status, err := checkpoint.NewStore(conn, a.Table).Park(ctx, id, text, gone)
 		switch {
 		case err != nil:

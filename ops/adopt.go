@@ -22,10 +22,15 @@ type Adopt struct {
 	IDsKept bool
 	DryRun  bool // only say what was found, and what would be done
 	Yes     bool // do not ask
+	// StreamLost says that the stream was deleted, or restored from an older backup.
+	StreamLost bool
 }
 
 // Run looks at both ends, says what it will do, asks, and does it. It can be stopped and repeated at any time.
 func (a Adopt) Run(ctx context.Context) error {
+	if a.StreamLost {
+		return a.runAfterLoss(ctx)
+	}
 	found, err := relay.PrepareAdoption(ctx, a.Config, a.IDsKept, a.Log)
 	if err != nil {
 		return err
@@ -62,4 +67,27 @@ func (a Adopt) Run(ctx context.Context) error {
 	}
 	tell("Done. Start the relay.")
 	return nil
+}
+
+// runAfterLoss is Run for StreamLost.
+func (a Adopt) runAfterLoss(ctx context.Context) error {
+	approved := false
+	err := relay.AdoptLostStream(ctx, a.Config, a.Log, func(steps []string) (_ bool, err error) {
+		if len(steps) == 0 {
+			printLine(a.Out, "The stream reaches the checkpoint: nothing to do.")
+			return false, nil
+		}
+		printLine(a.Out, "To do:")
+		for _, step := range steps {
+			printLine(a.Out, "- %s", step)
+		}
+		if approved = !a.DryRun; approved && !a.Yes {
+			err = Admin{In: a.In, Err: a.Err}.confirm(ctx, "Is this the right NATS, and are the messages lost for good?")
+		}
+		return approved, err
+	})
+	if approved && err == nil {
+		printLine(a.Out, "Done. Start the relay, and run `outbox-relay verify --repair` to publish the lost events again.")
+	}
+	return err
 }

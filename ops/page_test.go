@@ -275,7 +275,7 @@ func TestPage(t *testing.T) {
 		if nameless != "" {
 			t.Errorf("nameless: %s", nameless)
 		}
-		if got := eval[string](b, `[...document.querySelectorAll("[role=status][aria-live=polite]")].map((e) => e.id).join()`); got != "announce,retried" {
+		if got := eval[string](b, `[...document.querySelectorAll("[role=status][aria-live=polite]")].map((e) => e.id).join()`); got != "announce,search-note,retried" {
 			t.Errorf("live regions: %s", got)
 		}
 	})
@@ -357,7 +357,7 @@ func TestPageIsReadOnlyWithoutToken(t *testing.T) {
 	b.open("http://" + s.addr + "/")
 	b.await("the parked event", `document.querySelectorAll("#parked li").length === 1`)
 	b.await("what to do", `/OUTBOX_HTTP_TOKEN/.test(document.querySelector("#parked-note").textContent)`)
-	if n := eval[int](b, `[...document.querySelectorAll("main button")].filter((e) => e.checkVisibility()).length`); n != 0 {
+	if n := eval[int](b, `[...document.querySelectorAll("main button:not([type=submit])")].filter((e) => e.checkVisibility()).length`); n != 0 {
 		t.Errorf("%d buttons can be seen", n)
 	}
 }

@@ -73,7 +73,11 @@ func (p *parked) retry(ctx context.Context, ids []string, all bool) (retried int
 			retried, err = admin.Table.RetryAll(ctx, conn)
 			return err
 		}
-		n, err := admin.Table.Retry(ctx, conn, unique(ids))
+		ids, err := admin.resolveIDs(ctx, conn, ids...)
+		if err != nil {
+			return err
+		}
+		n, err := admin.Table.Retry(ctx, conn, ids)
 		retried = int64(n)
 		return err
 	})

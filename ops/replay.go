@@ -97,10 +97,9 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		if r.Run == "" {
 			r.Run = newRun(cmp.Or(r.To, now))
 		}
-		r.IDs = unique(r.IDs)
-		table, known := a.Table.Named(cmp.Or(r.Of, a.Table.String()))
-		if !known {
-			return fmt.Errorf("%w: --table %s is not among the tables of OUTBOX_TABLE", ErrUsage, r.Of)
+		table, err := a.resolveReplay(ctx, conn, &r)
+		if err != nil {
+			return err
 		}
 		a.Table = table
 		// In which order the ids are, and so what is behind the last one, depends on their type.
@@ -217,19 +216,25 @@ func (r *replaying) ask(ctx context.Context) error {
 		if err != nil || len(ids) == 0 {
 			return err
 		}
-		asked, err := r.Table.AskReplay(ctx, r.conn, r.Run, ids)
-		if err != nil {
+		if err := r.request(ctx, r.Table, ids); err != nil {
 			return err
 		}
-		r.After = asked.Last
-		r.asked += int64(asked.Rows)
-		r.open = append(r.open, asked)
-		for len(r.open) > 1 {
-			if err := r.follow(ctx); err != nil {
-				return err
-			}
-		}
 	}
+}
+
+// request asks for rows of a table, and waits until no earlier request is open.
+func (r *replaying) request(ctx context.Context, table outbox.Table, ids []string) error {
+	asked, err := table.AskReplay(ctx, r.conn, r.Run, ids)
+	if err != nil {
+		return err
+	}
+	r.After = asked.Last
+	r.asked += int64(asked.Rows)
+	r.open = append(r.open, asked)
+	for err == nil && len(r.open) > 1 {
+		err = r.follow(ctx)
+	}
+	return err
 }
 
 // follow looks how far the relay is, removes the requests that it is done with, and waits a moment if there

@@ -5,11 +5,11 @@
 // No command and no page shows a secret, and nothing here holds the relay up.
 //
 // The server is in server.go. Its answers are in health.go (probes), page.go (the page and its figures,
-// with history.go and journal.go for what happened before, both kept by recent.go) and parked.go (failed
-// events, the only part that asks Postgres and that can change something). tracing.go exports spans.
+// with history.go and journal.go for what happened before, both kept by recent.go), parked.go (failed
+// events, the only part that can change something), search.go and consumers_watch.go. tracing.go exports spans.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
-// and park, admin_drop.go drop, replay.go replay, and status.go with status_text.go status. The doctor is
+// and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status.go with status_text.go status. The doctor is
 // in doctor.go, with a file for each group of checks; healthcheck.go asks a relay by HTTP. figures.go
 // writes numbers for people.
 package ops
@@ -53,11 +53,14 @@ type Server struct {
 	about   about          // made once: it does not change while the process runs
 	history *recent[point] // one point per second, whether somebody looks or not
 	parked  parked         // the list of failed events, shared by all who look
+
+	consumers *consumerWatch
+	searching sync.Mutex // held during a search
 }
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
-	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin}}
+	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin}, consumers: newConsumerWatch(what.Admin)}
 }
 
 // Run serves on the listener until ctx ends. It returns when all requests have been answered, or after 2 s,
@@ -83,6 +86,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	observing, end := context.WithCancel(ctx)
 	var observer sync.WaitGroup
 	observer.Go(func() { observe(observing, s.Relay, s.history) })
+	observer.Go(func() { s.consumers.run(observing, func() bool { return s.Relay.Status().NATS }) })
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
@@ -96,7 +100,9 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 // site's name, so that a probe or a scraper can use any name for this host.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(s.Gatherer, promhttp.HandlerOpts{}))
+	consumers := prometheus.NewRegistry()
+	consumers.MustRegister(s.consumers)
+	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, consumers}, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)
 	mux.Handle("/", ownHost(s.Admin.HTTP, s.pageRoutes()))
@@ -109,6 +115,8 @@ func (s *Server) pageRoutes() http.Handler {
 	mux.Handle("GET /", pageFiles())
 	mux.HandleFunc("GET /api/status", s.status)
 	mux.Handle("GET /api/parked", answering(s.listParked))
+	mux.Handle("GET /api/consumers", answering(s.listConsumers))
+	mux.Handle("GET /api/show", answering(s.search))
 	mux.Handle("POST /api/retry", answering(s.retry))
 	if s.Debug {
 		mux.HandleFunc("GET /debug/pprof/", pprof.Index)

@@ -37,6 +37,7 @@ type Status struct {
 	Slot         *SlotStatus        `json:"slot"`          // null: it does not exist
 	Checkpoint   *CheckpointStatus  `json:"checkpoint"`    // null: it does not exist
 	Stream       StreamStatus       `json:"stream"`
+	Consumers    *ConsumersStatus   `json:"consumers"` // null: the stream could not be read
 	Rows         RowsStatus         `json:"rows"`
 	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5
 	Leftovers    LeftoversStatus    `json:"leftovers"`
@@ -200,7 +201,9 @@ func (a Admin) read(ctx context.Context) (Status, error) {
 	}
 	s.Relay = a.askRelay(ctx)
 	s.addressTaken = a.StayUp && s.Relay == nil && hasListener(ctx, a.HTTP)
-	s.Stream = a.readStream(ctx)
+	if s.Stream = a.readStream(ctx); s.Stream.Error == nil {
+		s.Consumers = new(a.readConsumers(ctx))
+	}
 	if ctx.Err() != nil {
 		return s, context.Cause(ctx)
 	}

@@ -69,6 +69,7 @@ func (s *Status) text() string {
 	s.lagText(&r)
 	s.checkpointText(&r)
 	s.streamText(&r)
+	s.consumersText(&r)
 	s.rowsText(&r)
 	s.batchText(&r)
 	s.failuresText(&r)

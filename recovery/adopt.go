@@ -35,7 +35,7 @@ func Adopt(f Facts, owned bool) (Move, error) {
 	m := f.moved()
 	m.Owner = !owned
 	if forgotten := f.Forgotten(); forgotten != "" {
-		return m, &fault.Error{What: forgotten, Remedy: "point OUTBOX_STREAM, OUTBOX_NATS_URL and OUTBOX_NATS_DOMAIN to the stream that has these messages"}
+		return m, &fault.Error{What: forgotten, Remedy: "point OUTBOX_STREAM, OUTBOX_NATS_URL and OUTBOX_NATS_DOMAIN to the stream that has these messages; if they are lost, pass --stream-lost"}
 	}
 	switch {
 	case m.Stream && cp.Phase != record.Creating && (cp.MessageID == "" || f.Stream.Gone):

@@ -53,7 +53,7 @@ func (f Facts) checkStream() error {
 		return nil
 	}
 	return f.Outbox.RestartFault(fmt.Sprintf("stream %s was created at %s, but the checkpoint is for one created at %s with more messages of this relay: the stream was deleted and recreated",
-		cp.Stream, s.Created, cp.StreamCreated.UTC()), "", nil)
+		cp.Stream, s.Created, cp.StreamCreated.UTC()), "run `outbox-relay adopt --stream-lost`, which keeps the slot; or, ", nil)
 }
 
 // checkLostSlot refuses to recreate a lost slot if the stream has lost messages, too: there is no slot left
@@ -77,8 +77,8 @@ func (f Facts) noCheckpoint() error {
 // The operator has to choose.
 func (f Facts) forgot(what string) error {
 	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, unrecorded_bound = 0 WHERE slot = '%s'", f.Outbox.Checkpoints, f.Stream.Last, f.Outbox.Slot)
-	return &fault.Error{What: what, SQL: sql, Remedy: "to continue after the stream's end: " + sql +
-		", and publish the lost events again from their rows: `outbox-relay replay`. With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
+	return &fault.Error{What: what, SQL: sql, Remedy: "to continue after the stream's end, run `outbox-relay adopt --stream-lost`, or " + sql +
+		", and publish the lost events again from their rows: `outbox-relay verify --repair`. With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
 }
 
 // Unmarked returns why the rows don't show what was published; empty: they do.

@@ -191,7 +191,7 @@ func (e *ends) explainStream(err error, known bool) error {
 	case !errors.Is(err, sink.ErrNoStream):
 		return err
 	case known:
-		return e.outbox().RestartFault(err.Error()+": the checkpoint refers to this stream, so it was deleted, or OUTBOX_NATS_URL or OUTBOX_NATS_DOMAIN is wrong", "restore it, or ", err)
+		return e.outbox().RestartFault(err.Error()+": the checkpoint refers to this stream, so it was deleted, or OUTBOX_NATS_URL or OUTBOX_NATS_DOMAIN is wrong", "restore it; or run `outbox-relay adopt --stream-lost`, which keeps the slot; or, ", err)
 	}
 	return &fault.Error{What: err.Error(), Remedy: "create it, or set OUTBOX_STREAM_CREATE=true", Cause: err,
 		Shell: e.config.Sink(e.system).Stream.Command()}

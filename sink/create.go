@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -13,6 +14,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/quote"
+	"outbox-relay/internal/streamview"
 )
 
 // stream returns the configuration with which the relay creates its stream. A stream with a limit of bytes
@@ -31,6 +33,9 @@ func (c StreamConfig) stream() jetstream.StreamConfig {
 		Duplicates:  c.DuplicateWindow,
 		AllowDirect: true,
 		Metadata:    map[string]string{metaSystem: c.SystemID, metaSlot: c.Slot},
+	}
+	if c.FirstSequence > 0 {
+		config.Metadata[streamview.FirstSequenceKey] = strconv.FormatUint(c.FirstSequence, 10)
 	}
 	if c.MaxBytes > 0 {
 		config.Discard = jetstream.DiscardNew

@@ -28,6 +28,7 @@ type StreamConfig struct {
 	MaxAge          time.Duration // of messages; 0: they don't expire
 	MaxBytes        int64         // of all messages together; a full stream takes no more. 0: no limit
 	DuplicateWindow time.Duration // in which the server ignores a repeated id; the relay doesn't depend on it
+	FirstSequence   uint64        // of a stream that replaces a deleted one; 0 otherwise
 	SystemID        string        // owner of the stream: the Postgres cluster
 	Slot            string        // and its slot
 	Own             string        // variables that give this relay a stream and subjects of its own, for remedies

@@ -25,7 +25,7 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 	info, err := c.info(ctx, stream)
 	switch {
 	case errors.Is(err, jetstream.ErrStreamNotFound):
-		return Usage{}, fmt.Errorf("stream %s does not exist: the first run creates it; later, restore it, or correct OUTBOX_STREAM or OUTBOX_NATS_DOMAIN", stream)
+		return Usage{}, fmt.Errorf("stream %s does not exist: the first run creates it; later, restore it, run `outbox-relay adopt --stream-lost`, or correct OUTBOX_STREAM or OUTBOX_NATS_DOMAIN", stream)
 	case err != nil:
 		return Usage{}, err
 	}

@@ -44,6 +44,7 @@ spec:
             - {name: http, containerPort: 8080}
           volumeMounts:
             - {name: secrets, mountPath: /etc/outbox-relay, readOnly: true}
+            - {name: outbox-relay-tmp, mountPath: /var/tmp} # for verify
           # /healthz fails where a restart is worth trying, /readyz where the relay
           # neither publishes nor stands ready to.
           livenessProbe:
@@ -64,6 +65,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
       volumes:
+        - {name: outbox-relay-tmp, emptyDir: {}}
         - name: secrets
           secret: {secretName: outbox-relay}
 ---

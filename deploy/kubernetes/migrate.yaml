@@ -26,6 +26,7 @@ spec:
             - {name: OUTBOX_POSTGRES_URL_FILE, value: /etc/outbox-relay/postgres-url}
           volumeMounts:
             - {name: secrets, mountPath: /etc/outbox-relay, readOnly: true}
+            - {name: outbox-relay-tmp, mountPath: /var/tmp} # for verify
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {memory: 256Mi}
@@ -34,5 +35,6 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
       volumes:
+        - {name: outbox-relay-tmp, emptyDir: {}}
         - name: secrets
           secret: {secretName: outbox-relay-owner}

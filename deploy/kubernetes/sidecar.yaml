@@ -40,6 +40,7 @@ spec:
             - {name: outbox-relay, containerPort: 9480}
           volumeMounts:
             - {name: outbox-relay, mountPath: /etc/outbox-relay, readOnly: true}
+            - {name: outbox-relay-tmp, mountPath: /var/tmp} # for verify
           # No probes: a failed startup probe keeps the application from starting, and
           # a failed liveness or readiness probe takes it out of its Service. Scrape the
           # port above, and load deploy/prometheus/alerts.yml instead.
@@ -63,6 +64,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
       volumes:
+        - {name: outbox-relay-tmp, emptyDir: {}}
         - name: outbox-relay
           # Without the Secret the application starts, and the relay waits for it.
           secret: {secretName: outbox-relay, optional: true}

@@ -194,3 +194,16 @@ groups:
           summary: synchronous_standby_names matches relay {{ $labels.instance }}
           description: List only the real standbys in synchronous_standby_names, by their application_name.
           runbook_url: docs/operating.md#outboxrelaymatchesstandbynames
+
+      - alert: OutboxRelayConsumerStuck
+        expr: |
+          max by (namespace, job, stream, consumer) (
+            outbox_relay_consumer_pending_messages + outbox_relay_consumer_unacknowledged_messages > 0
+            unless (changes(outbox_relay_consumer_ack_floor_sequence[5m]) > 0 and time() - outbox_relay_consumer_last_activity_timestamp_seconds < 600)
+          )
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Consumer {{ $labels.consumer }} of stream {{ $labels.stream }} is stuck
+          description: "{{ $value }} messages wait, and its acks don't advance."
+          runbook_url: docs/operating.md#outboxrelayconsumerstuck

@@ -523,3 +523,29 @@ tests:
         expr: count by (alertname) (ALERTS{alertname="OutboxRelayMatchesStandbyNames", alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="OutboxRelayMatchesStandbyNames"}', value: 1}
+
+  - name: a consumer that fails or has stopped is stuck, and a busy or idle one is not
+    interval: 1m
+    input_series:
+      - {series: 'outbox_relay_consumer_pending_messages{consumer="failing"}', values: '0x30'}
+      - {series: 'outbox_relay_consumer_unacknowledged_messages{consumer="failing"}', values: '1x30'}
+      - {series: 'outbox_relay_consumer_ack_floor_sequence{consumer="failing"}', values: '7x30'}
+      - {series: 'outbox_relay_consumer_last_activity_timestamp_seconds{consumer="failing"}', values: '0+60x30'}
+      - {series: 'outbox_relay_consumer_pending_messages{consumer="expiring"}', values: '9x30'}
+      - {series: 'outbox_relay_consumer_unacknowledged_messages{consumer="expiring"}', values: '0x30'}
+      - {series: 'outbox_relay_consumer_ack_floor_sequence{consumer="expiring"}', values: '0+9x30'}
+      - {series: 'outbox_relay_consumer_last_activity_timestamp_seconds{consumer="expiring"}', values: '0x30'}
+      - {series: 'outbox_relay_consumer_pending_messages{consumer="busy"}', values: '9x30'}
+      - {series: 'outbox_relay_consumer_unacknowledged_messages{consumer="busy"}', values: '1x30'}
+      - {series: 'outbox_relay_consumer_ack_floor_sequence{consumer="busy"}', values: '0+9x30'}
+      - {series: 'outbox_relay_consumer_last_activity_timestamp_seconds{consumer="busy"}', values: '0+60x30'}
+      - {series: 'outbox_relay_consumer_pending_messages{consumer="idle"}', values: '0x30'}
+      - {series: 'outbox_relay_consumer_unacknowledged_messages{consumer="idle"}', values: '0x30'}
+      - {series: 'outbox_relay_consumer_ack_floor_sequence{consumer="idle"}', values: '7x30'}
+      - {series: 'outbox_relay_consumer_last_activity_timestamp_seconds{consumer="idle"}', values: '0x30'}
+    promql_expr_test:
+      - eval_time: 29m
+        expr: count by (consumer) (ALERTS{alertname="OutboxRelayConsumerStuck", alertstate="firing"})
+        exp_samples:
+          - {labels: '{consumer="failing"}', value: 1}
+          - {labels: '{consumer="expiring"}', value: 1}

@@ -15,7 +15,7 @@ func newAdoptCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "adopt",
 		Short: "continue in the existing stream after a move: rows restored in another\n" +
-			"Postgres cluster, or a stream that was renamed or copied",
+			"Postgres cluster, or a stream that was renamed, copied or lost",
 		Args: rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
@@ -28,6 +28,7 @@ func newAdoptCommand(std streams) *cobra.Command {
 	flags.BoolVar(&adopt.DryRun, "dry-run", false, "only show what it finds and would do")
 	flags.DurationVar(&adopt.Wait, "wait", time.Minute, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
 	flags.BoolVar(&adopt.IDsKept, "ids-kept", false, "the restored rows have their old ids: don't check that")
+	flags.BoolVar(&adopt.StreamLost, "stream-lost", false, "the stream was deleted, or has lost messages: continue without them")
 	flags.BoolVar(&adopt.Yes, "yes", false, "do not ask")
 	return cmd
 }

@@ -52,6 +52,8 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		newStatusCommand(std),
 		newDoctorCommand(std),
 		newWaitCommand(std),
+		newVerifyCommand(std),
+		newShowCommand(std),
 		newRetryCommand(std),
 		newParkCommand(std),
 		newReplayCommand(std),

@@ -22,6 +22,7 @@ create table {schema}.outbox_relay_checkpoints
     others_subject    text        null,
     tables            jsonb       null,
     others_marked_at  timestamptz null,
+    started_at        timestamptz null,
     constraint outbox_relay_checkpoints_primary_key primary key (slot),
     constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'backfilling', 'streaming'))
 ) with (fillfactor = 50);
@@ -66,3 +67,5 @@ comment on column {schema}.outbox_relay_checkpoints.tables is
     'the tables of a relay that has several, by OID: the names in their ids, and their problems';
 comment on column {schema}.outbox_relay_checkpoints.others_marked_at is
     'when the relay last found rows that somebody else had marked, such as a poller';
+comment on column {schema}.outbox_relay_checkpoints.started_at is
+    'when the relay took over, for verify; null in a checkpoint that is older than this column';

@@ -341,11 +341,11 @@ function removeParked(id, row) {
 // Retrying
 
 const tokenKey = "outbox-relay-token";
-let asking = null; // what to retry once there is a token
+let asking = null; // the action to repeat once there is a token
 
 async function retry(what, button) {
   const token = sessionStorage.getItem(tokenKey);
-  if (!token) return askToken(what, button, "");
+  if (!token) return askToken(() => retry(what, button), "");
   button.disabled = true;
   try {
     const answer = await fetch("/api/retry", {
@@ -357,7 +357,7 @@ async function retry(what, button) {
     if (answer.status === 401) {
       sessionStorage.removeItem(tokenKey);
       button.disabled = false;
-      return askToken(what, button, body.error);
+      return askToken(() => retry(what, button), body.error);
     }
     say(answer.ok ? `${count(body.retried)} pending again.` : body.error);
   } catch {
@@ -371,8 +371,8 @@ async function retry(what, button) {
 
 function say(text) { $("retried").textContent = text; }
 
-function askToken(what, button, error) {
-  asking = { what, button };
+function askToken(action, error) {
+  asking = action;
   $("ask-error").textContent = error;
   $("ask-error").hidden = !error;
   $("token").value = "";
@@ -385,10 +385,72 @@ $("ask-form").addEventListener("submit", (event) => {
   sessionStorage.setItem(tokenKey, $("token").value.trim());
   $("token").value = "";
   $("ask").close();
-  retry(asking.what, asking.button);
+  asking();
 });
 $("ask-cancel").addEventListener("click", () => $("ask").close());
 $("retry-all").addEventListener("click", () => retry({ all: true }, $("retry-all")));
+
+// Consumers and the search
+
+// build returns an element. Children that are strings become text.
+function build(name, className, ...children) {
+  const e = Object.assign(document.createElement(name), { className });
+  e.append(...children);
+  return e;
+}
+
+function buildConsumer(c) {
+  const idle = Math.max(1, Math.round((Date.now() - new Date(c.last_activity)) / 1000));
+  return build("li", "",
+    build("p", "what", build("strong", "", c.name), c.last_activity ? ` active ${span(idle)} ago` : " no activity known"),
+    build("p", "reason", `${count(c.pending)} pending, ${count(c.unacknowledged)} unacknowledged, ${count(c.redelivered)} redelivered`));
+}
+
+const shownConsumers = 20;
+
+function showConsumers(list) {
+  if (!list) return;
+  const shown = (list.durable ?? []).slice(0, shownConsumers);
+  $("consumers").replaceChildren(...shown.map(buildConsumer));
+  let note = list.count === 0 ? "The stream has no durable consumer." : "";
+  if (list.count > shown.length || !list.exact) note = `${list.exact ? "" : "At least "}${count(list.count)} in all; those with the largest backlog:`;
+  show("consumers-note", list.error ? `Not listed: ${list.error}.` : note);
+}
+
+async function search() {
+  const token = canRetry && sessionStorage.getItem(tokenKey);
+  const query = new URLSearchParams({ [$("search-by").value]: $("search-text").value.trim() });
+  $("search-note").textContent = "Searching…";
+  $("found").replaceChildren();
+  $("reveal").hidden = true;
+  try {
+    const answer = await fetch(`/api/show?${query}`, { cache: "no-store", credentials: "omit", headers: token ? { "Authorization": `Bearer ${token}` } : {} });
+    const body = await answer.json();
+    if (answer.ok) return showFound(body);
+    $("search-note").textContent = body.error;
+    if (answer.status === 401) {
+      sessionStorage.removeItem(tokenKey);
+      askToken(search, body.error);
+    }
+  } catch {
+    $("search-note").textContent = "The relay does not answer.";
+  }
+}
+
+function showFound({ events, notes, hidden }) {
+  const buildFact = (fact) => [build("dt", "", fact.label), build("dd", "", fact.text)];
+  $("found").replaceChildren(...events.map((facts) => build("li", "", build("dl", "", ...facts.flatMap(buildFact)))));
+  const withheld = hidden && events.length > 0;
+  if (withheld && !canRetry) notes.push("Payloads and headers need OUTBOX_HTTP_TOKEN, or outbox-relay show.");
+  $("search-note").textContent = [events.length ? `${events.length} found.` : "Not located.", ...notes].join(" ");
+  $("reveal").hidden = !withheld || !canRetry;
+}
+
+$("search").addEventListener("submit", (event) => {
+  event.preventDefault();
+  search();
+});
+$("reveal").addEventListener("click", () => askToken(search, ""));
 
 // Looking
 
@@ -461,3 +523,4 @@ for (const plot of document.querySelectorAll(".plot")) resized.observe(plot);
 await look().catch(lost);
 repeat(every, () => look().catch(lost));
 repeat(everyParked, lookParked);
+repeat(2 * every, () => ask("/api/consumers").then(showConsumers, () => {})); // look reports a relay that doesn't answer

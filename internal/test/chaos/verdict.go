@@ -46,7 +46,9 @@ func (s *season) finish() (events int, found findings) {
 	if last := h.events[len(h.events)-1].end; confirmed < last {
 		s.Errorf("the slot is confirmed up to %s after a clean stop, and the last commit ends at %s", confirmed, last)
 	}
-	return len(h.events), check(h)
+	found = check(h)
+	s.requireVerifyAgrees(h, found)
+	return len(h.events), found
 }
 
 // requireNoStrangers fails the test where a relay takes messages for those of others on its subjects: there are none. Where

@@ -25,8 +25,8 @@ func TestAlerts(t *testing.T) {
 // Each alert is tested, and leads to what an operator does about it.
 func TestAlertsHaveARunbook(t *testing.T) {
 	alerts := regexp.MustCompile(`(?s)- alert: (\w+).*?runbook_url: (\S+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml")+read(t, rules+"standby.yml"), -1)
-	if len(alerts) != 21 {
-		t.Errorf("%d alerts have a runbook, want 21", len(alerts))
+	if len(alerts) != 22 {
+		t.Errorf("%d alerts have a runbook, want 22", len(alerts))
 	}
 	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/operating.md")
 	for _, match := range alerts {

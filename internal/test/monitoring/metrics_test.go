@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
 )
@@ -48,6 +49,7 @@ func (o *outbox) live() {
 	o.await(`outbox_relay_events_published_total{aggregate_type="order"}`)
 	o.await(`outbox_relay_events_published_bytes_total{aggregate_type="invoice"}`)
 
+	o.leaveConsumerStuck()
 	o.parkAndRetry()
 	o.ask(`{"replay": "again", "ids": ["` + first + `"]}`)
 	o.await(`outbox_relay_events_replayed_total`)
@@ -70,6 +72,19 @@ func (o *outbox) live() {
 	o.await(`outbox_relay_foreign_messages_total`)
 	o.await(`outbox_relay_resyncs_total{reason="out_of_sequence"}`)
 	o.awaitStatus(o.insert("order", 1), "published")
+	o.await(`outbox_relay_consumer_redelivered_messages{consumer="email",stream="EVENTS"}`)
+}
+
+// leaveConsumerStuck acknowledges one message, and gets the next one twice.
+func (o *outbox) leaveConsumerStuck() {
+	o.Helper()
+	consumer, err := o.js.CreateConsumer(o.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "email", MaxAckPending: 1})
+	must(o, err)
+	for _, answer := range []func(jetstream.Msg) error{jetstream.Msg.Ack, jetstream.Msg.Nak, jetstream.Msg.InProgress} {
+		message, err := consumer.Next()
+		must(o, err)
+		must(o, answer(message))
+	}
 }
 
 // parkAndRetry has an event that no message can carry, and fixes it.

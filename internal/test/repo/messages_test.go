@@ -29,7 +29,7 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range append(folders(t), "internal/marker", "internal/postgres/dsn", "sink/window") {
+	for _, folder := range append(folders(t), "internal/marker", "internal/postgres/dsn", "internal/verify", "sink/window") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
 	for _, row := range regexp.MustCompile("(?m)^(?:\\| |- )(`.*?`)(?: \\||:|$)").FindAllStringSubmatch(readFile(t, filepath.Join("docs", "errors.md")), -1) {

@@ -12,6 +12,7 @@
 //	go run ./internal/tools/bench -from bench.json -svg docs/performance.svg
 //	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)
 //	go run ./internal/tools/bench costs insert         the cost in Postgres (see package costs)
+//	go run ./internal/tools/bench verify -events 1000000   verify and show, next to the relay
 package main
 
 import (
@@ -44,6 +45,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	}
 	if len(args) > 0 && args[0] == "costs" {
 		return costs.Run(ctx, args[1:], out)
+	}
+	if len(args) > 0 && args[0] == "verify" {
+		return benchVerify(ctx, args[1:], out)
 	}
 	if len(args) == 4 && args[0] == "carry" { // the bench starts it
 		return carry(ctx, args[1], args[2], args[3])

@@ -79,6 +79,7 @@ projected:
 
 {{- define "outbox-relay.mounts" -}}
 - {name: secrets, mountPath: /etc/outbox-relay/secrets, readOnly: true}
+- {name: outbox-relay-tmp, mountPath: /var/tmp}
 {{- if .Values.files }}
 - {name: files, mountPath: /etc/outbox-relay/files, readOnly: true}
 {{- end }}
@@ -91,6 +92,7 @@ projected:
 {{- define "outbox-relay.volumes" -}}
 - name: secrets
   {{- include "outbox-relay.projected" .secrets | nindent 2 }}
+- {name: outbox-relay-tmp, emptyDir: {}}
 {{- with .release.Values.files }}
 - name: files
   {{- include "outbox-relay.projected" . | nindent 2 }}

@@ -1,0 +1,34 @@
+package cli
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/ops"
+)
+
+func newVerifyCommand(std streams) *cobra.Command {
+	var verify ops.Verify
+	cmd := &cobra.Command{
+		Use:   "verify",
+		Short: "compare the rows with the stream; exit code 1 if it finds a fault",
+		Args:  rejectArguments,
+		RunE: func(*cobra.Command, []string) error {
+			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				verify.ConfirmDelay = cfg.Relay.ConfirmDelay
+				return newAdmin(cfg, std).Verify(ctx, verify)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.Func("from", "only rows created at or after `TIME`: RFC 3339, or a date in UTC", parseTimeInto(&verify.From))
+	flags.Func("to", "only rows created before `TIME`", parseTimeInto(&verify.To))
+	flags.StringVar(&verify.Of, "table", "", "only the table `NAME`, if the relay has several")
+	flags.BoolVar(&verify.JSON, "json", false, "print JSON")
+	flags.BoolVar(&verify.Repair, "repair", false, "replay the missing rows; with --from, also those not judged")
+	flags.BoolVar(&verify.DryRun, "dry-run", false, "only show what --repair would replay")
+	flags.BoolVar(&verify.Yes, "yes", false, "do not ask")
+	return cmd
+}

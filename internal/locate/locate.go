@@ -1,0 +1,152 @@
+// Package locate finds single events for the operator: their rows, their messages, and how far consumers are with them.
+// Every search is bounded.
+package locate
+
+import (
+	"context"
+	"encoding/hex"
+	"slices"
+	"time"
+	"unicode/utf8"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/streamview"
+)
+
+// Result is the output of `show --json`. Its names are stable.
+type Result struct {
+	Events []*Event `json:"events"` // oldest first
+	Notes  []string `json:"notes"`  // limits that the search has met
+
+	readings    []reading // of an id that has no row
+	aggregateID string    // that has no rows
+}
+
+// Event is one event.
+type Event struct {
+	ID        string                `json:"id"`
+	Row       *Row                  `json:"row"`     // null if it was deleted, or never existed
+	Message   *Message              `json:"message"` // null if it was not located, which doesn't mean that it is missing
+	Consumers []streamview.Delivery `json:"consumers"`
+
+	clues streamview.Clues
+}
+
+// Row is an event's row, or the record of a parked event without one.
+type Row struct {
+	Table         string    `json:"table"`
+	State         string    `json:"state"`            // pending, published, parked, kept, or the table's unknown status
+	Reason        string    `json:"reason,omitempty"` // why it is parked
+	AggregateType string    `json:"aggregate_type,omitempty"`
+	AggregateID   string    `json:"aggregate_id,omitempty"`
+	EventType     string    `json:"event_type,omitempty"`
+	CreatedAt     time.Time `json:"created_at,omitzero"`
+	PublishedAt   time.Time `json:"published_at,omitzero"`
+	Headers       string    `json:"headers,omitempty"`
+	Payload       string    `json:"payload,omitempty"`
+}
+
+// Message is an event's message.
+type Message struct {
+	Stream   string              `json:"stream"`
+	Sequence uint64              `json:"sequence"`
+	Subject  string              `json:"subject"`
+	StoredAt time.Time           `json:"stored_at"`
+	Replay   string              `json:"replay,omitempty"` // the name of the run
+	Headers  map[string][]string `json:"headers,omitempty"`
+	Payload  string              `json:"payload,omitempty"`
+}
+
+const (
+	maxEvents   = 20       // of one aggregate
+	maxShown    = 64 << 10 // bytes of a payload
+	searchLimit = 700 * time.Millisecond
+)
+
+// formatContent returns text as it is, and other bytes in hex. It cuts long content.
+func formatContent(content []byte) string {
+	shown, ellipsis := content, ""
+	if len(content) > maxShown {
+		shown, ellipsis = content[:maxShown], "…"
+	}
+	if !utf8.Valid(content) {
+		return `\x` + hex.EncodeToString(shown) + ellipsis
+	}
+	return string(shown) + ellipsis
+}
+
+// HideContent removes payloads and headers, and the aggregate ids, which are headers, too.
+func (r *Result) HideContent() {
+	for _, e := range r.Events {
+		if e.Row != nil {
+			e.Row.Headers, e.Row.Payload, e.Row.AggregateID = "", "", ""
+		}
+		if e.Message != nil {
+			e.Message.Headers, e.Message.Payload = nil, ""
+		}
+	}
+}
+
+// AddMessages looks for the messages of the rows or, if no row was found, for messages alone.
+func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) error {
+	info, err := stream.Info(ctx)
+	if err != nil {
+		return err
+	}
+	consumers, complete, err := stream.Consumers(ctx)
+	if err != nil {
+		r.Notes = append(r.Notes, err.Error())
+	} else if !complete {
+		r.Notes = append(r.Notes, "The list of consumers is incomplete.")
+	}
+	deadline := time.Now().Add(searchLimit)
+	for _, e := range slices.Backward(r.Events) {
+		if e.Row.State == "parked" {
+			continue
+		}
+		m, err := stream.Locate(ctx, info, e.clues, deadline)
+		if err != nil {
+			return err
+		}
+		e.setMessage(stream.Name, m, consumers)
+	}
+	if len(r.Events) > 0 {
+		return nil
+	}
+	found, err := r.locateWithoutRow(ctx, stream, info, deadline)
+	for _, m := range found {
+		e := &Event{ID: m.EventID()}
+		e.setMessage(stream.Name, m, consumers)
+		r.Events = append(r.Events, e)
+	}
+	return err
+}
+
+func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream, info jetstream.StreamInfo, deadline time.Time) ([]*streamview.Message, error) {
+	if r.aggregateID != "" {
+		r.Notes = append(r.Notes, "No row of this aggregate was found, so only messages near the stream's end were searched.")
+		return stream.LocateAggregate(ctx, info, r.aggregateID, maxEvents, deadline)
+	}
+	for _, reading := range r.readings {
+		switch m, err := stream.Locate(ctx, info, streamview.Clues{ID: reading.id, Run: reading.run}, deadline); {
+		case err != nil:
+			return nil, err
+		case m != nil:
+			return []*streamview.Message{m}, nil
+		}
+	}
+	return nil, nil
+}
+
+func (e *Event) setMessage(stream string, m *streamview.Message, consumers []streamview.Consumer) {
+	if m == nil {
+		return
+	}
+	e.Message = &Message{Stream: stream, Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC(), Replay: m.Run(), Headers: m.Header, Payload: formatContent(m.Payload)}
+	for _, c := range consumers {
+		if c.Accepts(m.Subject) {
+			e.Consumers = append(e.Consumers, c.DeliveryOf(m))
+		}
+	}
+}

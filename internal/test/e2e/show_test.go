@@ -1,0 +1,64 @@
+package e2e
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/testenv"
+	"outbox-relay/ops"
+)
+
+func TestShow(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.streaming()
+	ids, parked := b.insert(5), b.reject(1)
+	b.requireStatus("failed", parked)
+	_, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "billing", FilterSubject: "events.invoice.>"})
+	b.must(err)
+	email, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "email", FilterSubject: "events.*.created", AckWait: time.Hour})
+	b.must(err)
+	first, err := email.Next()
+	b.must(err)
+	b.must(first.DoubleAck(t.Context()))
+	_, err = email.Next()
+	b.must(err)
+	b.exec(`delete from events where id = $1`, ids[2])
+	b.exec(`update events set aggregate_id = E'42\x1b' where id = $1`, ids[4])
+
+	requireWords(t, b.output("show", ids[0]), "published, in public.events", `{"n": 1}`, "sequence 1 of", "events.order.created", "ce-id: "+ids[0], "json\nconsumer    email: acknowledged\n\n")
+	requireWords(t, b.output("show", `%22public%22.%22events%22:`+ids[1]+":run-1"), "published, in", "email: delivered")
+	requireWords(t, b.output("show", ids[2]), "none found", "sequence 3 of")
+	requireWords(t, b.output("show", parked[0]), "parked, in", "reason ")
+	byAggregate := b.output("show", "--aggregate-id", "42\x1b")
+	requireWords(t, byAggregate, ids[4], "email: waiting behind at most 3 messages")
+	b.requireNoControls(byAggregate)
+	requireWords(t, b.output("status"), "2 durable", "email: 3 pending, 1 unacknowledged, 0 redelivered")
+	b.must(b.stream().Purge(t.Context()))
+	requireWords(t, b.runToEnd(0, "show", ids[0]), "not located")
+}
+
+func TestManyConsumers(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.streaming()
+	b.requireStream(b.insert(1))
+	for i := range 300 {
+		config := jetstream.ConsumerConfig{Durable: fmt.Sprintf("c%03d", i), MemoryStorage: true}
+		if i < 299 {
+			config.DeliverPolicy = jetstream.DeliverNewPolicy
+		}
+		_, err := b.js.CreateConsumer(t.Context(), "EVENTS", config)
+		b.must(err)
+	}
+	var status ops.Status
+	b.runForJSON(0, &status, "status")
+	if c := status.Consumers; c.Count != 300 || !c.Exact || len(c.Durable) != 100 || c.Durable[0].Name != "c299" {
+		t.Errorf("the consumers are %+v", c)
+	}
+}

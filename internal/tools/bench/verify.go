@@ -1,0 +1,105 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"outbox-relay/internal/locate"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/tools/bench/measure"
+	"outbox-relay/internal/verify"
+)
+
+// benchVerify lets the relay publish a backlog, and measures verify and show on the same events.
+func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) {
+	w := Workload{Headers: "cloudevents", MessageID: "Nats-Msg-Id", Replicas: 1}
+	flags := flag.NewFlagSet("bench verify", flag.ContinueOnError)
+	flags.IntVar(&w.Events, "events", 1_000_000, "a multiple of 1000")
+	flags.StringVar(&w.AfterPublish, "after-publish", "mark", "mark, or keep, with which the relay is fastest")
+	if err := flags.Parse(args); err != nil {
+		return err
+	}
+	s, err := newServers(ctx, false)
+	defer func() { err = errors.Join(err, s.close()) }()
+	if err != nil {
+		return err
+	}
+	b, err := s.startBroker(ctx, 1, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, b.close()) }()
+	d, err := s.outboxes.NewDatabase(ctx, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Drop(ctx)) }()
+	if err := s.makeRelaySlot(ctx, d, b, w.settings()...); err != nil {
+		return err
+	}
+	if err := writeNumberedRows(ctx, d, w.Events); err != nil {
+		return err
+	}
+	relayed, err := s.readByRelay(ctx, d, b, w)
+	if err != nil {
+		return err
+	}
+	_, _ = fmt.Fprintf(out, "relay: %.0f events/s, %.2f s\n", relayed.Rate, float64(w.Events)/relayed.Rate)
+	env := append(w.settings(), "OUTBOX_POSTGRES_URL="+d.URL, "OUTBOX_NATS_URL="+b.url(), "OUTBOX_SLOT="+d.Slot("relay"))
+	return s.measureCommands(ctx, env, w.Events, out)
+}
+
+// writeNumberedRows leaves out the trigger, which would take longer than the measurement.
+func writeNumberedRows(ctx context.Context, d *measure.Database, rows int) error {
+	return postgres.Each(ctx, d.SQL, `set synchronous_commit = off`, `alter table events disable trigger on_events_create`,
+		fmt.Sprintf(`do $$ begin for t in 0..%d loop
+			insert into events (id, version, status, created_at, aggregate_type, aggregate_id, event_type, payload)
+			select 'event_' || lpad((t * 1000 + i)::text, 26, '0'), 0, 'pending', now(), 'order', 'order-' || i, 'created',
+				(select jsonb_build_object('order', t, 'text', repeat(md5(t::text), 5))) from generate_series(1, 1000) i;
+			commit;
+		end loop; end $$`, rows/1000-1), `alter table events enable trigger on_events_create`)
+}
+
+func (s *servers) measureCommands(ctx context.Context, env []string, events int, out io.Writer) error {
+	var report verify.Report
+	if err := s.measureCommand(ctx, env, out, &report, "verify"); err != nil {
+		return err
+	}
+	if report.Matched != int64(events) {
+		return fmt.Errorf("verify has matched %d of %d events", report.Matched, events)
+	}
+	for _, n := range []int{1, events / 3, events} {
+		var found locate.Result
+		if err := s.measureCommand(ctx, env, out, &found, "show", fmt.Sprintf("event_%026d", n)); err != nil {
+			return err
+		}
+		if found.Events[0].Message == nil {
+			return fmt.Errorf("show has not located event %d", n)
+		}
+	}
+	return nil
+}
+
+// measureCommand prints the time and memory that a command takes, and decodes its output.
+func (s *servers) measureCommand(ctx context.Context, env []string, out io.Writer, result any, args ...string) error {
+	var log bytes.Buffer
+	cmd := exec.CommandContext(ctx, s.path("relay"), append(args, "--json")...)
+	cmd.Env, cmd.Stderr = env, &log
+	began := time.Now()
+	document, err := cmd.Output()
+	if err != nil {
+		return fmt.Errorf("%s: %w\n%s%s", args[0], err, document, &log)
+	}
+	used := cmd.ProcessState
+	_, _ = fmt.Fprintf(out, "%s: %.2f s, %.2f s of CPU, %d MiB\n", args[0], time.Since(began).Seconds(), (used.UserTime() + used.SystemTime()).Seconds(),
+		used.SysUsage().(*syscall.Rusage).Maxrss>>10)
+	return json.Unmarshal(document, result)
+}

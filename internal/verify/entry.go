@@ -1,0 +1,79 @@
+package verify
+
+import (
+	"encoding/binary"
+	"hash/maphash"
+	"time"
+)
+
+// kind says what an entry stands for. The entries of one id are sorted by it.
+type kind uint8
+
+const (
+	publishedRow kind = iota
+	pendingRow
+	message
+)
+
+// flags are properties of an entry.
+type flags uint8
+
+const (
+	isReplay       flags = 1 << iota // a replay sent the message, or all messages of the row
+	isOvertaken                      // the message before it has a later position
+	isBesideHole                     // the message before or after it is gone
+	hasOtherOrigin                   // the message names another outbox, and follows messages of this one
+	isAbsent                         // the row has no message
+	isDifferent                      // no message has the payload of the row
+)
+
+// entry is the digest of a row or a message. Times are microseconds since 1970, and 0 if they are not known.
+type entry struct {
+	id       string // with the table's prefix, as in the message
+	kind     kind
+	flags    flags
+	sequence uint64 // of a message
+	payload  uint64 // a hash
+	created  int64
+	finished int64 // when the row was marked, or the message was stored
+	order    int64 // a row's last transaction, relative to the start of the scan; a message's commit LSN
+	attempts int64 // how often the row was retried
+}
+
+func (e entry) has(f flags) bool { return e.flags&f != 0 }
+
+var payloadSeed = maphash.MakeSeed()
+
+func hashPayload(payload []byte) uint64 { return maphash.Bytes(payloadSeed, payload) }
+
+func toMicros(t time.Time) int64 {
+	if t.IsZero() {
+		return 0
+	}
+	return t.UnixMicro()
+}
+
+// encode returns a string that sorts by rank, id, kind and sequence. Shorter ids come first, as integers need.
+func (e entry) encode(rank int64) string {
+	b := binary.BigEndian.AppendUint64(make([]byte, 0, 160), uint64(max(rank, 0)))
+	b = append(binary.BigEndian.AppendUint32(b, uint32(len(e.id))), e.id...)
+	b = append(binary.BigEndian.AppendUint64(append(b, byte(e.kind)), e.sequence), byte(e.flags))
+	b = binary.BigEndian.AppendUint64(b, e.payload)
+	for _, n := range [...]int64{e.created, e.finished - e.created, e.order, e.attempts} {
+		b = binary.AppendVarint(b, n)
+	}
+	return string(b)
+}
+
+func decodeEntry(encoded string) entry {
+	end := 12 + binary.BigEndian.Uint32([]byte(encoded[8:12]))
+	b := []byte(encoded[end:])
+	e := entry{id: encoded[12:end], kind: kind(b[0]), sequence: binary.BigEndian.Uint64(b[1:]), flags: flags(b[9]), payload: binary.BigEndian.Uint64(b[10:])}
+	b = b[18:]
+	for _, field := range [...]*int64{&e.created, &e.finished, &e.order, &e.attempts} {
+		n, size := binary.Varint(b)
+		*field, b = n, b[size:]
+	}
+	e.finished += e.created
+	return e
+}

@@ -1,0 +1,134 @@
+package verify
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/streamview"
+	"outbox-relay/outbox/event"
+)
+
+// messageReader adds the stream's messages to a sorter, and notes what only their order shows.
+type messageReader struct {
+	*Check
+	entries *sorter
+	origin  string    // this outbox's Outbox-Origin-Id
+	started time.Time // of the relay's first run; zero if that is not recorded
+
+	next      uint64    // the first sequence that was not read
+	held      entry     // the last message of a relay; it waits until it is known whether a hole follows
+	firstOwn  time.Time // when the first message of a relay was stored
+	sawOrigin bool
+	previous  ordered
+	lead      int64 // as in joiner, by the messages so far
+	ascending int64 // messages whose id is above that of the one before
+
+	holes, firstHole, lastHole uint64 // the count and range of the absent sequences that were read
+	foreign                    Finding
+	earlier, restarts          int64
+}
+
+// ordered is a message that has a place in commit order.
+type ordered struct {
+	position streamview.Position
+	origin   string
+	stored   time.Time
+}
+
+// readToEnd reads up to the stream's end as info has it.
+func (r *messageReader) readToEnd(ctx context.Context, info jetstream.StreamInfo) error {
+	if err := r.Stream.Scan(ctx, info.Config, r.next, info.State.LastSeq, r.visit); err != nil {
+		return err
+	}
+	r.skipTo(info.State.LastSeq + 1)
+	return nil
+}
+
+// skipTo notes that the unread sequences before this one are absent.
+func (r *messageReader) skipTo(sequence uint64) {
+	if sequence <= r.next {
+		return
+	}
+	r.holes, r.firstHole, r.lastHole = r.holes+sequence-r.next, cmp.Or(r.firstHole, r.next), sequence-1
+	r.held.flags |= isBesideHole
+	r.next = sequence
+}
+
+func (r *messageReader) visit(m *streamview.Message) error {
+	r.messagesRead.Add(1)
+	e := entry{id: m.EventID(), kind: message, sequence: m.Sequence, payload: hashPayload(m.Payload), created: toMicros(m.Created()), finished: toMicros(m.Stored)}
+	r.skipTo(m.Sequence)
+	r.next++
+	position, isRelayed := m.Position()
+	if !isRelayed || e.id == "" {
+		r.noteForeign(e, m.Stored)
+		return nil
+	}
+	origin := m.Header.Get("Outbox-Origin-Id")
+	if r.sawOrigin = r.sawOrigin || origin == r.origin; r.sawOrigin && origin != "" && origin != r.origin {
+		e.flags |= hasOtherOrigin
+	}
+	r.lead = max(r.lead, e.created-e.finished)
+	if m.Run() != "" {
+		e.flags |= isReplay
+	} else if r.breaksOrder(ordered{position, origin, m.Stored}, e.created) {
+		e.flags |= isOvertaken
+	}
+	if r.lastHole > r.held.sequence {
+		e.flags |= isBesideHole
+	}
+	if streamview.CompareIDs(e.id, r.held.id) > 0 {
+		r.ascending++
+	}
+	e.order, r.firstOwn = int64(position.Commit), cmp.Or(r.firstOwn, m.Stored)
+	err := r.flush()
+	r.held = e
+	return err
+}
+
+// flush adds the held message, unless it belongs to a table that is not selected.
+func (r *messageReader) flush() error {
+	if r.held.id == "" {
+		return nil
+	}
+	if only := r.Only; only != nil && r.Table.Several() {
+		if prefix, _ := event.CutTable(r.held.id); cmp.Or(prefix, r.Table.Naming.Prefix) != only.Naming.Prefix {
+			return nil
+		}
+	}
+	return r.entries.add(r.held, 0)
+}
+
+func (r *messageReader) noteForeign(e entry, stored time.Time) {
+	switch {
+	case !r.isSelected(e.finished):
+	case r.firstOwn.IsZero() && (r.started.IsZero() || stored.Before(r.started)):
+		r.earlier++
+	default:
+		r.foreign.add(e)
+	}
+}
+
+// maxOrdinal excludes the rows of a retry whose request a lost slot has skipped: their ordinals count up to 0.
+const maxOrdinal = 1 << 62
+
+// breaksOrder compares a message with the one before it. Positions are comparable only within one origin and timeline.
+func (r *messageReader) breaksOrder(m ordered, created int64) bool {
+	if m.position.Commit == 0 || m.position.Ordinal >= maxOrdinal {
+		return false
+	}
+	before := r.previous
+	r.previous = m
+	if before.origin != m.origin || before.position.Timeline != m.position.Timeline ||
+		cmp.Or(cmp.Compare(m.position.Commit, before.position.Commit), cmp.Compare(m.position.Ordinal, before.position.Ordinal)) >= 0 {
+		return false
+	}
+	if created-r.lead > toMicros(before.stored) { // it can't have committed first, so LSNs recur
+		r.restarts++
+		return false
+	}
+	return true
+}

@@ -1,0 +1,72 @@
+package verify
+
+// Report is the output of `verify --json`. Its names are stable.
+type Report struct {
+	Stream   string `json:"stream"`
+	Rows     int64  `json:"rows"`     // in the selection
+	Messages int64  `json:"messages"` // that were read
+	Matched  int64  `json:"matched"`  // rows whose payload is in the stream
+
+	Missing    Finding `json:"missing"`
+	Twice      Finding `json:"twice"`
+	Different  Finding `json:"different"`
+	OutOfOrder Finding `json:"out_of_order"`
+	Stuck      Finding `json:"stuck"`
+	Foreign    Finding `json:"foreign"`
+
+	NotJudged map[Doubt]int64 `json:"not_judged"`
+	Notes     []string        `json:"notes"`
+}
+
+// Findings returns the number of all findings.
+func (r *Report) Findings() int64 {
+	return r.Missing.Count + r.Twice.Count + r.Different.Count + r.OutOfOrder.Count + r.Stuck.Count + r.Foreign.Count
+}
+
+// maxExamples bounds the events that a finding lists.
+const maxExamples = 1000
+
+// Finding counts one kind of broken promise.
+type Finding struct {
+	Count  int64     `json:"count"`
+	Events []Example `json:"events,omitempty"`
+}
+
+// Example is a row or a message. A row has no sequence, and another publisher's message may have no id.
+type Example struct {
+	ID       string `json:"id,omitempty"`
+	Sequence uint64 `json:"sequence,omitempty"`
+}
+
+func (f *Finding) add(e entry) {
+	if f.Count++; len(f.Events) < maxExamples {
+		f.Events = append(f.Events, Example{e.id, e.sequence})
+	}
+}
+
+// Doubt is a reason why a row or a message is neither right nor wrong.
+type Doubt string
+
+// The keys of Report.NotJudged.
+const (
+	BeforeRelay    Doubt = "before_relay"
+	Removed        Doubt = "removed"
+	InFlight       Doubt = "in_flight"
+	Parked         Doubt = "parked"
+	WithoutRow     Doubt = "without_row"
+	EarlierMessage Doubt = "earlier_message"
+	Hole           Doubt = "hole"
+	Restart        Doubt = "restart"
+)
+
+// Explanations describes each doubt for people.
+var Explanations = map[Doubt]string{
+	BeforeRelay:    "rows that may be from before the relay took over, or were inserted as done",
+	Removed:        "rows whose messages may have expired, or were purged or consumed",
+	InFlight:       "events in flight",
+	Parked:         "rows that are parked, or have an unknown status",
+	WithoutRow:     "messages without a row: it was deleted, or never existed",
+	EarlierMessage: "messages of other publishers from before the relay took over",
+	Hole:           "messages deleted from the middle that no row accounts for",
+	Restart:        "places where positions start again, as after a restore",
+}

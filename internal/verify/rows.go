@@ -1,0 +1,101 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping/binding"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+)
+
+// rowReader adds the rows of tables to a sorter. It reads a few pages per statement, so it needs no index and holds
+// no long snapshot. A row that is updated meanwhile can be read twice, or not at all: neither causes a finding.
+type rowReader struct {
+	*Check
+	entries *sorter
+
+	baseXID        uint32 // the newest transaction at the start
+	sawPending     bool
+	parked, unread int64
+}
+
+// statementAim is about how long one statement may take.
+const statementAim = 200 * time.Millisecond
+
+func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
+	page, step := int64(0), int64(16)
+	for range 2 { // the second round reads the pages that were added during the first
+		var pages int64
+		err := r.Conn.QueryRow(ctx, `select coalesce(max(pg_catalog.pg_relation_size(relid)), 0) / pg_catalog.current_setting('block_size')::int
+			from (select relid from pg_catalog.pg_partition_tree($1::text::pg_catalog.regclass) union select $1::text::pg_catalog.regclass) as tree`, table.String()).Scan(&pages)
+		for err == nil && page < pages {
+			began, end := time.Now(), min(page+step, pages)
+			if err = r.readPages(ctx, table, page, end, `'published', 'pending'`); outbox.Unprintable(err) { // the relay will park that row
+				err = r.readPages(ctx, table, page, end, `'published'`)
+			}
+			if page, step = end, min(2*step, 1024); time.Since(began) > statementAim {
+				step = max(step/4, 1)
+			}
+		}
+		if err != nil {
+			return fault.Wrap(err, "read rows of %s", table)
+		}
+	}
+	return nil
+}
+
+// readPages adds the rows of a range of pages that have one of the states, and counts the others.
+func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, end int64, states string) error {
+	var (
+		row                      event.Event
+		state                    string
+		created, marked          pgtype.Timestamptz
+		xmin                     uint32
+		attempts, parked, unread int64
+	)
+	m, bound := table.Mapping(), binding.New(table.Columns, &row)
+	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", "e.xmin", m.Attempts()}
+	targets := []any{&state, &created, &marked, &xmin, &attempts}
+	for _, field := range bound.Fields {
+		if field.Usual == "id" || field.Usual == "payload" || field.Usual == binding.Member {
+			columns, targets = append(columns, "case when s.state in ("+states+") then "+m.Value(field)+" end"), append(targets, field.Value)
+		}
+	}
+	// CASE keeps the planner from walking an index of the time for each range.
+	rows, _ := r.Conn.Query(ctx, fmt.Sprintf(`select %s from %s e, lateral (select %s::text as state) s where e.ctid >= $1::text::tid and e.ctid < $2::text::tid
+			and case when %[4]s >= $4::timestamptz then false else $3::timestamptz is null or %[4]s >= $3 end`, strings.Join(columns, ", "), m.Name, m.State(), m.Time("created_at")),
+		fmt.Sprintf("(%d,0)", first), fmt.Sprintf("(%d,0)", end), nullIfZero(r.From), nullIfZero(r.To))
+	_, err := pgx.ForEachRow(rows, targets, func() error {
+		r.rowsRead.Add(1)
+		switch {
+		case row.ID == nil && state == "pending":
+			unread++
+			return nil
+		case row.ID == nil:
+			parked++
+			return nil
+		}
+		bound.Finish()
+		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: toMicros(created.Time), finished: toMicros(marked.Time),
+			order: int64(int32(xmin - r.baseXID)), attempts: attempts}
+		if state == "pending" {
+			e.kind, e.finished, r.sawPending = pendingRow, 0, true
+		}
+		return r.entries.add(e, 0)
+	})
+	if err == nil {
+		r.parked, r.unread = r.parked+parked, r.unread+unread
+	}
+	return err
+}
+
+func nullIfZero(t time.Time) pgtype.Timestamptz {
+	return pgtype.Timestamptz{Time: t, Valid: !t.IsZero()}
+}

@@ -1,0 +1,65 @@
+package ops_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/chromedp/chromedp/kb"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/testenv"
+)
+
+func TestPageFindsEventsAndConsumers(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	e := newEnds(t)
+	s := serve(t, e.config(), withToken)
+	s.run()
+	s.await("/readyz", 200, "streaming")
+	e.exec(t, `insert into events (aggregate_type, aggregate_id, event_type, payload, headers) values ('order', '4&2', '<img>', '"<img>private"', '{"note": "private"}')`)
+	testenv.Eventually(t, "the event to be published", func() bool { return count(t, e, `select count(*) from events where status = 'pending'`) == 0 })
+	conn, err := nats.Connect(e.nats)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer conn.Close()
+	js, _ := jetstream.New(conn)
+	if _, err := js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "<img"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, body := s.get("/api/show?aggregate_id=4%262"); strings.Contains(body, "private") || !strings.Contains(body, "sequence 1 of") {
+		t.Errorf("without the token: %s", body)
+	}
+
+	b := newBrowser(t)
+	b.size(320, 800)
+	b.open("http://" + s.addr + "/")
+	awaitText := func(id, text string) {
+		t.Helper()
+		b.await(text, `document.getElementById("`+id+`").textContent.includes(`+quoted(text)+`)`)
+	}
+	awaitText("consumers", "<img no activity known1 pending")
+	eval[any](b, `document.querySelector("#search-text").focus()`)
+	b.press("4&2" + kb.Enter)
+	awaitText("search-note", "Not located.")
+	eval[any](b, `document.querySelector("#search-by").value = "aggregate_id"`)
+	b.press(kb.Enter)
+	awaitText("found", "<img: waiting behind")
+	b.press(kb.Tab + kb.Tab + kb.Enter)
+	b.await("the question for the token", `document.activeElement.id === "token"`)
+	b.press("this-is-not-the-token" + kb.Enter)
+	awaitText("ask-error", "not the token")
+	b.press(token + kb.Enter)
+	awaitText("found", "<img>private")
+	awaitText("found", "note: private")
+	if !eval[bool](b, `!document.querySelector("img") && document.documentElement.scrollWidth <= 320`) {
+		t.Error("a row has become markup, or has widened the page")
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if len(b.problems) > 0 {
+		t.Errorf("the page has problems: %q", b.problems)
+	}
+}

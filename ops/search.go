@@ -1,0 +1,48 @@
+package ops
+
+import (
+	"context"
+	"net/http"
+	"time"
+)
+
+// searchTimeout is below the server's limit for writing an answer.
+const searchTimeout = 25 * time.Second
+
+// searchAnswer is the answer of /api/show.
+type searchAnswer struct {
+	Events []facts  `json:"events"`
+	Notes  []string `json:"notes"`
+	Hidden bool     `json:"hidden"` // payloads and headers are left out, since the request has no token
+}
+
+// search answers the page's search box. One search runs at a time, which bounds what browsers can cost the servers.
+func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
+	query := Show{ID: r.URL.Query().Get("id"), AggregateID: r.URL.Query().Get("aggregate_id")}
+	if (query.ID == "") == (query.AggregateID == "") {
+		return nil, refusal(http.StatusBadRequest, "pass either id or aggregate_id")
+	}
+	answer := searchAnswer{Events: []facts{}, Hidden: r.Header.Get("Authorization") == ""}
+	if !answer.Hidden {
+		if err := s.authorize(r); err != nil {
+			return nil, err
+		}
+	}
+	if !s.searching.TryLock() {
+		return nil, refusal(http.StatusTooManyRequests, "another search is running: try again")
+	}
+	defer s.searching.Unlock()
+	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
+	defer cancel()
+	result, err := s.Admin.locate(ctx, query)
+	if err != nil {
+		return nil, err
+	}
+	if answer.Notes = result.Notes; answer.Hidden {
+		result.HideContent()
+	}
+	for _, e := range result.Events {
+		answer.Events = append(answer.Events, append(facts{{"event", e.ID}}, describeEvent(e)...))
+	}
+	return answer, nil
+}

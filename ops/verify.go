@@ -1,0 +1,151 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/streamview"
+	"outbox-relay/internal/verify"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/sink"
+)
+
+// Verify has the options of the command verify.
+type Verify struct {
+	From, To     time.Time     // rows created in [From, To); zero is no limit
+	Of           string        // the table to check; empty checks all
+	ConfirmDelay time.Duration // the relay's: an idle relay shows its progress so much later
+	JSON         bool
+	Repair       bool // replay the missing rows
+	DryRun       bool // only say what Repair would replay
+	Yes          bool // do not ask before replaying
+}
+
+// catchUpLimit is how long verify waits for a relay that is behind.
+const catchUpLimit = time.Minute
+
+// errFindings ends verify with exit code 1.
+var errFindings = errors.New("verify has findings: docs/verifying.md explains them")
+
+// Verify compares the rows with the stream, and prints a report. Findings are an error, unless it repairs them all.
+func (a Admin) Verify(ctx context.Context, v Verify) error {
+	switch {
+	case !v.Repair && (v.DryRun || v.Yes):
+		return fmt.Errorf("%w: --dry-run and --yes need --repair", ErrUsage)
+	case !v.From.IsZero() && !v.To.IsZero() && !v.From.Before(v.To):
+		return fmt.Errorf("%w: --from is not before --to", ErrUsage)
+	case a.Table.Columns.Name("created_at") == "" && (!v.From.IsZero() || !v.To.IsZero()):
+		return fmt.Errorf("%w: --from and --to need OUTBOX_COLUMN_CREATED_AT, which is not set", ErrUsage)
+	}
+	return a.use(ctx, verify.Settings(), func(conn *pgx.Conn) error {
+		return a.useStream(ctx, func(stream *streamview.Stream) error {
+			if v.Repair {
+				return a.repair(ctx, conn, stream, v)
+			}
+			return a.verifyOnce(ctx, conn, stream, v)
+		})
+	})
+}
+
+// useStream lends a reader of the stream to do, on a connection of its own that logs nothing.
+func (a Admin) useStream(ctx context.Context, do func(*streamview.Stream) error) error {
+	connecting, cancel := context.WithTimeout(ctx, 2*streamTimeout)
+	defer cancel()
+	client, err := sink.Connect(connecting, a.Sink, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return do(client.View())
+}
+
+func (a Admin) verifyOnce(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) error {
+	result, err := a.compare(ctx, conn, stream, v)
+	if err != nil {
+		return err
+	}
+	result.Close()
+	return a.printReport(&result.Report, v.JSON)
+}
+
+func (a Admin) printReport(r *verify.Report, asJSON bool) error {
+	if err := show(a.Out, (*verifyReport)(r), asJSON); err != nil || r.Findings() == 0 {
+		return err
+	}
+	return errFindings
+}
+
+// compare runs one check, and prints its progress. The caller closes the result.
+func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) (*verify.Result, error) {
+	check := &verify.Check{Conn: conn, Stream: stream, Table: a.Table, From: v.From, To: v.To, Backfill: !a.NoBackfill, AwaitRequests: v.Repair,
+		Origin:  func(system string) string { return sink.StreamConfig{SystemID: system, Slot: a.Table.Slot}.Origin() },
+		CatchUp: func(ctx context.Context) (bool, error) { return a.catchUp(ctx, conn, catchUpLimit+v.ConfirmDelay) }}
+	if v.Of != "" {
+		table, err := a.findTable(v.Of)
+		if err != nil {
+			return nil, err
+		}
+		check.Only = &table
+	}
+	running, stop := context.WithCancel(ctx)
+	var printer sync.WaitGroup
+	defer printer.Wait()
+	defer stop()
+	printer.Go(func() {
+		for wait.For(running, tellPause) == nil {
+			rowsRead, messages, compared := check.Progress()
+			printLine(a.Err, "read %s and %s messages, compared %d%%", rows(rowsRead), grouped(messages), 100*compared/max(rowsRead+messages, 1))
+		}
+	})
+	result, err := check.Run(ctx)
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return nil, errors.New("stopped")
+	case err != nil:
+		return nil, err
+	}
+	for _, name := range a.unpublished {
+		result.Report.Notes = append(result.Report.Notes, "Table "+name+" is not in the publication, and was not checked: run `outbox-relay migrate`.")
+	}
+	return result, nil
+}
+
+// findTable returns the table of --table. The default schema is that of the first table.
+func (a Admin) findTable(name string) (outbox.Table, error) {
+	for _, spelling := range []string{name, a.Table.Schema + "." + name} {
+		if table, known := a.Table.Named(spelling); known {
+			return table, nil
+		}
+	}
+	return a.Table, fmt.Errorf("%w: --table %s is not among the tables of OUTBOX_TABLE", ErrUsage, name)
+}
+
+// catchUp waits until the relay has confirmed every commit so far. It returns false if no relay runs, or after the limit.
+func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration) (caughtUp bool, err error) {
+	end, err := markWAL(ctx, conn)
+	if err != nil {
+		return false, err
+	}
+	relay, began, marked := follower{table: a.Table}, time.Now(), time.Now()
+	err = wait.Until(ctx, lookPause, func() (_ bool, err error) {
+		if err := relay.look(ctx, conn); err != nil || relay.slot == nil || !relay.slot.Active {
+			return true, err
+		}
+		c := relay.progress.Checkpoint
+		caughtUp = c != nil && c.Phase == record.Streaming && min(c.Confirmed, relay.slot.Confirmed) >= end
+		if time.Since(marked) > time.Second { // an idle relay can take one mark for WAL of its own
+			marked = time.Now()
+			_, err = markWAL(ctx, conn)
+		}
+		return caughtUp || time.Since(began) > limit, err
+	})
+	return caughtUp, err
+}

@@ -1,0 +1,81 @@
+package ops
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/streamview"
+	"outbox-relay/internal/verify"
+)
+
+// repair replays the rows that a check finds missing, and then reports a second check.
+func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) error {
+	result, err := a.compare(ctx, conn, stream, v)
+	if err != nil {
+		return err
+	}
+	defer result.Close()
+	if !result.CaughtUp && !v.DryRun {
+		return errors.New("a repair needs a relay that has caught up: start it, run `outbox-relay wait`, and try again")
+	}
+	if v.DryRun || result.Repairs == 0 {
+		err := a.printReport(&result.Report, v.JSON)
+		a.describeRepair(result, v)
+		return err
+	}
+	if err := show(a.Err, (*verifyReport)(&result.Report), false); err != nil {
+		return err
+	}
+	a.describeRepair(result, v)
+	if !v.Yes {
+		if err := a.confirm(ctx, "Publish "+rows(result.Repairs)+" again?"); err != nil {
+			return err
+		}
+	}
+	if err := a.replayRepairs(ctx, conn, result); err != nil {
+		return fmt.Errorf("the repair is incomplete: %w: run it again", err)
+	}
+	v.Repair = false
+	return a.verifyOnce(ctx, conn, stream, v)
+}
+
+func (a Admin) describeRepair(result *verify.Result, v Verify) {
+	missing, doubts := result.Report.Missing.Count, result.Report.NotJudged
+	printLine(a.Err, "To replay: %s missing, and %s not judged.", rows(missing), rows(result.Repairs-missing))
+	if left := doubts[verify.BeforeRelay] + doubts[verify.Removed]; left > 0 && v.From.IsZero() {
+		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then.", rows(left))
+	}
+	if result.Repairs > 0 {
+		printLine(a.Err, "Consumers see replays: after newer events, with the same ce-id and the header Outbox-Replay.")
+	}
+}
+
+// replayRepairs requests the rows as replay does, and returns when the relay is done with them.
+func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result) error {
+	now := time.Now()
+	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: follower{table: a.Table, moved: now}}
+	var ids []string
+	err := result.EachRepair(func(id string) error {
+		if ids = append(ids, id); len(ids) < replayRows && r.asked+int64(len(ids)) < r.total {
+			return nil
+		}
+		for _, part := range a.Table.Parts(ids) {
+			if err := r.request(ctx, part.Table, part.IDs); err != nil {
+				return err
+			}
+		}
+		ids = nil
+		return nil
+	})
+	for err == nil && len(r.open) > 0 {
+		err = r.follow(ctx)
+	}
+	if err == nil {
+		printLine(a.Err, "run %s: the relay is done with %s; verifying again", r.Run, rows(r.done))
+	}
+	return err
+}

@@ -1,0 +1,31 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/natscli"
+)
+
+// ContinueStream is OpenStream, and moves a stream that never had a message to owner.FirstSequence. It purges up to
+// there, because nats-server 2.10.27 empties a stream with the setting first_seq at each restart.
+//
+// Source: newFileStoreWithCreated in nats-server's server/filestore.go.
+func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream, error) {
+	s, err := c.OpenStream(ctx, owner)
+	if err != nil || s.Last > 0 || owner.FirstSequence <= 1 {
+		return s, err
+	}
+	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
+	if errors.As(err, new(*DeniedError)) {
+		shell := natscli.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
+		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
+			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
+	}
+	if err != nil {
+		return s, fmt.Errorf("move stream %s to sequence %d: %w", owner.Name, owner.FirstSequence, err)
+	}
+	return c.OpenStream(ctx, owner)
+}
