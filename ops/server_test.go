@@ -46,6 +46,9 @@ func serve(t *testing.T, config relay.Config, changes ...func(*ops.Serving)) *se
 	r := relay.New(config, log, relay.NewMetrics(registry))
 	serving := ops.Serving{Relay: r, Gatherer: registry, Journal: journal, Log: log, Version: "development",
 		Admin: ops.Admin{Postgres: config.Postgres, Table: config.Table, Sink: sink.Config{Stream: sink.StreamConfig{Name: "EVENTS"}}}}
+	if config.Sink != nil {
+		serving.Admin.Sink = config.Sink(replication.System{})
+	}
 	for _, change := range changes {
 		change(&serving)
 	}

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"runtime/debug"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +18,7 @@ func newVerifyCommand(std streams) *cobra.Command {
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				collectGarbageRarely()
 				verify.ConfirmDelay = cfg.Relay.ConfirmDelay
 				return newAdmin(cfg, std).Verify(ctx, verify)
 			})
@@ -31,4 +33,10 @@ func newVerifyCommand(std streams) *cobra.Command {
 	flags.BoolVar(&verify.DryRun, "dry-run", false, "only show what --repair would replay")
 	flags.BoolVar(&verify.Yes, "yes", false, "do not ask")
 	return cmd
+}
+
+// collectGarbageRarely trades memory for speed: verify keeps little, and each message that it parses is garbage at once.
+func collectGarbageRarely() {
+	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(min(debug.SetMemoryLimit(-1), 96<<20))
 }

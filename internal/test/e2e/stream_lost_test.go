@@ -14,6 +14,7 @@ import (
 func TestDeletedStreamContinues(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	for _, version := range []string{testenv.OldestNATS, ""} {
 		t.Run(cmp.Or(version, "newest"), func(t *testing.T) {
 			t.Parallel()

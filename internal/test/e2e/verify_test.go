@@ -111,6 +111,7 @@ func TestVerifyFindsEachKind(t *testing.T) {
 func TestVerifyApplicationTables(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	for name, variables := range map[string][]string{
 		"bigserial":                      {"COLUMN_PAYLOAD=body", "COLUMN_CREATED_AT=at"},
 		"uuid default gen_random_uuid()": {"PAYLOAD_COLUMNS=body,owner", "HEADERS=minimal"},
@@ -198,6 +199,7 @@ func TestVerifyConsumesNoWork(t *testing.T) {
 func TestVerifyUnderLoad(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()

@@ -48,11 +48,15 @@ func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) 
 	if err := writeNumberedRows(ctx, d, w.Events); err != nil {
 		return err
 	}
-	relayed, err := s.readByRelay(ctx, d, b, w)
+	began := time.Now()
+	r, err := s.startRelay(d, b, w.settings()...)
 	if err != nil {
 		return err
 	}
-	_, _ = fmt.Fprintf(out, "relay: %.0f events/s, %.2f s\n", relayed.Rate, float64(w.Events)/relayed.Rate)
+	if err := errors.Join(r.awaitCheckpoint(ctx, d, fmt.Sprint("stream_sequence >= ", w.Events)), r.stop()); err != nil {
+		return err
+	}
+	_, _ = fmt.Fprintf(out, "relay: %.2f s, %.2f s of CPU\n", time.Since(began).Seconds(), r.CPU().Seconds())
 	env := append(w.settings(), "OUTBOX_POSTGRES_URL="+d.URL, "OUTBOX_NATS_URL="+b.url(), "OUTBOX_SLOT="+d.Slot("relay"))
 	return s.measureCommands(ctx, env, w.Events, out)
 }
