@@ -63,7 +63,7 @@ var (
 	eventTypeNames     = words(noun+`(type|name|kind|class)(name)?`, `type(name)?|payloadtype`, `event|kind`, `name|action|operation`)
 	topicNames         = words(`(nats|kafka|target|destination|`+noun+`)?topic(name)?|natssubject`, `subject|destination(name|address)?|routingkey|channel|queue(name)?`)
 	headerNames        = words(`(kafka|nats|`+noun+`)?headers?(json)?`, noun+`?meta(data)?(json)?`)
-	createdNames       = words(`(date|time)?(created?|creation|inserted|added)`+when, `(occurr?ed|recorded|raised)`+when+`|`+noun+`?(time|timestamp|ts|date)(utc)?`)
+	createdNames       = words(`(date|time)?(created?|creation|inserted|added)`+when, `(occur{1,2}ed|recorded|raised)`+when+`|`+noun+`?(time|timestamp|ts|date)(utc)?`)
 	dueNames           = words(`(available|scheduled?|due|visible)(for|from|after)?` + when + `|(publish|deliver|send|process|run|execute)(at|after)|notbefore|delay(ed)?until|enqueuetime`)
 	attemptNames       = words(`.*(attempt|retry|retries|tries).*`)
 	// A poller or a framework maintains these. They say nothing about the event.

@@ -168,16 +168,16 @@ func (r *run) seasons() int {
 }
 
 // allPlans lists every plan in random order, in pairs with one NATS server and with three. Each other pair
-// is on seasoned databases, and half have two tables. A third use tables as they are, and half of the rest have events
-// without a row. Others publish in every third season that allows it.
+// is on seasoned databases, half have two tables, half have events without a row, and a third use tables as they
+// are. Others publish in every third season that allows it.
 func allPlans(random *rand.Rand) (all []plan) {
 	single, clustered := plansOf(1, random), plansOf(3, random)
 	first := random.IntN(2)
 	for i := range single {
 		for _, p := range []plan{single[i], clustered[i]} {
 			p.seasoned, p.several, p.emits = i%2 == first, i%4 > 0 && tells(p), i%4 >= 2
-			if n := len(all); n%3 == 0 {
-				p.shape, p.emits = shapes[n/6%len(shapes)], false
+			if n := len(all); n%3 > 0 && !p.emits {
+				p.shape = shapes[n%3-1]
 			}
 			all = append(all, p)
 		}
