@@ -37,7 +37,7 @@ var faults = []fault{
 	{"messages that are not in the window are foreign", resync, "case len(v.Found.Unmatched) > 0:", "case false:"},
 	{"answers to earlier copies count for nothing", answer, "case w.good(a) && a.Sequence > w.accounted:", "case false:"},
 	{"any stream's answer counts", answer, "return string(a.Stream) == s.Name", "return true || string(a.Stream) == s.Name"},
-	{"an answer that comes while the stream is read makes it forgetful", resync, "case s.Last >= acknowledged:", "case s.Last >= w.acknowledged:"},
+	{"an answer that comes while the stream is read makes it forgetful", resync, "case s.Last >= acknowledged:", "case s.Last >= w.Acknowledged():"},
 	{"messages of others shift events while copies are under way", resync, "err == nil && v.Found.Others.Messages > 0)", "false)"},
 	{"a new leader gets no time", resync, "if s.Replicated && now.Sub(w.behind) < leaderWait {", "if false {"},
 	// Missed: it takes a crash at that very checkpoint.
