@@ -208,13 +208,13 @@ const keepOlder = `,
 // findRows is a list of events with what is known of their rows, one line for each event. status is that of
 // its row, or null if none was found. free says that the row takes the outcome and that this statement has locked
 // it. SKIP LOCKED keeps the statement from waiting for the application, and from a deadlock with it.
-// Package outbox describes how rows are found by their ids, and at what cost.
+// Only a row that isn't free is looked up again. Package outbox describes how rows are found by their ids, and at what cost.
 const findRows = `,
 	{list}_listed as materialized (select u.* from advanced, {unnested}),
-	{list} as materialized (select u.*, seen.status, free.yes is not null as free
+	{list} as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from {list}_listed as u
-		left join lateral ({found}) as seen on true
-		left join lateral ({free}) as free on true)`
+		left join lateral ({free}) as free on true
+		left join lateral (select * from ({found}) as unlocked where free.status is null offset 0) as seen on true)`
 
 // listKind says how a list of outcomes is written.
 type listKind struct {
@@ -452,15 +452,13 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...any) {
 	m := l.Table.Mapping()
 	takes := func(state string) string { return strings.ReplaceAll(kind.takes, "?", state) }
-	columns, same, gone, misplaced := kind.state(m)+" as status", "", "status is null", "false"
+	columns, gone, misplaced := kind.state(m)+" as status", "status is null", "false"
 	if l.Table.ByTime {
-		created := "e." + l.Table.Column("created_at")
-		columns, same = columns+", "+created+" as created_at", " and "+created+" = seen.created_at"
 		gone, misplaced = "(status is null and not isfinite(since))", "(status is null and isfinite(since))"
 	}
-	free := "select true as yes where " + takes("seen.status")
+	free := "select * from (" + l.Found(columns) + ") as unlocked where " + takes("status")
 	if lock := m.Lock(kind.locksFor, "skip locked"); lock != "" {
-		free = "select true as yes from " + m.Name + " e where " + m.Key() + " = u." + l.Key + same + l.Within() + " and " + takes(kind.state(m)) + " and " + takes("seen.status") + lock
+		free = l.Locked(columns, takes(kind.state(m)), lock)
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
 		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),

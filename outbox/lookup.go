@@ -78,12 +78,23 @@ func (l *List) Unnested() string {
 // Found is a subquery, for use in LATERAL, that selects these columns of the row e whose id is that of u;
 // no row: there is none. OFFSET 0 keeps the planner from making it a join (see above).
 func (l *List) Found(columns string) string {
-	sql := l.Table.Mapping().Find(columns, "u."+l.Key, "@"+l.Name+"_"+l.Key)
+	return l.Table.Mapping().Find(columns, "u."+l.Key, "@"+l.Name+"_"+l.Key) + l.narrowing() + " offset 0"
+}
+
+// Locked is Found for a row that satisfies a condition, with a locking clause.
+func (l *List) Locked(columns, condition, lock string) string {
+	m := l.Table.Mapping()
+	return "select " + columns + " from " + m.Name + " e where " + m.Key() + " = u." + l.Key + l.narrowing() + " and " + condition + lock
+}
+
+// narrowing continues the condition on the id of u with where its row must be.
+func (l *List) narrowing() string {
+	sql := l.Within() + l.Table.sameTableGuard()
 	if l.Table.ByTime {
 		created := "e." + l.Table.Column("created_at")
 		sql += " and " + created + " >= u.since and " + created + " < u.until"
 	}
-	return sql + l.Within() + l.Table.sameTableGuard() + " offset 0"
+	return sql
 }
 
 // Within is a condition that bounds e to the time of the whole list. Its bounds are arguments and not

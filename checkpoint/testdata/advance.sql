@@ -11,10 +11,10 @@ with advanced as (
 	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced)
 		and recorded_at < now() - 2 * make_interval(secs => @keep::float8)),
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),
-	sent as materialized (select u.*, seen.status, free.yes is not null as free
+	sent as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from sent_listed as u
-		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
-		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status in ('pending', 'failed') and seen.status in ('pending', 'failed') for no key update of e skip locked) as free on true),
+		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id and e.status in ('pending', 'failed') for no key update of e skip locked) as free on true
+		left join lateral (select * from (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
 	sent_written as (update "public"."events" e set "status" = 'published', "published_at" = now()
 			where e."id"::text = any (array(select id from sent where free)) returning e."id"::text as id, e.status = 'published' as done),
 	sent_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
@@ -23,10 +23,10 @@ with advanced as (
 		where (select count(*) from sent_written where done) < (select count(*) from sent where free)) as unchanged
 		on conflict (slot, id) do nothing returning 1),
 	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[]) as u(id, reason, event)),
-	bad as materialized (select u.*, seen.status, free.yes is not null as free
+	bad as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from bad_listed as u
-		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as seen on true
-		left join lateral (select true as yes from "public"."events" e where e."id"::text = u.id and e.status = 'pending' and seen.status = 'pending' for no key update of e skip locked) as free on true),
+		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id and e.status = 'pending' for no key update of e skip locked) as free on true
+		left join lateral (select * from (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
 	bad_written as (update "public"."events" e set "status" = 'failed', "failed_at" = now(), "failed_attempts" = e.failed_attempts + 1, "failed_reasons" = array_append(e.failed_reasons, (select jsonb_object(@bad_id::text[], @bad_reason::text[])) ->> (e."id"::text))
 			where e."id"::text = any (array(select id from bad where free)) returning e."id"::text as id, e.status = 'failed' as done),
 	bad_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome, reason, event)
