@@ -70,7 +70,7 @@ func (o *outbox) live() {
 	must(o, o.nc.Flush())
 	o.insert("order", 1)
 	o.await(`outbox_relay_foreign_messages_total`)
-	o.await(`outbox_relay_resyncs_total{reason="out_of_sequence"}`)
+	o.await(`outbox_relay_resyncs_total{reason="shared"}`)
 	o.awaitStatus(o.insert("order", 1), "published")
 	o.await(`outbox_relay_consumer_redelivered_messages{consumer="email",stream="EVENTS"}`)
 }
