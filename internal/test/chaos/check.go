@@ -27,6 +27,7 @@ func digestOf(body []byte) digest { return sha256.Sum256(body) }
 
 // event is one event that was committed.
 type event struct {
+	created  string // microseconds since 1970, where ids are random; it orders the backlog
 	id       string
 	table    string // that has its row; emitted: none
 	body     digest

@@ -85,7 +85,7 @@ func (t *transactions) line(at, data string) error {
 			return fmt.Errorf("%w in %q", err, data)
 		}
 		t.event(event{id: columns["id"], table: strings.TrimPrefix(name, "table "), body: digestOf([]byte(columns["payload"])), inserted: lsn,
-			rejected: columns["headers"] == illegalHeaders, large: columns["event_type"] == large})
+			created: columns["created_on"], rejected: columns["headers"] == illegalHeaders, large: columns["event_type"] == large})
 	case strings.HasPrefix(data, "message:"):
 		head, signed, _ := strings.Cut(data, " content:")
 		_, content, _ := strings.Cut(signed, " ") // behind the signature

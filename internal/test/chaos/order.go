@@ -121,10 +121,10 @@ func (c *checker) rankTable(m *message, e *event, number uint64, ranks *ranking)
 	c.since[m] = e.end
 	if !c.unheard(e) {
 		c.found.add(disorder, "message %d, event %s, comes from the table, and the slot has it at %s", m.sequence, m.id, e.inserted)
-	} else if number == ranks.number+1 && e.table == ranks.table && compareIDs(m.id, ranks.tableID) < 0 {
+	} else if number == ranks.number+1 && e.table == ranks.table && compareIDs(e.created+m.id, ranks.tableID) < 0 {
 		c.found.add(disorder, "message %d, event %s, comes from the table behind %s", m.sequence, m.id, ranks.tableID)
 	}
-	ranks.number, ranks.table, ranks.tableID = number, e.table, m.id
+	ranks.number, ranks.table, ranks.tableID = number, e.table, e.created+m.id
 }
 
 // compareIDs orders ids of one length, and integers.

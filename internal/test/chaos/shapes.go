@@ -12,17 +12,18 @@ import (
 // shape is an application's own outbox table, which the relay uses as it is.
 type shape struct {
 	name      string
-	columns   string // its id and status; the others are the same in all shapes
+	columns   string // those that differ between shapes
 	state     string // SQL for a row's state, in the relay's words
 	variables map[string]string
 }
 
 var shapes = []*shape{{
-	name:    "uuids and an enum",
-	columns: `id uuid primary key default gen_random_uuid(), stage public.stage not null default 'waiting'`,
-	state:   `case stage when 'waiting' then 'pending' when 'done' then 'published' else 'failed' end`,
+	name: "uuids and an enum",
+	columns: `id uuid primary key default gen_random_uuid(), stage public.stage not null default 'waiting',
+		created_on bigint default extract(epoch from clock_timestamp()) * 1e6`,
+	state: `case stage when 'waiting' then 'pending' when 'done' then 'published' else 'failed' end`,
 	variables: map[string]string{"OUTBOX_COLUMN_STATUS": "stage", "OUTBOX_STATUS_PENDING": "waiting",
-		"OUTBOX_STATUS_PUBLISHED": "done", "OUTBOX_STATUS_FAILED": "dead"},
+		"OUTBOX_STATUS_PUBLISHED": "done", "OUTBOX_STATUS_FAILED": "dead", "OUTBOX_COLUMN_CREATED_AT": "created_on"},
 }, {
 	name:    "integers and a time",
 	columns: `id bigint primary key default nextval('public.event_ids')`,
