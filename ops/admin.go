@@ -65,6 +65,7 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	maps.Copy(config.RuntimeParams, map[string]string{
 		"application_name": "outbox-relay command",
 		"lock_timeout":     "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
+		"jit": "off", // compiling would take longer than the statements that a command repeats
 	})
 	maps.Copy(config.RuntimeParams, settings)
 	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
