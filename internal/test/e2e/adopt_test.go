@@ -481,7 +481,7 @@ func TestNewStreamWhileARowIsLocked(t *testing.T) {
 	second := b.with("SLOT="+b.slot()+"_2", "PUBLICATION=relay_2", "STREAM=EVENTS_2", "SUBJECT=new.{aggregate_type}.{event_type}", "POSTGRES_URL="+b.url)
 	requireEnd(t, testenv.StartRelay(t, second, "migrate", "--grant-relay", testenv.RelayName), 0)
 	waiting := testenv.StartRelay(t, b.asRelay(b.with()), "wait")
-	waiting.WaitLog("the application holds 1 row locked")
+	waiting.WaitLog("1 row is locked by the application")
 	_, err = holder.Exec(t.Context(), `rollback`)
 	b.must(err)
 	requireEnd(t, waiting, 0)

@@ -74,7 +74,7 @@ func TestFaultsOfVariablesAreToldAllAtOnce(t *testing.T) {
 	t.Parallel()
 	r := testenv.StartRelay(t, map[string]string{
 		"OUTBOX_SLOT":           "Bad-Slot",
-		"OUTBOX_TABLE":          "",
+		"OUTBOX_TABLE":          "a.b.c",
 		"OUTBOX_MAX_INFLIGHT":   "many",
 		"OUTBOX_AFTER_PUBLISH":  "burn",
 		"OUTBOX_SHUTDOWN_GRACE": "10",
@@ -84,7 +84,7 @@ func TestFaultsOfVariablesAreToldAllAtOnce(t *testing.T) {
 		"OUTBOX_NATS_PASSWORD":  "hunter2hunter2",
 		"OUTBOX_SLTO":           "shop",
 	})
-	requireEnd(t, r, 2, "OUTBOX_POSTGRES_URL is", "OUTBOX_SLOT is", "OUTBOX_TABLE is empty", "OUTBOX_MAX_INFLIGHT is", "OUTBOX_AFTER_PUBLISH is",
+	requireEnd(t, r, 2, "OUTBOX_POSTGRES_URL is", "OUTBOX_SLOT is", "OUTBOX_TABLE", "OUTBOX_MAX_INFLIGHT is", "OUTBOX_AFTER_PUBLISH is",
 		"mark", "OUTBOX_SHUTDOWN_GRACE is", "with its unit", "OUTBOX_SUBJECT", "OUTBOX_NATS_URL", "OUTBOX_NATS_CREDS names a file", "OUTBOX_NATS_PASSWORD", "OUTBOX_NATS_USER",
 		"OUTBOX_SLTO")
 	if strings.Contains(r.Logs(), "hunter2") {

@@ -150,7 +150,7 @@ func TestBrokerForgetsARetry(t *testing.T) {
 	f.requireStatus("published", failed)
 	f.cutPower()
 	f.insert(1)
-	requireEnd(t, r, 1, "the broker forgot messages 22 to 26", "outbox-relay replay")
+	requireEnd(t, r, 1, "the broker forgot messages 22 to 26", "outbox-relay verify --repair")
 }
 
 // A slot that is ahead of the checkpoint can't tell which events the messages were

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/json"
 	"encoding/xml"
 	"errors"
 	"io"
@@ -51,7 +52,7 @@ func factors(w, from Workload) (n int) {
 }
 
 func TestOnly(t *testing.T) {
-	if p := newPlan(false, 0, regexp.MustCompile("mark"), false); len(p.workloads) != 2 || len(p.paces) != 1 || p.idle != 0 {
+	if p := newPlan(false, 0, regexp.MustCompile("mark"), false); len(p.workloads) != 4 || len(p.paces) != 1 || p.idle != 0 {
 		t.Errorf("got %+v", p)
 	}
 	if p := newPlan(true, 3, regexp.MustCompile(""), true); len(p.workloads) != len(workloads()) || len(p.paces) != len(paces) || p.idle == 0 || p.rounds != 3 {
@@ -72,7 +73,13 @@ func TestStoredReport(t *testing.T) {
 		t.Fatal(err)
 	}
 	requireXML(t, string(svg))
-	for _, w := range workloads() {
+	var stored Report
+	text, err := os.ReadFile("testdata/report.json")
+	if err := errors.Join(err, json.Unmarshal(text, &stored)); err != nil || len(stored.Throughput) == 0 {
+		t.Fatalf("no stored workloads: %v", err)
+	}
+	for _, measured := range stored.Throughput {
+		w := measured.Workload
 		if !strings.Contains(string(svg), ">"+w.Name+"<") {
 			t.Errorf("the picture lacks %s", w.Name)
 		}
