@@ -37,7 +37,7 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		}
 	}
 	if err := a.replayRepairs(ctx, conn, result); err != nil {
-		return fmt.Errorf("the repair is incomplete: %w: run it again", err)
+		return fmt.Errorf("the repair is incomplete, so run it again: %w", err)
 	}
 	v.Repair = false
 	return a.verifyOnce(ctx, conn, stream, v)

@@ -160,7 +160,7 @@ func parseSize(s string) (int64, error) {
 	}
 	n, err := strconv.ParseUint(number, 10, 63)
 	if err != nil || int64(n) > math.MaxInt64/unit {
-		return 0, fmt.Errorf("is %q: write a size like 64MiB, 1GB or a number of bytes", s)
+		return 0, fmt.Errorf("is %q: write a size like 64MiB, 1GB or a number of bytes, without a fraction or sign", s)
 	}
 	return int64(n) * unit, nil
 }
