@@ -22,17 +22,19 @@ import (
 
 // columnFacts are the properties of a column that migrate would provide in a managed table.
 type columnFacts struct {
-	notNull      bool
-	primaryKey   bool     // it is the whole primary key
-	indexed      bool     // it is the first column of a complete B-tree, in each partition
-	partitionKey bool     // at any level, also within an expression
-	maxLength    int      // in characters; 0: there is no limit
-	labels       []string // of an enum
+	notNull        bool
+	hasPlaceholder bool     // its default is a literal
+	primaryKey     bool     // it is the whole primary key
+	indexed        bool     // it is the first column of a complete B-tree, in each partition
+	partitionKey   bool     // at any level, also within an expression
+	maxLength      int      // in characters; 0: there is no limit
+	labels         []string // of an enum
 }
 
 // readColumnFacts completes the result of readColumns.
 func readColumnFacts(ctx context.Context, conn *pgx.Conn, tables []Table, layouts []Layout, catalogs []catalog) error {
 	rows, _ := conn.Query(ctx, `select given.number - 1, a.attname, bool_and(a.attnotnull),
+			bool_or(exists (select from pg_catalog.pg_attrdef where adrelid = c.oid and adnum = a.attnum and adbin::text like '{CONST %' offset 0)),
 			bool_or(c.oid = given.oid and keys.is_primary is true), bool_and(c.relkind = 'p' or keys.is_primary is not null),
 			bool_or(c.relkind = 'p' and exists (select from pg_catalog.pg_depend d where d.classid = 'pg_catalog.pg_class'::regclass and d.objid = c.oid
 				and d.objsubid = a.attnum and d.refclassid = d.classid and d.refobjid = c.oid and d.deptype = 'i' offset 0)),
@@ -47,7 +49,7 @@ func readColumnFacts(ctx context.Context, conn *pgx.Conn, tables []Table, layout
 	var i int
 	var name string
 	var f columnFacts
-	_, err := pgx.ForEachRow(rows, []any{&i, &name, &f.notNull, &f.primaryKey, &f.indexed, &f.partitionKey, &f.maxLength, &f.labels}, func() error {
+	_, err := pgx.ForEachRow(rows, []any{&i, &name, &f.notNull, &f.hasPlaceholder, &f.primaryKey, &f.indexed, &f.partitionKey, &f.maxLength, &f.labels}, func() error {
 		l, c := &layouts[i], catalogs[i]
 		c.facts[name] = f
 		if named := tables[i].Columns.Name("id"); name == named || named == "" && f.primaryKey {
@@ -104,9 +106,9 @@ func (t Table) checkMarker(c catalog) error {
 				Remedy: "partition it by a column that nobody updates, such as its creation time"}
 		}
 	}
-	if status == "" && c.facts[at].notNull && slices.Contains(timeTypes, c.types[at]) {
+	if status == "" && c.facts[at].notNull && !c.facts[at].hasPlaceholder && slices.Contains(timeTypes, c.types[at]) {
 		return &fault.Error{What: fmt.Sprintf("column %s of table %s is NOT NULL, so every row would count as published", postgres.Quote(at), t),
-			Remedy: "correct OUTBOX_COLUMN_PUBLISHED_AT, or set OUTBOX_COLUMN_STATUS"}
+			Remedy: "correct OUTBOX_COLUMN_PUBLISHED_AT, or set OUTBOX_COLUMN_STATUS; if new rows have a placeholder such as '0001-01-01', make it the column's default"}
 	}
 	return nil
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/mapping"
+
 	"github.com/jackc/pgx/v5"
 )
 
@@ -131,7 +133,7 @@ type tally struct {
 func (t *table) countValues(ctx context.Context, conn *pgx.Conn, c, publishedAt *column) ([]tally, error) {
 	timed := "null"
 	if publishedAt != nil {
-		timed = publishedAt.SQL
+		timed = "nullif(" + mapping.IsTimeSet(publishedAt.SQL, publishedAt.is(kindInteger)) + ", false)"
 	}
 	rows, _ := conn.Query(ctx, fmt.Sprintf("select %s::text, count(*), count(%s) from %s where %[1]s is not null group by 1 order by 2 desc, 1 limit 100", c.SQL, timed, t.SQL))
 	tallies, err := pgx.CollectRows(rows, pgx.RowToStructByPos[tally])

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
@@ -17,6 +18,9 @@ func (s *survey) chooseID(ctx context.Context) error {
 	id, err := s.chooseColumn(ctx, idVariable, guessID(s.table.Columns))
 	if err == nil && id == nil {
 		err = fmt.Errorf("each event needs an id: set %s to a column whose values are unique", idVariable)
+	}
+	if err == nil && !id.Unique && !id.Serial && !id.is(kindUUID) {
+		s.warn("no constraint makes %s unique. If two events have the same value, the second can be parked as a duplicate", id.SQL)
 	}
 	return err
 }
@@ -35,7 +39,7 @@ func guessID(columns []*column) guess {
 			return guess{value: found[0].SQL, reason: rule.reason}
 		}
 	}
-	return guess{question: "Which column has a different value for each event: " + listColumns(columns) + "?"}
+	return guess{question: "Which column has a different value for each event: " + listColumns(columns) + "? If none has, the table needs one, such as a uuid with a default and a unique index."}
 }
 
 // chooseAttributes maps the optional columns. A wrong guess costs no event here, so it asks nothing.
@@ -92,7 +96,7 @@ func findCreationTime(columns []*column) []*column {
 
 // holdsTimes reports whether the column has timestamps, or numbers with the length of epoch seconds or milliseconds.
 func (c *column) holdsTimes() bool {
-	return c.is(kindTime) || c.is(kindInteger) && !slices.ContainsFunc(c.samples, func(value string) bool { return len(value) != 10 && len(value) != 13 })
+	return c.is(kindTime) || c.is(kindInteger) && !slices.ContainsFunc(c.samples, func(value string) bool { return pgtime.IsSet(value) && len(value) != 10 && len(value) != 13 })
 }
 
 func (c *column) isBookkeeping() bool { return bookkeepingNames.has(c.Name) || dueNames.has(c.Name) }

@@ -69,6 +69,7 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 			return Proposal{}, err
 		}
 	}
+	s.warnOfMisreadRows()
 	for _, due := range dueNames.best(s.table.Columns, kindTime, kindInteger) {
 		s.warn("%s looks like a due time. The relay publishes each row at its commit, even if that time is in the future", due.SQL)
 	}

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"outbox-relay/internal/postgres/pgtime"
 )
 
 const (
@@ -53,15 +55,26 @@ func (c *column) mayBeStatus() bool {
 		(len(c.Checks) > 0 && c.Default != "" || slices.ContainsFunc(c.samples, publishedValues.has) || slices.ContainsFunc(c.samples, pendingValues.has))
 }
 
-// guessPublishedAt looks for a time that is NULL until the row is done.
+// beginsUnset reports whether a new row can have NULL or a placeholder in this column of times.
+func (c *column) beginsUnset() bool {
+	if values := constants(c.Default); len(values) > 0 && !strings.Contains(c.Default, "(") {
+		return !pgtime.IsSet(values[0])
+	}
+	return (c.Default == "" || strings.HasPrefix(c.Default, "NULL")) && (c.Nullable || c.countUnset() > 0)
+}
+
+// countUnset returns how many of the sampled rows have no time.
+func (c *column) countUnset() int {
+	return c.nulls + len(c.samples) - len(filter(c.samples, pgtime.IsSet))
+}
+
+// guessPublishedAt looks for a time that is unset until the row is done.
 func (s *survey) guessPublishedAt(hasStatus bool) guess {
 	const role = "gets a time when the row is published"
 	unset := filter(s.unused(), func(c *column) bool {
-		return c.Nullable && len(constants(c.Default)) == 0 && !strings.Contains(c.Default, "()") && !strings.HasPrefix(c.Default, "CURRENT") &&
-			c.holdsTimes() && !c.isBookkeeping() && !createdNames.has(c.Name) && (c.is(kindTime) || !c.isFlag())
+		return c.holdsTimes() && c.beginsUnset() && !c.isBookkeeping() && !createdNames.has(c.Name) && (c.is(kindTime) || !c.isFlag())
 	})
-	isAwaited := func(c *column) bool { return c.NullsIndex }
-	found := prefer(publishedAtNames.best(unset, kindTime, kindInteger), isAwaited)
+	found := publishedAtNames.best(unset, kindTime, kindInteger)
 	switch unset = filter(unset, func(c *column) bool { return c.is(kindTime) }); {
 	case len(found) == 1 && s.mayBeLease(found[0]):
 		if len(found[0].samples) > 0 {
@@ -70,11 +83,9 @@ func (s *survey) guessPublishedAt(hasStatus bool) guess {
 		s.warn("%s isn't taken as the done marker: in a queue it says that a worker holds the row. If it does mark published rows, set %s", found[0].SQL, publishedAtVariable)
 		return guess{}
 	case len(found) > 0 || hasStatus:
-		return onlyOne(found, role, "its name, and it is NULL in a new row")
-	case slices.ContainsFunc(unset, isAwaited):
-		return onlyOne(filter(unset, isAwaited), role, "a partial index finds the rows where it is NULL")
-	case len(unset) > 0:
-		return askColumn(unset, role)
+		return onlyOne(found, role, "its name, and a new row needs no time there")
+	case len(unset) > 0: // a poller's partial index narrows the choice, but is on leases and on given-up rows, too
+		return askColumn(prefer(unset, func(c *column) bool { return c.NullsIndex }), role)
 	}
 	return guess{}
 }
@@ -220,6 +231,16 @@ func describeTallies(tallies []tally) string {
 		parts = append(parts, part+")")
 	}
 	return strings.Join(parts, ", ")
+}
+
+// warnOfMisreadRows names the columns by which a poller may judge rows differently than the marker does.
+func (s *survey) warnOfMisreadRows() {
+	if at := s.columnOf(publishedAtVariable); at != nil && s.columnOf(statusVariable) == nil && len(at.samples) > 0 && at.countUnset() == 0 {
+		s.warn("each sampled row has a time in %s. If the application sets it at insert, no row is ever published: then set %s=%s", at.SQL, publishedAtVariable, None)
+	}
+	for _, c := range givenUpNames.best(s.unused(), kindTime, kindBoolean) {
+		s.warn("the relay ignores %s, so it also publishes the rows that your poller has given up. Mark or delete them before the first start", c.SQL)
+	}
 }
 
 // chooseAfterPublish settles what happens to rows that the relay can't mark.

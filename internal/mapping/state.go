@@ -36,10 +36,15 @@ func mapValues(values []string, state string) string {
 
 // HasPublicationTime returns the condition that the marker's time, which the table must have, is set.
 func (t Table) HasPublicationTime() string {
-	if t.isInteger("published_at") {
-		return t.column("published_at") + " <> 0"
+	return IsTimeSet(t.column("published_at"), t.isInteger("published_at"))
+}
+
+// IsTimeSet returns the rule of pgtime.IsSet as a condition.
+func IsTimeSet(column string, isInteger bool) string {
+	if isInteger {
+		return column + " > 0"
 	}
-	return t.column("published_at") + " is not null"
+	return "(" + column + " >= '1971-01-01' and " + column + " < '9999-01-01')"
 }
 
 // State is Marker, corrected by the failure that the relay has recorded for the row.

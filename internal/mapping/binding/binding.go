@@ -76,7 +76,7 @@ var pending, published, failed = []byte("pending"), []byte("published"), []byte(
 
 // readMarker applies the rule of mapping.Table.Marker.
 func (b *Binding) readMarker() []byte {
-	if b.columns.Name("status") == "" && b.publishedAt != nil && string(b.publishedAt) != "0" {
+	if b.columns.Name("status") == "" && b.publishedAt != nil && pgtime.IsSet(string(b.publishedAt)) {
 		return published
 	}
 	value, lists := bytes.TrimRight(b.status, " "), &b.columns.Statuses

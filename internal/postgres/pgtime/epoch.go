@@ -33,3 +33,12 @@ func AppendUTC(dst, text []byte) []byte {
 	}
 	return time.UnixMicro(n).UTC().AppendFormat(dst, "2006-01-02 15:04:05.999999-07")
 }
+
+// IsSet reports whether the text of a timestamp, or of a number since 1970, is a real time. In place of NULL,
+// applications write 0, -1, an infinity, the epoch, or the year 1 or 9999.
+func IsSet(text string) bool {
+	if n, err := strconv.ParseInt(text, 10, 64); err == nil {
+		return n > 0
+	}
+	return "1971" <= text && text < "9999"
+}

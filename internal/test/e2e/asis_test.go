@@ -176,3 +176,18 @@ func (s shape) testLifeCycle(g guest) {
 		g.Errorf("the application's schema was %s, and is %s", schema, now)
 	}
 }
+
+// A time that can't be null in the application, such as Go's time.Time, is written as a placeholder.
+func TestPlaceholderTimeIsPending(t *testing.T) {
+	t.Parallel()
+	const insert = `insert into box (sent_at) select unnest('{0001-01-01, epoch, 9999-12-31, -infinity, infinity, now}'::timestamptz[])`
+	g := setupGuest(t, `create table box (id serial primary key, body json default '{}', sent_at timestamptz not null default 'epoch'); `+insert,
+		"COLUMN_PAYLOAD=body", "COLUMN_PUBLISHED_AT=sent_at")
+	g.migrate()
+	testenv.StartRelay(t, g.env).WaitLog("msg=streaming")
+	g.exec(insert)
+	g.awaitRows(12, `box where sent_at between 'yesterday' and 'tomorrow'`)
+	if got := g.last(); got != 10 {
+		t.Errorf("%d messages, want 5 from the table and 5 from the slot", got)
+	}
+}
