@@ -142,7 +142,7 @@ func TestLateCopiesLandWhileMatching(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
-	var ids, left []string // all, and those whose message was not deleted
+	var ids []string
 	for range 4 {
 		r := b.streaming(noWindow, "NATS_URL=nats://"+proxy.Addr())
 		first := len(ids)
@@ -151,10 +151,9 @@ func TestLateCopiesLandWhileMatching(t *testing.T) {
 		proxy.Stall(true) // some are stored and nobody hears of it, others are under way
 		b.awaitRest()
 		r.Kill()
-		// With a message gone, all that the slot has is read to match: a while.
+		// With messages gone, all that the slot has is read to match: a while.
 		gone := int(b.last())
-		b.must(b.stream().DeleteMsg(t.Context(), uint64(gone)))
-		left = append(append(left, ids[first:gone-1]...), ids[gone:]...)
+		b.must(b.stream().Purge(t.Context(), jetstream.WithPurgeSequence(uint64(gone)+1)))
 		r = b.start(noWindow)
 		testenv.Eventually(t, "matching, or nothing to match", func() bool {
 			return strings.Contains(r.Logs(), "matching the stream") || strings.Contains(r.Logs(), "msg=streaming")
@@ -162,8 +161,8 @@ func TestLateCopiesLandWhileMatching(t *testing.T) {
 		proxy.Stall(false)
 		b.requireStatus("published", ids[first:])
 		requireLeaves(t, r)
+		b.requireStream(ids[gone:])
 	}
-	b.requireStream(left)
 }
 
 // publish puts a message into the stream by hand.

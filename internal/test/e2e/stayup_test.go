@@ -81,7 +81,7 @@ func TestSidecarOutlastsDeletedStream(t *testing.T) {
 func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
 	b := setupSidecar(t)
 	r := b.streaming("ON_REJECT=halt")
-	before, rejected, after := b.insert(1), b.traced(`{"n": 1}`, "x"), b.insert(1)
+	before, rejected, after := b.insert(1), b.traced(`{"ce-id": "no"}`, "x"), b.insert(1)
 	b.requireStaysUp(r, "halted_event", "outbox-relay park "+rejected)
 	testenv.Eventually(t, "three attempts", func() bool { return b.metric("outbox_relay_sessions_lost_total") >= 3 })
 	if log := r.Logs(); strings.Count(log, "msg=streaming") > 2+2*strings.Count(log, "no longer halted") {
@@ -112,7 +112,7 @@ func TestSidecarOutlastsFaultsOfFirstStart(t *testing.T) {
 
 func TestHaltedSidecarObeysSIGTERM(t *testing.T) {
 	b := setupSidecar(t)
-	for _, change := range []string{"NATS_PASSWORD=wrong", "SUBJECT=.", "TABLE=a.b.c", "STREAM=", "HTTP_ADDR=x", "SHUTDOWN_GRACE=x", "UNKNOWN=x"} {
+	for _, change := range []string{"NATS_PASSWORD=wrong", "SUBJECT=.", "TABLE=a.b.c", "STREAM=a.b", "HTTP_ADDR=x", "SHUTDOWN_GRACE=x", "UNKNOWN=x"} {
 		r := b.start(change)
 		r.WaitLog("halted; retrying")
 		if code := r.Terminate(); code != 0 {

@@ -383,7 +383,8 @@ func (r *streamRig) readTail(after uint64) {
 		}
 		want := s.tail(after, stream.Last)
 		for i := range min(len(want), len(tail)) {
-			want[i].Payload = tail[i].Payload // the rig tells the model only the sizes of payloads
+			// The model knows neither payloads, nor the server's clock, nor why a message is gone.
+			want[i].Payload, want[i].StoredAt, want[i].Deleted = tail[i].Payload, tail[i].StoredAt, tail[i].Deleted && want[i].Gone
 			if want[i] != tail[i] {
 				s.tell("it has %+v, and the model %+v", tail[i], want[i])
 				return false
