@@ -33,7 +33,7 @@ var streamFaults = []fault{
 	{name: "stream full", on: stream, strike: fillUp},
 	{name: othersPublish, on: stream, slow: true, weight: 8, prepare: (*season).meetOthers, strike: publishBeside,
 		fits: func(p plan) bool { return p.shared }},
-	{name: "stream takes smaller messages", on: stream, weight: often, strike: takeLess},
+	{name: "stream takes smaller messages", on: stream | postgres, weight: often, strike: takeLess},
 }
 
 // purge takes away what the witness has seen.
