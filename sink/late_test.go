@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
@@ -148,8 +149,8 @@ func TestLateCopiesBehindMessagesOfOthers(t *testing.T) {
 	hearNow(first)
 	publishNumbered(t, first, 1, events)
 	testenv.Eventually(t, "all publishes", func() bool { return dying.count() == events })
-	for range 2 {
-		if _, err := js.Publish(t.Context(), "events.of.others", nil); err != nil {
+	for range 2 { // only a message that may be the relay's own ends a session
+		if _, err := js.PublishMsg(t.Context(), &nats.Msg{Subject: "events.of.others", Header: nats.Header{"Outbox-Position": {"1/0/1/1"}}}); err != nil {
 			t.Fatal(err)
 		}
 	}

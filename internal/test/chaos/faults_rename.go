@@ -6,7 +6,7 @@ import (
 )
 
 var renameFaults = []fault{
-	{name: "a tenant is renamed", on: postgres, weight: 2, fits: func(p plan) bool { return p.several }, strike: renameTenant},
+	{name: "a tenant is renamed", on: postgres, fits: func(p plan) bool { return p.several }, strike: renameTenant},
 }
 
 // renameTenant renames the schema of an additional table while its events are under way. Its writers fail until
