@@ -235,7 +235,11 @@ type Overtaken struct{ First, Last *event.Event }
 // looked is when the leader was asked for last. overtaken is nil if the order was kept; it is valid until
 // the next call.
 func (w *Window) Accept(v Verdict, last uint64, looked time.Time) (overtaken *Overtaken) {
-	w.allLanded(looked)
+	// A leader that is behind hides what earlier sessions have stored, so with replicas only a stored event proves the
+	// stream's end. Beside others that can't be awaited: see Ahead.
+	if !w.origin.Stream.Replicated || v.Found.Others.Messages > 0 {
+		w.allLanded(looked)
+	}
 	if w.late == lateOver {
 		w.writeOff()
 	}

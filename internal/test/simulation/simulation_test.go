@@ -71,9 +71,10 @@ func TestSeedRepeatsHistory(t *testing.T) {
 // Histories that are too rare for a short run to draw.
 func TestRareHistories(t *testing.T) {
 	testenv.OneVersion(t)
-	for name, seed := range map[string]uint64{
-		"a stream that forgets": 2533370624889596757, // an event that it acknowledged before an earlier one
-		"replicas":              7263816801218416802, // a session begins with a leader that is behind
+	for seed, name := range map[uint64]string{
+		2533370624889596757: "a stream that forgets", // an event that it acknowledged before an earlier one
+		7263816801218416802: "replicas",              // a session begins with a leader that is behind
+		5097989334469778655: "replicas",              // and reads the stream before it has any answer
 	} {
 		mix := Mixes[slices.IndexFunc(Mixes, func(m Mix) bool { return m.Name == name })]
 		if Run(mix, seed, Options{}).Verdict != "" {
