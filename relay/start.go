@@ -27,7 +27,7 @@ type start struct {
 	checkpoint record.Checkpoint         // as claimed by this session
 	batch      record.TableBatch         // to be finished first; found is then about the rest of this batch
 	found      window.Found              // which of the next events the stream already has
-	unmatched  map[string]window.Message // after a failover, the messages that belong to none of these, by id
+	unmatched  map[string]window.Message // after a failover or restore, the messages that belong to none of these, by id
 	earlier    window.InTransit          // which of the next events earlier sessions may have sent
 	newcomer   bool                      // see window.Origin
 	trial      window.Trial              // how the first event of the last session fared when it was sent alone

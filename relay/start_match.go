@@ -46,6 +46,10 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if err == nil {
 		from.found.Unmatched, err = o.recordLanded(ctx, from.found.Unmatched)
 	}
+	// Only a restore puts events of the slot behind a batch that isn't finished.
+	if unfinished > 0 && slices.ContainsFunc(from.found.Unmatched, func(m window.Message) bool { return m.Commit != 0 && !m.Undone }) {
+		from.unmatched = map[string]window.Message{}
+	}
 	if from.unmatched != nil { // the slot may bring their events again
 		for _, m := range from.found.Unmatched {
 			if !m.Undone {

@@ -174,3 +174,28 @@ func TestDuplicateOfAnotherOutbox(t *testing.T) {
 	}
 	b.requireContents(`1="foreign"`)
 }
+
+// The snapshot is from the middle of a backfill, and the stream has later events of the slot, too.
+func TestRestoreIntoAnUnfinishedBatch(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupSerial(t, testenv.OwnPostgres(t, nil))
+	b.exec(`insert into events (payload) values ('table');
+		create function stall() returns trigger language plpgsql as 'begin perform pg_advisory_xact_lock(7); return new; end';
+		create trigger stall before update on outbox_relay_batches for each row execute function stall(); select pg_advisory_lock(7)`)
+	r := b.start(noDeduplication)
+	testenv.Eventually(t, "the row's message", func() bool { return b.last() == 1 })
+	r.Kill()
+	b.exec(`select pg_terminate_backend(pid, 60000) from pg_stat_activity where application_name like 'outbox-relay%';
+		insert into events (payload) values ('slot')`)
+	snapshot := b.takeSnapshot("")
+	r = b.streaming(noDeduplication)
+	b.awaitNonePending()
+	requireLeaves(t, r)
+
+	b = b.startCopy(snapshot)
+	b.streaming(noDeduplication)
+	b.insertAndWait("new")
+	b.requireContents("1=table", "2=slot", "3=new")
+}
