@@ -310,9 +310,12 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // Foreign implements sink.Listener. It records in the checkpoint that foreign messages were seen, before
 // the chain sends anything behind them.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	p.report.foreignMessages(messages)
 	p.recorder.foreignUntil.Store(0)
-	return p.recorder.do(ctx, func(ctx context.Context, db *database) error { return db.store.NoteForeign(ctx) })
+	err := p.recorder.do(ctx, func(ctx context.Context, db *database) error { return db.store.NoteForeign(ctx) })
+	if err == nil { // otherwise they may be a successor's
+		p.report.foreignMessages(messages)
+	}
+	return err
 }
 
 // Others implements sink.Listener. It records in the checkpoint, and reports, that others begin or cease to
