@@ -112,9 +112,14 @@ func textArray(values ...string) string {
 func isOneOf(expression string, texts ...string) string {
 	hashes := make([]string, len(texts))
 	for i, text := range texts {
-		hashes[i] = fmt.Sprintf("'%x'", sha256.Sum256([]byte(text)))
+		hashes[i] = fmt.Sprintf("%x", sha256.Sum256([]byte(text)))
 	}
-	return "encode(sha256(convert_to(" + expression + ", 'UTF8')), 'hex') in (" + strings.Join(hashes, ", ") + ")"
+	return hasHash(expression, hashes...)
+}
+
+// hasHash returns the condition that the SHA-256 of a text expression is one of the hexadecimal hashes.
+func hasHash(expression string, hashes ...string) string {
+	return "encode(sha256(convert_to(" + expression + ", 'UTF8')), 'hex') in ('" + strings.Join(hashes, "', '") + "')"
 }
 
 // missingColumns returns an expression that lists those of the columns that a table lacks. It is null if the

@@ -43,6 +43,10 @@ const (
 // isShippedTriggerFunction holds for a row of pg_proc that some release has created, in any schema.
 var isShippedTriggerFunction = isOneOf(`regexp_replace(prosrc, '`+qualifiedULID+`', 'gen_random_ulid()')`, plainTriggerBody, partitionedTriggerBody)
 
+// isShippedULID is the same for gen_random_ulid. The hashes are those of its two bodies up to schema 11.
+var isShippedULID = "(" + isOneOf("prosrc", ulidBodySince18, ulidBodyBefore18) + " or " + hasHash("prosrc",
+	"6c37aa3bf477e80fa5c1b90ab919ffb183bbbbcb994288b312bc3ee12e25e33a", "bebc5a5e21556cc22877d120b02a096f8499835863090b0cc95a44bafa66aae8") + ")"
+
 // applicationGivesIDs recognizes a migrated outbox whose trigger was dropped on purpose: it has ids that the
 // trigger's function doesn't make. Those sort before or after all of ours, so the id's index finds them.
 var applicationGivesIDs = `(to_regprocedure({'retry'} || '(text[])') is not null
@@ -113,7 +117,7 @@ func (t Target) triggerRefusals() []step {
 		when:  []string{`to_regclass({'checkpoints'}) is null and not ` + t.hasTrigger()},
 		refusal: `select format('function %s already exists and is not the outbox''s', oid::regprocedure),
         'rename it, or put the outbox into a schema of its own (OUTBOX_TABLE=schema.table)'
-    from pg_proc where oid = ` + ulidOID + ` and not ` + isOneOf("prosrc", ulidBodySince18, ulidBodyBefore18) + `
+    from pg_proc where oid = ` + ulidOID + ` and not ` + isShippedULID + `
         or oid = ` + triggerFunctionOID + ` and prosrc not like '%new.retried_attempts%'`,
 	})
 }
@@ -128,8 +132,8 @@ func (t Target) triggerSteps() []step {
     where partrelid = {outbox} and attname = 'created_at' and atthasdef)`
 	)
 	steps := []step{
-		t.ulidStep(since18, ulidBodySince18, ulidBodyBefore18),
-		t.ulidStep("not "+since18, ulidBodyBefore18, ulidBodySince18),
+		t.ulidStep(since18, ulidBodySince18),
+		t.ulidStep("not "+since18, ulidBodyBefore18),
 		t.triggerFunctionStep(keyedByTime, partitionedTriggerBody),
 		t.triggerFunctionStep("not "+keyedByTime, plainTriggerBody),
 		{
@@ -156,13 +160,14 @@ func (t Target) triggerSteps() []step {
 	})
 }
 
-// ulidStep creates gen_random_ulid on the servers for which the body is meant. otherBody is that of the other
-// servers, which an upgrade or a dump brings along.
-func (t Target) ulidStep(server, body, otherBody string) step {
+// ulidStep creates gen_random_ulid on the servers for which the body is meant. It replaces the body of an
+// older release, or that of other servers, which an upgrade or a dump brings along.
+func (t Target) ulidStep(server, body string) step {
 	return step{
 		drift: describeOutdated(ulidName),
-		when:  []string{server + ` and not exists (select from pg_proc where oid = ` + ulidOID + ` and not ` + isOneOf("prosrc", otherBody) + `)`, t.needsULID()},
-		fix:   `create or replace function {ulid}() returns text as $$` + body + `$$ language plpgsql volatile;`,
+		when: []string{server + ` and not exists (select from pg_proc where oid = ` + ulidOID + `
+    and (` + isOneOf("prosrc", body) + ` or not ` + isShippedULID + `))`, t.needsULID()},
+		fix: `create or replace function {ulid}() returns text as $$` + body + `$$ language plpgsql volatile;`,
 	}
 }
 

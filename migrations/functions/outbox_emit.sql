@@ -18,9 +18,10 @@ create or replace function {emit}(aggregate_type text, event_type text, payload 
                                   aggregate_id text default null, headers jsonb default null) returns text as $$
 declare
     made   constant text := 'event_' || {ulid}();
-    prefix constant text := concat('outbox_event:', {'table'}::regclass::oid);
+    prefix constant text := 'outbox_event:' || {'table'}::regclass::oid::text; -- unlike concat, computed once per plan
     at     constant text := to_char(now() at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US+00');
     object constant text := headers::text;
+    reader record;
     secret bytea;
     body   bytea;
     lsn    pg_lsn; -- an assignment is cheaper than PERFORM
@@ -37,9 +38,12 @@ begin
     if octet_length(body) > 65 << 20 then
         raise exception 'the event has % bytes: at most 65 MiB are taken', octet_length(body) using errcode = 'program_limit_exceeded';
     end if;
-    -- Unlike SELECT INTO, this form refuses several secrets, and it is cheaper than a subquery.
-    secret := s.secret from {secret} as s, {readers} where outbox = {'table'}::regclass and datname = current_database()
-        and exists (select from {live_slots} and slot_name = any (slots) and datoid = datid);
+    -- Three scans start faster than one join.
+    select slots, datid into reader from {readers} where outbox = {'table'}::regclass and datname = current_database();
+    perform from {live_slots} and slot_name = any (reader.slots) and datoid = reader.datid;
+    if found then
+        secret := s.secret from {secret} as s; -- unlike SELECT INTO, this form refuses several secrets
+    end if;
     if secret is null then
         secret := (select s.secret from {secret} as s where exists (select from {live_slots}
             and datoid = {database}
