@@ -108,18 +108,20 @@ var paces = []Pace{
 
 // plan is what is measured in one run.
 type plan struct {
-	workloads []Workload
-	paces     []Pace
-	rounds    int
-	pace      time.Duration // how long each rate of inserts is held
-	idle      time.Duration // how long the idle relay is watched
+	workloads   []Workload
+	paces       []Pace
+	comparisons []comparison
+	backlog     int // events of a comparison
+	rounds      int
+	pace        time.Duration // how long each rate of inserts is held
+	idle        time.Duration // how long the idle relay is watched
 }
 
 // newPlan returns the plan of what has names that match. With a network, it also has the relay on another host.
 func newPlan(quick bool, rounds int, only *regexp.Regexp, network bool) plan {
-	p := plan{rounds: cmp.Or(rounds, 5), pace: 12 * time.Second, idle: 30 * time.Second}
+	p := plan{rounds: cmp.Or(rounds, 5), backlog: 100_000, pace: 6 * time.Second, idle: 10 * time.Second}
 	if quick {
-		p = plan{rounds: cmp.Or(rounds, 1), pace: 4 * time.Second, idle: 5 * time.Second}
+		p = plan{rounds: cmp.Or(rounds, 1), backlog: 20_000, pace: 4 * time.Second, idle: 5 * time.Second}
 	}
 	for _, w := range workloads() {
 		if quick {
@@ -132,6 +134,11 @@ func newPlan(quick bool, rounds int, only *regexp.Regexp, network bool) plan {
 	for _, pace := range paces {
 		if only.MatchString("latency at " + pace.Name) {
 			p.paces = append(p.paces, pace)
+		}
+	}
+	for _, c := range comparisons {
+		if only.MatchString(c.name) {
+			p.comparisons = append(p.comparisons, c)
 		}
 	}
 	if !only.MatchString("idle") {

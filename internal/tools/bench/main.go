@@ -2,7 +2,8 @@
 // throw-away Postgres and a real NATS server: pg_recvlogical, which reads the same
 // backlog through the same publication into a file; a reader at the relay's own
 // pace that only counts; and publishing without Postgres. What counts is their
-// ratio within a round. Then it measures latency, and what an idle relay uses.
+// ratio within a round. It also measures the application's cost per event, a
+// poller as the baseline, pauses at a restart, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about half an hour
@@ -52,6 +53,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) == 4 && args[0] == "carry" { // the bench starts it
 		return carry(ctx, args[1], args[2], args[3])
 	}
+	if len(args) == 3 && args[0] == "poll" { // likewise
+		return poll(ctx, args[1], args[2])
+	}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	quick := flags.Bool("quick", false, "small backlogs, read once")
 	rounds := flags.Int("rounds", 0, "how often everything is measured (5, quick 1)")
@@ -83,7 +87,7 @@ func (p plan) run(ctx context.Context, progress io.Writer) (Report, error) {
 	s, err := newServers(ctx, slices.ContainsFunc(p.workloads, func(w Workload) bool { return w.Remote }))
 	if err == nil {
 		r.Postgres = s.outboxes.Postgres.Version()
-		err = errors.Join(s.throughput(ctx, p, &r, progress), s.responsiveness(ctx, p, &r, progress))
+		err = errors.Join(s.runComparisons(ctx, p, &r, progress), s.throughput(ctx, p, &r, progress), s.responsiveness(ctx, p, &r, progress))
 	}
 	return r, errors.Join(err, s.close())
 }

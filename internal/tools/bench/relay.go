@@ -18,7 +18,7 @@ import (
 
 const stream = "EVENTS"
 
-// relay is a running relay.
+// relay is a running relay, or the poller in its place.
 type relay struct {
 	*child.Process
 	log bytes.Buffer
@@ -26,7 +26,6 @@ type relay struct {
 
 // startRelay starts a relay of the database, on the broker's remote host if it has one.
 func (s *servers) startRelay(d *measure.Database, b *broker, settings ...string) (*relay, error) {
-	r := &relay{}
 	cmd, postgresURL := exec.Command(s.path("relay")), d.URL
 	if b.remote != nil {
 		program, args := b.remote.Wrap(s.path("relay"))
@@ -39,6 +38,12 @@ func (s *servers) startRelay(d *measure.Database, b *broker, settings ...string)
 		"OUTBOX_STREAM=" + stream,
 		"OUTBOX_HTTP_ADDR=",
 	}, settings...)
+	return startLogged(cmd)
+}
+
+// startLogged starts a program, and keeps its log for the case that it fails.
+func startLogged(cmd *exec.Cmd) (*relay, error) {
+	r := &relay{}
 	cmd.Stderr = &r.log
 	var err error
 	r.Process, err = child.Start(cmd, syscall.SIGKILL)

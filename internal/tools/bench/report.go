@@ -17,7 +17,8 @@ type Report struct {
 	Postgres   int
 	NATS, Go   string
 	CPUs       int
-	Load       string // averages of 1, 5 and 15 minutes before the run
+	Load       string           // averages of 1, 5 and 15 minutes before the run
+	Sheets     []*measure.Sheet // of the comparisons
 	Throughput []Throughput
 	Latency    []Latency
 	Idle       []Idle
@@ -77,11 +78,17 @@ func (t Throughput) over(figure func(Round) float64) measure.Spread {
 	return measure.Over(t.Rounds, figure)
 }
 
-// show prints what there is, as tables of Markdown.
+// show prints what there is, as tables.
 func (r Report) show(out io.Writer) error {
 	fmt.Fprintf(out, "Postgres %d, NATS %s, %s, %d CPUs, load averages at the start %s. Median (least-greatest) of all rounds;\n"+
 		"base: %d a transaction, %d B, %s, %s, R%d.\n\n", r.Postgres, r.NATS, r.Go, r.CPUs, r.Load,
 		base.PerTransaction, base.Payload, base.AfterPublish, base.Headers, base.Replicas)
+	for _, sheet := range r.Sheets {
+		if err := sheet.Write(out); err != nil {
+			return err
+		}
+		_, _ = fmt.Fprintln(out)
+	}
 	table := tabwriter.NewWriter(out, 0, 0, 1, ' ', tabwriter.Debug)
 	r.showThroughput(table)
 	r.showCompared(table)

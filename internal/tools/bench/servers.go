@@ -19,7 +19,6 @@ import (
 	"outbox-relay/internal/testenv/natsnode"
 	"outbox-relay/internal/testenv/netns"
 	"outbox-relay/internal/testenv/pgserver/child"
-	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/internal/wait"
 )
@@ -137,15 +136,11 @@ func (b *broker) url() string { return strings.Join(b.urls, ",") }
 
 // cpu is what all nodes have used.
 func (b *broker) cpu() (time.Duration, error) {
-	var sum time.Duration
+	var pids []int
 	for _, node := range b.nodes {
-		used, err := proc.CPU(node.Pid())
-		if err != nil {
-			return 0, err
-		}
-		sum += used
+		pids = append(pids, node.Pid())
 	}
-	return sum, nil
+	return sumCPU(pids)
 }
 
 // stop ends the servers, and leaves what they have stored.

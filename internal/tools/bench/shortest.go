@@ -5,7 +5,6 @@ import (
 	"errors"
 	"os"
 	"os/exec"
-	"slices"
 	"syscall"
 
 	"github.com/jackc/pglogrepl"
@@ -65,7 +64,7 @@ func carry(ctx context.Context, postgresURL, slot, natsURL string) error {
 		return err
 	}
 	defer conn.Close(context.WithoutCancel(ctx))
-	for number := 0; ; { // of the column that the consumer knows an event by
+	for {
 		message, err := conn.ReceiveMessage(ctx)
 		if err != nil {
 			return err
@@ -82,14 +81,8 @@ func carry(ctx context.Context, postgresURL, slot, natsURL string) error {
 		if err != nil {
 			return err
 		}
-		switch change := change.(type) {
-		case *pglogrepl.RelationMessage:
-			number = slices.IndexFunc(change.Columns, func(c *pglogrepl.RelationMessageColumn) bool { return c.Name == "aggregate_id" })
-		case *pglogrepl.InsertMessage:
-			m := nats.NewMsg("shortest")
-			m.Header.Set("ce-subject", string(change.Tuple.Columns[number].Data))
-			m.Data = wal.WALData
-			if err := nc.PublishMsg(m); err != nil {
+		if change.Type() == pglogrepl.MessageTypeInsert {
+			if err := nc.Publish("shortest", wal.WALData); err != nil {
 				return err
 			}
 		}

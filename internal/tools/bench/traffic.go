@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -20,7 +21,7 @@ const (
 	fastest = 40_000 // inserts per second that are made at most
 )
 
-// traffic is single inserts into an outbox and when their events arrived. An event carries its number as its aggregate's id.
+// traffic is single inserts into an outbox and when their events arrived. An event carries its number in its payload.
 type traffic struct {
 	interval time.Duration // from one insert to the next; 0: none waits
 	longest  time.Duration // of a turn
@@ -117,10 +118,16 @@ func (t *traffic) write(ctx context.Context, conn *pgx.Conn) error {
 
 // write inserts one event.
 func write(ctx context.Context, conn *pgx.Conn, number int64) error {
-	const text = `{"order": 42, "line": 1, "text": "` + pad + `"}`
 	_, err := conn.Exec(ctx, `insert into events (aggregate_type, aggregate_id, event_type, payload) values ('order', $1, 'created', $2)`,
-		strconv.FormatInt(number, 10), text)
+		strconv.FormatInt(number, 10), numberedPayload(number))
 	return err
+}
+
+// numberKey comes before an event's number, also after jsonb has reordered the payload.
+const numberKey = `"order": `
+
+func numberedPayload(number int64) string {
+	return `{"line": 1, "text": "` + pad + `", ` + numberKey + strconv.FormatInt(number, 10) + `}`
 }
 
 // pad makes a payload of about 200 bytes.
@@ -129,7 +136,9 @@ const pad = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef012
 
 // arrive is called for one message after the other.
 func (t *traffic) arrive(msg jetstream.Msg) {
-	number, err := strconv.Atoi(msg.Headers().Get("ce-subject"))
+	_, rest, _ := bytes.Cut(msg.Data(), []byte(numberKey))
+	digits, _, _ := bytes.Cut(rest, []byte("}"))
+	number, err := strconv.Atoi(string(digits))
 	if err != nil {
 		return // not ours: it is waited for in vain
 	}

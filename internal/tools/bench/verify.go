@@ -14,16 +14,16 @@ import (
 
 	"outbox-relay/internal/locate"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/internal/verify"
 )
 
 // benchVerify lets the relay publish a backlog, and measures verify and show on the same events.
 func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) {
-	w := Workload{Headers: "cloudevents", MessageID: "Nats-Msg-Id", Replicas: 1}
 	flags := flag.NewFlagSet("bench verify", flag.ContinueOnError)
-	flags.IntVar(&w.Events, "events", 1_000_000, "a multiple of 1000")
-	flags.StringVar(&w.AfterPublish, "after-publish", "mark", "mark, or keep, with which the relay is fastest")
+	events := flags.Int("events", 1_000_000, "a multiple of 1000")
+	mode := flags.String("after-publish", "mark", "mark, or keep, with which the relay is fastest")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -32,33 +32,22 @@ func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) 
 	if err != nil {
 		return err
 	}
-	b, err := s.startBroker(ctx, 1, nil)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, b.close()) }()
-	d, err := s.outboxes.NewDatabase(ctx, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, d.Drop(ctx)) }()
-	if err := s.makeRelaySlot(ctx, d, b, w.settings()...); err != nil {
-		return err
-	}
-	if err := writeNumberedRows(ctx, d, w.Events); err != nil {
-		return err
-	}
-	began := time.Now()
-	r, err := s.startRelay(d, b, w.settings()...)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(r.awaitCheckpoint(ctx, d, fmt.Sprint("stream_sequence >= ", w.Events)), r.stop()); err != nil {
-		return err
-	}
-	_, _ = fmt.Fprintf(out, "relay: %.2f s, %.2f s of CPU\n", time.Since(began).Seconds(), r.CPU().Seconds())
-	env := append(w.settings(), "OUTBOX_POSTGRES_URL="+d.URL, "OUTBOX_NATS_URL="+b.url(), "OUTBOX_SLOT="+d.Slot("relay"))
-	return s.measureCommands(ctx, env, w.Events, out)
+	return s.withPublisher(ctx, *mode, 0, 1, func(p publisher) error {
+		if err := writeNumberedRows(ctx, p.db, *events); err != nil {
+			return err
+		}
+		began := time.Now()
+		err := p.drain(ctx, *events, func(r *relay) error {
+			cpu, err := proc.CPU(r.Pid())
+			_, _ = fmt.Fprintf(out, "relay: %.2f s, %.2f s of CPU\n", time.Since(began).Seconds(), cpu.Seconds())
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		env := []string{"OUTBOX_AFTER_PUBLISH=" + *mode, "OUTBOX_POSTGRES_URL=" + p.db.URL, "OUTBOX_NATS_URL=" + p.broker.url(), "OUTBOX_SLOT=" + p.db.Slot("relay")}
+		return s.measureCommands(ctx, env, *events, out)
+	})
 }
 
 // writeNumberedRows leaves out the trigger, which would take longer than the measurement.

@@ -14,7 +14,7 @@ import (
 // triggerWith has the migrated trigger make ids in another way.
 func triggerWith(id string) string {
 	return `do $$ begin
-		execute replace(pg_get_functiondef('on_events_create()'::regprocedure), 'public.gen_random_ulid();', '` + id + `;');
+		execute replace(pg_get_functiondef('on_events_create()'::regprocedure), '"public".gen_random_ulid();', '` + id + `;');
 	end $$`
 }
 

@@ -58,22 +58,22 @@ func (s Spread) String() string {
 
 // Sheet is a table with a line for each variant that is measured, and a column for each figure.
 type Sheet struct {
-	Columns []string // the first is that of the variants' names
-	names   []string
-	figures map[string][]Spread
+	Columns []string            // the first is that of the variants' names
+	Names   []string            // of the lines, in order
+	Figures map[string][]Spread // of each line
 }
 
 // Add adds the figures of a round. Lines are in the order in which they came first.
 func (s *Sheet) Add(name string, figures ...float64) {
-	if s.figures == nil {
-		s.figures = map[string][]Spread{}
+	if s.Figures == nil {
+		s.Figures = map[string][]Spread{}
 	}
-	if s.figures[name] == nil {
-		s.names = append(s.names, name)
-		s.figures[name] = make([]Spread, len(figures))
+	if s.Figures[name] == nil {
+		s.Names = append(s.Names, name)
+		s.Figures[name] = make([]Spread, len(figures))
 	}
 	for i, figure := range figures {
-		s.figures[name][i] = append(s.figures[name][i], figure)
+		s.Figures[name][i] = append(s.Figures[name][i], figure)
 	}
 }
 
@@ -81,9 +81,9 @@ func (s *Sheet) Add(name string, figures ...float64) {
 func (s *Sheet) Write(out io.Writer) error {
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, strings.Join(s.Columns, "\t"))
-	for _, name := range s.names {
+	for _, name := range s.Names {
 		fmt.Fprint(table, name)
-		for _, figure := range s.figures[name] {
+		for _, figure := range s.Figures[name] {
 			fmt.Fprintf(table, "\t%s", figure)
 		}
 		fmt.Fprintln(table)

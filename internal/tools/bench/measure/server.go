@@ -85,6 +85,18 @@ func (s *Server) NewOwnDatabase(ctx context.Context, history int, idType string)
 	})
 }
 
+// NewPolledDatabase is NewDatabase with the plain table and the partial index that a poller needs.
+func (s *Server) NewPolledDatabase(ctx context.Context, history int) (*Database, error) {
+	return s.copyTemplate(ctx, fmt.Sprintf("polled_%d", history), func(conn *pgx.Conn) error {
+		return postgres.Each(ctx, conn,
+			`create table events (id bigserial primary key, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+				created_at timestamptz default now(), processed_at timestamptz)`,
+			`create index on events (id) where processed_at is null`,
+			fmt.Sprintf(`insert into events (processed_at, payload) select now(), to_jsonb(repeat(md5(i::text), 6)) from generate_series(1, %d) i`, history),
+			`vacuum (analyze) events`)
+	})
+}
+
 // copyTemplate returns a new copy of a database that fill prepares once.
 func (s *Server) copyTemplate(ctx context.Context, template string, fill func(*pgx.Conn) error) (*Database, error) {
 	err := s.ensureTemplate(ctx, template, fill)

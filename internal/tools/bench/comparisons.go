@@ -1,0 +1,38 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+
+	"outbox-relay/internal/tools/bench/measure"
+)
+
+// comparison is a measurement with a table of its own. Each call of addRound adds to every line.
+type comparison struct {
+	name     string // for -only
+	columns  []string
+	addRound func(s *servers, ctx context.Context, p plan, round int, sheet *measure.Sheet) error
+}
+
+var comparisons = []comparison{
+	{"writes", writeColumns, (*servers).compareWrites},
+	{"poller on a backlog", backlogColumns, (*servers).compareBacklogs},
+	{"poller at steady rates", steadyColumns, (*servers).compareSteady},
+	{"pauses", pauseColumns, (*servers).comparePauses},
+}
+
+// runComparisons adds the tables of the plan's comparisons to the report.
+func (s *servers) runComparisons(ctx context.Context, p plan, r *Report, progress io.Writer) error {
+	for _, c := range p.comparisons {
+		sheet := &measure.Sheet{Columns: c.columns}
+		r.Sheets = append(r.Sheets, sheet)
+		for round := range p.rounds {
+			if err := c.addRound(s, ctx, p, round, sheet); err != nil {
+				return fmt.Errorf("%s: %w", c.name, err)
+			}
+			_, _ = fmt.Fprintf(progress, "round %d, %s\n", round+1, c.name)
+		}
+	}
+	return nil
+}

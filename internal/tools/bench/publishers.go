@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/tools/bench/measure"
+)
+
+// publisher is the poller or a relay, with a database and an empty stream of its own.
+type publisher struct {
+	db     *measure.Database
+	broker *broker
+	start  func() (*relay, error)
+	// recorded is a query whether the outcomes of the first $1 events are recorded.
+	recorded string
+}
+
+// pollerMode selects the poller. Every other mode is the relay's OUTBOX_AFTER_PUBLISH.
+const pollerMode = "poller"
+
+// withPublisher calls use with a publisher that isn't running yet. Its table has so many published rows.
+func (s *servers) withPublisher(ctx context.Context, mode string, history, replicas int, use func(publisher) error) (err error) {
+	b, err := s.startBroker(ctx, replicas, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, b.close()) }()
+	newDatabase := s.outboxes.NewDatabase
+	if mode == pollerMode {
+		newDatabase = s.outboxes.NewPolledDatabase
+	}
+	d, err := newDatabase(ctx, history)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, d.Drop(ctx)) }()
+	p := publisher{db: d, broker: b}
+	if mode == pollerMode {
+		p.start = func() (*relay, error) { return startPoller(d, b) }
+		p.recorded = fmt.Sprintf(`select processed_at is not null from events where id = $1 + %d`, history)
+		_, err = b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: replicas})
+	} else {
+		settings := []string{"OUTBOX_AFTER_PUBLISH=" + mode, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", replicas)}
+		p.start = func() (*relay, error) { return s.startRelay(d, b, settings...) }
+		p.recorded = `select stream_sequence >= $1 from outbox_relay_checkpoints`
+		err = s.makeRelaySlot(ctx, d, b, settings...)
+	}
+	if err != nil {
+		return err
+	}
+	return use(p)
+}
+
+func startPoller(d *measure.Database, b *broker) (*relay, error) {
+	program, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	return startLogged(exec.Command(program, "poll", d.URL, b.url()))
+}
+
+// drain starts the publisher, calls then as soon as so many events are recorded, and stops it.
+func (p publisher) drain(ctx context.Context, events int, then func(*relay) error) error {
+	r, err := p.start()
+	if err != nil {
+		return err
+	}
+	err = await(ctx, "the backlog to be recorded", 10*time.Millisecond, func() (bool, error) {
+		done, err := postgres.Value[bool](ctx, p.db.SQL, p.recorded, events)
+		return done || !r.Running(), err
+	})
+	if err == nil && r.Running() {
+		err = then(r)
+	}
+	return errors.Join(err, r.stop())
+}
+
+// backends returns the process ids of the publisher's sessions. No writer may be connected.
+func (p publisher) backends(ctx context.Context) ([]int, error) {
+	return postgres.Value[[]int](ctx, p.db.SQL, `select array(select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid())`)
+}
+
+func sumCPU(pids []int) (sum time.Duration, err error) {
+	for _, pid := range pids {
+		used, err := proc.CPU(pid)
+		if err != nil {
+			return 0, err
+		}
+		sum += used
+	}
+	return sum, nil
+}
+
+// duringTransaction calls use while another session keeps open the transaction that sql begins, if it begins one.
+func duringTransaction(ctx context.Context, d *measure.Database, sql string, use func() error) error {
+	conn, err := pgx.Connect(ctx, d.URL)
+	if err != nil {
+		return err
+	}
+	if _, err = conn.Exec(ctx, sql); err == nil {
+		err = use()
+	}
+	return errors.Join(err, conn.Close(ctx))
+}
