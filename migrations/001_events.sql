@@ -12,6 +12,8 @@
 --
 -- PL/pgSQL prepares each expression again in every transaction, and most
 -- transactions have one event: a small loop costs them less than one long expression.
+-- The loop looks up two characters at a time, for the sake of bulk inserts. The list
+-- of pairs is a constant, which Postgres computes once per plan.
 
 -- +goose StatementBegin
 do $do$
@@ -24,12 +26,14 @@ if current_setting('server_version_num')::int >= 180000 then
 create or replace function gen_random_ulid() returns text as $ulid$
 declare
     bits constant varbit := b'00' || ('x' || encode(uuid_send(uuidv7()), 'hex'))::varbit;
-    ulid text := '';
+    ulid bytea := '';
 begin
-    for place in 1..126 by 5 loop
-        ulid := ulid || chr(get_byte('0123456789ABCDEFGHJKMNPQRSTVWXYZ', substring(bits, place, 5)::int));
+    for place in 1..121 by 10 loop
+        ulid := ulid || substring(decode(regexp_replace('0123456789ABCDEFGHJKMNPQRSTVWXYZ', '.',
+            regexp_replace('0123456789ABCDEFGHJKMNPQRSTVWXYZ', '.', e'\\\\&\\&', 'g'), 'g'), 'escape'), -- the pairs 00 to ZZ
+            substring(bits, place, 10)::int * 2 + 1, 2);
     end loop;
-    return ulid;
+    return encode(ulid, 'escape');
 end;
 $ulid$ language plpgsql volatile;
 
@@ -45,15 +49,17 @@ declare
     us   constant bigint      := date_part('epoch', at) * 1000000; -- exact until 2106
     uuid constant uuid        := gen_random_uuid();
     bits constant varbit      := (us / 1000 << 10 | us % 1000)::bit(60) || uuid_hash_extended(uuid, 0)::bit(64) || uuid_hash_extended(uuid, 1)::bit(6);
-    ulid text := '';
+    ulid bytea := '';
 begin
-    for place in 1..126 by 5 loop
-        ulid := ulid || chr(get_byte('0123456789ABCDEFGHJKMNPQRSTVWXYZ', substring(bits, place, 5)::int));
+    for place in 1..121 by 10 loop
+        ulid := ulid || substring(decode(regexp_replace('0123456789ABCDEFGHJKMNPQRSTVWXYZ', '.',
+            regexp_replace('0123456789ABCDEFGHJKMNPQRSTVWXYZ', '.', e'\\\\&\\&', 'g'), 'g'), 'escape'), -- the pairs 00 to ZZ
+            substring(bits, place, 10)::int * 2 + 1, 2);
     end loop;
     loop
         exit when clock_timestamp() <> at;
     end loop;
-    return ulid;
+    return encode(ulid, 'escape');
 end;
 $ulid$ language plpgsql volatile;
 
