@@ -2,6 +2,7 @@ package window
 
 import (
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -40,6 +41,14 @@ func (a *Ack) reason() Reason {
 		return OutOfOrder
 	}
 	return Refused
+}
+
+// isBehind reports whether the error names a last sequence below one that the stream has had. In nats-server 2.10, a purge
+// during publishes can set that sequence back. The stream then refuses every event until the server restarts.
+// Source: stream.purge in nats-server 2.10.27, server/stream.go.
+func (a *Ack) isBehind(known uint64) bool {
+	last, err := strconv.ParseUint(strings.TrimPrefix(a.Text, "wrong last sequence: "), 10, 64)
+	return a.Code == codeWrongLastSequence && err == nil && last < known
 }
 
 // permanent reports whether the error says that the stream can't store the message.
@@ -205,6 +214,8 @@ func (w *Window) complaint(a Ack, sequence uint64) (Reason, error) {
 	switch {
 	case !w.ours(a):
 		return Misrouted, fmt.Errorf("a publish was answered by stream %q of domain %q instead of %q of %q", a.Stream, a.Domain, s.Name, s.Domain)
+	case a.Code != 0 && !s.Replicated && a.isBehind(w.accounted):
+		return OutOfOrder, fmt.Errorf("the stream refuses a message: %s (JetStream error %d), although it had reached %d: if this lasts, restart the NATS server", a.Text, a.Code, w.accounted)
 	case a.Code != 0:
 		return a.reason(), fmt.Errorf("the stream refuses a message: %s (JetStream error %d)", a.Text, a.Code)
 	case a.Sequence != sequence:

@@ -1,6 +1,9 @@
 package window
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
 
 func TestPermanentRejections(t *testing.T) {
 	if a := (Ack{Code: 10077, Text: "message too large"}); !a.permanent() {
@@ -9,6 +12,16 @@ func TestPermanentRejections(t *testing.T) {
 	for code, want := range map[int]bool{10054: true, 10097: true, 10165: true, 10071: false, 10077: false, 10060: false, 10008: false, 0: false} {
 		if a := (Ack{Code: code}); a.permanent() != want {
 			t.Errorf("code %d: permanent %v", code, !want)
+		}
+	}
+}
+
+func TestStreamThatExpectsAnOlderSequence(t *testing.T) {
+	w := New(Origin{Stream: Stream{Name: "EVENTS", Last: 34}})
+	for last, hasRemedy := range map[string]bool{"33": true, "34": false, "35": false} {
+		_, err := w.complaint(Ack{Stream: []byte("EVENTS"), Code: codeWrongLastSequence, Text: "wrong last sequence: " + last}, 35)
+		if strings.Contains(err.Error(), "restart the NATS server") != hasRemedy {
+			t.Errorf("at %s: %v", last, err)
 		}
 	}
 }
