@@ -21,6 +21,9 @@ E2E = ./internal/test/e2e
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1.
 FULL = $(GO) test -vet=off -count=1 -tags full -timeout 60m
 
+# The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
+NEW_SEED := $(shell date +%s)000000
+
 .PHONY: test test-all test-full test-race test-containers test-upgrade test-versions chaos simulate simulate-core simulate-whole \
 	simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
 
@@ -65,6 +68,7 @@ test-version-%:
 ## CHAOS_SEED repeats a run, CHAOS_RATE sets rows per second, CHAOS_NATS_VERSION
 ## (v2.12.0) another nats-server, POSTGRES_VERSION another Postgres, CHAOS_ONLY the
 ## kinds of faults whose name matches. For root, who may mount disks that can be full
+chaos: export CHAOS_SEED ?= $(NEW_SEED)
 chaos: export CHAOS_EVENTS ?= 1000000
 chaos: export CHAOS_FAULTS ?= 300
 chaos:
@@ -72,6 +76,7 @@ chaos:
 
 ## simulate: the same promise in a million histories of the relay's core, and 50,000 of whole relays, in virtual time.
 ## SIMULATE_SEED repeats a run, SIMULATE sets how many histories it has
+simulate simulate-servers: export SIMULATE_SEED ?= $(NEW_SEED)
 simulate: export SIMULATE ?= 1000000
 simulate: export SIMULATE_WHOLE ?= 50000
 # One thread each, on two cores: in virtual time few goroutines can run at once, and waking another thread for them

@@ -24,7 +24,7 @@ func normal(xid int64) int64 {
 func TestVisibleAgainstPostgres(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
-	seed := rand.Uint64()
+	const seed = 1
 	r := rand.New(rand.NewPCG(seed, 0))
 	const epoch = int64(1) << 32
 	for range 300 {

@@ -111,8 +111,8 @@ type history struct {
 }
 
 func TestTrackerAgainstModel(t *testing.T) {
-	for range 200 {
-		play(t, rand.Uint64())
+	for seed := range uint64(200) {
+		play(t, seed)
 	}
 }
 

@@ -192,7 +192,7 @@ func (w world) histories(foreign bool) []map[int]uint64 {
 // that fits, provided that foreign messages which are gone were seen before. And it
 // says something whenever there is but one history.
 func TestMatchAgainstAllHistories(t *testing.T) {
-	seed := rand.Uint64()
+	const seed = 1
 	r := rand.New(rand.NewPCG(seed, 0))
 	ambiguous := 0
 	for range 20000 {
@@ -219,7 +219,7 @@ func TestMatchAgainstAllHistories(t *testing.T) {
 
 // Whatever is said of events in doubt is so, too, where they were refused.
 func TestMatchInDoubt(t *testing.T) {
-	seed := rand.Uint64()
+	const seed = 1
 	r := rand.New(rand.NewPCG(seed, 1))
 	said := 0
 	for range 20000 {

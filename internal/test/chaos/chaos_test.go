@@ -48,7 +48,7 @@ func readSettings(t *testing.T) settings {
 		events: testenv.Number(t, "CHAOS_EVENTS", 20_000),
 		faults: testenv.Number(t, "CHAOS_FAULTS", 15),
 		rate:   testenv.Number(t, "CHAOS_RATE", rate),
-		seed:   uint64(testenv.Number(t, "CHAOS_SEED", rand.IntN(1<<31))),
+		seed:   uint64(testenv.Number(t, "CHAOS_SEED", 1)),
 		nats:   os.Getenv("CHAOS_NATS_VERSION"),
 		only:   pattern(t, "CHAOS_ONLY"),
 		plan:   pattern(t, "CHAOS_PLAN"),

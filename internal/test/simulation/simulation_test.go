@@ -7,7 +7,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"outbox-relay/internal/testenv"
 )
@@ -18,7 +17,7 @@ import (
 func TestHistories(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
-	seed, each := testenv.Number(t, "SIMULATE_SEED", uint64(time.Now().UnixNano())), testenv.Number(t, "SIMULATE", uint64(20_000))/uint64(len(Mixes))
+	seed, each := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE", uint64(20_000))/uint64(len(Mixes))
 	t.Logf("SIMULATE_SEED=%d repeats this run", seed)
 	var mu sync.Mutex // guards rare
 	rare := map[string]int{}

@@ -58,7 +58,7 @@ type transaction struct {
 func TestSlotModel(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	seed, operations := testenv.Number(t, "SIMULATE_SEED", uint64(time.Now().UnixNano())), testenv.Number(t, "SIMULATE_OPERATIONS", uint64(60))
+	seed, operations := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_OPERATIONS", uint64(60))
 	t.Logf("SIMULATE_SEED=%d repeats these operations", seed)
 	r := newSlotRig(t, seed)
 	for range operations {

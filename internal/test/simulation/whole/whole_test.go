@@ -64,7 +64,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 // histories there are. All run in one bubble, since the NATS client library keeps timers for all connections.
 func TestHistories(t *testing.T) {
 	testenv.Full(t)
-	seed, histories := testenv.Number(t, "SIMULATE_SEED", uint64(time.Now().UnixNano())), testenv.Number(t, "SIMULATE_WHOLE", uint64(500))
+	seed, histories := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_WHOLE", uint64(500))
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[bool]*catalog{false: migrated(t, Mix{}), true: migrated(t, Mix{Several: true})}
 	began := time.Now()
