@@ -25,7 +25,7 @@ import (
 //	advance               the checkpoint moves, if our epoch still holds; otherwise nothing below does anything
 //	stepBatch             the batch of rows that are published from the table advances
 //	keepOlder             the step is kept as an older checkpoint
-//	findRows, published   the rows of stored events: marked or deleted, or a leftover
+//	writeStored           the rows of stored events: marked or deleted, or a leftover
 //	findRows, failed      the rows of parked events: marked, or a leftover
 //	hold                  instead of these two: outcomes become leftovers, and no row is touched
 //
@@ -218,8 +218,7 @@ const findRows = `,
 
 // listKind says how a list of outcomes is written.
 type listKind struct {
-	// takes is the condition on a row's state, ?, under which it takes the outcome. An event that is in the stream is
-	// published even if somebody has parked it meanwhile: otherwise a retry would publish it again.
+	// takes is the condition on a row's state, ?, under which it takes the outcome.
 	takes string
 	// state is the row's state, as exactly as takes needs it.
 	state func(mapping.Table) string
@@ -229,16 +228,10 @@ type listKind struct {
 	text, counts string
 }
 
-var (
-	storedList = listKind{"? in ('pending', 'failed')", mapping.Table.Marker, "published", published, publishedCounts}
-	parkedList = listKind{"? = 'pending'", mapping.Table.State, "failed", failed, failedCounts}
-)
+var parkedList = listKind{"? = 'pending'", mapping.Table.State, "failed", failed, failedCounts}
 
-// listedRows returns the condition for the rows whose lines in a list satisfy which. An array is looked up in the
-// index, whatever the planner believes of its size and that of the table; a join could begin with the table.
-func listedRows(l *outbox.List, which string) string {
-	return l.Table.Mapping().HasKeyIn("array(select "+l.Key+" from "+l.Name+" where "+which+")") + l.Within()
-}
+// listedRows returns the condition for the rows whose lines in a list satisfy which.
+func listedRows(l *outbox.List, which string) string { return l.Among(l.Name + " where " + which) }
 
 // listedReasons returns the reasons of a list as mapping.Table.Fail takes them.
 func listedReasons(l *outbox.List) string {
@@ -250,19 +243,8 @@ func listedReasons(l *outbox.List) string {
 const unchanged = `select id from (select id from {list} where free except select id from {list}_written where done) as u
 		where (select count(*) from {list}_written where done) < (select count(*) from {list} where free)`
 
-// published writes the outcomes of stored events. It distinguishes rows that are free, rows that the
-// application holds locked (the outcome becomes a leftover), and rows that are gone or published already
-// (nothing is left to do).
-const published = `,
-	{list}_locked as (insert into {leftovers} (slot, id, outcome)
-		select @slot, {known}, 'published' from {list} where {takes:status} and not free or {misplaced}
-		union all select @slot, {known}, 'published' from (` + unchanged + `) as unchanged
-		on conflict (slot, id) do nothing returning 1)`
-
-const publishedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list} where {takes:status} and not free),
-	(select count(*) from (` + unchanged + `) as u), (select count(*) from {list} where {misplaced}), (select count(*) from {list} where not {takes:status})`
-
-// failed does so for rejected events. An event is kept whole if no row can show its failure: the row is gone, or
+// failed makes leftovers of the outcomes of parked events whose rows are locked or unchanged.
+// An event is kept whole if no row can show its failure: the row is gone, or
 // is published for another event with that id. It can be noted already, without the event, by Store.Park.
 // DISTINCT ON: one command can't come twice upon the same leftover.
 const failed = `,
@@ -436,8 +418,7 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 		return nil
 	}
 	if r.sent = len(sent); r.sent > 0 {
-		l := table.NewList(q.args, "sent", sent)
-		q.add(l, storedList, table.Mapping().Publish("sent_written", listedRows(l, "free")), &r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced, &q.markedByOthers)
+		q.addStored(table, sent)
 	}
 	if len(bad) > 0 {
 		l := table.NewList(q.args, "bad", bad)
@@ -452,19 +433,25 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...any) {
 	m := l.Table.Mapping()
 	takes := func(state string) string { return strings.ReplaceAll(kind.takes, "?", state) }
-	columns, gone, misplaced := kind.state(m)+" as status", "status is null", "false"
-	if l.Table.ByTime {
-		gone, misplaced = "(status is null and not isfinite(since))", "(status is null and isfinite(since))"
-	}
+	columns := kind.state(m) + " as status"
+	gone, misplaced := missingRows(l.Table)
 	free := "select * from (" + l.Found(columns) + ") as unlocked where " + takes("status")
 	if lock := m.Lock(kind.locksFor, "skip locked"); lock != "" {
 		free = l.Locked(columns, takes(kind.state(m)), lock)
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
 		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),
-		"{gone}", gone, // no row has the id
-		"{misplaced}", misplaced} // none was found in the partitions that the id tells, but there could be one in others
+		"{gone}", gone, "{misplaced}", misplaced}
 	q.text += q.store.sql(findRows+",\n\t{writes}"+kind.text, names...)
 	q.results += q.store.sql(kind.counts, names...)
 	q.dest = append(q.dest, dest...)
+}
+
+// missingRows returns the conditions on a list's line whose row wasn't found. gone says that no row has the id. misplaced
+// says that none is in the partitions that the id implies, but one could be in others.
+func missingRows(table outbox.Table) (gone, misplaced string) {
+	if table.ByTime {
+		return "(status is null and not isfinite(since))", "(status is null and isfinite(since))"
+	}
+	return "status is null", "false"
 }

@@ -54,7 +54,7 @@ func (t Table) ordered(text string) string {
 // Mapping returns the pieces of SQL for the rows of the first table. A table that is used as it is must come from As,
 // Resolve or Inspect.
 func (t Table) Mapping() mapping.Table {
-	m := mapping.Table{Name: t.String(), Columns: t.Columns, Types: t.Layout.types, Unindexed: t.Layout.unindexed,
+	m := mapping.Table{Name: t.String(), Columns: t.Columns, Types: t.Layout.types, NoCTID: t.Layout.noCTID || t.ByTime, Unindexed: t.Layout.unindexed,
 		Deletes: t.Mode == Delete, ReadOnly: t.Columns.AsIs && t.Mode == Keep}
 	if t.OwnSchema != "" {
 		m.Failures = t.Kept(mapping.FailuresTable)

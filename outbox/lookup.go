@@ -26,7 +26,7 @@ import (
 func LookupSettings() map[string]string {
 	return map[string]string{"row_security": "off",
 		"enable_seqscan": "off", "enable_bitmapscan": "off", "enable_hashjoin": "off", "enable_mergejoin": "off",
-		"enable_nestloop": "on", "enable_indexscan": "on", "enable_partition_pruning": "on",
+		"enable_nestloop": "on", "enable_indexscan": "on", "enable_tidscan": "on", "enable_partition_pruning": "on",
 		"max_parallel_workers_per_gather": "0", "jit": "off"}
 }
 
@@ -85,6 +85,12 @@ func (l *List) Found(columns string) string {
 func (l *List) Locked(columns, condition, lock string) string {
 	m := l.Table.Mapping()
 	return "select " + columns + " from " + m.Name + " e where " + m.Key() + " = u." + l.Key + l.narrowing() + " and " + condition + lock
+}
+
+// Among returns the condition for the rows of some lines of the list, which are given as a FROM clause. An array is looked
+// up in the index, whatever the planner believes of its size and that of the table; a join could begin with the table.
+func (l *List) Among(lines string) string {
+	return l.Table.Mapping().HasKeyIn("array(select "+l.Key+" from "+lines+")") + l.Within() + l.Table.sameTableGuard()
 }
 
 // narrowing continues the condition on the id of u with where its row must be.

@@ -27,8 +27,9 @@ func TestRowsAstray(t *testing.T) {
 		t.Errorf("one statement is to look up %d rows, want %d: the others are of another time", near, len(misplaced))
 	}
 
-	got := p.record(p.store, stored(misplaced[0]), parked(misplaced[1], "bad"), stored("event_01DXF6DT00TSV4RRFFQ69G5FAV"), stored("absent"))
-	requireCounts(t, got, checkpoint.Recorded{FailedLocked: 1}, 1)
+	requireCounts(t, p.record(p.store, stored("absent")), checkpoint.Recorded{}, 1) // an id without a time is looked for everywhere
+	got := p.record(p.store, stored(misplaced[0]), parked(misplaced[1], "bad"), stored("event_01DXF6DT00TSV4RRFFQ69G5FAV"))
+	requireCounts(t, got, checkpoint.Recorded{FailedLocked: 1}, 0)
 	if got.Misplaced != 2 {
 		t.Errorf("%d rows are misplaced, want 2", got.Misplaced)
 	}

@@ -114,6 +114,7 @@ type Layout struct {
 
 	types     map[string]string // see catalog
 	idColumn  string            // of a table that is used as it is
+	noCTID    bool              // see mapping.Table
 	unindexed bool              // no index of such a table finds an id
 }
 
@@ -231,17 +232,18 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 			a.attnotnull and exists (select from pg_catalog.pg_partitioned_table p where p.partrelid = a.attrelid and p.partstrat = 'r'
 				and p.partnatts = 1 and p.partattrs[0] = a.attnum),
 			a.attgenerated = 'v' or a.attgenerated = 's' and ($2 or current_setting('server_version_num')::int < 180000),
-			(select c.relkind = 'p' from pg_catalog.pg_class c where c.oid = a.attrelid)
+			(select c.relkind = 'p' from pg_catalog.pg_class c where c.oid = a.attrelid),
+			pg_catalog.has_table_privilege(a.attrelid, 'SELECT')
 		from `+given+`
 		join pg_catalog.pg_attribute a on a.attrelid = given.oid and a.attnum > 0 and not a.attisdropped
 		join pg_catalog.pg_type t on t.oid = a.atttypid`, names(tables), tables[0].Columns.AsIs)
 	var i int
 	var oid uint32
 	var column, kind, collate string
-	var key, unsent, partitioned bool
-	_, err := pgx.ForEachRow(rows, []any{&i, &oid, &column, &kind, &collate, &key, &unsent, &partitioned}, func() error {
+	var key, unsent, partitioned, readable bool
+	_, err := pgx.ForEachRow(rows, []any{&i, &oid, &column, &kind, &collate, &key, &unsent, &partitioned, &readable}, func() error {
 		l, c, columns := &layouts[i], catalogs[i], tables[i].Columns
-		l.OID, l.Partitioned = oid, partitioned
+		l.OID, l.Partitioned, l.noCTID = oid, partitioned, partitioned || !readable
 		l.Columns[column], c.unsent[column], c.types[column], c.collations[column] = true, unsent, kind, collate
 		switch column {
 		case columns.Name("id"):

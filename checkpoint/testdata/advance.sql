@@ -11,17 +11,16 @@ with advanced as (
 	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced)
 		and recorded_at < now() - 2 * make_interval(secs => @keep::float8)),
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),
-	sent as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
-		from sent_listed as u
-		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id and e.status in ('pending', 'failed') for no key update of e skip locked) as free on true
-		left join lateral (select * from (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
+	sent_free as materialized (select e.ctid as address from "public"."events" e
+		where e."id"::text = any (array(select id from sent_listed)) and e.tableoid = '"public"."events"'::pg_catalog.regclass and (e.status in ('pending', 'failed')) is true for no key update of e skip locked),
 	sent_written as (update "public"."events" e set "status" = 'published', "published_at" = now()
-			where e."id"::text = any (array(select id from sent where free)) returning e."id"::text as id, e.status = 'published' as done),
-	sent_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
-		select @slot, id, 'published' from sent where status in ('pending', 'failed') and not free or false
-		union all select @slot, id, 'published' from (select id from (select id from sent where free except select id from sent_written where done) as u
-		where (select count(*) from sent_written where done) < (select count(*) from sent where free)) as unchanged
-		on conflict (slot, id) do nothing returning 1),
+			where e.ctid = any (array(select address from sent_free)) and e.tableoid = '"public"."events"'::pg_catalog.regclass returning e."id"::text as id, e.status = 'published' as done),
+	unwritten as materialized (select u.*, seen.status, (seen.address in (select address from sent_free)) is true as free
+		from (select * from sent_listed where id not in (select id from sent_written where done) offset 0) as u
+		left join lateral (select e.status as status, e.ctid as address from "public"."events" e where e."id"::text = u.id offset 0) as seen on true),
+	sent_left as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
+		select @slot, id, 'published' from unwritten where status in ('pending', 'failed') or free or false
+		on conflict (slot, id) do nothing),
 	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[]) as u(id, reason, event)),
 	bad as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from bad_listed as u
@@ -37,6 +36,5 @@ with advanced as (
 	bad_gone as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome, reason, event, waiting)
 		select distinct on (id) @slot, id, 'failed', reason, event::jsonb, false from bad where status is null or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)
-	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from sent where status in ('pending', 'failed') and not free),
-	(select count(*) from (select id from (select id from sent where free except select id from sent_written where done) as u
-		where (select count(*) from sent_written where done) < (select count(*) from sent where free)) as u), (select count(*) from sent where false), (select count(*) from sent where not status in ('pending', 'failed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)
+	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
+	(select count(*) from unwritten where free), (select count(*) from unwritten where false), (select count(*) from unwritten where status not in ('pending', 'failed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)

@@ -51,6 +51,31 @@ func (t Table) HasKeyIn(keys string) string {
 	return t.Key() + " = any (" + keys + ")"
 }
 
+// Address returns the value by which a statement finds a row again fastest after it has locked the row.
+func (t Table) Address() string {
+	if t.NoCTID {
+		return t.Key()
+	}
+	return "e.ctid"
+}
+
+// HasAddressIn returns the condition that the row is at one of an array of addresses.
+func (t Table) HasAddressIn(addresses string) string {
+	if t.NoCTID {
+		return t.HasKeyIn(addresses)
+	}
+	return "e.ctid = any (" + addresses + ") and " + t.IsAddressable()
+}
+
+// IsAddressable returns the condition that Address identifies the row. The table can get a child at any time, whose
+// rows have the same ctids as its own.
+func (t Table) IsAddressable() string {
+	if t.NoCTID {
+		return "true"
+	}
+	return "e.tableoid = " + t.regclass()
+}
+
 // Argument returns ids as an argument for IsAmong. An id that no row can have becomes null: ids also come from people
 // and from other publishers' messages, and a failed cast would end the statement.
 func (t Table) Argument(ids ...string) any {

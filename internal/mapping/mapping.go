@@ -23,6 +23,7 @@ type Table struct {
 	Columns   event.Columns
 	Types     map[string]string // of the columns, by their own names
 	Unindexed bool              // no index finds an id
+	NoCTID    bool              // ctid doesn't identify a row, or the role may not read it
 	Deletes   bool              // a published row is deleted
 	ReadOnly  bool              // no row is ever written or locked
 }

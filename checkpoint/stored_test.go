@@ -1,0 +1,76 @@
+package checkpoint_test
+
+import (
+	"fmt"
+	"testing"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/testenv"
+)
+
+// A child table's rows have the same addresses as the outbox's.
+func TestRowOfAChildIsLeftAlone(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	store, _ := b.begun("relay")
+	b.exec(`truncate events; create table child (primary key (id)) inherits (events);
+		insert into child (id, aggregate_type, event_type, payload, status, created_at) values ('other', 'order', 'created', '{}', 'pending', now())`)
+	id := b.rows()[0]
+	_, err := store.Advance(t.Context(), step, outcomes(id))
+	b.must(err)
+	if got := b.text(`select string_agg(id, ' ') from events where status = 'published'`); got != id {
+		t.Errorf("published %s, want %s", got, id)
+	}
+}
+
+// The row that the statement locks is newer than its snapshot.
+func TestRowUpdatedDuringTheStatement(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	store, conn := b.begun("relay")
+	id := b.rows()[0]
+	application := b.connect("writer")
+	_, err := application.Exec(t.Context(), `begin; select from outbox_relay_checkpoints for update; update events set aggregate_id = 'new' where id = '`+id+`'`)
+	b.must(err)
+	var recorded checkpoint.Recorded
+	done := make(chan error)
+	go func() {
+		var err error
+		recorded, err = store.Advance(t.Context(), step, outcomes(id))
+		done <- err
+	}()
+	testenv.Eventually(t, "the statement to wait", func() bool { return b.waits(conn) })
+	_, err = application.Exec(t.Context(), `commit`)
+	b.must(err)
+	b.must(<-done)
+	if recorded.PublishedLocked != 1 || recorded.Unchanged != 0 {
+		t.Errorf("recorded %+v, want a locked row", recorded)
+	}
+	leftovers, _, err := store.NextLeftovers(t.Context(), "", 10)
+	b.must(err)
+	_, _, err = store.WriteLeftovers(t.Context(), leftovers)
+	b.must(err)
+	if got := b.text(`select status || ' ' || aggregate_id from events where id = $1`, id); got != "published new" {
+		t.Errorf("the row is %s", got)
+	}
+}
+
+// Privileges on columns don't include ctid.
+func TestRoleWithColumnPrivileges(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	role := b.text(`select quote_ident(current_database() || '_columns')`)
+	b.exec(fmt.Sprintf(`create role %[1]s; grant all on outbox_relay_checkpoints, outbox_relay_leftovers to %[1]s;
+		grant select (id, status), update (status, published_at) on events to %[1]s`, role))
+	_, conn := b.begun("relay")
+	_, err := conn.Exec(t.Context(), `set role `+role)
+	b.must(err)
+	table, err := b.table.Resolve(t.Context(), conn)
+	b.must(err)
+	store := checkpoint.NewStore(conn, table)
+	_, err = store.Claim(t.Context())
+	b.must(err)
+	if recorded, err := store.Advance(t.Context(), step, outcomes(b.rows()[0])); err != nil || recorded.Published != 1 {
+		t.Errorf("recorded %+v: %v", recorded, err)
+	}
+}
