@@ -9,6 +9,7 @@ import (
 	"os"
 	"strings"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -78,6 +79,15 @@ func environmental(err error) bool {
 	var config *configError
 	return distrust(err) || errors.As(err, &config) || errors.Is(err, errWALLevel) || sink.Barred(err) ||
 		errors.As(err, &refused) && errors.As(err, &pgErr) && !passesInPostgres(pgErr.Code) // no REPLICATION, no such database, one that is closed
+}
+
+// isPrimaryAway reports whether no server takes connections as the primary, as during a restart or a switchover.
+func isPrimaryAway(err error) bool {
+	if pgErr, refused := errors.AsType[*pgconn.PgError](err); refused {
+		return pgErr.Code == pgerrcode.CannotConnectNow
+	}
+	_, unreached := errors.AsType[*pgconn.ConnectError](err)
+	return unreached && !environmental(err) || errors.Is(err, errRecovery)
 }
 
 // lacksRight reports whether Postgres says that the role lacks a right.

@@ -116,6 +116,11 @@ func TestRetryDelay(t *testing.T) {
 		if got := retryDelay(fmt.Errorf("start: %w", replication.ErrSlotInUse), attempt); got > time.Second {
 			t.Errorf("attempt %d for a slot in use waits %s", attempt, got)
 		}
+		for _, away := range []error{errRecovery, &pgconn.ConnectError{}, &pgconn.PgError{Code: "57P03"}} {
+			if got := retryDelay(away, attempt); got > time.Second {
+				t.Errorf("attempt %d after a %T waits %s", attempt, away, got)
+			}
+		}
 		whole := sink.Backoff(attempt)
 		for range 100 {
 			if got := retryDelay(io.EOF, attempt); got < whole/2 || got > whole {

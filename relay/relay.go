@@ -35,6 +35,7 @@ import (
 
 	"outbox-relay/internal/repeat"
 	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/transit"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -109,7 +110,7 @@ type past struct {
 	streamed     bool                   // a session has opened the slot, so the configuration was right once: see fatal
 	unreadable   *unreadable            // a slot that can't be read any further; nil: none is known
 	trial        window.Trial           // how the first event of the last session fared when it was sent alone
-	epoch        int64                  // that was claimed last; 0: none was
+	transit      transit.History        // its claims, and where it left the stream
 	replicated   bool                   // the last session's server sent only what its standbys had: see recovery.Facts
 	tableSecrets map[uint32]event.Proof // of the last session's tables, by OID
 	recorded     atomic.Bool            // an outcome was recorded, so the role had the rights for it
@@ -242,6 +243,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 		last := Status{}
 		s.describe(&last)
 		r.past.last.Store(&last)
+		r.past.transit.EndSession(s.publisher.chain.Acknowledged())
 		r.past.trial = s.publisher.chain.Trial()
 		r.past.replicated = s.recorder.seen.replicated.Load()
 		r.past.recorded.Store(r.recorded())
@@ -334,10 +336,15 @@ func (r *Relay) fatal(err error) bool {
 }
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is
-// random. If the slot is in use, it is constant, so that a successor takes over within a second.
+// random. If the slot is in use, it is constant, so that a successor takes over within a second. It also stays
+// short while no primary can be reached: such an attempt costs little, and a switchover can end at any moment.
 func retryDelay(err error, attempt int) time.Duration {
 	if errors.Is(err, replication.ErrSlotInUse) {
 		return standbyPause
 	}
-	return time.Duration(float64(sink.Backoff(attempt)) * (0.5 + rand.Float64()/2))
+	longest := sink.Backoff(attempt)
+	if isPrimaryAway(err) {
+		longest = min(longest, time.Second)
+	}
+	return time.Duration(float64(longest) * (0.5 + rand.Float64()/2))
 }

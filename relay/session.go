@@ -58,7 +58,7 @@ func newSession(e *ends, from start, vitals *vitals) *session {
 		trace:    tracing{tracer: e.config.Tracer, message: config.Message, stream: e.stream.Name},
 		position: from.checkpoint.Position, found: newFoundEvents(from)}
 	s.publisher.chain = e.client.NewChain(sink.Origin{Stream: e.stream, Message: config.Message, Foreign: from.checkpoint.Foreign, Others: from.checkpoint.Others,
-		Newcomer: from.newcomer, Trial: from.trial, InTransit: from.earlier, Shifted: from.found.Shifted(), LookEvery: streamLookEvery}, s.publisher)
+		Newcomer: from.newcomer, Trial: from.trial, InTransit: from.earlier, Shifted: from.shifted, LookEvery: streamLookEvery}, s.publisher)
 	s.publisher.others.Store(&from.checkpoint.Others)
 
 	backfill := from.checkpoint.Phase == record.Backfilling

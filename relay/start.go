@@ -13,6 +13,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/marker"
+	"outbox-relay/internal/transit"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
@@ -29,6 +30,7 @@ type start struct {
 	found      window.Found              // which of the next events the stream already has
 	unmatched  map[string]window.Message // after a failover or restore, the messages that belong to none of these, by id
 	earlier    window.InTransit          // which of the next events earlier sessions may have sent
+	shifted    bool                      // a late copy of one of these could take the sequence of another
 	newcomer   bool                      // see window.Origin
 	trial      window.Trial              // how the first event of the last session fared when it was sent alone
 	// The rows that the slot doesn't bring, if they are still to be listed; nil: the list exists, or there
@@ -264,6 +266,9 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if err := o.match(ctx, now.WALEnd); err != nil {
 		return err
 	}
+	if transit.FollowsCleanStop(cp.Bound, from.found) {
+		e.client.AllLanded()
+	}
 	if err := o.reopenBacklog(ctx); err != nil {
 		return err
 	}
@@ -310,6 +315,7 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	if o.plan, err = e.decide(ctx, o.past); err != nil {
 		return err
 	}
+	e.client.MayLand(o.past.transit.LostClaimUntil(e.stream.Last, e.stream.RemovesConsumed))
 	// An interim session will record that no more messages can land.
 	if left := time.Until(e.client.Landing()); (o.plan.AwaitCopies || e.db.tables.Interim) && left > 0 {
 		e.report.log.Info("waiting for messages of an earlier session that may still arrive", "duration", left.Round(time.Second))
@@ -334,18 +340,17 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 }
 
 // claim claims the checkpoint. If another relay has claimed it since this process did, that one may have sent
-// something that is still under way, however long this process has been connected. After a failover nobody knows:
-// the claims of other relays may be among the transactions that it has lost.
+// something that is still under way, however long this process has been connected.
 func (o *opening) claim(ctx context.Context) error {
 	store := o.ends.db.store
 	cp, err := store.Claim(ctx)
 	if err != nil {
 		return err
 	}
-	if store.Epoch() != o.past.epoch+1 || cp.Timeline != o.ends.system.Timeline {
+	if o.past.transit.Claim(store.Epoch(), o.ends.system.Timeline, time.Now()) {
 		o.ends.client.MayLand(time.Now())
 	}
-	o.past.epoch, o.claimed = store.Epoch(), cp
+	o.claimed = cp
 	return nil
 }
 
@@ -375,7 +380,7 @@ func (o *opening) restart(ctx context.Context, skipTo pglogrepl.LSN) error {
 	// What has landed in the stream since is for the chain to find, and a publication that has changed
 	// since for the recorder.
 	matched, from, plan := o.ends.stream, o.from.checkpoint, o.plan
-	confirmed, epoch := o.from.confirmed, o.past.epoch
+	confirmed, epoch := o.from.confirmed, o.past.transit.Epoch()
 	// The server may not have noticed yet that the first connection is gone.
 	for deadline := time.Now().Add(5 * time.Second); ; {
 		o.ends.walsender.Close()
@@ -386,7 +391,7 @@ func (o *opening) restart(ctx context.Context, skipTo pglogrepl.LSN) error {
 		switch {
 		case err == nil && o.from.checkpoint.Sequence != from.Sequence:
 			return fmt.Errorf("%w meanwhile", window.ErrForgotten) // and the checkpoint has gone back
-		case err == nil && o.past.epoch != epoch+1: // which may have recreated the slot
+		case err == nil && o.past.transit.Epoch() != epoch+1: // which may have recreated the slot
 			return fmt.Errorf("%w meanwhile", checkpoint.ErrSuperseded)
 		case err == nil && (o.plan.Missed != "" && plan.Missed == "" || o.from.confirmed > confirmed):
 			return errMissed

@@ -109,13 +109,14 @@ func (l *lookahead) Keepalive(walEnd pglogrepl.LSN, _ bool) error {
 // collector collects the ids of the first events behind a position, as candidates for what the stream has
 // behind the checkpoint.
 type collector struct {
-	after  event.Position       // the checkpoint's position: events up to it are recorded
-	left   pglogrepl.LSN        // events that committed from here on can't have been published by an earlier session; 0: all can
-	since  time.Time            // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
-	origin string               // of the outbox
-	limit  int                  // the largest number of events
-	enough func(id string) bool // is true for the id with which every message of the stream has its event
-	events window.Events        // what was collected
+	after   event.Position       // the checkpoint's position: events up to it are recorded
+	left    pglogrepl.LSN        // events that committed from here on can't have been published by an earlier session; 0: all can
+	since   time.Time            // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
+	origin  string               // of the outbox
+	limit   int                  // the largest number of events
+	enough  func(id string) bool // is true for the id with which every message of the stream has its event
+	events  window.Events        // what was collected
+	stopped bool                 // the slot may have more events
 }
 
 // take adds an event. A request ends the collection: the batch that it asks for is announced before
@@ -126,6 +127,7 @@ func (c *collector) take(kind decoder.Kind, d *decoder.Decoder) error {
 	case kind != decoder.Insert && kind != decoder.Request || e.Position.Compare(c.after) <= 0:
 		return nil
 	case kind == decoder.Request:
+		c.stopped = true
 		return errEnough
 	case !pending(e):
 		return nil
@@ -135,7 +137,7 @@ func (c *collector) take(kind decoder.Kind, d *decoder.Decoder) error {
 	if (c.left == 0 || e.Position.Commit < c.left) && (c.since.IsZero() || e.Commit.Before(c.since)) {
 		c.events.Old = len(c.events.IDs)
 	}
-	if c.enough(string(e.ID)) || len(c.events.IDs) >= c.limit {
+	if c.stopped = c.enough(string(e.ID)) || len(c.events.IDs) >= c.limit; c.stopped {
 		return errEnough
 	}
 	return nil

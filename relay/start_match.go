@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -29,6 +31,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		bound = min(bound, unfinished)
 	}
 	var err error
+	inSlot := math.MaxInt // the number of events after the checkpoint, if the look reads them all
 	from.found, err = e.client.MatchTail(ctx, e.stream, cp.Sequence, cp.Foreign || cp.Others != "", bound, func(tail []window.Message) (window.Events, error) {
 		e.report.log.Info("matching the stream with the slot", "messages", e.stream.Last-cp.Sequence)
 		markUndone(tail, e.system)
@@ -37,11 +40,15 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		}
 		c := &collector{after: cp.Position, left: o.plan.Left, since: o.serverStart(), origin: o.origin(), limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		err := o.look(ctx, end, c.take)
+		if !c.stopped && c.since.IsZero() && !e.db.tables.Interim { // a restore may have lost some
+			inSlot = len(c.events.IDs)
+		}
 		return c.events, err
 	})
 	if rival := o.checkRivals(ctx, from.found); rival != nil {
 		return rival
 	}
+	harmless := transit.IsShiftHarmless(o.plan, from.found, inSlot)
 	o.reportNamesakes(from.found.Namesakes)
 	if err == nil {
 		from.found.Unmatched, err = o.recordLanded(ctx, from.found.Unmatched)
@@ -60,6 +67,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if err == nil && (cp.Phase == record.Backfilling || unfinished > 0) {
 		from.found.Unmatched, err = o.recordUnmatched(ctx, from.found.Unmatched)
 	}
+	from.shifted = from.found.Shifted() && !harmless
 	cp.Foreign = o.reportUnmatched(from.found, cp.Phase == record.Backfilling) || cp.Foreign
 	if others := from.found.Others; others.Messages > 0 {
 		e.report.otherMessages(others)

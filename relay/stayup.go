@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/transit"
 	"outbox-relay/internal/wait"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -74,7 +75,7 @@ func (r *Relay) pauseAfterFatal(ctx context.Context, err error) error {
 	if client := r.client.Swap(nil); client != nil {
 		client.Close()
 	}
-	r.past.unreadable, r.past.trial, r.past.epoch, r.past.replicated = nil, window.Trial{}, 0, false
+	r.past.unreadable, r.past.trial, r.past.transit, r.past.replicated = nil, window.Trial{}, transit.History{}, false
 	r.halt.delay = min(max(2*r.halt.delay, minHaltDelay), maxHaltDelay)
 	return wait.For(ctx, r.halt.delay)
 }

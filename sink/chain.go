@@ -180,13 +180,24 @@ func (ch *Chain) start(err error) {
 	})
 }
 
-// end drops the publishes that are not written yet, and tells the client that copies may still land, so that
-// the next chain takes them into account.
+// lastAnswersWait is how long a chain that ends waits for answers.
+const lastAnswersWait = time.Second
+
+// end stops sending, and waits briefly for the last answers: a chain often ends because of Postgres, while the stream
+// is well. If answers are missing, it tells the client that copies may still land, so that the next chain takes
+// them into account. It keeps the sending token for good.
 func (ch *Chain) end() {
+	ctx, cancel := context.WithTimeout(context.Background(), lastAnswersWait)
+	defer cancel()
+	stopped := ch.lockSending(ctx) == nil
+	if stopped && ch.whyBroken() == nil {
+		ch.Flush()
+		_ = ch.awaitQuiet(ctx) // the window shows the result
+	}
 	ch.client.wire.discard()
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if ch.window.Unanswered() {
+	if !stopped || ch.window.Unanswered() {
 		ch.client.MayLand(time.Now())
 	}
 }
@@ -380,7 +391,7 @@ func (ch *Chain) askLimit(ctx context.Context) bool {
 // while nothing is in flight. Their messages are accounted for then: the next event follows them. A stream that has
 // forgotten messages is noticed here, too: later, the slot may no longer have their events.
 func (ch *Chain) lookAround(ctx context.Context) error {
-	looked, acknowledged := time.Now(), ch.acknowledged()
+	looked, acknowledged := time.Now(), ch.Acknowledged()
 	stream, err := ch.look(ctx)
 	if err != nil {
 		return err

@@ -57,42 +57,33 @@ func runChain(t testing.TB, c *Client, earlier window.InTransit, listener Listen
 	return chain, func() error { cancel(); return <-ended }
 }
 
-// A session that ends by a fault of Postgres leaves publishes that were not
-// written yet. They must not be written by its successor, which reads what the
-// stream holds before it publishes.
+// A session that ends by a fault of Postgres leaves publishes that were not written yet. They are
+// answered before it ends, so that its successor neither writes them nor waits for them.
 func TestNothingIsLeftToTheNextChain(t *testing.T) {
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, chainConfig(server.URL(), 1))
+	client.AllLanded()
+	chain, stop := runChain(t, client, window.InTransit{}, indifferent{})
+	requireNoError(t, chain.Publish(t.Context(), 0, sample()))
+	if err := stop(); !errors.Is(err, context.Canceled) {
+		t.Fatal(err)
+	}
+	if left := time.Until(client.Landing()); chain.Done() != 1 || left > 0 {
+		t.Errorf("%d events are stored, and copies may land for %s", chain.Done(), left)
+	}
+}
 
-	first, stop := runChain(t, client, window.InTransit{}, indifferent{})
-	e := sample()
-	e.ID = []byte("unwritten")
-	if err := first.Publish(t.Context(), 0, e); err != nil {
-		t.Fatal(err)
-	}
-	if err := stop(); err != context.Canceled {
-		t.Fatal(err)
-	}
-
-	second, stop := runChain(t, client, window.InTransit{}, indifferent{})
-	e.ID = []byte("written")
-	if err := second.Publish(t.Context(), 0, e); err != nil {
-		t.Fatal(err)
-	}
-	drained := make(chan error, 1)
-	go func() { drained <- second.Drain(t.Context()) }()
-	testenv.Eventually(t, "a message", func() bool {
-		id, err := client.MessageID(t.Context(), owner.Name, 1)
-		if err == nil && id != "written" {
-			t.Fatalf("the stream holds %q", id)
-		}
-		return err == nil
-	})
-	if err := <-drained; err != nil {
-		t.Fatal(err)
-	}
-	if err := stop(); err != context.Canceled {
-		t.Fatal(err)
+func TestUnansweredCopiesMayLand(t *testing.T) {
+	server := testenv.NATS(t, testenv.NATSOptions{})
+	client := connectTo(t, chainConfig(openGates(t, server.URL(), 0).url, 1))
+	client.AllLanded()
+	chain, stop := runChain(t, client, window.InTransit{}, indifferent{})
+	publishNumbered(t, chain, 0, 1)
+	ending := time.Now()
+	_ = stop()
+	client.MayLand(time.Time{}) // an earlier time changes nothing
+	if left := client.Landing().Sub(ending); left < window.TransitWait {
+		t.Errorf("the copy gets %s to land", left)
 	}
 }
 

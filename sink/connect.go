@@ -141,8 +141,13 @@ func (c *Client) Landing() time.Time { return *c.landing.Load() }
 // MayLand says that copies of an ended chain, of this process or of another, may have been under way at that time.
 func (c *Client) MayLand(at time.Time) {
 	until := at.Add(window.TransitWait)
-	c.landing.Store(&until)
+	for known := c.landing.Load(); known == nil || known.Before(until); known = c.landing.Load() {
+		c.landing.CompareAndSwap(known, &until)
+	}
 }
+
+// AllLanded says that no copy of an ended chain is under way any more.
+func (c *Client) AllLanded() { c.landing.Store(new(time.Now())) }
 
 // slowAfter is how long an event may be on its way before a lost connection is put down to that: the server
 // closes one that brings no whole message for too long.
@@ -206,6 +211,9 @@ func (c *Client) options() []nats.Option {
 func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		text := err.Error()
+		if strings.Contains(text, "API."+directGet) { // the leader is asked instead
+			return
+		}
 		c.denied.Store(&text)
 		c.causes.permission.Fault("NATS denies a permission", "error", err,
 			"remedy", "grant the permission to the relay's user, as deploy/nats/permissions.conf does")

@@ -70,19 +70,21 @@ type DeniedError struct{ Subject, Text string }
 
 func (e *DeniedError) Error() string { return e.Text }
 
-// ask sends a request and returns its answer. The server reports a denied permission as an error of the
-// connection, and not as an answer. It has done so by the time it answers a ping, so ask sends one after
-// the request, and returns a denial as a *DeniedError without waiting for the timeout.
-func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error) {
-	ctx, cancel := c.patient(ctx, false)
-	defer cancel()
+// sendRequest sends a request, and returns the subscription to its answers, which the caller ends. The server reports a
+// denied permission as an error of the connection, and not as an answer. It has done so by the time it answers a ping, so
+// sendRequest sends one after the request, and returns a denial as a *DeniedError without waiting for the timeout.
+func (c *Client) sendRequest(ctx context.Context, question *nats.Msg) (_ *nats.Subscription, err error) {
 	subject, inbox := question.Subject, c.nc.NewInbox()
 	question.Reply = inbox
 	replies, err := c.nc.SubscribeSync(inbox)
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", inbox, err)
 	}
-	defer func() { _ = replies.Unsubscribe() }()
+	defer func() {
+		if err != nil {
+			_ = replies.Unsubscribe()
+		}
+	}()
 	if err := c.nc.PublishMsg(question); err != nil {
 		return nil, fmt.Errorf("publish on %s: %w", subject, err)
 	}
@@ -95,6 +97,19 @@ func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error)
 	if err := denied(c.nc.LastError(), subject, mapped, inbox); err != nil {
 		return nil, err
 	}
+	return replies, nil
+}
+
+// ask sends a request and returns its answer, or a *DeniedError.
+func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error) {
+	ctx, cancel := c.patient(ctx, false)
+	defer cancel()
+	replies, err := c.sendRequest(ctx, question)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = replies.Unsubscribe() }()
+	subject := question.Subject
 	reply, err := replies.NextMsgWithContext(ctx)
 	for err == nil && !strings.HasPrefix(subject, c.api) && !isAck(reply.Data) && !isNoResponders(reply) { // a core subscriber's
 		reply, err = replies.NextMsgWithContext(ctx)

@@ -355,7 +355,7 @@ func TestAcksDuringALook(t *testing.T) {
 		}
 	}
 	publish(0, 1)
-	acknowledged, looked := chain.acknowledged(), time.Now()
+	acknowledged, looked := chain.Acknowledged(), time.Now()
 	stream, err := chain.look(t.Context())
 	if err != nil {
 		t.Fatal(err)

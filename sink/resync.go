@@ -100,7 +100,7 @@ func (ch *Chain) repair(ctx context.Context) (done bool, err error) {
 	if err := ch.sendAhead(ctx); err != nil {
 		return false, err
 	}
-	looked, acknowledged := time.Now(), ch.acknowledged()
+	looked, acknowledged := time.Now(), ch.Acknowledged()
 	stream, err := ch.look(ctx)
 	if err != nil {
 		return false, err
@@ -145,7 +145,7 @@ func (ch *Chain) sendAhead(ctx context.Context) error {
 		if e == nil {
 			return nil
 		}
-		acknowledged := ch.acknowledged()
+		acknowledged := ch.Acknowledged()
 		stream, err := ch.lookClaimed(ctx)
 		if err != nil {
 			return err
@@ -198,8 +198,8 @@ func (ch *Chain) buildAhead(stream Stream, acknowledged uint64) (c window.Copy, 
 	return ch.window.PlaceAhead(number, stream.Last, time.Now()), nil
 }
 
-// acknowledged returns the highest sequence that the stream is known to have had.
-func (ch *Chain) acknowledged() uint64 {
+// Acknowledged returns the highest sequence that the stream is known to have had.
+func (ch *Chain) Acknowledged() uint64 {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return ch.window.Acknowledged()

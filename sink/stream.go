@@ -57,7 +57,10 @@ type Stream struct {
 	Replicated bool      // its leader may be behind for a moment after a change
 	Servers    string    // names of those that keep it, the leader first; empty: the server stands alone, or has just created it
 	Owned      bool      // its metadata names a relay
+	// RemovesConsumed says that a message can go as soon as it is acknowledged.
+	RemovesConsumed bool
 
+	allowsDirect    bool          // it answers direct gets
 	subjects        string        // separated by spaces
 	duplicateWindow time.Duration // how long it refuses an id that it has stored
 }
@@ -115,6 +118,8 @@ func stream(info *jetstream.StreamInfo) Stream {
 		Replicated: info.Config.Replicas > 1,
 		Owned:      info.Config.Metadata[metaSlot] != "",
 
+		RemovesConsumed: info.Config.Retention != jetstream.LimitsPolicy,
+		allowsDirect:    info.Config.AllowDirect,
 		subjects:        strings.Join(info.Config.Subjects, " "),
 		duplicateWindow: info.Config.Duplicates,
 	}

@@ -32,8 +32,8 @@ const (
 	tailBlock   = 8 << 10 // messages that it holds before it drops those of others
 )
 
-// tail reads the ids of the messages behind the sequence after, up to the stream's last one. It asks the
-// leader, since a direct get may be answered by a replica that is behind.
+// tail reads the ids of the messages behind the sequence after, up to the stream's last one. Only the
+// leader can say that a message is gone, since a replica may be behind.
 //
 // If a purge has removed many messages at the beginning, it lists only the last limit+1 of them: that is
 // already more than limit events can account for.
@@ -93,10 +93,14 @@ func removesOldestOnly(c jetstream.StreamConfig) bool {
 // block reads the messages behind the sequence after, up to last.
 func (c *Client) block(ctx context.Context, s Stream, after, last uint64) ([]window.Message, error) {
 	block := make([]window.Message, last-after)
+	c.prefetch(ctx, s, after+1, block)
 	room := semaphore.NewWeighted(tailBytes)
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range block {
 		sequence := after + 1 + uint64(i)
+		if block[i].Sequence != 0 {
+			continue
+		}
 		if sequence < s.First {
 			block[i] = window.Message{Sequence: sequence, Gone: true}
 			continue
@@ -156,10 +160,6 @@ func (c *Client) MessageID(ctx context.Context, stream string, sequence uint64) 
 }
 
 // message reads the message at a sequence from the stream's leader. If it is gone, the error is errGone.
-//
-// The relay's messages have Outbox-Position. So a message without it, on a subject that the relay doesn't
-// use, is another publisher's, even if its id is that of an event. One with it may be from before a change
-// of OUTBOX_SUBJECT.
 func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
 	ctx, cancel := c.patient(ctx, true)
 	defer cancel()
@@ -190,21 +190,29 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	if err != nil {
 		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
 	}
-	headers := parseHeaders(block)
-	m = window.Message{Sequence: sequence, ID: cmp.Or(headers.Get(natsID), headers.Get(outboxID)), Payload: window.DigestOf(answer.Message.Data)}
-	position := headers.Get("Outbox-Position")
-	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !covered(answer.Message.Subject, ours.patterns()) {
-		m.Other = answer.Message.Subject
+	return c.describeMessage(sequence, answer.Message.Subject, answer.Message.Time, parseHeaders(block).Get, answer.Message.Data), nil
+}
+
+// describeMessage returns the facts by which a stored message is matched. header returns a header's value.
+//
+// The relay's messages have Outbox-Position. So a message without it, on a subject that the relay doesn't
+// use, is another publisher's, even if its id is that of an event. One with it may be from before a change
+// of OUTBOX_SUBJECT.
+func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.Time, header func(name string) string, payload []byte) window.Message {
+	m := window.Message{Sequence: sequence, ID: cmp.Or(header(natsID), header(outboxID)), Payload: window.DigestOf(payload)}
+	position := header("Outbox-Position")
+	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !covered(subject, ours.patterns()) {
+		m.Other = subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)
-	m.StoredAt = answer.Message.Time
-	if m.Origin = headers.Get(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
-		m.Created = headers.Get("ce-time")
+	m.StoredAt = storedAt
+	if m.Origin = header(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
+		m.Created = header("ce-time")
 	}
 	if m.Other == "" && (position == "" || m.Origin != "" && m.Origin != c.config.Stream.Origin()) {
-		m.Stranger = answer.Message.Subject
+		m.Stranger = subject
 	}
-	return m, nil
+	return m
 }
 
 // parsePosition reads the timeline and the commit LSN from Outbox-Position (see builder.position); zero: there is none.

@@ -7,7 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -18,6 +20,7 @@ import (
 	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/wait"
 )
 
 // patroniLimit bounds each step of Patroni, which starts and restarts servers.
@@ -54,12 +57,12 @@ postgresql:
   parameters: {unix_socket_directories: '{dir}', fsync: 'off', shared_buffers: 16MB}
 `
 
-func newPatroniNode(t *testing.T, name string) patroniNode {
+func newPatroniNode(t testing.TB, name string) patroniNode {
 	address := func() string { return fmt.Sprintf("127.0.0.1:%d", testenv.FreePort(t)) }
 	return patroniNode{name, address(), address(), address()}
 }
 
-func (n patroniNode) start(t *testing.T, partner patroniNode) {
+func (n patroniNode) start(t testing.TB, partner patroniNode) {
 	must := (&bundle{TB: t}).must
 	installation, err := pgserver.Find(t.Context(), pgserver.Options{Major: 15}) // the newest that Debian's Patroni supports
 	must(err)
@@ -115,47 +118,99 @@ func (n patroniNode) query(ctx context.Context, sql string) string {
 	return text
 }
 
+// patroniCluster is a bundle on two members.
+type patroniCluster struct {
+	*bundle
+	leader, standby patroniNode
+}
+
+// setupPatroni follows docs/operating.md up to a running relay with a permanent slot. It returns the ids of some events.
+func setupPatroni(tb testing.TB) (*patroniCluster, *testenv.Relay, []string) {
+	ctx := tb.Context()
+	leader, standby := newPatroniNode(tb, "a"), newPatroniNode(tb, "b")
+	leader.start(tb, standby)
+	standby.start(tb, leader)
+	testenv.EventuallyWithin(tb, patroniLimit, "a leader and a standby", func() bool {
+		leader, standby = standby, leader
+		return leader.call(ctx, "GET", "/primary", "") && standby.call(ctx, "GET", "/replica", "")
+	})
+	url := "postgres://postgres@" + leader.postgres + "," + standby.postgres + "/postgres?sslmode=disable&target_session_attrs=primary"
+	c := &patroniCluster{setupDatabase(tb, nil, url, testenv.NATSOptions{}), leader, standby}
+	c.env = c.with("SLOT=outbox_relay", "TABLE=events", noWindow)
+	c.migrate()
+	r := c.streaming()
+	ids := c.emitMany(3)
+	c.awaitPatroni("the new configuration", func() bool {
+		return leader.call(ctx, "PATCH", "/config", `{"ignore_slots": null, "slots": {"outbox_relay": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}}}`)
+	})
+	c.awaitStandbySlot()
+	return c, r, ids
+}
+
+func (c *patroniCluster) awaitPatroni(what string, holds func() bool) {
+	c.Helper()
+	testenv.EventuallyWithin(c, patroniLimit, what, holds)
+}
+
+func (c *patroniCluster) awaitStandbySlot() {
+	c.awaitPatroni("the slot on the standby", func() bool {
+		return c.standby.query(c.Context(), `select slot_name::text from pg_replication_slots where slot_name = 'outbox_relay'`) != ""
+	})
+}
+
+// switchOver returns as soon as the standby accepts writes, which is before Patroni answers the request.
+func (c *patroniCluster) switchOver() {
+	ctx, cancel := context.WithCancel(c.Context())
+	var requesting sync.WaitGroup
+	defer requesting.Wait()
+	defer cancel()
+	from, to := c.leader, c.standby
+	requesting.Go(func() {
+		_ = wait.Until(ctx, 200*time.Millisecond, func() (bool, error) {
+			return from.call(ctx, "POST", "/switchover", fmt.Sprintf(`{"leader": %q, "candidate": %q}`, from.name, to.name)), nil
+		})
+	})
+	c.awaitPatroni("the promotion", func() bool { return to.query(ctx, `select pg_is_in_recovery()::text`) == "false" })
+	c.leader, c.standby, c.sql = to, from, c.connect()
+}
+
 // With the permanent slot of docs/operating.md, a switchover loses no emitted event, even if no relay has read it.
 func TestPatroniSwitchover(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	ctx := t.Context()
-	await := func(what string, holds func() bool) {
-		t.Helper()
-		testenv.EventuallyWithin(t, patroniLimit, what, holds)
-	}
-	leader, standby := newPatroniNode(t, "a"), newPatroniNode(t, "b")
-	leader.start(t, standby)
-	standby.start(t, leader)
-	await("a leader and a standby", func() bool {
-		leader, standby = standby, leader
-		return leader.call(ctx, "GET", "/primary", "") && standby.call(ctx, "GET", "/replica", "")
-	})
-	b := setupDatabase(t, nil, "postgres://postgres@"+leader.postgres+","+standby.postgres+"/postgres?sslmode=disable&target_session_attrs=primary", testenv.NATSOptions{})
-	b.env = b.with("SLOT=outbox_relay", "TABLE=events", noWindow)
-	b.migrate()
-	r := b.streaming()
-	ids := b.emitMany(3)
-	await("the new configuration", func() bool {
-		return leader.call(ctx, "PATCH", "/config", `{"ignore_slots": null, "slots": {"outbox_relay": {"type": "logical", "database": "postgres", "plugin": "pgoutput"}}}`)
-	})
-	await("the slot on the standby", func() bool {
-		return standby.query(ctx, `select slot_name::text from pg_replication_slots where slot_name = 'outbox_relay'`) != ""
-	})
-	ids = append(ids, b.emitMany(3)...) // the copy of the slot may deliver these again
-	b.requireStream(ids)
+	c, r, ids := setupPatroni(t)
+	ids = append(ids, c.emitMany(3)...) // the copy of the slot may deliver these again
+	c.requireStream(ids)
 	requireLeaves(t, r)
-	ids = append(ids, b.emitMany(3)...)
+	ids = append(ids, c.emitMany(3)...)
+	c.switchOver()
+	ids = append(ids, c.emitMany(3)...)
+	c.start()
+	c.awaitPatroni("all events", func() bool { return c.last() >= uint64(len(ids)) })
+	c.requireStream(ids)
+}
 
-	await("the switchover", func() bool {
-		return standby.call(ctx, "GET", "/leader", "") ||
-			leader.call(ctx, "POST", "/switchover", fmt.Sprintf(`{"leader": %q, "candidate": %q}`, leader.name, standby.name))
-	})
-	await("the promotion", func() bool { return standby.query(ctx, `select pg_is_in_recovery()::text`) == "false" })
-	b.sql = b.connect()
-	ids = append(ids, b.emitMany(3)...)
-	b.start()
-	await("all events", func() bool { return b.last() >= uint64(len(ids)) })
-	b.requireStream(ids)
+// BenchmarkSwitchover measures the time from a promotion until a new event is stored and recorded. Writers insert
+// until the old primary shuts down.
+func BenchmarkSwitchover(b *testing.B) {
+	testenv.Full(b)
+	c, _, emitted := setupPatroni(b)
+	var pauses []float64
+	for b.Loop() {
+		c.awaitStandbySlot()
+		writers := c.write(1)
+		writers.await(1000)
+		c.switchOver()
+		promoted := time.Now()
+		writers.abandon()
+		c.requireStatus("published", c.insert(1))
+		pauses = append(pauses, time.Since(promoted).Seconds())
+		if events := c.count(`select count(*) from events`) + len(emitted); c.last() != uint64(events) {
+			b.Fatalf("%d messages for %d events", c.last(), events)
+		}
+	}
+	slices.Sort(pauses)
+	b.ReportMetric(pauses[len(pauses)/2], "s-median")
+	b.ReportMetric(slices.Max(pauses), "s-longest")
 }

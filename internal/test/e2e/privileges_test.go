@@ -126,7 +126,9 @@ func TestPermissionIsMissing(t *testing.T) {
 	}})
 	publish, subscribe := user.Permissions.Publish, user.Permissions.Subscribe
 	// Publishing doesn't need the optional ones.
-	publish.Allow = slices.DeleteFunc(publish.Allow, func(subject string) bool { return strings.Contains(subject, ".CONSUMER.") })
+	publish.Allow = slices.DeleteFunc(publish.Allow, func(subject string) bool {
+		return strings.Contains(subject, ".CONSUMER.") || strings.Contains(subject, ".DIRECT.")
+	})
 	if len(publish.Allow) != 4 || len(subscribe.Allow) != 1 {
 		t.Fatalf("%d and %d permissions", len(publish.Allow), len(subscribe.Allow))
 	}

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -250,6 +251,9 @@ func (u *upgrade) leaveUnreadWork() {
 
 // upgradeAndRollBack runs the new relay, the old one, and the new one again on the migrated database.
 func (u *upgrade) upgradeAndRollBack() {
+	if body := u.b.text(`select prosrc from pg_proc where oid = 'gen_random_ulid'::regproc`); strings.Contains(body, "int4send") {
+		u.b.Error("migrate has left the release's slower gen_random_ulid")
+	}
 	drain := func(relay *testenv.Relay) {
 		u.writeEvents()
 		u.requireDelivered()

@@ -34,6 +34,7 @@ var Mixes = []Mix{
 	{Name: "lost slots", Events: 40, Faults: 9, Kinds: and(slotGone, slotGone, crash, crash, republished, republished), Relays: 2, Locks: true},
 	{Name: "lost slots and deleted rows", Events: 40, Faults: 9, Kinds: and(slotGone, slotGone, crash, crash), Delete: true},
 	{Name: "failovers", Events: 40, Faults: 8, Kinds: and(failover, failover), Relays: 2, Standby: true},
+	{Name: "failovers that lose a takeover", Events: 40, Faults: 12, Kinds: []Fault{failover, failover, walsenderEnds, walsenderEnds, walsenderEnds, stalled, stalled, linkCut, slotGone}, Relays: 2, Standby: true},
 	{Name: "moves", Events: 40, Faults: 7, Kinds: and(moved), Relays: 2},
 	{Name: "a stream that forgets", Events: 40, Faults: 8, Kinds: and(forgets, forgets, forgets), Relays: 2, Delay: 8 * syncInterval},
 	{Name: "a stream that forgets, and quick consumers", Events: 40, Faults: 8, Kinds: and(forgets, forgets, forgets), Relays: 2, Consumers: true, Delay: 8 * syncInterval},

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/transit"
 	"outbox-relay/recovery"
 	"outbox-relay/sink/window"
 )
@@ -23,10 +24,10 @@ const (
 type relay struct {
 	w       *world
 	name    int
-	db      *postgres        // the server that it connects to
-	link    *link            // to the stream's server
-	landing time.Time        // nothing that earlier sessions have sent lands later, as far as it knows; zero: it has not connected yet
-	claimed int              // the last epoch that it has claimed; 0: none
+	db      *postgres // the server that it connects to
+	link    *link     // to the stream's server
+	landing time.Time // nothing that earlier sessions have sent lands later, as far as it knows; zero: it has not connected yet
+	transit transit.History
 	trial   window.Trial     // of the last session's first event
 	seen    []window.Message // the tail of the stream as it was last read
 	limit   int              // the largest size of a message, when it was last asked for
@@ -59,6 +60,7 @@ type start struct {
 	found      window.Found
 	unmatched  map[string]uint64 // messages that belong to no such event, but to a row, which the slot may still bring
 	earlier    window.InTransit
+	shifted    bool     // late copies must be awaited
 	backlog    *backlog // the rows that are still to be listed; nil: there are none, or they are
 }
 
@@ -141,6 +143,7 @@ func (r *relay) stop() {
 		if c.window.Unanswered() {
 			r.landing = r.w.now.Add(window.TransitWait)
 		}
+		r.transit.EndSession(c.window.Acknowledged())
 		r.trial = c.window.Trial()
 	}
 }

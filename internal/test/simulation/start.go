@@ -3,11 +3,13 @@ package simulation
 import (
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/sink/window"
@@ -171,6 +173,12 @@ func (s *session) takeSlot(t *task) {
 	})
 	s.claim(t)
 	s.from.plan = s.decide(t, true)
+	if until := s.relay.transit.LostClaimUntil(s.from.stream.Last, t.w.mix.Consumers).Add(window.TransitWait); until.After(s.relay.landing) {
+		s.relay.landing = until
+	}
+	if s.from.plan.AwaitCopies && s.from.plan.Left != 0 && !t.w.now.Before(s.relay.landing) {
+		t.w.rare["a relay resumed at once after a failover"]++
+	}
 	if plan := &s.from.plan; plan.AwaitCopies && t.w.now.Before(s.relay.landing) {
 		t.until(func() bool { return !t.w.now.Before(s.relay.landing) })
 		*plan = s.decide(t, true)
@@ -184,16 +192,14 @@ func (s *session) takeSlot(t *task) {
 	}
 }
 
-// claim takes a new epoch. If another relay had claimed since this one did, its copies may still land; and a failover
-// can have lost that claim.
+// claim takes a new epoch. If another relay had claimed since this one did, its copies may still land.
 func (s *session) claim(t *task) {
 	r := s.relay
 	s.query(t, func(p *postgres) {
 		p.own.epoch++
-		if s.epoch = p.own.epoch; r.claimed != s.epoch-1 || p.own.checkpoint.Timeline != p.server.Timeline {
+		if s.epoch = p.own.epoch; r.transit.Claim(int64(s.epoch), p.server.Timeline, t.w.now) {
 			r.landing = t.w.now.Add(window.TransitWait)
 		}
-		r.claimed = s.epoch
 	})
 }
 
@@ -232,6 +238,9 @@ func (s *session) resume(t *task) {
 		s.relay.w.rare["events had come past the slot"]++
 	}
 	s.matchStart(t)
+	if transit.FollowsCleanStop(earlier, from.found) {
+		s.relay.landing = t.w.now
+	}
 	s.reopenBacklog(t)
 	cp.Timeline, cp.Bound = s.relay.db.server.Timeline, max(cp.Bound, bound)
 	if cp.Publication == "" || from.plan.Missed != "" {
@@ -260,10 +269,11 @@ func (s *session) matchStart(t *task) {
 		return
 	}
 	r.w.rare["a start matched the stream"]++
-	events, most, left := s.candidates(tail), cp.Bound, from.batch.Left()
+	events, inSlot := s.candidates(tail)
+	most, left := cp.Bound, from.batch.Left()
 	if len(left) > 0 {
 		r.w.rare["a start finished a batch from the table"]++
-		most, events = min(most, len(left)), window.Events{Old: len(left)}
+		most, events, inSlot = min(most, len(left)), window.Events{Old: len(left)}, math.MaxInt
 		for _, id := range left {
 			events.IDs = append(events.IDs, event.MessageID(id, from.batch.Run))
 		}
@@ -274,7 +284,11 @@ func (s *session) matchStart(t *task) {
 	for _, m := range from.found.Unmatched {
 		from.unmatched[m.ID] = m.Sequence
 	}
+	harmless := transit.IsShiftHarmless(from.plan, from.found, inSlot)
 	from.found.Unmatched = s.recordUnmatched(t, from.found.Unmatched, cp.Phase == record.Backfilling || len(left) > 0)
+	if from.shifted = from.found.Shifted() && !harmless; from.found.Shifted() && harmless {
+		r.w.rare["a start was shifted, and had nothing to wait for"]++
+	}
 	cp.Foreign = s.foreign(from.found, cp.Phase == record.Backfilling) || cp.Foreign
 	if o := from.found.Others; o.Messages > 0 {
 		cp.Others = o.Subject
@@ -290,15 +304,16 @@ func (s *session) matchStart(t *task) {
 	}
 }
 
-// candidates returns the first events behind the checkpoint that the slot brings, up to a request.
-func (s *session) candidates(tail []window.Message) (events window.Events) {
+// candidates returns the first events behind the checkpoint that the slot brings, up to a request. inSlot is their
+// number if it has no others.
+func (s *session) candidates(tail []window.Message) (events window.Events, inSlot int) {
 	cp, p, enough := &s.from.checkpoint, s.relay.db, window.AllFound(tail)
 	for c, place := s.receive(p.behind(s.from.plan.Confirmed)); c != nil; c, place = s.receive(place) {
 		switch {
 		case c.at.Compare(cp.Position) <= 0:
 			continue
 		case c.row < 0:
-			return events
+			return events, math.MaxInt
 		}
 		id := p.rows[c.row].id
 		events.IDs = append(events.IDs, id)
@@ -307,10 +322,10 @@ func (s *session) candidates(tail []window.Message) (events window.Events) {
 			events.Old = len(events.IDs)
 		}
 		if enough(id) || len(events.IDs) >= max(cp.Bound, len(tail)) {
-			return events
+			return events, math.MaxInt
 		}
 	}
-	return events
+	return events, len(events.IDs)
 }
 
 // recordUnmatched marks rows as published whose messages are in the stream although they had failed, or although the

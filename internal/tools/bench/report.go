@@ -90,9 +90,13 @@ func (r Report) show(out io.Writer) error {
 		_, _ = fmt.Fprintln(out)
 	}
 	table := tabwriter.NewWriter(out, 0, 0, 1, ' ', tabwriter.Debug)
-	r.showThroughput(table)
+	if len(r.Throughput) > 0 {
+		r.showThroughput(table)
+	}
 	r.showCompared(table)
-	r.showLatency(table)
+	if len(r.Latency) > 0 {
+		r.showLatency(table)
+	}
 	r.showIdle(table)
 	return table.Flush()
 }
