@@ -88,6 +88,9 @@ func TestStoredReport(t *testing.T) {
 		}
 	}
 	for _, pace := range paces {
+		if !strings.Contains(string(svg), ">"+pace.Name+"<") {
+			t.Errorf("the picture lacks %s", pace.Name)
+		}
 		if !strings.Contains(out.String(), "\n"+pace.Name+" ") {
 			t.Errorf("the table lacks %s", pace.Name)
 		}

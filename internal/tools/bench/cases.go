@@ -30,7 +30,7 @@ type Workload struct {
 }
 
 // base is what every other workload differs from by one factor.
-var base = Workload{Name: "base", Events: 200_000, PerTransaction: 100, Payload: 200, AfterPublish: "keep", Headers: "cloudevents", MessageID: "Nats-Msg-Id", Replicas: 1}
+var base = Workload{Name: "base", Events: 100_000, PerTransaction: 100, Payload: 200, AfterPublish: "keep", Headers: "cloudevents", MessageID: "Nats-Msg-Id", Replicas: 1}
 
 // A table that has been in use has so many published rows. What costs more with them
 // shows next to the same workload on a fresh one.
@@ -56,10 +56,10 @@ func workloads() []Workload {
 	vary("without a table", func(w *Workload) { w.Emitted, w.Like = true, base.Name })
 	vary("over a network", func(w *Workload) { w.Remote, w.Like = true, base.Name })
 	vary("1 a transaction", func(w *Workload) { w.PerTransaction = 1 })
-	vary("1 KiB", func(w *Workload) { w.Payload, w.Events = 1<<10, 100_000 })
-	vary("16 KiB", func(w *Workload) { w.Payload, w.Events = 16<<10, 15_000 })
-	vary("256 KiB", func(w *Workload) { w.Payload, w.Events = 256<<10, 1000 })
-	vary("mark", func(w *Workload) { w.AfterPublish = "mark" })
+	vary("1 KiB", func(w *Workload) { w.Payload, w.Events = 1<<10, 50_000 })
+	vary("16 KiB", func(w *Workload) { w.Payload, w.Events = 16<<10, 10_000 })
+	vary("256 KiB", func(w *Workload) { w.Payload, w.Events = 256<<10, 500 })
+	vary("mark", func(w *Workload) { w.AfterPublish, w.Like = "mark", base.Name })
 	seasoned(all[len(all)-1])
 	builtIn := all[len(all)-1]
 	for _, idType := range []string{"bigint", "uuid"} {
@@ -75,7 +75,7 @@ func workloads() []Workload {
 	emitted.Name, emitted.Emitted, emitted.Like = "without a table, "+slim.Name, true, slim.Name
 	all = append(all, slim, emitted)
 	vary("3 replicas", func(w *Workload) { w.Replicas = 3 })
-	vary("one transaction", func(w *Workload) { w.Events, w.PerTransaction, w.Once = 5_000_000, 5_000_000, true })
+	vary("one transaction", func(w *Workload) { w.Events, w.PerTransaction, w.Once = 1_000_000, 1_000_000, true })
 	return all
 }
 
@@ -119,7 +119,7 @@ type plan struct {
 
 // newPlan returns the plan of what has names that match. With a network, it also has the relay on another host.
 func newPlan(quick bool, rounds int, only *regexp.Regexp, network bool) plan {
-	p := plan{rounds: cmp.Or(rounds, 5), backlog: 100_000, pace: 6 * time.Second, idle: 10 * time.Second}
+	p := plan{rounds: cmp.Or(rounds, 3), backlog: 100_000, pace: 6 * time.Second, idle: 10 * time.Second}
 	if quick {
 		p = plan{rounds: cmp.Or(rounds, 1), backlog: 20_000, pace: 4 * time.Second, idle: 5 * time.Second}
 	}

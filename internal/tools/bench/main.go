@@ -58,7 +58,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	quick := flags.Bool("quick", false, "small backlogs, read once")
-	rounds := flags.Int("rounds", 0, "how often everything is measured (5, quick 1)")
+	rounds := flags.Int("rounds", 0, "how often everything is measured (3, quick 1)")
 	only := flags.String("only", "", "regular expression: the cases whose name matches")
 	network := flags.Bool("network", false, "also with the relay on a host of its own, in a network namespace: for root")
 	from := flags.String("from", "", "a report in JSON to show instead of measuring")

@@ -6,13 +6,15 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"outbox-relay/internal/tools/bench/measure"
 )
 
 // Measures of the picture, in pixels.
 const (
-	left   = 130 // where bars begin
-	right  = 610 // where the largest ends
-	row    = 30
+	left   = 270 // where bars begin
+	right  = 750 // where the largest ends
+	row    = 22
 	bar    = 14
 	top    = 70
 	bottom = 30
@@ -26,9 +28,42 @@ func (r Report) draw(path string) error {
 	return os.WriteFile(path, []byte(r.picture()), 0o644)
 }
 
-// picture shows, for each workload, the relay's rate as a bar with its spread, the
-// best reader and publishing without Postgres as marks; pg_recvlogical is 1.
+// picture shows latency above throughput.
 func (r Report) picture() string {
+	var latency, throughput strings.Builder
+	above, below := r.drawLatency(&latency), r.drawThroughput(&throughput)
+	return fmt.Sprintf(`<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="12" fill="#333">
+<rect width="100%%" height="100%%" fill="#fff"/>
+%[3]s<g transform="translate(0 %d)">
+%s</g>
+</svg>
+`, right+110, above+below, &latency, above, &throughput)
+}
+
+// drawLatency shows p50 as a bar and p99 as a mark for each pace. It returns the height.
+func (r Report) drawLatency(b *strings.Builder) int {
+	rows := slices.DeleteFunc(slices.Clone(r.Latency), func(l Latency) bool { return len(l.Runs) == 0 })
+	p50, p99, longest := make([]float64, len(rows)), make([]float64, len(rows)), 1.0
+	for i, l := range rows {
+		p50[i] = measure.Over(l.Runs, func(run LatencyRun) float64 { return run.P50 }).Median()
+		p99[i] = measure.Over(l.Runs, func(run LatencyRun) float64 { return run.P99 }).Median()
+		longest = max(longest, p99[i])
+	}
+	text(b, 10, 20, "Milliseconds from the insert to the consumer: p50 (bar) and p99 (mark)")
+	y, scale := top/2, (right-left)/longest
+	for i, l := range rows {
+		text(b, 10, y+11, l.Pace.Name)
+		fmt.Fprintf(b, `<rect x="%d" y="%d" width="%.1f" height="%d" fill="#3b7dd8"/>`+"\n", left, y, p50[i]*scale, bar)
+		mark(b, left+p99[i]*scale, y, "#123")
+		text(b, right+16, y+11, fmt.Sprintf("%.1f / %.1f", p50[i], p99[i]))
+		y += row
+	}
+	return y + row
+}
+
+// drawThroughput shows, for each workload, the relay's rate as a bar with its spread, and the best reader and
+// publishing without Postgres as marks; pg_recvlogical is 1. It returns the height.
+func (r Report) drawThroughput(b *strings.Builder) int {
 	var rows []Throughput
 	largest := 1.0
 	for _, t := range r.Throughput {
@@ -39,18 +74,14 @@ func (r Report) picture() string {
 	}
 	x := func(ratio float64) float64 { return left + ratio/largest*(right-left) }
 	height := top + row*len(rows) + bottom
-	var b strings.Builder
-	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" width="%d" height="%d" viewBox="0 0 %[1]d %[2]d" font-family="sans-serif" font-size="12" fill="#333">`+"\n", right+60, height)
-	b.WriteString(`<rect width="100%" height="100%" fill="#fff"/>` + "\n")
-	text(&b, 10, 20, "Events per second, as ratios: pg_recvlogical, which writes the same backlog to a file, is 1")
-	legend(&b)
-	fmt.Fprintf(&b, `<path d="M%.1f %d V%d" stroke="#999" stroke-dasharray="4 3"/>`+"\n", x(1), top-8, height-bottom+4)
-	text(&b, x(1)-3, height-10, "1")
+	text(b, 10, 20, "Events per second, as ratios: pg_recvlogical, which writes the same backlog to a file, is 1")
+	legend(b)
+	fmt.Fprintf(b, `<path d="M%.1f %d V%d" stroke="#999" stroke-dasharray="4 3"/>`+"\n", x(1), top-8, height-bottom+4)
+	text(b, x(1)-3, height-10, "1")
 	for i, t := range rows {
-		t.drawRow(&b, top+row*i, x)
+		t.drawRow(b, top+row*i, x)
 	}
-	b.WriteString("</svg>\n")
-	return b.String()
+	return height
 }
 
 func legend(b *strings.Builder) {

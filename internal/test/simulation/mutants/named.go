@@ -63,7 +63,7 @@ var faults = []fault{
 	{"a relay that was superseded still records", model + "relay.go", "if p.own.epoch != s.epoch {", "if false {"},
 	{"rows of the table are not announced", model + "rows.go", "p.own.batch, p.own.older, s.recorder.batch = b, nil, b", "p.own.older, s.recorder.batch = nil, b"},
 	{"nobody knows how many events may be unrecorded", model + "start.go", "max(cp.Bound, bound)", "0"},
-	{"copies of a relay that had the slot in between are forgotten", model + "start.go", "r.claimed != s.epoch-1", "false"},
+	{"copies of a relay that had the slot in between are forgotten", "internal/transit/transit.go", "epoch != h.epoch+1", "false"},
 	{"an outcome that waits for its row is none when the slot is lost", model + "start.go", "b.known[string(it.ID)] = true", "_ = it"},
 	// Missed: it takes a copy that lands after 30 s, when its event was parked and retried; checkpoint.TestLanded has it.
 	{"a retried event can't have landed", model + "start.go", ` || row.status == "pending" && row.attempts > 0`, ""},
