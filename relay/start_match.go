@@ -53,7 +53,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if err == nil {
 		from.found.Unmatched, err = o.recordLanded(ctx, from.found.Unmatched)
 	}
-	// Only a restore puts events of the slot behind a batch that isn't finished.
+	// Only a restore or a failover puts events of the slot behind a batch that isn't finished.
 	if unfinished > 0 && slices.ContainsFunc(from.found.Unmatched, func(m window.Message) bool { return m.Commit != 0 && !m.Undone }) {
 		from.unmatched = map[string]window.Message{}
 	}

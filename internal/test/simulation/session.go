@@ -104,7 +104,7 @@ func (s *session) known(index uint64, at event.Position, id string) bool {
 	s.reader.position = at
 	if s.reader.passed >= s.from.found.Proved {
 		sequence, stored := s.from.unmatched[id]
-		if !stored || at.Commit >= s.from.plan.Left {
+		if !stored || at.Commit >= s.from.earlier.End {
 			return false
 		}
 		s.tracker.Stored(index, sequence, true)

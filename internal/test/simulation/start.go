@@ -281,8 +281,11 @@ func (s *session) matchStart(t *task) {
 	var err error
 	from.unmatched = map[string]uint64{}
 	from.found, err = window.Find(streamName, tail, events, most, cp.Foreign || cp.Others != "")
-	for _, m := range from.found.Unmatched {
-		from.unmatched[m.ID] = m.Sequence
+	behindBatch := len(left) > 0 && slices.ContainsFunc(from.found.Unmatched, func(m window.Message) bool { return m.Commit != 0 })
+	if from.plan.Left != 0 || behindBatch { // the slot may deliver their events again
+		for _, m := range from.found.Unmatched {
+			from.unmatched[m.ID] = m.Sequence
+		}
 	}
 	harmless := transit.IsShiftHarmless(from.plan, from.found, inSlot)
 	from.found.Unmatched = s.recordUnmatched(t, from.found.Unmatched, cp.Phase == record.Backfilling || len(left) > 0)
