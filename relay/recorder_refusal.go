@@ -76,7 +76,7 @@ func raisedIn(pgErr *pgconn.PgError) string {
 }
 
 // unchanged is the reason for a leftover whose write no error has refused.
-const unchanged = "the update of the row had no effect: a trigger or policy of the table ignores or reverts it"
+const unchanged = "the write to the row had no effect: a trigger or policy of the table ignores or reverts it"
 
 // leastBatch is the size at which the search for the refused row ends: the outcomes of so many events
 // become leftovers together, and the rest of the search happens there.
