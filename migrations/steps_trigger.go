@@ -167,7 +167,11 @@ func (t Target) ulidStep(server, body string) step {
 		drift: describeOutdated(ulidName),
 		when: []string{server + ` and not exists (select from pg_proc where oid = ` + ulidOID + `
     and (` + isOneOf("prosrc", body) + ` or not ` + isShippedULID + `))`, t.needsULID()},
-		fix: `create or replace function {ulid}() returns text as $$` + body + `$$ language plpgsql volatile;`,
+		fix: `declare body constant pg_catalog.text := $$` + body + `$$; begin
+    -- An existing function keeps its attributes.
+    execute coalesce((select replace(pg_get_functiondef(oid), prosrc, body) from pg_proc where oid = ` + ulidOID + `),
+        format('create function %s() returns text as %L language plpgsql volatile', {'ulid'}, body));
+end;`,
 	}
 }
 

@@ -190,6 +190,7 @@ func useRelease(t *testing.T, release testenv.Release) (*upgrade, *testenv.Relay
 	roles, err := os.ReadFile(filepath.Join(testenv.ReleaseSource(t, release.Commit), "deploy", "postgres", "roles.sql"))
 	b.must(err)
 	b.exec(string(roles))
+	b.exec(`alter function gen_random_ulid parallel restricted`)
 	old := u.startOldRelay()
 	u.writeEvents()
 	u.parked = b.reject(4)
@@ -251,8 +252,8 @@ func (u *upgrade) leaveUnreadWork() {
 
 // upgradeAndRollBack runs the new relay, the old one, and the new one again on the migrated database.
 func (u *upgrade) upgradeAndRollBack() {
-	if body := u.b.text(`select prosrc from pg_proc where oid = 'gen_random_ulid'::regproc`); strings.Contains(body, "int4send") {
-		u.b.Error("migrate has left the release's slower gen_random_ulid")
+	if got := u.b.text(`select pg_get_functiondef('gen_random_ulid'::regproc)`); strings.Contains(got, "int4send") || !strings.Contains(got, "PARALLEL RESTRICTED") {
+		u.b.Errorf("want the new body with the user's attribute, got %s", got)
 	}
 	drain := func(relay *testenv.Relay) {
 		u.writeEvents()
