@@ -13,14 +13,15 @@ import "outbox-relay/outbox"
 // snapshot has a new address, and counts as locked. These outcomes become leftovers, unless the row is gone or published.
 //
 // An event in the stream is published even if somebody has parked it meanwhile: otherwise a retry would publish it
-// again. IS TRUE keeps the planner from using an index on the status, which would read the whole backlog.
+// again. IS TRUE keeps the planner from using an index on the status, which would read the whole backlog. It takes
+// an unnested array to be small, and so hashes it whatever the statistics say.
 const writeStored = `,
 	sent_listed as materialized (select u.* from advanced, {unnested}),
 	sent_free as materialized (select {address} as address from {table} e
 		where {listed} and {addressable} and ({marker} in ('pending', 'failed')) is true{lock}),
 	{writes},
-	unwritten as materialized (select u.*, seen.status, (seen.address in (select address from sent_free)) is true as free
-		from (select * from sent_listed where id not in (select id from sent_written where done) offset 0) as u
+	unwritten as materialized (select u.*, seen.status, (seen.address in (select unnest(array(select address from sent_free)))) is true as free
+		from (select * from sent_listed where id not in (select unnest(array(select id from sent_written where done))) offset 0) as u
 		left join lateral ({found}) as seen on true),
 	sent_left as (insert into {leftovers} (slot, id, outcome)
 		select @slot, {known}, 'published' from unwritten where status in ('pending', 'failed') or free or {misplaced}

@@ -15,8 +15,8 @@ with advanced as (
 		where e."id"::text = any (array(select id from sent_listed)) and e.tableoid = '"public"."events"'::pg_catalog.regclass and (e.status in ('pending', 'failed')) is true for no key update of e skip locked),
 	sent_written as (update "public"."events" e set "status" = 'published', "published_at" = now()
 			where e.ctid = any (array(select address from sent_free)) and e.tableoid = '"public"."events"'::pg_catalog.regclass returning e."id"::text as id, e.status = 'published' as done),
-	unwritten as materialized (select u.*, seen.status, (seen.address in (select address from sent_free)) is true as free
-		from (select * from sent_listed where id not in (select id from sent_written where done) offset 0) as u
+	unwritten as materialized (select u.*, seen.status, (seen.address in (select unnest(array(select address from sent_free)))) is true as free
+		from (select * from sent_listed where id not in (select unnest(array(select id from sent_written where done))) offset 0) as u
 		left join lateral (select e.status as status, e.ctid as address from "public"."events" e where e."id"::text = u.id offset 0) as seen on true),
 	sent_left as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
 		select @slot, id, 'published' from unwritten where status in ('pending', 'failed') or free or false
