@@ -112,11 +112,12 @@ func TestWrongPassword(t *testing.T) {
 // A successor asks for the slot at an even pace; everything else is asked for
 // ever more rarely, and never all at once.
 func TestRetryDelay(t *testing.T) {
+	_, unreached := pgconn.Connect(t.Context(), "host=/nonexistent")
 	for _, attempt := range []int{0, 1, 50} {
 		if got := retryDelay(fmt.Errorf("start: %w", replication.ErrSlotInUse), attempt); got > time.Second {
 			t.Errorf("attempt %d for a slot in use waits %s", attempt, got)
 		}
-		for _, away := range []error{errRecovery, &pgconn.ConnectError{}, &pgconn.PgError{Code: "57P03"}} {
+		for _, away := range []error{errRecovery, unreached, &pgconn.PgError{Code: "57P03"}} {
 			if got := retryDelay(away, attempt); got > time.Second {
 				t.Errorf("attempt %d after a %T waits %s", attempt, away, got)
 			}
