@@ -25,8 +25,8 @@ const originSample = 32
 
 // LastWithOrigin returns the newest message that names its outbox; nil if none of the stream's last messages does.
 func (c *Client) LastWithOrigin(ctx context.Context, s Stream) (*window.Message, error) {
-	messages, err := c.block(ctx, s, s.Last-min(s.Last, originSample), s.Last)
-	if err != nil {
+	messages := make([]window.Message, min(s.Last, originSample))
+	if err := c.completeBlock(ctx, s, s.Last-uint64(len(messages)), messages); err != nil {
 		return nil, err
 	}
 	for _, m := range slices.Backward(messages) {

@@ -48,10 +48,12 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 		after = first - 1 - uint64(limit+1)
 	}
 	var tail []window.Message
+	direct := s.allowsDirect
 	gone := false // any of its messages
 	for ; after < s.Last; after = min(after+tailBlock, s.Last) {
-		block, err := c.block(ctx, s, after, min(after+tailBlock, s.Last))
-		if err != nil {
+		block := make([]window.Message, min(tailBlock, s.Last-after))
+		direct = direct && c.prefetch(ctx, s.Name, after+1, block)
+		if err := c.completeBlock(ctx, s, after, block); err != nil {
 			return nil, err
 		}
 		for _, m := range block {
@@ -90,10 +92,8 @@ func removesOldestOnly(c jetstream.StreamConfig) bool {
 	return c.Retention == jetstream.LimitsPolicy && c.MaxMsgsPerSubject <= 0 && !c.AllowMsgTTL && !c.AllowRollup
 }
 
-// block reads the messages behind the sequence after, up to last.
-func (c *Client) block(ctx context.Context, s Stream, after, last uint64) ([]window.Message, error) {
-	block := make([]window.Message, last-after)
-	c.prefetch(ctx, s, after+1, block)
+// completeBlock asks the leader for the messages that the block lacks. The block follows the sequence after.
+func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, block []window.Message) error {
 	room := semaphore.NewWeighted(tailBytes)
 	g, ctx := errgroup.WithContext(ctx)
 	for i := range block {
@@ -106,8 +106,8 @@ func (c *Client) block(ctx context.Context, s Stream, after, last uint64) ([]win
 			continue
 		}
 		size := min(max(c.seen.size.Load(), tailBytes/tailReaders), tailBytes)
-		if room.Acquire(ctx, size) != nil { // a read has failed
-			break
+		if err := room.Acquire(ctx, size); err != nil { // a read has failed, or the caller has left
+			return cmp.Or(g.Wait(), err)
 		}
 		g.Go(func() (err error) {
 			defer room.Release(size)
@@ -118,7 +118,7 @@ func (c *Client) block(ctx context.Context, s Stream, after, last uint64) ([]win
 			return err
 		})
 	}
-	return block, g.Wait()
+	return g.Wait()
 }
 
 // seen has the tail of the stream as it was last read. Safe for concurrent use.

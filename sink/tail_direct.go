@@ -18,35 +18,36 @@ import (
 )
 
 const (
-	directGet     = "DIRECT.GET." // an optional permission
-	directLeast   = 256           // fewer messages are read from the leader
-	directBytes   = 1 << 20       // of one batch
-	directTimeout = time.Second   // for one batch
+	directGet   = "DIRECT.GET." // an optional permission
+	directLeast = 256           // fewer messages are read from the leader
+	directBytes = 1 << 20       // of one batch
 )
 
 // prefetch fills in those of a block's messages that direct gets deliver. The block begins at the sequence first.
-func (c *Client) prefetch(ctx context.Context, s Stream, first uint64, block []window.Message) {
+// It returns false if they have failed, which can take a timeout.
+func (c *Client) prefetch(ctx context.Context, stream string, first uint64, block []window.Message) bool {
 	end := first + uint64(len(block))
-	for next := first; s.allowsDirect && next+directLeast <= end; {
-		batch := c.readBatch(ctx, s.Name, next, end)
+	for next := first; next+directLeast <= end; {
+		batch := c.readBatch(ctx, stream, next, end)
 		if len(batch) == 0 {
-			return
+			return false
 		}
 		last := batch[len(batch)-1]
-		if leaders, err := c.message(ctx, s.Name, last.Sequence); err != nil || leaders != last {
-			return
+		if leaders, err := c.message(ctx, stream, last.Sequence); err != nil || leaders != last {
+			return false
 		}
 		for _, m := range batch {
 			block[m.Sequence-first] = m
 		}
 		next = last.Sequence + 1
 	}
+	return true
 }
 
 // readBatch returns the relay's messages of one direct get, from the sequence first on and below end. After any
 // failure it returns none.
 func (c *Client) readBatch(ctx context.Context, stream string, first, end uint64) (batch []window.Message) {
-	ctx, cancel := context.WithTimeout(ctx, directTimeout)
+	ctx, cancel := c.patient(ctx, true)
 	defer cancel()
 	replies, err := c.sendRequest(ctx, &nats.Msg{Subject: c.api + directGet + stream,
 		Data: fmt.Appendf(nil, `{"seq":%d,"batch":%d,"max_bytes":%d}`, first, end-first, directBytes)})

@@ -51,6 +51,7 @@ func TestStrayMessageWithTheRelaysHeaders(t *testing.T) {
 	r := b.streaming(noWindow)
 	ids := b.insert(2)
 	b.requireStatus("published", ids)
+	b.awaitRest()
 	b.publish(nats.Header{"Nats-Msg-Id": {"stray"}, "Outbox-Position": {"1/0/10/1"}})
 	later := b.insert(5)
 	b.requireStatus("published", later)
