@@ -12,7 +12,7 @@ import (
 
 // Measures of the picture, in pixels.
 const (
-	left   = 270 // where bars begin
+	left   = 290 // where bars begin
 	right  = 750 // where the largest ends
 	row    = 22
 	bar    = 14
