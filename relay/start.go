@@ -240,13 +240,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if err := o.takeSlot(ctx, 0); err != nil {
 		return err
 	}
-	if from.batch, err = e.db.store.Batch(ctx); err != nil {
-		return err
-	}
 	cp := &from.checkpoint
-	if from.batch.End.Compare(cp.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
-		from.batch.End = cp.Position
-	}
 	if !o.past.streamed {
 		o.past.unclean.Store(cp.Bound > 0)
 	}
@@ -258,6 +252,13 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	}
 	if err := o.beginTables(ctx, now.Publication); err != nil {
 		return err
+	}
+	// Only now do the batch's ids have the names of this session's tables.
+	if from.batch, err = e.db.store.Batch(ctx); err != nil {
+		return err
+	}
+	if from.batch.End.Compare(cp.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
+		from.batch.End = cp.Position
 	}
 	from.earlier = window.InTransit{Events: cp.Bound, End: now.WALEnd}
 	if o.plan.Left != 0 {

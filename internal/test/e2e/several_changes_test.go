@@ -124,6 +124,22 @@ func TestSetRenames(t *testing.T) {
 	}
 }
 
+// A clean stop has left a batch unfinished, whose ids have the table's old name.
+func TestSetRenameDuringABatch(t *testing.T) {
+	b := setupOwnTenants(t)
+	requireLeaves(t, b.streaming())
+	b.exec(`insert into t_a.ob (id, aggregate_type, event_type, payload, status) values (7, 'order', 'placed', '{}', 'failed');
+		update t_a.ob set status = 'pending';
+		insert into outbox_relay_batches (slot, kind, ids, commit_lsn, ordinal)
+			select slot, 'retry', array['"t_a"."ob":7'], commit_lsn, ordinal + 1 from outbox_relay_checkpoints;
+		alter schema t_a rename to t_c`)
+	b.streaming()
+	if b.last() == 0 {
+		t.Fatal("the batch's row was skipped")
+	}
+	b.requireStream([]string{`"t_c"."ob":7`})
+}
+
 // The tables change between a crash and the next start.
 func TestSetChangesAfterCrash(t *testing.T) {
 	t.Parallel()
