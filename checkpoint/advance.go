@@ -12,7 +12,6 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -220,15 +219,13 @@ const findRows = `,
 type listKind struct {
 	// takes is the condition on a row's state, ?, under which it takes the outcome.
 	takes string
-	// state is the row's state, as exactly as takes needs it.
-	state func(mapping.Table) string
 	// locksFor is the outcome whose write needs the strongest lock.
 	locksFor string
 	// text follows the writes, which end in {list}_written. counts are the results.
 	text, counts string
 }
 
-var parkedList = listKind{"? = 'pending'", mapping.Table.State, "failed", failed, failedCounts}
+var parkedList = listKind{"? = 'pending'", "failed", failed, failedCounts}
 
 // listedRows returns the condition for the rows whose lines in a list satisfy which.
 func listedRows(l *outbox.List, which string) string { return l.Among(l.Name + " where " + which) }
@@ -433,11 +430,11 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...any) {
 	m := l.Table.Mapping()
 	takes := func(state string) string { return strings.ReplaceAll(kind.takes, "?", state) }
-	columns := kind.state(m) + " as status"
+	columns := m.State() + " as status"
 	gone, misplaced := missingRows(l.Table)
 	free := "select * from (" + l.Found(columns) + ") as unlocked where " + takes("status")
 	if lock := m.Lock(kind.locksFor, "skip locked"); lock != "" {
-		free = l.Locked(columns, takes(kind.state(m)), lock)
+		free = l.Locked(columns, takes(m.State()), lock)
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
 		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox"
 )
 
@@ -81,7 +80,7 @@ const dueWritten = `,
 				or {gone} and outcome = 'published')) returning 1)`
 
 // dueList has both outcomes.
-var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", mapping.Table.State, "published", dueWritten, dueCounts}
+var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", "published", dueWritten, dueCounts}
 
 const dueCounts = `, (select count(*) from settled) + (select count(*) from orphans), array(` + unchanged + `),
 	array(select id from {list} where {misplaced}), (select count(*) from {list} as u where outcome = 'published' and not {takes:status})`
