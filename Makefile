@@ -9,11 +9,11 @@ VERSIONS ?= 15 16 17 18
 
 # The packages whose tests run the product's goroutines in their own process. The pure packages have no
 # goroutines, and the other suites start the binary: see test-versions.
-RACE = ./checkpoint ./internal/progress ./internal/repeat ./migrations ./ops ./outbox ./relay ./replication/... ./sink
+RACE = ./checkpoint ./internal/progress ./internal/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
 
 # The packages that speak SQL or the replication protocol themselves, and all that depend on the version of Postgres.
 PROTOCOL = ./checkpoint ./decoder ./migrations ./outbox ./replication
-INTEGRATION = $(E2E) ./ops ./relay ./internal/test/simulation $(PROTOCOL)
+INTEGRATION = $(E2E) ./ops ./relay/... ./internal/test/simulation $(PROTOCOL)
 
 # This suite takes longest, so it starts first.
 E2E = ./internal/test/e2e
@@ -65,14 +65,20 @@ test-version-%:
 	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 RELAY_RACE=1 $(FULL) $(INTEGRATION)
 
 ## chaos: the promise under faults, half of the seasons on seasoned databases.
-## CHAOS_SEED repeats a run, CHAOS_RATE sets rows per second, CHAOS_NATS_VERSION
+## The first CHAOS_SEED repeats a run, CHAOS_RATE sets rows per second in each half, CHAOS_NATS_VERSION
 ## (v2.12.0) another nats-server, POSTGRES_VERSION another Postgres, CHAOS_ONLY the
 ## kinds of faults whose name matches. For root, who may mount disks that can be full
 chaos: export CHAOS_SEED ?= $(NEW_SEED)
 chaos: export CHAOS_EVENTS ?= 1000000
 chaos: export CHAOS_FAULTS ?= 300
+chaos: export CHAOS_RATE ?= 1000
+# Two halves run side by side, with consecutive seeds: a season that follows rows mostly waits for late copies.
 chaos:
-	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/test/chaos
+	$(MAKE) -j 2 --no-print-directory chaos-0 chaos-1
+
+chaos-%:
+	CHAOS_SEED=$$((CHAOS_SEED + $*)) CHAOS_EVENTS=$$((CHAOS_EVENTS / 2)) CHAOS_FAULTS=$$(((CHAOS_FAULTS + 1) / 2)) \
+		$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/test/chaos
 
 ## simulate: the same promise in a million histories of the relay's core, and 50,000 of whole relays, in virtual time.
 ## SIMULATE_SEED repeats a run, SIMULATE sets how many histories it has

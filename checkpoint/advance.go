@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -48,7 +49,8 @@ type BatchStep struct {
 	Last   bool // they are the last ones of the batch
 }
 
-// Outcomes are what became of events. The transactions of their rows must be visible to this connection, or
+// Outcomes are what became of events. A stored event with a version, in a table that checks none, is only compared with its
+// row: see Store.TakeChanged. The transactions of their rows must be visible to this connection, or
 // the rows would seem to be missing: see outbox.Snapshot.
 type Outcomes struct {
 	Items []tracker.Item
@@ -99,6 +101,10 @@ func (r Recorded) Answered() int {
 // checkpoint, the error is ErrSuperseded. After that error, after ErrNotReplicated, and after a lost
 // connection, the caller must claim the checkpoint and read it again.
 func (s *Store) Advance(ctx context.Context, a Advance, o Outcomes) (Recorded, error) {
+	if err := s.retireBeforeOutcomes(ctx, o.Items); err != nil {
+		return Recorded{}, err
+	}
+	o.Items = separateNamesakes(o.Items)
 	known := s.version != ""
 	r, err := s.advance(ctx, a, o)
 	if err == nil && s.version == "" && known { // somebody else, such as migrate, has changed the row
@@ -122,6 +128,9 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 	s.version, err = s.runAll(ctx, steps)
 	for _, q := range steps {
 		r.add(q.recorded)
+		if err == nil {
+			s.noteWrites(q)
+		}
 		if a.Batch.Source != record.Replay { // whose rows are usually published
 			s.markedByOthers += q.markedByOthers
 		}
@@ -230,9 +239,9 @@ var parkedList = listKind{"? = 'pending'", "failed", failed, failedCounts}
 // listedRows returns the condition for the rows whose lines in a list satisfy which.
 func listedRows(l *outbox.List, which string) string { return l.Among(l.Name + " where " + which) }
 
-// listedReasons returns the reasons of a list as mapping.Table.Fail takes them.
-func listedReasons(l *outbox.List) string {
-	return "(select jsonb_object(@" + l.Name + "_id::text[], @" + l.Name + "_reason::text[]))"
+// listedObject returns a column of a list as a jsonb object with a member for each id.
+func listedObject(l *outbox.List, column string) string {
+	return "(select jsonb_object(@" + l.Name + "_id::text[], @" + l.Name + "_" + column + "::text[]))"
 }
 
 // unchanged selects the ids of a list whose rows were free and were not written. It compares ids only if
@@ -245,10 +254,10 @@ const unchanged = `select id from (select id from {list} where free except selec
 // is published for another event with that id. It can be noted already, without the event, by Store.Park.
 // DISTINCT ON: one command can't come twice upon the same leftover.
 const failed = `,
-	{list}_locked as (insert into {leftovers} (slot, id, outcome, reason, event)
-		select @slot, {known}, 'failed', reason, {event} from {list}
+	{list}_locked as (insert into {leftovers} as l (slot, id, outcome, reason, event{, version})
+		select distinct on (id) @slot, {known}, 'failed', reason, {event}{, its version} from {list}
 			where {takes:status} and not free or {misplaced} or id in (` + unchanged + `)
-		on conflict (slot, id) do nothing returning 1),
+		on conflict (slot, id) {on conflict} returning 1),
 	{list}_gone as (insert into {leftovers} as l (slot, id, outcome, reason, event, waiting)
 		select distinct on (id) @slot, {known}, 'failed', reason, {event}, false from {list} where {gone} or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)`
@@ -256,11 +265,11 @@ const failed = `,
 const failedCounts = `, (select count(*) from {list}_written where done), (select count(*) from {list}_locked), (select count(*) from {list}_gone)`
 
 const hold = `,
-	held as (insert into {leftovers} (slot, id, outcome, reason, event)
-		select distinct on (id) @slot, id, outcome, reason, {event} from advanced, (
-			select id, 'published' as outcome, null as reason, null as event from unnest(@sent::text[]) as p(id)
-			union all select id, 'failed', reason, event from unnest(@bad::text[], @reasons::text[], @events::text[]) as f(id, reason, event)) as h
-		on conflict (slot, id) do nothing)`
+	held as (insert into {leftovers} as l (slot, id, outcome, reason, event{, version})
+		select distinct on (id) @slot, id, outcome, reason, {event}{, its version} from advanced, (
+			select id, 'published' as outcome, null as reason, null as event, version, n from unnest(@sent::text[], @sent_versions::text[]) with ordinality as p(id, version, n)
+			union all select id, 'failed', reason, event, version, 0 from unnest(@bad::text[], @reasons::text[], @events::text[], @bad_versions::text[]) as f(id, reason, event, version)) as h
+		order by id, n desc on conflict (slot, id) {on conflict})`
 
 // statement is a statement that is put together. It begins with the expression "advanced".
 type statement struct {
@@ -273,6 +282,8 @@ type statement struct {
 
 	recorded       Recorded // what it did with outcomes, once it has run
 	markedByOthers int      // see Store.TakeMarkedByOthers
+	changed        []string // see Store.TakeChanged
+	xid            uint32   // see Store.HasWritten; 0: it wasn't asked for
 }
 
 // begin starts a statement with the expression "advanced", under our epoch.
@@ -395,7 +406,8 @@ func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, e
 // outcomes adds outcomes of one table's rows to the statement; with Hold they can be of any.
 func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes) error {
 	r := &q.recorded
-	var sent, bad, reasons, events []string
+	var sent, bad, reasons, events, sentVersions, badVersions, samples, sampleVersions []string
+	checksVersions := table.Mapping().ChecksVersions()
 	for _, item := range o.Items {
 		switch {
 		case item.Outcome == tracker.Parked:
@@ -403,25 +415,37 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 			if err != nil {
 				return err
 			}
-			bad, reasons, events = append(bad, string(item.ID)), append(reasons, q.store.escape(item.Rejected.Reason)), append(events, whole)
+			bad, reasons, events = append(bad, string(item.ID)), append(reasons, q.store.storedReason(item.Rejected.Reason)), append(events, whole)
+			badVersions = append(badVersions, item.Version.String())
 		case item.Outcome == tracker.Stored && table.Mode != outbox.Keep && !item.Emitted:
 			sent = append(sent, string(item.ID))
+			switch {
+			case checksVersions:
+				sentVersions = append(sentVersions, item.Version.String())
+			case item.Version != rowversion.Version{}:
+				samples, sampleVersions = append(samples, string(item.ID)), append(sampleVersions, item.Version.String())
+			}
 		}
 	}
 	if o.Hold[""] {
 		r.Held = len(o.Items)
-		q.text += q.store.sql(hold, "{event}", q.store.eventExpression())
+		q.text += q.store.sql(q.store.withVersion(hold, "version"), "{event}", q.store.eventExpression())
 		q.args["sent"], q.args["bad"], q.args["reasons"], q.args["events"] = sent, bad, reasons, events
+		q.args["sent_versions"], q.args["bad_versions"] = sentVersions, badVersions
 		return nil
 	}
 	if r.sent = len(sent); r.sent > 0 {
-		q.addStored(table, sent)
+		q.addStored(table, sent, sentVersions)
+	}
+	if len(samples) > 0 {
+		q.addComparison(table, samples, sampleVersions)
 	}
 	if len(bad) > 0 {
 		l := table.NewList(q.args, "bad", bad)
 		l.Add("reason", reasons)
 		l.Add("event", events)
-		q.add(l, parkedList, table.Mapping().Fail("bad_written", listedRows(l, "free"), listedReasons(l)), &r.Failed, &r.FailedLocked, &r.Kept)
+		l.Add("version", badVersions)
+		q.add(l, parkedList, table.Mapping().Fail("bad_written", listedRows(l, "free"), listedObject(l, "reason"), listedObject(l, "version")), &r.Failed, &r.FailedLocked, &r.Kept)
 	}
 	return nil
 }
@@ -430,16 +454,17 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...any) {
 	m := l.Table.Mapping()
 	takes := func(state string) string { return strings.ReplaceAll(kind.takes, "?", state) }
-	columns := m.State() + " as status"
+	state := stateForList(m, m.State())
+	columns := state + " as status"
 	gone, misplaced := missingRows(l.Table)
 	free := "select * from (" + l.Found(columns) + ") as unlocked where " + takes("status")
 	if lock := m.Lock(kind.locksFor, "skip locked"); lock != "" {
-		free = l.Locked(columns, takes(m.State()), lock)
+		free = l.Locked(columns, takes(state), lock)
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
 		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),
 		"{gone}", gone, "{misplaced}", misplaced}
-	q.text += q.store.sql(findRows+",\n\t{writes}"+kind.text, names...)
+	q.text += q.store.sql(findRows+",\n\t{writes}"+q.store.withVersion(kind.text, "version"), names...)
 	q.results += q.store.sql(kind.counts, names...)
 	q.dest = append(q.dest, dest...)
 }

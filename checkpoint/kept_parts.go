@@ -9,6 +9,7 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 
@@ -30,7 +31,7 @@ func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event
 	if err == nil {
 		err = s.sendPart(ctx, w.rest)
 	}
-	return strings.Join(s.parts[first:], ","), fault.Wrap(err, "send parked event %s", e.ID)
+	return strings.Join(s.parts[first:], ","), fault.Wrap(err, "send parked event %s", quote.Cut(string(e.ID)))
 }
 
 // eventExpression returns the SQL that makes jsonb of the column event, which has results of eventArgument.

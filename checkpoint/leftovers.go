@@ -16,6 +16,7 @@ import (
 type Leftover struct {
 	ID, Outcome, Reason string // Outcome is published or failed, and Reason why it failed
 	Refused             bool   // Postgres refused the write less than refusalPause ago
+	Version             string // of the row that it is for, in the stored form; empty: any
 }
 
 // refusalPause is how long a row is left alone after Postgres has refused to change it.
@@ -24,7 +25,11 @@ const refusalPause = time.Minute
 // NextLeftovers returns the outcomes that wait, in the order of their ids, behind the id after. There are
 // at most limit, and no more than one statement should write. last says that there are no more.
 func (s *Store) NextLeftovers(ctx context.Context, after string, limit int) (next []Leftover, last bool, err error) {
-	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome, coalesce(reason, ''), coalesce(refused_at > now() - $4::interval, false) from {leftovers}
+	version := "''"
+	if s.storesVersions {
+		version = "coalesce(version, '')"
+	}
+	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome, coalesce(reason, ''), coalesce(refused_at > now() - $4::interval, false), `+version+` from {leftovers}
 		where slot = $1 and id > $2 and waiting order by id limit $3`), s.table.Slot, after, limit, refusalPause)
 	next, err = pgx.CollectRows(rows, pgx.RowToStructByPos[Leftover])
 	if err != nil {
@@ -79,20 +84,24 @@ const dueWritten = `,
 			union all select {known} from {list} as u where not {takes:status} and (outcome, status) <> ('failed', 'published')
 				or {gone} and outcome = 'published')) returning 1)`
 
+// renewVersions keeps the leftovers from lapsing whose rows the statement has written in vain.
+const renewVersions = `,
+	renewed as (update {leftovers} set version = ` + afterOwnWrite + ` where slot = @slot and id = any (array(select {known} from (` + unchanged + `) as same)))`
+
 // dueList has both outcomes.
 var dueList = listKind{"(? = 'pending' or ? = 'failed' and u.outcome = 'published')", "published", dueWritten, dueCounts}
 
 const dueCounts = `, (select count(*) from settled) + (select count(*) from orphans), array(` + unchanged + `),
-	array(select id from {list} where {misplaced}), (select count(*) from {list} as u where outcome = 'published' and not {takes:status})`
+	array(select id from {list} where {misplaced}), (select count(*) from {list} as u where outcome = 'published' and not {takes:status} and status <> 'changed')`
 
 // writeLeftovers does that for the rows of one table. It also returns the table's ids of rows that are misplaced: they are
 // not in the partition that their id tells.
 func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers map[string]Leftover) (done int, unchanged, misplaced []string, err error) {
 	table := part.Table
-	var outcomes, reasons []string
+	var outcomes, reasons, versions []string
 	for _, id := range part.IDs {
 		l := leftovers[part.Known(id)]
-		outcomes, reasons = append(outcomes, l.Outcome), append(reasons, l.Reason)
+		outcomes, reasons, versions = append(outcomes, l.Outcome), append(reasons, l.Reason), append(versions, l.Version)
 	}
 	q := s.begin(stay, pgx.NamedArgs{})
 	if s.table.Several() {
@@ -101,11 +110,18 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 	due := table.NewList(q.args, "due", part.IDs)
 	due.Add("outcome", outcomes)
 	due.Add("reason", reasons)
+	due.Add("version", versions)
 	m := table.Mapping()
 	writes := m.Publish("due_published", listedRows(due, "free and outcome = 'published'")) + ", " +
-		m.Fail("due_failed", listedRows(due, "free and outcome = 'failed'"), listedReasons(due))
+		m.Fail("due_failed", listedRows(due, "free and outcome = 'failed'"), listedObject(due, "reason"), listedObject(due, "version"))
 	q.add(due, dueList, writes, &done, &unchanged, &misplaced, &q.markedByOthers)
-	err = q.runClaimed(ctx)
+	if s.storesVersions {
+		q.text += s.sql(renewVersions, "{list}", due.Name, "{known}", table.Known("id"))
+	}
+	q.askForXID()
+	if err = q.runClaimed(ctx); err == nil {
+		s.noteWrites(q)
+	}
 	s.markedByOthers += q.markedByOthers
 	for i, id := range unchanged {
 		unchanged[i] = part.Known(id)
@@ -116,6 +132,6 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 // NoteRefused records why Postgres doesn't change these rows. Their outcomes keep waiting.
 func (s *Store) NoteRefused(ctx context.Context, ids []string, why string) error {
 	q := s.begin(stay+`, noted as (update {leftovers} set refused = @why, refused_at = now()
-		where slot = @slot and id = any (@ids::text[]) and exists (select from advanced))`, pgx.NamedArgs{"ids": ids, "why": why})
+		where slot = @slot and id = any (@ids::text[]) and exists (select from advanced))`, pgx.NamedArgs{"ids": ids, "why": s.storedReason(why)})
 	return q.runClaimed(ctx)
 }

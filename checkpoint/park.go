@@ -8,7 +8,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/parkcode"
 	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
 )
 
 // Parking is the result of parking an event by hand.
@@ -27,7 +29,7 @@ const (
 // An event without a row is parked only if gone is true. It is kept as a leftover then, which only an
 // operator removes.
 func (s *Store) Park(ctx context.Context, id, reason string, gone bool) (done Parking, status string, err error) {
-	part, reason := s.table.Parts([]string{id})[0], s.escape(reason)
+	part, reason := s.table.Parts([]string{id})[0], s.storedReason(reason)
 	m := part.Table.Mapping()
 	row, ids := m.IsAmong("$1"), m.Argument(part.IDs...)
 	err = pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
@@ -37,7 +39,7 @@ func (s *Store) Park(ctx context.Context, id, reason string, gone bool) (done Pa
 			done, status, err = s.parkGone(ctx, tx, id, reason, gone)
 		case err == nil && status == "pending":
 			done = ParkedRow
-			_, err = tx.Exec(ctx, `with `+m.Fail("parked", row, "jsonb_object($1::text[], array[$2::text])")+` select`, ids, reason)
+			_, err = tx.Exec(ctx, `with `+m.Fail("parked", row, "jsonb_object($1::text[], array[$2::text])", "null::jsonb")+` select`, ids, reason)
 		case err == nil:
 			done = NotPending
 		}
@@ -69,6 +71,16 @@ func (s *Store) Failed(ctx context.Context, id string) (failed bool, err error) 
 	return failed, fault.Wrap(err, "read the status of event %s", id)
 }
 
+// IsParked is Failed for an event that the relay is about to park. The failure of an earlier event with its id doesn't count.
+func (s *Store) IsParked(ctx context.Context, e *event.Event) (bool, error) {
+	if e.XID != 0 && !e.Emitted {
+		if err := s.retireRecords(ctx, func() []arrival { return []arrival{{id: string(e.ID), xid: e.XID}} }); err != nil {
+			return false, err
+		}
+	}
+	return s.Failed(ctx, string(e.ID))
+}
+
 // Landed writes that these failed events are stored after all, and returns the ids of those whose rows or leftovers said that
 // they had failed, or that they were asked for again since. A row that the application has locked stays as it is.
 // A row that was parked as a duplicate stays: the message with its id is another event's.
@@ -80,7 +92,7 @@ func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err 
 		m := part.Table.Mapping()
 		failed := `array(select ` + m.ID() + ` from ` + m.Name + ` e where ` + m.IsAmong("$1") + `
 			and case ` + m.State() + ` when 'failed' then true when 'pending' then ` + m.Attempts() + ` > 0 end
-			and not starts_with(` + m.LastReason() + `, 'duplicate id:')` + m.Lock("published", "skip locked") + `)`
+			and not ` + parkcode.DuplicateID.Matches(m.LastReason()) + m.Lock("published", "skip locked") + `)`
 		rows, _ := s.conn.Query(ctx, `with `+m.Publish("landed", m.IsAmong(failed))+` select id from landed`, m.Argument(part.IDs...))
 		own, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {

@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
 
@@ -43,12 +44,13 @@ func (s *Store) Progress(ctx context.Context) (p Progress, err error) {
 	err = s.row(ctx, `select now(),
 		(select count(*) from (select from {leftovers} where slot = $1 and waiting limit $2) l),
 		(select count(*) from (select from {leftovers} where slot = $1 and waiting and refused is not null limit $2) l),
-		coalesce((select id || ': ' || refused from {leftovers} where slot = $1 and waiting and refused is not null limit 1), ''),
-		(select count(*) from (select from {leftovers} where slot = $1 and not waiting limit $2) l)`, s.table.Slot, maxLeftovers).
+		coalesce((select left(id, $3) || ': ' || left(refused, $4) from {leftovers} where slot = $1 and waiting and refused is not null limit 1), ''),
+		(select count(*) from (select from {leftovers} where slot = $1 and not waiting limit $2) l)`, s.table.Slot, maxLeftovers, quote.MaxValue, quote.MaxReason).
 		Scan(&p.At, &p.Waiting, &p.Refused, &p.Refusal, &p.Kept)
 	if err != nil {
 		return p, fmt.Errorf("count the leftovers of slot %s: %w", s.table.Slot, err)
 	}
+	p.Refusal = quote.CutReason(p.Refusal)
 	switch c, err := s.read(ctx); {
 	case err == nil:
 		p.Checkpoint = &c

@@ -12,7 +12,9 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
 )
 
 // Format is the newest format of the checkpoint's row that this release knows. It refuses a newer one
@@ -48,6 +50,8 @@ type Store struct {
 	// claimed is the fingerprint of the publication when we claimed. If the row has another one by now,
 	// migrate has replaced it, and Begin keeps it.
 	claimed string
+	// claimedPosition is the checkpoint's position when we claimed. Events up to it come again only if the relay goes back.
+	claimedPosition event.Position
 	// version is the row's ctid after the last advance; empty: not known. It finds the row at once. While
 	// somebody holds a snapshot for long, Postgres removes no old version of the row, and a search by the
 	// slot's name reads all of them.
@@ -59,6 +63,13 @@ type Store struct {
 	parts []string
 	// markedByOthers counts rows for TakeMarkedByOthers.
 	markedByOthers int
+	// hasNoRecords says that the leftovers had no parked event, and that none was parked since. It is never set where failures
+	// have a table of their own, which the commands write, too.
+	hasNoRecords bool
+
+	storesVersions bool     // leftovers have the version of their row; set by Claim
+	changed        []string // for TakeChanged
+	writes         []uint32 // for HasWritten
 }
 
 // NewStore returns a store for the slot of the table. To record outcomes, the table must be as
@@ -122,11 +133,14 @@ func (s *Store) read(ctx context.Context) (record.Checkpoint, error) {
 // then only the relay that holds the slot claims, and two relays never take the checkpoint from each other
 // in turn.
 func (s *Store) Claim(ctx context.Context) (record.Checkpoint, error) {
-	s.notReplicated, s.version = false, ""
+	s.notReplicated, s.version, s.hasNoRecords = false, "", false
 	c, epoch, err := scan(s.row(ctx, `update {checkpoints} set epoch = epoch + 1 where slot = $1 returning epoch, `+columns, s.table.Slot))
-	s.epoch, s.claimed = epoch, c.Publication
+	s.epoch, s.claimed, s.claimedPosition = epoch, c.Publication, c.Position
 	if err == nil {
 		err = known(c)
+	}
+	if err == nil {
+		err = s.prepareVersions(ctx)
 	}
 	return c, s.explain("claim", s.durable(err))
 }
@@ -250,6 +264,9 @@ func (s *Store) DropSlot(ctx context.Context) (dropped bool, err error) {
 
 // escape makes outside text for people storable in the database.
 func (s *Store) escape(text string) string { return s.table.Columns.Charset.Escape(text) }
+
+// storedReason returns a reason as it is stored.
+func (s *Store) storedReason(reason string) string { return quote.CutReason(s.escape(reason)) }
 
 // storableID returns a message's id, or the empty id that means "not known" if the database can't store it.
 func (s *Store) storableID(id string) string {

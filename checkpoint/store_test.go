@@ -520,6 +520,19 @@ func TestLanded(t *testing.T) {
 	}
 }
 
+// The message with the id of a duplicate is another event's. Older releases have stored the reason in these words.
+func TestDuplicateHasNotLanded(t *testing.T) {
+	b := setup(t)
+	store, _ := b.relay("relay")
+	id := b.text(`insert into events (aggregate_type, event_type, payload) values ('order', 'placed', '{}') returning id`)
+	b.exec(`update events set status = 'failed', failed_reasons = '{"duplicate id: message 2 of stream EVENTS already has it"}' where id = $1`, id)
+	landed, err := store.Landed(t.Context(), []string{id})
+	b.must(err)
+	if len(landed) > 0 {
+		t.Errorf("got %v", landed)
+	}
+}
+
 // The same is so if the failure is not in a row: there is none, or the application holds it.
 func TestLandedWithoutRow(t *testing.T) {
 	b := setup(t)

@@ -4,13 +4,18 @@ package checkpoint
 // case. One index scan locks the rows, and the write finds them by their addresses. Only the other rows are looked up
 // one by one.
 
-import "outbox-relay/outbox"
+import (
+	"strconv"
+
+	"outbox-relay/outbox"
+)
 
 // writeStored marks or deletes the rows of stored events. SKIP LOCKED keeps it from waiting for the application.
 //
 // unwritten has the other events. status is that of the row, or null if none was found. free says that this statement
 // has locked the row, so a trigger has ignored or reverted the write. A row that was updated after the statement's
-// snapshot has a new address, and counts as locked. These outcomes become leftovers, unless the row is gone or published.
+// snapshot has a new address, and counts as locked. These outcomes become leftovers, unless the row is gone, published
+// or changed (see versions.go).
 //
 // An event in the stream is published even if somebody has parked it meanwhile: otherwise a retry would publish it
 // again. IS TRUE keeps the planner from using an index on the status, which would read the whole backlog. It takes
@@ -18,30 +23,41 @@ import "outbox-relay/outbox"
 const writeStored = `,
 	sent_listed as materialized (select u.* from advanced, {unnested}),
 	sent_free as materialized (select {address} as address from {table} e
-		where {listed} and {addressable} and ({marker} in ('pending', 'failed')) is true{lock}),
+		where {listed} and {addressable} and ({marker} in ('pending', 'failed'){current}) is true{lock}),
 	{writes},
 	unwritten as materialized (select u.*, seen.status, (seen.address in (select unnest(array(select address from sent_free)))) is true as free
 		from (select * from sent_listed where id not in (select unnest(array(select id from sent_written where done))) offset 0) as u
 		left join lateral ({found}) as seen on true),
-	sent_left as (insert into {leftovers} (slot, id, outcome)
-		select @slot, {known}, 'published' from unwritten where status in ('pending', 'failed') or free or {misplaced}
-		on conflict (slot, id) do nothing)`
+	sent_left as (insert into {leftovers} as l (slot, id, outcome{, version})
+		select distinct on (id) @slot, {known}, 'published'{, its version} from unwritten where status in ('pending', 'failed') or free or {misplaced}
+		order by id, status = 'changed' on conflict (slot, id) {on conflict})`
 
 const storedCounts = `, (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
-	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed'))`
+	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed'))`
 
-// addStored adds the outcomes of the stored events with these ids.
-func (q *statement) addStored(table outbox.Table, ids []string) {
+// addStored adds the outcomes of the stored events with these ids. versions is nil unless the table checks them.
+func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	l, m, r := table.NewList(q.args, "sent", ids), table.Mapping(), &q.recorded
 	_, misplaced := missingRows(table)
+	current := ""
+	if m.ChecksVersions() {
+		l.Add("version", versions)
+		current = " and " + m.HasVersionIn("sent_listed")
+	}
 	names := []string{
+		"{current}", current,
 		"{table}", m.Name, "{address}", m.Address(), "{marker}", m.Marker(), "{lock}", m.Lock("published", "skip locked"),
 		"{addressable}", m.IsAddressable(), "{unnested}", l.Unnested(), "{listed}", l.Among("sent_listed"),
 		"{writes}", m.Publish("sent_written", m.HasAddressIn("array(select address from sent_free)")+l.Within()),
-		"{found}", l.Found(m.Marker() + " as status, " + m.Address() + " as address"),
+		"{found}", l.Found(stateForList(m, m.Marker()) + " as status, " + m.Address() + " as address"),
 		"{known}", table.Known("id"), "{misplaced}", misplaced,
 	}
-	q.text += q.store.sql(writeStored, names...)
+	q.text += q.store.sql(q.store.withVersion(writeStored, "case when free then "+afterOwnWrite+" else version end"), names...)
 	q.results += q.store.sql(storedCounts, names...)
 	q.dest = append(q.dest, &r.Published, &r.PublishedLocked, &r.Unchanged, &r.Misplaced, &q.markedByOthers)
+	if m.ChecksVersions() {
+		q.results += `, array(select ` + table.Known("id") + ` from unwritten where status = 'changed' limit ` + strconv.Itoa(maxChanged) + `)`
+		q.dest = append(q.dest, &q.changed)
+	}
+	q.askForXID()
 }

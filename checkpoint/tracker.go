@@ -22,6 +22,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -63,6 +64,12 @@ func (t *Tracker) add(ctx context.Context, add func() uint64) (uint64, error) {
 		}
 	}
 	return add(), nil
+}
+
+func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.events.SetVersion(index, version)
 }
 
 func (t *Tracker) Cover(lsn pglogrepl.LSN) {

@@ -21,6 +21,7 @@ import (
 
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/mapping/binding"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -168,6 +169,15 @@ func (d *Decoder) NameInWAL(oid uint32) event.TableName {
 		return rel.name
 	}
 	return event.TableName{}
+}
+
+// Version returns the version of the row of the last Insert, while Event is valid. It is the zero value if WAL doesn't give
+// all of the row's values.
+func (d *Decoder) Version() rowversion.Version {
+	if d.Event.Emitted || d.Event.LeftOut != nil || len(d.Missing) > 0 {
+		return rowversion.Version{}
+	}
+	return rowversion.Version{Digest: d.binding.Digest()}
 }
 
 // Other returns the table of the last Other.

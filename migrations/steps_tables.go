@@ -5,31 +5,9 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 )
-
-// ownTable is a table that relays write. It is defined by the file of its name in tables/.
-type ownTable struct {
-	name string
-	// optional are the columns that older schemas lack. Their defaults are true of every existing row.
-	optional []string
-	// private says that only functions write it: a role that could write it could publish events, or lose them.
-	private bool
-	// layout says which outboxes have it.
-	layout layout
-}
-
-var ownTables = []ownTable{
-	{name: "outbox_relay_checkpoints", optional: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at"}},
-	{name: "outbox_relay_history"},
-	{name: "outbox_relay_leftovers", optional: []string{"refused", "refused_at"}},
-	{name: "outbox_relay_batches"},
-	{name: "outbox_relay_backlog"},
-	{name: "outbox_relay_skipped"},
-	{name: "outbox_relay_failures", layout: asIsOnly},
-	{name: "outbox_relay_readers", private: true, layout: managedOnly},
-	{name: "outbox_relay_deferred", private: true, layout: managedOnly},
-}
 
 // tableElement matches a line of CREATE TABLE: the whole definition, the word constraint if it is one, and
 // the name.
@@ -47,12 +25,9 @@ func (t Target) ownTableSteps() []step {
     and conname = 'outbox_relay_checkpoints_phase_check' and pg_get_constraintdef(oid) not like '%backfilling%')`},
 		fix: `alter table {checkpoints} drop constraint outbox_relay_checkpoints_phase_check;`,
 	}}
-	for _, table := range ownTables {
-		if !t.has(table.layout) {
-			continue
-		}
-		steps = append(steps, t.renamedTableRefusal(table.name))
-		steps = append(steps, table.steps(t.relationOID(table.name))...)
+	for _, table := range owntable.Of(t.isAsIs()) {
+		steps = append(steps, t.renamedTableRefusal(table.Name))
+		steps = append(steps, tableSteps(table, t.relationOID(table.Name))...)
 	}
 	// The default comes after the column, so that existing checkpoints get no invented time.
 	steps = append(steps, step{
@@ -81,15 +56,15 @@ func (t Target) renamedTableRefusal(name string) step {
 // ownTableNames lists the tables that all outboxes of a schema share.
 func ownTableNames() []string {
 	names := []string{"outbox_relay_secret"}
-	for _, table := range ownTables {
-		names = append(names, table.name)
+	for _, table := range owntable.All {
+		names = append(names, table.Name)
 	}
 	return names
 }
 
-// steps returns the steps of one table; oid is an expression for it.
-func (o ownTable) steps(oid string) []step {
-	definition, table := readSQL("tables/"+o.name), "{schema}."+o.name
+// tableSteps returns the steps of one table; oid is an expression for it.
+func tableSteps(o owntable.Table, oid string) []step {
+	definition, table := readSQL("tables/"+o.Name), "{schema}."+o.Name
 	var columns, required, additions []string
 	var constraints []step
 	for _, element := range tableElement.FindAllStringSubmatch(definition, -1) {
@@ -99,29 +74,29 @@ func (o ownTable) steps(oid string) []step {
 			continue
 		}
 		columns, additions = append(columns, name), append(additions, "\n    add column if not exists "+whole)
-		if !slices.Contains(o.optional, name) {
+		if !slices.Contains(o.OptionalColumns, name) {
 			required = append(required, name)
 		}
 	}
 	return append([]step{{
-		drift: describeMissing("table", o.name),
+		drift: describeMissing("table", o.Name),
 		when:  []string{oid + " is null"},
-		fix:   definition + o.initialGrants(oid),
+		fix:   definition + initialGrants(o, oid),
 	}, {
-		drift: o.name + " has lost recorded values",
+		drift: o.Name + " has lost recorded values",
 		when:  []string{lacksColumn(oid, required...)},
 		refusal: `select format('table %s has rows, but no column %s', ` + oid + `, ` + missingColumns(oid, required...) + `),
         'migrate does not invent values that a relay has recorded: restore the column, or its name' from ` + table + ` limit 1`,
 	}, {
-		drift: o.name + " lacks columns",
+		drift: o.Name + " lacks columns",
 		when:  []string{lacksColumn(oid, columns...)},
 		fix:   "alter table " + table + strings.Join(additions, ",") + ";",
 	}}, constraints...)
 }
 
 // initialGrants returns PL/pgSQL that sets the privileges of the new table.
-func (o ownTable) initialGrants(oid string) string {
-	if o.private {
+func initialGrants(o owntable.Table, oid string) string {
+	if o.Emit {
 		return revokeFromOthers(oid, `select relacl, relowner from pg_class where oid = `+oid) + grantTo(verifyingRoles, "select", oid)
 	}
 	return grantTo(relayRoles, "select, insert, update, delete", oid)

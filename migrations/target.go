@@ -24,7 +24,7 @@ import (
 )
 
 // schemaVersion must rise with every change of a definition, or an older release would undo the change.
-const schemaVersion = 12
+const schemaVersion = 13
 
 // messageColumns are the columns from which every message is made. essentialColumns are those of them that
 // migrate adds to no existing table: only the application can fill them.
@@ -75,17 +75,6 @@ func (t Target) isAdopted() bool { return t.Names != nil || t.isAsIs() }
 
 // isAsIs reports whether the table must stay unchanged.
 func (t Target) isAsIs() bool { return t.OwnSchema != "" }
-
-// layout says which outboxes have an object.
-type layout int
-
-const (
-	anyLayout layout = iota
-	managedOnly
-	asIsOnly
-)
-
-func (t Target) has(l layout) bool { return l == anyLayout || (l == asIsOnly) == t.isAsIs() }
 
 // home returns the schema of the relay's objects.
 func (t Target) home() string { return cmp.Or(t.OwnSchema, t.Schema) }

@@ -559,7 +559,8 @@ func TestInsertsWhileUpWaitsForALock(t *testing.T) {
 	ended := make(chan error, 1)
 	go func() { ended <- Up(t.Context(), config, target, quiet()) }()
 	testenv.Eventually(t, "the migration to wait", func() bool {
-		return query[bool](t, conn, `select exists (select from pg_locks where relation = 'events'::regclass and not granted)`)
+		return query[bool](t, conn, `select exists (select from pg_locks where relation = 'events'::regclass and not granted
+			and database = (select oid from pg_database where datname = current_database()))`)
 	})
 	for range 20 {
 		execute(t, conn, `insert into events (aggregate_type, event_type, payload) values ('order', 'placed', '{}')`)

@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
@@ -39,9 +40,15 @@ type Admin struct {
 	Out        io.Writer              // results
 	Err        io.Writer              // progress, and questions
 
-	onlyReads   bool     // the command needs no privilege to ask for rows
-	unpublished []string // tables that match OUTBOX_TABLE and are not in the publication: no command works with them
+	unpublished  []string     // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
+	inspects     bool         // the command reports a missing one of several tables, and continues with the others
+	missingTable *fault.Error // that table; nil: there is none
+	withoutNATS  bool         // status leaves NATS alone
+	onlyReads    bool         // the command needs no privilege to ask for rows
 }
+
+// leavesRowsOut reports whether the relay leaves pending rows from before its slot alone. A sweep leaves out none.
+func (a Admin) leavesRowsOut() bool { return a.NoBackfill && !a.Table.Columns.FollowsRows }
 
 // ErrUsage says that the arguments of a command make no sense together. Nothing was done.
 var ErrUsage = errors.New("usage")
@@ -49,9 +56,29 @@ var ErrUsage = errors.New("usage")
 // errRecovery says that the server is a standby, on which no command works.
 var errRecovery = errors.New("the server is in recovery: this command needs the primary (several hosts? add target_session_attrs=read-write to OUTBOX_POSTGRES_URL)")
 
-// connect opens a connection to the primary and checks that the outbox is there. settings are added to
-// those of every command.
+// connect is dial for a command that works with rows: it also finds the outbox's tables.
 func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.Conn, error) {
+	conn, err := a.dial(ctx, settings)
+	if err != nil {
+		return nil, err
+	}
+	a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
+	if missing, ok := errors.AsType[*fault.Error](err); ok && a.inspects {
+		a.missingTable, err = missing, nil
+	}
+	if err == nil {
+		a.Table, err = a.Table.Resolve(ctx, conn)
+	}
+	if err != nil {
+		hangUp(conn)
+		return nil, explain(err)
+	}
+	return conn, nil
+}
+
+// dial opens a connection to the primary and checks that the outbox is there. settings are added to
+// those of every command.
+func (a Admin) dial(ctx context.Context, settings map[string]string) (*pgx.Conn, error) {
 	url, err := a.Postgres()
 	if err != nil {
 		return nil, err
@@ -77,12 +104,6 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	}
 	if err = postgres.ApplyOutputSettings(ctx, conn); err == nil {
 		err = a.check(ctx, conn)
-	}
-	if err == nil {
-		a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
-	}
-	if err == nil {
-		a.Table, err = a.Table.Resolve(ctx, conn)
 	}
 	if err != nil {
 		hangUp(conn)

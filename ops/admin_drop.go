@@ -2,48 +2,69 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/replication"
 )
 
 // Drop removes what a relay has left in its database: slot, publication and its rows in the relay's own
 // tables. The slot has to be named, although the configuration has it, so that nobody drops that of another
-// environment by mistake. force also gives up rejected events whose row is gone, and outcomes that are
-// still to be written to their rows.
+// environment by mistake. force also gives up rejected events whose row is gone, skipped events of outbox_emit, and
+// outcomes that are still to be written to their rows.
 func (a Admin) Drop(ctx context.Context, slot string, force bool) error {
 	if slot != a.Table.Slot {
 		return fmt.Errorf("%w: slot %s is not the one that OUTBOX_SLOT names, %s: set OUTBOX_SLOT, OUTBOX_TABLE and OUTBOX_PUBLICATION to the values of the relay that you want to remove", ErrUsage, slot, a.Table.Slot)
 	}
-	return a.use(ctx, nil, func(conn *pgx.Conn) error {
-		store := checkpoint.NewStore(conn, a.Table)
-		there, err := store.Remains(ctx)
-		if err != nil {
-			return err
-		}
-		slot, err := replication.FindSlot(ctx, conn, a.Table.Slot)
-		if err != nil {
-			return err
-		}
-		database, err := postgres.Value[string](ctx, conn, `select pg_catalog.current_database()`) // the URL may not name it
-		if err != nil {
-			return err
-		}
-		if err := a.mayDrop(slot, database, there, force); err != nil {
-			return err
-		}
-		dropped, err := store.Drop(ctx, there, slot != nil)
-		if err != nil {
-			return err
-		}
-		a.tellDropped(slot != nil, there, dropped)
-		return nil
-	})
+	conn, err := a.dial(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer hangUp(conn)
+	err = a.drop(ctx, conn, force)
+	if _, explained := errors.AsType[*fault.Error](err); explained {
+		return err
+	}
+	return explain(err)
+}
+
+func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
+	tables, err := tableset.FindAll(ctx, conn, a.Table)
+	if err != nil {
+		return err
+	}
+	store := checkpoint.NewStore(conn, tables)
+	there, err := store.Remains(ctx)
+	if err != nil {
+		return err
+	}
+	slot, err := replication.FindSlot(ctx, conn, a.Table.Slot)
+	if err != nil {
+		return err
+	}
+	database, err := postgres.Value[string](ctx, conn, `select pg_catalog.current_database()`) // the URL may not name it
+	if err != nil {
+		return err
+	}
+	if err := a.mayDrop(slot, database, there, force); err != nil {
+		return err
+	}
+	dropped, err := store.Drop(ctx, there, slot != nil)
+	if isDenied(err) {
+		return a.explainDropDenied(ctx, conn, err, dropped.Publication, slot != nil)
+	}
+	if err != nil {
+		return err
+	}
+	a.tellDropped(slot != nil, there, dropped)
+	return nil
 }
 
 // mayDrop returns why the relay can't be dropped, and what to do. s is nil where the slot does not exist:
@@ -61,6 +82,9 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 		return nil
 	case there.Kept > 0:
 		return fmt.Errorf("outbox_relay_leftovers holds %d parked events of slot %s whose rows are gone: save what you need, then pass --force", there.Kept, slot)
+	case there.Unverified > 0:
+		return fmt.Errorf("outbox_relay_skipped holds the only copy of %d events of slot %s whose signatures can't be checked: "+
+			"review them as in docs/operating.md#skipped-events, or pass --force", there.Unverified, slot)
 	case there.Waiting > 0:
 		return fmt.Errorf("outbox_relay_leftovers holds the outcomes of %d rows of slot %s that are locked, or that Postgres refuses to change: run the relay until they are written, or pass --force and leave these rows pending", there.Waiting, slot)
 	}
@@ -82,8 +106,13 @@ func (a Admin) tellDropped(slot bool, there checkpoint.Remains, d checkpoint.Dro
 	default:
 		printLine(a.Out, "publication %s does not exist", a.Table.Publication)
 	}
-	for _, own := range outbox.OwnTables {
-		printLine(a.Out, "deleted %s from %s", rows(d.Rows[own]), own)
+	for _, own := range owntable.All {
+		if n, exists := d.Rows[own.Name]; exists {
+			printLine(a.Out, "deleted %s from %s", rows(n), own.Name)
+		}
+		if n := d.Kept[own.Name]; n > 0 {
+			printLine(a.Out, "kept %s in %s, for the next relay of the table", rows(n), own.Name)
+		}
 	}
 	printLine(a.Out, "The table, its rows and the stream are unchanged.")
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/parkcode"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
@@ -36,7 +37,7 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 			case !there:
 				printLine(a.Err, "%s: there is no such row", id)
 			case row.Status != "failed":
-				printLine(a.Err, "%s is %s, not failed", id, row.Status)
+				printLine(a.Err, "%s is %s, not failed", id, quote.Cut(row.Status))
 			}
 		}
 		if n == 0 {
@@ -66,10 +67,7 @@ func (a Admin) tellRetried(n int64) {
 // this event (OUTBOX_ON_REJECT=halt), which skips it at the next start. gone allows an id that has no
 // row: the outcome is then kept in the leftovers.
 func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
-	text := "parked by hand"
-	if reason != "" {
-		text += ": " + reason
-	}
+	text := parkcode.ByHand.Reason(reason)
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if !gone { // otherwise another reading of the id could name the wrong row
 			ids, err := a.resolveIDs(ctx, conn, id)
@@ -85,7 +83,7 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 		case done == checkpoint.NoRow:
 			return fmt.Errorf("there is no row %s: correct the id; if a relay halted before an event whose row was deleted, pass --gone", quote.Line(id))
 		case done == checkpoint.NotPending:
-			return fmt.Errorf("%s is %s already: only a pending event can be parked", quote.Line(id), status)
+			return fmt.Errorf("%s is %s already: only a pending event can be parked", quote.Line(id), quote.Line(quote.Cut(status)))
 		case done == checkpoint.ParkedGone:
 			printLine(a.Out, "%s has no row: the event is recorded as failed for slot %s", id, a.Table.Slot)
 		default:

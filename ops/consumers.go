@@ -3,8 +3,10 @@ package ops
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
 )
 
@@ -24,11 +26,16 @@ type ConsumersStatus struct {
 	denied bool
 }
 
-func (a Admin) readConsumers(ctx context.Context) ConsumersStatus {
+// readConsumers lists the consumers. findStuck also reads the next message of each that has made no progress lately.
+func (a Admin) readConsumers(ctx context.Context, findStuck bool) ConsumersStatus {
 	s := ConsumersStatus{Durable: []streamview.Consumer{}}
 	err := a.useStream(ctx, func(stream *streamview.Stream) error {
 		all, complete, err := stream.Consumers(ctx)
-		s.Durable, s.Count, s.Exact = append(s.Durable, all[:min(len(all), listedConsumers)]...), len(all), complete
+		s.Count, s.Exact = len(all), complete
+		s.Durable = append(s.Durable, all[:min(len(all), listedConsumers)]...)
+		for i := 0; findStuck && err == nil && i < len(s.Durable); i++ {
+			s.Durable[i].Stuck, err = stream.FindStuck(ctx, s.Durable[i])
+		}
 		return err
 	})
 	if err != nil {
@@ -50,10 +57,55 @@ func (s *Status) consumersText(r *report) {
 		r.line("consumers", "%s%d durable", atLeast(list.Exact), list.Count)
 	}
 	for _, c := range list.Durable[:min(len(list.Durable), printedConsumers)] {
+		if c.Missing {
+			r.line("", "%s: missing, its servers are down", c.Name)
+			continue
+		}
 		activity := "no activity known"
 		if c.LastActivity != nil {
 			activity = "active " + span(time.Since(*c.LastActivity)) + " ago"
 		}
 		r.line("", "%s: %s pending, %d unacknowledged, %d redelivered, %s", c.Name, grouped(int64(c.Pending)), c.Unacknowledged, c.Redelivered, activity)
 	}
+}
+
+// inConsumers returns a finder for the consumers that were listed. describe returns nil for one without that problem.
+func inConsumers(describe func(streamview.Consumer) *fault.Error) func(context.Context, *inspection) ([]*fault.Error, error) {
+	return func(_ context.Context, in *inspection) (found []*fault.Error, _ error) {
+		if list := in.status.Consumers; list != nil {
+			for _, c := range list.Durable {
+				found = append(found, listOf(describe(c))...)
+			}
+		}
+		return found, nil
+	}
+}
+
+func describeStuck(c streamview.Consumer) *fault.Error {
+	if c.Stuck == nil {
+		return nil
+	}
+	message := fmt.Sprintf("message %d", c.Stuck.Sequence)
+	if c.Stuck.ID != "" {
+		message += " (event " + c.Stuck.ID + ")"
+	}
+	f, state := &fault.Error{}, "which it hasn't fetched"
+	switch {
+	case c.Stuck.Paused:
+		state, f.Remedy = "because it is paused", "resume it with `nats consumer resume`, or wait until its pause ends"
+	case c.Stuck.Loops:
+		state = "which it gets again and again"
+	case c.Unacknowledged > 0:
+		state = "which it doesn't acknowledge"
+	}
+	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s UTC, %s; its backlog is %s",
+		c.Name, message, c.Stuck.Since.UTC().Format(time.DateTime), state, grouped(int64(c.Pending)+int64(c.Unacknowledged)))
+	return f
+}
+
+func describeMissing(c streamview.Consumer) *fault.Error {
+	if !c.Missing {
+		return nil
+	}
+	return &fault.Error{What: "NATS lists consumer " + c.Name + " as missing: it gets no messages, and its backlog isn't known"}
 }

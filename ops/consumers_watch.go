@@ -41,7 +41,7 @@ func (w *consumerWatch) run(ctx context.Context, isConnected func() bool) {
 			w.latest.Store(&ConsumersStatus{Error: new("the relay is not connected to NATS")})
 			continue
 		}
-		list, pause := w.admin.readConsumers(ctx), consumersPause
+		list, pause := w.admin.readConsumers(ctx, false), consumersPause
 		if list.denied {
 			*list.Error += "; the relay tries again within an hour, or at its next start"
 			pause = deniedPause
@@ -89,6 +89,9 @@ func (w *consumerWatch) Collect(metrics chan<- prometheus.Metric) {
 		return
 	}
 	for _, c := range list.Durable {
+		if c.Missing {
+			continue
+		}
 		set := func(d *prometheus.Desc, value float64) {
 			if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, w.admin.Sink.Stream.Name, c.Name); err == nil { // a name may not be UTF-8
 				metrics <- m

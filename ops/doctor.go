@@ -27,12 +27,13 @@ type Doctor struct {
 	Config  relay.Config      // that of the relay that is to run, or runs
 	Migrate migrations.Target // what `outbox-relay migrate` would create with this configuration
 	Out     io.Writer
+	HTTP    string // where the relay of this machine serves; empty: it does not
 }
 
 // Check is one line of the diagnosis. The names and meanings of its members, and the names of checks, are
 // stable; a later release may add some.
 type Check struct {
-	Group  string `json:"group"`  // postgres or nats
+	Group  string `json:"group"`  // postgres, nats or relay
 	Name   string `json:"name"`   // such as wal_level
 	State  string `json:"state"`  // ok, warning, fault, or skipped: not checked
 	Found  string `json:"found"`  // what it is, what is wrong, or why it was skipped
@@ -64,7 +65,7 @@ type Diagnosis struct {
 type examination struct {
 	Doctor
 	*relay.Examination
-	group  string  // postgres or nats: that of the checks that are being added
+	group  string  // that of the checks that are being added
 	checks []Check // the result
 
 	sql     *pgx.Conn          // a read-only session; nil: no connection
@@ -105,7 +106,7 @@ func (d Doctor) examine(ctx context.Context) Diagnosis {
 	for _, end := range []struct {
 		group   string
 		examine func(context.Context)
-	}{{"postgres", e.postgres}, {"nats", e.nats}} {
+	}{{"postgres", e.postgres}, {"nats", e.nats}, {"relay", e.checkProblems}} {
 		e.group = end.group
 		// Each end has its own time: one that hangs leaves enough for the other.
 		limited, cancel := context.WithTimeout(ctx, patience)

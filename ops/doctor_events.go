@@ -5,10 +5,11 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/marker"
+	"outbox-relay/internal/sweep"
 )
 
-// eventChecks are the names of the checks for events that would be published never, or twice.
-var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "other_publisher"}
+// eventChecks are the names of the checks for events that would be published never, twice or late.
+var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "other_publisher", "sweep"}
 
 // checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
 func (e *examination) checkEvents(ctx context.Context) {
@@ -20,7 +21,7 @@ func (e *examination) checkEvents(ctx context.Context) {
 		e.skip("the table differs from what migrate creates", eventChecks...)
 		return
 	}
-	check := func(name, state string, find finder, good string) {
+	check := func(name, state string, find tableFinder, good string) {
 		switch found, err := find(ctx, e.sql, tables); {
 		case err != nil:
 			e.skip(err.Error(), name)
@@ -38,8 +39,17 @@ func (e *examination) checkEvents(ctx context.Context) {
 	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
 	check("marker", stateFault, findInEach(marker.CheckValues), "no type or constraint refuses the values that the relay writes")
 	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
-	check("old_rows", stateFault, e.findOldRows, "none stops the next start")
+	if e.mayStopBeforeFirstSweep(ctx, tables) {
+		check("old_rows", stateWarning, findUnsweptRows, "none stops the next start")
+	} else {
+		check("old_rows", stateFault, e.findOldRows, "none stops the next start")
+	}
 	check("other_publisher", stateWarning, findOtherPublisher, "the relay has lately found no row that somebody else had marked")
+	if tables.Columns.FollowsRows {
+		check("sweep", stateWarning, sweep.FindUnindexed, "it reads only rows that are pending and due")
+	} else {
+		e.ok("sweep", "not needed: the relay follows inserts")
+	}
 }
 
 // joinFaults lists all faults in one line of the report, with the remedy of the first.

@@ -10,13 +10,14 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/marker"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
 )
 
 // findInEach returns a finder for the faults of a check of each table.
-func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) finder {
+func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) tableFinder {
 	return func(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, _ error) {
 		for _, table := range t.All() {
 			err := check(ctx, conn, table)
@@ -39,6 +40,31 @@ func (e *examination) findOldRows(ctx context.Context, conn *pgx.Conn, t outbox.
 		return nil, err
 	}
 	return findInEach(marker.CheckOldRows)(ctx, conn, t)
+}
+
+// mayStopBeforeFirstSweep reports whether the next start is the first that follows rows, and refuses pending rows that the slot lacks.
+func (e *examination) mayStopBeforeFirstSweep(ctx context.Context, t outbox.Table) bool {
+	if !t.Columns.FollowsRows || e.Config.PublishPending {
+		return false
+	}
+	isFirst, err := postgres.Value[bool](ctx, e.sql, `select coalesce((select pg_catalog.to_jsonb(c) #> '{follows,rows}' is null
+		from `+t.Kept(owntable.Checkpoints)+` c where slot = $1), $2)`, t.Slot, !e.Config.Backfill)
+	return err == nil && isFirst
+}
+
+// findUnsweptRows reports the tables that have pending rows. Only a start can tell which of them the slot delivers.
+func findUnsweptRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
+	for _, t := range tables.All() {
+		pending, err := postgres.Value[bool](ctx, conn, `select exists (select from `+t.String()+` e where `+t.Mapping().State()+` = 'pending')`)
+		if err != nil {
+			return nil, fault.Wrap(err, "look for pending rows of %s", t)
+		}
+		if pending {
+			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
+				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks them"})
+		}
+	}
+	return found, nil
 }
 
 // checkUniqueIDs looks at the newest rows of an application's table, where no constraint may ensure it.

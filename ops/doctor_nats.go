@@ -189,11 +189,7 @@ func (e *examination) publishedSubjects() []string {
 func (e *examination) checkStreamFaults(ctx context.Context) {
 	faults, config := e.stream.Faults, e.stream.Config
 	e.check("stream_kind", faults.Kind, "%s storage, and no setting that adds other messages", strings.ToLower(config.Storage.String()))
-	if cp := e.checkpoint(); faults.Subjects == nil && cp != nil && cp.Others != "" {
-		e.warn("stream_subjects", relay.OthersFault(cp.Others))
-	} else {
-		e.check("stream_subjects", faults.Subjects, "%s", strings.Join(config.Subjects, ", "))
-	}
+	e.checkStreamSubjects()
 	switch {
 	case e.system.ID == "":
 		e.skip("the owner can't be checked without Postgres", "stream_owner")
@@ -202,6 +198,19 @@ func (e *examination) checkStreamFaults(ctx context.Context) {
 		e.checkUnownedStream(ctx)
 	default:
 		e.ok("stream_owner", "created by this relay")
+	}
+}
+
+// checkStreamSubjects reports subjects that the stream lacks, and subjects of other publishers, which slow the relay down.
+func (e *examination) checkStreamSubjects() {
+	missing, shared := e.stream.Faults.Subjects, e.stream.Stream.SharedSubject
+	switch cp := e.checkpoint(); {
+	case missing == nil && cp != nil && cp.Others != "":
+		e.warn("stream_subjects", relay.OthersFault(cp.Others))
+	case missing == nil && shared != "":
+		e.warn("stream_subjects", describeShared(shared))
+	default:
+		e.check("stream_subjects", missing, "%s", strings.Join(e.stream.Config.Subjects, ", "))
 	}
 }
 

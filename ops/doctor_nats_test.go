@@ -111,6 +111,8 @@ func TestDoctorOfStreams(t *testing.T) {
 		{func(c *jetstream.StreamConfig) { c.Sealed = true }, "stream_kind", "fault", "", []string{"is sealed"}},
 		{func(c *jetstream.StreamConfig) { c.PersistMode = jetstream.AsyncPersistMode }, "stream_kind", "fault", "", []string{"asynchronously"}},
 		{func(c *jetstream.StreamConfig) { c.Subjects = []string{"orders.>"} }, "stream_subjects", "fault", "nats stream edit EVENTS --force --subjects='orders.>,events.*.*'", []string{"do not cover events.*.*"}},
+		{func(c *jetstream.StreamConfig) { c.Subjects = []string{"events.>", "audit.>"} }, "stream_subjects", "warning", "",
+			[]string{"audit.>", "one at a time", "OUTBOX_STREAM_EXCLUSIVE=true"}},
 		{func(c *jetstream.StreamConfig) {
 			c.Metadata = map[string]string{"outbox-relay.system": "7001", "outbox-relay.slot": "billing"}
 		}, "stream_owner", "fault", "", []string{"slot billing of Postgres cluster 7001", "set OUTBOX_STREAM=SHOP and OUTBOX_SUBJECT=shop."}},
@@ -133,7 +135,11 @@ func TestDoctorOfStreams(t *testing.T) {
 		d.require(lines, "nats."+c.check, c.state, c.shell, c.words...)
 		if c.shell != "" {
 			testenv.Shell(d, d.nats.URL(), lines["nats."+c.check].Shell)
-			if line := d.diagnose(d.doctor())["nats."+c.check]; line.State != "ok" {
+			want := "ok"
+			if c.check == "stream_subjects" { // the stream keeps its earlier subject, so it counts as shared
+				want = "warning"
+			}
+			if line := d.diagnose(d.doctor())["nats."+c.check]; line.State != want {
 				t.Errorf("after its command, %+v", line)
 			}
 		}
@@ -345,7 +351,7 @@ func TestDoctorWhoseNATSCloses(t *testing.T) {
 		}
 		told := false
 		for _, line := range lines {
-			told = told || strings.HasPrefix(line.Group, "nats") && (line.State == "fault" || line.State == "skipped") && strings.Contains(line.Found, "clos")
+			told = told || line.Group != "postgres" && (line.State == "fault" || line.State == "skipped") && strings.Contains(line.Found, "clos")
 		}
 		if !told {
 			t.Errorf("NATS closes at message %d, and the doctor says\n%+v", n, lines)

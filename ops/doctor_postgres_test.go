@@ -342,6 +342,21 @@ func TestDoctorChangesNothing(t *testing.T) {
 	}
 }
 
+// Where JIT compiles every statement, the checks take ten times as long, and can exceed their time limit.
+func TestDoctorCompilesNoStatement(t *testing.T) {
+	t.Parallel()
+	e := relay.Examine(setup(t).doctor().Config)
+	defer e.Close()
+	conn, err := e.Postgres(t.Context())
+	var jit string
+	if err == nil {
+		err = conn.QueryRow(t.Context(), `show jit`).Scan(&jit)
+	}
+	if err != nil || jit != "off" {
+		t.Errorf("jit is %q, error %v", jit, err)
+	}
+}
+
 // The command: its exit codes, and its text.
 func TestDoctorCommand(t *testing.T) {
 	t.Parallel()

@@ -7,10 +7,11 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/problem"
 )
 
 var readOnlyFault = fault.Error{What: "default_transaction_read_only is on: the application may be unable to write; the relay overrides it to free WAL",
-	Remedy: "managed services set it when the disk is full: let the relay catch up, free space, and turn it off"}
+	Remedy: problem.ReadOnly.Remedy}
 
 // checkReadOnly reports default_transaction_read_only. It needs a second connection, since the doctor's own sets it.
 func (e *examination) checkReadOnly(ctx context.Context) {

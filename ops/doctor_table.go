@@ -22,8 +22,7 @@ var tableChecks = []string{"table", "migrations", "partition_key", "trigger", "r
 func isDenied(err error) bool { return postgres.HasCode(err, pgerrcode.InsufficientPrivilege) }
 
 // checkPrivileges names each right that the role lacks for this configuration. It reports whether the role
-// may look into the schema: without that, no check of the table is possible. MissingGrants lists that right
-// last, since it ends there.
+// may look into the schema: without that, no check of the table is possible.
 func (e *examination) checkPrivileges(ctx context.Context) bool {
 	missing, count, err := e.Config.Table.MissingGrants(ctx, e.sql, e.Config.Housekeeping.Uses())
 	switch {
@@ -35,7 +34,9 @@ func (e *examination) checkPrivileges(ctx context.Context) bool {
 	}
 	e.add("privileges", stateFault, &fault.Error{What: "the role lacks: " + strings.Join(rights(missing), "; "),
 		Remedy: "run as the owner of the table:", SQL: strings.Join(missing, "; ")})
-	return !strings.HasPrefix(missing[len(missing)-1], "GRANT USAGE")
+	closed, err := postgres.Value[bool](ctx, e.sql, `select exists (select from pg_catalog.pg_namespace
+		where nspname in ($1, $2) and not has_schema_privilege(oid, 'USAGE'))`, e.Config.Table.Schema, e.Config.Table.OwnSchema)
+	return err != nil || !closed // the checks of the table report an error of the connection
 }
 
 // rights shortens GRANT statements to what they give: the verb and the role are left out.

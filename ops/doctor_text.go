@@ -15,7 +15,7 @@ const (
 )
 
 // groupNames are the headings of the groups.
-var groupNames = map[string]string{"postgres": "Postgres", "nats": "NATS"}
+var groupNames = map[string]string{"postgres": "Postgres", "nats": "NATS", "relay": "Relay"}
 
 // text is the diagnosis for people. A line with a statement or a command is never broken, so that it can be
 // pasted.

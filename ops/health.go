@@ -30,11 +30,17 @@ func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 }
 
 // readyz says whether the relay does its part (status 200): events flow, or it stands by to take over from
-// the relay that publishes them. Otherwise (503) it says what is in the way.
-func (s *Server) readyz(w http.ResponseWriter, _ *http.Request) {
+// the relay that publishes them. Otherwise (503) it says what is in the way. With the parameter verbose, a
+// line follows for each problem.
+func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	at := s.Relay.Status()
 	ready := at.State == relay.Streaming || at.State == relay.Backfilling || at.State == relay.Standby
 	answer(w, ready && at.Stalled == "" && at.Trouble.Why == "", described(at))
+	if r.URL.Query().Has("verbose") {
+		for _, p := range s.Relay.Board().List() {
+			printLine(w, "%s %s: %s", p.Kind.Effect, p.Kind.Name, p.Fault())
+		}
+	}
 }
 
 // described returns the state, and what is in the relay's way if anything is.

@@ -38,10 +38,12 @@ type pageStatus struct {
 	Reason  string `json:"reason"`  // a relay.Reason; empty: nothing is known to be in the way
 	Stalled bool   `json:"stalled"` // nothing moves, and the relay knows no reason
 	// Postgres and NATS say whether the relay is connected to them.
-	Postgres bool    `json:"postgres"`
-	NATS     bool    `json:"nats"`
-	History  []point `json:"history"` // points that the caller does not have yet, oldest first
-	Log      []entry `json:"log"`     // entries that the caller does not have yet, oldest first
+	Postgres bool `json:"postgres"`
+	NATS     bool `json:"nats"`
+	// Problems has all that are on the relay's board, the gravest first.
+	Problems []Problem `json:"problems"`
+	History  []point   `json:"history"` // points that the caller does not have yet, oldest first
+	Log      []entry   `json:"log"`     // entries that the caller does not have yet, oldest first
 }
 
 // about is what does not change while a process runs.
@@ -100,6 +102,7 @@ type events struct {
 	Parked       uint64   `json:"parked"`          // can't be published as they are
 	Oldest       *float64 `json:"oldest"`          // age of the oldest one that waits, in seconds; null: none does, or it is not known
 	BackfillLeft int      `json:"backfill_left"`   // rows that the present backfill has still to publish
+	Scheduled    *int64   `json:"scheduled"`       // rows that are not due yet; null: not counted
 }
 
 // about collects it, and takes the present time for the start of the process.
@@ -110,17 +113,23 @@ func (s Serving) about() about {
 }
 
 // status answers with the present state, and with what was added to history and log since the caller's last
-// look: the parameters history and log are the highest numbers that it has.
+// look: the parameters history and log are the highest numbers that it has. Somebody who looks gets fresh
+// results of the finders, unless the parameter survey is "no".
 func (s *Server) status(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Query().Get("survey") != "no" {
+		s.Relay.Board().AskForSurvey()
+	}
 	at := s.Relay.Status()
 	status := pageStatus{
 		about: s.about,
 		wal:   wal{Behind: behind(at), slot: slotOf(at)},
 		events: events{InFlight: at.InFlight.Events, InFlightSize: at.InFlight.Bytes, Unrecorded: at.Unrecorded,
-			Published: at.Totals.Published, Recorded: at.Totals.Recorded, Parked: at.Totals.Parked, BackfillLeft: at.Backfill.Left, Oldest: oldest(at)},
+			Published: at.Totals.Published, Recorded: at.Totals.Recorded, Parked: at.Totals.Parked, BackfillLeft: at.Backfill.Left, Oldest: oldest(at),
+			Scheduled: s.scheduled.get()},
 		State: string(at.State), Trouble: cmp.Or(at.Stalled, at.Trouble.Why), Reason: string(at.Trouble.Reason), Stalled: at.Stalled != "", Postgres: at.Postgres, NATS: at.NATS,
-		History: s.history.after(number(r, "history")),
-		Log:     s.Journal.kept.after(number(r, "log")),
+		Problems: toProblems(s.Relay.Board().List()),
+		History:  s.history.after(number(r, "history")),
+		Log:      s.Journal.kept.after(number(r, "log")),
 	}
 	if at.WAL.End != 0 {
 		status.End, status.Received, status.Confirmed = at.WAL.End.String(), at.WAL.Received.String(), at.WAL.Confirmed.String()

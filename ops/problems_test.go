@@ -1,6 +1,8 @@
 package ops
 
 import (
+	"context"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -8,7 +10,15 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/problem"
 )
+
+// judgeFacts runs the finders that need no connection.
+func judgeFacts(s Status) []problem.Problem {
+	byFacts := []*problem.Kind{problem.SlotUnusable, problem.NoRelay, problem.NotAdvancing, problem.StreamMismatch, problem.SlotAtRisk,
+		problem.ForeignMessages, problem.OtherPublishers, problem.Parked, problem.ParkedWithoutRow, problem.RowsLocked}
+	return (&inspection{status: &s}).run(context.Background(), func(f finder) bool { return slices.Contains(byFacts, f.kind) })
+}
 
 // Each thing that is wrong is named, with what to do about it.
 func TestProblems(t *testing.T) {
@@ -19,8 +29,8 @@ func TestProblems(t *testing.T) {
 		s.Stream = StreamStatus{Name: "EVENTS", LastSequence: &last, Messages: &last, Bytes: &last}
 		return s
 	}
-	if s := well(); len(s.problems()) != 0 {
-		t.Errorf("nothing is wrong, and it says %+v", s.problems())
+	if s := well(); len(judgeFacts(s)) != 0 {
+		t.Errorf("nothing is wrong, and it says %+v", judgeFacts(s))
 	}
 	text, many, now := "no answer", int64(12_000), time.Now()
 	for _, c := range []struct {
@@ -55,7 +65,7 @@ func TestProblems(t *testing.T) {
 	} {
 		s := well()
 		c.change(&s)
-		found := s.problems()
+		found := judgeFacts(s)
 		if c.name == "no relay" && strings.Contains(found[0].Remedy, "drop") {
 			t.Errorf("it advises to drop a slot whose checkpoint is %v s old", s.Checkpoint.AgeSeconds)
 		}

@@ -150,10 +150,14 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	return total, err
 }
 
-// tellMissing names ids that were asked for and can't be replayed, with the reason.
+// tellMissing counts the rows that are not due, and names ids that were asked for and can't be replayed, with the reason.
 func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error {
-	if len(r.IDs) == 0 {
-		return nil
+	notDue, err := a.Table.CountNotDue(ctx, conn, r.Selection)
+	if notDue > 0 {
+		printLine(a.Err, "%s not due, and left out: to publish a row earlier, change its %s", rowsAre(notDue), a.Table.Column("due_at"))
+	}
+	if err != nil || len(r.IDs) == 0 {
+		return err
 	}
 	states, err := a.Table.RowStates(ctx, conn, r.IDs)
 	if err != nil {

@@ -9,9 +9,11 @@
 // events, the only part that can change something), search.go and consumers_watch.go. tracing.go exports spans.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
-// and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status.go with status_text.go status. The doctor is
+// and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is
 // in doctor.go, with a file for each group of checks; healthcheck.go asks a relay by HTTP. figures.go
 // writes numbers for people.
+//
+// finders.go lists the finders of problems, which status, doctor, wait and a relay's survey (survey.go) share.
 package ops
 
 import (
@@ -55,12 +57,14 @@ type Server struct {
 	parked  parked         // the list of failed events, shared by all who look
 
 	consumers *consumerWatch
+	scheduled *scheduledWatch
 	searching sync.Mutex // held during a search
 }
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
-	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin}, consumers: newConsumerWatch(what.Admin)}
+	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin},
+		consumers: newConsumerWatch(what.Admin), scheduled: newScheduledWatch(what.Admin)}
 }
 
 // Run serves on the listener until ctx ends. It returns when all requests have been answered, or after 2 s,
@@ -87,6 +91,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	var observer sync.WaitGroup
 	observer.Go(func() { observe(observing, s.Relay, s.history) })
 	observer.Go(func() { s.consumers.run(observing, func() bool { return s.Relay.Status().NATS }) })
+	observer.Go(func() { s.scheduled.run(observing) })
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
@@ -100,9 +105,9 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 // site's name, so that a probe or a scraper can use any name for this host.
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
-	consumers := prometheus.NewRegistry()
-	consumers.MustRegister(s.consumers)
-	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, consumers}, promhttp.HandlerOpts{}))
+	watches := prometheus.NewRegistry()
+	watches.MustRegister(s.consumers, s.scheduled)
+	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, watches}, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)
 	mux.Handle("/", ownHost(s.Admin.HTTP, s.pageRoutes()))

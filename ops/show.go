@@ -106,12 +106,13 @@ func describeEvent(e *locate.Event) (f facts) {
 		f.add("aggregate", strings.TrimSpace(row.AggregateType+" "+row.AggregateID))
 		f.add("type", row.EventType)
 		f.addTime("created", row.CreatedAt)
+		f.addTime("due", row.DueAt)
 		f.addTime("marked", row.PublishedAt)
 		f.add("headers", row.Headers)
 		f.add("payload", row.Payload)
 	}
 	if m == nil {
-		if row.State != "parked" {
+		if row.State != "parked" && row.State != "scheduled" {
 			f.add("message", "not located: it may be in flight, consumed, expired, or outside the searched range")
 		}
 		return f

@@ -7,6 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/quote"
 )
 
@@ -34,7 +35,7 @@ func hang(b *strings.Builder, head, margin, text string) {
 }
 
 // unbreakable matches a word. Commands and quoted names count as one, so that they can be pasted.
-var unbreakable = regexp.MustCompile("(?:`outbox-relay [^`]*`|" + `"[^"]*"|\S)+`)
+var unbreakable = regexp.MustCompile("(?:`(?:outbox-relay|nats) [^`]*`|" + `"[^"]*"|\S)+`)
 
 // wrap breaks text between words into lines of at most width characters. Text that fits stays as it is,
 // with any spaces that align it. Lines after the first are indented by two more.
@@ -64,6 +65,8 @@ func (s *Status) text() string {
 	var r report
 	if s.Relay != nil {
 		r.line("relay", "%s, here", s.Relay.State)
+	} else if s.Slot != nil && s.Slot.Active {
+		r.line("relay", "not asked for its own problems: none answers on OUTBOX_HTTP_ADDR")
 	}
 	s.slotText(&r)
 	s.lagText(&r)
@@ -164,6 +167,7 @@ func (s *Status) rowsText(r *report) {
 	}
 	about := func(what string, n *int64) { count(what, n, rows.Exact, "about ") }
 	about("pending", rows.Pending)
+	about("scheduled", rows.Scheduled)
 	about("published", rows.Published)
 	about("kept", rows.Kept)
 	count("failed", rows.Failed, rows.FailedExact, "at least about ")
@@ -188,7 +192,10 @@ func (s *Status) batchText(r *report) {
 		return
 	}
 	kind := b.Kind
-	if b.Run != nil {
+	switch {
+	case b.Run != nil && b.Kind == string(record.Retry): // a sweep is stored as a retry that has a run
+		kind = string(record.Sweep)
+	case b.Run != nil:
 		kind += " " + *b.Run
 	}
 	if b.Done < b.Rows {

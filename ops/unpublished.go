@@ -8,7 +8,6 @@ import (
 
 	"outbox-relay/internal/deferred"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
 )
@@ -27,10 +26,7 @@ func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fa
 // findUnknownStatuses describes the tables whose newest rows have a status that the relay doesn't know. The relay
 // has no record of those that are older than its slot.
 func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
-	remedy := "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"
-	if t.Columns.AsIs {
-		remedy = "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered; otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
-	}
+	remedy := skipped.RemedyForStatuses(t)
 	for _, table := range t.All() {
 		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table, false)
 		if err != nil {
@@ -60,29 +56,4 @@ func findDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []
 		}
 	}
 	return found, nil
-}
-
-// findUnpublishedTables describes the tables that have rows and match OUTBOX_TABLE, but are not in the publication.
-func (a Admin) findUnpublishedTables(ctx context.Context, conn *pgx.Conn, _ outbox.Table) (found []*fault.Error, _ error) {
-	for _, name := range a.unpublished {
-		if hasRows, err := postgres.Value[bool](ctx, conn, `select exists (select from `+name+`)`); hasRows || err != nil { // it has no grants yet
-			found = append(found, &fault.Error{What: "table " + name + " matches OUTBOX_TABLE and isn't published", Remedy: "run `outbox-relay migrate`"})
-		}
-	}
-	return found, nil
-}
-
-// finder is one of the functions above.
-type finder func(context.Context, *pgx.Conn, outbox.Table) ([]*fault.Error, error)
-
-// findAll runs the finders. One that fails is a finding, since nothing may be claimed without a check.
-func findAll(ctx context.Context, conn *pgx.Conn, t outbox.Table, finders ...finder) (all []*fault.Error) {
-	for _, find := range finders {
-		found, err := find(ctx, conn, t)
-		if err != nil {
-			found = []*fault.Error{{What: "not checked: " + err.Error(), Remedy: "run `outbox-relay doctor` as the same role"}}
-		}
-		all = append(all, found...)
-	}
-	return all
 }

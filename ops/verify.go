@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
 	"outbox-relay/internal/wait"
+	"outbox-relay/internal/walmark"
 	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
@@ -130,7 +131,7 @@ func (a Admin) findTable(name string) (outbox.Table, error) {
 
 // catchUp waits until the relay has confirmed every commit so far. It returns false if no relay runs, or after the limit.
 func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration) (caughtUp bool, err error) {
-	end, err := markWAL(ctx, conn)
+	end, err := walmark.Write(ctx, conn)
 	if err != nil {
 		return false, err
 	}
@@ -143,7 +144,7 @@ func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration)
 		caughtUp = c != nil && c.Phase == record.Streaming && min(c.Confirmed, relay.slot.Confirmed) >= end
 		if time.Since(marked) > time.Second { // an idle relay can take one mark for WAL of its own
 			marked = time.Now()
-			_, err = markWAL(ctx, conn)
+			_, err = walmark.Write(ctx, conn)
 		}
 		return caughtUp || time.Since(began) > limit, err
 	})

@@ -4,17 +4,18 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
+	"slices"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/wait"
+	"outbox-relay/internal/walmark"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -26,7 +27,7 @@ func (a Admin) Wait(ctx context.Context) error {
 	return a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
 		w := waiter{admin: a, conn: conn, relay: follower{table: a.Table, moved: time.Now()}, told: time.Now()}
 		// Deferred events get their place in WAL first, so that they are before the mark.
-		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.awaitPending} {
+		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
 			if err := step(ctx); err != nil {
 				return err
 			}
@@ -44,23 +45,23 @@ type waiter struct {
 	pending []pendingRows // rows that were pending at the start, and were not seen with an outcome since
 }
 
-// poll repeats check until it is done. Now and then it prints why it waits: the relay's state, or else check's reason.
-func (w *waiter) poll(ctx context.Context, pause time.Duration, check func() (done bool, why string, err error)) error {
+// poll repeats check until it is done. Now and then it prints why it waits: the relay's state, and the problems that hold events up.
+func (w *waiter) poll(ctx context.Context, pause time.Duration, check func() (done bool, err error)) error {
 	for {
 		if err := w.relay.look(ctx, w.conn); err != nil {
 			return err
 		}
-		done, why, err := check()
+		done, err := check()
 		if done || err != nil {
 			return err
 		}
 		if time.Since(w.told) >= tellPause {
 			w.told = time.Now()
-			if why := cmp.Or(w.relay.waiting(), why); why != "" {
-				printLine(w.admin.Err, "%s", why)
+			if err := w.tellWhy(ctx); err != nil {
+				return err
 			}
-			// The relay writes no checkpoint for WAL that it may have caused itself, as it can take the first message for.
-			if _, err := markWAL(ctx, w.conn); err != nil {
+			// A relay that has started since may begin after the first mark, and one of an older release may not answer it.
+			if _, err := walmark.Write(ctx, w.conn); err != nil {
 				return err
 			}
 		}
@@ -71,72 +72,114 @@ func (w *waiter) poll(ctx context.Context, pause time.Duration, check func() (do
 }
 
 func (w *waiter) awaitDeferred(ctx context.Context) error {
-	return w.poll(ctx, tablesPause, func() (bool, string, error) {
+	return w.poll(ctx, tablesPause, func() (bool, error) {
 		found, err := findDeferred(ctx, w.conn, w.admin.Table)
-		if len(found) == 0 {
-			return true, "", err
-		}
-		return false, "waiting: " + found[0].Error(), nil
+		return len(found) == 0, err
 	})
 }
 
-// awaitMark writes a message to WAL, and waits until the relay has confirmed it to the slot: only then the publication was checked
+// findProblems runs the finders that are wanted.
+func (w *waiter) findProblems(ctx context.Context, isWanted func(finder) bool) ([]problem.Problem, error) {
+	in, err := w.admin.newInspection(ctx, w.conn)
+	if err != nil {
+		return nil, err
+	}
+	return in.run(ctx, isWanted), nil
+}
+
+// tellWhy prints the problems that the command may be waiting for. It fails if a table with rows isn't published.
+func (w *waiter) tellWhy(ctx context.Context) error {
+	found, err := w.findProblems(ctx, func(f finder) bool { return f.kind.Effect == problem.DelaysTable || f.kind == problem.RowsLocked })
+	if i := slices.IndexFunc(found, func(p problem.Problem) bool { return p.Kind == problem.TableUnpublished }); i >= 0 {
+		if hasRows, err := w.hasUnpublishedRows(ctx); hasRows || err != nil { // without its first table, no relay reads the mark
+			return cmp.Or(err, w.fail(found[i:i+1]))
+		}
+	}
+	_, reported := w.admin.askRelay(ctx)
+	isHarmless := func(p problem.Problem) bool {
+		return p.Kind.Effect != problem.BlocksAll && p.Kind != problem.RowsUnreadable
+	}
+	for _, p := range append(slices.DeleteFunc(reported, isHarmless), found...) {
+		printLine(w.admin.Err, "waiting: %s", p.Fault())
+	}
+	if why := w.relay.waiting(); why != "" {
+		printLine(w.admin.Err, "%s", why)
+	}
+	return err
+}
+
+// hasUnpublishedRows reports whether a table that isn't in the publication has rows. An empty one has no event that could wait.
+func (w *waiter) hasUnpublishedRows(ctx context.Context) (bool, error) {
+	unpublished, err := tableset.Unpublished(ctx, w.conn, w.admin.Table)
+	return slices.ContainsFunc(unpublished, func(name string) bool {
+		hasRows, err := postgres.Value[bool](ctx, w.conn, `select exists (select from `+name+`)`)
+		return hasRows || err != nil // it has no grants yet
+	}), err
+}
+
+// findFailures returns the problems with which the command fails. With OUTBOX_BACKFILL=false, rows with an unknown status
+// may be left out on purpose.
+func (w *waiter) findFailures(ctx context.Context) ([]problem.Problem, error) {
+	hasUnpublishedRows, err := w.hasUnpublishedRows(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return w.findProblems(ctx, func(f finder) bool {
+		return f.kind.EndsWait && (f.kind != problem.UnknownStatuses || !w.admin.NoBackfill) && (f.kind != problem.TableUnpublished || hasUnpublishedRows)
+	})
+}
+
+// awaitMark writes a mark into WAL, and waits until the relay has confirmed it to the slot: only then the publication was checked
 // for events that have passed it by. A slot that somebody else has made or moved confirms nothing, so the checkpoint must say the same.
+// It also waits for the outcomes that aren't in their rows yet, unless Postgres has refused them since the mark.
 func (w *waiter) awaitMark(ctx context.Context) error {
-	end, err := markWAL(ctx, w.conn)
+	marked, table := w.relay.progress.At, w.admin.Table
+	end, err := walmark.Write(ctx, w.conn)
 	if err != nil {
 		return err
 	}
-	return w.poll(ctx, lookPause, func() (bool, string, error) {
+	return w.poll(ctx, lookPause, func() (bool, error) {
 		slot, p := w.relay.slot, w.relay.progress
 		c := p.Checkpoint
-		return slot != nil && c != nil && c.Phase == record.Streaming && min(slot.Confirmed, c.Confirmed) >= end && p.Waiting == 0, unwritten(p), nil
+		if isConfirmed := slot != nil && c != nil && c.Phase == record.Streaming && min(slot.Confirmed, c.Confirmed) >= end; !isConfirmed || p.Waiting == 0 {
+			return isConfirmed, nil
+		}
+		return postgres.Value[bool](ctx, w.conn, `select not exists (select from `+table.Kept("outbox_relay_leftovers")+`
+			where slot = $1 and waiting and (refused_at >= $2) is not true)`, table.Slot, marked)
 	})
+}
+
+// fail prints the problems, and returns the command's error.
+func (w *waiter) fail(found []problem.Problem) error {
+	for _, p := range found {
+		printLine(w.admin.Err, "%s", p.Fault())
+	}
+	return errors.New("not every event committed before this command is known to be published")
 }
 
 // printVerdict prints the events that the relay has passed, or that there are none.
 func (w *waiter) printVerdict(ctx context.Context) error {
 	a := w.admin
-	finders := []finder{findSkips, a.findUnpublishedTables}
-	if !a.NoBackfill {
-		finders = append(finders, findUnknownStatuses)
+	found, err := w.findFailures(ctx)
+	if err != nil {
+		return err
 	}
-	found := findAll(ctx, w.conn, a.Table, finders...)
-	for _, f := range found {
-		printLine(a.Err, "%s", f.Error())
-	}
+	// The relay may be behind with rows that were committed since. The earlier ones were awaited.
+	found = slices.DeleteFunc(found, func(p problem.Problem) bool { return p.Subject == problem.RowsPassed.Name })
 	if len(found) > 0 {
-		return errors.New("not every event committed before this command is known to be published")
+		return w.fail(found)
 	}
 	if kept := w.relay.progress.Kept; kept > 0 {
 		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
 	}
-	if a.NoBackfill {
+	if a.leavesRowsOut() {
 		printLine(a.Out, "OUTBOX_BACKFILL is false: rows that the slot doesn't deliver are left out.")
+	}
+	if a.Table.Columns.DueAt != "" {
+		printLine(a.Out, "Rows that are not due yet are left out.")
 	}
 	printLine(a.Out, "Every event committed before this command is published or parked.")
 	return nil
-}
-
-// unwritten says why rows don't have their outcomes yet; empty: they do.
-func unwritten(p checkpoint.Progress) string {
-	switch {
-	case p.Refused > 0:
-		return "waiting: Postgres refuses to write the outcome of " + rows(int64(p.Refused)) + ": " + p.Refusal
-	case p.Waiting > 0:
-		return "waiting: " + rowsAre(int64(p.Waiting)) + " locked by the application, or not tried again yet: their outcome is written later"
-	}
-	return ""
-}
-
-// markWAL writes a message to WAL, and returns where it ends. For less than a kibibyte without events, the relay
-// writes no checkpoint, so the message is longer.
-func markWAL(ctx context.Context, conn *pgx.Conn) (end pglogrepl.LSN, err error) {
-	text, err := postgres.Value[string](ctx, conn, `select pg_catalog.pg_logical_emit_message(true, 'outbox-relay wait', repeat(' ', 2048))::text`)
-	if err != nil {
-		return 0, fmt.Errorf("write a message to WAL: %w", err)
-	}
-	return lsn.Parse(text)
 }
 
 // Pauses of a command that follows the relay.

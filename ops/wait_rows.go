@@ -3,10 +3,13 @@ package ops
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/sweep"
 	"outbox-relay/outbox"
 )
 
@@ -19,12 +22,12 @@ type pendingRows struct {
 
 // listPending notes the pending ones of each table's newest rows, if all such rows get an outcome.
 func (w *waiter) listPending(ctx context.Context) error {
-	if w.admin.Table.Mode == outbox.Keep || w.admin.NoBackfill {
+	if w.admin.Table.Mode == outbox.Keep || w.admin.leavesRowsOut() {
 		return nil
 	}
 	for _, table := range w.admin.Table.All() {
 		ids, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding())
-			from `+skipped.NewestRows(table)+` where `+table.Mapping().State()+` = 'pending')`)
+			from `+skipped.NewestRows(table)+` where `+isAwaited(table)+`)`)
 		if err != nil {
 			return fmt.Errorf("list the pending rows of %s: %w", table, err)
 		}
@@ -35,18 +38,51 @@ func (w *waiter) listPending(ctx context.Context) error {
 	return nil
 }
 
-// awaitPending waits until none of these rows is pending.
+// isAwaited returns the condition that the row e is pending and due.
+func isAwaited(table outbox.Table) string {
+	return table.Mapping().State() + ` = 'pending' and ` + table.Mapping().IsDue()
+}
+
+// listUnswept notes the rows of any age that a sweep has yet to publish. The relay has passed the mark, so the rows of
+// earlier inserts are no longer among them.
+func (w *waiter) listUnswept(ctx context.Context) error {
+	if !w.admin.Table.Columns.FollowsRows {
+		return nil
+	}
+	for _, table := range w.admin.Table.All() {
+		query, err := sweep.Inspect(ctx, w.conn, table)
+		if err != nil {
+			return err
+		}
+		ids, err := query.ListAll(ctx, w.conn)
+		if err != nil {
+			return err
+		}
+		for some := range slices.Chunk(ids, outbox.CensusNewest) {
+			w.pending = append(w.pending, pendingRows{table, some})
+		}
+	}
+	return nil
+}
+
+// awaitPending waits until it has seen each of these rows not pending, or a problem shows that waiting doesn't help.
 func (w *waiter) awaitPending(ctx context.Context) error {
-	return w.poll(ctx, tablesPause, func() (bool, string, error) {
+	return w.poll(ctx, tablesPause, func() (bool, error) {
 		for ; len(w.pending) > 0; w.pending = w.pending[1:] {
 			table := w.pending[0].table
-			n, err := postgres.Value[int64](ctx, w.conn, `select count(*) from `+table.String()+` e where `+table.Mapping().State()+` = 'pending'
-				and `+table.Mapping().IsAmong(`array(select convert_from(unnest($1::bytea[]), getdatabaseencoding()))`), w.pending[0].ids)
-			if err != nil || n > 0 {
-				return false, fmt.Sprintf("waiting: in table %s, %s pending although the relay has passed them: see its log and `outbox-relay doctor`; a row that was set to pending by hand needs `outbox-relay park` and `retry`", table, rowsAre(n)),
-					fault.Wrap(err, "count the pending rows of %s", table)
+			left, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding()) from `+table.String()+` e
+				where `+isAwaited(table)+` and `+table.Mapping().IsAmong(`array(select convert_from(unnest($1::bytea[]), getdatabaseencoding()))`)+`)`, w.pending[0].ids)
+			if err != nil {
+				return false, fault.Wrap(err, "count the pending rows of %s", table)
+			}
+			if w.pending[0].ids = left; len(left) > 0 {
+				found, err := w.findFailures(ctx)
+				if slices.ContainsFunc(found, func(p problem.Problem) bool { return p.Kind.EndsWait }) {
+					return true, w.fail(found)
+				}
+				return false, err
 			}
 		}
-		return true, "", nil
+		return true, nil
 	})
 }

@@ -11,11 +11,12 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/lsn"
 )
 
 // Selection chooses rows to be published again. An empty field excludes nothing. Failed rows are never
-// chosen: they are for a retry.
+// chosen: they are for a retry. Nor are rows that are not due.
 type Selection struct {
 	From, To      time.Time // created_at is in [From, To); a row without one is older than all
 	AggregateType string
@@ -26,6 +27,11 @@ type Selection struct {
 
 // where returns the selection as a condition on the rows e, with its arguments.
 func (s Selection) where(t Table) (condition string, args pgx.NamedArgs) {
+	condition, args = s.whereEvenIfNotDue(t)
+	return condition + " and " + t.Mapping().IsDue(), args
+}
+
+func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedArgs) {
 	m := t.Mapping()
 	parts, created := []string{m.State() + " <> 'failed'"}, m.Time("created_at")
 	args = pgx.NamedArgs{}
@@ -69,6 +75,13 @@ func (t Table) Chosen(ctx context.Context, conn *pgx.Conn, s Selection) ([]Kind,
 		return pgx.CollectRows(rows, pgx.RowToStructByPos[Kind])
 	})
 	return kinds, fault.Wrap(err, "count rows of %s", t)
+}
+
+// CountNotDue counts the rows that would be chosen if they were due.
+func (t Table) CountNotDue(ctx context.Context, conn *pgx.Conn, s Selection) (int64, error) {
+	where, args := s.whereEvenIfNotDue(t)
+	n, err := postgres.Value[int64](ctx, conn, `select count(*) from `+t.String()+` e where `+where+` and not `+t.Mapping().IsDue(), args)
+	return n, fault.Wrap(err, "count rows of %s", t)
 }
 
 // Bounds returns the first and the last id of the selection; empty: it has no rows.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/quote"
 )
 
 // What a census reads at most: the rows with the newest ids, pages for the rows before them, and rows that
@@ -33,18 +34,19 @@ func CensusSettings() map[string]string {
 // of about one step. What is read does not grow with the table.
 type Census struct {
 	Pending, Published int64      // counted and estimated rows together
-	Exact              bool       // the whole table was read; false: Pending and Published are estimates
+	Scheduled          int64      // rows that would be pending if they were due
+	Exact              bool       // the whole table was read; false: Pending, Published and Scheduled are estimates
 	Newest             int64      // how many rows were counted one by one
 	NewestPending      int64      // how many of these are pending
 	Step               int64      // one of so many pages was read for the rows before the newest; 0: there are none
-	OldestPending      *time.Time // created_at of the oldest pending row that was seen
+	OldestPending      *time.Time // since when the oldest pending row that was seen has waited: its created_at, or its due time if that is later
 	OldestSince        *time.Time // the same, of those rows that were created since a given time
 }
 
 // Add adds the rows of another table.
 func (c *Census) Add(d Census) {
 	c.Pending, c.Published, c.Newest, c.NewestPending = c.Pending+d.Pending, c.Published+d.Published, c.Newest+d.Newest, c.NewestPending+d.NewestPending
-	c.Exact, c.Step = c.Exact && d.Exact, max(c.Step, d.Step)
+	c.Scheduled, c.Exact, c.Step = c.Scheduled+d.Scheduled, c.Exact && d.Exact, max(c.Step, d.Step)
 	c.OldestPending, c.OldestSince = earlier(c.OldestPending, d.OldestPending), earlier(c.OldestSince, d.OldestSince)
 }
 
@@ -63,18 +65,24 @@ func earlier(a, b *time.Time) *time.Time {
 // Census.OldestSince.
 func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Census, error) {
 	var c Census
-	var older, olderPublished int64
+	var older, olderPublished, olderScheduled int64
 	m, newest := t.Mapping(), CensusNewest
 	if m.Unindexed { // finding the highest ids would read the whole table
 		newest = 0
 	}
-	rows := `select ` + t.order() + ` as id, ` + m.State() + ` as status, ` + t.finiteCreation() + ` as created_at from ` + m.Name + ` e`
+	status, waitsSince := m.State(), t.finiteCreation()
+	if m.Has("due_at") {
+		status = `case when not ` + m.IsDue() + ` and ` + status + ` = 'pending' then 'scheduled' else ` + status + ` end`
+		waitsSince = `case when ` + waitsSince + ` is not null then greatest(` + waitsSince + `, ` + m.DueTime() + `) end`
+	}
+	rows := `select ` + t.order() + ` as id, ` + status + ` as status, ` + waitsSince + ` as created_at from ` + m.Name + ` e`
 	err := conn.QueryRow(ctx, `with newest as materialized (`+rows+`
 			order by `+t.order()+` desc limit $2
 		), counted as materialized (
 			select count(*) as rows, (select id from newest order by id limit 1) as edge,
 				count(*) filter (where status = 'pending') as pending,
 				count(*) filter (where status = 'published') as published,
+				count(*) filter (where status = 'scheduled') as scheduled,
 				min(created_at) filter (where status = 'pending') as oldest,
 				min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
 			from newest
@@ -86,32 +94,35 @@ func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Cen
 			select greatest(1, ceil(pages / $3::bigint))::bigint as step, longest, random() as start from size
 			where (select rows from counted) = $2
 		), older as (
-			select sum(sample.pending) as pending, sum(sample.published) as published, min(sample.oldest) as oldest, min(sample.since) as since
+			select sum(sample.pending) as pending, sum(sample.published) as published, sum(sample.scheduled) as scheduled,
+				min(sample.oldest) as oldest, min(sample.since) as since
 			from every, counted,
 				generate_series(floor(start * step)::bigint, longest - 1, step) as pages(page),
 				lateral (select
 						count(*) filter (where status = 'pending') as pending,
 						count(*) filter (where status = 'published') as published,
+						count(*) filter (where status = 'scheduled') as scheduled,
 						min(created_at) filter (where status = 'pending') as oldest,
 						min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
 					from (`+rows+` where e.ctid >= format('(%s,0)', pages.page)::tid and e.ctid < format('(%s,0)', pages.page + 1)::tid offset 0) as page
 					where (id < edge) is not false) as sample
 		)
-		select c.rows, c.pending, c.published, coalesce((select step from every), 0),
-			coalesce(o.pending, 0)::bigint, coalesce(o.published, 0)::bigint, least(c.oldest, o.oldest), least(c.since, o.since)
+		select c.rows, c.pending, c.published, c.scheduled, coalesce((select step from every), 0),
+			coalesce(o.pending, 0)::bigint, coalesce(o.published, 0)::bigint, coalesce(o.scheduled, 0)::bigint, least(c.oldest, o.oldest), least(c.since, o.since)
 		from counted as c, older as o`, t.String(), newest, CensusPages, since).
-		Scan(&c.Newest, &c.NewestPending, &c.Published, &c.Step, &older, &olderPublished, &c.OldestPending, &c.OldestSince)
+		Scan(&c.Newest, &c.NewestPending, &c.Published, &c.Scheduled, &c.Step, &older, &olderPublished, &olderScheduled, &c.OldestPending, &c.OldestSince)
 	if err != nil {
 		return c, fmt.Errorf("count the rows of %s: %w", t, err)
 	}
 	c.Pending = c.NewestPending + older*c.Step
 	c.Published += olderPublished * c.Step
+	c.Scheduled += olderScheduled * c.Step
 	c.Exact = c.Step <= 1
 	return c, nil
 }
 
 // FailedRow is a failed row as people see it: in `status --json` and on the status page, whose names of
-// members it has.
+// members it has. Its types and its reason are cut. Its id is whole, since a retry needs it.
 type FailedRow struct {
 	ID            string    `json:"id"`
 	AggregateType string    `json:"aggregate_type"`
@@ -154,10 +165,15 @@ func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (fail
 		return 0, false, nil, fmt.Errorf("count the failed rows of %s: %w", t, err)
 	}
 	newest, err = shown(func(text func(string) string) ([]FailedRow, error) {
-		rows, _ := conn.Query(ctx, `select `+text("id")+`, `+text("aggregate_type")+`, `+text("event_type")+`, failed_at,
-				`+text("reason")+`, failed_attempts`+seen+`
+		// One character more than is shown leaves it to Cut to mark the end.
+		beginning := func(column string) string { return text(fmt.Sprintf("left(%s, %d)", column, quote.MaxReason+1)) }
+		rows, _ := conn.Query(ctx, `select `+text("id")+`, `+beginning("aggregate_type")+`, `+beginning("event_type")+`, failed_at,
+				`+beginning("reason")+`, failed_attempts`+seen+`
 			where status = 'failed' order by failed_at desc limit $2`, CensusFailed, list)
 		return pgx.CollectRows(rows, pgx.RowToStructByPos[FailedRow])
 	})
+	for i, row := range newest {
+		newest[i].AggregateType, newest[i].EventType, newest[i].Reason = quote.Cut(row.AggregateType), quote.Cut(row.EventType), quote.CutReason(row.Reason)
+	}
 	return failed, looked < CensusFailed, newest, fault.Wrap(err, "list the failed rows of %s", t)
 }

@@ -25,6 +25,8 @@ type Backlog struct {
 	Known   map[string]bool // ids that have an outcome, or come out of the slot
 	Retried map[string]int  // ids, where the row's retried_attempts is still this number
 
+	Scheduled bool // rows that aren't due are part of it, too
+
 	Unread []string // those of several tables that were locked, gone or not granted: their rows are missing
 
 	left []Table  // whose rows are still to be read, the first one being read
@@ -176,10 +178,13 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 		at := `coalesce((select min(` + m.BacklogTime() + `) from ` + m.Name + ` e where ` + table.order() + ` = ` + after + `), '-infinity')`
 		behind, args["after"] = " and ("+m.BacklogTime()+", "+table.order()+") > ("+at+", "+after+")", b.After
 	}
+	if m.Has("due_at") && !b.Scheduled {
+		behind += " and " + m.IsDue()
+	}
 	var err error
 	b.rows, err = b.conn.Query(ctx, `select id from (select id, min(at) as at from (
 				select *, null::int as asked, false as known from (select `+m.ID()+` as id, `+m.BacklogTime()+` as at, `+m.Attempts()+` as attempts
-					from `+m.Name+` e where `+m.State()+` = 'pending'`+behind+table.sameTableGuard()+`) as pending
+					from `+m.Name+` e where (`+m.State()+` = 'pending' or `+m.IsReplacement()+`)`+behind+table.sameTableGuard()+`) as pending
 				union all select `+table.ownID("id")+`, null, null, null, true from unnest(@known::text[]) as k(id)
 				union all select `+table.ownID("id")+`, null, null, null, true from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting
 				union all select `+table.ownID("id")+`, null, null, asked, false from unnest(@retried::text[], @attempts::int[]) as r(id, asked)) as mentions

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
@@ -20,6 +21,9 @@ func remedy(c event.Columns, missing []string) string {
 		if slices.Contains(missing, name) {
 			return "correct OUTBOX_COLUMN_" + strings.ToUpper(usual)
 		}
+	}
+	if slices.Contains(missing, c.DueAt) {
+		return "add it to the table, or correct OUTBOX_COLUMN_DUE_AT"
 	}
 	for _, name := range c.Extra {
 		if slices.Contains(missing, name) {
@@ -55,9 +59,9 @@ func (t Table) ordered(text string) string {
 // Resolve or Inspect.
 func (t Table) Mapping() mapping.Table {
 	m := mapping.Table{Name: t.String(), Columns: t.Columns, Types: t.Layout.types, NoCTID: t.Layout.noCTID || t.ByTime, Unindexed: t.Layout.unindexed,
-		Deletes: t.Mode == Delete, ReadOnly: t.Columns.AsIs && t.Mode == Keep}
+		NoSystemColumns: t.Layout.columnsOnly, Deletes: t.Mode == Delete, ReadOnly: t.Columns.AsIs && t.Mode == Keep}
 	if t.OwnSchema != "" {
-		m.Failures = t.Kept(mapping.FailuresTable)
+		m.Failures = t.Kept(owntable.Failures)
 	}
 	return m
 }

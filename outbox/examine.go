@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 )
 
@@ -135,9 +135,9 @@ func (t Table) grants(uses Uses) []grant {
 	if t.Mode == Delete || uses.Retention {
 		events.rights = append(events.rights, "DELETE")
 	}
-	all := []grant{events, update, t.ownGrant("outbox_relay_checkpoints", "SELECT", "INSERT", "UPDATE")}
-	for _, name := range []string{"outbox_relay_leftovers", "outbox_relay_history", "outbox_relay_batches", "outbox_relay_backlog", "outbox_relay_skipped"} {
-		all = append(all, t.ownGrant(name, "SELECT", "INSERT", "UPDATE", "DELETE"))
+	all := []grant{events, update}
+	for _, own := range owntable.Of(t.Columns.AsIs) {
+		all = append(all, t.ownGrant(own))
 	}
 	secret := t.own("outbox_relay_secret")
 	all = append(all, t.executeGrant("outbox_relay_publication_state(name, regclass)"), grant{object: secret, name: secret, rights: []string{"SELECT"}})
@@ -145,7 +145,7 @@ func (t Table) grants(uses Uses) []grant {
 		all = append(all, t.executeGrant("outbox_relay_ask(regclass, text)"))
 	}
 	if t.Columns.AsIs {
-		return append(all, t.ownGrant(mapping.FailuresTable, "SELECT", "INSERT", "UPDATE", "DELETE"))
+		return all
 	}
 	return append(all, t.managedGrants(uses)...)
 }
@@ -172,11 +172,7 @@ func (t Table) updatedColumns(uses Uses) []string {
 
 // managedGrants are for the objects that only a managed table has.
 func (t Table) managedGrants(uses Uses) []grant {
-	all := []grant{t.executeGrant("outbox_relay_check_partition_key(regclass)")}
-	for _, name := range []string{"outbox_relay_readers", "outbox_relay_deferred"} { // each schema has its own
-		all = append(all, grant{object: t.own(name), name: t.own(name), rights: []string{"SELECT"}})
-	}
-	all = append(all, t.executeGrant("outbox_relay_emit_deferred(regclass, name)"))
+	all := []grant{t.executeGrant("outbox_relay_check_partition_key(regclass)"), t.executeGrant("outbox_relay_emit_deferred(regclass, name)")}
 	if uses.Retries {
 		all = append(all, t.executeGrant(t.ownName("outbox_retry")+"(text[])"), t.executeGrant(t.ownName("outbox_retry_all")+"()"))
 	}
@@ -188,10 +184,13 @@ func (t Table) managedGrants(uses Uses) []grant {
 	return all
 }
 
-// ownGrant is rights on one of the relay's own tables.
-func (t Table) ownGrant(name string, rights ...string) grant {
-	own := t.Kept(name)
-	return grant{object: own, name: own, rights: rights}
+// ownGrant is the relay's privileges on one of its own tables.
+func (t Table) ownGrant(own owntable.Table) grant {
+	name := t.Kept(own.Name)
+	if own.Emit {
+		name = t.own(own.Name)
+	}
+	return grant{object: name, name: name, rights: own.Privileges}
 }
 
 // executeGrant is the right to call one of the functions that migrate makes. signature is its name with the
@@ -264,7 +263,7 @@ func (t Table) ReadTrigger(ctx context.Context, conn *pgx.Conn) (g Trigger, err 
 func (t Table) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
 	m := t.Mapping()
 	row := m.IsAmong("array(select null::text)") // the planner can't tell that it finds none
-	statements := []string{`with ` + m.Publish("published", row) + `, ` + m.Fail("failed", row, "null::jsonb") + ` select`}
+	statements := []string{`with ` + m.Publish("published", row) + `, ` + m.Fail("failed", row, "null::jsonb", "null::jsonb") + ` select`}
 	for _, own := range t.ownTables() {
 		statements = append(statements, `update `+own+` set slot = slot where slot = ''`)
 	}

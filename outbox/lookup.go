@@ -81,6 +81,11 @@ func (l *List) Found(columns string) string {
 	return l.Table.Mapping().Find(columns, "u."+l.Key, "@"+l.Name+"_"+l.Key) + l.narrowing() + " offset 0"
 }
 
+// withRows is a FROM list of the ids u that have a row, with these columns of the row as r.
+func (l *List) withRows(columns string) string {
+	return l.Unnested() + ", lateral (" + l.Found(columns) + ") as r"
+}
+
 // Locked is Found for a row that satisfies a condition, with a locking clause.
 func (l *List) Locked(columns, condition, lock string) string {
 	m := l.Table.Mapping()
@@ -115,14 +120,15 @@ func (l *List) Within() string {
 // lookUp reads these columns of the rows that have the ids. each gets every row that is found, and returns
 // its id. Ids that are not found in the partitions that they imply are looked for in all.
 func (t Table) lookUp(ctx context.Context, conn *pgx.Conn, ids []string, columns string, each func(pgx.CollectableRow) (string, error)) error {
-	return t.lookUpAs(ctx, conn, ids, columns, "r.*", each)
+	return t.lookUpAs(ctx, conn, ids, columns, func(from string) string { return "select r.* from " + from }, each)
 }
 
-// lookUpAs is lookUp for results that are computed from the columns, which are those of a row r.
-func (t Table) lookUpAs(ctx context.Context, conn *pgx.Conn, ids []string, columns, results string, each func(pgx.CollectableRow) (string, error)) error {
+// lookUpAs is lookUp for results that are computed from the columns. query gets a FROM list whose item r has them.
+func (t Table) lookUpAs(ctx context.Context, conn *pgx.Conn, ids []string, columns string, query func(from string) string,
+	each func(pgx.CollectableRow) (string, error)) error {
 	args := pgx.NamedArgs{}
 	l := t.NewList(args, "listed", ids)
-	rows, _ := conn.Query(ctx, `select `+results+` from `+l.Unnested()+`, lateral (`+l.Found(columns)+`) as r`, args)
+	rows, _ := conn.Query(ctx, query(l.withRows(columns)), args)
 	read, err := pgx.CollectRows(rows, each)
 	if err != nil || !t.ByTime || len(read) == len(ids) {
 		return err
@@ -132,7 +138,7 @@ func (t Table) lookUpAs(ctx context.Context, conn *pgx.Conn, ids []string, colum
 		found[id] = true
 	}
 	missing := slices.DeleteFunc(slices.Clone(ids), func(id string) bool { return found[id] })
-	return t.Anywhere().lookUpAs(ctx, conn, missing, columns, results, each)
+	return t.Anywhere().lookUpAs(ctx, conn, missing, columns, query, each)
 }
 
 // Anywhere returns the table for look-ups in all partitions, whatever the ids imply.

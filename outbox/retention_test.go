@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"context"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"testing"
@@ -11,6 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/testenv"
+	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )
 
@@ -279,4 +282,28 @@ func TestRetentionWithManyLeftovers(t *testing.T) {
 	if plan := b.explain(relay, sent); strings.Contains(plan, "(SubPlan") {
 		t.Errorf("all leftovers are read for each row:\n%s", plan)
 	}
+}
+
+// A scheduled row is pending, however old it is, and even if it was published before.
+func TestRetentionKeepsScheduledRows(t *testing.T) {
+	t.Parallel()
+	b := setupDatabase(t, testenv.Database(t, testenv.Postgres(t)))
+	config, err := pgx.ParseConfig(b.url)
+	b.must(err)
+	b.must(migrations.Up(t.Context(), config, migrations.Target{Schema: "public", Table: "events", Publication: "outbox_relay", Partitioned: true}, slog.New(slog.DiscardHandler)))
+	b.table.Columns.FollowsRows, b.table.Columns.DueAt = true, "due"
+	b.ownIDs()
+	b.exec(`alter table events add due timestamptz default 'infinity';
+		create table old partition of events for values from ('2000-01-01') to ('2010-01-01');
+		create table older partition of events for values from ('1990-01-01') to ('2000-01-01');
+		create table oldest partition of events for values from ('1980-01-01') to ('1990-01-01');
+		insert into events (id, aggregate_type, event_type, payload, status, created_at, published_at) values
+			('a', 'order', 'created', '{}', 'pending', '2005-01-01', null), ('b', 'order', 'created', '{}', 'pending', '1995-01-01', '1995-01-01'),
+			('c', 'order', 'created', '{}', 'published', '1985-01-01', '1985-01-01')`)
+	dropped, err := b.table.DropPartitions(t.Context(), b.relay, time.Hour)
+	if b.must(err); !slices.Equal(dropped, []string{"public.oldest"}) {
+		t.Errorf("dropped %q", dropped)
+	}
+	b.remove(time.Hour, 10)
+	b.requireLeft("a", "b")
 }

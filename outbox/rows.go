@@ -1,19 +1,15 @@
 package outbox
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping/binding"
-	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/mapping/rowscan"
 	"outbox-relay/outbox/event"
 )
 
@@ -34,7 +30,8 @@ func (r *Row) Pending() bool { return string(r.Event.Status) == "pending" }
 // number of retries, says that something has happened since.
 type RowState struct {
 	Status   string
-	Attempts int // retried_attempts
+	Attempts int    // retried_attempts
+	Version  string // in its stored form; empty unless the relay follows rows
 }
 
 // RowStates reads the states of the rows with these ids. An id that is not in the result
@@ -43,9 +40,13 @@ func (t Table) RowStates(ctx context.Context, conn *pgx.Conn, ids []string) (map
 	states := make(map[string]RowState, len(ids))
 	tables := t.set()
 	for _, part := range tables.split(ids) {
-		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, "+part.Table.stateColumns(), func(r pgx.CollectableRow) (id string, err error) {
+		version := "''"
+		if t.Columns.FollowsRows {
+			version = part.Table.Mapping().Version()
+		}
+		err := part.Table.lookUp(ctx, conn, part.IDs, part.Table.ID("e")+" as id, "+part.Table.stateColumns()+", "+version+" as version", func(r pgx.CollectableRow) (id string, err error) {
 			var state RowState
-			err = r.Scan(&id, &state.Status, &state.Attempts)
+			err = r.Scan(&id, &state.Status, &state.Attempts, &state.Version)
 			states[tables.storedID(part, id)] = state
 			return id, err
 		})
@@ -77,10 +78,11 @@ func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[
 	if len(ids) == 0 {
 		return byID, nil
 	}
-	err := t.lookUpAs(ctx, conn, ids, t.rowColumns(), t.rowResults(), func(r pgx.CollectableRow) (string, error) {
-		row, err := t.scanRow(r)
+	scanner := rowscan.New(t.Mapping())
+	err := t.lookUpAs(ctx, conn, ids, scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()), scanner.Select, func(r pgx.CollectableRow) (string, error) {
+		row, err := scanner.Scan(r)
 		if err == nil {
-			byID[string(row.Event.ID)] = row
+			byID[string(row.Event.ID)] = (*Row)(row)
 		}
 		return string(row.Event.ID), err
 	})
@@ -127,7 +129,8 @@ func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, 
 		if err != nil {
 			return nil, 0, fmt.Errorf("read rows of %s: %w", t, err)
 		}
-		n, bytes, step = n+taken, bytes-size, 2*step
+		n, bytes = n+taken, bytes-size
+		step = max(2*step, min(8*step, bytes/(size/taken+1))) // small rows need fewer statements
 	}
 	if !t.ByTime || len(byID) == n {
 		return byID, n, nil
@@ -144,37 +147,12 @@ func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, 
 // firstStep is how many rows are read at first, while nothing is known of their size.
 const firstStep = 16
 
-// rowsInOrder adds rows of the first of these ids to byID, until they have so many bytes. It returns the
-// number of ids that this answers, and the size in bytes. It relies on a nested loop, which LookupSettings
-// leave as the only join: that follows the order of the list, so an id that was skipped has no row.
+// rowsInOrder adds rows of the first of these ids to byID, as rowscan.Scanner.ScanFirst reads them.
 func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, bytes int, byID map[string]*Row) (n, size int, err error) {
-	l := t.NewList(pgx.NamedArgs{}, "listed", ids)
-	rows, err := conn.Query(ctx, `select `+t.rowResults()+` from `+l.Unnested()+`, lateral (`+l.Found(t.rowColumns())+`) as r`, l.args)
-	if err != nil {
-		return 0, 0, err
-	}
-	defer rows.Close()
-	for size < bytes && rows.Next() {
-		row, err := t.scanRow(rows)
-		if err != nil {
-			return 0, 0, err
-		}
-		id := string(row.Event.ID)
-		at := slices.Index(ids[n:], id)
-		if at < 0 {
-			return 0, 0, fmt.Errorf("row %s is out of order, or several rows have this id (OUTBOX_COLUMN_ID)", id)
-		}
-		byID[id] = row
-		n, size = n+at+1, size+row.Event.Size()
-	}
-	if size < bytes {
-		n = len(ids)
-	}
-	return n, size, rows.Err()
+	l, scanner := t.NewList(pgx.NamedArgs{}, "listed", ids), rowscan.New(t.Mapping())
+	rows, _ := conn.Query(ctx, scanner.Select(l.withRows(scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()))), l.args)
+	return scanner.ScanFirst(rows, ids, bytes, func(id string, row *rowscan.Row) { byID[id] = (*Row)(row) })
 }
-
-// rowColumns are the columns of a row e that rowResults takes.
-func (t Table) rowColumns() string { return t.stateColumns() + ", " + t.values() }
 
 // stateColumns are the columns of a row e that make its RowState.
 func (t Table) stateColumns() string {
@@ -186,60 +164,4 @@ func (t Table) stateColumns() string {
 func (t Table) WithMaxBytes(size int) Table {
 	t.Columns.MaxBytes = size
 	return t
-}
-
-// rowResults selects from a row r of rowColumns, and adds the event's size. Postgres sends only the small values of an event that
-// is too large.
-func (t Table) rowResults() string {
-	var sizes []string
-	fields := binding.New(t.Columns, &event.Event{}).Fields
-	for i, field := range fields {
-		value := fmt.Sprintf("r.value%d", i)
-		if isBytes := field.Usual == "payload" && t.Columns.Bytea(); !isBytes && t.Columns.Charset.Name != "UTF8" {
-			value = "convert_to(" + value + ", 'UTF8')"
-		}
-		sizes = append(sizes, "coalesce(octet_length("+value+"), 0)")
-	}
-	size := "0::bigint + " + strings.Join(sizes, " + ")
-	results := "r.status, r.retried_attempts"
-	for i, field := range fields {
-		results += fmt.Sprintf(", case when octet_length(r.value%[1]d) <= %[2]d or %[3]s <= %[4]d then r.value%[1]d end as %[5]s",
-			i, event.SmallValue, size, t.maxBytes(), postgres.Quote(field.Name))
-	}
-	return results + ", " + size + " as event_size"
-}
-
-func (t Table) maxBytes() int { return cmp.Or(t.Columns.MaxBytes, math.MaxInt32) }
-
-// scanRow reads one row of rowResults.
-func (t Table) scanRow(r pgx.CollectableRow) (*Row, error) {
-	row := &Row{}
-	var state []byte
-	bound := binding.New(t.Columns, &row.Event)
-	dest := append(make([]any, 0, len(bound.Fields)+3), &state, &row.Attempts)
-	for _, field := range bound.Fields {
-		dest = append(dest, field.Value)
-	}
-	var size int
-	err := r.Scan(append(dest, &size)...)
-	bound.Finish()
-	row.Event.Status = state
-	if size > t.maxBytes() {
-		row.Unprintable = event.TooLarge(size, t.maxBytes())
-	}
-	return row, err
-}
-
-// values lists the event's columns in the order of their binding. A column that the table lacks is read as
-// null.
-func (t Table) values() string {
-	var list []string
-	for i, field := range binding.New(t.Columns, &event.Event{}).Fields {
-		value := "null::text"
-		if t.Layout.Columns[field.Name] {
-			value = t.Mapping().Value(field)
-		}
-		list = append(list, fmt.Sprintf("%s as value%d", value, i))
-	}
-	return strings.Join(list, ", ")
 }

@@ -12,7 +12,7 @@ import (
 
 // Sample shows how a relay would see a table.
 type Sample struct {
-	Pending int64         // rows whose marker is pending; all rows if there is no marker
+	Pending int64         // rows that are due, and whose marker is pending if there is one
 	Event   *event.Event  // of a pending row if there is one; nil if the table is empty
 	Columns event.Columns // with the id column and the types that the catalog has
 }
@@ -53,7 +53,7 @@ func (t Table) checkLogged(ctx context.Context, conn *pgx.Conn) error {
 func (t Table) readSample(ctx context.Context, conn *pgx.Conn) (Sample, error) {
 	s, m := Sample{Columns: t.Columns}, t.Mapping()
 	var id *string
-	err := conn.QueryRow(ctx, `select count(*), coalesce(min(`+m.ID()+`), (select `+m.ID()+` from `+m.Name+` e limit 1))
+	err := conn.QueryRow(ctx, `select count(*) filter (where `+m.IsDue()+`), coalesce(min(`+m.ID()+`), (select `+m.ID()+` from `+m.Name+` e limit 1))
 		from `+m.Name+` e where `+m.Marker()+` = 'pending'`).Scan(&s.Pending, &id)
 	if err != nil || id == nil {
 		return s, fault.Wrap(err, "count the pending rows of %s", t)

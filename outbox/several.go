@@ -157,7 +157,7 @@ type matching struct {
 	published bool // the publication has it
 }
 
-// find returns the tables that match. One that is named without a wildcard must exist.
+// find returns the tables that match. One that is named without a wildcard must exist: otherwise the error comes with the others.
 func (t Table) find(ctx context.Context, conn *pgx.Conn) ([]matching, error) {
 	found, err := t.match(ctx, conn)
 	if err != nil {
@@ -165,7 +165,7 @@ func (t Table) find(ctx context.Context, conn *pgx.Conn) ([]matching, error) {
 	}
 	for _, one := range t.Exact()[1:] {
 		if !slices.ContainsFunc(found, func(m matching) bool { return m.table.String() == one.String() }) {
-			return nil, one.Absent(ctx, conn)
+			return found, one.Absent(ctx, conn)
 		}
 	}
 	return found, nil

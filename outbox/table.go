@@ -29,9 +29,10 @@ import (
 
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 
@@ -112,10 +113,11 @@ type Layout struct {
 	Charset     charset.Charset // of the database's text
 	Proof       event.Proof     // what requests are checked by; only Inspect reads it
 
-	types     map[string]string // see catalog
-	idColumn  string            // of a table that is used as it is
-	noCTID    bool              // see mapping.Table
-	unindexed bool              // no index of such a table finds an id
+	types       map[string]string // see catalog
+	idColumn    string            // of a table that is used as it is
+	noCTID      bool              // see mapping.Table
+	columnsOnly bool              // the role has no SELECT on the table as a whole
+	unindexed   bool              // no index of such a table finds an id
 }
 
 // Inspect reads the layouts of the table and of those that Join has found, checks that the relay can work with them, and
@@ -243,7 +245,7 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 	var key, unsent, partitioned, readable bool
 	_, err := pgx.ForEachRow(rows, []any{&i, &oid, &column, &kind, &collate, &key, &unsent, &partitioned, &readable}, func() error {
 		l, c, columns := &layouts[i], catalogs[i], tables[i].Columns
-		l.OID, l.Partitioned, l.noCTID = oid, partitioned, partitioned || !readable
+		l.OID, l.Partitioned, l.noCTID, l.columnsOnly = oid, partitioned, partitioned || !readable, !readable
 		l.Columns[column], c.unsent[column], c.types[column], c.collations[column] = true, unsent, kind, collate
 		switch column {
 		case columns.Name("id"):
@@ -410,7 +412,7 @@ func (t Table) checkTypes(types map[string]string) error {
 		take  []string // nil: any
 	}{
 		{"id", ids}, {"payload", payloadTypes}, {"headers", headerTypes}, {"status", statuses},
-		{"created_at", times}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
+		{"created_at", times}, {"due_at", slices.Concat(timeTypes, []string{"bigint", "integer"})}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
 		{"failed_reasons", []string{"text[]"}},
 	} {
 		name := t.Columns.Name(c.usual)
@@ -433,9 +435,9 @@ func (l Layout) Lacks(names []string) []string {
 	return missing
 }
 
-// OwnTables are the tables that migrate makes for what relays write. Relays of one schema share them: each
+// OwnTables are those of the relay's own tables without which no relay works. Relays of one schema share them: each
 // row has the slot of its relay.
-var OwnTables = []string{"outbox_relay_checkpoints", "outbox_relay_history", "outbox_relay_batches", "outbox_relay_backlog", "outbox_relay_leftovers"}
+var OwnTables = owntable.RequiredNames()
 
 // ownTables are their names, quoted for SQL.
 func (t Table) ownTables() (quoted []string) {
@@ -449,7 +451,7 @@ func (t Table) ownTables() (quoted []string) {
 func (t Table) requiredTables() []string {
 	quoted := t.ownTables()
 	if t.Columns.AsIs {
-		quoted = append(quoted, t.Kept(mapping.FailuresTable))
+		quoted = append(quoted, t.Kept(owntable.Failures))
 	}
 	for _, one := range t.All() {
 		quoted = append(quoted, one.own("outbox_relay_secret"))
@@ -515,7 +517,7 @@ func (t Table) Fill(ctx context.Context, conn *pgx.Conn, e *event.Event, names [
 	case errors.Is(err, pgx.ErrNoRows):
 		return ErrNoRow
 	case err != nil:
-		return fmt.Errorf("read %s of event %s: %w", strings.Join(names, ", "), e.ID, err)
+		return fmt.Errorf("read %s of event %s: %w", strings.Join(names, ", "), quote.Cut(string(e.ID)), err)
 	}
 	bound.Finish()
 	read := m.Columns.Fields(row)

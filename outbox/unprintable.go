@@ -9,9 +9,11 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
 )
 
 // Unprintable reports whether Postgres failed to print a value: text that does not convert to UTF-8, bytea
@@ -53,16 +55,18 @@ func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string, caus
 func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause error) (*Row, error) {
 	var pgErr *pgconn.PgError
 	errors.As(cause, &pgErr)
-	row := &Row{Unprintable: fmt.Sprintf("Postgres can't send the row: %s (SQLSTATE %s)", pgErr.Message, pgErr.Code)}
+	row := &Row{Unprintable: fmt.Sprintf("Postgres can't send the row: %s (SQLSTATE %s)", quote.Cut(pgErr.Message), pgErr.Code)}
 	row.Event.ID = []byte(id)
+	var xmin pgtype.Uint32
 	found := false
-	err := t.lookUp(ctx, conn, []string{id}, t.stateColumns(), func(r pgx.CollectableRow) (string, error) {
+	err := t.lookUp(ctx, conn, []string{id}, t.stateColumns()+", "+t.Mapping().Xmin(), func(r pgx.CollectableRow) (string, error) {
 		found = true
-		return id, r.Scan(&row.Event.Status, &row.Attempts)
+		return id, r.Scan(&row.Event.Status, &row.Attempts, &xmin)
 	})
+	row.Event.RowVersion.Xmin = xmin.Uint32
 	switch {
 	case err != nil && !Unprintable(err):
-		return nil, fmt.Errorf("read row %s of %s: %w", id, t, err)
+		return nil, fmt.Errorf("read row %s of %s: %w", quote.Cut(id), t, err)
 	case !found:
 		return nil, nil
 	}

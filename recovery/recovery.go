@@ -181,8 +181,10 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 			return Plan{}, err
 		}
 	}
-	replaced := plan.Left != 0 && !(f.Replicated && cp.Phase == record.Streaming) // rows of the table can be read before standbys have them
-	plan.AwaitCopies = (cp.Phase == record.Creating || plan.Missed != "" || replaced) && cp.Bound > 0
+	// Rows of the table can be read before standbys have them. A clean stop proves nothing after a failover, which may
+	// have lost the start of a later session.
+	replaced := plan.Left != 0 && (!f.Replicated || cp.Phase != record.Streaming || cp.Bound == 0)
+	plan.AwaitCopies = replaced || (cp.Phase == record.Creating || plan.Missed != "") && cp.Bound > 0
 	if plan.Forgotten = f.Forgotten(); plan.Forgotten != "" {
 		if plan.GoBack = f.older(); plan.GoBack == nil {
 			return Plan{}, f.forgot(plan.Forgotten)

@@ -53,7 +53,8 @@ func TestDecide(t *testing.T) {
 		{"a slot of somebody else", func(f *Facts) { f.Checkpoint = nil }, "fault: slot slot exists and has no checkpoint"},
 		{"another cluster", func(f *Facts) { f.Server.SystemID = "8" }, "fault: the checkpoint was written by Postgres cluster 7 and this is 8"},
 		{"an old primary", func(f *Facts) { f.Server.Timeline = 1 }, "fault: the checkpoint was written on timeline 2 and this server is on 1"},
-		{"a promoted standby", func(f *Facts) { f.Server = Server{SystemID: "7", Timeline: 3, Left: 95} }, "resume streaming at 0/5A left 0/5F"},
+		{"a promoted standby that shows a clean stop", func(f *Facts) { f.Server, f.Replicated = Server{SystemID: "7", Timeline: 3, Left: 95}, true },
+			"resume streaming at 0/5A left 0/5F awaiting copies"},
 		{"a promoted standby, while events were under way", func(f *Facts) { f.Server, f.Checkpoint.Bound = Server{SystemID: "7", Timeline: 3, Left: 95}, 9 },
 			"resume streaming at 0/5A left 0/5F awaiting copies"},
 		{"a promoted standby that has all that was sent", func(f *Facts) {

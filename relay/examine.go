@@ -7,7 +7,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/outbox"
 	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/startup"
+	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
@@ -15,7 +19,10 @@ import (
 // Examination looks at both ends with the connections and checks of a session, and changes nothing: it
 // creates neither slot nor stream, claims no checkpoint, and its SQL connection is read-only. It can run
 // next to a relay. Only one goroutine may use it.
-type Examination struct{ ends *ends }
+type Examination struct {
+	conns *endpoints.Conns
+	uses  outbox.Uses // the housekeeping for which the role needs privileges
+}
 
 // Examine returns an examination of what a relay with this configuration would find. It connects to nothing
 // yet. Replication needs the connection that Postgres opens.
@@ -27,14 +34,14 @@ func Examine(config Config) *Examination {
 		c.Stream.Create = false
 		return c
 	}
-	return &Examination{newEnds(config, reports{log: slog.New(slog.DiscardHandler)})}
+	return &Examination{endpoints.New(config.endpoints(), telemetry.NewReporter(slog.New(slog.DiscardHandler), nil)), config.Housekeeping.Uses()}
 }
 
 // Close closes all connections.
 func (e *Examination) Close() {
-	e.ends.close()
-	if e.ends.client != nil {
-		e.ends.client.Close()
+	e.conns.Close()
+	if e.conns.Client != nil {
+		e.conns.Client.Close()
 	}
 }
 
@@ -44,55 +51,56 @@ var readOnly = map[string]string{"default_transaction_read_only": "on", "lock_ti
 // Postgres connects for SQL as the relay does, and returns the connection, which
 // Close closes.
 func (e *Examination) Postgres(ctx context.Context) (*pgx.Conn, error) {
-	config, err := e.ends.config.sqlConfig("outbox-relay doctor", nil)
+	config, err := e.conns.Config.SQLConfig("outbox-relay doctor", nil)
 	if err != nil {
 		return nil, err
 	}
 	maps.Copy(config.RuntimeParams, readOnly)
-	err = e.ends.connectSQL(ctx, config)
-	return e.ends.db.sql, err
+	err = e.conns.ConnectSQL(ctx, config)
+	return e.conns.DB.SQL, err
 }
 
 // Server reads the version and the settings of Postgres that the relay depends on.
 func (e *Examination) Server(ctx context.Context) (Server, error) {
-	return readServer(ctx, e.ends.db.sql)
+	server, err := endpoints.ReadServer(ctx, e.conns.DB.SQL)
+	return Server(server), err
 }
 
 // Replication opens a replication connection, which occupies a walsender until Close.
 func (e *Examination) Replication(ctx context.Context) (replication.System, error) {
-	err := e.ends.connectReplication(ctx)
-	return e.ends.system, err
+	err := e.conns.ConnectReplication(ctx)
+	return e.conns.System, err
 }
 
 // NATS connects as the relay does, but gives up when ctx ends. Close closes the client.
 func (e *Examination) NATS(ctx context.Context) (client *sink.Client, err error) {
-	e.ends.client, err = sink.Connect(ctx, e.ends.config.Sink(e.ends.system), e.ends.report.log)
-	return e.ends.client, err
+	e.conns.Client, err = sink.Connect(ctx, e.conns.Config.Sink(e.conns.System), e.conns.Report.Log)
+	return e.conns.Client, err
 }
 
 // Facts reads the slot and the checkpoint, from which recovery.Decide derives what a start does. Call
 // Replication before: it finds out which server this is.
 func (e *Examination) Facts(ctx context.Context) (recovery.Facts, error) {
-	return e.ends.facts(ctx, new(past))
+	return startup.ReadFacts(ctx, e.conns, new(startup.Past))
 }
 
 // AddPublication adds the publication to the facts.
 func (e *Examination) AddPublication(ctx context.Context, f *recovery.Facts) error {
-	return e.ends.addPublication(ctx, f)
+	return startup.AddPublication(ctx, e.conns, f)
 }
 
 // AddStream adds to the facts what the stream has of the checkpoint.
 func (e *Examination) AddStream(ctx context.Context, f *recovery.Facts) error {
-	return e.ends.addStream(ctx, f)
+	return startup.AddStream(ctx, e.conns, f)
 }
 
 // ExplainStream adds the remedy for a stream that doesn't exist, or belongs to another relay. known says that the
 // checkpoint has events in it.
 func (e *Examination) ExplainStream(err error, known bool) error {
-	return e.ends.explainStream(err, known)
+	return e.conns.ExplainStream(err, known)
 }
 
 // CheckStreamUnused returns the fault with which a first run would refuse the stream because of its messages.
 func (e *Examination) CheckStreamUnused(ctx context.Context, stream sink.Stream) error {
-	return e.ends.checkStreamUnused(ctx, stream)
+	return startup.CheckStreamUnused(ctx, e.conns, stream)
 }

@@ -6,19 +6,8 @@
 // the next one starts from the checkpoint. What remains in the process is the connection to NATS, the
 // metrics, and the little that earlier sessions have shown (past).
 //
-// # Files
-//
-//   - Supervisor: relay.go; errors.go and errors_trust.go say which errors waiting can fix, and standby.go checks
-//     that a standby could take over. stayup.go waits out fatal errors.
-//   - Start of a session: conns_connect.go, conns_server.go and conns.go connect both ends and read the facts; start.go
-//     carries out what package recovery decides, with start_recreate.go for a lost slot; start_lookahead.go and
-//     start_match.go find out what the stream already has, and start_rival.go whether another outbox publishes there.
-//   - Running session: session.go starts the parts and stops them. reader.go and reader_rows.go give events to
-//     publisher.go, which sends them. recorder.go records their outcomes with recorder_confirm.go, recorder_rowwriter.go,
-//     recorder_refusal.go and recorder_partitions.go, over the SQL connection of recorder_connection.go. housekeeper.go, syncguard.go and watch.go run
-//     next to it.
-//   - For people: status.go, metrics.go, metrics_types.go, metrics_vitals.go, metrics_lag.go, reports.go, progress.go and
-//     tracer.go; examine.go is for doctor.
+// This package has the exported types, the supervisor (relay.go, standby.go, stayup.go) and the wiring of a session
+// (session.go, watch.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
 import (
@@ -27,59 +16,34 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pgx/v5/pgconn"
-
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/repeat"
 	"outbox-relay/internal/tableset"
-	"outbox-relay/internal/transit"
 	"outbox-relay/internal/wait"
-	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/housekeeping"
+	"outbox-relay/relay/internal/startup"
+	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
 
-// Config is what a relay needs to know. It isn't changed after New.
-type Config struct {
-	Postgres func() (string, error)               // returns the URL; called for each connection, since a password can be rotated
-	Dial     pgconn.DialFunc                      // opens the connections to Postgres; nil: replication.Dial
-	Table    outbox.Table                         // the outbox, with its slot and publication
-	Sink     func(replication.System) sink.Config // gets the Postgres cluster that owns the stream
-	Halt     bool                                 // stop before an event that can't be published, instead of parking it
-	// ConfirmDelay keeps the slot behind the checkpoint for so long. If the broker loses messages that it
-	// has acknowledged, the relay can then read their events again. 0: no delay.
-	ConfirmDelay time.Duration
-	Grace        time.Duration // how long a stop may take; a quarter of it is left to the rest of the process
-	Backfill     bool          // publish the rows that were pending before the slot was created
-	BackfillAll  bool          // a first run also publishes pending rows that have a publication time, and doesn't stop
-	Housekeeping Housekeeping
-	Tracer       Tracer                           // nil: none
-	Bar          func(what string, total int) Bar // creates a progress bar on a terminal; nil: the log shows progress
-	CheckEvery   time.Duration                    // pause between two checks of a standby whether it could take over; 0: a minute
-	StallAfter   time.Duration                    // how long nothing may move before Status.Stalled says so; 0: a minute
-	// StayUp makes Run report a fatal error in Status and try again, instead of returning it. Run then also
-	// replaces a stalled session.
-	StayUp bool
-}
-
-// unrecordedBound is how many events may be stored and not recorded yet. It bounds what must be matched
-// after a crash. The checkpoint contains it, so a later release can change it.
-const unrecordedBound = 1 << 16
-
 // Relay publishes the events of one outbox. It runs one session at a time, and starts the next one after an
 // error that waiting can help with. Run uses it from one goroutine; Status may be called from any.
 type Relay struct {
 	config Config
-	report reports
+	report telemetry.Reporter
 	// phase is what the supervisor does while no session streams.
 	phase atomic.Pointer[phase]
 	// starting is the step that the start of the present session is at.
-	starting work
+	starting telemetry.Activity
 	// session is the one that streams; nil: none does.
 	session atomic.Pointer[session]
 	// reached says that the last attempt to connect to Postgres has succeeded.
@@ -88,34 +52,26 @@ type Relay struct {
 	// connected yet.
 	client atomic.Pointer[sink.Client]
 	// past is what earlier sessions of this process have shown.
-	past past
-	// vitals is the state of the slot. A standby reads it, too.
-	vitals vitals
-	// rehearsal checks that a standby could take over.
-	rehearsal rehearsal
-	// halt is the fatal error that a relay with Config.StayUp waits out.
-	halt *haltState
+	past startup.Past
+	// hasRecorded says that an earlier session has recorded an outcome, so the role had the privileges for it.
+	hasRecorded atomic.Bool
+	// lastSession is the state in which the last session ended; nil: there was none.
+	lastSession atomic.Pointer[Status]
+	// slotStats is the state of the slot. A standby reads it, too.
+	slotStats telemetry.SlotStats
+	// takeover checks that a standby could take over.
+	takeover takeoverCheck
+	// halt is the state of a relay with Config.StayUp.
+	halt haltState
+	// refreshing is held during refreshProblems.
+	refreshing sync.Mutex
 }
 
 // phase is what the supervisor does. It is immutable and replaced as a whole, so that Status never sees
 // half of a change.
 type phase struct {
 	state State
-	why   string // why the last session ended, while the next one is to begin; empty: one runs, or none has ended
-}
-
-// past is what earlier sessions of this process have shown. Fields that are not atomic belong to the
-// goroutine of Run.
-type past struct {
-	streamed     bool                   // a session has opened the slot, so the configuration was right once: see fatal
-	unreadable   *unreadable            // a slot that can't be read any further; nil: none is known
-	trial        window.Trial           // how the first event of the last session fared when it was sent alone
-	transit      transit.History        // its claims, and where it left the stream
-	replicated   bool                   // the last session's server sent only what its standbys had: see recovery.Facts
-	tableSecrets map[uint32]event.Proof // of the last session's tables, by OID
-	recorded     atomic.Bool            // an outcome was recorded, so the role had the rights for it
-	unclean      atomic.Bool            // the process before this one didn't stop cleanly: see Status.Restart
-	last         atomic.Pointer[Status] // what the last session left, for Status; nil: there was none
+	fatal string // the error with which Run has returned; empty: none
 }
 
 // New returns a relay, and registers its metrics: they can be used for one relay only. Nothing runs before
@@ -123,15 +79,15 @@ type past struct {
 func New(config Config, log *slog.Logger, metrics *Metrics) *Relay {
 	config.StallAfter = cmp.Or(config.StallAfter, time.Minute)
 	config.CheckEvery = cmp.Or(config.CheckEvery, time.Minute)
-	causes := newCauses(log)
-	halt := &haltState{cause: repeat.New(log)}
-	log = slog.New(haltFilter{log.Handler(), halt})
-	r := &Relay{config: config, halt: halt, report: reports{log: slog.New(repeat.Quiet(log.Handler(), causes.session)), metrics: metrics, causes: causes}}
-	r.rehearsal = rehearsal{config: config, cause: causes.standby, begins: make(chan struct{}, 1), standsBy: func() bool { return r.phase.Load().state == Standby }}
+	r := &Relay{config: config, report: telemetry.NewReporter(log, metrics.counters)}
+	board := r.report.Board
+	// While sessions keep failing, each would log again how well it begins.
+	r.report.Log = slog.New(repeat.Quiet(haltFilter{log.Handler(), board, &r.halt.logged}, board.Cause(problem.SessionFailed)))
+	r.takeover = takeoverCheck{config: config, board: board, begins: make(chan struct{}, 1), standsBy: func() bool { return r.phase.Load().state == Standby }}
 	r.phase.Store(&phase{state: Starting})
 	metrics.observe(r)
 	if config.Table.Several() {
-		metrics.countTables(config.Table.Columns.First)
+		metrics.counters.CountByTable(config.Table.Columns.First)
 	}
 	return r
 }
@@ -155,25 +111,28 @@ func (r *Relay) Run(ctx context.Context) error {
 			client.Close()
 		}
 	}()
-	defer context.AfterFunc(ctx, r.report.causes.session.Forget)() // from now on the log says how the relay stops
-	defer r.halt.cause.Forget()
-	rehearsing, stop := context.WithCancel(ctx)
-	var rehearsals sync.WaitGroup
-	rehearsals.Go(func() { r.rehearsal.run(rehearsing) })
-	defer rehearsals.Wait()
+	board := r.report.Board
+	defer context.AfterFunc(ctx, board.Cause(problem.SessionFailed).Forget)() // from now on the log says how the relay stops
+	defer board.Cause(problem.Halted).Forget()
+	watching, stop := context.WithCancel(ctx)
+	var watchers sync.WaitGroup
+	watchers.Go(func() { // its jobs end only with the context
+		_ = housekeeping.Run(watching, housekeeping.Job{Step: r.takeover.checkWhileStandby, Wake: r.takeover.begins}, housekeeping.Job{Step: r.pollProblems})
+	})
+	defer watchers.Wait()
 	defer stop()
 	for attempt := 0; ; attempt++ {
 		began := time.Now()
-		err := withGrants(r.runSupervisedSession(ctx))
+		err := errclass.WithGrantHint(r.runSupervisedSession(ctx))
 		switch {
-		case err == nil, ctx.Err() != nil && !r.fatal(err):
+		case err == nil, ctx.Err() != nil && !r.isFatal(err):
 			return nil
-		case r.fatal(err) && r.config.StayUp:
+		case r.isFatal(err) && r.config.StayUp:
 			if r.pauseAfterFatal(ctx, err) != nil {
 				return nil
 			}
 			continue
-		case r.fatal(err):
+		case r.isFatal(err):
 			r.phase.Store(&phase{Halted, err.Error()})
 			return err
 		case errors.Is(err, tableset.ErrChanged): // no failure; the pause lets Postgres release the slot
@@ -182,107 +141,110 @@ func (r *Relay) Run(ctx context.Context) error {
 			}
 			continue
 		}
-		r.report.metrics.sessions.Inc()
+		r.report.Metrics.SessionsLost.Inc()
 		if time.Since(began) > time.Minute || errors.Is(err, window.ErrUnmatched) {
 			attempt = 0
 		}
-		if errors.Is(err, errSlotFree) {
+		if errors.Is(err, errclass.ErrSlotFree) {
 			continue
 		}
-		r.await(err)
+		r.noteSessionEnd(err)
 		if wait.For(ctx, retryDelay(err, attempt)) != nil {
 			return nil
 		}
 	}
 }
 
-// await records why the relay waits: it stands by, or the last session ended by an error.
-func (r *Relay) await(err error) {
-	errors.As(err, &r.past.unreadable)
+// noteSessionEnd records why the relay waits: it stands by, or the last session ended by an error.
+func (r *Relay) noteSessionEnd(err error) {
+	errors.As(err, &r.past.Unreadable)
 	if errors.Is(err, replication.ErrSlotInUse) {
 		r.standBy()
 		return
 	}
-	r.phase.Store(&phase{Starting, err.Error()})
-	r.report.causes.session.Again("session ended; retrying", "error", err)
+	r.report.Board.Raise(problem.SessionFailed, "", "error", err)
+	r.phase.Store(&phase{state: Starting})
 }
 
 // standBy enters the standby phase, and logs that once.
 func (r *Relay) standBy() {
 	if r.phase.Load().state != Standby {
+		r.takeover.checked.Store(false)
 		r.phase.Store(&phase{state: Standby})
-		r.rehearsal.begin()
-		r.report.metrics.standbyMatch.Set(0) // the relay that holds the slot reports it
-		r.report.log.Info("standing by: another relay holds the slot", "slot", r.config.Table.Slot)
-		r.report.causes.session.Over("no longer retrying: another relay holds the slot")
+		// The problems that this relay has seen are now those of the relay that holds the slot.
+		r.report.Board.Withdraw(slices.DeleteFunc(slices.Clone(problem.Kinds), func(k *problem.Kind) bool { return k == problem.Halted })...)
+		r.takeover.wake()
+		r.report.Metrics.StandbyMatch.Set(0) // the relay that holds the slot reports it
+		r.report.Log.Info("standing by: another relay holds the slot", "slot", r.config.Table.Slot)
+		r.report.Board.Cause(problem.SessionFailed).Over("no longer retrying: another relay holds the slot")
 	}
 }
 
 // runSession opens a session and runs it. Its connections to Postgres are closed when it returns.
 func (r *Relay) runSession(ctx context.Context) error {
-	e := newEnds(r.config, r.report)
-	defer e.close()
-	defer r.starting.end()
-	r.starting.begin("connecting to Postgres and NATS")
+	e := endpoints.New(r.config.endpoints(), r.report)
+	defer e.Close()
+	defer r.starting.End()
+	r.starting.Begin("connecting to Postgres and NATS")
 	if err := r.connect(ctx, e); err != nil {
 		return err
 	}
-	r.starting.begin("opening the slot and reading the checkpoint")
-	from, err := open(ctx, e, &r.past)
+	r.starting.Begin("opening the slot and reading the checkpoint")
+	from, err := startup.Open(ctx, e, &r.past, r.config.BackfillAll)
 	if err != nil {
 		return err
 	}
-	defer from.backlog.Close()
-	r.past.streamed, r.past.unreadable = true, nil
-	r.starting.end()
-	r.report.causes.session.Over("session resumed")
+	defer from.Backlog.Close()
+	r.past.Streamed, r.past.Unreadable, r.past.Halted = true, nil, false
+	r.starting.End()
+	r.report.Board.Clear(problem.SessionFailed, "")
 	r.phase.Store(&phase{state: Starting})
-	s := newSession(e, from, &r.vitals)
+	s := newSession(r.config, e, from, &r.slotStats)
 	r.session.Store(s)
 	defer func() {
 		last := Status{}
 		s.describe(&last)
-		r.past.last.Store(&last)
-		r.past.transit.EndSession(s.publisher.chain.Acknowledged())
-		r.past.trial = s.publisher.chain.Trial()
-		r.past.replicated = s.recorder.seen.replicated.Load()
-		r.past.recorded.Store(r.recorded())
+		r.lastSession.Store(&last)
+		r.past.Trial = s.chain.Trial()
+		r.past.Replicated = s.recorder.State().Replicated
+		r.hasRecorded.Store(r.recorded())
 		r.phase.Store(&phase{state: s.endState()})
 		r.session.Store(nil)
+		r.report.Board.Withdraw(sessionProblems...)
 	}()
-	return explainOwner(s.run(ctx))
+	return endpoints.ExplainOwner(s.run(ctx))
 }
 
 // recorded reports whether this process has recorded an outcome. Safe for concurrent use.
 func (r *Relay) recorded() bool {
 	s := r.session.Load()
-	return r.past.recorded.Load() || s != nil && s.recorder.seen.recorded.Load()
+	return r.hasRecorded.Load() || s != nil && s.recorder.State().HasRecorded
 }
 
 // connect connects to Postgres and NATS, and checks that they can keep the promise. It waits first while
 // another relay holds the slot: a standby occupies no walsender.
-func (r *Relay) connect(ctx context.Context, e *ends) error {
+func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 	r.reached.Store(false)
-	return inTurn(ctx, e.connectAs("outbox-relay recorder"),
+	return endpoints.InOrder(ctx, e.ConnectAs("outbox-relay recorder"),
 		func(context.Context) error { r.reached.Store(true); return nil },
-		e.checkServer,
-		func(ctx context.Context) error { return e.noteUnlogged(ctx, e.loadTable(ctx)) },
-		e.checkSlot, // before the wait: it may be no relay of this database that holds the slot
+		e.CheckServer,
+		func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) },
+		e.CheckSlot, // before the wait: it may be no relay of this database that holds the slot
 		func(ctx context.Context) error { return r.awaitSlot(ctx, e) },
-		e.connectReplication,
-		func(ctx context.Context) error { return r.vitals.look(ctx, e.db.table, e.db.sql, nil) },
+		e.ConnectReplication,
+		func(ctx context.Context) error { return r.slotStats.Refresh(ctx, e.DB.Table, e.DB.SQL, nil) },
 		func(ctx context.Context) error { return r.connectNATS(ctx, e) })
 }
 
 // connectNATS connects to NATS, unless the connection of an earlier session is still usable.
-func (r *Relay) connectNATS(ctx context.Context, e *ends) (err error) {
-	if e.client = r.client.Load(); e.client != nil && !e.client.Closed() {
+func (r *Relay) connectNATS(ctx context.Context, e *endpoints.Conns) (err error) {
+	if e.Client = r.client.Load(); e.Client != nil && !e.Client.Closed() {
 		return nil
 	}
-	if e.client, err = sink.Connect(ctx, r.config.Sink(e.system), r.report.log); err != nil {
+	if e.Client, err = sink.Connect(ctx, r.config.Sink(e.System), r.report.Log); err != nil {
 		return err
 	}
-	if old := r.client.Swap(e.client); old != nil {
+	if old := r.client.Swap(e.Client); old != nil {
 		old.Close()
 	}
 	return nil
@@ -290,21 +252,21 @@ func (r *Relay) connectNATS(ctx context.Context, e *ends) (err error) {
 
 // awaitSlot waits while another relay holds the slot. It uses the connection that is already open, so a
 // standby costs one query every half second. What was checked before a wait may have changed since, so it
-// then returns errSlotFree, and the session begins again.
-func (r *Relay) awaitSlot(ctx context.Context, e *ends) error {
+// then returns errclass.ErrSlotFree, and the session begins again.
+func (r *Relay) awaitSlot(ctx context.Context, e *endpoints.Conns) error {
 	for waited := false; ; waited = true {
-		slot, err := replication.ReadSlot(ctx, e.db.sql, e.db.table.Slot)
+		slot, err := replication.ReadSlot(ctx, e.DB.SQL, e.DB.Table.Slot)
 		switch {
 		case err != nil && !errors.Is(err, replication.ErrNoSlot):
 			return err
 		case err == nil && slot.Active:
 			r.standBy()
 		case waited:
-			return errSlotFree
+			return errclass.ErrSlotFree
 		default:
 			return nil
 		}
-		if err := r.vitals.look(ctx, e.db.table, e.db.sql, nil); err != nil {
+		if err := r.slotStats.Refresh(ctx, e.DB.Table, e.DB.SQL, nil); err != nil {
 			return err
 		}
 		if err := wait.For(ctx, standbyPause); err != nil {
@@ -313,26 +275,24 @@ func (r *Relay) awaitSlot(ctx context.Context, e *ends) error {
 	}
 }
 
-// errSlotFree says that the other relay has released the slot. The next session begins at once.
-var errSlotFree = errors.New("the slot is free")
-
 // standbyPause is how often a standby checks whether the slot is free, and so bounds how fast it takes
 // over.
 const standbyPause = 500 * time.Millisecond
 
-// fatal reports whether the error ends the relay. That is every error that waiting can't fix. An error of
+// isFatal reports whether the error ends the relay. That is every error that waiting can't fix. An error of
 // the surroundings, such as a wrong password, is a mistake at the first start, and fatal; after a session
-// or a rehearsal has succeeded, something has changed, and the relay waits until it is corrected.
-func (r *Relay) fatal(err error) bool {
+// or a takeover check has succeeded, something has changed, and the relay waits until it is corrected.
+func (r *Relay) isFatal(err error) bool {
+	class := errclass.Of(err)
 	switch {
 	case err == nil, errors.Is(err, context.Canceled):
 		return false
-	case environmental(err):
-		return !r.past.streamed && !r.rehearsal.succeeded.Load()
-	case lacksRight(err):
-		return !r.past.recorded.Load()
+	case class.Is(errclass.Environment):
+		return !r.past.Streamed && !r.takeover.succeeded.Load()
+	case class.Is(errclass.PermissionDenied):
+		return !r.hasRecorded.Load()
 	}
-	return !passes(err)
+	return !class.Is(errclass.Transient)
 }
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is
@@ -343,7 +303,7 @@ func retryDelay(err error, attempt int) time.Duration {
 		return standbyPause
 	}
 	longest := sink.Backoff(attempt)
-	if isPrimaryAway(err) {
+	if errclass.Of(err).Is(errclass.PrimaryAway) {
 		longest = min(longest, time.Second)
 	}
 	return time.Duration(float64(longest) * (0.5 + rand.Float64()/2))

@@ -3,8 +3,8 @@ package relay
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -12,9 +12,16 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/decoder"
+	"outbox-relay/internal/wait"
 	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/housekeeping"
+	"outbox-relay/relay/internal/pipeline"
+	"outbox-relay/relay/internal/recording"
+	"outbox-relay/relay/internal/startup"
+	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -23,21 +30,31 @@ import (
 // session is one run of the pipeline, from its start to whatever ends it. Nothing of it outlives it: the
 // next session starts from the checkpoint.
 //
-// Data goes one way round. The replication session hands each message to the reader, and the reader hands
-// events to the publisher, whose chain sends them. Their outcomes go through the tracker to the recorder,
-// which writes them together with the checkpoint and then confirms the LSN to the slot.
+// Data goes one way round. The replication session hands each message to the pipeline, whose chain sends the
+// events. Their outcomes go through the tracker to the recorder, which writes them together with the checkpoint
+// and then confirms the LSN to the slot.
 type session struct {
-	ends      *ends                // the connections, which the parts below now own
+	config    Config
+	report    telemetry.Reporter
+	conns     *endpoints.Conns     // the connections, which the parts below now own
 	wal       *replication.Session // reads from the slot, and confirms
 	confirmed pglogrepl.LSN        // the slot's confirmed LSN when reading began
-	reader    *reader              // runs in the goroutine of run
-	publisher *publisher           // runs there, too, and gets outcomes in the chain's goroutine
-	recorder  *recorder            // has its own goroutine
-	keeper    *housekeeper         // has its own goroutine
-	guard     *syncGuard           // has its own goroutine
-	watch     *watch               // has its own goroutine: see observe
-	limits    window.Limits        // of what is in flight, for Status
-	state     atomic.Value         // State: Backfilling, Streaming or Stopping
+
+	decoder   *decoder.Decoder   // the pipeline's, which the session reads only after the reading has ended
+	pipeline  *pipeline.Pipeline // runs in the goroutine of run; chain, recorder and jobs have their own
+	chain     *sink.Chain
+	tracker   *checkpoint.Tracker
+	recorder  *recording.Recorder
+	recording telemetry.Activity // the recorder's present use of its connection
+	rows      *recording.CommittedRows
+	sweeper   *housekeeping.Sweeper
+	keeper    *housekeeping.Housekeeper
+	guard     *housekeeping.SyncGuard
+	watch     *watch
+	jobs      []housekeeping.Job // all periodic work
+
+	limits window.Limits // of the events in flight, for Status
+	state  atomic.Value  // State: Backfilling, Streaming or Stopping
 }
 
 // streamLookEvery is how often the stream's configuration is checked while nothing fails: it may have been
@@ -45,37 +62,62 @@ type session struct {
 const streamLookEvery = 30 * time.Second
 
 // newSession creates the parts of a session and connects them. Nothing runs before run.
-func newSession(e *ends, from start, vitals *vitals) *session {
-	config := e.config.Sink(e.system)
-	config.Message.Columns = e.db.table.Columns
-	s := &session{ends: e, wal: from.wal, confirmed: from.confirmed, limits: window.Limits{Messages: config.MaxInflight, Bytes: config.MaxBytes}}
-
-	tracker := checkpoint.NewTracker(unrecordedBound, from.checkpoint.Sequence, from.wal.Confirmed())
-	s.recorder = newRecorder(e, from, tracker, vitals)
-	s.guard = &syncGuard{config: e.config, report: e.report, wal: from.wal, recording: &s.recorder.conn.work, needed: make(chan struct{}, 1)}
-	s.recorder.guard = s.guard
-	s.publisher = &publisher{tracker: tracker, recorder: s.recorder, report: e.report, halt: e.config.Halt,
-		trace:    tracing{tracer: e.config.Tracer, message: config.Message, stream: e.stream.Name},
-		position: from.checkpoint.Position, found: newFoundEvents(from)}
-	s.publisher.chain = e.client.NewChain(sink.Origin{Stream: e.stream, Message: config.Message, Foreign: from.checkpoint.Foreign, Others: from.checkpoint.Others,
-		Newcomer: from.newcomer, Trial: from.trial, InTransit: from.earlier, Shifted: from.shifted, LookEvery: streamLookEvery}, s.publisher)
-	s.publisher.others.Store(&from.checkpoint.Others)
-
-	backfill := from.checkpoint.Phase == record.Backfilling
-	s.reader = &reader{publisher: s.publisher, recorder: s.recorder, table: e.db.tables.Usable(), report: e.report, slot: e.db.table.Slot,
-		decoder: newDecoder(e.db, from.checkpoint.Position), ignored: ignoredTables{}, done: from.checkpoint.Position, batch: from.batch,
-		secrets: secrets{tables: e.db.tables.Signers(), proofs: map[uint32]event.Proof{}},
-		first:   firstWork{due: backfill || len(from.batch.Left()) > 0 || e.db.tables.Interim, backfill: backfill, interim: e.db.tables.Interim},
-		rows: &tableRows{publisher: s.publisher, recorder: s.recorder, report: e.report, bar: e.config.Bar, backlog: from.backlog,
-			backfills: e.config.Backfill, number: uint64(from.checkpoint.Backfilled)}}
-	s.reader.streaming = func() {
-		s.state.Store(Streaming)
-		s.ends.report.log.Info("streaming", "slot", e.db.table.Slot, "stream", e.stream.Name, "position", s.publisher.position.String(), "sequence", e.stream.Last)
-	}
+func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotStats *telemetry.SlotStats) *session {
+	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed,
+		decoder: conns.DB.NewDecoder(from.Checkpoint.Position), watch: newWatch(config.StallAfter, time.Now()),
+		tracker: checkpoint.NewTracker(MaxUnrecorded, from.Checkpoint.Sequence, from.WAL.Confirmed())}
 	s.state.Store(Backfilling)
-	s.keeper = newHousekeeper(e, s.publisher.chain, &s.recorder.conn.working, func() bool { return s.state.Load() == Streaming })
-	s.watch = newWatch(e.config.StallAfter, time.Now())
+	s.guard = housekeeping.NewSyncGuard(conns.Config, s.report, s.wal, &s.recording)
+	s.recorder = recording.New(recording.Config{DB: conns.DB, Report: s.report, Outbox: conns.Outbox(), Tracker: s.tracker,
+		Slot: s.wal, Guard: s.guard, SlotStats: slotStats, Activity: &s.recording,
+		Checkpoint: from.Checkpoint, Earlier: from.Earlier, ConfirmDelay: config.ConfirmDelay})
+	s.connectPipeline(from)
+	s.keeper = housekeeping.NewHousekeeper(housekeeping.Config{Endpoints: conns.Config, Report: s.report, Tables: conns.DB.Tables.Usable().All(),
+		Retention: config.Housekeeping.Retention, Retries: config.Housekeeping.Retries,
+		Limits: s.chain, RecorderIdle: s.recorder.IdleLock(), IsStreaming: func() bool { return s.state.Load() == Streaming }})
+	s.jobs = slices.Concat(s.keeper.Jobs(), housekeeping.NewTableWatch(s.recorder, s.report, slotStats).Jobs(), []housekeeping.Job{
+		{Step: s.recorder.WriteLeftovers},
+		{Step: s.recorder.NoteOtherMarks},
+		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
+		{Step: s.guard.Guard},
+		{Step: s.observe},
+	})
+	if s.sweeper = housekeeping.NewSweeper(conns, s.pipeline); conns.DB.Table.Columns.FollowsRows && !conns.DB.Tables.Interim {
+		s.jobs = append(s.jobs, housekeeping.Job{Step: s.sweeper.Step, Wake: s.pipeline.SweepWanted()})
+	}
 	return s
+}
+
+// connectPipeline creates the pipeline and its chain.
+func (s *session) connectPipeline(from startup.Point) {
+	db, stream, config := s.conns.DB, s.conns.Stream, s.config.Sink(s.conns.System)
+	config.Message.Columns = db.Table.Columns
+	s.limits = window.Limits{Messages: config.MaxInflight, Bytes: config.MaxBytes}
+	origin := sink.Origin{Stream: stream, Message: config.Message, Foreign: from.Checkpoint.Foreign, Others: from.Checkpoint.Others,
+		Newcomer: from.Newcomer, Trial: from.Trial, InTransit: from.Earlier, Shifted: from.Found.Shifted(), LookEvery: streamLookEvery}
+	s.rows = recording.NewCommittedRows(s.recorder, s.conns)
+	duplicateWindow := stream.DuplicateWindow()
+	if config.Message.IDHeader == "Outbox-Id" {
+		duplicateWindow = 0
+	}
+	s.pipeline = pipeline.New(pipeline.Config{
+		Journal: s.recorder, StreamJournal: s.recorder, Rows: recording.NewRows(s.recorder, s.conns.Config.Backfill), CommittedRows: s.rows,
+		BacklogList: recording.NewBacklogList(s.recorder), Catalog: recording.NewCatalog(s.recorder),
+		Tracer:  &tracing{tracer: s.config.Tracer, message: config.Message, stream: stream.Name},
+		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
+		NewChain: func(listener sink.Listener) *sink.Chain {
+			s.chain = s.conns.Client.NewChain(origin, listener)
+			return s.chain
+		},
+		OnStreaming: func(after event.Position) {
+			s.state.Store(Streaming)
+			s.report.Log.Info("streaming", "slot", db.Table.Slot, "stream", stream.Name, "position", after.String(), "sequence", stream.Last)
+		},
+		Tables: db.Tables.Usable(), Signers: db.Tables.Signers(), Interim: db.Tables.Interim, Halt: s.config.Halt,
+		Checkpoint: from.Checkpoint, Batch: from.Batch, Backlog: from.Backlog,
+		Found: from.Found, Unmatched: from.Unmatched, Earlier: from.Earlier,
+		RecordedBefore: from.RecordedBefore, TakesOver: from.TakesOver, Changes: from.Changes, DuplicateWindow: duplicateWindow,
+	})
 }
 
 // run runs all parts until one fails or ctx ends, and returns when all have ended. When ctx ends, it first
@@ -89,57 +131,49 @@ func (s *session) run(ctx context.Context) error {
 	group, work := errgroup.WithContext(work)
 	reading, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
+	defer s.rows.Close()
 	defer context.AfterFunc(work, func() { stop(nil) })() // a part that fails ends the reading
-	s.publisher.ctx, s.reader.stop, s.recorder.stop = reading, stop, stop
 
-	group.Go(func() error { return s.publisher.chain.Run(work) })
-	group.Go(func() error { return s.recorder.run(work) })
-	group.Go(func() error { return s.keeper.run(work) })
-	group.Go(func() error { return s.guard.run(work) })
-	group.Go(func() error { return s.observe(work) })
-	err := s.readSlot(reading)
-	after := s.ends.afterUnsendable(err, s.reader.decoder)
+	group.Go(func() error { return s.chain.Run(work) })
+	group.Go(func() error { return s.recorder.Run(work, stop) })
+	group.Go(func() error {
+		defer s.keeper.Close()
+		defer s.sweeper.Close()
+		return housekeeping.Run(work, s.jobs...)
+	})
+	err := s.readSlot(reading, stop)
+	after := s.conns.AfterUnsendable(err, s.decoder)
 	if after != 0 {
 		err = s.skipUnsendable(reading, after, err)
 	}
-	err = s.ends.explainReading(err, s.confirmed)
-	if cause := context.Cause(reading); isPlannedRestart(cause) {
+	err = s.conns.ExplainReading(err, s.confirmed)
+	if cause := context.Cause(reading); errclass.Of(cause).Is(errclass.PlannedRestart) {
 		err = cause
 	}
 
 	// Drain at a stop, before an event that the relay halts at, and when the publication has changed: everything before it is
 	// still good. After a failure there is nothing to drain, since the next session starts from the checkpoint.
 	switch {
-	case s.publisher.halted.Load() != nil || (ctx.Err() != nil && work.Err() == nil):
-		s.end(work)
-	case isPlannedRestart(err) && work.Err() == nil && after == 0:
+	case s.pipeline.Halted() != nil || (ctx.Err() != nil && work.Err() == nil):
+		s.drainAtStop(work)
+	case errclass.Of(err).Is(errclass.PlannedRestart) && work.Err() == nil && after == 0:
 		_ = s.drain(work) // the next session finds out what is left
 	}
 	cancel()
 	// The error of a part comes first: what the reader returns then is only its consequence.
-	failed := ended(group.Wait())
-	if halted := s.publisher.halted.Load(); halted != nil {
-		return halted
+	failed := ignoreStopped(group.Wait())
+	if halted := s.pipeline.Halted(); halted != nil {
+		return (*HaltError)(halted)
 	}
-	return s.ends.explainStream(cmp.Or(failed, ended(err)), true)
+	return s.conns.ExplainStream(cmp.Or(failed, ignoreStopped(err)), true)
 }
 
-// readSlot runs the reader. The slot is registered first, so that outbox_emit defers no event once the relay streams.
-func (s *session) readSlot(ctx context.Context) error {
-	if err := s.recorder.do(ctx, s.recorder.deferred.start); err != nil && ctx.Err() == nil {
+// readSlot runs the pipeline. The slot is registered first, so that outbox_emit defers no event once the relay streams.
+func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) error {
+	if err := s.recorder.RegisterSlot(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
-	if s.reader.first.due {
-		s.wal.Ask() // so that there is something to take at once
-	} else {
-		s.reader.streaming()
-	}
-	return s.wal.Run(ctx, s.reader)
-}
-
-// isPlannedRestart reports whether a session ends only so that the next one starts from new facts.
-func isPlannedRestart(err error) bool {
-	return errors.Is(err, errMissed) || errors.Is(err, tableset.ErrChanged)
+	return s.pipeline.Read(ctx, stop, s.wal)
 }
 
 // endState returns the supervisor's state after this session.
@@ -150,16 +184,16 @@ func (s *session) endState() State {
 	return Starting
 }
 
-// end drains the session at a stop.
-func (s *session) end(work context.Context) {
-	log := s.ends.report.log
+// drainAtStop drains the session at a stop.
+func (s *session) drainAtStop(work context.Context) {
+	log := s.report.Log
 	s.state.Store(Stopping)
-	events, _ := s.publisher.chain.InFlight()
+	events, _ := s.chain.InFlight()
 	log.Info("stopping", "events", events)
 	switch err := s.drain(work); {
 	case err != nil:
 		log.Warn("stopped before everything was published: the next start continues", "error", err)
-	case s.publisher.halted.Load() == nil:
+	case s.pipeline.Halted() == nil:
 		log.Info("stopped", "confirmed_lsn", s.wal.Confirmed().String())
 	}
 }
@@ -168,18 +202,18 @@ func (s *session) end(work context.Context) {
 // closing the connections and the HTTP server. An error says that something is left, which the next start
 // resumes.
 func (s *session) drain(work context.Context) error {
-	grace := s.ends.config.Grace
+	grace := s.config.Grace
 	ctx, cancel := context.WithTimeoutCause(work, grace/4*3, fmt.Errorf("three quarters of OUTBOX_SHUTDOWN_GRACE (%s) have passed", grace))
 	defer cancel()
-	defer s.showDraining(ctx, s.ends.config.Bar)()
-	drained := s.publisher.chain.Drain(ctx)
-	if err := s.recorder.flush(ctx, drained == nil && s.publisher.found.done()); err != nil {
+	defer s.showDraining(ctx)()
+	drained := s.chain.Drain(ctx)
+	if err := s.recorder.Flush(ctx, drained == nil && s.pipeline.HasPassedFound()); err != nil {
 		return err
 	}
 	if drained != nil {
 		return drained
 	}
-	if s.publisher.halted.Load() != nil {
+	if s.pipeline.Halted() != nil {
 		return nil // the session is not to be finished: its reader is in the middle of an event
 	}
 	if err := s.wal.Finish(ctx); err != nil {
@@ -188,10 +222,31 @@ func (s *session) drain(work context.Context) error {
 	return nil
 }
 
-// ended returns nil for an error that only says that a part was told to end.
-func ended(err error) error {
-	if errors.Is(err, context.Canceled) || errors.Is(err, replication.ErrStopped) {
+// ignoreStopped returns nil for an error that only says that a part was told to end.
+func ignoreStopped(err error) error {
+	if errclass.Of(err).Is(errclass.Stopped) {
 		return nil
 	}
 	return err
+}
+
+// drainLook is how often the progress of draining is updated.
+const drainLook = 100 * time.Millisecond
+
+// showDraining shows how many of the events that were read still wait to be recorded, until stop is called.
+// stop returns once nothing more is shown.
+func (s *session) showDraining(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	total, ended := s.tracker.Len(), make(chan struct{})
+	go func() {
+		defer close(ended)
+		p := telemetry.NewProgress(s.config.newBar(), "stopping", total)
+		defer p.End()
+		for wait.For(ctx, drainLook) == nil {
+			if left := s.tracker.Len(); p.Set(max(0, total-left)) {
+				s.report.Log.Info("still stopping", "events", left)
+			}
+		}
+	}()
+	return func() { cancel(); <-ended }
 }

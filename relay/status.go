@@ -1,12 +1,15 @@
 package relay
 
 import (
-	"fmt"
-	"sync/atomic"
+	"math"
 	"time"
+
+	dto "github.com/prometheus/client_model/go"
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/problem"
+	"outbox-relay/relay/internal/startup"
 	"outbox-relay/replication"
 )
 
@@ -78,7 +81,7 @@ type WAL struct {
 
 // MaxUnrecorded is the upper limit of Status.Unrecorded. When it is reached, nothing more is read until
 // events are recorded.
-const MaxUnrecorded = unrecordedBound
+const MaxUnrecorded = startup.UnrecordedBound
 
 // Reason classifies what prevents progress. It is a label of a metric, so its values are part of the
 // contract.
@@ -97,6 +100,7 @@ const (
 
 // Reasons lists all reasons.
 var Reasons = []Reason{Waiting, NoTakeover, Interrupted, Refused, Invisible, SlowRecord, Housekept, Unrecorded,
+	Reason(problem.EventAwaitsTable.Reason), Reason(problem.StandbySlotBehind.Reason),
 	haltedAtEvent, haltedByStream, haltedByAccess, haltedByConfig, haltedByOther}
 
 // Trouble is what prevents progress at present, as far as is known. The zero value says that nothing does,
@@ -106,150 +110,58 @@ type Trouble struct {
 	Why    string // a sentence for people
 }
 
-// trouble returns the zero Trouble if why is empty.
-func trouble(reason Reason, why string) Trouble {
-	if why == "" {
-		return Trouble{}
+// attemptState returns the state of the present attempt, without an earlier halt.
+func (r *Relay) attemptState() State {
+	if s := r.session.Load(); s != nil {
+		return s.state.Load().(State)
 	}
-	return Trouble{reason, why}
-}
-
-// slowAfter is how long a step may take before it counts as trouble: a statement of the recorder, a step of
-// the housekeeper that delays it, or the start of a session.
-const slowAfter = 5 * time.Second
-
-// work records which step is in progress and since when, for steps that can take long. Safe for concurrent
-// use.
-type work struct{ now atomic.Pointer[step] }
-
-// step is the one in progress.
-type step struct {
-	what  string
-	since time.Time
-}
-
-func (w *work) begin(what string) { w.now.Store(&step{what, time.Now()}) }
-func (w *work) end()              { w.now.Store(nil) }
-
-// taken returns the step in progress, and how long it has taken by now; 0: there is none.
-func (w *work) taken() (what string, d time.Duration) {
-	if s := w.now.Load(); s != nil {
-		return s.what, time.Since(s.since)
-	}
-	return "", 0
+	return r.phase.Load().state
 }
 
 // Status returns how the relay is. Safe for concurrent use.
-func (r *Relay) Status() Status { return r.halt.applyTo(r.readStatus()) }
-
-// readStatus returns the status of the present attempt, without an earlier halt.
-func (r *Relay) readStatus() Status {
-	phase, m := r.phase.Load(), &r.report.metrics.totals
-	s := Status{At: time.Now(), State: phase.state,
-		Restart: !r.past.unclean.Load() || r.recorded(), Postgres: r.reached.Load(),
-		Totals:   Totals{Published: m.published.Load(), Bytes: m.bytes.Load(), Parked: m.parked.Load(), Recorded: m.recorded.Load()},
-		Backfill: Backfill{Rows: int(m.backfill.Load()), Left: int(m.backfillLeft.Load())},
+func (r *Relay) Status() Status {
+	m := &r.report.Metrics.Totals
+	s := Status{At: time.Now(), State: r.attemptState(),
+		Restart: !r.past.Unclean.Load() || r.recorded(), Postgres: r.reached.Load(),
+		Totals:   Totals{Published: m.Published.Load(), Bytes: m.Bytes.Load(), Parked: m.Parked.Load(), Recorded: m.Recorded.Load()},
+		Backfill: Backfill{Rows: int(m.Backfill.Load()), Left: int(m.BackfillLeft.Load())},
 	}
-	s.Totals.Latencies, s.Totals.LatencySum = r.report.metrics.latencies()
-	if l := r.vitals.last.Load(); l != nil && time.Since(l.at) < lookValid {
-		s.Slot = l.slot
-	}
+	s.Totals.Latencies, s.Totals.LatencySum = toLatencies(r.report.Metrics.Latencies())
+	s.Slot = r.slotStats.Slot()
 	if client := r.client.Load(); client != nil {
 		s.NATS = client.Connected()
 	}
-	session := r.session.Load()
-	if session != nil {
-		s.State = session.state.Load().(State)
+	if session := r.session.Load(); session != nil {
 		session.describe(&s)
-	} else if last := r.past.last.Load(); last != nil && s.State != Standby { // another relay has what it left
+	} else if last := r.lastSession.Load(); last != nil && s.State != Standby { // another relay has what it left
 		s.InFlight, s.Unrecorded, s.RowsWaiting, s.WAL = last.InFlight, last.Unrecorded, last.RowsWaiting, last.WAL
 		s.InFlight.Oldest, s.WAL.End, s.WAL.Age = time.Time{}, 0, 0
 	}
-	switch {
-	case s.State == Starting || s.State == Halted:
-		s.Trouble = r.startTrouble(phase)
-	case s.State == Standby:
-		s.Trouble, s.Backfill = trouble(NoTakeover, r.rehearsal.couldNot()), Backfill{}
-	case s.State != Stopping && session != nil:
-		s.Trouble = session.trouble()
+	if s.State == Standby {
+		s.Backfill = Backfill{}
 	}
+	r.addTrouble(&s)
 	return s
 }
 
-// startTrouble says why no session runs.
-func (r *Relay) startTrouble(p *phase) Trouble {
-	if p.why != "" {
-		return Trouble{Waiting, p.why}
+// toLatencies converts the histogram of the times from commit to ack. The last limit is infinite.
+func toLatencies(histogram *dto.Histogram) (all []Latency, sumSeconds float64) {
+	for _, b := range histogram.GetBucket() {
+		all = append(all, Latency{b.GetUpperBound(), b.GetCumulativeCount()})
 	}
-	if what, taken := r.starting.taken(); taken > slowAfter {
-		return Trouble{Waiting, fmt.Sprintf("%s has taken %s so far", what, rough(taken))}
-	}
-	return Trouble{}
+	return append(all, Latency{math.Inf(1), histogram.GetSampleCount()}), histogram.GetSampleSum()
 }
 
-// describe adds what is of the session.
+// describe adds the session's figures.
 func (s *session) describe(to *Status) {
-	if v := s.watch.verdict.Load(); v != nil {
-		to.Stalled = v.stalled
-	}
-	chain := s.publisher.chain
+	chain, recorder := s.chain, s.recorder.State()
 	to.InFlight = InFlight{EventsLimit: s.limits.Messages, BytesLimit: s.limits.Bytes, Oldest: chain.Oldest()}
 	to.InFlight.Events, to.InFlight.Bytes = chain.InFlight()
-	to.Others = *s.publisher.others.Load()
-	to.Unrecorded = s.publisher.tracker.Len()
-	to.RowsWaiting = int(s.recorder.seen.rowsWaiting.Load())
-	_, to.Recording = s.recorder.conn.work.taken()
+	to.Others = s.pipeline.Others()
+	to.Unrecorded = s.tracker.Len()
+	to.RowsWaiting = recorder.RowsWaiting
+	_, to.Recording = s.recording.Current()
 	confirmed := s.wal.Confirmed()
-	to.WAL = WAL{End: pglogrepl.LSN(s.recorder.seen.walEnd.Load()), Received: max(pglogrepl.LSN(s.reader.received.Load()), confirmed), Confirmed: confirmed,
-		Age: time.Duration(s.recorder.seen.walAge.Load())}
-}
-
-// trouble is what is in the way of a session that runs.
-func (s *session) trouble() Trouble {
-	if why := s.interruption(); why != "" {
-		return Trouble{Interrupted, why}
-	}
-	if s.recorder.seen.refused.Load() {
-		return Trouble{Refused, "Postgres refuses to record outcomes"}
-	}
-	if slow := s.slowRecord(); slow.Why != "" {
-		return slow
-	}
-	v := s.watch.verdict.Load()
-	switch {
-	case v == nil:
-		return Trouble{}
-	case v.invisible:
-		return Trouble{Invisible, "a committed transaction with events isn't visible yet: is a synchronous standby missing?"}
-	}
-	return trouble(Unrecorded, v.full)
-}
-
-// slowRecord says what holds the recorder up.
-func (s *session) slowRecord() Trouble {
-	_, taken := s.recorder.conn.work.taken()
-	if taken <= slowAfter {
-		return Trouble{}
-	}
-	chore, kept := s.keeper.work.taken()
-	if kept > slowAfter {
-		return Trouble{Housekept, fmt.Sprintf("housekeeping (%s) has delayed the recorder for %s and ends by itself; see what application \"outbox-relay housekeeper\" waits for in pg_stat_activity", chore, rough(taken))}
-	}
-	return Trouble{SlowRecord, fmt.Sprintf("Postgres has not answered the recorder for %s: see what application \"outbox-relay recorder\" waits for in pg_stat_activity", rough(taken))}
-}
-
-// interruption says why nothing is stored at present; empty: it is.
-func (s *session) interruption() string {
-	if since, why := s.publisher.chain.Interrupted(); why != nil {
-		return fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", why, rough(time.Since(since)))
-	}
-	return ""
-}
-
-// rough rounds a duration that grows, so that what is said of it changes rarely.
-func rough(d time.Duration) time.Duration {
-	if d < time.Minute {
-		return d.Round(5 * time.Second)
-	}
-	return d.Round(time.Minute)
+	to.WAL = WAL{End: recorder.WALEnd, Received: max(s.pipeline.Received(), confirmed), Confirmed: confirmed,
+		Age: recorder.WALAge}
 }

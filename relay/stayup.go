@@ -8,10 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/transit"
 	"outbox-relay/internal/wait"
-	"outbox-relay/sink"
+	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/sink/window"
 )
 
@@ -19,7 +19,7 @@ const (
 	// The delay after a fatal error doubles from minHaltDelay to maxHaltDelay.
 	minHaltDelay = time.Second
 	maxHaltDelay = 15 * time.Second
-	// resumedAfter is how long a relay must run or stand by before its halt is over. A session that halts at an
+	// resumedAfter is how long a relay must run, or stand by ready to take over, before its halt is over. A session that halts at an
 	// event streams for a moment first.
 	resumedAfter = 3 * time.Second
 	// superviseEvery is the interval of the checks for a stall and for the end of a halt.
@@ -35,16 +35,12 @@ const (
 	haltedByOther  Reason = "halted_other"
 )
 
-// errStalled says that the relay has ended a stalled session in order to start a new one.
-var errStalled = errors.New("the session was stalled: starting a new one")
-
 // haltState is the state of a relay with Config.StayUp. Such a relay does in its process what a supervisor
 // otherwise does by restarting it. Run and superviseSession use the plain fields, never at the same time.
 type haltState struct {
-	trouble atomic.Pointer[Trouble] // the last fatal error; nil if the relay has resumed since
-	cause   *repeat.Cause           // logs fatal errors
-	logged  sync.Map                // the messages below warning level that were logged during this halt
-	delay   time.Duration           // the last delay of this halt
+	reason atomic.Value  // the Reason of the last fatal error
+	logged sync.Map      // the messages below warning level that were logged during this halt
+	delay  time.Duration // the last delay of this halt
 	// restartAt is the number of recorded events from which on a stall ends the session. A restart that didn't
 	// help is not repeated.
 	restartAt uint64
@@ -52,14 +48,14 @@ type haltState struct {
 
 // classifyHalt returns the reason for a fatal error.
 func classifyHalt(err error) Reason {
-	switch {
+	switch class := errclass.Of(err); {
 	case errors.As(err, new(*HaltError)):
 		return haltedAtEvent
-	case errors.As(err, new(*configError)):
+	case class.Is(errclass.BadConfig):
 		return haltedByConfig
-	case environmental(err), lacksRight(err):
+	case class.Is(errclass.Environment | errclass.PermissionDenied):
 		return haltedByAccess
-	case errors.Is(err, sink.ErrStream), errors.Is(err, sink.ErrNoStream), errors.Is(err, sink.ErrOwner):
+	case class.Is(errclass.BadStream):
 		return haltedByStream
 	}
 	return haltedByOther
@@ -68,14 +64,16 @@ func classifyHalt(err error) Reason {
 // pauseAfterFatal reports a fatal error, and waits until the next attempt is due or ctx ends. Like a new process,
 // that attempt has new connections and examines the slot again.
 func (r *Relay) pauseAfterFatal(ctx context.Context, err error) error {
-	r.halt.trouble.Store(&Trouble{classifyHalt(err), err.Error()})
+	r.halt.reason.Store(classifyHalt(err))
+	r.report.Board.Raise(problem.Halted, "", "error", err)
+	r.report.Board.Withdraw(problem.SessionFailed)
 	r.phase.Store(&phase{state: Starting})
-	r.halt.cause.Fault("halted; retrying", "error", err)
-	r.report.metrics.sessions.Inc()
+	r.report.Metrics.SessionsLost.Inc()
 	if client := r.client.Swap(nil); client != nil {
 		client.Close()
 	}
-	r.past.unreadable, r.past.trial, r.past.transit, r.past.replicated = nil, window.Trial{}, transit.History{}, false
+	r.past.Unreadable, r.past.Trial, r.past.Transit, r.past.Replicated = nil, window.Trial{}, transit.History{}, false
+	r.past.Halted = true
 	r.halt.delay = min(max(2*r.halt.delay, minHaltDelay), maxHaltDelay)
 	return wait.For(ctx, r.halt.delay)
 }
@@ -91,51 +89,43 @@ func (r *Relay) runSupervisedSession(ctx context.Context) error {
 	defer supervisor.Wait()
 	defer cancel(nil)
 	err := r.runSession(ctx)
-	if errors.Is(context.Cause(ctx), errStalled) && !r.fatal(err) {
-		return errStalled
+	if errors.Is(context.Cause(ctx), errclass.ErrStalled) && !r.isFatal(err) {
+		return errclass.ErrStalled
 	}
 	return err
 }
 
-// superviseSession ends the halt once the relay works again. It returns errStalled if a new session may end a
+// superviseSession ends the halt once the relay works again. It returns errclass.ErrStalled if a new session may end a
 // stall, and nil when ctx ends.
 func (r *Relay) superviseSession(ctx context.Context) error {
 	workingSince := time.Now()
 	for wait.For(ctx, superviseEvery) == nil {
-		switch s := r.readStatus(); {
+		switch s, state := r.Status(), r.attemptState(); {
 		case s.Stalled != "" && s.Totals.Recorded >= r.halt.restartAt:
 			r.halt.restartAt = s.Totals.Recorded + 1
-			return errStalled
-		case s.State == Starting || s.State == Stopping:
+			return errclass.ErrStalled
+		case state == Starting || state == Stopping || state == Standby && !r.takeover.isReady():
 			workingSince = s.At
-		case s.At.Sub(workingSince) >= resumedAfter && r.halt.trouble.Swap(nil) != nil:
+		case s.At.Sub(workingSince) >= resumedAfter && r.report.Board.Has(problem.Halted):
 			r.halt.delay = 0
 			r.halt.logged.Clear()
-			r.halt.cause.Over("no longer halted")
+			r.report.Board.Clear(problem.Halted, "")
 		}
 	}
 	return nil
-}
-
-// applyTo shows the halt in a status, also during an attempt to resume. If that attempt waits for something else,
-// the status keeps the newer cause.
-func (h *haltState) applyTo(s Status) Status {
-	if trouble := h.trouble.Load(); trouble != nil && s.Trouble.Reason != Waiting {
-		s.State, s.Trouble = Halted, *trouble
-	}
-	return s
 }
 
 // haltFilter is a log handler that passes each message below warning level once during a halt. Otherwise every
 // attempt would log its start.
 type haltFilter struct {
 	slog.Handler
-	halt *haltState
+	board  *problem.Board
+	logged *sync.Map // see haltState
 }
 
 func (f haltFilter) Handle(ctx context.Context, record slog.Record) error {
-	if record.Level < slog.LevelWarn && f.halt.trouble.Load() != nil {
-		if _, repeated := f.halt.logged.LoadOrStore(record.Message, true); repeated {
+	if record.Level < slog.LevelWarn && f.board.Has(problem.Halted) {
+		if _, repeated := f.logged.LoadOrStore(record.Message, true); repeated {
 			return nil
 		}
 	}

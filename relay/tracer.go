@@ -36,8 +36,8 @@ type tracing struct {
 	stream  string
 }
 
-// done calls the tracer, if there is one and the event is traced.
-func (t *tracing) done(e *event.Event, sequence uint64, sent, at time.Time, reason string) {
+// Done implements pipeline.Tracer. It calls the tracer, if there is one and the event is traced.
+func (t *tracing) Done(e *event.Event, sequence uint64, sent, at time.Time, reason string) {
 	if t.tracer == nil || !bytes.Contains(e.Headers, traceparent) {
 		return
 	}

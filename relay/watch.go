@@ -3,10 +3,9 @@ package relay
 import (
 	"context"
 	"fmt"
-	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/problem"
 )
 
 // waitingAfter is how long events may wait for their transaction to be visible before that counts as
@@ -32,20 +31,12 @@ type watch struct {
 	full     time.Time // since when the bound of unrecorded events is reached; zero: it isn't
 	recorded uint64    // how many events were recorded at that time
 	answered time.Time // when Postgres last answered the recorder, or there was nothing to ask
-
-	verdict atomic.Pointer[verdict] // for Status; nil: there is none yet
-}
-
-// verdict is what is wrong with a session that has not failed. The zero value: nothing is.
-type verdict struct {
-	stalled   string // why it is stalled; empty: it isn't
-	full      string // why the bound of unrecorded events delays it; empty: it doesn't
-	invisible bool   // events have waited for long until their transaction is visible
+	visible  time.Time // when nothing last waited for a transaction to be visible, or an event was recorded
 }
 
 // newWatch returns a watch that begins now: the time before doesn't count as a stall.
 func newWatch(limit time.Duration, now time.Time) *watch {
-	return &watch{limit: limit, moved: now, answered: now}
+	return &watch{limit: limit, moved: now, answered: now, visible: now}
 }
 
 // sample is how far the pipeline is at one moment. Its counters begin with the session.
@@ -57,48 +48,52 @@ type sample struct {
 
 // sample reads the counters, each by itself: they needn't fit exactly.
 func (s *session) sample() sample {
-	at := sample{done: s.publisher.chain.Done(), rounds: s.recorder.conn.rounds.Load()}
-	at.read, at.recorded = s.publisher.tracker.Progress()
-	at.waits = s.interruption() != "" || s.publisher.chain.Underway() || s.recorder.seen.refused.Load() || s.recorder.waits()
+	recorder := s.recorder.State()
+	at := sample{done: s.chain.Done(), rounds: recorder.Answers}
+	at.read, at.recorded = s.tracker.Progress()
+	at.waits = s.interruption() != "" || s.chain.Underway() || recorder.Refused || recorder.Invisible
 	return at
 }
 
-// observe takes a sample about every second, until ctx ends.
-func (s *session) observe(ctx context.Context) error {
-	w := s.watch
-	for {
-		now, sample := time.Now(), s.sample()
-		v := verdict{stalled: w.look(now, sample), full: w.fill(now, sample)}
-		v.invisible = s.recorder.waits() && now.Sub(w.moved) > waitingAfter
-		s.reportStall(v.stalled)
-		w.verdict.Store(&v)
-		if s.guard.isRecorderBlocked() {
-			s.guard.wake()
-		}
-		if err := wait.For(ctx, min(checkEvery, w.limit/4)); err != nil {
-			return err
-		}
+// observe is the step of the job that takes and judges a sample, about every second.
+func (s *session) observe(context.Context) (time.Duration, error) {
+	w, now, sample := s.watch, time.Now(), s.sample()
+	board := s.report.Board
+	if why := w.judgeStall(now, sample); why != "" {
+		board.Raise(problem.Stalled, "", "reason", why)
+	} else {
+		board.Clear(problem.Stalled, "")
 	}
+	if why := w.judgeBound(now, sample); why != "" {
+		board.Raise(problem.Unrecorded, "", "reason", why)
+	} else {
+		board.Clear(problem.Unrecorded, "")
+	}
+	if w.judgeVisibility(now, s.recorder.State().Invisible) {
+		board.Raise(problem.Invisible, "")
+	} else {
+		board.Clear(problem.Invisible, "")
+	}
+	if subject := s.chain.SharedSubject(); subject == "" {
+		board.Clear(problem.StreamShared, "")
+	} else if !board.Has(problem.StreamShared) { // a setting needs no reminder each minute
+		board.Raise(problem.StreamShared, "", "stream", s.conns.Stream.Name, "subject", subject)
+	}
+	s.guard.WakeIfRecorderBlocked()
+	return min(time.Second, w.limit/4), nil
 }
 
-// reportStall logs that a stall has begun, continues or has ended.
-func (s *session) reportStall(why string) {
-	stall := s.ends.report.causes.stall
-	if why != "" {
-		stall.Fault("stalled", "reason", why)
-	} else if last := s.watch.verdict.Load(); last != nil && last.stalled != "" {
-		stall.Over("no longer stalled")
-	}
-}
-
-// look judges the next sample, and returns why the pipeline is stalled; empty: it isn't.
-func (w *watch) look(now time.Time, s sample) string {
+// judgeStall judges the next sample, and returns why the pipeline is stalled; empty: it isn't.
+func (w *watch) judgeStall(now time.Time, s sample) string {
 	idle := s.read == s.recorded
 	if idle || s.read != w.last.read || s.done != w.last.done || s.recorded != w.last.recorded {
 		w.moved = now
 	}
 	if idle || s.rounds != w.last.rounds {
 		w.answered = now
+	}
+	if s.recorded != w.last.recorded {
+		w.visible = now
 	}
 	w.last = s
 	switch silent, still := now.Sub(w.answered), now.Sub(w.moved); {
@@ -112,11 +107,11 @@ func (w *watch) look(now time.Time, s sample) string {
 	return ""
 }
 
-// fill judges the next sample, and returns why the bound of unrecorded events delays the session; empty: it
+// judgeBound judges the next sample, and returns why the bound of unrecorded events delays the session; empty: it
 // doesn't. A flood fills the bound, too. That is no trouble as long as what fills it is recorded within a
 // minute.
-func (w *watch) fill(now time.Time, s sample) string {
-	if s.read-s.recorded < unrecordedBound {
+func (w *watch) judgeBound(now time.Time, s sample) string {
+	if s.read-s.recorded < MaxUnrecorded {
 		w.full = time.Time{}
 		return ""
 	}
@@ -124,8 +119,16 @@ func (w *watch) fill(now time.Time, s sample) string {
 		w.full, w.recorded = now, s.recorded
 	}
 	lasted := now.Sub(w.full)
-	if pace := float64(s.recorded-w.recorded) / lasted.Seconds(); lasted < fullAfter || pace*time.Minute.Seconds() >= unrecordedBound {
+	if pace := float64(s.recorded-w.recorded) / lasted.Seconds(); lasted < fullAfter || pace*time.Minute.Seconds() >= MaxUnrecorded {
 		return ""
 	}
-	return fmt.Sprintf("%d events, the maximum, have waited to be recorded for %s: the relay reads no faster than Postgres records", unrecordedBound, rough(lasted))
+	return fmt.Sprintf("%d events, the maximum, have waited to be recorded for %s: the relay reads no faster than Postgres records", MaxUnrecorded, rough(lasted))
+}
+
+// judgeVisibility reports whether events have waited for long until their transaction is visible.
+func (w *watch) judgeVisibility(now time.Time, waits bool) bool {
+	if !waits {
+		w.visible = now
+	}
+	return now.Sub(w.visible) > waitingAfter
 }

@@ -31,7 +31,7 @@ func TestStall(t *testing.T) {
 		w := newWatch(10*time.Second, began)
 		var got string
 		for second := range 16 {
-			got = w.look(began.Add(time.Duration(second)*time.Second), c.at(second))
+			got = w.judgeStall(began.Add(time.Duration(second)*time.Second), c.at(second))
 		}
 		if c.want == "" && got != "" || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)
@@ -45,7 +45,7 @@ func TestNoStallAtTheStart(t *testing.T) {
 	began := time.Now()
 	w := newWatch(time.Minute, began)
 	for _, at := range []time.Duration{0, time.Minute} {
-		if why := w.look(began.Add(at), sample{read: 1}); why != "" {
+		if why := w.judgeStall(began.Add(at), sample{read: 1}); why != "" {
 			t.Errorf("after %s: %s", at, why)
 		}
 	}

@@ -75,6 +75,8 @@ type Chain struct {
 	window  *window.Window // what is in flight
 	limit   limit          // of a whole message
 	outage  outage         // since when nothing is stored, and why
+	// sharedSubject is Stream.SharedSubject as it was last read.
+	sharedSubject string
 
 	broken chan struct{} // receives after the window broke; has room for one
 	back   chan struct{} // receives when the connection is back, so that a resync needn't wait any longer; has room for one
@@ -441,6 +443,7 @@ func (ch *Chain) look(ctx context.Context) (Stream, error) {
 // takeConfig takes over what the stream and the server accept. The sending token and ch.mu are held.
 func (ch *Chain) takeConfig(stream Stream) {
 	ch.window.Configure(stream.window())
+	ch.sharedSubject = stream.SharedSubject
 	ch.builder.expires, ch.builder.accepted = stream.Expires, strings.Fields(stream.subjects)
 	ch.limit.bytes = ch.client.maxPayload()
 	if stream.MaxMsgSize >= 0 {

@@ -72,14 +72,15 @@ type Client struct {
 	js     jetstream.JetStream // JetStream over nc
 	api    string              // prefix of the subjects of the JetStream API, with the domain
 
-	chain      atomic.Pointer[Chain]  // the one that runs; nil: none does
-	reconnects atomic.Uint64          // since Connect
-	counted    atomic.Uint64          // see Counted
-	unreadable atomic.Uint64          // see Unreadable
-	closed     atomic.Pointer[error]  // why the library has given up the connection: see ErrClosed; nil: it hasn't
-	reported   atomic.Pointer[error]  // the last error that belongs to no call; nil: none since it connected
-	denied     atomic.Pointer[string] // the last permission that NATS denied; nil: none since publishing last worked
-	seen       seen                   // ids of messages that were read, for the next chain
+	chain      atomic.Pointer[Chain]                  // the one that runs; nil: none does
+	reconnects atomic.Uint64                          // since Connect
+	counted    atomic.Uint64                          // see Counted
+	unreadable atomic.Uint64                          // see Unreadable
+	closed     atomic.Pointer[error]                  // why the library has given up the connection: see ErrClosed; nil: it hasn't
+	reported   atomic.Pointer[error]                  // the last error that belongs to no call; nil: none since it connected
+	lastConfig atomic.Pointer[jetstream.StreamConfig] // of the stream, when it was last read; nil: it wasn't
+	denied     atomic.Pointer[string]                 // the last permission that NATS denied; nil: none since publishing last worked
+	seen       seen                                   // ids of messages that were read, for the next chain
 	// landing is the time until which copies from ended chains may land, of this process or of one before
 	// it.
 	landing atomic.Pointer[time.Time]

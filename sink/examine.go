@@ -55,7 +55,7 @@ func (c *Client) Describe(ctx context.Context, owner StreamConfig) (Description,
 	case err != nil:
 		return Description{}, err
 	}
-	return Description{Stream: stream(info), Config: info.Config, Owned: info.Config.Metadata[metaSlot] != "", Faults: streamFaults(info.Config, owner)}, nil
+	return Description{Stream: stream(info, owner), Config: info.Config, Owned: info.Config.Metadata[metaSlot] != "", Faults: streamFaults(info.Config, owner)}, nil
 }
 
 // Account reads the account's limits in JetStream. Only doctor asks for them: the relay needs no permission

@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"outbox-relay/internal/quote"
 )
 
 // rowHeaders adds the members of the row's headers object as headers. Their order is random, as that of a Go map.
@@ -47,21 +49,21 @@ func (b *builder) rowHeader(name string, value []byte) error {
 	attribute := len(name) > 3 && strings.EqualFold(name[:3], "ce-")
 	switch {
 	case !legalName(name):
-		return rejected("the row's header %q cannot be a header's name: it is empty, or has a space, a colon or a character that is not printable ASCII", name)
+		return rejected("the row's header %q cannot be a header's name: it is empty, or has a space, a colon or a character that is not printable ASCII", quote.Cut(name))
 	case strings.EqualFold(name, "Nats-TTL"):
 		if err := b.checkTTL(string(value)); err != nil {
 			return err
 		}
 		name = "Nats-TTL" // the server knows it by this name only
 	case reserved(name):
-		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", name)
+		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
 	case !legalValue(value):
-		return rejected("the row's header %q has a control character in its value", name)
+		return rejected("the row's header %q has a control character in its value", quote.Cut(name))
 	case isStatus(name, value) && len(b.event.Payload) == 0:
 		return rejected("the row's header Status, with an empty payload, makes clients take the event for a control message: rename the header")
 	}
 	if problem := b.findClientProblem(name, value); problem != "" {
-		b.unreadable = fmt.Sprintf("%.100q: %s", name, problem)
+		b.unreadable = fmt.Sprintf("%q: %s", quote.Cut(name), problem)
 		if b.config.ParkUnreadable {
 			return rejected("some clients can't read the row's header %s", b.unreadable)
 		}
@@ -91,7 +93,7 @@ func (b *builder) checkTTL(value string) error {
 		lifetime, err = time.Duration(seconds)*time.Second, nil
 	}
 	if value != "never" && (err != nil || lifetime < time.Second || lifetime > maxTTL) {
-		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", value)
+		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", quote.Cut(value))
 	}
 	return nil
 }

@@ -150,6 +150,7 @@ func (b *builder) build(e *event.Event, limit int) error {
 	}
 	b.position()
 	b.origin()
+	b.version()
 	if b.config.CloudEvents {
 		b.cloudEvent()
 	}
@@ -183,7 +184,20 @@ func (b *builder) messageID() {
 		return
 	}
 	b.plain(b.config.IDHeader, []byte(b.event.MessageID()))
-	b.plain("Outbox-Replay", []byte(b.event.Run))
+	if !b.event.Swept {
+		b.plain("Outbox-Replay", []byte(b.event.Run))
+	}
+}
+
+// versionHeader has the digest of the row's version, if the relay follows rows.
+const versionHeader = "Outbox-Version"
+
+// version adds that header. The events of a preview have no version.
+func (b *builder) version() {
+	var room [32]byte
+	if digest := b.event.RowVersion.Digest.Append(room[:0]); b.config.Columns.FollowsRows && len(digest) > 0 {
+		b.plain(versionHeader, digest)
+	}
 }
 
 // plain adds a header whose value is legal as it is.

@@ -495,8 +495,11 @@ func (c *Client) publishes() {
 }
 
 // explain adds to an error why no answer came: the permission that NATS denies, or why it refuses the
-// connection.
+// connection. To a refusal for lack of space it adds the remedy.
 func (c *Client) explain(err error) error {
+	if remedy := c.adviseNoRoom(err); remedy != "" {
+		return fmt.Errorf("%w: %s", err, remedy)
+	}
 	if denied := c.denied.Load(); denied != nil {
 		return fmt.Errorf("%w (%s)", err, *denied)
 	}

@@ -24,6 +24,7 @@ type StreamConfig struct {
 	Name            string
 	Create          bool          // create the stream if it doesn't exist
 	Subjects        string        // patterns that the messages' subjects match, separated by spaces; empty: those of the existing stream
+	Exclusive       bool          // only the relay publishes to the stream, whatever subjects it has
 	Replicas        int           // servers that keep a copy
 	MaxAge          time.Duration // of messages; 0: they don't expire
 	MaxBytes        int64         // of all messages together; a full stream takes no more. 0: no limit
@@ -59,6 +60,9 @@ type Stream struct {
 	Owned      bool      // its metadata names a relay
 	// RemovesConsumed says that a message can go as soon as it is acknowledged.
 	RemovesConsumed bool
+	// SharedSubject is a subject of the stream that overlaps none of the relay's, so other publishers are expected and
+	// events are sent one at a time. It is empty if there is none, or with StreamConfig.Exclusive.
+	SharedSubject string
 
 	allowsDirect    bool          // it answers direct gets
 	subjects        string        // separated by spaces
@@ -67,7 +71,8 @@ type Stream struct {
 
 // window returns what package window needs to know of the stream.
 func (s Stream) window() window.Stream {
-	return window.Stream{Name: s.Name, Domain: s.Domain, Created: s.Created, Last: s.Last, Replicated: s.Replicated, Servers: s.Servers}
+	return window.Stream{Name: s.Name, Domain: s.Domain, Created: s.Created, Last: s.Last, Replicated: s.Replicated, Servers: s.Servers,
+		Shared: s.SharedSubject != ""}
 }
 
 var (
@@ -101,11 +106,11 @@ func (c *Client) OpenStream(ctx context.Context, owner StreamConfig) (Stream, er
 	if err := streamFaults(info.Config, owner).First(); err != nil {
 		return Stream{}, fmt.Errorf("%w: %w", ErrStream, err)
 	}
-	return stream(info), nil
+	return stream(info, owner), nil
 }
 
 // stream takes from the leader's answer what the relay uses.
-func stream(info *jetstream.StreamInfo) Stream {
+func stream(info *jetstream.StreamInfo, owner StreamConfig) Stream {
 	s := Stream{
 		Name:       info.Config.Name,
 		Domain:     info.Domain,
@@ -119,6 +124,7 @@ func stream(info *jetstream.StreamInfo) Stream {
 		Owned:      info.Config.Metadata[metaSlot] != "",
 
 		RemovesConsumed: info.Config.Retention != jetstream.LimitsPolicy,
+		SharedSubject:   owner.sharedSubject(info.Config.Subjects),
 		allowsDirect:    info.Config.AllowDirect,
 		subjects:        strings.Join(info.Config.Subjects, " "),
 		duplicateWindow: info.Config.Duplicates,
@@ -159,6 +165,7 @@ func (c *Client) info(ctx context.Context, name string) (*jetstream.StreamInfo, 
 	if info.Config.Replicas > 1 && (info.Cluster == nil || info.Cluster.Leader == "") { // any server answers then, from what it has
 		return nil, fmt.Errorf("stream %s %w", name, ErrNoLeader)
 	}
+	c.lastConfig.Store(&info.Config)
 	return info, nil
 }
 
@@ -273,3 +280,6 @@ func covers(subject, want []string) bool {
 
 // requestTimeout bounds each request to JetStream's API: see patient.
 const requestTimeout = 5 * time.Second
+
+// DuplicateWindow returns how long the stream refuses a Nats-Msg-Id that it has stored.
+func (s Stream) DuplicateWindow() time.Duration { return s.duplicateWindow }

@@ -9,6 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 
@@ -131,7 +132,7 @@ func (b *builder) checkVerbatim(subject string) error {
 	default:
 		return nil
 	}
-	return rejected("the row's subject %.200q can't be used: %s", subject, problem)
+	return rejected("the row's subject %q can't be used: %s", quote.Cut(subject), problem)
 }
 
 // reservedPrefixes begin the subjects of APIs, inboxes, service imports and gateways.

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/sink/window"
 )
 
@@ -205,7 +206,7 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 		m.Other = subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)
-	m.StoredAt = storedAt
+	m.StoredAt, m.Version = storedAt, rowversion.ParseDigest(header(versionHeader))
 	if m.Origin = header(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
 		m.Created = header("ce-time")
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/natscli"
 )
 
 // Usage is how much a stream holds, for the status command.
@@ -17,6 +18,8 @@ type Usage struct {
 	Messages uint64
 	Bytes    uint64
 	Fault    error // why it can't take the relay's messages now; nil: no reason is visible
+	// SharedSubject is Stream.SharedSubject.
+	SharedSubject string
 }
 
 // Usage asks the stream's leader how much the stream holds. It never creates a stream.
@@ -30,25 +33,97 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 		return Usage{}, err
 	}
 	faults := streamFaults(info.Config, owner)
-	return Usage{Last: info.State.LastSeq, Messages: info.State.Msgs, Bytes: info.State.Bytes,
-		Fault: cmp.Or(faults.Kind, faults.Subjects, full(info.Config, info.State))}, nil
+	usage := Usage{Last: info.State.LastSeq, Messages: info.State.Msgs, Bytes: info.State.Bytes, SharedSubject: owner.sharedSubject(info.Config.Subjects),
+		Fault: cmp.Or(faults.Kind, faults.Subjects, full(info.Config, info.State))}
+	if usage.Fault != nil {
+		return usage, nil
+	}
+	// The relay's user needn't have this permission, and a leaf node denies it by silence.
+	if account, err := c.Account(ctx); err == nil {
+		usage.Fault = checkAccountStorage(account, info.Config)
+	} else if !c.nc.IsConnected() {
+		return Usage{}, err
+	}
+	return usage, nil
 }
 
 // full returns an error if the stream accepts no more messages. A stream that discards old messages always
-// does. One with nearly all bytes in use counts as full, since it refuses each message that is larger than
-// the rest.
+// does.
 func full(c jetstream.StreamConfig, state jetstream.StreamState) error {
 	if c.Discard != jetstream.DiscardNew {
 		return nil
 	}
-	f := &fault.Error{Remedy: "raise the stream's limits, or have consumers take messages: the relay waits"}
+	f := adviseFullStream(c)
 	switch {
 	case c.MaxMsgs > 0 && state.Msgs >= uint64(c.MaxMsgs):
 		f.What = fmt.Sprintf("stream %s is full: it has %d messages, and takes no more", c.Name, state.Msgs)
-	case c.MaxBytes > 0 && state.Bytes >= uint64(c.MaxBytes-c.MaxBytes/100):
+	case isNearlyFull(state.Bytes, c.MaxBytes):
 		f.What = fmt.Sprintf("stream %s is full, or nearly: it has %d bytes of at most %d, and takes no more", c.Name, state.Bytes, c.MaxBytes)
 	default:
 		return nil
 	}
 	return f
+}
+
+// checkAccountStorage returns an error if the account has no storage left for the stream.
+func checkAccountStorage(account jetstream.AccountInfo, c jetstream.StreamConfig) error {
+	tier, _ := Tier(account, c.Replicas)
+	if !isNearlyFull(tier.Store, tier.Limits.MaxStore) {
+		return nil
+	}
+	return &fault.Error{What: fmt.Sprintf("the account of stream %s is full, or nearly: it has %d bytes of at most %d", c.Name, tier.Store, tier.Limits.MaxStore),
+		Remedy: adviseFullAccount(c)}
+}
+
+// isNearlyFull reports whether 99% of a limit is in use. Each message that is larger than the rest is refused. A limit below 1 is none.
+func isNearlyFull(bytes uint64, limit int64) bool {
+	return limit > 0 && bytes >= uint64(limit-limit/100)
+}
+
+// adviseNoRoom returns the remedy if err is a refusal for lack of space; otherwise it is empty.
+func (c *Client) adviseNoRoom(err error) string {
+	var refusal interface{ JetStreamCode() int }
+	config := c.lastConfig.Load()
+	if !errors.As(err, &refusal) || config == nil {
+		return ""
+	}
+	switch code := refusal.JetStreamCode(); {
+	case code == codeAccountFull:
+		return adviseFullAccount(*config)
+	case code == codeServerFull:
+		return "raise the server's storage limit (max_file_store), or free space in any of its streams; " + adviseFreeing(*config)
+	case code == codeStoreFailed && config.Discard == jetstream.DiscardNew && (config.MaxMsgs > 0 || config.MaxBytes > 0):
+		return "if the stream is full, " + adviseFullStream(*config).Remedy // a full disk has the same code
+	}
+	return ""
+}
+
+// adviseFullStream returns a fault with only the remedy for a stream that has reached a limit of its own. Its command doubles the limits.
+func adviseFullStream(c jetstream.StreamConfig) *fault.Error {
+	flags := "--force"
+	if c.MaxMsgs > 0 {
+		flags += fmt.Sprintf(" --max-msgs=%d", 2*c.MaxMsgs)
+	}
+	if c.MaxBytes > 0 {
+		flags += fmt.Sprintf(" --max-bytes=%d", 2*c.MaxBytes)
+	}
+	command := natscli.StreamCommand("edit", c.Name, flags)
+	return &fault.Error{Remedy: "raise the stream's limits with `" + command + "`, or free space; " + adviseFreeing(c), Shell: command}
+}
+
+func adviseFullAccount(c jetstream.StreamConfig) string {
+	return "raise the account's storage limit (max_file), or free space in any of its streams; " + adviseFreeing(c)
+}
+
+// adviseFreeing says what frees space in a stream with this retention.
+func adviseFreeing(c jetstream.StreamConfig) string {
+	if c.Retention != jetstream.LimitsPolicy {
+		return "have the consumers acknowledge their messages, and give each subject a consumer"
+	}
+	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
+		natscli.StreamCommand("purge", c.Name, "--force --seq=N") + "`"
+	if c.MaxAge > 0 {
+		advice += fmt.Sprintf(", or wait until they are %s old", c.MaxAge)
+	}
+	return advice
 }

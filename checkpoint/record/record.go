@@ -57,6 +57,7 @@ const (
 	Backfill Source = "backfill" // they do not come out of the slot
 	Retry    Source = "retry"    // they failed, and were asked for again
 	Replay   Source = "replay"   // they were published, and were asked for again
+	Sweep    Source = "sweep"    // they were found pending and due
 )
 
 // TableBatch is the rows that are published next from the table. It is recorded before any of them is sent,
@@ -65,11 +66,13 @@ const (
 // of them in the table.
 type TableBatch struct {
 	Source Source
-	Run    string         // name of a replay, which becomes part of the message ids; otherwise empty
+	Run    string         // name of a replay or sweep, which becomes part of the message ids; otherwise empty
 	IDs    []string       // in the order in which they are published
 	Done   int            // how many of them are recorded, from the first one on
 	End    event.Position // position of the checkpoint once all of them are
 	Part   int            // number of the backlog's part that they are from; 0: they are from a request
+	// Versions are those that the rows had before the batch was recorded, in their stored form; nil: the relay follows inserts.
+	Versions []string
 }
 
 // Left returns the ids that are not recorded yet.

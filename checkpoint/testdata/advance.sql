@@ -18,18 +18,18 @@ with advanced as (
 	unwritten as materialized (select u.*, seen.status, (seen.address in (select unnest(array(select address from sent_free)))) is true as free
 		from (select * from sent_listed where id not in (select unnest(array(select id from sent_written where done))) offset 0) as u
 		left join lateral (select e.status as status, e.ctid as address from "public"."events" e where e."id"::text = u.id offset 0) as seen on true),
-	sent_left as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome)
-		select @slot, id, 'published' from unwritten where status in ('pending', 'failed') or free or false
-		on conflict (slot, id) do nothing),
-	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[]) as u(id, reason, event)),
+	sent_left as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome)
+		select distinct on (id) @slot, id, 'published' from unwritten where status in ('pending', 'failed') or free or false
+		order by id, status = 'changed' on conflict (slot, id) do nothing),
+	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[], @bad_version::text[]) as u(id, reason, event, version)),
 	bad as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from bad_listed as u
 		left join lateral (select e.status as status from "public"."events" e where e."id"::text = u.id and e.status = 'pending' for no key update of e skip locked) as free on true
 		left join lateral (select * from (select e.status as status from "public"."events" e where e."id"::text = u.id offset 0) as unlocked where free.status is null offset 0) as seen on true),
 	bad_written as (update "public"."events" e set "status" = 'failed', "failed_at" = now(), "failed_attempts" = e.failed_attempts + 1, "failed_reasons" = array_append(e.failed_reasons, (select jsonb_object(@bad_id::text[], @bad_reason::text[])) ->> (e."id"::text))
 			where e."id"::text = any (array(select id from bad where free)) returning e."id"::text as id, e.status = 'failed' as done),
-	bad_locked as (insert into "public"."outbox_relay_leftovers" (slot, id, outcome, reason, event)
-		select @slot, id, 'failed', reason, event::jsonb from bad
+	bad_locked as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome, reason, event)
+		select distinct on (id) @slot, id, 'failed', reason, event::jsonb from bad
 			where status = 'pending' and not free or false or id in (select id from (select id from bad where free except select id from bad_written where done) as u
 		where (select count(*) from bad_written where done) < (select count(*) from bad where free))
 		on conflict (slot, id) do nothing returning 1),
@@ -37,4 +37,4 @@ with advanced as (
 		select distinct on (id) @slot, id, 'failed', reason, event::jsonb, false from bad where status is null or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)
 	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
-	(select count(*) from unwritten where free), (select count(*) from unwritten where false), (select count(*) from unwritten where status not in ('pending', 'failed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)
+	(select count(*) from unwritten where free), (select count(*) from unwritten where false), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)

@@ -7,6 +7,7 @@ package tracker
 import (
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -33,9 +34,10 @@ type Item struct {
 	XID      uint32 // its transaction, as Begin has it; 0: the event was read from the table, so it is visible
 	ID       []byte // valid until the item's batch is recorded
 	Outcome  Outcome
-	Emitted  bool      // the event has no row
-	Sequence uint64    // where the stream has it, if it is stored
-	Rejected *Rejected // set if it is parked
+	Emitted  bool               // the event has no row
+	Sequence uint64             // where the stream has it, if it is stored
+	Rejected *Rejected          // set if it is parked
+	Version  rowversion.Version // the outcome is for a row with this version
 
 	open bool          // the checkpoint can't be at this event: see Tracker.Stored
 	safe pglogrepl.LSN // confirmable once this event and everything before it is recorded; 0: none
@@ -85,6 +87,13 @@ func (t *Tracker) AddEmitted(pos event.Position, xid uint32, id []byte) uint64 {
 	index := t.Add(pos, xid, id)
 	t.at(index).Emitted = true
 	return index
+}
+
+// SetVersion says which version of its row the event has. It must come before the event's outcome.
+func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
+	if index >= t.head && index < t.tail {
+		t.at(index).Version = version
+	}
 }
 
 // Cover says that every event committed up to lsn has been added: lsn is the

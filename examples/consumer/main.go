@@ -23,7 +23,7 @@ func main() {
 	})
 	must(err)
 	consuming, err := consumer.Consume(func(msg jetstream.Msg) {
-		// A consumer can get a message again: remember the id with what you do.
+		// A consumer can get a message again: remember ce-id and Outbox-Version with what you do.
 		log.Printf("%s %s %s", msg.Headers().Get("ce-id"), msg.Subject(), msg.Data())
 		must(msg.DoubleAck(ctx))
 	})

@@ -1,4 +1,4 @@
-// An inbox: each event of a JetStream stream is handled once, however often it comes. Its id is kept in one
+// An inbox: each event of a JetStream stream is handled once, however often it comes. Its id and version are kept in one
 // transaction with its effect, in the table inbox of examples/orders/tables.sql.
 import { AckPolicy, DeliverPolicy, JetStreamApiError, jetstream, jetstreamManager, type JsMsg } from '@nats-io/jetstream'
 import type { NatsConnection } from '@nats-io/transport-node'
@@ -10,6 +10,7 @@ export class Malformed extends Error {}
 /** What handle gets. T is the type of the payload. */
 export interface Event<T> {
   id: string // the row's, the same each time the event comes
+  version: string // differs for each content of a row that is reused; empty with OUTBOX_FOLLOW=inserts
   type: string // empty with OUTBOX_HEADERS=minimal
   data: T
   traceparent: string // empty: there is none
@@ -59,7 +60,7 @@ async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
   const id = eventId(header)
   try {
     if (!id) throw new Malformed('it has no id')
-    const event = { id, type: header('ce-type'), data: parse<T>(msg), traceparent: header('traceparent') }
+    const event = { id, version: header('Outbox-Version'), type: header('ce-type'), data: parse<T>(msg), traceparent: header('traceparent') }
     const again = await once(inbox, event)
     console.log('handled', id, again ? 'again' : '')
     await msg.ackAck()
@@ -78,7 +79,9 @@ async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
 function eventId(header: (name: string) => string): string {
   const messageId = header('Nats-Msg-Id') || header('Outbox-Id') // all there is with OUTBOX_HEADERS=minimal
   const run = header('Outbox-Replay')
-  return header('ce-id') || (run ? messageId.slice(0, -`:${run}`.length) : messageId)
+  if (header('ce-id')) return header('ce-id')
+  if (run) return messageId.slice(0, -`:${run}`.length)
+  return header('Outbox-Version') ? messageId.replace(/:sweep-[0-9a-z]+$/, '') : messageId // a row that fell due, or was pending again
 }
 
 function parse<T>(msg: JsMsg): T {
@@ -94,7 +97,7 @@ async function once<T>(inbox: Inbox<T>, event: Event<T>): Promise<boolean> {
   const tx = await inbox.db.connect()
   try {
     await tx.query('begin')
-    const kept = await tx.query('insert into inbox (consumer, event_id) values ($1, $2) on conflict do nothing', [inbox.name, event.id])
+    const kept = await tx.query('insert into inbox (consumer, event_id, version) values ($1, $2, $3) on conflict do nothing', [inbox.name, event.id, event.version])
     if (kept.rowCount) await inbox.handle(tx, event)
     const end = await tx.query('commit')
     if (end.command !== 'COMMIT') throw new Error('rolled back: handle went on after an error of Postgres')

@@ -18,8 +18,9 @@ create table orders (
 create table inbox (
     consumer   text not null,
     event_id   text not null,
+    version    text not null default '', -- the header Outbox-Version, if the message has it
     handled_at timestamptz not null default now(),
-    primary key (consumer, event_id)
+    primary key (consumer, event_id, version)
 );
 
 -- The warehouse's.

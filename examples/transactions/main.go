@@ -85,7 +85,8 @@ func handle(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg) []jets
 	must(pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		events := 0
 		for _, msg := range group {
-			tag, err := tx.Exec(ctx, `insert into inbox (consumer, event_id) values ('transactions', $1) on conflict do nothing`, inbox.EventID(msg.Headers()))
+			tag, err := tx.Exec(ctx, `insert into inbox (consumer, event_id, version) values ('transactions', $1, $2) on conflict do nothing`,
+				inbox.EventID(msg.Headers()), msg.Headers().Get("Outbox-Version"))
 			if err != nil {
 				return err
 			}

@@ -76,11 +76,28 @@ func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total i
 }
 
 func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
-	options := &slog.HandlerOptions{Level: cfg.Level}
+	options := &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: shortenAttr}
 	if cfg.JSON {
 		return slog.New(slog.NewJSONHandler(jsonWriter{w}, options))
 	}
 	return slog.New(slog.NewTextHandler(w, options))
+}
+
+// shortenAttr cuts a long attribute of a log line, since it may have text from a row. A list keeps all its elements.
+func shortenAttr(_ []string, a slog.Attr) slog.Attr {
+	switch value := a.Value.Any().(type) {
+	case string:
+		return slog.String(a.Key, quote.Shorten(value))
+	case error:
+		return slog.String(a.Key, quote.Shorten(value.Error()))
+	case []string:
+		short := make([]string, len(value))
+		for i, text := range value {
+			short[i] = quote.Shorten(text)
+		}
+		return slog.Any(a.Key, short)
+	}
+	return a
 }
 
 // jsonWriter makes JSON safe for a terminal. Each write must be a whole record, as those of slog are.

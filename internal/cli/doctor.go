@@ -18,7 +18,7 @@ func newDoctorCommand(std streams) *cobra.Command {
 		Args: rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
-				return ops.Doctor{Config: cfg.Relay, Migrate: migrationTarget(cfg.Relay.Table), Out: std.out}.Run(ctx, asJSON)
+				return ops.Doctor{Config: cfg.Relay, Migrate: migrationTarget(cfg.Relay.Table), Out: std.out, HTTP: cfg.HTTP.Addr}.Run(ctx, asJSON)
 			})
 		},
 	}

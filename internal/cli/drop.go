@@ -23,6 +23,6 @@ func newDropCommand(std streams) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "drop it even if this deletes the only copy of parked events")
+	cmd.Flags().BoolVar(&force, "force", false, "drop it even if this deletes the only copy of parked or skipped events")
 	return cmd
 }

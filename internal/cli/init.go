@@ -18,6 +18,8 @@ import (
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
 	"outbox-relay/internal/quote"
+	"outbox-relay/internal/sweep"
+	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
@@ -61,6 +63,9 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if err == nil && proposal.AsIs {
 		err = describeFirstRun(ctx, conn, cfg, &report)
 	}
+	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
+		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
+	}
 	for _, warning := range proposal.Warnings {
 		fmt.Fprintf(&report, "\nWarning: %s.\n", quote.Line(warning))
 	}
@@ -96,7 +101,7 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, re
 	if err != nil {
 		return err
 	}
-	if !cfg.Relay.Backfill {
+	if !cfg.Relay.Backfill && (!cfg.Relay.Table.Columns.FollowsRows || !cfg.Relay.PublishPending) {
 		sample.Pending = 0
 	}
 	fmt.Fprintf(report, "\nRows that the first run would publish at once: %d\n", sample.Pending)
@@ -115,6 +120,21 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, re
 		fmt.Fprintf(report, "    %s\n", quote.Line(line))
 	}
 	return nil
+}
+
+// warnOfMissingIndex prints the index that the sweep of the first table needs, if it has none.
+func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table, report *strings.Builder) error {
+	table.OwnSchema = "" // it may not exist yet
+	layout, err := table.ReadLayout(ctx, conn)
+	if err != nil {
+		return err
+	}
+	query, err := sweep.Inspect(ctx, conn, table.As(layout))
+	if err == nil && !query.Indexed {
+		fmt.Fprintf(report, "\nWarning: no index finds the rows that are pending and due. In a large table, rows that fall due or are pending again "+
+			"are published late. Create one:\n\n    %s;\n", quote.Statement(query.CreateIndex()))
+	}
+	return err
 }
 
 // initUser answers the questions of package detect from flags, variables and the terminal.

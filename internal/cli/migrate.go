@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
@@ -48,8 +49,11 @@ func newMigrateCommand(std streams) *cobra.Command {
 func migrationTarget(table outbox.Table) migrations.Target {
 	target := migrations.Target{Schema: table.Schema, Table: table.Name, Publication: table.Publication, OwnSchema: table.OwnSchema,
 		Columns: table.Columns.Extra, Names: table.Columns.Names}
-	if table.Columns.AsIs {
+	switch {
+	case table.Columns.AsIs:
 		target.Columns = table.Columns.Required()
+	case table.Columns.DueAt != "":
+		target.Columns = append(slices.Clone(target.Columns), table.Columns.DueAt)
 	}
 	return target
 }

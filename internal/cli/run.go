@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
@@ -88,6 +89,11 @@ func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, bu
 	admin, table := newAdmin(cfg, std), cfg.Relay.Table
 	log.Info("outbox-relay", "version", build.Version, "table", postgres.Name(table.Schema, table.Name), "slot", table.Slot,
 		"stream", admin.Sink.Stream.Name, "after_publish", string(table.Mode))
+	surveying, endSurveys := context.WithCancel(ctx)
+	var surveys sync.WaitGroup
+	surveys.Go(func() { admin.Survey(surveying, r) })
+	defer surveys.Wait()
+	defer endSurveys()
 	if cfg.HTTP.Addr == "" {
 		return r.Run(ctx)
 	}
@@ -101,7 +107,7 @@ func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, bu
 	group, working := errgroup.WithContext(ctx)
 	if cfg.Relay.StayUp {
 		group.Go(func() error {
-			keepServing(serving, server, cfg.HTTP.Addr, log)
+			keepServing(serving, server, cfg.HTTP.Addr, r.Board())
 			return nil
 		})
 	} else {

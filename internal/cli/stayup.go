@@ -2,12 +2,11 @@ package cli
 
 import (
 	"context"
-	"log/slog"
 	"sync"
 	"time"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/wait"
 	"outbox-relay/ops"
 )
@@ -45,17 +44,16 @@ func awaitValidConfig(ctx context.Context, fallback config.Config, build Build, 
 }
 
 // keepServing serves HTTP until ctx ends, and tries again whenever that fails.
-func keepServing(ctx context.Context, server *ops.Server, addr string, log *slog.Logger) {
-	unserved := repeat.New(log)
-	defer unserved.Forget()
+func keepServing(ctx context.Context, server *ops.Server, addr string, board *problem.Board) {
+	defer board.Cause(problem.HTTPUnserved).Forget()
 	for ctx.Err() == nil {
 		listener, err := listenHTTP(addr)
 		if err == nil {
-			unserved.Over("HTTP is served again")
+			board.Clear(problem.HTTPUnserved, "")
 			err = server.Run(ctx, listener)
 		}
 		if ctx.Err() == nil {
-			unserved.Fault("HTTP is not served; retrying", "error", err)
+			board.Raise(problem.HTTPUnserved, "", "error", err)
 			_ = wait.For(ctx, recheckEvery)
 		}
 	}

@@ -103,6 +103,8 @@ func (e *environment) config(f *faults) Config {
 	r.Table.Slot = read(f, e.Slot, parseSlot)
 	r.Table.Publication = read(f, e.Publication, parsePublication)
 	e.readLayout(f, &r.Table)
+	r.Table.Columns.DueAt = read(f, e.ColumnDueAt, parseColumn)
+	r.Table.Columns.FollowsRows = read(f, e.Follow, oneOf("inserts", "rows")) == "rows"
 	if r.Table.Several() {
 		r.Table.Columns.First = event.TableName{Schema: r.Table.Schema, Table: r.Table.Name}
 	}
@@ -117,6 +119,7 @@ func (e *environment) config(f *faults) Config {
 		IDHeader:    read(f, e.MessageID, oneOf("Nats-Msg-Id", "Outbox-Id"))}
 	from := read(f, e.Source, parseSource)
 	r.Table.Mode = read(f, e.AfterPublish, oneOf(outbox.Mark, outbox.Delete, outbox.Keep))
+	r.PublishPending = read(f, e.PublishPending, parseBool)
 	r.Housekeeping.Retention = read(f, e.Retention, parseDuration)
 	r.Halt = read(f, e.OnReject, oneOf("park", "halt")) == "halt"
 	to.Message.ParkUnreadable = read(f, e.OnUnreadableHeader, oneOf("publish", "park")) == "park"
@@ -153,6 +156,7 @@ func (e *environment) config(f *faults) Config {
 	e.checkRetention(f, c.Relay)
 	e.checkSeveral(f, c.Relay)
 	e.checkMarker(f, c.Relay)
+	e.checkFollow(f, c.Relay.Table)
 	return c
 }
 
@@ -176,6 +180,7 @@ func (e *environment) stream(f *faults) sink.StreamConfig {
 	return sink.StreamConfig{
 		Name:            read(f, e.Stream, parseStream),
 		Create:          read(f, e.StreamCreate, parseBool),
+		Exclusive:       read(f, e.StreamExclusive, parseBool),
 		Replicas:        read(f, e.StreamReplicas, between(1, 5)),
 		MaxAge:          read(f, e.StreamMaxAge, parseServerDuration),
 		MaxBytes:        read(f, e.StreamMaxBytes, parseSize),

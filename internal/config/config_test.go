@@ -174,7 +174,7 @@ func TestEverythingSet(t *testing.T) {
 		"NATS_URL": "tls://a, nats://b:4333/", "NATS_CA": file, "NATS_CERT": file, "NATS_KEY": file,
 		"NATS_USER": " u ", "NATS_PASSWORD": " p ", "NATS_TLS_FIRST": "true", "NATS_DOMAIN": "hub", "NATS_INBOX_PREFIX": "_IN.relay",
 		"STREAM": "Orders-1", "STREAM_CREATE": "false", "STREAM_REPLICAS": "3", "STREAM_MAX_AGE": "24h", "STREAM_MAX_BYTES": "10GiB", "STREAM_DUPLICATE_WINDOW": "0",
-		"SUBJECT": "shop.eu.{aggregate_type}.{tenant}", "HEADERS": "Minimal", "MESSAGE_ID": "outbox-id", "SOURCE": "urn:shop:{slot}",
+		"STREAM_EXCLUSIVE": "true", "SUBJECT": "shop.eu.{aggregate_type}.{tenant}", "HEADERS": "Minimal", "MESSAGE_ID": "outbox-id", "SOURCE": "urn:shop:{slot}",
 		"AFTER_PUBLISH": "delete", "RETENTION": "168h", "ON_REJECT": "halt", "RETRY_ATTEMPTS": "5", "RETRY_BACKOFF": "90s", "BACKFILL": "false", "MAX_INFLIGHT": "1", "MAX_INFLIGHT_BYTES": "1GB", "CONFIRM_DELAY": "5m",
 		"HTTP_ADDR": "", "LOG_LEVEL": "DEBUG", "LOG_FORMAT": "json", "SHUTDOWN_GRACE": "0",
 	})
@@ -189,7 +189,7 @@ func TestEverythingSet(t *testing.T) {
 		TLS:         sink.TLS{CA: file, Cert: file, Key: file, First: true},
 		Domain:      "hub",
 		InboxPrefix: "_IN.relay",
-		Stream: sink.StreamConfig{Name: "Orders-1", Subjects: "shop.eu.*.*", Replicas: 3, MaxAge: 24 * time.Hour, MaxBytes: 10 << 30, SystemID: "7", Slot: "s_1",
+		Stream: sink.StreamConfig{Name: "Orders-1", Subjects: "shop.eu.*.*", Exclusive: true, Replicas: 3, MaxAge: 24 * time.Hour, MaxBytes: 10 << 30, SystemID: "7", Slot: "s_1",
 			OwnName: "SHOP_EU",
 			Own:     "OUTBOX_STREAM=SHOP_EU and OUTBOX_SUBJECT='shop_eu.eu.{aggregate_type}.{tenant}'"},
 		Message: sink.MessageConfig{Table: `Out"Box`, Subject: []sink.Token{{Literal: "shop"}, {Literal: "eu"}, {Column: "aggregate_type"}, {Column: "tenant"}},

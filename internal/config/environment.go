@@ -34,6 +34,7 @@ type environment struct {
 	ColumnPayload         text `split_words:"true" desc:"name of the payload column, if it isn't payload"`
 	ColumnHeaders         text `split_words:"true" desc:"name of the headers column, if it isn't headers"`
 	ColumnCreatedAt       text `split_words:"true" desc:"name of the created_at column, if it isn't created_at"`
+	ColumnDueAt           text `split_words:"true" desc:"name of a column with the time before which a row isn't published; needs OUTBOX_FOLLOW=rows"`
 	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column"`
 	ColumnPublishedAt     text `split_words:"true" desc:"with as-is: column for the time of publishing; without a status column, NULL is pending"`
 	ColumnStatus          text `split_words:"true" desc:"with as-is: column that shows whether a row is published"`
@@ -60,6 +61,7 @@ type environment struct {
 	Stream                text `group:"Stream" main:"true" split_words:"true" default:"EVENTS" desc:"name of the stream"`
 	StreamCreate          text `split_words:"true" default:"true" desc:"create the stream if it is missing"`
 	StreamSubjects        text `split_words:"true" desc:"comma-separated subjects of the stream, if the subject is a column; unset: those of the existing stream"`
+	StreamExclusive       text `split_words:"true" default:"false" desc:"only the relay publishes to the stream: send at full speed even if it has other subjects"`
 	StreamReplicas        text `split_words:"true" default:"1" desc:"replicas, 1 to 5, normally 3 on a NATS cluster; used at creation only"`
 	StreamMaxAge          text `split_words:"true" default:"0" desc:"age limit of messages, such as 30d; 0: none; used at creation only"`
 	StreamMaxBytes        text `split_words:"true" default:"0" desc:"size limit, such as 10GiB; the relay waits while the stream is full; 0: none; used at creation only"`
@@ -69,6 +71,8 @@ type environment struct {
 	MessageID             text `split_words:"true" default:"Nats-Msg-Id" desc:"header for the event's id: Nats-Msg-Id, or Outbox-Id, which JetStream doesn't check for duplicates"`
 	Source                text `split_words:"true" default:"/{database}/{slot}" desc:"the CloudEvents source; can contain {database}, {slot}, {schema} and {table}"`
 	AfterPublish          text `group:"Publishing" main:"true" split_words:"true" default:"mark" desc:"what happens to a row after publishing: mark (set its status to published), delete, or keep (leave it unchanged)"`
+	Follow                text `split_words:"true" default:"inserts" desc:"what an event is: inserts (a pending row as it was inserted), or rows (a row that is pending and due, as it was committed)"`
+	PublishPending        text `split_words:"true" default:"false" desc:"the first start with OUTBOX_FOLLOW=rows publishes pending rows that the slot doesn't deliver, and doesn't stop"`
 	Retention             text `split_words:"true" default:"0" desc:"remove rows published longer ago than this, such as 7d; 0: off"`
 	OnReject              text `split_words:"true" default:"park" desc:"what to do with an event that JetStream can never accept: park it and continue, or halt"`
 	OnUnreadableHeader    text `split_words:"true" default:"publish" desc:"what to do with an event whose header only some clients can read: publish it and warn, or park"`

@@ -111,6 +111,21 @@ func (e *environment) checkMarker(f *faults, r relay.Config) {
 	}
 }
 
+// checkFollow refuses to follow rows that never show that they are done, and a due time that would be ignored or overwritten.
+func (e *environment) checkFollow(f *faults, t outbox.Table) {
+	c := t.Columns
+	if c.FollowsRows && t.Mode == outbox.Keep {
+		f.add(e.Follow.name, "is rows, and with %s=%s every row stays pending: set that to %s or %s, or follow inserts", e.AfterPublish.name, outbox.Keep, outbox.Mark, outbox.Delete)
+	}
+	switch {
+	case c.DueAt == "":
+	case !c.FollowsRows:
+		f.add(e.ColumnDueAt.name, "needs %s=rows: set that, or unset this", e.Follow.name)
+	case c.DueAt == c.Name("status") || c.DueAt == c.Name("published_at") || !c.AsIs && slices.Contains(ownColumns, c.DueAt):
+		f.add(e.ColumnDueAt.name, "is the column %s, which the relay writes: name another", c.DueAt)
+	}
+}
+
 func parseSchema(s string) (string, error) {
 	name, err := parseColumn(s)
 	if err != nil {

@@ -38,6 +38,7 @@ type table struct {
 type column struct {
 	Name       string
 	SQL        string // its name, quoted where necessary
+	Type       string // as pg_type names it; of a domain, its base type
 	Kind       kind   // empty for other types
 	Nullable   bool
 	Default    string   // as SQL; empty: it has none
@@ -58,7 +59,7 @@ const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.
 	c.oid in (select unnest(array[conrelid, confrelid]) from pg_constraint where contype = 'f'),
 	has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select'),
 	(select json_agg(json_build_object(
-		'name', a.attname, 'sql', quote_ident(a.attname), 'nullable', not a.attnotnull, 'default', d.expression,
+		'name', a.attname, 'sql', quote_ident(a.attname), 'type', t.typname, 'nullable', not a.attnotnull, 'default', d.expression,
 		'kind', case when t.typname in ('json', 'jsonb') then 'json' when t.typname = 'bytea' then 'bytes' when t.typname = 'uuid' then 'uuid'
 			when t.typname in ('int2', 'int4', 'int8') then 'integer' when t.typname in ('timestamp', 'timestamptz') then 'time'
 			when t.typcategory = 'S' then 'text' when t.typcategory = 'E' then 'enum' when t.typcategory = 'B' then 'boolean' end,

@@ -96,7 +96,8 @@ func findCreationTime(columns []*column) []*column {
 
 // holdsTimes reports whether the column has timestamps, or numbers with the length of epoch seconds or milliseconds.
 func (c *column) holdsTimes() bool {
-	return c.is(kindTime) || c.is(kindInteger) && !slices.ContainsFunc(c.samples, func(value string) bool { return pgtime.IsSet(value) && len(value) != 10 && len(value) != 13 })
+	return c.is(kindTime) || c.is(kindInteger) && c.Type != "int2" &&
+		!slices.ContainsFunc(c.samples, func(value string) bool { return pgtime.IsSet(value) && len(value) != 10 && len(value) != 13 })
 }
 
 func (c *column) isBookkeeping() bool { return bookkeepingNames.has(c.Name) || dueNames.has(c.Name) }

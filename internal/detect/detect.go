@@ -64,15 +64,12 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.proposal.AsIs = true
 	s.set("OUTBOX_TABLE_LAYOUT", "as-is", "migrate changes nothing in the table")
-	for _, step := range []func(context.Context) error{s.chooseID, s.chooseMarker, s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish} {
+	for _, step := range []func(context.Context) error{s.reserveDueColumn, s.chooseID, s.chooseMarker, s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}
 	}
 	s.warnOfMisreadRows()
-	for _, due := range dueNames.best(s.table.Columns, kindTime, kindInteger) {
-		s.warn("%s looks like a due time. The relay publishes each row at its commit, even if that time is in the future", due.SQL)
-	}
 	return s.proposal, nil
 }
 

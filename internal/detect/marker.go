@@ -94,7 +94,7 @@ var deliveredNames, queueNames = words(`delivered` + when), words(`queue(name)?`
 
 // mayBeLease reports whether the column is a job queue's time of delivery to a worker, which deletes the row when it is done.
 func (s *survey) mayBeLease(c *column) bool {
-	return deliveredNames.has(c.Name) && len(queueNames.best(s.table.Columns, kindText)) > 0 && len(dueNames.best(s.table.Columns, kindTime, kindInteger)) > 0
+	return deliveredNames.has(c.Name) && len(queueNames.best(s.table.Columns, kindText)) > 0 && len(dueNames[:1].best(s.table.Columns, kindTime, kindInteger)) > 0
 }
 
 // constant matches a string in an expression as Postgres prints it, or an expression that is a number or a boolean.
@@ -243,7 +243,7 @@ func (s *survey) warnOfMisreadRows() {
 	}
 }
 
-// chooseAfterPublish settles what happens to rows that the relay can't mark.
+// chooseAfterPublish settles what happens to rows that the relay can't mark, and the variables that depend on that.
 func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	hasMarker := s.columnOf(statusVariable) != nil || s.columnOf(publishedAtVariable) != nil
 	var after, backfill guess
@@ -258,6 +258,10 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	followsRows, err := s.chooseFollow(ctx, mode == "delete" || hasMarker && mode != "keep")
+	if err != nil {
+		return err
+	}
 	if !hasMarker {
 		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
 			question: "Shall the relay publish the rows that are in the table already: true or false?"}
@@ -266,7 +270,11 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	if mode == "keep" {
 		s.warn("the relay changes and deletes no rows: the table grows until you clean it up, and a lost slot needs your decision")
 	}
-	if old == "false" {
+	switch {
+	case old != "false":
+	case followsRows:
+		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
+	default:
 		s.warn("the relay publishes no old rows, only those inserted after its first start")
 	}
 	return err

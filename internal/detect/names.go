@@ -64,9 +64,10 @@ var (
 	topicNames         = words(`(nats|kafka|target|destination|`+noun+`)?topic(name)?|natssubject`, `subject|destination(name|address)?|routingkey|channel|queue(name)?`)
 	headerNames        = words(`(kafka|nats|`+noun+`)?headers?(json)?`, noun+`?meta(data)?(json)?`)
 	createdNames       = words(`(date|time)?(created?|creation|inserted|added)`+when, `(occur{1,2}ed|recorded|raised)`+when+`|`+noun+`?(time|timestamp|ts|date)(utc)?`)
-	dueNames           = words(`(available|scheduled?|due|visible)(for|from|after)?` + when + `|(publish|deliver|send|process|run|execute)(at|after)|notbefore|delay(ed)?until|enqueuetime`)
-	givenUpNames       = words(`(is)?(abandoned|discarded|dead|deadlettered|cancell?ed|failed|deleted|skipped|poisoned)` + when)
-	attemptNames       = words(`.*(attempt|retry|retries|tries).*`)
+	dueNames           = words(`(available|scheduled?|due|visible)(for|from|after)?`+when+`|(publish|deliver|send|process|run|execute)(at|after)(utc)?|notbefore|delay(ed)?until|enqueuetime`,
+		`next(attempt|retry|try|run|delivery)(after)?`+when+`|retry(at|after)(utc)?`)
+	givenUpNames = words(`(is)?(abandoned|discarded|dead|deadlettered|cancell?ed|failed|deleted|skipped|poisoned)` + when)
+	attemptNames = words(`.*(attempt|retry|retries|tries).*`)
 	// A poller or a framework maintains these. They say nothing about the event.
 	bookkeepingNames = words(`.*(attempt|retry|retries|error|failed|failure|resubmi).*|tries|(is|last)?(lock|locked|lease|leased|claimed|reserved|updated|modified|deleted|expires?|expiry|expiration|dead|deadlettered|processing|processingstarted|worker)(by|until|id|owner|token|expires|version)?` + when + `|deliverby`)
 

@@ -12,7 +12,7 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// replayID matches the id of a replay's message: the event's id, and the name of the run.
+// replayID matches the id of a message from a replay or a sweep: the event's id, and the name of the run.
 var replayID = regexp.MustCompile(`^(.+):([!-9;-~]{1,100})$`)
 
 // reading is one way to understand an id that a person has given.
@@ -54,7 +54,8 @@ func listIDs(readings []reading) (ids []string) {
 }
 
 // ResolveIDs maps each given id that has a row to the id by which the relay knows that row. An id may be
-// percent-encoded, have its table's prefix, or have the suffix of a replay. One without a prefix belongs to the table home.
+// percent-encoded, have its table's prefix, or have the suffix of a replay or a sweep. One without a prefix
+// belongs to the table home.
 func ResolveIDs(ctx context.Context, conn *pgx.Conn, all, home outbox.Table, given ...string) (map[string]string, error) {
 	var ids []string
 	for _, id := range given {

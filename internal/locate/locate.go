@@ -20,6 +20,7 @@ type Result struct {
 	Notes  []string `json:"notes"`  // limits that the search has met
 
 	readings    []reading // of an id that has no row
+	repeats     bool      // see streamview.Clues
 	aggregateID string    // that has no rows
 }
 
@@ -36,12 +37,13 @@ type Event struct {
 // Row is an event's row, or the record of a parked event without one.
 type Row struct {
 	Table         string    `json:"table"`
-	State         string    `json:"state"`            // pending, published, parked, kept, or the table's unknown status
+	State         string    `json:"state"`            // pending, scheduled, published, parked, kept, or the table's unknown status
 	Reason        string    `json:"reason,omitempty"` // why it is parked
 	AggregateType string    `json:"aggregate_type,omitempty"`
 	AggregateID   string    `json:"aggregate_id,omitempty"`
 	EventType     string    `json:"event_type,omitempty"`
 	CreatedAt     time.Time `json:"created_at,omitzero"`
+	DueAt         time.Time `json:"due_at,omitzero"`
 	PublishedAt   time.Time `json:"published_at,omitzero"`
 	Headers       string    `json:"headers,omitempty"`
 	Payload       string    `json:"payload,omitempty"`
@@ -129,7 +131,7 @@ func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream
 		return stream.LocateAggregate(ctx, info, r.aggregateID, maxEvents, deadline)
 	}
 	for _, reading := range r.readings {
-		switch m, err := stream.Locate(ctx, info, streamview.Clues{ID: reading.id, Run: reading.run}, deadline); {
+		switch m, err := stream.Locate(ctx, info, streamview.Clues{ID: reading.id, Run: reading.run, Repeats: r.repeats}, deadline); {
 		case err != nil:
 			return nil, err
 		case m != nil:

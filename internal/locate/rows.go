@@ -15,6 +15,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -42,7 +43,7 @@ type Rows struct {
 
 // FindByID accepts the id in any form that ResolveIDs does.
 func (f Rows) FindByID(ctx context.Context, given string) (*Result, error) {
-	r := &Result{Events: []*Event{}, Notes: []string{}, readings: listReadings(f.Table, f.Table, given)}
+	r := &Result{Events: []*Event{}, Notes: []string{}, readings: listReadings(f.Table, f.Table, given), repeats: f.Table.Columns.FollowsRows}
 	if f.Table.Mapping().Unindexed {
 		r.Notes = append(r.Notes, fmt.Sprintf("No index finds an id, so the table is read for at most %s.", statementLimit))
 	}
@@ -132,23 +133,31 @@ func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
 	}
 	part, e := f.Table.Parts([]string{id})[0], &found[id].Event
 	m := part.Table.Mapping()
-	var created, marked pgtype.Timestamptz
+	var created, due, marked pgtype.Timestamptz
+	var isDue bool
 	var reason string
-	err = f.Conn.QueryRow(ctx, fmt.Sprintf(`select %s::timestamptz, %s::timestamptz, %s from %s e where %s`,
-		m.Time("created_at"), m.Time("published_at"), m.LastReason(), m.Name, m.IsAmong("$1")), m.Argument(part.IDs...)).Scan(&created, &marked, &reason)
+	err = f.Conn.QueryRow(ctx, fmt.Sprintf(`select %s::timestamptz, %s, %s, %s::timestamptz, %s from %s e where %s`,
+		m.Time("created_at"), m.DueTime(), m.IsDue(), m.Time("published_at"), m.LastReason(), m.Name, m.IsAmong("$1")), m.Argument(part.IDs...)).
+		Scan(&created, &due, &isDue, &marked, &reason)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	}
 	row := &Row{Table: postgres.Name(part.Table.Schema, part.Table.Name), State: string(e.Status), AggregateType: string(e.AggregateType), AggregateID: string(e.AggregateID),
 		EventType: string(e.EventType), CreatedAt: created.Time.UTC(), PublishedAt: marked.Time.UTC(), Headers: formatContent(e.Headers),
 		Payload: cmp.Or(formatContent(e.Payload), found[id].Unprintable)}
+	if year := due.Time.UTC().Year(); year >= 1 && year <= 9999 { // JSON has no other times
+		row.DueAt = due.Time.UTC()
+	}
 	switch {
+	case row.State == "pending" && !isDue:
+		row.State = "scheduled"
 	case row.State == "failed":
-		row.State, row.Reason = "parked", reason
+		row.State, row.Reason = "parked", quote.CutReason(reason)
 	case row.State == "pending" && f.Table.Mode == outbox.Keep:
 		row.State = "kept"
 	}
-	clues := streamview.Clues{ID: id, Subject: f.Subject(e), Created: created.Time, Marked: marked.Time, PayloadHash: sha256.Sum256(e.Payload)}
+	clues := streamview.Clues{ID: id, Subject: f.Subject(e), Created: created.Time, Marked: marked.Time, PayloadHash: sha256.Sum256(e.Payload),
+		Repeats: f.Table.Columns.FollowsRows}
 	return &Event{ID: id, Row: row, clues: clues}, fault.Wrap(err, "read rows of %s", part.Table)
 }
 
@@ -158,6 +167,6 @@ func (f Rows) readParkedWithoutRow(ctx context.Context, id string) (*Event, erro
 	if errors.Is(err, pgx.ErrNoRows) {
 		return nil, nil
 	}
-	row := &Row{Table: f.Table.Own("outbox_relay_leftovers"), State: "parked", Reason: reason}
+	row := &Row{Table: f.Table.Own("outbox_relay_leftovers"), State: "parked", Reason: quote.CutReason(reason)}
 	return &Event{ID: id, Row: row}, fault.Wrap(err, "read the leftovers of slot %s", f.Table.Slot)
 }

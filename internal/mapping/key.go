@@ -121,7 +121,7 @@ func isUUID(id string) bool {
 // ids has all that the statement looks for: without an index, the table is read once for them together.
 func (t Table) Find(columns, key, ids string) string {
 	if t.Unindexed {
-		return "with wanted as materialized (select * from " + t.Name + " e where " + t.IsAmong(ids) + ") select " + columns + " from wanted e where " + t.Key() + " = " + key
+		return "with wanted as materialized (select " + t.WholeRow() + " from " + t.Name + " e where " + t.IsAmong(ids) + ") select " + columns + " from wanted e where " + t.Key() + " = " + key
 	}
 	return "select " + columns + " from " + t.Name + " e where " + t.Key() + " = " + key
 }

@@ -2,6 +2,7 @@
 // so that they are the same for the built-in table and for one that is used as it is. In each piece, e is the row.
 //
 // mapping.go reads values, key.go finds rows, state.go tells their states, and outcome.go changes them.
+// due.go says when a row is due, and version.go whether it has changed.
 package mapping
 
 import (
@@ -13,19 +14,18 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// FailuresTable has the failures of the rows of tables that are used as they are.
-const FailuresTable = "outbox_relay_failures"
-
 // Table is the mapping of one table.
 type Table struct {
 	Name      string // quoted for SQL
-	Failures  string // FailuresTable, quoted for SQL; empty: the table is managed, or not migrated yet
+	Failures  string // owntable.Failures, quoted for SQL; empty: the table is managed, or not migrated yet
 	Columns   event.Columns
 	Types     map[string]string // of the columns, by their own names
 	Unindexed bool              // no index finds an id
 	NoCTID    bool              // ctid doesn't identify a row, or the role may not read it
-	Deletes   bool              // a published row is deleted
-	ReadOnly  bool              // no row is ever written or locked
+	// NoSystemColumns says that the role may read only some columns, and so neither xmin nor tableoid.
+	NoSystemColumns bool
+	Deletes         bool // a published row is deleted
+	ReadOnly        bool // no row is ever written or locked
 }
 
 // IntegerTypes are named as format_type names them.

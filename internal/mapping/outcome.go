@@ -58,17 +58,30 @@ func (t Table) Lock(state, options string) string {
 // mark returns a statement that gives the rows a state, as far as their marker shows it. It returns id and done,
 // which is false if a trigger has reverted the write.
 func (t Table) mark(state, where string, more ...Assignment) string {
-	var set []string
-	for _, a := range append(t.Assignments(state), more...) {
-		set = append(set, postgres.Quote(a.Column)+" = "+a.Value)
-	}
+	set := joinAssignments(append(t.Assignments(state), more...))
 	switch {
 	case state == "published" && t.Deletes:
 		return "delete from " + t.Name + " e where " + where + " returning " + t.ID() + " as id, true as done"
-	case set == nil:
+	case set == "":
 		return "select " + t.ID() + " as id, true as done from " + t.Name + " e where " + where
 	}
-	return "update " + t.Name + " e set " + strings.Join(set, ", ") + "\n\t\t\twhere " + where + " returning " + t.ID() + " as id, " + t.Marker() + " = '" + state + "' as done"
+	return "update " + t.Name + " e set " + set + "\n\t\t\twhere " + where + " returning " + t.ID() + " as id, " + t.Marker() + " = '" + state + "' as done"
+}
+
+// PublishByHand returns the statement with which an operator records the rows of a condition as published.
+func (t Table) PublishByHand(where string) string {
+	if t.Deletes {
+		return "DELETE FROM " + t.Name + " e WHERE " + where
+	}
+	return "UPDATE " + t.Name + " e SET " + joinAssignments(t.Assignments("published")) + " WHERE " + where
+}
+
+func joinAssignments(assignments []Assignment) string {
+	set := make([]string, len(assignments))
+	for i, a := range assignments {
+		set[i] = postgres.Quote(a.Column) + " = " + a.Value
+	}
+	return strings.Join(set, ", ")
 }
 
 // Publish returns expressions for WITH that record the rows of a condition as published. The one called name has
@@ -82,16 +95,21 @@ func (t Table) Publish(name, where string) string {
 		and f.id = any (array(select id collate "default" from ` + name + " where done)))"
 }
 
-// Fail is Publish for parked rows. reasons is a jsonb object with a member for each id.
-func (t Table) Fail(name, where, reasons string) string {
+// Fail is Publish for parked rows. reasons and versions are jsonb objects with a member for each id. A failure without a
+// version lasts until a retry.
+func (t Table) Fail(name, where, reasons, versions string) string {
 	if !t.Columns.AsIs {
 		return name + " as (" + t.mark("failed", where, Assignment{"failed_at", "now()"}, Assignment{"failed_attempts", "e.failed_attempts + 1"},
 			Assignment{"failed_reasons", "array_append(e.failed_reasons, " + reasons + " ->> (" + t.ID() + "))"}) + ")"
 	}
-	return name + " as (" + t.mark("failed", where) + "), " + name + "_noted as (insert into " + t.Failures + ` as f (outbox, id, status, failed_at, failed_attempts, failed_reasons)
-		select distinct on (id) ` + t.regclass() + ", id, 'failed', now(), 1, array[" + reasons + " ->> id] from " + name + ` where done
+	var column, value, update string
+	if t.Columns.FollowsRows {
+		column, value, update = ", version", ", "+versions+" ->> id", ", version = excluded.version"
+	}
+	return name + " as (" + t.mark("failed", where) + "), " + name + "_noted as (insert into " + t.Failures + ` as f (outbox, id, status, failed_at, failed_attempts, failed_reasons` + column + `)
+		select distinct on (id) ` + t.regclass() + ", id, 'failed', now(), 1, array[" + reasons + " ->> id]" + value + " from " + name + ` where done
 		on conflict (outbox, id) do update set status = 'failed', failed_at = now(), failed_attempts = f.failed_attempts + 1,
-			failed_reasons = f.failed_reasons || excluded.failed_reasons)`
+			failed_reasons = f.failed_reasons || excluded.failed_reasons` + update + ")"
 }
 
 // Retry returns the statement that does the work of outbox_retry for a table that is used as it is. A function would

@@ -56,7 +56,24 @@ func (t Table) State() string {
 	if t.ReadOnly { // a retry can't reset the marker
 		corrected += ", 'failed'"
 	}
-	return "coalesce(case when " + t.Marker() + " in (" + corrected + ") then " + t.failure("status") + " end, " + t.Marker() + ")"
+	status := t.failure("status")
+	switch {
+	case !t.Columns.FollowsRows:
+	case !t.HidesFailures(): // a row that was marked as failed, and is pending again, is an event again
+		return t.Marker()
+	default: // and so is a row that has changed
+		status = "(select f.status from " + t.ownFailures() + " and f.id = " + t.ID() + ` collate "default" and ` + t.HasVersion("f.version") + ")"
+		status = "case when " + t.HasHiddenFailures() + " then " + status + " end" // saves a lookup for each row
+	}
+	return "coalesce(case when " + t.Marker() + " in (" + corrected + ") then " + status + " end, " + t.Marker() + ")"
+}
+
+// HasHiddenFailures returns the condition that a failure is recorded which its row's marker can't show.
+func (t Table) HasHiddenFailures() string {
+	if t.Failures == "" || !t.HidesFailures() {
+		return "false"
+	}
+	return "exists (select from " + t.ownFailures() + ")"
 }
 
 // Attempts returns how often the row was retried.
@@ -90,5 +107,9 @@ func (t Table) WithFailures() string {
 		return t.Name + " e, lateral (select " + t.ID() + " as id, e.failed_at, e.failed_attempts, e.retried_attempts) f"
 	}
 	parked := t.ownFailures() + " and f.status = 'failed'"
-	return "(select * from " + parked + ") f, lateral (" + t.Find("*", "f.id::"+t.KeyType(), "array(select f.id from "+parked+")") + " offset 0) e"
+	columns := t.WholeRow()
+	if t.Unindexed { // Find reads from a subquery that has them
+		columns = "*"
+	}
+	return "(select * from " + parked + ") f, lateral (" + t.Find(columns, "f.id::"+t.KeyType(), "array(select f.id from "+parked+")") + " offset 0) e"
 }

@@ -47,6 +47,19 @@ func (c *Cause) Again(message string, attrs ...any) { c.occur(slog.LevelWarn, me
 // Fault is Again for an error.
 func (c *Cause) Fault(message string, attrs ...any) { c.occur(slog.LevelError, message, attrs) }
 
+// Log is Again at any level.
+func (c *Cause) Log(level slog.Level, message string, attrs ...any) { c.occur(level, message, attrs) }
+
+// Continue says that the cause lasts, and logs nothing. It takes back an end that isn't logged yet.
+func (c *Cause) Continue() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.end != nil {
+		c.stop()
+		c.state.ended = time.Time{}
+	}
+}
+
 // Mention is Again for what is no warning.
 func (c *Cause) Mention(message string, attrs ...any) { c.occur(slog.LevelInfo, message, attrs) }
 

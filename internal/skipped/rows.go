@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
 )
 
@@ -17,7 +18,7 @@ func NewestRows(t outbox.Table) string {
 	if t.Mapping().Unindexed {
 		order = ""
 	}
-	return fmt.Sprintf(`(select * from %s e%s limit %d) e`, t, order, outbox.CensusNewest)
+	return fmt.Sprintf(`(select %s from %s e%s limit %d) e`, t.Mapping().WholeRow(), t, order, outbox.CensusNewest)
 }
 
 // CountUnknownStatuses counts the newest rows whose status the relay doesn't know, and quotes one such status. If ids
@@ -33,4 +34,16 @@ func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table, t
 	err = conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(`+m.Text("status")+`), 40)) from `+rows+`
 		where `+m.Marker()+` not in ('pending', 'published', 'failed')`, pgx.QueryExecModeDescribeExec).Scan(&n, &example)
 	return n, example, fault.Wrap(err, "read the statuses of %s", t)
+}
+
+// RemedyForStatuses says what to do about rows of the table that have an unknown status.
+func RemedyForStatuses(t outbox.Table) string {
+	switch {
+	case t.Columns.AsIs && t.Columns.FollowsRows:
+		return "if a poller has claimed them, let it finish or set them back; otherwise add the value to OUTBOX_STATUS_PUBLISHED if they were delivered, " +
+			"to OUTBOX_STATUS_PENDING if they are to be, or to the end of OUTBOX_STATUS_FAILED if they are no events; then restart the relay"
+	case t.Columns.AsIs:
+		return "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered; otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
+	}
+	return problem.UnknownStatuses.Remedy
 }

@@ -10,12 +10,13 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 )
 
 // TableName is the record's table, in the schema of the checkpoints.
-const TableName = "outbox_relay_skipped"
+const TableName = owntable.Skipped
 
 // Reason says why something was skipped. The values are stored, and are labels of a metric.
 type Reason string
@@ -67,6 +68,6 @@ func (t Total) Describe(table, slot string) *fault.Error {
 		explanation.subject, explanation.remedy = "events for the reason "+string(t.Reason), "see the relay's log"
 	}
 	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, postgres.Literal(slot), postgres.Literal(string(t.Reason)))
-	return &fault.Error{What: fmt.Sprintf("the relay skipped %s: %d, such as %s", explanation.subject, t.Times, t.Example),
+	return &fault.Error{What: fmt.Sprintf("the relay skipped %s: %d, such as %s", explanation.subject, t.Times, quote.Cut(t.Example)),
 		Remedy: explanation.remedy + "; then " + quote.Statement(sql), SQL: sql}
 }

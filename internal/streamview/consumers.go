@@ -3,7 +3,9 @@ package streamview
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -22,22 +24,35 @@ type Consumer struct {
 	Redelivered    int        `json:"redelivered"`    // unacknowledged messages that were delivered more than once
 	AckFloor       uint64     `json:"ack_floor"`      // the stream's sequence up to which it needs no more acks
 	LastActivity   *time.Time `json:"last_activity"`  // of the last delivery or ack; null if the server knows of none
+	// Missing says that the server lists the consumer without its state, because its servers are down. It has no figures.
+	Missing bool   `json:"missing"`
+	Stuck   *Stuck `json:"stuck"` // null if it isn't, or if nobody has asked: see Stream.FindStuck
 
 	info *jetstream.ConsumerInfo
 }
 
-// Consumers lists the durable consumers, the largest backlog first. complete is false if there may be more.
+// Consumers lists the durable consumers, missing ones first and then the largest backlog. complete is false if there may be more.
 func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bool, err error) {
 	offset, byName := 0, map[string]bool{}
 	for range maxConsumerPages {
 		var page struct {
 			Total, Limit int
 			Consumers    []*jetstream.ConsumerInfo
+			Missing      []string
 		}
 		if err := s.callJSON(ctx, "CONSUMER.LIST."+s.Name, map[string]int{"offset": offset}, &page); err != nil {
 			return nil, false, fmt.Errorf("list the consumers of stream %s: %w", s.Name, err)
 		}
+		for _, name := range page.Missing {
+			if !byName[name] {
+				durable = append(durable, Consumer{Name: name, Missing: true})
+			}
+			byName[name] = true
+		}
 		for _, info := range page.Consumers {
+			if info.Name == "" { // the server's placeholder for a missing one
+				continue
+			}
 			// A named consumer that never expires is durable, too. Pages overlap if a consumer is created meanwhile.
 			if !byName[info.Name] && (info.Config.Durable != "" || info.Config.InactiveThreshold == 0) {
 				durable = append(durable, newConsumer(info))
@@ -50,7 +65,7 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 		}
 	}
 	slices.SortFunc(durable, func(a, b Consumer) int {
-		return cmp.Or(cmp.Compare(b.backlog(), a.backlog()), strings.Compare(a.Name, b.Name))
+		return cmp.Or(cmp.Compare(b.rank(), a.rank()), strings.Compare(a.Name, b.Name))
 	})
 	return durable, complete, nil
 }
@@ -66,13 +81,38 @@ func newConsumer(info *jetstream.ConsumerInfo) Consumer {
 
 func (c Consumer) backlog() uint64 { return c.Pending + uint64(c.Unacknowledged) }
 
+// rank is the backlog, or more than any if that isn't known.
+func (c Consumer) rank() uint64 {
+	if c.Missing {
+		return math.MaxUint64
+	}
+	return c.backlog()
+}
+
+// MarshalJSON gives a missing consumer null for each figure.
+func (c Consumer) MarshalJSON() ([]byte, error) {
+	type plain Consumer
+	if !c.Missing {
+		return json.Marshal(plain(c))
+	}
+	return json.Marshal(map[string]any{"name": c.Name, "missing": true,
+		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil})
+}
+
+// filters returns the subjects that the consumer gets. A missing one may get all.
+func (c Consumer) filters() []string {
+	switch {
+	case c.Missing:
+		return []string{AnySubject}
+	case len(c.info.Config.FilterSubjects) > 0:
+		return c.info.Config.FilterSubjects
+	}
+	return []string{cmp.Or(c.info.Config.FilterSubject, AnySubject)}
+}
+
 // Accepts reports whether the consumer's filters match the subject.
 func (c Consumer) Accepts(subject string) bool {
-	filters := c.info.Config.FilterSubjects
-	if len(filters) == 0 {
-		filters = []string{cmp.Or(c.info.Config.FilterSubject, AnySubject)}
-	}
-	return slices.ContainsFunc(filters, func(filter string) bool {
+	return slices.ContainsFunc(c.filters(), func(filter string) bool {
 		want, got := strings.Split(filter, "."), strings.Split(subject, ".")
 		if n := len(want) - 1; want[n] == ">" && len(got) > n {
 			want, got = want[:n], got[:n]
@@ -84,7 +124,7 @@ func (c Consumer) Accepts(subject string) bool {
 // Delivery says how far one consumer is with one message.
 type Delivery struct {
 	Consumer string `json:"consumer"`
-	State    string `json:"state"`  // acknowledged, delivered, waiting or passed
+	State    string `json:"state"`  // acknowledged, delivered, waiting, passed or unknown
 	Behind   uint64 `json:"behind"` // for waiting: an upper bound of the messages that come first
 	Text     string `json:"text"`   // the same for people
 }
@@ -93,6 +133,10 @@ type Delivery struct {
 // gapless acks have come, and counts a terminated message as acknowledged.
 func (c Consumer) DeliveryOf(m *Message) Delivery {
 	d := Delivery{Consumer: c.Name}
+	if c.Missing {
+		d.State, d.Text = "unknown", "unknown: NATS lists the consumer as missing"
+		return d
+	}
 	switch delivered := c.info.Delivered.Stream; {
 	case m.Sequence > delivered:
 		d.State, d.Behind = "waiting", min(m.Sequence-delivered, max(c.Pending, 1))-1+uint64(c.Unacknowledged)

@@ -15,10 +15,12 @@ import (
 // Clues describe the event whose message is sought. Only ID is required.
 type Clues struct {
 	ID              string
-	Run             string // the replay whose message is preferred; empty prefers the original
+	Run             string // the replay or sweep whose message is preferred; empty prefers the original
 	Subject         string
 	Created, Marked time.Time // the row's times
 	PayloadHash     [sha256.Size]byte
+	// Repeats says that the row has a message for each time that it was pending. The newest one with its payload is preferred.
+	Repeats bool
 }
 
 // Limits of a search.
@@ -64,7 +66,7 @@ func (q *search) run(ctx context.Context, deadline time.Time) error {
 	}
 	for _, radius := range []uint64{middleRadius, farRadius} {
 		for _, place := range places {
-			if time.Now().After(deadline) {
+			if time.Now().After(deadline) || q.hasPresentVersion() {
 				return nil
 			}
 			err := q.scanAround(ctx, place, radius, stopAt(deadline, q.inspect))
@@ -97,10 +99,35 @@ func (q *search) inspect(m *Message) error {
 	if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() && !created.Equal(q.clues.Created) && sha256.Sum256(m.Payload) != q.clues.PayloadHash {
 		return nil
 	}
-	if q.found = m; m.Run() == q.clues.Run {
+	if m.idSuffix() == q.clues.Run && (q.clues.Run != "" || !q.clues.Repeats) {
+		q.found = m
 		return errSearchOver
 	}
+	if q.found == nil || !q.clues.Repeats || cmp.Or(cmp.Compare(q.rank(m), q.rank(q.found)), cmp.Compare(m.Sequence, q.found.Sequence)) > 0 {
+		q.found = m
+	}
 	return nil
+}
+
+// rank orders the messages of a row that has several: one with the row's payload is best, and then one that is no replay.
+func (q *search) rank(m *Message) (rank int) {
+	if q.hasRowsPayload(m) {
+		rank += 2
+	}
+	if m.Run() == "" {
+		rank++
+	}
+	return rank
+}
+
+// hasRowsPayload is true for every message if there is no row.
+func (q *search) hasRowsPayload(m *Message) bool {
+	return q.clues.PayloadHash == [sha256.Size]byte{} || sha256.Sum256(m.Payload) == q.clues.PayloadHash
+}
+
+// hasPresentVersion reports whether a wider search for one of a row's several messages is needless.
+func (q *search) hasPresentVersion() bool {
+	return q.clues.Repeats && q.clues.Run == "" && q.found != nil && q.hasRowsPayload(q.found)
 }
 
 // guessByOrder uses that events are stored roughly in the order of their times and ids, however late the relay was.

@@ -2,6 +2,7 @@ package streamview
 
 import (
 	"cmp"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -21,13 +22,30 @@ type Message struct {
 // Run returns the name of the replay that sent the message; it is empty for an original.
 func (m *Message) Run() string { return m.Header.Get("Outbox-Replay") }
 
-// EventID returns the message's id without the suffix of a replay.
-func (m *Message) EventID() string {
-	id := cmp.Or(m.Header.Get("Nats-Msg-Id"), m.Header.Get("Outbox-Id"))
-	if run := m.Run(); run != "" {
-		return strings.TrimSuffix(id, ":"+run)
+// HasVersion reports whether the relay that sent the message followed rows. The row can then have several messages.
+func (m *Message) HasVersion() bool { return m.Header.Get("Outbox-Version") != "" }
+
+func (m *Message) id() string { return cmp.Or(m.Header.Get("Nats-Msg-Id"), m.Header.Get("Outbox-Id")) }
+
+var sweepSuffix = regexp.MustCompile(`:(sweep-[0-9a-z]+)$`)
+
+// idSuffix returns the name of the replay or sweep that the message's id ends with; it is empty if neither sent the message.
+func (m *Message) idSuffix() string {
+	if run := m.Run(); run != "" || !m.HasVersion() {
+		return run
 	}
-	return id
+	if match := sweepSuffix.FindStringSubmatch(m.id()); match != nil && !strings.HasSuffix(m.Header.Get("ce-id"), match[0]) {
+		return match[1]
+	}
+	return ""
+}
+
+// EventID returns the message's id without the suffix of a replay or a sweep.
+func (m *Message) EventID() string {
+	if suffix := m.idSuffix(); suffix != "" {
+		return strings.TrimSuffix(m.id(), ":"+suffix)
+	}
+	return m.id()
 }
 
 // Created returns the time of the event's row, or zero if the message doesn't carry it.

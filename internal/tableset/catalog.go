@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -59,4 +60,24 @@ func matchName(ctx context.Context, conn *pgx.Conn, first outbox.Table, name Nam
 	err = conn.QueryRow(ctx, `select `+matchesPattern+` from (values (@schema::text, @table::text)) as given(nspname, relname)`,
 		withPatterns(first, pgx.NamedArgs{"schema": name.Schema, "table": name.Table})).Scan(&matches)
 	return matches, fault.Wrap(err, "compare %s with OUTBOX_TABLE", name)
+}
+
+// FindAll returns the first table together with every existing table that is or was the relay's: those of the roster, under
+// whatever name, and those that are published and match OUTBOX_TABLE. Of their layouts only the OIDs are known.
+func FindAll(ctx context.Context, conn *pgx.Conn, first outbox.Table) (_ outbox.Table, err error) {
+	if first.Layout.OID, err = postgres.Value[uint32](ctx, conn, `select $1::text::pg_catalog.regclass::oid`, first.String()); err != nil {
+		return first, fault.Wrap(err, "look for table %s", first)
+	}
+	roster, err := ReadRoster(ctx, conn, first)
+	if err != nil {
+		return first, err
+	}
+	found, err := readCatalog(ctx, conn, first, roster.OIDs(), true)
+	var additional []outbox.Table
+	for oid, table := range found {
+		if oid != first.Layout.OID {
+			additional = append(additional, outbox.Table{Schema: table.name.Schema, Name: table.name.Table, Layout: outbox.Layout{OID: oid}})
+		}
+	}
+	return first.WithTables(additional), err
 }

@@ -28,7 +28,7 @@ type Set struct {
 	Members []*Member
 	// Roster is nil if the first table is the only one that the relay can have.
 	Roster Roster
-	// Interim says that the session has the tables of its predecessor, which didn't stop cleanly. It is to record
+	// Interim says that the session has the tables and settings of its predecessor, which didn't stop cleanly. It is to record
 	// the events that the stream has, and then to end.
 	Interim bool
 
@@ -50,8 +50,12 @@ func Load(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (*Set, e
 		return nil, err
 	}
 	s := &Set{Table: first, Members: []*Member{{Table: first}}, conn: conn, first: first}
-	if s.recorded, err = readRecord(ctx, conn, first); err != nil || !first.Several() && (s.recorded.roster == nil || !s.recorded.unrecorded) {
-		return s, err
+	if s.recorded, err = readRecord(ctx, conn, first); err != nil {
+		return nil, err
+	}
+	s.keepRecordedFollows()
+	if !first.Several() && (s.recorded.roster == nil || !s.recorded.unrecorded) {
+		return s, nil
 	}
 	if _, err := conn.Exec(ctx, postgres.LimitLockWaits); err != nil {
 		return nil, fmt.Errorf("limit waits for locks: %w", err)
@@ -91,8 +95,8 @@ func (s *Set) chooseRoster(ctx context.Context) (err error) {
 			s.update(m, func(e *Entry) { e.Excluded = true })
 		}
 	}
-	s.Interim = was.unrecorded && was.roster != nil && (!s.first.Several() || !maps.Equal(was.roster.decodedNames(), s.Roster.decodedNames()))
-	if s.Interim {
+	if was.unrecorded && was.roster != nil && (!s.first.Several() || !maps.Equal(was.roster.decodedNames(), s.Roster.decodedNames())) {
+		s.Interim = true
 		return s.loadMembers(ctx, interimRoster(was, s.catalog))
 	}
 	return nil
@@ -190,6 +194,9 @@ func (s *Set) Begin(ctx context.Context, epoch func() int64) error {
 		return err
 	}
 	if !maps.Equal(now.roster, s.recorded.roster) || now.unrecorded && !s.recorded.unrecorded && !maps.Equal(s.Roster, now.roster) {
+		return ErrChanged
+	}
+	if now.follows != s.recorded.follows || now.unrecorded && now.follows != followsOf(s.first) {
 		return ErrChanged
 	}
 	s.epoch = epoch

@@ -19,7 +19,8 @@ import (
 
 // record is the checkpoint's roster, with the facts that decide whether it may change.
 type record struct {
-	roster      Roster        // nil: none was recorded in this database
+	roster      Roster // nil: none was recorded in this database
+	follows     follows
 	unrecorded  bool          // the stream may have events after the checkpoint
 	fingerprint string        // of the publication: see outbox.State
 	confirmed   pglogrepl.LSN // of the slot
@@ -37,9 +38,10 @@ const database = `concat_ws(' ', c.system_identifier, c.tableoid)`
 
 // readRecord also works before migrate has added the roster's column.
 func readRecord(ctx context.Context, conn *pgx.Conn, first outbox.Table) (r record, err error) {
-	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+database+` as roster, unrecorded_bound > 0, coalesce(publication_state, ''),
+	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+database+` as roster, coalesce(nullif(pg_catalog.to_jsonb(c) -> 'follows', 'null'), '{}'),
+			unrecorded_bound > 0, coalesce(publication_state, ''),
 			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text
-		from `+first.Kept("outbox_relay_checkpoints")+` c where slot = $1`, first.Slot).Scan(&r.roster, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
+		from `+first.Kept("outbox_relay_checkpoints")+` c where slot = $1`, first.Slot).Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return r, nil
 	}
@@ -68,10 +70,10 @@ func ReadRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table) (Roster
 const replaceRoster = `with changed as (update {checkpoints} c set tables = pg_catalog.jsonb_build_object(` + database + `, @roster::jsonb)
 		where slot = @slot and epoch = @epoch returning slot),
 	renames as (select r.* from changed, unnest(@old::text[], @new::text[]) as r(before, after)),
-	moved as (delete from {leftovers} l using renames r where l.slot = @slot and l.waiting and starts_with(l.id, r.before) returning l.*, r.*),
-	leftovers as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
-		select slot, {renamed}, outcome, reason, event, after is not null, recorded_at from moved
-		where after is not null or outcome = 'failed' order by 2 on conflict do nothing),
+	moved as (delete from {leftovers} l using renames r where l.slot = @slot and l.waiting and starts_with(l.id, r.before) returning l as whole, l.id, l.outcome, r.*),
+	leftovers as (insert into {leftovers} select r.* from moved, pg_catalog.jsonb_populate_record(whole,
+			pg_catalog.jsonb_build_object('id', {renamed}, 'waiting', after is not null, 'refused', null, 'refused_at', null)) as r
+		where after is not null or moved.outcome = 'failed' order by r.id on conflict do nothing),
 	batch as (update {batches} {rename ids}),
 	backlog as (update {backlog} {rename ids}),
 	older as (delete from {history} h using changed where h.slot = changed.slot and @differs::bool)
@@ -95,7 +97,7 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 			before, after = append(before, old.Name.Prefix()), append(after, new(e.Name.Prefix()))
 		}
 	}
-	words := []string{"{renamed}", renamedID, "{rename ids}", renameIDs}
+	words := []string{"{renamed}", strings.ReplaceAll(renamedID, "id", "moved.id"), "{rename ids}", renameIDs}
 	for _, own := range outbox.OwnTables {
 		words = append(words, "{"+strings.TrimPrefix(own, "outbox_relay_")+"}", first.Kept(own))
 	}
@@ -105,9 +107,14 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 	case postgres.HasCode(err, pgerrcode.UndefinedColumn) && !next.hasWorkLeft(): // before migrate, the catalog must do
 		return nil
 	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
-		return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
+		return needsMigration(first)
 	case err == nil && !claimed:
 		err = checkpoint.ErrSuperseded
 	}
 	return fault.Wrap(err, "record the tables of slot %s", first.Slot)
+}
+
+// needsMigration returns the fault of a checkpoint that lacks a column.
+func needsMigration(first outbox.Table) error {
+	return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
 }

@@ -18,7 +18,7 @@ type Release struct {
 }
 
 // Releases lists the releases, oldest first.
-var Releases = []Release{{Commit: "86ddae5", Schema: 3}, {Commit: "5f09a50", Schema: 11}}
+var Releases = []Release{{Commit: "86ddae5", Schema: 3}, {Commit: "5f09a50", Schema: 11}, {Commit: "003d8c0", Schema: 12}}
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
 // cached across runs, and must not be changed. It places the test in the last tier.
@@ -69,7 +69,7 @@ func ReleaseBinary(tb testing.TB, revision string) string {
 // DowngradeToSchema2 is SQL that takes from a migrated public.events the tables, columns and functions that
 // schema 2 lacks.
 const DowngradeToSchema2 = `
-	drop table outbox_relay_batches, outbox_relay_backlog, outbox_relay_secret, outbox_relay_skipped, outbox_relay_readers, outbox_relay_deferred;
+	drop table outbox_relay_batches, outbox_relay_backlog, outbox_relay_secret, outbox_relay_skipped, outbox_relay_changes, outbox_relay_readers, outbox_relay_deferred;
 	drop function outbox_relay_rotate_secret, outbox_relay_emit_deferred;
 	drop function outbox_retry, outbox_retry_all, outbox_relay_ask, outbox_relay_check_partition_key, outbox_relay_add_partitions,
 		outbox_relay_drop_partitions, outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb);

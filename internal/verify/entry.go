@@ -25,6 +25,8 @@ const (
 	hasOtherOrigin                   // the message names another outbox, and follows messages of this one
 	isAbsent                         // the row has no message
 	isDifferent                      // no message has the payload of the row
+	hasVersion                       // the relay followed rows, so the row may have had a message before
+	isEarlier                        // another publisher sent the message, or one with the row's id, before the relay took over
 )
 
 // entry is the digest of a row or a message. Times are microseconds since 1970, and 0 if they are not known.

@@ -26,6 +26,7 @@ type group struct {
 	row                 entry
 	hasRow, hasOriginal bool
 	originals           []entry // the latest messages that are no replays
+	hasEarlier          bool    // see isEarlier
 }
 
 // maxOriginals bounds the comparisons for an id that recurs very often.
@@ -39,6 +40,8 @@ func (j *joiner) add(e entry) error {
 		j.group = group{id: e.id, originals: j.group.originals[:0]}
 	}
 	switch g := &j.group; {
+	case e.has(isEarlier):
+		g.hasEarlier = true
 	case e.kind == message:
 		j.addMessage(e)
 	case !g.hasRow:
@@ -103,6 +106,8 @@ func (g *group) repeats(m, first entry) bool {
 	switch {
 	case m.payload != first.payload || m.created != first.created:
 		return false
+	case m.has(hasVersion): // at another position, the row was pending again
+		return m.order == first.order && m.order != 0
 	case m.order == first.order || m.order == 0:
 		return true
 	}
@@ -117,6 +122,9 @@ func (j *joiner) finishGroup() error {
 	j.report.Rows++
 	if !g.row.has(isDifferent) {
 		j.report.Matched++
+	}
+	if g.hasEarlier && g.row.has(isAbsent) {
+		g.row.flags |= isEarlier
 	}
 	if !g.hasOriginal && !g.row.has(isAbsent) {
 		g.row.flags |= isReplay

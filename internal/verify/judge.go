@@ -29,6 +29,12 @@ func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 			j.replayed++
 			j.holes.addAbsent(row, "")
 		}
+		if row.kind == pendingRow && j.Table.Columns.FollowsRows { // a sweep may send it after the stream was read
+			if row.has(isDifferent) {
+				j.result.Report.NotJudged[InFlight]++
+			}
+			return nil
+		}
 		if row.kind == publishedRow || !j.result.CaughtUp {
 			return j.judgeRow(row)
 		}
@@ -98,6 +104,9 @@ func (j *judge) judgeRow(row entry) error {
 		return nil
 	}
 	doubt := j.horizon.explainAbsence(row, j.lead)
+	if doubt == "" && row.kind == publishedRow && row.has(isEarlier) { // the first backfill marks a poller's last rows
+		doubt = BeforeRelay
+	}
 	if row.kind == pendingRow && !j.result.CaughtUp {
 		doubt = InFlight
 	}

@@ -64,12 +64,14 @@ func (r *messageReader) visit(m *streamview.Message) error {
 	r.next++
 	position, isRelayed := m.Position()
 	if !isRelayed || e.id == "" {
-		r.noteForeign(e, m.Stored)
-		return nil
+		return r.noteForeign(e, m.Stored)
 	}
 	origin := m.Header.Get("Outbox-Origin-Id")
 	if r.sawOrigin = r.sawOrigin || origin == r.origin; r.sawOrigin && origin != "" && origin != r.origin {
 		e.flags |= hasOtherOrigin
+	}
+	if m.HasVersion() {
+		e.flags |= hasVersion
 	}
 	r.lead = max(r.lead, e.created-e.finished)
 	if m.Run() != "" {
@@ -102,14 +104,19 @@ func (r *messageReader) flush() error {
 	return r.entries.add(r.held, 0)
 }
 
-func (r *messageReader) noteForeign(e entry, stored time.Time) {
+func (r *messageReader) noteForeign(e entry, stored time.Time) error {
+	isBefore := r.firstOwn.IsZero() && (r.started.IsZero() || stored.Before(r.started))
 	switch {
 	case !r.isSelected(e.finished):
-	case r.firstOwn.IsZero() && (r.started.IsZero() || stored.Before(r.started)):
+	case isBefore:
 		r.earlier++
 	default:
 		r.foreign.add(e)
 	}
+	if e.flags = isEarlier; !isBefore || e.id == "" {
+		return nil
+	}
+	return r.entries.add(e, 0)
 }
 
 // maxOrdinal excludes the rows of a retry whose request a lost slot has skipped: their ordinals count up to 0.

@@ -52,6 +52,7 @@ const (
 	BeforeRelay    Doubt = "before_relay"
 	Removed        Doubt = "removed"
 	InFlight       Doubt = "in_flight"
+	Scheduled      Doubt = "scheduled"
 	Parked         Doubt = "parked"
 	WithoutRow     Doubt = "without_row"
 	EarlierMessage Doubt = "earlier_message"
@@ -64,6 +65,7 @@ var Explanations = map[Doubt]string{
 	BeforeRelay:    "rows that may be from before the relay took over, or were inserted as done",
 	Removed:        "rows whose messages may have expired, or were purged or consumed",
 	InFlight:       "events in flight",
+	Scheduled:      "rows that are not due yet, or were marked as done before they were due",
 	Parked:         "rows that are parked, or have an unknown status",
 	WithoutRow:     "messages without a row: it was deleted, or never existed",
 	EarlierMessage: "messages of other publishers from before the relay took over",

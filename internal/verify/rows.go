@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -21,9 +22,9 @@ type rowReader struct {
 	*Check
 	entries *sorter
 
-	baseXID        uint32 // the newest transaction at the start
-	sawPending     bool
-	parked, unread int64
+	baseXID                   uint32 // the newest transaction at the start
+	sawPending                bool
+	parked, unread, scheduled int64
 }
 
 // statementAim is about how long one statement may take.
@@ -54,11 +55,11 @@ func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
 // readPages adds the rows of a range of pages that have one of the states, and counts the others.
 func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, end int64, states string) error {
 	var (
-		row                      event.Event
-		state                    string
-		created, marked          pgtype.Timestamptz
-		xmin                     uint32
-		attempts, parked, unread int64
+		row                                 event.Event
+		state                               string
+		created, marked                     pgtype.Timestamptz
+		xmin                                uint32
+		attempts, parked, unread, scheduled int64
 	)
 	m, bound := table.Mapping(), binding.New(table.Columns, &row)
 	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", "e.xmin", m.Attempts()}
@@ -70,13 +71,16 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 	}
 	// CASE keeps the planner from walking an index of the time for each range.
 	rows, _ := r.Conn.Query(ctx, fmt.Sprintf(`select %s from %s e, lateral (select %s::text as state) s where e.ctid >= $1::text::tid and e.ctid < $2::text::tid
-			and case when %[4]s >= $4::timestamptz then false else $3::timestamptz is null or %[4]s >= $3 end`, strings.Join(columns, ", "), m.Name, m.State(), m.Time("created_at")),
+			and case when %[4]s >= $4::timestamptz then false else $3::timestamptz is null or %[4]s >= $3 end`, strings.Join(columns, ", "), m.Name, stateOrScheduled(m), m.Time("created_at")),
 		fmt.Sprintf("(%d,0)", first), fmt.Sprintf("(%d,0)", end), nullIfZero(r.From), nullIfZero(r.To))
 	_, err := pgx.ForEachRow(rows, targets, func() error {
 		r.rowsRead.Add(1)
 		switch {
 		case row.ID == nil && state == "pending":
 			unread++
+			return nil
+		case state == "scheduled":
+			scheduled++
 			return nil
 		case row.ID == nil:
 			parked++
@@ -91,9 +95,20 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		return r.entries.add(e, 0)
 	})
 	if err == nil {
-		r.parked, r.unread = r.parked+parked, r.unread+unread
+		r.parked, r.unread, r.scheduled = r.parked+parked, r.unread+unread, r.scheduled+scheduled
 	}
 	return err
+}
+
+// stateOrScheduled returns the row's state, or scheduled if the relay can't have published it: it is not due, or the
+// application has marked it before it was. The relay may be a second early, and the mark may be rounded by another.
+func stateOrScheduled(m mapping.Table) string {
+	if !m.Has("due_at") {
+		return m.State()
+	}
+	return fmt.Sprintf(`case when not %[1]s and %[2]s in ('pending', 'published')
+		or %[3]s::timestamptz between '1971-01-01' and %[4]s - interval '2 s' and %[2]s = 'published' then 'scheduled' else %[2]s end`,
+		m.IsDue(), m.State(), m.Time("published_at"), m.DueTime())
 }
 
 func nullIfZero(t time.Time) pgtype.Timestamptz {

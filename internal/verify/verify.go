@@ -203,9 +203,9 @@ func (r *run) countHoles() *holeAccount {
 // reportReading starts the report with the readers' counts.
 func (r *run) reportReading() {
 	report := &r.result.Report
-	report.Rows, report.Messages, report.Foreign = r.rows.parked+r.rows.unread, r.messagesRead.Load(), r.messages.foreign
+	report.Rows, report.Messages, report.Foreign = r.rows.parked+r.rows.unread+r.rows.scheduled, r.messagesRead.Load(), r.messages.foreign
 	report.NotJudged = map[Doubt]int64{Parked: r.rows.parked, InFlight: r.rows.unread, EarlierMessage: r.messages.earlier, Restart: r.messages.restarts,
-		BeforeRelay: 0, Removed: 0, WithoutRow: 0}
+		Scheduled: r.rows.scheduled, BeforeRelay: 0, Removed: 0, WithoutRow: 0}
 	if r.rows.sawPending && !r.result.CaughtUp {
 		report.Notes = append(report.Notes, "No relay runs, or it is behind: pending rows without a message count as in flight.")
 	}

@@ -82,7 +82,7 @@ begin
                 end if;
             end loop;
         exception when lock_not_available or undefined_table then
-            raise notice 'partition % is in use: left to the next call', part.name;
+            raise notice 'partition % is in use: left to the next call', part.name using errcode = 'lock_not_available';
         end;
     end loop;
 
@@ -92,7 +92,7 @@ begin
     begin
         execute pg_catalog.format('lock table only %s in access exclusive mode', outbox);
     exception when lock_not_available or deadlock_detected then
-        raise notice 'table % is in use: all is left to the next call', outbox;
+        raise notice 'table % is in use: all is left to the next call', outbox using errcode = 'lock_not_available';
         return;
     end;
     for part in select unnest(doomed) as name loop
@@ -101,7 +101,7 @@ begin
             execute pg_catalog.format('drop table %s', part.name);
             return next part.name;
         exception when lock_not_available or dependent_objects_still_exist then
-            raise notice 'partition % is left: %', part.name, sqlerrm;
+            raise notice 'partition % is left: %', part.name, sqlerrm using errcode = sqlstate;
         end;
     end loop;
 end;

@@ -23,6 +23,8 @@ create table {schema}.outbox_relay_checkpoints
     tables            jsonb       null,
     others_marked_at  timestamptz null,
     started_at        timestamptz null,
+    left_out_xid      xid8 null,
+    follows           jsonb       null,
     constraint outbox_relay_checkpoints_primary_key primary key (slot),
     constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'backfilling', 'streaming'))
 ) with (fillfactor = 50);
@@ -69,3 +71,7 @@ comment on column {schema}.outbox_relay_checkpoints.others_marked_at is
     'when the relay last found rows that somebody else had marked, such as a poller';
 comment on column {schema}.outbox_relay_checkpoints.started_at is
     'when the relay took over, for verify; null in a checkpoint that is older than this column';
+comment on column {schema}.outbox_relay_checkpoints.left_out_xid is
+    'with OUTBOX_BACKFILL=false, pending rows of earlier transactions may be left out on purpose; null: none are known to be';
+comment on column {schema}.outbox_relay_checkpoints.follows is
+    'the settings that decide what an event is, if the relay follows rows; null: it follows inserts';

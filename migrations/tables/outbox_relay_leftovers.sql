@@ -9,6 +9,7 @@ create table {schema}.outbox_relay_leftovers
     recorded_at timestamptz not null default now(),
     refused     text        null,
     refused_at  timestamptz null,
+    version     text        null,
     constraint outbox_relay_leftovers_primary_key primary key (slot, id),
     constraint outbox_relay_leftovers_outcome_check check (outcome in ('published', 'failed'))
 );
@@ -25,3 +26,5 @@ comment on column {schema}.outbox_relay_leftovers.waiting is
     'whether the outcome is still to be written to the row; false: the row is gone, and this is what is left of the event';
 comment on column {schema}.outbox_relay_leftovers.refused is
     'why Postgres refused to write the outcome to the row at the last attempt; null: it did not';
+comment on column {schema}.outbox_relay_leftovers.version is
+    'the outcome lapses if the row has another version; null: it holds for any';

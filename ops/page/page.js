@@ -153,34 +153,43 @@ const said = {
   starting: "Starting", standby: "Standby", backfilling: "Backfilling", streaming: "Streaming", stopping: "Stopping", halted: "Halted",
 };
 
-// By reason: the station at which events stop, what is wrong, and what to do where the relay's own text doesn't say it.
+// By reason: the station at which events stop, and the headline. The relay's board has the remedy.
 const troubles = {
-  interrupted: ["stream", "Publishing interrupted", "The relay keeps trying, and no event is lost."],
-  waiting: ["", "Not streaming", "The relay keeps trying."],
-  no_takeover: ["", "Standby not ready", ""],
-  refused: ["recorder", "Outcomes not recorded", "The errors below say what Postgres refuses."],
-  invisible: ["slot", "Commits not visible", "Start the missing standby of Postgres, or remove it from synchronous_standby_names."],
-  slow_record: ["recorder", "Recording blocked", ""],
-  housekeeping: ["recorder", "Recording delayed", ""],
-  unrecorded: ["recorder", "Recording too slow", ""],
+  interrupted: ["stream", "Publishing interrupted"],
+  waiting: ["", "Not streaming"],
+  no_takeover: ["", "Standby not ready"],
+  refused: ["recorder", "Outcomes not recorded"],
+  invisible: ["slot", "Commits not visible"],
+  standby_slots: ["slot", "Waiting for a standby"],
+  table: ["slot", "All tables wait for one"],
+  slow_record: ["recorder", "Recording blocked"],
+  housekeeping: ["recorder", "Recording delayed"],
+  unrecorded: ["recorder", "Recording too slow"],
 };
 const noNATS = ["stream", "NATS unreachable", "Check that NATS is running and that the relay can connect to it. Publishing then resumes by itself, and no event is lost."];
 const noPostgres = ["slot", "Postgres unavailable", "Check that Postgres is running and accepts the relay's role. The relay then resumes by itself."];
 
 const slotAtRisk = ["slot", "The slot is about to be lost", "Raise max_slot_wal_keep_size, so that Postgres keeps its WAL until the relay has caught up."];
 
+const sentence = (text) => (text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "");
+
 // troubleOf returns what is wrong: its station, its name and what to do; undefined: nothing is.
 function troubleOf(s) {
-  const [station, name, advice] = troubles[s.reason] ?? ["window", "", ""];
-  if (s.stalled) return [station, "Stalled", ""];
-  if (s.state === "halted") return ["window", "Halted", ""];
+  const [station, name] = troubles[s.reason] ?? ["window", ""];
+  const advice = sentence(s.problems.find((p) => p.what === s.trouble)?.remedy);
+  if (s.stalled) return [station, "Stalled", advice];
+  if (s.state === "halted") return ["window", "Halted", advice];
   if (s.reason === "waiting" && !s.postgres) return noPostgres;
   if ((s.reason === "waiting" || s.reason === "interrupted") && !s.nats) return noNATS;
   if (name) return [station, name, advice];
   return s.wal_status === "unreserved" ? slotAtRisk : undefined;
 }
 
+// grave counts the problems that hold up some events while others flow. Parked events have their own line.
+const grave = (s) => s.problems.filter((p) => p.effect !== "notice" && p.kind !== "parked").length;
+
 function fine(s, last) {
+  if (grave(s) > 0) return "Some events are not published";
   if (s.state === "starting") return "The relay is starting";
   if (s.state === "standby") return "Ready to take over";
   if (s.state === "stopping") return "The relay is stopping";
@@ -212,6 +221,7 @@ function timeLeft(bytes, since) {
 
 function mood(s, trouble) {
   if (trouble) return s.reason === "no_takeover" || trouble[0] === "recorder" && !s.stalled ? "trouble" : "bad";
+  if (grave(s) > 0) return "trouble";
   return s.state === "streaming" || s.state === "backfilling" ? "well" : "neutral";
 }
 
@@ -230,11 +240,26 @@ function showState(s, last) {
   $("badge").textContent = document.body.dataset.state === "bad" && !flows ? "Not publishing" : said[s.state];
   $("state").textContent = trouble ? trouble[1] + (since ? ` for ${span(Math.round((last.at - since) / 1000))}` : "") : fine(s, last);
   show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
-  show("advice", trouble ? trouble[2] : "");
+  show("advice", trouble ? trouble[2].replaceAll("`", "") : "");
   show("cause", s.trouble);
   for (const station of document.querySelectorAll(".rail li")) station.classList.toggle("failing", station.id === trouble?.[0]);
   announce(trouble ? trouble[1] : said[s.state]);
   document.title = `${trouble ? trouble[1] : said[s.state]} · outbox-relay`;
+}
+
+// markCommands returns the parts of a text, with those between backquotes as code.
+const markCommands = (text) => text.split("`").map((part, i) => (i % 2 ? build("code", "", part) : part));
+
+let listedProblems = "";
+
+// showProblems lists the problems that neither the headline nor the parked events show. It leaves an unchanged list
+// alone, so that a remedy can be selected and copied.
+function showProblems(s) {
+  const problems = s.problems.filter((p) => p.what !== s.trouble && p.kind !== "parked");
+  if (JSON.stringify(problems) === listedProblems) return;
+  listedProblems = JSON.stringify(problems);
+  $("problems").replaceChildren(...problems.map((p) => build("li", p.effect, build("p", "", p.what), build("p", "remedy", ...markCommands(p.remedy)))));
+  $("problems").hidden = problems.length === 0;
 }
 
 let announced = "";
@@ -251,7 +276,7 @@ function showPipeline(s) {
   $("slot-value").textContent = s.wal_held === null ? "–" : size(s.wal_held);
   $("slot-note").textContent = s.wal_held === null ? "not known" : `of WAL held, ${s.wal_status}${s.wal_safe === null ? "" : `\nsafe for another ${size(s.wal_safe)}`}`;
   $("window-value").textContent = count(s.in_flight);
-  $("window-note").textContent = `in flight\noldest event: ${s.oldest === null ? "–" : span(s.oldest)}`;
+  $("window-note").textContent = `in flight\noldest event: ${s.oldest === null ? "–" : span(s.oldest)}${s.scheduled ? `\nscheduled: ${count(s.scheduled)}` : ""}`;
   $("stream-value").textContent = count(s.published);
   $("recorder-value").textContent = count(s.unrecorded);
   $("recorder-fill").style.width = `${(100 * s.unrecorded) / s.recordable}%`;
@@ -400,6 +425,7 @@ function build(name, className, ...children) {
 }
 
 function buildConsumer(c) {
+  if (c.missing) return build("li", "", build("p", "what", build("strong", "", c.name), " missing, its servers are down"));
   const idle = Math.max(1, Math.round((Date.now() - new Date(c.last_activity)) / 1000));
   return build("li", "",
     build("p", "what", build("strong", "", c.name), c.last_activity ? ` active ${span(idle)} ago` : " no activity known"),
@@ -476,6 +502,7 @@ async function look() {
   canRetry = s.can_retry;
   answered = Date.now();
   showState(s, points.at(-1));
+  showProblems(s);
   showPipeline(s);
   showLog(s.log);
   drawAll();

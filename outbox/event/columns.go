@@ -36,6 +36,12 @@ type Columns struct {
 	PayloadColumns []string
 	// Types are those of the first table's columns, by their own names: Layout says them.
 	Types map[string]string
+
+	// FollowsRows says that an event is a row that is pending and due, as it is once its transaction is visible. Otherwise it
+	// is the insert of a pending row.
+	FollowsRows bool
+	// DueAt is the column with the time before which a row isn't published; empty: there is none. It needs FollowsRows.
+	DueAt string
 }
 
 // Statuses lists the values that mean each state. The relay writes the first of a list.
@@ -74,6 +80,9 @@ func (c Columns) Fields(e *Event) []Field {
 	if c.AsIs {
 		fields = mappedFields(fields)
 	}
+	if c.DueAt != "" {
+		fields = append(fields, Field{"due_at", c.DueAt, &e.DueAt, true})
+	}
 	for i, name := range c.Extra {
 		fields = append(fields, Field{"", name, &e.Extra[i], true})
 	}
@@ -94,6 +103,9 @@ func mappedFields(fields []Field) []Field {
 
 // Name is the table's own name of a column. It is empty if the table has none.
 func (c Columns) Name(usual string) string {
+	if usual == "due_at" {
+		return c.DueAt
+	}
 	if name := c.Names[usual]; name != "" || c.AsIs {
 		return name
 	}
@@ -123,6 +135,9 @@ func (c Columns) Required() []string {
 		return c.list(true)
 	}
 	names := slices.AppendSeq(slices.Concat(c.Extra, c.PayloadColumns), maps.Values(c.Names))
+	if c.DueAt != "" {
+		names = append(names, c.DueAt)
+	}
 	slices.Sort(names)
 	return slices.Compact(names)
 }

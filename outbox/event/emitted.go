@@ -56,6 +56,7 @@ func (e *Event) ReadEmitted(content []byte) error {
 
 // beginEmitted sets the fields that all emitted events share, and returns those whose lengths the first line has.
 func (e *Event) beginEmitted() [len(emittedLengths{})]*[]byte {
+	e.DueAt = nil
 	e.Version, e.Status, e.Emitted = versionless, nil, true
 	clear(e.Extra)
 	return [...]*[]byte{&e.ID, &e.AggregateType, &e.EventType, &e.AggregateID, &e.Headers, &e.CreatedAt}

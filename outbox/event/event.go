@@ -2,6 +2,8 @@ package event
 
 import (
 	"time"
+
+	"outbox-relay/internal/rowversion"
 )
 
 // Event is one inserted row. Its byte slices are the text that Postgres sent,
@@ -22,11 +24,15 @@ type Event struct {
 	Headers       []byte // a JSON object
 	Status        []byte
 	CreatedAt     []byte   // timestamptz as text: ISO, UTC
+	DueAt         []byte   // as its column has it: see pgtime.IsAfter
 	Extra         [][]byte // further columns that the subject names, in Columns.Extra's order
 
 	LeftOut map[string]int // sizes of the values that were too large to read, by column; nil if there are none
 
-	Run string // of the replay that publishes it again; empty: no replay
+	Run   string // of the replay or sweep that publishes it; empty: neither does
+	Swept bool   // Run is that of a sweep
+
+	RowVersion rowversion.Version // its outcome is written only to a row that has this version
 }
 
 // MessageID is the Nats-Msg-Id of the event's message: of a replay one of its
@@ -45,7 +51,7 @@ func MessageID(id, run string) string {
 // Size returns the bytes of the event's values.
 func (e *Event) Size() int {
 	n := len(e.ID) + len(e.Version) + len(e.AggregateType) + len(e.AggregateID) + len(e.EventType) +
-		len(e.Payload) + len(e.Headers) + len(e.Status) + len(e.CreatedAt)
+		len(e.Payload) + len(e.Headers) + len(e.Status) + len(e.CreatedAt) + len(e.DueAt)
 	for _, v := range e.Extra {
 		n += len(v)
 	}
@@ -67,7 +73,7 @@ func (e *Event) CopyTo(dst *Event, buf []byte) {
 	}
 	dst.Extra = extra
 	for _, v := range [...]*[]byte{&dst.ID, &dst.Version, &dst.AggregateType, &dst.AggregateID, &dst.EventType,
-		&dst.Payload, &dst.Headers, &dst.Status, &dst.CreatedAt} {
+		&dst.Payload, &dst.Headers, &dst.Status, &dst.CreatedAt, &dst.DueAt} {
 		*v, buf = keep(buf, *v)
 	}
 	for i, v := range e.Extra {

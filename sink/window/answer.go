@@ -148,7 +148,7 @@ func (w *Window) take(en *entry, a Ack) {
 	if err == nil {
 		en.stored = true
 		w.allLanded(w.heard)
-		if w.state == Alone && w.Others(w.heard) == "" {
+		if w.state == Alone && !w.isOneAtATime(w.heard) {
 			w.state = Sending
 		}
 		return
@@ -192,10 +192,10 @@ func (w *Window) answerShared(a Ack) {
 	}
 }
 
-// doubted reports whether nobody knows if the event was stored or refused: its only copy without an answer
-// shared the subject, and some answers there were refusals.
+// doubted reports whether nobody knows if the event was stored or refused. Either another publisher may have taken
+// its place, or its only copy without an answer shared the subject, and some answers there were refusals.
 func (w *Window) doubted(en *entry) bool {
-	return en.shared && en.copies == 1 && !en.stored && w.shared.refused
+	return !en.stored && (w.isOneAtATime(w.heard) || en.shared && en.copies == 1 && w.shared.refused)
 }
 
 // ours reports whether the answer comes from our stream. Errors don't name the domain.
@@ -217,7 +217,7 @@ func (w *Window) complaint(a Ack, sequence uint64) (Reason, error) {
 	case a.Code != 0 && !s.Replicated && a.isBehind(w.accounted):
 		return OutOfOrder, fmt.Errorf("the stream refuses a message: %s (JetStream error %d), although it had reached %d: if this lasts, restart the NATS server", a.Text, a.Code, w.accounted)
 	case a.Code != 0:
-		return a.reason(), fmt.Errorf("the stream refuses a message: %s (JetStream error %d)", a.Text, a.Code)
+		return a.reason(), &refusedError{code: a.Code, text: a.Text}
 	case a.Sequence != sequence:
 		return Duplicate, fmt.Errorf("a message is stored at sequence %d, where it was not expected", a.Sequence)
 	case a.Duplicate:

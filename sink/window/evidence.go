@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -23,11 +24,12 @@ type Evidence struct {
 	Commit  pglogrepl.LSN // zero for a row that is read from the table
 	Origin  string        // names the outbox
 	Created string        // in RFC 3339; it still differs where a restored snapshot repeats id, payload and LSN
+	Version rowversion.Digest
 }
 
 // EvidenceOf returns the evidence that the event's message carries if the outbox with this origin publishes it.
 func EvidenceOf(e *event.Event, origin string) Evidence {
-	evidence := Evidence{Commit: e.Position.Commit, Origin: origin, Created: string(pgtime.AppendRFC3339(nil, e.CreatedAt))}
+	evidence := Evidence{Commit: e.Position.Commit, Origin: origin, Created: string(pgtime.AppendRFC3339(nil, e.CreatedAt)), Version: e.RowVersion.Digest}
 	if e.LeftOut == nil { // otherwise it was too large to read
 		evidence.Payload = DigestOf(e.Payload)
 	}
@@ -38,7 +40,7 @@ func EvidenceOf(e *event.Event, origin string) Evidence {
 // both have is equal.
 func (m Message) Agrees(e Evidence) bool {
 	return equalIfKnown(m.Payload, e.Payload) && equalIfKnown(m.Commit, e.Commit) &&
-		equalIfKnown(m.Origin, e.Origin) && equalIfKnown(m.Created, e.Created)
+		equalIfKnown(m.Origin, e.Origin) && equalIfKnown(m.Created, e.Created) && equalIfKnown(m.Version, e.Version)
 }
 
 func equalIfKnown[T comparable](a, b T) bool {

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/rowversion"
+
 	"github.com/jackc/pglogrepl"
 )
 
@@ -22,10 +24,11 @@ type Message struct {
 	Before   int       // how many other messages of that kind stand right before it, and are not listed
 	Deleted  bool      // it is gone, and no limit or consumer explains that: somebody has deleted it
 	StoredAt time.Time // by the server's clock, and never evidence of an event
-	// Payload, Origin and Created are as in Evidence.
+	// Payload, Origin, Created and Version are as in Evidence.
 	Payload Digest
 	Origin  string
 	Created string
+	Version rowversion.Digest
 	// Timeline and Commit are those of its Outbox-Position; zero: it has none, or its event came from the table.
 	Timeline int32
 	Commit   pglogrepl.LSN
@@ -71,6 +74,8 @@ type Found struct {
 	Deleted   int            // how many of the lost sequences were deleted, and may have been candidates that are sent again
 	Lost      int            // how many sequences are gone and belonged to no candidate
 	Others    Others         // messages that are foreign for certain
+	// Versions are those that the messages of stored candidates show, by index. A message that is gone shows none.
+	Versions map[int]rowversion.Digest
 }
 
 // Others are messages of other publishers, on subjects on which the relay never publishes.
@@ -160,6 +165,7 @@ func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
 			f.Unmatched = append(f.Unmatched, m)
 			continue
 		}
+		f.noteVersion(i, m.Version)
 		if i < f.Proved { // overtaken, and sent again behind: proved by itself
 			f.Stored[i] = m.Sequence
 			continue
@@ -172,6 +178,16 @@ func Match(tail []Message, events []Candidate, foreign bool) (Found, error) {
 		gone = gone[:0]
 	}
 	return f, f.trailing(events, gone, foreign || f.foreign())
+}
+
+func (f *Found) noteVersion(candidate int, version rowversion.Digest) {
+	if version == (rowversion.Digest{}) {
+		return
+	}
+	if f.Versions == nil {
+		f.Versions = map[int]rowversion.Digest{}
+	}
+	f.Versions[candidate] = version
 }
 
 // foreign reports whether messages were found that are not the candidates': one that is gone may then have

@@ -18,6 +18,7 @@ type entry struct {
 	round     uint64      // that of the last copy
 	shared    bool        // the first of these copies is answered on the shared subject: see the type shared
 	stored    bool        // the stream has the event
+	inferred  bool        // that follows only from a message that shows no version, or is gone
 	sends     int         // copies that this session has sent
 	idTaken   bool        // its very first copy was answered as a duplicate, so the message at elsewhere is another event's
 	overtook  bool        // the event was overtaken or has overtaken another, so a checkpoint can't be at it

@@ -1,5 +1,7 @@
 package window
 
+import "fmt"
+
 // Reason is why a window broke. It is a label of a metric.
 type Reason string
 
@@ -32,3 +34,16 @@ func (b *Breakage) Clear() bool { return b.seen || b.Reason != OutOfOrder && b.R
 func (b *Breakage) Error() string { return b.Err.Error() }
 
 func (b *Breakage) Unwrap() error { return b.Err }
+
+// refusedError is an error with which the stream has answered a publish.
+type refusedError struct {
+	code int
+	text string
+}
+
+func (e *refusedError) Error() string {
+	return fmt.Sprintf("the stream refuses a message: %s (JetStream error %d)", e.text, e.code)
+}
+
+// JetStreamCode lets the window's owner choose a remedy.
+func (e *refusedError) JetStreamCode() int { return e.code }

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/parkcode"
 	"outbox-relay/outbox/event"
 )
 
@@ -250,6 +251,8 @@ func (w *Window) Accept(v Verdict, last uint64, looked time.Time) (overtaken *Ov
 		if n := v.base + uint64(i); n >= w.queue.head { // it wasn't answered meanwhile
 			if sequence, stored := v.Found.Stored[i]; stored {
 				en := w.queue.at(n)
+				_, hasVersion := v.Found.Versions[i]
+				en.inferred = (en.inferred || !en.stored) && !hasVersion
 				en.stored, en.sequence, en.sent = true, sequence, time.Time{}
 			}
 		}
@@ -316,7 +319,7 @@ func (w *Window) Refused() (r Refusal, ok bool) {
 	r = Refusal{Index: en.index, Event: &en.event, Reason: en.refusal}
 	if r.Reason == "" && en.elsewhere != 0 && en.elsewhere <= w.accounted {
 		r.DuplicateOf = en.elsewhere
-		r.Reason = fmt.Sprintf("duplicate id: message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name)
+		r.Reason = parkcode.DuplicateID.Reason(fmt.Sprintf("message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name))
 	}
 	if r.Reason == "" {
 		return r, false

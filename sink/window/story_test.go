@@ -17,7 +17,7 @@ import (
 // TestStories drives a window by the stories in testdata, a file each: what happens, and
 // behind ---- what the window wants then. -rewrite writes what it wants into the files.
 //
-//	window last=10 [foreign] [replicated] [messages=4] [earlier=3 end=100] [shifted]
+//	window last=10 [foreign] [replicated] [shared] [messages=4] [earlier=3 end=100] [shifted]
 //	                    a window behind message 10, at time 0, long after anything was heard
 //	push 1..3 [size=9]  events e1 to e3; event eN has index N-1 and commits at 10*N
 //	ack 11              the stream's answer on the shared subject; for e2 by its name: ack e2 12
@@ -26,6 +26,7 @@ import (
 //	        duplicate, stream=OTHERS, domain=hub
 //	no-answer [e2]      what came is none of the stream's answers
 //	pass-over 3         e3 is not to be sent
+//	configure [shared]  the stream's subjects were edited
 //	disconnect, reconnect, wait 10s
 //	slow                from now on what is sent stays on its way, until "arrive"
 //	quiet               how long the window waits before the stream is read
@@ -74,7 +75,7 @@ func (s *story) run(d *datadriven.TestData) error {
 		"window": s.begin, "push": s.push, "ack": s.ack, "refuse": s.refuse, "no-answer": s.noAnswer,
 		"disconnect": s.disconnect, "reconnect": s.reconnect, "wait": s.wait, "resync": s.resync, "show": s.show,
 		"pass-over": s.passOver, "cut": s.cut, "suspect": s.suspect, "look": s.look, "ahead": s.ahead,
-		"slow": s.slowDown, "arrive": s.arrive, "quiet": s.quiet, "stop": s.stop,
+		"slow": s.slowDown, "arrive": s.arrive, "quiet": s.quiet, "stop": s.stop, "configure": s.configure,
 	}
 	command := commands[d.Cmd]
 	if command == nil {
@@ -123,11 +124,18 @@ func word(d *datadriven.TestData, key, otherwise string) string {
 	return otherwise
 }
 
+func (s *story) configure(d *datadriven.TestData) error {
+	stream := s.w.origin.Stream
+	stream.Shared = d.HasArg("shared")
+	s.w.Configure(stream)
+	return nil
+}
+
 func (s *story) begin(d *datadriven.TestData) error {
 	s.now = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	s.broken, s.limit, s.again, s.slow = false, 0, false, time.Time{}
 	s.w = New(Origin{
-		Stream:  Stream{Name: storyStream, Last: uint64(number(d, "last", 0)), Replicated: d.HasArg("replicated"), Servers: "node1"},
+		Stream:  Stream{Name: storyStream, Last: uint64(number(d, "last", 0)), Replicated: d.HasArg("replicated"), Servers: "node1", Shared: d.HasArg("shared")},
 		Foreign: d.HasArg("foreign"), Shifted: d.HasArg("shifted"), Others: word(d, "others", ""),
 		InTransit: InTransit{Events: number(d, "earlier", 0), End: pglogrepl.LSN(number(d, "end", 0)), Until: s.now.Add(TransitWait)},
 		Limits:    Limits{Messages: number(d, "messages", 100), Bytes: number(d, "bytes", 1<<20)},
@@ -339,6 +347,7 @@ func (s *story) resync(d *datadriven.TestData) error {
 	}
 	looked := s.now
 	stream := Stream{Name: storyStream, Last: after + uint64(len(tail)) - uint64(number(d, "behind", 0)), Replicated: s.w.origin.Stream.Replicated, Servers: word(d, "leader", s.w.origin.Stream.Servers)}
+	stream.Shared = s.w.origin.Stream.Shared
 	if d.HasArg("recreated") {
 		stream.Created = s.now
 	}

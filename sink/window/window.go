@@ -23,6 +23,7 @@
 //
 // Others may publish to the stream on subjects of their own. Then events are sent one at a time, because a
 // message of theirs could otherwise take the place of an event, and the events behind it would overtake it.
+// If the stream's subjects show that others are expected (see Stream.Shared), that holds from the first event on.
 //
 // What can go wrong then is a late copy: one that was sent before, was not answered, and lands after the
 // stream was read. If the event has the same sequence as before, that does no harm, since the copy is the
@@ -86,6 +87,7 @@ type Stream struct {
 	Last       uint64    // sequence of its last message
 	Replicated bool      // its leader may be behind for a moment, and a new one refuses messages and loses answers
 	Servers    string    // names of those that keep it, the leader first; empty: the server stands alone, or has just created it
+	Shared     bool      // it has a subject for other publishers, whose first message can come at any moment
 }
 
 // InTransit is what earlier sessions may have sent that has not landed yet. It can only be the first events
@@ -124,7 +126,7 @@ type Origin struct {
 // Window holds the events that were sent and have no outcome yet, in order, and decides what happens to
 // them. Use New: the zero value doesn't work.
 type Window struct {
-	origin Origin // its Foreign, and its Stream's Domain, Replicated and Servers, change with what is seen
+	origin Origin // its Foreign, and its Stream's Domain, Replicated, Servers and Shared, change with what is seen
 	queue  queue  // the events
 	state  State
 	why    *Breakage // what has broken the window; nil: it isn't broken
@@ -206,6 +208,7 @@ func (w *Window) State() (State, *Breakage) { return w.state, w.why }
 // Configure takes over what the stream's configuration says now.
 func (w *Window) Configure(s Stream) {
 	w.origin.Stream.Replicated, w.origin.Stream.Domain, w.origin.Stream.Servers = s.Replicated, s.Domain, s.Servers
+	w.origin.Stream.Shared = s.Shared
 }
 
 // Len returns how many events, and bytes of them, have no outcome yet.
@@ -231,10 +234,11 @@ func (w *Window) Oldest() time.Time {
 //
 // After a pause, the next event is alone in the window until it is answered. If others had published
 // meanwhile, the stream would refuse it, and the event behind it would fit the place after their message,
-// and overtake it. While others publish, that holds for each event.
+// and overtake it. While others publish, or the stream is shared, that holds for each event.
 func (w *Window) Admit(size int, now time.Time) bool {
 	n, limit := w.queue.len(), w.origin.Limits
-	if n == 0 && w.state == Sending && (now.Sub(w.heard) > probeAfter || w.Others(now) != "") {
+	isOneAtATime := w.isOneAtATime(now)
+	if n == 0 && w.state == Sending && (now.Sub(w.heard) > probeAfter || isOneAtATime) {
 		w.state = Alone
 	}
 	if w.queue.full {
@@ -242,7 +246,13 @@ func (w *Window) Admit(size int, now time.Time) bool {
 		limit.Bytes -= limit.Bytes / 4
 	}
 	w.queue.full = !(n == 0 || n < limit.Messages && w.queue.bytes+size <= limit.Bytes)
-	return !w.queue.full && (w.state == Sending || w.state == Alone && n == 0) && !w.Unsent()
+	return !w.queue.full && (w.state == Sending && !isOneAtATime || w.state == Alone && n == 0) && !w.Unsent()
+}
+
+// isOneAtATime reports whether each event must be stored before the next one is sent, because a message of another
+// publisher can come between them.
+func (w *Window) isOneAtATime(now time.Time) bool {
+	return w.origin.Stream.Shared || w.Others(now) != ""
 }
 
 // Unsent reports whether events of the window are still to be sent again. An event that is pushed behind them would get
@@ -320,6 +330,9 @@ type Stored struct {
 	Answered time.Time // when the stream last answered
 	// EndsForeign says that foreign messages lapse with this event. The checkpoint may forget them once it has reached it.
 	EndsForeign bool
+	// Inferred says that neither an answer nor its version proves that the message has this content. If an earlier session
+	// has sent the event, its row may have been different then.
+	Inferred bool
 }
 
 // Stored takes the events at the head that are stored out of the window, in order. What it
@@ -333,7 +346,7 @@ func (w *Window) Stored(yield func(Stored) bool) {
 		w.accounted = max(w.accounted, en.sequence)
 		endsForeign := w.origin.Foreign && en.sequence >= w.runBegin+trustRun
 		w.origin.Foreign = w.origin.Foreign && !endsForeign
-		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard, endsForeign})
+		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard, endsForeign, en.inferred})
 		w.drop()
 		if !more {
 			return

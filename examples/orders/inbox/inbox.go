@@ -1,5 +1,5 @@
 // Package inbox handles each event of a JetStream stream once, however often it
-// comes: the event's id is kept in one transaction with its effect.
+// comes: the event's id and version are kept in one transaction with its effect.
 package inbox
 
 import (
@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"time"
 
@@ -34,11 +35,15 @@ var ErrMalformed = errors.New("malformed event")
 
 // Event is what Do gets.
 type Event struct {
-	ID     string          // the row's, the same each time the event comes
-	Type   string          // empty with OUTBOX_HEADERS=minimal
-	Data   json.RawMessage // the payload
-	Header nats.Header     // all headers, such as traceparent
+	ID      string          // the row's, the same each time the event comes
+	Version string          // differs for each content of a row that is reused; empty with OUTBOX_FOLLOW=inserts
+	Type    string          // empty with OUTBOX_HEADERS=minimal
+	Data    json.RawMessage // the payload
+	Header  nats.Header     // all headers, such as traceparent
 }
+
+// sweepSuffix ends the message id of a row that fell due, or was pending again.
+var sweepSuffix = regexp.MustCompile(`:sweep-[0-9a-z]+$`)
 
 // EventID returns the id of a message's event, which a replay keeps; empty if the message has none.
 func EventID(header nats.Header) string {
@@ -48,6 +53,9 @@ func EventID(header nats.Header) string {
 	id := cmp.Or(header.Get("Nats-Msg-Id"), header.Get("Outbox-Id")) // with OUTBOX_HEADERS=minimal
 	if run := header.Get("Outbox-Replay"); run != "" {
 		return strings.TrimSuffix(id, ":"+run)
+	}
+	if header.Get("Outbox-Version") != "" {
+		return sweepSuffix.ReplaceAllString(id, "")
 	}
 	return id
 }
@@ -107,7 +115,8 @@ func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
 func (c *Consumer) take(ctx context.Context, msg jetstream.Msg) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	event := Event{ID: EventID(msg.Headers()), Type: msg.Headers().Get("ce-type"), Data: msg.Data(), Header: msg.Headers()}
+	header := msg.Headers()
+	event := Event{ID: EventID(header), Version: header.Get("Outbox-Version"), Type: header.Get("ce-type"), Data: msg.Data(), Header: header}
 	log := slog.With("consumer", c.Name, "event", event.ID)
 	again, err := c.once(ctx, event)
 	switch {
@@ -134,7 +143,7 @@ func (c *Consumer) once(ctx context.Context, e Event) (again bool, err error) {
 		return false, fmt.Errorf("%w: it has no id", ErrMalformed)
 	}
 	err = pgx.BeginFunc(ctx, c.DB, func(tx pgx.Tx) error {
-		kept, err := tx.Exec(ctx, `insert into inbox (consumer, event_id) values ($1, $2) on conflict do nothing`, c.Name, e.ID)
+		kept, err := tx.Exec(ctx, `insert into inbox (consumer, event_id, version) values ($1, $2, $3) on conflict do nothing`, c.Name, e.ID, e.Version)
 		if err != nil {
 			return err
 		}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -22,6 +23,8 @@ type Binding struct {
 	members             []event.Field // of a payload that is made of columns
 	status, publishedAt []byte        // the marker's values
 	createdAt, payload  []byte        // memory for the event's values
+	rawCreatedAt        []byte        // as its column has it
+	hasher              rowversion.Hasher
 }
 
 // Member is the usual name of the fields of OUTBOX_PAYLOAD_COLUMNS.
@@ -51,10 +54,10 @@ const keptMemory = 1 << 20
 // Finish gives the event the form that the built-in table has by itself. The values that it computes are valid until
 // the next call.
 func (b *Binding) Finish() {
-	if !b.columns.AsIs {
+	e := b.event
+	if b.rawCreatedAt = e.CreatedAt; !b.columns.AsIs {
 		return
 	}
-	e := b.event
 	for _, field := range b.absent {
 		*field.Value = nil
 	}
@@ -70,6 +73,24 @@ func (b *Binding) Finish() {
 			b.payload = e.Payload
 		}
 	}
+}
+
+// IsVersioned reports whether a field's value is part of a row's version.
+func IsVersioned(f event.Field) bool {
+	return f.Usual != "id" && f.Usual != "status" && f.Usual != "published_at"
+}
+
+// Digest returns the digest of the row's version. Call it after Finish, while the values are valid.
+func (b *Binding) Digest() rowversion.Digest {
+	for _, field := range b.Fields {
+		switch {
+		case field.Usual == "created_at":
+			b.hasher.Add(b.rawCreatedAt)
+		case IsVersioned(field):
+			b.hasher.Add(*field.Value)
+		}
+	}
+	return b.hasher.Sum()
 }
 
 var pending, published, failed = []byte("pending"), []byte("published"), []byte("failed")

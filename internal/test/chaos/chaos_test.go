@@ -122,6 +122,9 @@ func TestChaos(t *testing.T) {
 	if i := slices.IndexFunc(plans, func(p plan) bool { return p.backlog > 0 && healing(p) }); r.short && i > 0 {
 		plans[0], plans[i] = plans[i], plans[0] // a short run has one with all that is published from the table
 	}
+	if i := slices.IndexFunc(plans[1:], func(p plan) bool { return p.due }); r.short && i > 0 {
+		plans[1], plans[1+i] = plans[1+i], plans[1] // and one that follows rows with due times
+	}
 	seasons := r.seasons()
 	for i := range seasons {
 		p := plans[i%len(plans)]
@@ -169,7 +172,7 @@ func (r *run) seasons() int {
 
 // allPlans lists every plan in random order, in pairs with one NATS server and with three. Each other pair
 // is on seasoned databases, half have two tables, half have events without a row, and a third use tables as they
-// are. Others publish in every third season that allows it.
+// are. Others publish in every third season that allows it. Half of the seasons that mark or delete follow rows.
 func allPlans(random *rand.Rand) (all []plan) {
 	single, clustered := plansOf(1, random), plansOf(3, random)
 	first := random.IntN(2)
@@ -179,6 +182,8 @@ func allPlans(random *rand.Rand) (all []plan) {
 			if n := len(all); n%3 > 0 && !p.emits {
 				p.shape = shapes[n%3-1]
 			}
+			p.rows = tells(p) && random.IntN(2) == 0
+			p.due, p.partitioned = p.rows && random.IntN(3) > 0, p.rows && p.shape != nil && random.IntN(2) == 0
 			all = append(all, p)
 		}
 	}
@@ -290,6 +295,8 @@ func (r *run) choose(s *season) []fault {
 	switch {
 	case r.short && r.faults()%3 == 0:
 		first = r.draw(s, func(f fault) bool { return isOf(tableFaults, f) })
+	case r.short && s.rows && r.struck[editedUnmarked] == 0:
+		first = r.draw(s, func(f fault) bool { return f.name == editedUnmarked })
 	case s.shared && r.faults()%2 == 0:
 		first = r.draw(s, func(f fault) bool { return f.name == othersPublish })
 	}

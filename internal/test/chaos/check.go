@@ -7,12 +7,14 @@
 // and the rows' status as the stream is. What failed and is asked for again stands
 // where that was committed, and what is replayed is there again for each
 // run. Only what no slot could bring comes from the table, in the order of ids.
+// If the relay follows rows, those that are scheduled or changed later have a promise of their own: see versions.go.
 package chaos
 
 import (
 	"cmp"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -78,6 +80,7 @@ type row struct {
 type history struct {
 	events   []event   // in commit order
 	wishes   []wish    // in commit order
+	versions []version // that editors wrote, in commit order
 	messages []message // by sequence
 	samples  []sample  // in any order
 	rows     []row     // in any order
@@ -85,8 +88,12 @@ type history struct {
 
 	// begins says where each slot begins: of what was committed before, it brings
 	// nothing. Without a value it has all.
-	begins []pglogrepl.LSN
-	gaps   []gap
+	begins  []pglogrepl.LSN
+	gaps    []gap
+	renamed []string // tables that the relay couldn't read for a while
+	// resent says that a relay has reported rows that it sent again after a crash, since their messages were gone. These must
+	// have been written after their insert, and a write in a savepoint looks like a later transaction's.
+	resent bool
 }
 
 // kind is a way to break the promise.
@@ -100,10 +107,11 @@ const (
 	altered               // stored with another body
 	early                 // confirmed before it was stored
 	wrongRow              // a row that does not say what the stream does
+	notDue                // stored while its row was cancelled or not due
 	kinds
 )
 
-var kindNames = [kinds]string{"lost", "duplicate", "out of order", "phantom", "body changed", "confirmed too early", "wrong rows"}
+var kindNames = [kinds]string{"lost", "duplicate", "out of order", "phantom", "body changed", "confirmed too early", "wrong rows", "cancelled or not due"}
 
 func (k kind) String() string { return kindNames[k] }
 
@@ -159,6 +167,7 @@ func (f *findings) details() string {
 // check judges a history. An event is found once of each kind at most, and a
 // loss is nothing else besides: its row is right where it does not claim more.
 func check(h history) findings {
+	h, edited := splitEdited(h)
 	c := checker{history: h, place: make(map[string]int, len(h.events)), first: make([]*message, len(h.events)),
 		wished: make(map[wishKey]int, len(h.wishes)), granted: make([]*message, len(h.wishes)), since: make(map[*message]pglogrepl.LSN, len(h.messages))}
 	for i, e := range h.events {
@@ -174,6 +183,10 @@ func check(h history) findings {
 	c.losses()
 	c.confirmations()
 	c.table()
+	for _, id := range slices.Sorted(maps.Keys(edited)) {
+		edited[id].checkMessages(&c.found)
+		edited[id].checkOutcome(h.after, &c.found)
+	}
 	return c.found
 }
 

@@ -29,7 +29,7 @@ type fault struct {
 }
 
 // often is the weight of faults that a run of 300 is to have 15 times or more.
-const often = 5
+const often = 6
 
 // injury is a fault that struck: how long it is to last, and what ends it.
 type injury struct {
@@ -110,5 +110,5 @@ func (s *season) await(what string, done func() bool) {
 
 // allFaults lists every kind.
 func allFaults() []fault {
-	return slices.Concat(relayFaults, postgresFaults, brokerFaults, streamFaults, linkFaults(), tableFaults, upkeepFaults, renameFaults)
+	return slices.Concat(relayFaults, postgresFaults, brokerFaults, streamFaults, linkFaults(), tableFaults, upkeepFaults, renameFaults, rowFaults)
 }

@@ -14,7 +14,9 @@ var renameFaults = []fault{
 func renameTenant(s *season) injury {
 	s.Helper()
 	additional := s.writers.tables.all()[1:]
-	schema, _, _ := strings.Cut(additional[s.random.IntN(len(additional))], ".")
+	table := additional[s.random.IntN(len(additional))]
+	s.renamed = append(s.renamed, table)
+	schema, _, _ := strings.Cut(table, ".")
 	rename := func(from, to string) {
 		s.exec(fmt.Sprintf(`do $$ begin if to_regnamespace('%[1]s') is not null then alter schema %[1]s rename to %s; end if; end $$`, from, to))
 	}

@@ -230,7 +230,7 @@ func retryRows(s *season) injury {
 
 func retrySome(s *season) injury {
 	s.Helper()
-	s.exec(`update events set headers = null where random() < 0.9 and ` + s.failedRows())
+	s.exec(`update events set headers = null where headers is not null and random() < 0.9 and ` + s.failedRows())
 	s.retry(0.5)
 	return injury{}
 }
@@ -245,7 +245,11 @@ func (s *season) retry(share float64) {
 			return err
 		})
 	} else if ids := ask[[]string](s, `select `+drawn, share); len(ids) > 0 {
-		s.runAsOwner(s.writers.tables.all(), append([]string{"retry"}, ids...)...)
+		command := s.startAsOwner(s.writers.tables.all(), append([]string{"retry"}, ids...)...)
+		// If the marker can't show a failure, a corrected row is pending again, and the sweep publishes it.
+		if code := command.Wait(recovery); code != 0 && (code != 1 || !s.rows || s.shape.variables["OUTBOX_STATUS_FAILED"] != "") {
+			s.Fatalf("outbox-relay retry: exit code %d: %s", code, command.Logs())
+		}
 	}
 }
 
@@ -253,20 +257,22 @@ func (s *season) retry(share float64) {
 func (s *season) retryAll() {
 	s.Helper()
 	for ask[int](s, `select count(*) from events where `+s.failedRows()) > 0 {
-		s.exec(`update events set headers = null where ` + s.failedRows())
+		s.exec(`update events set headers = null where headers is not null and ` + s.failedRows())
 		s.retry(1)
 		s.awaitArrival(s.insertMarker(), false)
 	}
 }
 
-// replayRows asks for rows again, under a run of its own.
+// replayRows asks for rows again, under a run of its own. It leaves out failed rows: a replay can mark them as published,
+// and the checker knows an event only by the message with its own id.
 func replayRows(s *season) injury {
 	s.Helper()
 	back := s.perhapsKillRelays()
 	s.replays.runs++
 	run := fmt.Sprintf("run%d", s.replays.runs)
 	s.inTransaction(func(ctx context.Context, tx pgx.Tx) error {
-		rows, _ := tx.Query(ctx, `select id::text from events where headers is null and event_type <> '`+large+`' and `+notHistory+` order by random() limit $1`, 1+s.random.IntN(3000))
+		rows, _ := tx.Query(ctx, `select id::text from events where headers is null and event_type not in ('`+large+`', '`+editable+`') and `+notHistory+`
+			and (`+s.failedRows()+`) is not true order by random() limit $1`, 1+s.random.IntN(3000))
 		ids, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
 			return err

@@ -31,7 +31,9 @@ var upkeepFaults = []fault{
 	analyze,
 	vacuum,
 	{name: "REINDEX CONCURRENTLY", on: postgres, weight: 3, strike: func(s *season) injury {
-		return s.keepUp(`reindex table concurrently events`, `reindex table concurrently outbox_relay_checkpoints`,
+		// On a partitioned table it takes SHARE locks on all partitions, and can deadlock with the writers.
+		table := ask[string](s, `select coalesce(min(relid::text), 'events') from pg_partition_tree('events') where isleaf`)
+		return s.keepUp(`reindex table concurrently `+table, `reindex table concurrently outbox_relay_checkpoints`,
 			`reindex table concurrently outbox_relay_leftovers`, `reindex table concurrently outbox_relay_batches`)
 	}},
 	{name: "snapshot held", on: postgres, weight: 3, strike: holdSnapshot},

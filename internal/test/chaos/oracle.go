@@ -47,8 +47,8 @@ func (o *oracle) read(ctx context.Context, conn *pgx.Conn) error {
 
 // chunk decodes some whole transactions and returns how many lines they had.
 func (o *oracle) chunk(ctx context.Context, conn *pgx.Conn) (lines int, err error) {
-	rows, err := conn.Query(ctx, `select lsn::text, case when data ~ '^table \w+\.events: INSERT:' or data like 'COMMIT%'
-			or data ~ '^message: transactional: 1 prefix: outbox_(relay|event):[0-9]+,' then data else '' end
+	rows, err := conn.Query(ctx, `select lsn::text, case when data ~ '^table \w+\.events(_\d)?: INSERT:' or data like 'COMMIT%'
+			or data ~ '^message: transactional: 1 prefix: (outbox_(relay|event):[0-9]+|`+versionPrefix+`),' then data else '' end
 		from pg_logical_slot_get_changes($1, null, $2, 'include-xids', '0', 'skip-empty-xacts', '1')`, o.slot, oracleChunk)
 	if err != nil {
 		return 0, err
@@ -61,11 +61,12 @@ func (o *oracle) chunk(ctx context.Context, conn *pgx.Conn) (lines int, err erro
 	return lines, err
 }
 
-// transactions gathers events and wishes from the lines of test_decoding.
+// transactions gathers events, wishes and versions from the lines of test_decoding.
 type transactions struct {
-	events []event
-	wishes []wish
-	open   struct{ events, wishes int } // how many of the last ones have no commit yet
+	events   []event
+	wishes   []wish
+	versions []version
+	open     struct{ events, wishes, versions int } // how many of the last ones have no commit yet
 }
 
 // line takes one line. That of a COMMIT has the end of the commit record as its
@@ -84,10 +85,13 @@ func (t *transactions) line(at, data string) error {
 		if err != nil {
 			return fmt.Errorf("%w in %q", err, data)
 		}
-		t.event(event{id: columns["id"], table: strings.TrimPrefix(name, "table "), body: digestOf([]byte(columns["payload"])), inserted: lsn,
+		t.event(event{id: columns["id"], table: partitionSuffix.ReplaceAllString(strings.TrimPrefix(name, "table "), ""), body: digestOf([]byte(columns["payload"])), inserted: lsn,
 			created: columns["created_on"], rejected: columns["headers"] == illegalHeaders, large: columns["event_type"] == large})
 	case strings.HasPrefix(data, "message:"):
 		head, signed, _ := strings.Cut(data, " content:")
+		if strings.Contains(head, "prefix: "+versionPrefix) {
+			return t.version(signed)
+		}
 		_, content, _ := strings.Cut(signed, " ") // behind the signature
 		if !strings.Contains(head, "prefix: outbox_event:") {
 			return t.wish(content)
@@ -98,6 +102,19 @@ func (t *transactions) line(at, data string) error {
 		}
 		t.event(event{id: id, table: emitted, body: digestOf([]byte(payload)), inserted: lsn})
 	}
+	return nil
+}
+
+var partitionSuffix = regexp.MustCompile(`_\d$`)
+
+// version takes the content of an editor's message.
+func (t *transactions) version(content string) error {
+	var v version
+	if err := json.Unmarshal([]byte(content), &v); err != nil {
+		return fmt.Errorf("%w in version %q", err, content)
+	}
+	t.versions = append(t.versions, v)
+	t.open.versions++
 	return nil
 }
 
@@ -134,7 +151,10 @@ func (t *transactions) commit(end pglogrepl.LSN) {
 	for i := len(t.wishes) - t.open.wishes; i < len(t.wishes); i++ {
 		t.wishes[i].end = end
 	}
-	t.open.events, t.open.wishes = 0, 0
+	for i := len(t.versions) - t.open.versions; i < len(t.versions); i++ {
+		t.versions[i].end = end
+	}
+	t.open.events, t.open.wishes, t.open.versions = 0, 0, 0
 }
 
 // wish takes the content of a request.

@@ -30,7 +30,7 @@ func (c *checker) stream() {
 	ranks := ranking{order: -1}
 	for i := range c.messages {
 		m := &c.messages[i]
-		id, run, _ := strings.Cut(m.id, ":")
+		id, run, _ := strings.Cut(withoutSweep(m.id), ":")
 		at, committed := c.place[id]
 		seen := c.slotOf(at, committed, wishKey{id: id, run: run})
 		switch {
@@ -48,6 +48,12 @@ func (c *checker) stream() {
 		*seen = m
 		c.rank(m, &c.events[at], run, &ranks)
 	}
+}
+
+// withoutSweep returns a message's id without the suffix that the sweep gives it.
+func withoutSweep(id string) string {
+	id, _, _ = strings.Cut(id, ":sweep-")
+	return id
 }
 
 // slotOf is where the first message of an event, or of its replay, is kept; nil
@@ -83,6 +89,11 @@ func (c *checker) rank(m *message, e *event, run string, ranks *ranking) {
 	fromTable := told && commit == 0
 	order, end := e.order, e.end
 	switch {
+	case m.id != withoutSweep(m.id):
+		if !c.needsSweep(e) {
+			c.found.add(disorder, "message %d, stored at %s, event %s, comes from the sweep, and the slot has it at %s", m.sequence, clock(m.stored), m.id, e.inserted)
+		}
+		return
 	case fromTable && run == "":
 		c.rankTable(m, e, ordinal, ranks)
 		return
@@ -129,6 +140,11 @@ func (c *checker) rankTable(m *message, e *event, number uint64, ranks *ranking)
 
 // compareIDs orders ids of one length, and integers.
 func compareIDs(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cmp.Compare(a, b)) }
+
+// needsSweep reports whether the sweep may publish a row that no editor has changed: the slot or the read missed it, or it failed and was fixed.
+func (c *checker) needsSweep(e *event) bool {
+	return c.unheard(e) || e.rejected || slices.Contains(c.renamed, e.table)
+}
 
 // unheard reports whether a slot could not bring the event.
 func (c *checker) unheard(e *event) bool {

@@ -35,6 +35,10 @@ type plan struct {
 	several   bool   // the relay has two tables, and others join
 	emits     bool   // some events have no row: only the slot brings them, so it is never lost
 	shape     *shape // of the tables; nil: the built-in one
+
+	rows        bool // the relay follows rows, and the writers change some
+	due         bool // with rows: the tables have a due column
+	partitioned bool // with rows and a shape
 }
 
 // retention is how messages leave the stream.
@@ -69,6 +73,15 @@ func (p plan) String() string {
 	if p.shape != nil {
 		outbox += ", as it is with " + p.shape.name
 	}
+	if p.partitioned {
+		outbox += ", partitioned"
+	}
+	if p.rows {
+		outbox += ", following rows"
+	}
+	if p.due {
+		outbox += " with due times"
+	}
 	if p.emits {
 		outbox += ", events without a row"
 	}
@@ -95,6 +108,7 @@ type season struct {
 	again   int            // at most so often faults strike while the relay heals
 	further map[string]int // faults that did, by kind
 	gaps    []gap          // in which the publication lacked the table
+	renamed []string       // tables that the relay couldn't read for a while
 	replays replays
 }
 
@@ -194,6 +208,9 @@ func (s *season) openDatabase() {
 	case s.seasoned:
 		s.database.url = testenv.SeasonedDatabase(s.T, s.database.cluster)
 		testenv.GrantRoles(s, s.database.url, "OUTBOX_AFTER_PUBLISH")
+		if s.rows {
+			s.runMigrate("public")
+		}
 	default:
 		s.database.url = testenv.Database(s.T, s.database.cluster)
 		s.migrate("public")
@@ -222,12 +239,15 @@ func (s *season) migrate(schema string) {
 	s.must(err)
 	target := migrations.Target{Schema: schema, Table: "events", Publication: "outbox_relay"}
 	s.must(migrations.Up(s.Context(), config, target, slog.New(slog.DiscardHandler)))
+	if s.rows {
+		s.runMigrate(schema)
+	}
 }
 
 // grant lets the relay's role, which a seasoned database has, work with the schema's table.
 func (s *season) grant(schema string) {
 	s.Helper()
-	if s.seasoned && s.shape == nil {
+	if s.seasoned && s.shape == nil && !s.rows { // otherwise migrate has done that
 		table := outbox.Table{Schema: schema, Name: "events", Publication: "outbox_relay", Mode: outbox.Mode(s.after)}
 		s.once(func(ctx context.Context, conn *pgx.Conn) error {
 			return table.Grant(ctx, conn, outbox.Roles{Relay: testenv.RelayName}, outbox.Uses{})
@@ -288,7 +308,7 @@ func (s *season) observe() {
 
 // write starts the load.
 func (s *season) write(rate int) {
-	s.writers = newWriters(s.database.url, s.tables(), rate, s.random.Uint64())
+	s.writers = newWriters(s.database.url, s.plan, rate, s.random.Uint64())
 	s.Cleanup(s.writers.stop)
 }
 
@@ -442,9 +462,7 @@ func (s *season) newSeat() *seat {
 	if s.retention == expiring {
 		st.env["OUTBOX_STREAM_MAX_AGE"] = maxAge.String()
 	}
-	if s.shape != nil {
-		maps.Copy(st.env, s.shape.mapping())
-	}
+	maps.Copy(st.env, s.mapping())
 	maps.Copy(st.env, s.relay.settings)
 	return st
 }

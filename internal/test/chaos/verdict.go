@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/testenv"
 )
 
@@ -23,11 +24,12 @@ func (s *season) finish() (events int, found findings) {
 	s.awaitArrival(s.insertMarker(), false) // what is missing then is lost
 	s.retryAll()
 	s.awaitPassed()
+	s.awaitSwept()
 	s.stopRelays()
 	s.awaitWitness()
 	s.requireNoStrangers()
 	s.sampleOnce()
-	h := history{after: s.after, samples: s.sampler.all(), begins: s.sampler.begins(), gaps: s.gaps}
+	h := history{after: s.after, samples: s.sampler.all(), begins: s.sampler.begins(), gaps: s.gaps, renamed: s.renamed, resent: s.hasResent()}
 	var faults []string
 	h.messages, faults = s.witness.statement()
 	for _, fault := range faults {
@@ -42,7 +44,7 @@ func (s *season) finish() (events int, found findings) {
 		return err
 	})
 	s.once(s.oracle.read)
-	h.events, h.wishes = s.oracle.decoded.events, s.oracle.decoded.wishes
+	h.events, h.wishes, h.versions = s.oracle.decoded.events, s.oracle.decoded.wishes, s.oracle.decoded.versions
 	if last := h.events[len(h.events)-1].end; confirmed < last {
 		s.Errorf("the slot is confirmed up to %s after a clean stop, and the last commit ends at %s", confirmed, last)
 	}
@@ -51,14 +53,27 @@ func (s *season) finish() (events int, found findings) {
 	return len(h.events), found
 }
 
+// hasResent reports whether a relay has said that it sends a changed row again.
+func (s *season) hasResent() bool {
+	for _, st := range s.seats {
+		for _, r := range append(st.ended, st.relay) {
+			if strings.Contains(r.Logs(), "a row may have changed, and its message is gone") {
+				return true
+			}
+		}
+	}
+	return false
+}
+
 // requireNoStrangers fails the test where a relay takes messages for those of others on its subjects: there are none. Where
-// others publish on their own, it may say that they have stopped.
+// others publish on their own, it may say that they have a subject, and that they have stopped.
 func (s *season) requireNoStrangers() {
 	s.Helper()
 	for _, st := range s.seats {
 		for _, r := range append(st.ended, st.relay) {
 			for line := range strings.Lines(r.Logs()) {
-				if strings.Contains(line, "publisher") && !(s.shared && strings.Contains(line, "no more messages")) {
+				isExpected := s.shared && (strings.Contains(line, "no more messages") || strings.Contains(line, problem.StreamShared.Message))
+				if strings.Contains(line, "publisher") && !isExpected {
 					s.Errorf("nobody but relays publishes, and one says: %s", line)
 				}
 			}
@@ -98,6 +113,21 @@ func (s *season) awaitPassed() {
 	wait := testenv.StartProgram(s.T, s.relay.program, s.seats[0].env, "wait")
 	if code := wait.Wait(recovery); code != 0 {
 		s.Fatalf("outbox-relay wait: exit code %d: %s", code, wait.Logs())
+	}
+}
+
+// awaitSwept waits until no row is pending that falls due in this season. The checker reports those that stay pending.
+func (s *season) awaitSwept() {
+	s.Helper()
+	if !s.rows {
+		return
+	}
+	deadline := time.Now().Add(recovery)
+	for _, table := range s.writers.tables.all() {
+		isWaiting := `select exists (select from ` + table + ` where ` + s.marker().isPending + ` and (` + s.dueTime() + ` > now() + $1::interval) is not true)`
+		for ; ask[bool](s, isWaiting, nearSchedule) && time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
+			s.requireAlive()
+		}
 	}
 }
 
@@ -150,13 +180,9 @@ func (s *season) unacknowledged() (messages int) {
 }
 
 func (p plan) readRows(ctx context.Context, conn *pgx.Conn, tables []string) ([]row, error) {
-	state := "status"
-	if p.shape != nil {
-		state = p.shape.state
-	}
 	var each []string
 	for _, table := range tables {
-		each = append(each, `select id::text, `+state+`, published_at from `+table+` where `+notHistory)
+		each = append(each, `select id::text, `+p.marker().state+`, published_at from `+table+` where `+notHistory)
 	}
 	rows, _ := conn.Query(ctx, strings.Join(each, " union all "))
 	return pgx.CollectRows(rows, func(r pgx.CollectableRow) (one row, err error) {

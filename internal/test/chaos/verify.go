@@ -9,7 +9,7 @@ import (
 )
 
 // requireVerifyAgrees runs `outbox-relay verify` after the relays have stopped. It must find no more than the checker,
-// and match exactly the rows whose messages the stream still has.
+// and match exactly the rows whose messages the stream still has. An edited row may match or not.
 func (s *season) requireVerifyAgrees(h history, found findings) {
 	s.Helper()
 	if _, isStandIn := s.relay.settings["OUTBOX_FAULT"]; isStandIn { // it writes neither checkpoint nor positions
@@ -18,9 +18,17 @@ func (s *season) requireVerifyAgrees(h history, found findings) {
 	before := s.stream().State
 	report := s.runVerify()
 	after := s.stream().State
+	unedited, edited := splitEdited(h)
+	cancelled := 0 // verify takes a row that the application has marked for one that the relay has published
+	for _, r := range edited {
+		if r.last().State == "published" {
+			cancelled++
+		}
+	}
+	excused := map[kind]int{lost: cancelled, altered: cancelled}
 	for k, f := range map[kind]verify.Finding{lost: report.Missing, duplicate: report.Twice, disorder: report.OutOfOrder, altered: report.Different, wrongRow: report.Stuck} {
-		if int(f.Count) > found[k].count {
-			s.Errorf("%s: the checker finds %d, and verify %+v", k, found[k].count, f)
+		if int(f.Count) > found[k].count+excused[k] {
+			s.Errorf("%s: the checker finds %d and excuses %d, and verify %+v", k, found[k].count, excused[k], f)
 		}
 	}
 	if !s.shared && report.Foreign.Count > 0 {
@@ -29,7 +37,7 @@ func (s *season) requireVerifyAgrees(h history, found findings) {
 	if s.retention == consumed || !found.clean() {
 		return
 	}
-	if least, most := countRowsInStream(h, after.FirstSeq), countRowsInStream(h, before.FirstSeq); report.Matched < least || report.Matched > most {
+	if least, most := countRowsInStream(unedited, after.FirstSeq), countRowsInStream(h, before.FirstSeq); report.Matched < least || report.Matched > most {
 		s.Errorf("the stream has %d to %d of the rows, and verify reports %+v", least, most, report)
 	}
 }

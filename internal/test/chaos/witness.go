@@ -124,7 +124,7 @@ func (w *witness) record(ours bool, m message) {
 	w.seen = max(w.seen, m.sequence)
 	if ours {
 		w.messages[m.sequence] = m
-		w.ids[m.id] = true
+		w.ids[withoutSweep(m.id)] = true
 	}
 }
 

@@ -54,11 +54,14 @@ func (t *tables) join(name string) {
 }
 
 // newWriters starts writers that insert about that many rows per second altogether.
-func newWriters(url string, names []string, perSecond int, seed uint64) *writers {
+func newWriters(url string, p plan, perSecond int, seed uint64) *writers {
 	ctx, cancel := context.WithCancel(context.Background())
-	w := &writers{url: url, tables: tables{names: names}, cancel: cancel, pacer: rate.NewLimiter(rate.Limit(perSecond), largest)}
+	w := &writers{url: url, tables: tables{names: p.tables()}, cancel: cancel, pacer: rate.NewLimiter(rate.Limit(perSecond), largest)}
 	for i := range writerCount {
 		one := &writer{writers: w, random: rand.New(rand.NewPCG(seed, uint64(i))), lingers: i == 0}
+		if p.rows {
+			one.editor = &editor{plan: p, random: one.random}
+		}
 		w.group.Go(func() { one.run(ctx) })
 	}
 	return w
@@ -80,7 +83,8 @@ func (w *writers) pause() (resume func()) {
 type writer struct {
 	*writers
 	random  *rand.Rand
-	lingers bool // its transactions stay open for seconds
+	lingers bool    // its transactions stay open for seconds
+	editor  *editor // nil: it changes no rows
 	conn    *pgx.Conn
 }
 
@@ -124,6 +128,9 @@ func (w *writer) hangUp() {
 func (w *writer) transaction(stop, ctx context.Context) (rows int, err error) {
 	if w.lingers {
 		return w.long(stop, ctx)
+	}
+	if w.editor != nil && w.random.IntN(3) > 0 {
+		return w.editor.transact(ctx, w.conn, w.drawTable())
 	}
 	few := 1 + w.random.IntN(20)
 	switch draw := w.random.IntN(1000); {
@@ -196,6 +203,11 @@ func (w *writer) long(stop, ctx context.Context) (rows int, err error) {
 	})
 }
 
+func (w *writer) drawTable() string {
+	all := w.tables.all()
+	return all[w.random.IntN(len(all))]
+}
+
 // execer is a connection or a transaction.
 type execer interface {
 	Query(ctx context.Context, sql string, args ...any) (pgx.Rows, error)
@@ -204,8 +216,7 @@ type execer interface {
 // insert inserts n events whose payloads would not survive a decoder: numbers
 // beyond float64, quotes, escapes and text beyond ASCII.
 func (w *writer) insert(ctx context.Context, on execer, n int) error {
-	all := w.tables.all()
-	into, write := all[w.random.IntN(len(all))], insertEvents
+	into, write := w.drawTable(), insertEvents
 	if w.emits.Load() && w.random.IntN(3) == 0 {
 		write = emitEvents
 	}

@@ -13,15 +13,23 @@ import (
 	"outbox-relay/internal/testenv"
 )
 
-// The exported Go API outside internal/ has no incompatible change since the newest release.
+// firstStableSchema is that of the first release whose Go API is promised.
+const firstStableSchema = 11
+
+// The exported Go API outside internal/ has no incompatible change since any release that promised it.
 func TestExportedAPIStays(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
-	commit := testenv.Releases[len(testenv.Releases)-1].Commit
-	released, current := loadExportedAPI(t, testenv.ReleaseSource(t, commit)), loadExportedAPI(t, "../../..")
-	for _, change := range apidiff.ModuleChanges(released, current).Changes {
-		if !change.Compatible {
-			t.Errorf("incompatible with %s: %s", commit, change.Message)
+	current := loadExportedAPI(t, "../../..")
+	for _, release := range testenv.Releases {
+		if release.Schema < firstStableSchema {
+			continue
+		}
+		released := loadExportedAPI(t, testenv.ReleaseSource(t, release.Commit))
+		for _, change := range apidiff.ModuleChanges(released, current).Changes {
+			if !change.Compatible {
+				t.Errorf("incompatible with %s: %s", release.Commit, change.Message)
+			}
 		}
 	}
 }

@@ -118,12 +118,18 @@ func (b *bundle) barred(table string) (release func()) {
 	return func() { b.must(tx.Rollback(context.Background())) }
 }
 
-// awaitBarred waits until somebody waits for a lock on the table.
+// awaitBarred waits until a relay waits for a lock on the table.
 func (b *bundle) awaitBarred(table string) {
 	b.Helper()
-	testenv.Eventually(b, "the relay to wait for "+table, func() bool {
-		return b.count(`select count(*) from pg_locks where relation = $1::regclass and not granted`, table) > 0
-	})
+	testenv.Eventually(b, "the relay to wait for "+table, func() bool { return b.countBarred(table) > 0 })
+}
+
+// countBarred counts the relays' sessions that wait for a lock on the table. pg_locks covers the whole cluster, and in
+// all copies of a template a table has the same OID.
+func (b *bundle) countBarred(table string) int {
+	b.Helper()
+	return b.count(`select count(*) from pg_locks join pg_stat_activity using (pid)
+		where relation = $1::regclass and not granted and datname = current_database() and application_name like 'outbox-relay%'`, table)
 }
 
 // A crash at each step of a backfill: once before it, and then, with the step

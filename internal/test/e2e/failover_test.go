@@ -188,7 +188,6 @@ func TestFailoverThatLosesTransactions(t *testing.T) {
 		}
 	}
 	r.WaitLog("transactions lost in a failover")
-	requireNoWaitForCopies(t, r)
 	if n := p.metric("outbox_relay_phantom_events_total"); int(n) != len(phantoms) {
 		t.Errorf("%v lost transactions' events were counted, want %d", n, len(phantoms))
 	}

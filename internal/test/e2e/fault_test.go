@@ -25,7 +25,7 @@ func (b *bundle) holdRecording() (release func()) {
 	conn := b.connect()
 	tx, err := conn.Begin(b.Context())
 	b.must(err)
-	_, err = tx.Exec(b.Context(), `select from outbox_relay_checkpoints for update`)
+	_, err = tx.Exec(b.Context(), `set local search_path = public, outbox_relay; select from outbox_relay_checkpoints for update`)
 	b.must(err)
 	return func() { b.must(tx.Rollback(context.Background())) }
 }

@@ -39,12 +39,13 @@ func (f *forgetful) cutPower() {
 // and by one that starts.
 func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
 	testenv.Full(t)
-	for _, mode := range []string{"mark", "delete", "keep"} {
-		t.Run(mode, func(t *testing.T) {
+	for _, name := range []string{"mark inserts", "delete inserts", "keep inserts", "mark rows", "delete rows"} {
+		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			f := &forgetful{bundle: setup(t)}
 			f.serveMetrics()
-			changes := []string{noWindow, "CONFIRM_DELAY=1h", "AFTER_PUBLISH=" + mode}
+			mode, follow, _ := strings.Cut(name, " ")
+			changes := []string{noWindow, "CONFIRM_DELAY=1h", "AFTER_PUBLISH=" + mode, "FOLLOW=" + follow}
 			r := f.streaming(changes...)
 			ids := f.insert(20)
 			f.requireRecorded(ids)

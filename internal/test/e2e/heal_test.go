@@ -258,7 +258,7 @@ func TestTwoRelaysHeal(t *testing.T) {
 	release := b.barred("outbox_relay_checkpoints")
 	relays := []*testenv.Relay{b.start(), b.start()}
 	testenv.Eventually(t, "both to wait", func() bool {
-		return b.count(`select count(*) from pg_locks where relation = 'outbox_relay_checkpoints'::regclass and not granted`) == 2
+		return b.countBarred("outbox_relay_checkpoints") == 2
 	})
 	release()
 	ids = append(ids, b.insert(3)...)

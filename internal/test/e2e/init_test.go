@@ -42,7 +42,7 @@ func TestInitAsksWhereItIsNotSure(t *testing.T) {
 		t.Fatalf("without an outbox: %v\n%s%s", err, file, reasons)
 	}
 	b.exec(`create table "Bob's Outbox" ("Id" serial primary key, "$(exit 1)" jsonb, state int, available_at timestamptz);
-		insert into "Bob's Outbox" values (1, '"done"', 7), (2, '"waiting"', 3)`)
+		insert into "Bob's Outbox" values (1, '"done"', 7, null), (2, '"waiting"', 3, now()), (3, '"scheduled"', 3, now() + '1 day')`)
 	file, reasons, err := b.runInit(nil, "--yes")
 	if requireWords(t, reasons, "OUTBOX_STATUS_PENDING", `"7" (rows: 1)`); err == nil || file != "" {
 		t.Fatalf("init guessed integer states:\n%s", file)
@@ -54,7 +54,8 @@ func TestInitAsksWhereItIsNotSure(t *testing.T) {
 	_, err = keyboard.WriteString("\n3\n7\n")
 	b.must(err)
 	file, reasons, err = b.runInit(terminal)
-	requireWords(t, reasons, "would publish at once: 1", "Nats-Msg-Id: 2", `"waiting"`, "available_at looks like a due time")
+	requireWords(t, reasons, "would publish at once: 1", "Nats-Msg-Id: 2", `"waiting"`, "OUTBOX_FOLLOW=rows", "OUTBOX_COLUMN_DUE_AT=available_at",
+		`CREATE INDEX CONCURRENTLY ON "public"."Bob's Outbox" ("available_at", "Id") WHERE`)
 	b.must(err)
 	b.sourceFile(file)
 	b.migrate()

@@ -18,30 +18,20 @@ func requireNoWaitForCopies(tb testing.TB, r *testenv.Relay) {
 	}
 }
 
+// After a clean stop no copy is under way, so a message that shifts the events costs no wait.
 func TestStartAfterAStrayMessage(t *testing.T) {
 	t.Parallel()
-	for name, c := range map[string]struct {
-		end     func(*testing.T, *testenv.Relay)
-		waiting int
-	}{
-		"after a stop":  {func(t *testing.T, r *testenv.Relay) { requireLeaves(t, r) }, 5},
-		"after a crash": {func(_ *testing.T, r *testenv.Relay) { r.Kill() }, 1},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			b := setup(t)
-			r := b.streaming(noWindow)
-			ids := b.insert(2)
-			b.requireStatus("published", ids)
-			c.end(t, r)
-			b.publish(nats.Header{"Nats-Msg-Id": {"stray"}})
-			waiting := b.insert(c.waiting)
-			r = b.streaming(noWindow)
-			b.requireStatus("published", waiting)
-			requireNoWaitForCopies(t, r)
-			b.requireIDs(slices.Concat(ids, []string{"stray"}, waiting))
-		})
-	}
+	b := setup(t)
+	r := b.streaming(noWindow)
+	ids := b.insert(2)
+	b.requireStatus("published", ids)
+	requireLeaves(t, r)
+	b.publish(nats.Header{"Nats-Msg-Id": {"stray"}})
+	waiting := b.insert(5)
+	r = b.streaming(noWindow)
+	b.requireStatus("published", waiting)
+	requireNoWaitForCopies(t, r)
+	b.requireIDs(slices.Concat(ids, []string{"stray"}, waiting))
 }
 
 // The message ends the session. The process has seen all its copies answered, so the next session begins at once.

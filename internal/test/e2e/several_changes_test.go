@@ -88,7 +88,7 @@ func (b *ownTenants) crashAfter(r *testenv.Relay, n uint64, tables ...string) {
 	b.exec(`select pg_terminate_backend(pid, 60000) from pg_stat_activity where datname = current_database() and application_name = 'outbox-relay recorder'`)
 }
 
-func requireNotLogged(t *testing.T, r *testenv.Relay, texts ...string) {
+func requireNotLogged(t testing.TB, r *testenv.Relay, texts ...string) {
 	t.Helper()
 	for _, text := range texts {
 		if strings.Contains(r.Logs(), text) {

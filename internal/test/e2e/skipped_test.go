@@ -90,7 +90,7 @@ func TestWaitChecksTablesAndRows(t *testing.T) {
 	waiting := b.startCommand("wait")
 	waiting.WaitLog("1 row is pending although")
 	b.exec(`delete from events where id = $1`, ids[0])
-	requireEnd(t, waiting, 1, `"tenant_b"."events" matches OUTBOX_TABLE and isn't published`)
+	requireEnd(t, waiting, 1, `not published: "tenant_b"."events"`)
 }
 
 func TestReadOnlyDefaultIsDrainedAndReported(t *testing.T) {

@@ -38,12 +38,17 @@ func TestBackfillHoldsNoSnapshot(t *testing.T) {
 	testenv.Eventually(t, "no snapshot to be held", func() bool { return b.count(holding) == 0 })
 	readOnce()
 	r.Kill()
-	full.MaxMsgs = -1
-	_, err = b.js.UpdateStream(t.Context(), full)
-	b.must(err)
-	b.streaming(noWindow)
-	b.requireStream(ids)
+	limitStream := func(messages int64) {
+		full.MaxMsgs = messages
+		_, err = b.js.UpdateStream(t.Context(), full)
+		b.must(err)
+	}
+	limitStream(19_999) // once the relay is streaming, its survey reads the table
+	b.start(noWindow)
+	testenv.Eventually(t, "a full stream at the end of the backfill", func() bool { return b.last() == 19_999 })
 	readOnce()
+	limitStream(-1)
+	b.requireStream(ids)
 	b.requireStatus("published", ids)
 	if n := b.count(`select count(*) from outbox_relay_batches`); n != 0 {
 		t.Errorf("%d batches are left", n)

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/testenv"
 )
 
@@ -132,4 +134,29 @@ func TestSidecarPublishesWhilePortIsInUse(t *testing.T) {
 	b.saying(b.with(), "another program", "status")
 	b.must(other.Close())
 	b.requireResumes(r)
+}
+
+// A relay that has halted checks its facts before it takes the slot again, so the slot is free for the remedy.
+func TestHaltedSidecarsLeaveTheSlotFree(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b, _ := setupCluster(t)
+	b.env["OUTBOX_ON_FATAL"] = "wait"
+	first, second := b.streaming(), b.start("HTTP_ADDR=")
+	b.requireStatus("published", b.insert(5))
+	config := b.stream().CachedInfo().Config
+	whileFrozen(first, func() {
+		b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
+		testenv.Eventually(t, "an empty stream", func() bool {
+			_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: config.Name, Subjects: config.Subjects, Replicas: 3})
+			return err == nil
+		})
+	})
+	later := b.insert(2)
+	first.WaitLog("halted; retrying")
+	second.WaitLog("halted; retrying")
+	b.awaitFreeSlot()
+	b.runToEnd(0, "adopt", "--stream-lost", "--yes")
+	b.requireStatus("published", later)
 }

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"cmp"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -104,13 +105,12 @@ func TestUpgradeAndRollBack(t *testing.T) {
 }
 
 // Two releases take turns under load, as in a rolling upgrade that is rolled back and done again: by stops, and by crashes.
-// UPGRADE_FROM is the older one, a commit of this repository; without it, both are this one.
+// The older one is UPGRADE_FROM, a commit of this repository, or the newest release.
 func TestReleasesByTurns(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
-	releases := []string{testenv.RelayBinary(t), testenv.RelayBinary(t)} // the newer, the older
-	if from := os.Getenv("UPGRADE_FROM"); from != "" {
-		releases[1] = testenv.ReleaseBinary(t, from)
-	}
+	from := cmp.Or(os.Getenv("UPGRADE_FROM"), testenv.Releases[len(testenv.Releases)-1].Commit)
+	releases := []string{testenv.RelayBinary(t), testenv.ReleaseBinary(t, from)} // the newer, the older
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	requireEnd(t, testenv.StartBinary(t, releases[1], b.with(), "migrate"), 0)
 	r := testenv.StartBinary(t, releases[1], b.with(noWindow))
@@ -161,6 +161,26 @@ func TestUpgradeFromReleases(t *testing.T) {
 			}
 			u.upgradeAndRollBack()
 		})
+	}
+}
+
+// The way back from following rows, as the changelog has it.
+func TestRollBackAfterFollowingRows(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	u, old := useRelease(t, testenv.Releases[len(testenv.Releases)-1])
+	requireLeaves(t, old)
+	requireEnd(t, u.startMigrate(), 0)
+	r := u.b.streaming(noWindow, "FOLLOW=rows")
+	requeued := u.b.text(`insert into events (aggregate_type, event_type, payload, status) values ('order', 'created', '{}', 'published') returning id`)
+	u.b.exec(`update events set status = 'pending' where id = $1`, requeued)
+	u.b.requireStatus("published", []string{requeued})
+	u.published = append(u.published, u.b.messages()[len(u.published)].id)
+	for _, start := range []func() *testenv.Relay{func() *testenv.Relay { return u.b.streaming(noWindow) }, u.startOldRelay} {
+		requireLeaves(t, r)
+		u.writeEvents()
+		r = start()
+		u.b.requireStream(u.published)
 	}
 }
 

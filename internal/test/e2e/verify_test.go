@@ -254,8 +254,13 @@ func TestWithoutConsumerPermissions(t *testing.T) {
 	testenv.Eventually(t, "the page to name the permission", func() bool { return strings.Contains(b.fetchBody("/api/consumers"), grant) })
 	ids := b.insert(300)
 	b.requireStatus("published", ids)
-	requireWords(t, b.runToEnd(0, "status"), grant, "Nothing is wrong.")
+	requireWords(t, b.runToEnd(0, "status"), grant, "the consumers were not checked")
 	requireWords(t, b.runToEnd(0, "show", ids[99]), grant, "sequence 100 of")
 	requireWords(t, b.runToEnd(0, "verify"), "300  matched", "$JS.API.CONSUMER.CREATE.EVENTS.outbox-relay-reader")
-	requireNotLogged(t, r, "CONSUMER", "denies")
+	r.WaitLog("the consumers were not checked")
+	for line := range strings.Lines(r.Logs()) {
+		if strings.Contains(line, "CONSUMER") && !strings.Contains(line, "level=INFO") {
+			t.Errorf("an optional permission is worth no warning: %s", line)
+		}
+	}
 }

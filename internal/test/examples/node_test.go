@@ -82,6 +82,9 @@ func TestNodeConsumer(t *testing.T) {
 	s.publishMinimal("event_3", order)
 	consumer.WaitLog("handled event_3 again")
 	s.require(2, `select count(*) from mails`)
+	s.publishVersions("event_4", order)
+	consumer.WaitLog("handled event_4 again")
+	s.require(4, `select count(*) from mails`)
 	if code := consumer.Terminate(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}

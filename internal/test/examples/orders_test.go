@@ -45,6 +45,16 @@ func TestEventThatComesTwice(t *testing.T) {
 	}
 }
 
+// A row that is published again with other content has another effect.
+func TestEachVersionIsHandledOnce(t *testing.T) {
+	s := setup(t)
+	s.publishVersions("event_1", order)
+	s.start("email", "again=true")
+	s.awaitAnswered("email", 3)
+	s.require(2, `select count(*) from mails`)
+	s.require(2, `select count(*) from inbox where event_id = 'event_1'`)
+}
+
 // Neither minimal headers nor examples/consumer next to it cost the service an event.
 func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
 	s := setup(t)
@@ -65,7 +75,8 @@ func (s *shop) hold(table string, publish func()) (release func()) {
 	s.must(err)
 	publish()
 	testenv.Eventually(s, "the consumer to wait for "+table, func() bool {
-		return s.count(`select count(*) from pg_locks where not granted and relation = $1::regclass`, table) == 1
+		return s.count(`select count(*) from pg_locks where not granted and relation = $1::regclass
+			and database = (select oid from pg_database where datname = current_database())`, table) == 1
 	})
 	return func() { s.Helper(); s.must(tx.Commit(s.Context())) }
 }

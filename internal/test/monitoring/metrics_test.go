@@ -34,6 +34,9 @@ var elsewhere = map[string]string{
 	"outbox_relay_rows_marked_by_others_total": "TestOtherPublisherIsReported",
 	"outbox_relay_rows_refused":                "TestRefusedRowsAreCountedApart",
 	"outbox_relay_tables_blocked":              "TestDeferredEventsWaitForAPrivilege",
+	"outbox_relay_rows_scheduled":              "TestScheduledRows",
+	"outbox_relay_events_swept_total":          "TestScheduledRows",
+	"outbox_relay_rows_not_sent_total":         "TestCancelledRowsAreNoFindings",
 	"outbox_relay_stalled":                     "TestRestartThatDoesNotHelpIsNotRepeated",
 }
 
@@ -185,13 +188,13 @@ func (o *outbox) checkConventions() {
 
 // Every test that elsewhere names is there.
 func TestElsewhere(t *testing.T) {
-	files, err := filepath.Glob("../../../*/*_test.go")
-	must(t, err)
-	e2e, err := filepath.Glob("../e2e/*_test.go")
-	must(t, err)
 	var tests strings.Builder
-	for _, file := range append(files, e2e...) {
-		tests.WriteString(read(t, file))
+	for _, packages := range []string{"../../../*", "../../../relay/internal/*", "../e2e"} {
+		files, err := filepath.Glob(packages + "/*_test.go")
+		must(t, err)
+		for _, file := range files {
+			tests.WriteString(read(t, file))
+		}
 	}
 	for name, test := range elsewhere {
 		if !strings.Contains(tests.String(), "\nfunc "+test+"(t *testing.T)") {

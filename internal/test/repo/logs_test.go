@@ -66,6 +66,7 @@ func logLines(t *testing.T) []logLine {
 	if err != nil {
 		t.Fatal(err)
 	}
+	lines = append(lines, boardLines(t)...)
 	slices.SortFunc(lines, func(a, b logLine) int {
 		if a.level != b.level {
 			return slices.Index(levels, a.level) - slices.Index(levels, b.level)
@@ -84,6 +85,10 @@ func readLog(t *testing.T, set *token.FileSet, call *ast.CallExpr) (line logLine
 		return line, false
 	}
 	line = logLine{level: method.Sel.Name, where: set.Position(call.Pos()).String()}
+	if kind := raisedKind(t, call); kind != nil {
+		line = lineOf(kind, readFields(t, line.where, call.Args[2:]))
+		return line, !kind.LoggedElsewhere
+	}
 	repeated := causes[method.Sel.Name]
 	switch {
 	case repeated != "" && len(call.Args) > 0:
@@ -92,17 +97,23 @@ func readLog(t *testing.T, set *token.FileSet, call *ast.CallExpr) (line logLine
 		return line, false
 	}
 	line.message, ok = text(call.Args[0])
-	if !ok || call.Ellipsis.IsValid() || len(call.Args)%2 == 0 {
-		t.Fatalf("%s: a message is a literal, and after it come pairs of a field and its value", line.where)
+	if !ok || call.Ellipsis.IsValid() {
+		t.Fatalf("%s: a message is a literal", line.where)
 	}
-	for i := 1; i < len(call.Args); i += 2 {
-		field, ok := text(call.Args[i])
-		if !ok {
-			t.Fatalf("%s: a field's name is a literal", line.where)
-		}
-		line.fields = append(line.fields, field)
-	}
+	line.fields = readFields(t, line.where, call.Args[1:])
 	return line, true
+}
+
+func readFields(t *testing.T, where string, pairs []ast.Expr) (fields []string) {
+	t.Helper()
+	for pair := range slices.Chunk(pairs, 2) {
+		field, ok := text(pair[0])
+		if !ok || len(pair) != 2 {
+			t.Fatalf("%s: after a message come pairs of a literal field and its value", where)
+		}
+		fields = append(fields, field)
+	}
+	return fields
 }
 
 func isLogger(x ast.Expr) bool {

@@ -29,7 +29,8 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range append(folders(t), "internal/marker", "internal/postgres/dsn", "internal/verify", "sink/window") {
+	for _, folder := range append(folders(t), "internal/mapping/rowscan", "internal/marker", "internal/problem", "internal/passed", "internal/postgres/dsn",
+		"internal/verify", "sink/window") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}
 	for _, row := range regexp.MustCompile("(?m)^(?:\\| |- )(`.*?`)(?: \\||:|$)").FindAllStringSubmatch(readFile(t, filepath.Join("docs", "errors.md")), -1) {
@@ -50,7 +51,7 @@ func folders(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := []string{"internal/cli"}
+	all := append([]string{"internal/cli"}, relayParts(t)...)
 	for _, entry := range entries {
 		if files, _ := filepath.Glob(filepath.Join(entry.Name(), "*.go")); len(files) > 0 && entry.Name() != "demo" {
 			all = append(all, entry.Name())

@@ -15,7 +15,7 @@ import (
 )
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
-var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/transit"}
+var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/transit", "internal/rowversion"}
 
 // mayImport says what each package may import of ours, besides the helpers in internal; see
 // docs/internals.md.
@@ -34,6 +34,43 @@ var mayImport = map[string][]string{
 	"migrations":         {},
 }
 
+// partsMayImport says which other parts of the relay each part may import. The pipeline, the recorder and the
+// housekeeping don't know each other: package relay connects them by the interfaces that they own.
+var partsMayImport = map[string][]string{
+	"errclass":     {},
+	"decoding":     {},
+	"telemetry":    {"errclass"},
+	"endpoints":    {"errclass", "telemetry"},
+	"startup":      {"errclass", "telemetry", "endpoints", "decoding"},
+	"pipeline":     {"errclass", "telemetry", "decoding"},
+	"recording":    {"errclass", "telemetry", "endpoints"},
+	"housekeeping": {"errclass", "telemetry", "endpoints"},
+}
+
+// relayParts returns the folders of the relay's parts.
+func relayParts(t *testing.T) []string {
+	t.Helper()
+	parts, err := filepath.Glob("relay/internal/*")
+	if err != nil || len(parts) == 0 {
+		t.Fatalf("the relay has no parts: %v", err)
+	}
+	return parts
+}
+
+func TestPartsImportOneWay(t *testing.T) {
+	for _, folder := range relayParts(t) {
+		allowed, listed := partsMayImport[filepath.Base(folder)]
+		if !listed {
+			t.Errorf("%s is not in partsMayImport", folder)
+		}
+		for _, path := range importsOf(t, folder) {
+			if part, isPart := strings.CutPrefix(path, "outbox-relay/relay/internal/"); isPart && !slices.Contains(allowed, part) {
+				t.Errorf("%s imports %s", folder, part)
+			}
+		}
+	}
+}
+
 // Data goes one way round, and so do imports. What decides stays pure, by what it can reach.
 func TestStructure(t *testing.T) {
 	for folder, allowed := range mayImport {
@@ -44,7 +81,7 @@ func TestStructure(t *testing.T) {
 			}
 		}
 	}
-	helpers := []string{"outbox-relay/internal/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/lsn", "outbox-relay/internal/postgres/pgtime"}
+	helpers := []string{"outbox-relay/internal/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/parkcode", "outbox-relay/internal/postgres/lsn", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "regexp",
 		"slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
@@ -69,7 +106,7 @@ func TestStructure(t *testing.T) {
 
 // No type of the core reaches into another by embedding it.
 func TestCoreEmbedsNothing(t *testing.T) {
-	for _, folder := range append(slices.Collect(maps.Keys(mayImport)), "relay") {
+	for _, folder := range slices.Concat(slices.Collect(maps.Keys(mayImport)), relayParts(t), []string{"relay"}) {
 		each(t, folder, func(at string, n ast.Node) {
 			s, ok := n.(*ast.StructType)
 			if !ok {

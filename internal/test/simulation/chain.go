@@ -22,7 +22,7 @@ func newChain(s *session) *chain {
 	from := &s.from
 	cp := &from.checkpoint
 	return &chain{session: s, window: window.New(window.Origin{Stream: from.stream, Foreign: cp.Foreign, Others: cp.Others, Trial: s.relay.trial,
-		InTransit: from.earlier, Shifted: from.shifted, Limits: window.Limits{Messages: inflight, Bytes: 1 << 10}})}
+		InTransit: from.earlier, Shifted: from.found.Shifted(), Limits: window.Limits{Messages: inflight, Bytes: 1 << 10}})}
 }
 
 // run takes the answers and repairs whatever interrupts publishing.

@@ -46,7 +46,7 @@ func (w *world) done() bool {
 	if w.truth.asked {
 		return true
 	}
-	if w.committed < w.mix.Events || len(w.plan) > 0 || w.underway() > 0 || p.own.checkpoint == nil || p.slot == nil || len(p.own.leftovers) > 0 {
+	if w.committed < w.mix.Events || len(w.plan) > 0 || w.script != nil || w.underway() > 0 || p.own.checkpoint == nil || p.slot == nil || len(p.own.leftovers) > 0 {
 		return false
 	}
 	last, cp := pglogrepl.LSN(0), p.own.checkpoint
@@ -58,10 +58,11 @@ func (w *world) done() bool {
 }
 
 // check compares the stream with the rows: each event must be there as often as its row says, in order. Where others
-// publish, or slots are lost, and messages are consumed before any relay sees them, nobody can tell them from events. An id that is used again once the duplicate window is
+// publish, or slots are lost, and messages are consumed before any relay sees them, nobody can tell them from events, except
+// in a stream that is known to be shared. An id that is used again once the duplicate window is
 // over is another event's.
 func (w *world) check() {
-	if w.mix.Asks && w.mix.Consumers || w.mix.Reused && w.now.Sub(time.Unix(0, 0)) > w.mix.Duplicates {
+	if w.mix.Asks && w.mix.Consumers && !w.mix.Shared || w.mix.Reused && w.now.Sub(time.Unix(0, 0)) > w.mix.Duplicates {
 		return
 	}
 	places := map[string][]int{}
@@ -85,7 +86,7 @@ func (w *world) check() {
 			w.fail("parked in vain: %s", r.id)
 		case len(at) == 0 || w.truth.fromTable[r.id]:
 			continue
-		case at[0] < before && !w.excused(at[0]):
+		case at[0] < before && (w.mix.Shared || !w.excused(at[0])):
 			w.fail("disordered: %s is stored at %d, behind %s at %d", r.id, at[0], last, before)
 		}
 		before, last = at[0], r.id

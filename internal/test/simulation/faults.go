@@ -38,8 +38,12 @@ func (w *world) planFaults(without uint64) {
 	slices.SortStableFunc(w.plan, func(a, b strike) int { return cmp.Compare(a.after, b.after) })
 }
 
-// strikeDue lets the next fault strike if it is due.
+// strikeDue continues the running script, or lets the next fault strike if it is due.
 func (w *world) strikeDue() {
+	if w.script != nil {
+		w.script.step()
+		return
+	}
 	if len(w.plan) == 0 || w.plan[0].after > w.committed {
 		return
 	}
@@ -59,13 +63,7 @@ func (w *world) strikeDue() {
 
 // What strikes relays.
 var (
-	killed = Fault{"a relay is killed", func(w *world, r *relay) {
-		w.cutLink(r)
-		r.stop()
-		next := w.newRelay(r.name, r.db)
-		next.asleep = w.now.Add(w.between(0, time.Second))
-		w.relays[slices.Index(w.relays, r)] = next
-	}}
+	killed = Fault{"a relay is killed", func(w *world, r *relay) { w.kill(r) }}
 	frozen = Fault{"a relay is frozen", func(w *world, r *relay) {
 		r.asleep = w.now.Add(w.between(0, 20*time.Second))
 		loseWalsender(r)
@@ -73,6 +71,16 @@ var (
 	walsenderEnds = Fault{"a walsender ends", func(_ *world, r *relay) { loseWalsender(r) }}
 	answerLost    = Fault{"the next answer of Postgres is lost", func(w *world, _ *relay) { w.truth.mute++ }}
 )
+
+// kill ends a process, and returns the one that starts in its place.
+func (w *world) kill(r *relay) *relay {
+	w.cutLink(r)
+	r.stop()
+	next := w.newRelay(r.name, r.db)
+	next.asleep = w.now.Add(w.between(0, time.Second))
+	w.relays[slices.Index(w.relays, r)] = next
+	return next
+}
 
 // loseWalsender lets Postgres end the relay's walsender. Another relay can have the slot then, and the connection on
 // which outcomes are recorded still works.
@@ -182,11 +190,23 @@ var (
 	}}
 )
 
-// promote lets a standby take the place of the primary. The slot may be one that was copied to it, or is missing, or
-// was confirmed up to a later LSN than the checkpoint there says.
+// promote lets the primary fail, and a standby take its place.
 func (w *world) promote(to *postgres) {
+	w.postgres.down = true
+	w.beginTimeline(to)
+	for _, r := range w.relays {
+		r.db = to
+		if r.session != nil {
+			r.session.why = "Postgres has failed"
+		}
+	}
+}
+
+// beginTimeline makes a standby the primary. The slot may be one that was copied to it, or is missing, or
+// was confirmed up to a later LSN than the checkpoint there says.
+func (w *world) beginTimeline(to *postgres) {
 	was := w.postgres
-	was.down, w.postgres, w.standby = true, to, nil
+	w.replacePrimary(to)
 	to.server.Timeline, to.server.Left = to.server.Timeline+1, to.wal
 	switch {
 	case to.slot == nil || w.one(4):
@@ -194,15 +214,14 @@ func (w *world) promote(to *postgres) {
 	case w.one(2) && was.slot != nil:
 		to.slot.confirmed = min(was.slot.confirmed, to.wal)
 	}
-	for _, r := range was.rows[len(to.rows):] {
+}
+
+// replacePrimary moves the applications to an older copy of the primary. The later transactions are lost.
+func (w *world) replacePrimary(to *postgres) {
+	for _, r := range w.postgres.rows[len(to.rows):] {
 		w.truth.lost[r.id] = true
 	}
-	for _, r := range w.relays {
-		r.db = to
-		if r.session != nil {
-			r.session.why = "Postgres has failed"
-		}
-	}
+	w.postgres, w.standby = to, nil
 }
 
 // What people ask for.

@@ -21,6 +21,9 @@ func (s *session) recreate(t *task) {
 	s.relay.w.rare["a lost slot was recreated"]++
 	s.tell("recreates the slot: %s", plan.Missed)
 	s.recordTail(t, &plan.Checkpoint)
+	if plan.Left != 0 { // the failover may have lost the start of a session after a clean stop
+		plan.Checkpoint.Bound = max(plan.Checkpoint.Bound, 1)
+	}
 	s.claimed(t, func(p *postgres) {
 		if p.slot != nil && p.slot.reader != nil {
 			s.end("another relay has the slot")

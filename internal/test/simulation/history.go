@@ -20,6 +20,7 @@ type Mix struct {
 
 	Consumers   bool          // messages are consumed at once
 	Replicas    bool          // the stream has some
+	Shared      bool          // the stream has a subject for other publishers, so none of their messages excuses disorder
 	Duplicates  time.Duration // the stream's duplicate window
 	Sizes       int           // how large events can be; 0: all are small
 	Uncarried   bool          // a server on the way takes none of some events
@@ -87,6 +88,9 @@ func Run(mix Mix, seed uint64, o Options) Result {
 		w.relays = append(w.relays, w.newRelay(i+1, w.postgres))
 	}
 	w.play()
+	if w.script != nil {
+		w.script.stop()
+	}
 	for _, r := range w.relays {
 		r.stop()
 	}

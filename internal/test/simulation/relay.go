@@ -60,7 +60,6 @@ type start struct {
 	found      window.Found
 	unmatched  map[string]uint64 // messages that belong to no such event, but to a row, which the slot may still bring
 	earlier    window.InTransit
-	shifted    bool     // late copies must be awaited
 	backlog    *backlog // the rows that are still to be listed; nil: there are none, or they are
 }
 
@@ -143,7 +142,6 @@ func (r *relay) stop() {
 		if c.window.Unanswered() {
 			r.landing = r.w.now.Add(window.TransitWait)
 		}
-		r.transit.EndSession(c.window.Acknowledged())
 		r.trial = c.window.Trial()
 	}
 }
@@ -235,7 +233,7 @@ func (r *relay) info(t *task) window.Stream {
 	for {
 		t.rest()
 		s, link := &r.w.stream, r.link
-		answer := window.Stream{Name: streamName, Last: s.reported(r.w.now), Replicated: r.w.mix.Replicas, Servers: fmt.Sprint("n", s.leader)}
+		answer := window.Stream{Name: streamName, Last: s.reported(r.w.now), Replicated: r.w.mix.Replicas, Shared: r.w.mix.Shared, Servers: fmt.Sprint("n", s.leader)}
 		limit, owner := s.limit, s.owner
 		for r.w.land(behindInfo); r.w.one(3); {
 			t.rest()

@@ -3,7 +3,6 @@ package simulation
 import (
 	"errors"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -173,12 +172,6 @@ func (s *session) takeSlot(t *task) {
 	})
 	s.claim(t)
 	s.from.plan = s.decide(t, true)
-	if until := s.relay.transit.LostClaimUntil(s.from.stream.Last, t.w.mix.Consumers).Add(window.TransitWait); until.After(s.relay.landing) {
-		s.relay.landing = until
-	}
-	if s.from.plan.AwaitCopies && s.from.plan.Left != 0 && !t.w.now.Before(s.relay.landing) {
-		t.w.rare["a relay resumed at once after a failover"]++
-	}
 	if plan := &s.from.plan; plan.AwaitCopies && t.w.now.Before(s.relay.landing) {
 		t.until(func() bool { return !t.w.now.Before(s.relay.landing) })
 		*plan = s.decide(t, true)
@@ -192,12 +185,12 @@ func (s *session) takeSlot(t *task) {
 	}
 }
 
-// claim takes a new epoch. If another relay had claimed since this one did, its copies may still land.
+// claim takes a new epoch. If another relay may have claimed since this one did, its copies may still land.
 func (s *session) claim(t *task) {
 	r := s.relay
 	s.query(t, func(p *postgres) {
 		p.own.epoch++
-		if s.epoch = p.own.epoch; r.transit.Claim(int64(s.epoch), p.server.Timeline, t.w.now) {
+		if s.epoch = p.own.epoch; r.transit.Claim(int64(s.epoch), p.server.Timeline) {
 			r.landing = t.w.now.Add(window.TransitWait)
 		}
 	})
@@ -226,7 +219,7 @@ func (s *session) resume(t *task) {
 	now := s.publication(t)
 	s.query(t, func(p *postgres) {
 		from.batch = p.own.batch
-		from.earlier = window.InTransit{Events: earlier, End: p.wal, Until: s.relay.landing}
+		from.earlier = window.InTransit{Events: earlier, End: p.wal}
 	})
 	if from.batch.End.Compare(cp.Position) < 0 { // the slot skips it
 		from.batch.End = cp.Position
@@ -255,6 +248,7 @@ func (s *session) resume(t *task) {
 		next.Foreign = next.Foreign || p.own.checkpoint.Foreign
 		p.own.checkpoint = &next
 	})
+	from.earlier.Until = s.relay.landing
 	s.chain = newChain(s)
 	s.tell("begins behind event %s at %d, with %d of the next events in the stream", cp.Position, cp.Sequence, from.found.Proved)
 }
@@ -269,29 +263,25 @@ func (s *session) matchStart(t *task) {
 		return
 	}
 	r.w.rare["a start matched the stream"]++
-	events, inSlot := s.candidates(tail)
+	events := s.candidates(tail)
 	most, left := cp.Bound, from.batch.Left()
 	if len(left) > 0 {
 		r.w.rare["a start finished a batch from the table"]++
-		most, events, inSlot = min(most, len(left)), window.Events{Old: len(left)}, math.MaxInt
+		most, events = min(most, len(left)), window.Events{Old: len(left)}
 		for _, id := range left {
 			events.IDs = append(events.IDs, event.MessageID(id, from.batch.Run))
 		}
 	}
 	var err error
 	from.unmatched = map[string]uint64{}
-	from.found, err = window.Find(streamName, tail, events, most, cp.Foreign || cp.Others != "")
+	from.found, err = window.Find(streamName, tail, events, most, cp.Foreign || cp.Others != "" || from.stream.Shared)
 	behindBatch := len(left) > 0 && slices.ContainsFunc(from.found.Unmatched, func(m window.Message) bool { return m.Commit != 0 })
 	if from.plan.Left != 0 || behindBatch { // the slot may deliver their events again
 		for _, m := range from.found.Unmatched {
 			from.unmatched[m.ID] = m.Sequence
 		}
 	}
-	harmless := transit.IsShiftHarmless(from.plan, from.found, inSlot)
 	from.found.Unmatched = s.recordUnmatched(t, from.found.Unmatched, cp.Phase == record.Backfilling || len(left) > 0)
-	if from.shifted = from.found.Shifted() && !harmless; from.found.Shifted() && harmless {
-		r.w.rare["a start was shifted, and had nothing to wait for"]++
-	}
 	cp.Foreign = s.foreign(from.found, cp.Phase == record.Backfilling) || cp.Foreign
 	if o := from.found.Others; o.Messages > 0 {
 		cp.Others = o.Subject
@@ -307,16 +297,15 @@ func (s *session) matchStart(t *task) {
 	}
 }
 
-// candidates returns the first events behind the checkpoint that the slot brings, up to a request. inSlot is their
-// number if it has no others.
-func (s *session) candidates(tail []window.Message) (events window.Events, inSlot int) {
+// candidates returns the first events behind the checkpoint that the slot brings, up to a request.
+func (s *session) candidates(tail []window.Message) (events window.Events) {
 	cp, p, enough := &s.from.checkpoint, s.relay.db, window.AllFound(tail)
 	for c, place := s.receive(p.behind(s.from.plan.Confirmed)); c != nil; c, place = s.receive(place) {
 		switch {
 		case c.at.Compare(cp.Position) <= 0:
 			continue
 		case c.row < 0:
-			return events, math.MaxInt
+			return events
 		}
 		id := p.rows[c.row].id
 		events.IDs = append(events.IDs, id)
@@ -325,10 +314,10 @@ func (s *session) candidates(tail []window.Message) (events window.Events, inSlo
 			events.Old = len(events.IDs)
 		}
 		if enough(id) || len(events.IDs) >= max(cp.Bound, len(tail)) {
-			return events, math.MaxInt
+			return events
 		}
 	}
-	return events, len(events.IDs)
+	return events
 }
 
 // recordUnmatched marks rows as published whose messages are in the stream although they had failed, or although the

@@ -9,12 +9,13 @@
 //	postgres.go  the model of a database: WAL, rows, a slot, and the relay's own tables
 //	stream.go    the model of a stream, and of the links to it
 //	relay.go     a process, and what it asks both ends
-//	start.go     how a session begins, as relay/start.go and relay/start_match.go have it
+//	start.go     how a session begins, as relay/internal/startup has it
 //	heal.go      a lost slot, and an outbox that has moved
 //	session.go   reader, publisher and recorder of a session
 //	rows.go      what is published from the table
 //	chain.go     the chain around the window, as sink/resync.go has it
 //	faults.go    what strikes
+//	scripts.go   faults of several steps
 //	check.go     what must hold
 //	history.go   plays a history, and shrinks one that went wrong
 package simulation
@@ -43,6 +44,7 @@ type world struct {
 	links     []*link // of all relays, also those that were cut
 	relays    []*relay
 	plan      []strike  // the faults that are still to strike
+	script    *task     // the fault of several steps that is running; nil: none is
 	begins    time.Time // of the first transaction: an old relay knows that nothing of earlier ones can land
 	committed int       // events
 	emits     bool      // some events have no row

@@ -20,6 +20,10 @@ var comparisons = []comparison{
 	{"poller on a backlog", backlogColumns, (*servers).compareBacklogs},
 	{"poller at steady rates", steadyColumns, (*servers).compareSteady},
 	{"pauses", pauseColumns, (*servers).comparePauses},
+	{"rows on a backlog", followedBacklogColumns, (*servers).compareFollowedBacklogs},
+	{"rows at a steady rate", followedLatencyColumns, (*servers).compareFollowedLatency},
+	{"rows that are scheduled", scheduledColumns, (*servers).compareScheduled},
+	{"rows that fall due", fallingDueColumns, (*servers).compareFallingDue},
 }
 
 // runComparisons adds the tables of the plan's comparisons to the report.

@@ -3,12 +3,13 @@
 // backlog through the same publication into a file; a reader at the relay's own
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
-// poller as the baseline, pauses at a restart, latency, and an idle relay.
+// poller as the baseline, pauses at a restart, following rows, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about half an hour
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
+//	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
 //	go run ./internal/tools/bench -network             also over a network, for root
 //	go run ./internal/tools/bench -from bench.json -svg docs/performance.svg
 //	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)

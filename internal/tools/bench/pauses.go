@@ -15,9 +15,8 @@ import (
 type restart struct {
 	name       string
 	replicas   int
-	recorded   int  // events whose WAL Postgres still has to read again
-	unrecorded int  // events that only the stream shows to be published
-	stray      bool // another client has published a message since
+	recorded   int // events whose WAL Postgres still has to read again
+	unrecorded int // events that only the stream shows to be published
 }
 
 var pauseColumns = []string{"a start after kill -9", "ms until the next event is stored"}
@@ -25,7 +24,6 @@ var pauseColumns = []string{"a start after kill -9", "ms until the next event is
 func (s *servers) comparePauses(ctx context.Context, p plan, _ int, sheet *measure.Sheet) error {
 	for _, r := range []restart{
 		{name: "nothing to match", replicas: 1, recorded: 100},
-		{name: "a stray message", replicas: 1, recorded: 100, stray: true},
 		{name: fmt.Sprintf("just after %d events", p.backlog), replicas: 1, recorded: p.backlog},
 		{name: "10,000 messages to match", replicas: 1, recorded: 100, unrecorded: 10_000},
 		{name: "10,000 messages to match, 3 replicas", replicas: 3, recorded: 100, unrecorded: 10_000},
@@ -79,12 +77,6 @@ func (r restart) crash(ctx context.Context, p publisher) error {
 // resume returns the time from the start of a relay until it has published a waiting event.
 func (r restart) resume(ctx context.Context, p publisher) (time.Duration, error) {
 	next := uint64(r.recorded + r.unrecorded + 1)
-	if r.stray {
-		if _, err := p.broker.js.Publish(ctx, "events.stray.message", nil); err != nil {
-			return 0, err
-		}
-		next++
-	}
 	if err := write(ctx, p.db.SQL, 0); err != nil {
 		return 0, err
 	}

@@ -50,15 +50,19 @@ func (s *servers) withPublisher(ctx context.Context, mode string, history, repli
 		p.recorded = fmt.Sprintf(`select processed_at is not null from events where id = $1 + %d`, history)
 		_, err = b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: replicas})
 	} else {
-		settings := []string{"OUTBOX_AFTER_PUBLISH=" + mode, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", replicas)}
-		p.start = func() (*relay, error) { return s.startRelay(d, b, settings...) }
-		p.recorded = `select stream_sequence >= $1 from outbox_relay_checkpoints`
-		err = s.makeRelaySlot(ctx, d, b, settings...)
+		p, err = s.newRelayPublisher(ctx, d, b, []string{"OUTBOX_AFTER_PUBLISH=" + mode, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", replicas)})
 	}
 	if err != nil {
 		return err
 	}
 	return use(p)
+}
+
+// newRelayPublisher returns a relay that has made its slot and its stream, and isn't running.
+func (s *servers) newRelayPublisher(ctx context.Context, d *measure.Database, b *broker, settings []string) (publisher, error) {
+	p := publisher{db: d, broker: b, recorded: `select stream_sequence >= $1 from outbox_relay_checkpoints`}
+	p.start = func() (*relay, error) { return s.startRelay(d, b, settings...) }
+	return p, s.makeRelaySlot(ctx, d, b, settings...)
 }
 
 func startPoller(d *measure.Database, b *broker) (*relay, error) {

@@ -50,12 +50,15 @@ func startLogged(cmd *exec.Cmd) (*relay, error) {
 	return r, err
 }
 
+// ownColumns are those of an application's table that the settings name.
+var ownColumns = []string{"aggregate_type", "aggregate_id", "event_type", "payload", "status", "created_at", "published_at"}
+
 func (w Workload) settings() []string {
 	all := []string{"OUTBOX_AFTER_PUBLISH=" + w.AfterPublish, "OUTBOX_HEADERS=" + w.Headers, "OUTBOX_MESSAGE_ID=" + w.MessageID, fmt.Sprint("OUTBOX_STREAM_REPLICAS=", w.Replicas)}
 	if w.OwnID == "" {
 		return all
 	}
-	for _, column := range []string{"aggregate_type", "aggregate_id", "event_type", "payload", "status", "created_at", "published_at"} {
+	for _, column := range ownColumns {
 		all = append(all, "OUTBOX_COLUMN_"+strings.ToUpper(column)+"="+column)
 	}
 	return append(all, "OUTBOX_TABLE_LAYOUT=as-is", "OUTBOX_STATUS_PENDING=pending", "OUTBOX_STATUS_PUBLISHED=published")

@@ -79,12 +79,17 @@ func (s *servers) newDatabase(ctx context.Context, w Workload) (*measure.Databas
 	if err != nil {
 		return nil, err
 	}
+	return d, s.migrateOwnTable(ctx, d, w.settings())
+}
+
+// migrateOwnTable runs migrate with the settings of an application's table.
+func (s *servers) migrateOwnTable(ctx context.Context, d *measure.Database, settings []string) error {
 	migrate := exec.CommandContext(ctx, s.path("relay"), "migrate")
-	migrate.Env = append(w.settings(), "OUTBOX_POSTGRES_URL="+d.URL)
+	migrate.Env = append([]string{"OUTBOX_POSTGRES_URL=" + d.URL}, settings...)
 	if out, err := migrate.CombinedOutput(); err != nil {
-		return nil, fmt.Errorf("migrate: %w\n%s", err, out)
+		return fmt.Errorf("migrate: %w\n%s", err, out)
 	}
-	return d, postgres.Each(ctx, d.SQL, `set search_path = public, outbox_relay`)
+	return postgres.Each(ctx, d.SQL, `set search_path = public, outbox_relay`)
 }
 
 // prepare makes everybody's slot, and then the backlog that they will read. It returns where WAL

@@ -19,6 +19,7 @@ const (
 	trial   = "sink/window/trial.go"
 	tracker = "checkpoint/tracker/tracker.go"
 	decides = "recovery/recovery.go"
+	transit = "internal/transit/transit.go"
 	model   = "internal/test/simulation/"
 )
 
@@ -27,7 +28,8 @@ var faults = []fault{
 	{"a duplicate counts as the stream's last message", answer, "case a.Duplicate:", "case false:"},
 	{"after a silence events are not sent alone", window, "now.Sub(w.heard) > probeAfter || ", ""},
 	// Missed: only the order next to messages of others changes, which the checker excuses; window.TestStories has it.
-	{"next to others events are not sent alone", window, ` || w.Others(now) != "")`, ")"},
+	{"next to others events are not sent alone", window, `Shared || w.Others(now) != ""`, "Shared"},
+	{"a shared stream gets events as fast as another", window, "w.origin.Stream.Shared || ", ""},
 	{"events are sent behind some that are still to be sent again", window, " && !w.Unsent()", ""},
 	{"all is sent again at once", resync, "w.state, w.why = Alone, nil", "w.state, w.why = Sending, nil"},
 	{"late copies get no more time than others", resync, "wait = lateWait", "wait = quietWait"},
@@ -52,7 +54,7 @@ var faults = []fault{
 	{"WAL is confirmed before its events are recorded", tracker, "if t.Len() > 0 {", "if false {"},
 	{"a slot that is ahead goes unnoticed", decides, "f.Slot.Confirmed > cp.Confirmed {", "false {"},
 	{"a changed publication goes unnoticed", decides, "f.Publication != cp.Publication {", "false {"},
-	{"rows of the table don't wait for copies", decides, `plan.AwaitCopies = (cp.Phase == record.Creating || plan.Missed != "" || replaced) && cp.Bound > 0`, "plan.AwaitCopies = false"},
+	{"rows of the table don't wait for copies", decides, `(cp.Phase == record.Creating || plan.Missed != "") && cp.Bound > 0`, "false"},
 	{"rows of a lost slot don't wait for copies", decides, `(cp.Phase == record.Creating || plan`, "(plan"},
 	{"a stream that forgets goes unnoticed at a start", decides, "case s.Last < cp.Sequence:", "case false:"},
 	// Missed: no history forgets more than the delay covers; recovery.TestDecide has the case.
@@ -63,7 +65,14 @@ var faults = []fault{
 	{"a relay that was superseded still records", model + "relay.go", "if p.own.epoch != s.epoch {", "if false {"},
 	{"rows of the table are not announced", model + "rows.go", "p.own.batch, p.own.older, s.recorder.batch = b, nil, b", "p.own.older, s.recorder.batch = nil, b"},
 	{"nobody knows how many events may be unrecorded", model + "start.go", "max(cp.Bound, bound)", "0"},
-	{"copies of a relay that had the slot in between are forgotten", "internal/transit/transit.go", "epoch != h.epoch+1", "false"},
+	{"transit: copies of a relay that had the slot in between are forgotten", transit, "epoch != h.epoch+1", "false"},
+	{"transit: a failover loses no claim", transit, " || timeline != h.timeline", ""},
+	{"transit: a crash counts as a clean stop", transit, "bound == 0 && ", ""},
+	{"transit: a clean stop counts although later events are stored", transit, " && found.Proved == 0", ""},
+	{"transit: a clean stop counts although lost events are stored", transit, "found.Proved == 0 && !hasUnmatchedEvents(found)", "found.Proved == 0"},
+	{"transit: a start after a failover doesn't wait", decides, "plan.AwaitCopies = replaced || ", "plan.AwaitCopies = replaced && false || "},
+	{"transit: a clean stop counts after a failover", decides, "plan.AwaitCopies = replaced || ", "plan.AwaitCopies = replaced && cp.Bound > 0 || "},
+	{"transit: a clean stop counts after a failover that lost the slot", model + "heal.go", "if plan.Left != 0 {", "if false {"},
 	{"an outcome that waits for its row is none when the slot is lost", model + "start.go", "b.known[string(it.ID)] = true", "_ = it"},
 	// Missed: it takes a copy that lands after 30 s, when its event was parked and retried; checkpoint.TestLanded has it.
 	{"a retried event can't have landed", model + "start.go", ` || row.status == "pending" && row.attempts > 0`, ""},

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -57,7 +58,7 @@ func (s *statementCall) readBacklog() [][]any {
 	known := texts(s.params(") as pending")[0])
 	var ids []string
 	for _, r := range s.rows() {
-		if s.pending(r) && !slices.ContainsFunc(known, func(id string) bool { return originalName(id) == r.id }) {
+		if s.pending(r) && r.isDue() && !slices.ContainsFunc(known, func(id string) bool { return originalName(id) == r.id }) {
 			_, id := r.own()
 			ids = append(ids, id)
 		}
@@ -93,7 +94,7 @@ func (s *statementCall) readBatch() [][]any {
 	if b.Source == "" {
 		return nil
 	}
-	return [][]any{{string(b.Source), b.Run, b.IDs, b.Done, b.End.Commit.String(), int64(b.End.Ordinal)}}
+	return [][]any{{string(b.Source), b.Run, b.IDs, b.Done, b.End.Commit.String(), int64(b.End.Ordinal), b.Versions}}
 }
 
 // announce records the batch that is published next. Its rows are not in the order of commits.
@@ -101,6 +102,9 @@ func (s *statementCall) announce(*record.Checkpoint) {
 	values := s.params("select slot, ")
 	b := record.TableBatch{Source: record.Source(values[0].(string)), Run: values[1].(string), IDs: texts(values[2])}
 	b.End = event.Position{Commit: parse(values[3]), Ordinal: uint64(values[4].(int64))}
+	if s.w.mix.Rows {
+		b.Versions = texts(values[5])
+	}
 	if s.tables.batch = b; strings.Contains(s.sql, "taken as (update") {
 		s.tables.parts[s.param("b.part = ").(int32)-1].taken += len(b.IDs)
 	}
@@ -132,7 +136,7 @@ func (s *statementCall) dropSlot() [][]any {
 func (s *statementCall) lookUp() (result [][]any) {
 	for _, id := range texts(s.param("unnest(")) {
 		r := s.w.postgres.row(tables[s.table()].ids + id)
-		if r == nil || r.status == emitted || r.columns()["id"] != id {
+		if r == nil || r.status == emitted || r.status == deleted || r.columns()["id"] != id {
 			continue
 		}
 		values := r.columns()
@@ -141,6 +145,10 @@ func (s *statementCall) lookUp() (result [][]any) {
 			switch value, ok := values[f.Name]; {
 			case f.Name == "retried_attempts", f.Name == "event_size":
 				found = append(found, 0)
+			case f.Name == "written_by":
+				found = append(found, r.xmin)
+			case f.Name == "version" && strings.HasPrefix(s.sql, "select r.*"):
+				found = append(found, rowversion.Version{Xmin: r.xmin}.String())
 			case ok:
 				found = append(found, value)
 			default:

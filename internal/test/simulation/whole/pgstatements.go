@@ -18,7 +18,7 @@ import (
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
-var statements = append(tableStatements, []model{
+var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" as roster, ", (*statementCall).readRoster},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
@@ -46,7 +46,7 @@ var statements = append(tableStatements, []model{
 	{`select exists (select from "public".`, func(s *statementCall) [][]any {
 		return [][]any{{slices.ContainsFunc(s.w.postgres.rows, s.pending)}}
 	}},
-}...)
+})
 
 type model struct {
 	text   string
@@ -276,27 +276,28 @@ func (s *statementCall) record() [][]any {
 }
 
 // outcomes writes the outcomes of events to their rows, unless the version of the checkpoint's row is empty. It
-// returns that and how many rows were written, as the statement does.
+// returns that, and zero values for the statement's other results.
 func (s *statementCall) outcomes(version string) [][]any {
-	result := []any{version}
 	for _, kind := range []struct {
 		list, status string
-		counts       int // that the statement returns
-	}{{"sent_listed", "published", 5}, {"bad_listed", "failed", 3}} {
+		versions     int // the place of that array among the list's
+	}{{"sent_listed", "published", 1}, {"bad_listed", "failed", 3}} {
 		_, list, found := strings.Cut(s.sql, kind.list)
-		if !found {
+		if !found || version == "" {
 			continue
 		}
-		ids := texts((&statementCall{pgClient: s.pgClient, sql: list, types: s.types}).param("unnest("))
-		for _, id := range ids {
-			if version != "" {
-				s.w.postgres.outcome(tables[s.table()].ids+id, kind.status)
+		arrays := (&statementCall{pgClient: s.pgClient, sql: list[:strings.Index(list, " as u(")], types: s.types}).params("unnest(")
+		for i, id := range texts(arrays[0]) {
+			rowVersion := ""
+			if s.w.mix.Rows {
+				rowVersion = texts(arrays[kind.versions])[i]
 			}
+			s.w.postgres.outcome(tables[s.table()].ids+id, kind.status, rowVersion)
 		}
-		result = append(append(result, len(ids)), make([]any, kind.counts-1)...)
-		for i := len(result) - kind.counts + 1; i < len(result); i++ {
-			result[i] = 0
-		}
+	}
+	result := []any{version}
+	for _, field := range s.types.Fields[1:] {
+		result = append(result, map[uint32]any{pgtype.Int8OID: 0, pgtype.TextArrayOID: []string{}, pgtype.XIDOID: uint32(0)}[field.DataTypeOID])
 	}
 	return [][]any{result}
 }

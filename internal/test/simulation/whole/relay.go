@@ -9,6 +9,7 @@
 //	natsserver.go    NATS, as far as the relay uses it
 //	pgserver.go      the protocol of Postgres; catalog.go asks a real one for what a history doesn't change
 //	pgstatements.go  the statements on the relay's own tables; pgbacklog.go those about rows that are published from the table
+//	edits.go         what the application does to rows that the relay follows; pgrows.go has the statements for them
 //	renames.go       the second table's changing name
 //	walsender.go     what comes out of the slot
 package whole
@@ -54,15 +55,17 @@ type servers struct {
 	mu      sync.Mutex // guards the fields below, and w
 	moved   sync.Cond  // WAL has grown, or the slot's reader has changed
 	w       *world
-	down    bool                   // Postgres takes no connections
-	version int                    // of the checkpoint's row
-	tables  fromTable              // the relay's own, besides the checkpoint
-	roster  any                    // the checkpoint's, as JSON
-	renamed string                 // the second table's name; empty: it has its original one
-	conns   []*conn                // the clients' ends of all connections
-	reader  *pgClient              // that reads from the slot; nil: nobody does
-	created time.Time              // of the stream; zero: there is none
-	config  jetstream.StreamConfig // of the stream
+	down    bool                      // Postgres takes no connections
+	version int                       // of the checkpoint's row
+	tables  fromTable                 // the relay's own, besides the checkpoint
+	roster  any                       // the checkpoint's, as JSON
+	follows any                       // the checkpoint's, as JSON
+	changes map[event.Position]string // the versions in outbox_relay_changes
+	renamed string                    // the second table's name; empty: it has its original one
+	conns   []*conn                   // the clients' ends of all connections
+	reader  *pgClient                 // that reads from the slot; nil: nobody does
+	created time.Time                 // of the stream; zero: there is none
+	config  jetstream.StreamConfig    // of the stream
 }
 
 // layout is what the catalog says of a table.
@@ -78,7 +81,7 @@ type column struct {
 
 // newServers returns the servers of one history.
 func newServers(c *catalog, w *world) *servers {
-	s := &servers{catalog: c, w: w, began: time.Now()}
+	s := &servers{catalog: c, w: w, began: time.Now(), follows: map[string]any{}, changes: map[event.Position]string{}}
 	s.moved.L = &s.mu
 	about := c.rows(`select pg_catalog.pg_postmaster_start_time()::text, pg_catalog.current_database()::text`, nil, nil, nil)[0]
 	s.started, s.database = string(about[0]), string(about[1])
@@ -168,6 +171,9 @@ func (p *process) run(ctx context.Context) error {
 	for _, further := range p.w.mix.tables()[1:] {
 		table.More = append(table.More, outbox.Pattern{Schema: "public", Name: further[:len(further)-1] + "_"})
 		table.Columns.First = event.TableName{Schema: table.Schema, Table: table.Name}
+	}
+	if p.w.mix.Rows {
+		table.Columns.FollowsRows, table.Columns.DueAt = true, "due_at"
 	}
 	config := relay.Config{
 		Postgres: func() (string, error) { return "postgres://relay@127.0.0.1:5432/postgres?sslmode=disable", nil },
@@ -276,6 +282,9 @@ func (h *history) play() {
 			h.w.commit(1 + h.w.IntN(min(left, 3)))
 			h.moved.Broadcast()
 		}
+		if h.w.mix.Rows && len(h.w.postgres.rows) > 0 && !calm && h.w.one(4) {
+			h.w.editRow()
+		}
 		if h.w.mix.Consumers && h.w.one(2) {
 			h.w.consume()
 		}
@@ -323,6 +332,9 @@ func (h *history) strike() {
 		p.dead = true
 		p.cut(late, func(*conn) bool { return true })
 		p.stop()
+		if h.w.mix.Rows && len(h.w.postgres.rows) > 0 { // between a send and its record
+			h.w.editRow()
+		}
 		h.processes[i] = h.start(p.name)
 	case kind == 1:
 		until := time.Now().Add(h.w.between(0, 20*time.Second))

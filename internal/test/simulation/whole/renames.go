@@ -47,7 +47,7 @@ func (s *statementCall) readRoster() [][]any {
 	if cp == nil {
 		return nil
 	}
-	return [][]any{{s.roster, cp.Bound > 0, cp.Publication, cp.Confirmed.String(), s.w.postgres.wal.String()}}
+	return [][]any{{s.roster, s.follows, cp.Bound > 0, cp.Publication, cp.Confirmed.String(), s.w.postgres.wal.String()}}
 }
 
 // writeRoster keeps the roster, and renames the ids of the batch and of the backlog's list.

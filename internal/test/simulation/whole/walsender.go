@@ -58,10 +58,14 @@ func (p *pgClient) stream() {
 	silent := time.AfterFunc(senderTimeout, func() { p.conn.cut(false) })
 	defer silent.Stop()
 	p.serving.Go(func() { p.listen(silent) })
-	for p.reader == p {
+	for sent := postgres.slot.confirmed; p.reader == p; {
 		for next < len(postgres.rows) {
+			p.sendNotes(sent, postgres.rows[next].at.Commit)
+			sent = postgres.rows[next].end
 			next = p.transaction(next)
 		}
+		p.sendNotes(sent, postgres.wal)
+		sent = postgres.wal
 		p.keepalive()
 		_ = p.wire.Flush() // listen notices a connection that has ended
 		p.moved.Wait()
@@ -104,28 +108,36 @@ func (p *pgClient) copy(message []byte, at ...pglogrepl.LSN) {
 	}
 	header := binary.BigEndian.AppendUint64([]byte{'w'}, uint64(start))
 	header = binary.BigEndian.AppendUint64(header, uint64(p.w.postgres.wal))
-	header = binary.BigEndian.AppendUint64(header, postgresTime())
+	header = binary.BigEndian.AppendUint64(header, postgresTime(time.Now()))
 	p.wire.Send(&pgproto3.CopyData{Data: append(header, message...)})
 }
 
 func (p *pgClient) keepalive() {
 	message := binary.BigEndian.AppendUint64([]byte{'k'}, uint64(p.w.postgres.wal))
-	p.wire.Send(&pgproto3.CopyData{Data: append(binary.BigEndian.AppendUint64(message, postgresTime()), 0)})
+	p.wire.Send(&pgproto3.CopyData{Data: append(binary.BigEndian.AppendUint64(message, postgresTime(time.Now())), 0)})
 }
 
 // postgresTime returns the time in microseconds since 2000.
-func postgresTime() uint64 {
-	return uint64(time.Since(time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)).Microseconds())
+func postgresTime(at time.Time) uint64 {
+	return uint64(at.Sub(time.Date(2000, 1, 1, 0, 0, 0, 0, time.UTC)).Microseconds())
+}
+
+func (p *pgClient) begin(commit pglogrepl.LSN, at time.Time, xid uint32) {
+	message := binary.BigEndian.AppendUint64([]byte{'B'}, uint64(commit))
+	p.copy(binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(message, postgresTime(at)), xid), commit)
+}
+
+func (p *pgClient) end(commit, end pglogrepl.LSN, at time.Time) {
+	message := binary.BigEndian.AppendUint64([]byte{'C', 0}, uint64(commit))
+	p.copy(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(message, uint64(end)), postgresTime(at)), end)
 }
 
 // transaction sends the transaction whose first row has this number, and returns that of the next one.
 func (p *pgClient) transaction(number int) int {
 	rows := p.w.postgres.rows
 	first := rows[number]
-	begin := binary.BigEndian.AppendUint64([]byte{'B'}, uint64(first.at.Commit))
-	begin = binary.BigEndian.AppendUint64(begin, postgresTime())
 	xid := uint32(number + 1)
-	p.copy(binary.BigEndian.AppendUint32(begin, xid), first.at.Commit)
+	p.begin(first.at.Commit, first.committed, xid)
 	for ; number < len(rows) && rows[number].at.Commit == first.at.Commit; number++ {
 		if r := rows[number]; r.status == emitted {
 			p.copy(p.logical(r, xid), first.at.Commit)
@@ -133,9 +145,7 @@ func (p *pgClient) transaction(number int) int {
 			p.copy(p.insert(r), first.at.Commit)
 		}
 	}
-	commit := binary.BigEndian.AppendUint64([]byte{'C', 0}, uint64(first.at.Commit))
-	commit = binary.BigEndian.AppendUint64(commit, uint64(first.end))
-	p.copy(binary.BigEndian.AppendUint64(commit, postgresTime()), first.end)
+	p.end(first.at.Commit, first.end, first.committed)
 	return number
 }
 
@@ -156,14 +166,18 @@ func (p *pgClient) relation(number int) []byte {
 // columns returns what the row has in its columns.
 func (r row) columns() map[string]string {
 	_, id := r.own()
-	return map[string]string{"id": id, "version": "1", "aggregate_type": "order", "event_type": "created", "payload": r.payload, "status": r.status,
+	values := map[string]string{"id": id, "version": "1", "aggregate_type": "order", "event_type": "created", "payload": r.payload, "status": r.status,
 		"created_at": "2026-01-01 00:00:00+00"}
+	if !r.due.IsZero() {
+		values["due_at"] = r.due.UTC().Format("2006-01-02 15:04:05.999999-07")
+	}
+	return values
 }
 
 // insert describes a row as it was inserted.
 func (p *pgClient) insert(r row) []byte {
+	r.content, r.status = r.inserted, "pending"
 	values := r.columns()
-	values["status"] = "pending"
 	number, _ := r.own()
 	table := p.outbox[number]
 	message := binary.BigEndian.AppendUint32([]byte{'I'}, table.oid)

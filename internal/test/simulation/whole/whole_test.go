@@ -34,9 +34,11 @@ var mixes = []Mix{
 func TestMain(m *testing.M) { testenv.Main(m) }
 
 // mixOf returns the mix of a history. Half of them have two tables, and half of both kinds events without a row.
+// Half of all that follow rows, unless events repeat their ids.
 func mixOf(history int) Mix {
 	mix, round := mixes[history%len(mixes)], history/len(mixes)
 	mix.Several, mix.Emitted = round%2 == 1, round/2%2 == 1
+	mix.Rows = round/4%2 == 1 && !mix.Rival && !mix.Restores
 	return mix
 }
 
@@ -46,17 +48,25 @@ func migrated(t *testing.T, mix Mix) *catalog {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, table := range mix.tables() {
-		target := migrations.Target{Schema: "public", Table: table, Publication: "outbox_relay"}
-		if err := migrations.Up(t.Context(), config, target, slog.New(slog.DiscardHandler)); err != nil {
-			t.Fatal(err)
-		}
-	}
 	conn, err := pgx.ConnectConfig(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	for _, table := range mix.tables() {
+		migrate := func(columns ...string) {
+			target := migrations.Target{Schema: "public", Table: table, Publication: "outbox_relay", Columns: columns}
+			if err := migrations.Up(t.Context(), config, target, slog.New(slog.DiscardHandler)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if migrate(); mix.Rows {
+			if _, err := conn.Exec(t.Context(), "alter table "+table+" add due_at timestamptz"); err != nil {
+				t.Fatal(err)
+			}
+			migrate("due_at")
+		}
+	}
 	return newCatalog(t.Context(), conn.PgConn())
 }
 
@@ -66,7 +76,10 @@ func TestHistories(t *testing.T) {
 	testenv.Full(t)
 	seed, histories := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_WHOLE", uint64(500))
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
-	catalogs := map[bool]*catalog{false: migrated(t, Mix{}), true: migrated(t, Mix{Several: true})}
+	catalogs := map[Mix]*catalog{}
+	for _, mix := range []Mix{{}, {Several: true}, {Rows: true}, {Several: true, Rows: true}} {
+		catalogs[mix] = migrated(t, mix)
+	}
 	began := time.Now()
 	results := make([]Result, histories)
 	var next atomic.Int64
@@ -79,7 +92,7 @@ func TestHistories(t *testing.T) {
 						t.Logf("%d of %d histories have begun", i+1, len(results))
 					}
 					mix := mixOf(i)
-					results[i] = Run(catalogs[mix.Several], mix, seed+uint64(i))
+					results[i] = Run(catalogs[Mix{Several: mix.Several, Rows: mix.Rows}], mix, seed+uint64(i))
 				}
 			})
 		}

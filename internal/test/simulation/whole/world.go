@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/sweep"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -29,6 +30,7 @@ type Mix struct {
 	Restores  bool // the database goes back to a snapshot, on the same timeline, and gives ids and LSNs again
 	Several   bool // the outbox has two tables
 	Emitted   bool // some events have no row
+	Rows      bool // the relay follows rows, and the application edits them
 }
 
 // tables returns the names of the outbox's tables.
@@ -55,6 +57,7 @@ type world struct {
 	stream   stream
 
 	committed int    // events, with those that a restore has lost
+	writes    uint32 // see nextXID
 	faults    int    // that struck
 	overtaken bool   // events have overtaken each other, and that was reported
 	fault     string // what is wrong; empty: nothing so far
@@ -76,18 +79,23 @@ func (w *world) between(least, most time.Duration) time.Duration {
 type postgres struct {
 	wal        pglogrepl.LSN // where it ends
 	rows       []row         // in commit order
+	notes      []note        // in commit order
 	slot       *slot         // nil: there is none
 	checkpoint *record.Checkpoint
 	epoch      int // of the relay that has claimed the checkpoint last
 }
 
 type row struct {
-	id      string // as the relay knows it
-	payload string // no other event has it
-	at      event.Position
-	end     pglogrepl.LSN // of its commit
-	status  string        // emitted: there is no row
-	healed  bool          // it is published from the table, and so not in the order of commits
+	id string // as the relay knows it
+	content
+	edits
+	inserted  content // as WAL has it
+	xmin      uint32
+	committed time.Time
+	at        event.Position
+	end       pglogrepl.LSN // of its commit
+	status    string        // emitted: there is no row
+	healed    bool          // it is published from the table, and so not in the order of commits
 }
 
 type slot struct {
@@ -127,7 +135,7 @@ const large = "e7"
 // commit commits a transaction of some events. Without a slot, none is emitted: it would be lost.
 func (w *world) commit(events int) {
 	p := &w.postgres
-	commit := p.wal + 8
+	commit, xid := p.wal+8, uint32(len(p.rows)+1)
 	for i := range events {
 		r := row{id: fmt.Sprint("e", len(p.rows)), at: event.Position{Commit: commit, Ordinal: uint64(i + 1)}, end: commit + 8, status: "pending"}
 		w.committed++
@@ -139,6 +147,10 @@ func (w *world) commit(events int) {
 			if w.mix.Emitted && p.slot != nil && w.one(3) {
 				r.status = emitted
 			}
+		}
+		r.inserted, r.xmin, r.committed = r.content, xid, time.Now()
+		if w.mix.Rows && r.status != emitted && r.id != large {
+			w.editNewRow(&r)
 		}
 		p.rows = append(p.rows, r)
 	}
@@ -152,12 +164,13 @@ func (w *world) waits(e row) bool {
 
 // isCarriedBy reports whether the message is the event's, by its content.
 func (r row) isCarriedBy(m message) bool {
-	return !m.foreign && originalName(m.id) == r.id && string(m.payload) == r.payload
+	id, _ := sweep.RowID(originalName(m.id))
+	return !m.foreign && id == r.id && string(m.payload) == r.payload
 }
 
-// outcome writes the status of a row.
-func (p *postgres) outcome(id, status string) {
-	if r := p.row(id); r != nil && r.status != emitted {
+// outcome writes the status of a row that has the version, which is in its stored form.
+func (p *postgres) outcome(id, status, version string) {
+	if r := p.row(id); r != nil && r.status != emitted && r.status != cancelled && r.status != deleted && r.hasVersion(version) {
 		r.status = status
 	}
 }
@@ -167,7 +180,8 @@ type stream struct{ messages []message }
 
 type message struct {
 	id      string
-	other   string // a subject that no relay uses; empty: it has one of the events'
+	other   string    // a subject that no relay uses; empty: it has one of the events'
+	at      time.Time // when it was stored
 	gone    bool
 	foreign bool // another client has published it
 
@@ -195,8 +209,9 @@ func (w *world) publish(m message, after uint64) window.Ack {
 		w.tell("%s is refused behind %d: the stream ends at %d", id, after, last)
 		return window.Ack{Stream: []byte(streamName), Code: 10071, Text: "wrong last sequence"}
 	}
+	m.at = time.Now()
 	w.stream.messages = append(w.stream.messages, m)
-	w.tell("%s is stored at %d", id, last+1)
+	w.tell("%s is stored at %d with %s", id, last+1, m.payload)
 	return window.Ack{Stream: []byte(streamName), Sequence: last + 1}
 }
 
@@ -223,7 +238,7 @@ func (w *world) other() {
 	w.mix.Others--
 	m := message{id: fmt.Sprint("x", w.mix.Others), foreign: true}
 	if w.mix.Rival {
-		twin := row{id: fmt.Sprint("e", len(w.postgres.rows)), payload: fmt.Sprint(w.committed + 1)} // of the next event
+		twin := row{id: fmt.Sprint("e", len(w.postgres.rows)), content: content{payload: fmt.Sprint(w.committed + 1)}} // of the next event
 		if i := slices.IndexFunc(w.postgres.rows, w.waits); i >= 0 {
 			twin = w.postgres.rows[i]
 		}
@@ -246,7 +261,7 @@ func (w *world) check() {
 	}
 	for i := len(p.rows) - 1; i >= 0; i-- {
 		if e := p.rows[i]; e.end <= p.slot.confirmed {
-			if w.waits(e) && e.at.Commit >= p.slot.from {
+			if w.waits(e) && !e.touched && !e.unproven && e.at.Commit >= p.slot.from {
 				w.fault = fmt.Sprintf("%s is confirmed, and has no outcome", e.id)
 			}
 			return
@@ -258,6 +273,14 @@ func (w *world) check() {
 func (w *world) verdict() string {
 	before := 0
 	for _, e := range w.postgres.rows {
+		if w.mix.Rows && e.status != emitted && e.id != large {
+			if fault := w.judgeEditedRow(e); fault != "" {
+				return fault
+			}
+		}
+		if e.touched || e.unproven && w.mix.Consumers {
+			continue
+		}
 		var at []int
 		for i, m := range w.stream.messages {
 			if e.isCarriedBy(m) {

@@ -74,15 +74,32 @@ func (s *Server) NewDatabase(ctx context.Context, history int) (*Database, error
 
 // NewOwnDatabase is NewDatabase with an application's table, whose ids are of type uuid or bigint. It is not migrated.
 func (s *Server) NewOwnDatabase(ctx context.Context, history int, idType string) (*Database, error) {
-	generator := map[string]string{"uuid": "default gen_random_uuid()", "bigint": "generated always as identity"}[idType]
 	return s.copyTemplate(ctx, fmt.Sprintf("own_%s_%d", idType, history), func(conn *pgx.Conn) error {
-		return postgres.Each(ctx, conn,
-			`create table events (id `+idType+` primary key `+generator+`, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
-				status text not null default 'pending', created_at timestamptz not null default now(), published_at timestamptz)`,
-			fmt.Sprintf(`insert into events (status, published_at, aggregate_type, aggregate_id, event_type, payload)
-				select 'published', now(), 'order', 'order-' || i / 100, 'created', to_jsonb(repeat(md5(i::text), 6)) from generate_series(1, %d) i`, history),
-			`vacuum (analyze) events`)
+		return postgres.Each(ctx, conn, append(createOwnTable(history, idType), `vacuum (analyze) events`)...)
 	})
+}
+
+// NewScheduledDatabase is NewOwnDatabase with bigint ids, the column due_at and an index for the sweep. So many rows are due in a month.
+func (s *Server) NewScheduledDatabase(ctx context.Context, history, scheduled int) (*Database, error) {
+	return s.copyTemplate(ctx, fmt.Sprintf("scheduled_%d_%d", history, scheduled), func(conn *pgx.Conn) error {
+		return postgres.Each(ctx, conn, append(createOwnTable(history, "bigint"),
+			`alter table events add due_at timestamptz`,
+			fmt.Sprintf(`insert into events (due_at, aggregate_type, aggregate_id, event_type, payload)
+				select now() + interval '30 days' + i * interval '1 s', 'trial', 'trial-' || i, 'expired', to_jsonb(repeat(md5(i::text), 6)) from generate_series(1, %d) i`, scheduled),
+			`create index on events (due_at) where status = 'pending'`,
+			`vacuum (analyze) events`)...)
+	})
+}
+
+// createOwnTable returns the statements for an application's table with so many published rows.
+func createOwnTable(history int, idType string) []string {
+	generator := map[string]string{"uuid": "default gen_random_uuid()", "bigint": "generated always as identity"}[idType]
+	return []string{
+		`create table events (id ` + idType + ` primary key ` + generator + `, aggregate_type text, aggregate_id text, event_type text, payload jsonb,
+			status text not null default 'pending', created_at timestamptz not null default now(), published_at timestamptz)`,
+		fmt.Sprintf(`insert into events (status, published_at, aggregate_type, aggregate_id, event_type, payload)
+			select 'published', now(), 'order', 'order-' || i / 100, 'created', to_jsonb(repeat(md5(i::text), 6)) from generate_series(1, %d) i`, history),
+	}
 }
 
 // NewPolledDatabase is NewDatabase with the plain table and the partial index that a poller needs.

@@ -1,0 +1,42 @@
+package checkpoint_test
+
+import (
+	"testing"
+
+	"outbox-relay/checkpoint"
+)
+
+// parkTwice parks an event, and then one with the same id and reason, whose transaction is older than the first record.
+// between changes the second one. It returns how many records are kept.
+func parkTwice(t *testing.T, between func(*bundle, *checkpoint.Store, checkpoint.Outcomes)) string {
+	b := setup(t)
+	store, _ := b.begun("relay")
+	o := outcomes(b.rows()[0], "absent")
+	o.Items[1].Position = step.Position
+	b.must(b.sql.QueryRow(t.Context(), `select pg_current_xact_id()::xid::text::bigint`).Scan(&o.Items[1].XID))
+	_, err := store.Advance(t.Context(), step, o)
+	b.must(err)
+	between(b, store, o)
+	_, err = store.Advance(t.Context(), step, o)
+	b.must(err)
+	return b.text(`select count(*)::text from outbox_relay_leftovers`)
+}
+
+// A session that has gone back parks an event again. Its record is no namesake's.
+func TestEventParkedAgainKeepsItsRecord(t *testing.T) {
+	kept := parkTwice(t, func(b *bundle, store *checkpoint.Store, _ checkpoint.Outcomes) {
+		_, err := store.Claim(t.Context())
+		b.must(err)
+	})
+	if kept != "1" {
+		t.Errorf("%s records are kept of one event", kept)
+	}
+}
+
+// A relay that is behind parks two events with one id for the same reason, in different steps.
+func TestNamesakesParkedForOneReason(t *testing.T) {
+	kept := parkTwice(t, func(_ *bundle, _ *checkpoint.Store, o checkpoint.Outcomes) { o.Items[1].Position.Commit++ })
+	if kept != "2" {
+		t.Errorf("%s records are kept of two events", kept)
+	}
+}

@@ -1,0 +1,77 @@
+// Package owntable has the one list of the tables in which relays keep their records. migrate creates them, the
+// relay's role gets its privileges on them, and drop cleans them up, all by this list.
+package owntable
+
+// Names of the tables that are used outside this list.
+const (
+	Checkpoints = "outbox_relay_checkpoints"
+	Skipped     = "outbox_relay_skipped"
+	Changes     = "outbox_relay_changes"
+	Failures    = "outbox_relay_failures"
+)
+
+// Scope says to whom the rows of a table belong.
+type Scope int
+
+const (
+	// Slot is for rows that have the column slot, and end with that slot.
+	Slot Scope = iota
+	// Registry is for rows that name slots in the column slots, and end with the last of them.
+	Registry
+	// Outbox is for rows that have the column outbox. They outlive a slot, as the outbox's own rows do.
+	Outbox
+)
+
+// Table is one of the relay's own tables. The file of its name in migrations/tables defines it.
+type Table struct {
+	Name  string
+	Scope Scope
+	// Required says that no relay or command works without the table. Schema 11 has only these.
+	Required bool
+	// AsIs says that the table exists only for outboxes that are used as they are.
+	AsIs bool
+	// Emit says that the table is behind outbox_emit, so each schema with a managed outbox has its own. Only functions write it:
+	// a role that could write it could publish events, or lose them.
+	Emit bool
+	// Privileges are those that the relay's role needs.
+	Privileges []string
+	// OptionalColumns are those that older schemas lack. Their defaults are true of every existing row.
+	OptionalColumns []string
+}
+
+var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
+
+// All lists the tables. The secret is not among them: it is no record, and relays only read it.
+var All = []Table{
+	{Name: Checkpoints, Scope: Slot, Required: true, Privileges: []string{"SELECT", "INSERT", "UPDATE"},
+		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows"}},
+	{Name: "outbox_relay_history", Scope: Slot, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_batches", Scope: Slot, Required: true, Privileges: readWrite, OptionalColumns: []string{"versions"}},
+	{Name: "outbox_relay_backlog", Scope: Slot, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_leftovers", Scope: Slot, Required: true, Privileges: readWrite, OptionalColumns: []string{"refused", "refused_at", "version"}},
+	{Name: Skipped, Scope: Slot, Privileges: readWrite},
+	{Name: Changes, Scope: Slot, Privileges: readWrite},
+	{Name: Failures, Scope: Outbox, AsIs: true, Privileges: readWrite, OptionalColumns: []string{"version"}},
+	{Name: "outbox_relay_readers", Scope: Registry, Emit: true, Privileges: []string{"SELECT"}},
+	{Name: "outbox_relay_deferred", Scope: Outbox, Emit: true, Privileges: []string{"SELECT"}},
+}
+
+// Of returns the tables that migrate creates for an outbox that is used as it is, or for a managed one.
+func Of(asIs bool) (tables []Table) {
+	for _, t := range All {
+		if asIs && !t.Emit || !asIs && !t.AsIs {
+			tables = append(tables, t)
+		}
+	}
+	return tables
+}
+
+// RequiredNames returns the names of the required tables.
+func RequiredNames() (names []string) {
+	for _, t := range All {
+		if t.Required {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}

@@ -1,0 +1,38 @@
+// Package parkcode has the codes with which some stored reasons of parked events begin. It is pure.
+package parkcode
+
+import (
+	"strings"
+
+	"outbox-relay/internal/quote"
+)
+
+// Code is the beginning of a reason on which a decision depends. Every release has stored these values and reads them, so they
+// must never change. The rest of a reason is for people.
+type Code string
+
+const (
+	// DuplicateID says that the stream has another event with this id.
+	DuplicateID Code = "duplicate id"
+	// ByHand says that an operator has parked the event, maybe before the relay has read it.
+	ByHand Code = "parked by hand"
+)
+
+// Reason returns the reason to store. detail may be empty.
+func (c Code) Reason(detail string) string {
+	if detail == "" {
+		return string(c)
+	}
+	return string(c) + ": " + detail
+}
+
+// Begins reports whether a reason has the code.
+func (c Code) Begins(reason string) bool {
+	code, _, _ := strings.Cut(reason, ":")
+	return code == string(c)
+}
+
+// Matches returns the SQL condition that a stored reason has the code. It is false for NULL.
+func (c Code) Matches(reason string) string {
+	return "(pg_catalog.split_part(" + reason + ", ':', 1) = " + quote.Literal(string(c)) + ") is true"
+}

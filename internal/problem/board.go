@@ -1,0 +1,203 @@
+package problem
+
+import (
+	"fmt"
+	"log/slog"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"outbox-relay/internal/quote"
+	"outbox-relay/internal/repeat"
+)
+
+// maxPerKind bounds the problems of one kind on a board. Additional ones are only logged.
+const maxPerKind = 100
+
+// Board holds the present problems of one relay, and logs them as package repeat does. A problem gets there in one of
+// two ways: the part that meets it raises it, or a survey finds it. Safe for concurrent use.
+type Board struct {
+	causes       map[*Kind]*repeat.Cause // never changed
+	surveyWanted chan struct{}
+
+	mu      sync.Mutex
+	entries map[*Kind][]entry
+}
+
+type entry struct {
+	Problem
+	lapsesAt time.Time // zero: it stays until it is removed
+	surveyed bool      // the last survey has found it
+}
+
+// NewBoard returns a board without problems.
+func NewBoard(log *slog.Logger) *Board {
+	b := &Board{causes: map[*Kind]*repeat.Cause{}, entries: map[*Kind][]entry{}, surveyWanted: make(chan struct{}, 1)}
+	for _, k := range Kinds {
+		switch {
+		case k.LoggedElsewhere:
+			b.causes[k] = repeat.New(slog.New(slog.DiscardHandler))
+		case k.LogsFirstOnly:
+			b.causes[k] = repeat.First(log)
+		default:
+			b.causes[k] = repeat.New(log)
+		}
+	}
+	return b
+}
+
+// Raise adds a problem, or renews the one with this subject. attrs are the pairs of its log line, and describe it.
+// An attribute "remedy" replaces the kind's remedy.
+func (b *Board) Raise(k *Kind, subject string, attrs ...any) {
+	raised := entry{Problem: fromAttrs(k, subject, attrs)}
+	if k.Lapses {
+		raised.lapsesAt = raised.Since.Add(repeat.Every)
+	}
+	b.mu.Lock()
+	present := b.present(k)
+	isSurveyed := slices.ContainsFunc(present, func(e entry) bool { return e.surveyed })
+	switch i := slices.IndexFunc(present, func(e entry) bool { return e.Subject == subject }); {
+	case isSurveyed: // the survey's text says more
+	case i >= 0:
+		raised.Since = present[i].Since
+		present[i] = raised
+	case len(present) < maxPerKind:
+		b.entries[k] = append(present, raised)
+	}
+	b.mu.Unlock()
+	if !slices.Contains(attrs, any("remedy")) {
+		attrs = append(slices.Clip(attrs), "remedy", k.Remedy)
+	}
+	b.log(k, attrs...)
+	if k.Lapses && !isSurveyed {
+		b.causes[k].Lapse(k.Ended)
+	}
+}
+
+// fromAttrs returns the problem that the attributes of a log line describe.
+func fromAttrs(k *Kind, subject string, attrs []any) Problem {
+	p := Problem{Kind: k, Subject: subject, What: k.Message, Remedy: k.Remedy, Since: time.Now()}
+	var details []string
+	var cause string
+	for pair := range slices.Chunk(attrs, 2) {
+		switch name, value := pair[0], fmt.Sprint(pair[1]); name {
+		case "remedy":
+			p.Remedy = value
+		case "error":
+			cause = ": " + value
+		default:
+			details = append(details, fmt.Sprint(name, " ", value))
+		}
+	}
+	if len(details) > 0 {
+		p.What += " (" + strings.Join(details, ", ") + ")"
+	}
+	if p.What += cause; k.DescribedByAttr {
+		p.What = fmt.Sprint(attrs[1])
+	}
+	p.What = quote.Shorten(p.What)
+	return p
+}
+
+func (b *Board) log(k *Kind, attrs ...any) {
+	level := slog.LevelWarn
+	if k.Level != nil {
+		level = k.Level.Level()
+	}
+	b.causes[k].Log(level, k.Message, attrs...)
+}
+
+// present returns the entries of a kind, without those that have lapsed. mu is held.
+func (b *Board) present(k *Kind) []entry {
+	b.entries[k] = slices.DeleteFunc(b.entries[k], func(e entry) bool { return !e.lapsesAt.IsZero() && time.Now().After(e.lapsesAt) })
+	return b.entries[k]
+}
+
+// Clear removes the problem with this subject, if there is one.
+func (b *Board) Clear(k *Kind, subject string) {
+	b.remove(k, func(e entry) bool { return e.Subject == subject })
+}
+
+// ClearOthers removes all problems of a kind except those with these subjects.
+func (b *Board) ClearOthers(k *Kind, subjects ...string) {
+	b.remove(k, func(e entry) bool { return !slices.Contains(subjects, e.Subject) })
+}
+
+func (b *Board) remove(k *Kind, isOver func(entry) bool) {
+	b.mu.Lock()
+	b.entries[k] = slices.DeleteFunc(b.present(k), isOver)
+	left := len(b.entries[k])
+	b.mu.Unlock()
+	if left == 0 {
+		b.causes[k].Over(k.Ended)
+	}
+}
+
+// Withdraw removes the problems of kinds that the relay can't observe any more. They may not be over, so the log
+// reports their end only at a later Clear.
+func (b *Board) Withdraw(kinds ...*Kind) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, k := range kinds {
+		delete(b.entries, k)
+	}
+}
+
+// Cause returns the throttle of a kind's log lines.
+func (b *Board) Cause(k *Kind) *repeat.Cause { return b.causes[k] }
+
+// Replace makes the problems that a survey has found the only ones of their kind. It logs them if the kind had none.
+func (b *Board) Replace(k *Kind, found []Problem) {
+	b.mu.Lock()
+	before, since := b.present(k), time.Now()
+	if len(before) > 0 {
+		since = before[0].Since
+	}
+	b.entries[k] = nil
+	for _, p := range found[:min(len(found), maxPerKind)] {
+		p.Since = since
+		b.entries[k] = append(b.entries[k], entry{Problem: p, surveyed: true})
+	}
+	b.mu.Unlock()
+	switch {
+	case len(found) == 0:
+		b.causes[k].Over(k.Ended)
+	case len(before) == 0:
+		for _, p := range found {
+			b.log(k, "reason", p.What, "remedy", p.Fault().PrintableRemedy())
+		}
+	default:
+		b.causes[k].Continue()
+	}
+}
+
+// Has reports whether there is a problem of this kind.
+func (b *Board) Has(k *Kind) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.present(k)) > 0
+}
+
+// List returns the problems, the gravest first.
+func (b *Board) List() (problems []Problem) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for _, k := range Kinds {
+		for _, e := range b.present(k) {
+			problems = append(problems, e.Problem)
+		}
+	}
+	return problems
+}
+
+// AskForSurvey says that a survey would find something new, or that somebody looks at the board.
+func (b *Board) AskForSurvey() {
+	select {
+	case b.surveyWanted <- struct{}{}:
+	default:
+	}
+}
+
+// SurveyWanted receives after AskForSurvey.
+func (b *Board) SurveyWanted() <-chan struct{} { return b.surveyWanted }

@@ -1,0 +1,208 @@
+package problem
+
+import (
+	"log/slog"
+
+	"outbox-relay/internal/postgres/syncrep"
+)
+
+// Kinds lists all kinds in the order of their declarations, which has the gravest first.
+var Kinds []*Kind
+
+func declare(k Kind) *Kind {
+	Kinds = append(Kinds, &k)
+	return &k
+}
+
+// Remedies that several kinds share.
+const (
+	endLockHolder = "end the transaction that holds the lock: pg_locks has its process id"
+	fixRefusal    = "change the trigger, constraint or foreign key that refuses it"
+)
+
+// These stop all events, and only the relay itself sees them. The first one that it has is its Trouble.
+var (
+	SessionFailed = declare(Kind{Name: "session_failed", Effect: BlocksAll, Reason: "waiting", DescribedByAttr: true,
+		Message: "session ended; retrying", Ended: "session resumed",
+		Remedy: "the relay keeps trying; if this lasts, run `outbox-relay doctor`"})
+	SlowStart = declare(Kind{Name: "slow_start", Effect: BlocksAll, Reason: "waiting", DescribedByAttr: true, Level: slog.LevelInfo, LogsFirstOnly: true,
+		Message: "the start of a session takes long", Ended: "the start of the session has ended",
+		Remedy: "if this lasts, run `outbox-relay doctor`"})
+	SlotAwaitsPrepared = declare(Kind{Name: "slot_awaits_prepared", Effect: BlocksAll, Reason: "waiting",
+		Message: "the slot still waits for a prepared transaction", Ended: "slot no longer waits for a transaction",
+		Remedy: "commit it, or roll it back"})
+	SlotAwaitsTransaction = declare(Kind{Name: "slot_awaits_transaction", Effect: BlocksAll, Reason: "waiting",
+		Message: "the slot still waits for an open transaction", Ended: "slot no longer waits for a transaction",
+		Remedy: "end that transaction"})
+	Halted = declare(Kind{Name: "halted", Effect: BlocksAll, Reason: "halted_other", DescribedByAttr: true, Level: slog.LevelError,
+		Message: "halted; retrying", Ended: "no longer halted",
+		Remedy: "fix the cause of the halt: the relay then resumes by itself"})
+	NoTakeover = declare(Kind{Name: "no_takeover", Effect: BlocksAll, Reason: "no_takeover",
+		Message: "not ready to take over", Ended: "ready to take over again",
+		Remedy: "fix the cause before the relay that holds the slot stops; `outbox-relay doctor` makes the same checks"})
+	// StreamRefuses has a finder. It is declared here, because it explains the next kind.
+	StreamRefuses = declare(Kind{Name: "stream_refuses", Effect: BlocksAll,
+		Message: "the stream is full, or can't take the relay's messages",
+		Remedy:  "change the stream's limits or settings: the relay waits"})
+	Interrupted = declare(Kind{Name: "interrupted", Effect: BlocksAll, Reason: "interrupted", DescribedByAttr: true, LoggedElsewhere: true,
+		Message: "publishing is interrupted",
+		Remedy:  "the relay keeps trying, and no event is lost; if this lasts, run `outbox-relay doctor`"})
+	RecordingRefused = declare(Kind{Name: "recording_refused", Effect: BlocksAll, Reason: "refused",
+		Message: "Postgres refuses to record outcomes: publishing continues, but the slot doesn't advance", Ended: "Postgres records outcomes again",
+		Remedy: "fix the cause that Postgres names, such as a full disk: the relay tries again every second"})
+	SlowRecord = declare(Kind{Name: "slow_record", Effect: BlocksAll, Reason: "slow_record", DescribedByAttr: true, LogsFirstOnly: true,
+		Message: "the recorder waits for Postgres", Ended: "the recorder no longer waits for Postgres",
+		Remedy: "if this lasts, end the session that blocks it: pg_blocking_pids has its process id"})
+	EventAwaitsTable = declare(Kind{Name: "event_awaits_table", Effect: BlocksAll, Reason: "table", Level: slog.LevelError,
+		Message: "all tables wait for an event of outbox_emit whose table can't be used", Ended: "no more events wait for their table",
+		Remedy: "fix the table that `outbox-relay status` names"})
+	RequestAwaitsLock = declare(Kind{Name: "request_awaits_lock", Effect: BlocksAll, Reason: "table",
+		Message: "all tables wait for requested rows of a locked table", Ended: "no more events wait for their table",
+		Remedy: endLockHolder})
+	Invisible = declare(Kind{Name: "invisible", Effect: BlocksAll, Reason: "invisible",
+		Message: "a committed transaction with events isn't visible yet: is a synchronous standby missing?", Ended: "committed transactions are visible again",
+		Remedy: "start the missing standby of Postgres, or remove it from synchronous_standby_names"})
+	StandbySlotBehind = declare(Kind{Name: "standby_slot_behind", Effect: BlocksAll, Reason: "standby_slots",
+		Message: "a slot in synchronized_standby_slots doesn't advance: Postgres sends no event until it does", Ended: "the slots in synchronized_standby_slots advance again",
+		Remedy: "start the standby, or remove its slot from synchronized_standby_slots"})
+	Unrecorded = declare(Kind{Name: "unrecorded", Effect: BlocksAll, Reason: "unrecorded", DescribedByAttr: true, LogsFirstOnly: true,
+		Message: "too many events wait to be recorded", Ended: "recording keeps up again",
+		Remedy: "see in pg_stat_activity what slows down the application \"outbox-relay recorder\", such as a trigger on the outbox"})
+	Stalled = declare(Kind{Name: "stalled", Effect: BlocksAll, DescribedByAttr: true, Level: slog.LevelError, LogsFirstOnly: true,
+		Message: "stalled", Ended: "no longer stalled",
+		Remedy: "if no session in Postgres blocks the relay, keep its log and restart it"})
+)
+
+// These stop all events, and the commands find them without the relay.
+var (
+	SlotUnusable = declare(Kind{Name: "slot_unusable", Effect: BlocksAll, Check: "slot",
+		Message: "the slot is missing, lost, or not this relay's",
+		Remedy:  "start the relay: it creates the slot and publishes the missed events from the table, or prints your options"})
+	NoRelay = declare(Kind{Name: "no_relay", Effect: BlocksAll, Check: "slot_reader",
+		Message: "no relay reads from the slot",
+		Remedy:  "start a relay: `outbox-relay run`; the last relay's log says why it ended, and `outbox-relay doctor` checks whether one can start"})
+	NotAdvancing = declare(Kind{Name: "not_advancing", Effect: BlocksAll,
+		Message: "rows are pending, and the checkpoint doesn't move",
+		Remedy:  "see /readyz and the log of the relay that holds the slot"})
+	StreamMismatch = declare(Kind{Name: "stream_mismatch", Effect: BlocksAll, Check: "stream_checkpoint",
+		Message: "the stream doesn't have what the checkpoint says",
+		Remedy:  "see the relay's log: the relay sends lost events again if it can, or says what is missing"})
+)
+
+// These leave events unpublished until an operator acts.
+var (
+	RowsPassed = declare(Kind{Name: "rows_passed", Effect: Loses, EndsWait: true,
+		Message: "rows are pending although the relay has passed them", Ended: "no more pending rows that the relay has passed",
+		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})
+	RowsDiffer = declare(Kind{Name: "rows_differ", Effect: Loses, Lapses: true,
+		Message: "rows were changed after their insert: consumers got them as they were inserted", Ended: "no more rows that differ from their messages",
+		Remedy: "set OUTBOX_FOLLOW=rows to publish rows as they are committed; `outbox-relay replay --id ID` sends a row as it is now"})
+	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
+		Message: "outbox_relay_skipped has events that the relay has skipped", Ended: "outbox_relay_skipped is empty again",
+		Remedy: "publish these events if you need them, and then delete the record"})
+	SkipsUnrecorded = declare(Kind{Name: "skips_unrecorded", Effect: Loses, Check: "migrations", Lapses: true,
+		Message: "skipped events can't be recorded: status and wait don't report them", Ended: "no more skipped events that can't be recorded",
+		Remedy: "outbox-relay migrate"})
+	UnknownStatuses = declare(Kind{Name: "unknown_statuses", Effect: Loses, Lapses: true, EndsWait: true, Check: "statuses",
+		Message: "rows with an unknown status are not published", Ended: "no more rows with an unknown status",
+		Remedy: "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"})
+	Parked = declare(Kind{Name: "parked", Effect: Loses, Level: slog.LevelInfo,
+		Message: "the outbox has parked events", Ended: "the outbox has no more parked events",
+		Remedy: "fix the cause, then `outbox-relay retry ID…` or `outbox-relay retry --all`"})
+	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
+		Message: "outbox_relay_leftovers has parked events without a row", Ended: "no more parked events without a row",
+		Remedy: "look at them, then delete them there"})
+	ParkedRowsLost = declare(Kind{Name: "parked_rows_lost", Effect: Loses,
+		Message: "rows of parked events were deleted or marked as published", Ended: "no more lost rows of parked events",
+		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})
+)
+
+// These make the events of one table wait.
+var (
+	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
+		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
+		Remedy: "outbox-relay migrate"})
+	TableMissing = declare(Kind{Name: "table_missing", Effect: DelaysTable, Check: "other_tables",
+		Message: "a table of OUTBOX_TABLE is missing: the others continue", Ended: "no table of OUTBOX_TABLE is missing any more",
+		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate`"})
+	TableFailing = declare(Kind{Name: "table_failing", Effect: DelaysTable,
+		Message: "a table can't be used: its rows stay pending, and the others continue", Ended: "no more tables that can't be used",
+		Remedy: "run `outbox-relay doctor`"})
+	RowsUnreadable = declare(Kind{Name: "rows_unreadable", Effect: DelaysTable,
+		Message: "the rows of a table can't be read: they are published when they can", Ended: "the rows of all tables can be read again",
+		Remedy: "if the table is locked, " + endLockHolder + "; otherwise run `outbox-relay doctor`"})
+	EventsDeferred = declare(Kind{Name: "events_deferred", Effect: DelaysTable,
+		Message: "deferred events of outbox_emit can't be published yet", Ended: "no more deferred events that can't be published",
+		Remedy: "the relay tries again every 5 s; `outbox-relay doctor` lists missing privileges"})
+)
+
+// These hold up no event.
+var (
+	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
+		Message: "the sweep is slow: rows that fall due or are pending again are published late", Ended: "the sweep is on time again",
+		Remedy: "create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})
+	RowsGone = declare(Kind{Name: "rows_gone", Effect: Notice, Lapses: true,
+		Message: "rows were deleted before they were read: publishing them as they were inserted", Ended: "no more rows deleted before they were read",
+		Remedy: "let the relay delete the rows; if the application deletes each row in its own transaction, set OUTBOX_FOLLOW=inserts"})
+	SlotAtRisk = declare(Kind{Name: "slot_at_risk", Effect: Notice, Check: "slot_wal",
+		Message: "the slot is about to be lost: Postgres may remove WAL that it needs", Ended: "the slot is no longer about to be lost",
+		Remedy: "let the relay catch up now; raise max_slot_wal_keep_size"})
+	StandbyNames = declare(Kind{Name: "standby_names", Effect: Notice, Check: "synchronous",
+		Message: "synchronous_standby_names matches the relay, which is no standby", Ended: "synchronous_standby_names no longer matches the relay",
+		Remedy: syncrep.Remedy})
+	GuardFailed = declare(Kind{Name: "guard_failed", Effect: Notice, Lapses: true,
+		Message: "can't watch synchronous replication", Ended: "no more failures to watch synchronous replication",
+		Remedy: "allow the relay's role one more connection"})
+	ReadOnly = declare(Kind{Name: "read_only", Effect: Notice, Check: "read_only",
+		Message: "default_transaction_read_only is on: the relay overrides it, so that the slot frees WAL", Ended: "default_transaction_read_only is off again",
+		Remedy: "managed services set it when the disk is full: let the relay catch up, free space, and turn it off"})
+	ForeignMessages = declare(Kind{Name: "foreign_messages", Effect: Notice, Lapses: true, Check: "checkpoint",
+		Message: "stream contains messages from other publishers", Ended: "no more messages from other publishers",
+		Remedy: "allow only the relay's user to publish on its subjects"})
+	OtherPublishers = declare(Kind{Name: "other_publishers", Effect: Notice, Lapses: true, Check: "stream_subjects",
+		Message: "other clients publish to the stream: sending events one at a time to keep their order", Ended: "no more messages from other publishers",
+		Remedy: "give the outbox a stream of its own, and add it as a source to the one that consumers read: see docs/streams.md"})
+	StreamShared = declare(Kind{Name: "stream_shared", Effect: Notice, Check: "stream_subjects",
+		Message: "the stream has a subject for other publishers: sending events one at a time to keep their order, which is much slower",
+		Ended:   "the stream is no longer shared: sending events at full speed",
+		Remedy:  "give the outbox a stream of its own (see docs/streams.md); or, if only the relay publishes to this one, set OUTBOX_STREAM_EXCLUSIVE=true"})
+	OtherMarks = declare(Kind{Name: "other_marks", Effect: Notice, Lapses: true, Check: "other_publisher",
+		Message: "somebody else marks rows that the relay publishes", Ended: "no more rows marked by somebody else",
+		Remedy: "stop the poller that still reads the table: consumers may get these events twice"})
+	MarksRefused = declare(Kind{Name: "marks_refused", Effect: Notice, Lapses: true, EndsWait: true,
+		Message: "Postgres refuses to write outcomes to rows: they wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
+		Remedy: fixRefusal + ", or grant a missing privilege with `outbox-relay migrate --grant-relay ROLE`: the relay tries again once a minute, and at `outbox-relay wait`"})
+	TableUnavailable = declare(Kind{Name: "table_unavailable", Effect: Notice,
+		Message: "a table is locked or was changed: its outcomes wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
+		Remedy: "if this lasts, end the transaction that holds the lock, or run `outbox-relay doctor`"})
+	RowsLocked = declare(Kind{Name: "rows_locked", Effect: Notice, Level: slog.LevelInfo,
+		Message: "outcomes wait for rows that the application has locked", Ended: "no more outcomes wait for locked rows",
+		Remedy: "if this lasts, end the transactions that hold them, or fix the table that is reported"})
+	UnindexedID = declare(Kind{Name: "unindexed_id", Effect: Notice, Check: "table",
+		Message: "the id column has no index any more: each event reads the whole table", Ended: "the id column has an index again",
+		Remedy: "run `outbox-relay doctor`, and create the index"})
+	HousekeepingPaused = declare(Kind{Name: "housekeeping_paused", Effect: Notice,
+		Message: "housekeeping paused", Ended: "housekeeping resumed",
+		Remedy: "the relay keeps trying; if this lasts, run `outbox-relay doctor`"})
+	HousekeepingSkipsTable = declare(Kind{Name: "housekeeping_skips_table", Effect: Notice, Lapses: true,
+		Message: "housekeeping skips a table", Ended: "housekeeping skips no table any more",
+		Remedy: "grant the role its privileges on that table, or " + endLockHolder})
+	RemovalRefused = declare(Kind{Name: "removal_refused", Effect: Notice, Lapses: true,
+		Message: "Postgres refuses to remove published rows", Ended: "removing published rows works again",
+		Remedy: fixRefusal + ": the next pass tries again"})
+	RetryRefused = declare(Kind{Name: "retry_refused", Effect: Notice, Lapses: true,
+		Message: "Postgres refuses to set failed rows back to pending: trying again later", Ended: "retrying failed rows works again",
+		Remedy: fixRefusal + ": the relay tries again after ten minutes"})
+	HTTPUnserved = declare(Kind{Name: "http_unserved", Effect: Notice, Level: slog.LevelError,
+		Message: "HTTP is not served; retrying", Ended: "HTTP is served again",
+		Remedy: "set OUTBOX_HTTP_ADDR to a free port"})
+	ConsumerStuck = declare(Kind{Name: "consumer_stuck", Effect: Notice,
+		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
+		Remedy: "start its service; if that fails at this message, fix it, or have it terminate the message"})
+	ConsumerMissing = declare(Kind{Name: "consumer_missing", Effect: Notice,
+		Message: "NATS lists a consumer as missing", Ended: "NATS lists no more consumers as missing",
+		Remedy: "start the NATS servers that have its replicas"})
+	NotChecked = declare(Kind{Name: "not_checked", Effect: Notice, Level: slog.LevelInfo,
+		Message: "a check could not be made", Ended: "all checks could be made",
+		Remedy: "run `outbox-relay doctor` as the same role"})
+)

@@ -1,0 +1,144 @@
+// Package rowread reads rows as they are committed, together with the facts that say what the reading proves.
+package rowread
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/mapping/rowscan"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/outbox"
+)
+
+// Page is the answer about the first of some ids of one table.
+type Page struct {
+	Rows     map[string]*outbox.Row // by id; an id that is missing has no row
+	Answered int                    // how many of the ids, from the front, it answers
+	// Snapshot was taken before the rows were read. So they show all that it sees, and a missing row is gone if it sees the insert.
+	Snapshot outbox.Snapshot
+	Now      time.Time // by Postgres's clock
+	// Unreadable says that this one of several tables can't be read at present. Only Answered is set then.
+	Unreadable bool
+
+	waiting map[string]rowversion.Version // the rows' leftovers, by id
+}
+
+// HasOutcome reports whether an outcome for this version of a row waits among the leftovers.
+func (p *Page) HasOutcome(row *outbox.Row) bool {
+	version, waits := p.waiting[string(row.Event.ID)]
+	return waits && (version == rowversion.Version{} || version.Proves(row.Event.RowVersion))
+}
+
+// Reader reads pages of one table, each in one round trip. Not safe for concurrent use.
+type Reader struct {
+	table   outbox.Table
+	mapping mapping.Table
+	scanner *rowscan.Scanner
+
+	// The statements. Those for rows are empty if they depend on the ids. plainRows doesn't look for recorded failures.
+	facts, leftovers, rows, plainRows string
+
+	hasRecords bool // the last page has found that leftovers wait, or that failures are recorded
+	rowBytes   int  // the average in the last page that had rows
+	step       int  // the most ids of the next page; rows beyond a page's bytes are read in vain, so it grows gradually
+}
+
+// Limits of Reader.step.
+const firstStep, lastStep = 16, 1 << 16
+
+// NewReader returns the reader of one table.
+func NewReader(table outbox.Table) *Reader {
+	m, waiting := table.Mapping(), table.Kept("outbox_relay_leftovers")+" where slot = $1 and waiting"
+	r := &Reader{table: table, mapping: m, scanner: rowscan.New(m), step: firstStep,
+		facts:     `select pg_catalog.pg_current_snapshot()::text as before_rows, pg_catalog.clock_timestamp(), exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
+		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
+	if !table.ByTime {
+		r.rows = selectRows(table, m)
+		m.Failures = ""
+		r.plainRows = selectRows(table, m)
+	}
+	return r
+}
+
+// selectRows returns the query for the rows of the ids $1.
+func selectRows(table outbox.Table, m mapping.Table) string {
+	l, scanner := table.NewList(pgx.NamedArgs{}, "listed", nil), rowscan.New(m)
+	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
+}
+
+// Read reads the rows of the first ids, as the relay knows them, until they have so many bytes. The connection
+// needs outbox.LookupSettings.
+func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes int) (*Page, error) {
+	ids = ids[:min(len(ids), r.step, 1+bytes/(r.rowBytes+1))]
+	own := make([]string, len(ids))
+	for i, id := range ids {
+		own[i] = strings.TrimPrefix(id, r.table.Naming.Prefix)
+	}
+	page := &Page{Rows: make(map[string]*outbox.Row, len(ids))}
+	take := func(id string, row *outbox.Row) {
+		if known := r.table.Naming.Name(id); known != id {
+			id, row.Event.ID = known, []byte(known)
+		}
+		page.Rows[id] = row
+	}
+	var batch pgx.Batch
+	r.queueFacts(&batch, ids, page)
+	query, hadRecords := r.plainRows, r.hasRecords
+	if hadRecords {
+		query = r.rows
+	}
+	if query != "" {
+		batch.Queue(query, r.mapping.Argument(own...)).Query(func(rows pgx.Rows) (err error) {
+			var size int
+			page.Answered, size, err = r.scanner.ScanFirst(rows, own, bytes, func(id string, row *rowscan.Row) { take(id, (*outbox.Row)(row)) })
+			if len(page.Rows) > 0 {
+				r.rowBytes = size / len(page.Rows)
+			}
+			return err
+		})
+	}
+	err := conn.SendBatch(ctx, &batch).Close()
+	switch {
+	case err != nil && !outbox.Unprintable(err):
+		return nil, fmt.Errorf("read rows of %s: %w", r.table, err)
+	case r.hasRecords && !hadRecords:
+		return r.Read(ctx, conn, ids, bytes)
+	case err != nil || query == "":
+		var rows map[string]*outbox.Row
+		rows, page.Answered, err = r.table.FirstRows(ctx, conn, own, bytes)
+		clear(page.Rows)
+		for id, row := range rows {
+			take(id, row)
+		}
+	}
+	r.step = min(max(r.step, 8*page.Answered), lastStep)
+	return page, err
+}
+
+// queueFacts queues the statements that come before the rows. An outcome that leaves the leftovers meanwhile shows in its row.
+func (r *Reader) queueFacts(batch *pgx.Batch, ids []string, page *Page) {
+	batch.Queue(r.facts, r.table.Slot).QueryRow(func(row pgx.Row) (err error) {
+		var snapshot string
+		if err = row.Scan(&snapshot, &page.Now, &r.hasRecords); err == nil {
+			page.Snapshot, err = outbox.ParseSnapshot(snapshot)
+		}
+		return err
+	})
+	if !r.hasRecords {
+		return
+	}
+	page.waiting = map[string]rowversion.Version{}
+	batch.Queue(r.leftovers, r.table.Slot, ids).Query(func(rows pgx.Rows) error {
+		var id, version string
+		_, err := pgx.ForEachRow(rows, []any{&id, &version}, func() error {
+			page.waiting[id] = rowversion.Parse(version)
+			return nil
+		})
+		return err
+	})
+}

@@ -1,0 +1,85 @@
+package sweep
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// readMarkers returns the rule of mapping.Table.Marker as conditions that an index can serve. Each begins with its column of
+// the row e. usual has only the condition for the value that the application writes; nil: that is not known, or there is no other.
+func readMarkers(ctx context.Context, conn *pgx.Conn, t outbox.Table) (complete, usual []string, err error) {
+	m, marker := t.Mapping(), "status"
+	switch {
+	case !t.Columns.AsIs:
+		return []string{"e.status = 'pending'"}, nil, nil
+	case !m.HasMarker():
+		return []string{"true"}, nil, nil
+	case !m.Has("status"):
+		marker = "published_at"
+	}
+	var notNull bool
+	var placeholder *string // the column's default, if that is a literal
+	err = conn.QueryRow(ctx, `select attnotnull, (select pg_catalog.pg_get_expr(adbin, adrelid) from pg_catalog.pg_attrdef
+			where adrelid = attrelid and adnum = attnum and adbin::text like '{CONST %:constisnull false%')
+		from pg_catalog.pg_attribute where attrelid = $1::text::regclass and attname = $2`, t.String(), t.Columns.Name(marker)).Scan(&notNull, &placeholder)
+	column := "e." + t.Column(marker)
+	switch {
+	case marker == "status":
+		var values []string
+		for _, value := range t.Columns.Statuses.Pending {
+			values = append(values, postgres.Literal(value))
+		}
+		complete = []string{column + " IN (" + strings.Join(values, ", ") + ")"}
+		usual = slices.Clone(complete)
+	case slices.Contains(mapping.IntegerTypes, m.Types[t.Columns.Name(marker)]):
+		complete = []string{column + " <= 0"}
+	default:
+		complete = []string{column + " < '1971-01-01 00:00+00'", column + " >= '9999-01-01 00:00+00'"}
+	}
+	if !notNull {
+		complete = slices.Insert(complete, 0, column+" IS NULL")
+	}
+	switch {
+	case marker == "status":
+	case placeholder != nil:
+		usual = []string{column + " = " + *placeholder}
+	case !notNull:
+		usual = complete[:1]
+	}
+	return complete, usual, err
+}
+
+// planNode is a node of EXPLAIN (FORMAT JSON).
+type planNode struct {
+	Type   string `json:"Node Type"`
+	Filter string
+	Plans  []planNode
+}
+
+// hasNode reports whether the test holds for the node or for one below it.
+func (n planNode) hasNode(test func(planNode) bool) bool {
+	return test(n) || slices.ContainsFunc(n.Plans, func(below planNode) bool { return below.hasNode(test) })
+}
+
+// explain asks the planner whether indexes find the rows with these markers, and whether they also leave out the rows that
+// aren't due. Without a marker, all rows are pending, so that no scan reads a row in vain.
+func explain(ctx context.Context, conn *pgx.Conn, t outbox.Table, markers []string) (findsPending, findsDue bool, err error) {
+	m := t.Mapping()
+	isServed := func(query string) (bool, error) {
+		plans, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, "explain (format json) "+query)
+		return err == nil && !plans[0].Plan.hasNode(func(n planNode) bool { return n.Filter != "" && strings.HasSuffix(n.Type, "Scan") }), err
+	}
+	if findsDue, err = isServed(selectDue(t, markers, m.ID(), "true", firstByDueTime(t, "1000"))); findsDue || err != nil {
+		return findsDue, findsDue, err
+	}
+	t.Columns.DueAt = ""
+	findsPending, err = isServed(selectDue(t, markers, m.ID(), "true", ""))
+	return findsPending, false, err
+}

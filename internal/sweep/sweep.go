@@ -1,0 +1,126 @@
+// Package sweep finds the rows of a table that are pending and due, as a poller would. It only reads.
+package sweep
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/outbox"
+)
+
+// Query is the sweep of one table.
+type Query struct {
+	Table outbox.Table
+	// Indexed says that an index serves the sweep, so that it reads only rows that are pending and due.
+	Indexed bool
+
+	markers  []string // conditions on the row e, of which one holds if the sweep takes it for pending
+	complete []string // the markers that miss no pending row
+}
+
+// Prepare returns the sweep of a table. A poller's partial index covers only the marker that the application writes. If such
+// an index is the best one, the sweep looks only for that marker.
+//
+// The connection needs outbox.LookupSettings, or else the planner ignores the indexes of a small table.
+func Prepare(ctx context.Context, conn *pgx.Conn, table outbox.Table) (Query, error) {
+	complete, usual, err := readMarkers(ctx, conn, table)
+	// A partial index serves all markers as one condition, and an index on the marker's column serves each by itself.
+	asOne := []string{anyOf(complete)}
+	q, hasIndex := Query{Table: table, markers: asOne, complete: complete}, false
+	for _, markers := range [][]string{asOne, complete, usual} {
+		if err != nil || markers == nil || q.Indexed {
+			break
+		}
+		var findsPending bool
+		if findsPending, q.Indexed, err = explain(ctx, conn, table, markers); q.Indexed || findsPending && !hasIndex {
+			q.markers, hasIndex = markers, true
+		}
+	}
+	return q, fault.Wrap(err, "plan the sweep of %s", table)
+}
+
+// IsPending returns the condition by which the sweep takes the row e for pending.
+func (q Query) IsPending() string { return anyOf(q.markers) }
+
+func anyOf(conditions []string) string { return "(" + strings.Join(conditions, " or ") + ")" }
+
+// selectDue returns a query for columns of the rows e that are due, have one of the markers, and meet a condition. It has
+// a branch for each range of an index, and each branch ends with the tail.
+func selectDue(table outbox.Table, markers []string, columns, condition, tail string) string {
+	var branches []string
+	m := table.Mapping()
+	for _, marker := range markers {
+		for _, due := range m.DueRanges() {
+			branches = append(branches, "(select "+columns+" from "+m.Name+" e where "+marker+" and "+due+" and "+condition+tail+")")
+		}
+	}
+	return strings.Join(branches, " union all ")
+}
+
+// firstByDueTime returns a tail for selectDue with which an index on the due column reads only the first rows.
+func firstByDueTime(t outbox.Table, limit string) string {
+	m := t.Mapping()
+	if !m.Has("due_at") {
+		return ""
+	}
+	return " order by e." + t.Column("due_at") + ", " + m.BacklogTime() + ", e." + t.Column("id") + " limit " + limit
+}
+
+// queryWithoutSorts returns a query's only value, by a plan that takes its order from an index wherever it can. If statistics say
+// that no row is pending, the planner would otherwise as soon take a poller's index, which also has the scheduled rows.
+func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, sql string, args ...any) (value T, err error) {
+	var batch pgx.Batch // it is one transaction
+	batch.Queue(`select pg_catalog.set_config('enable_sort', 'off', true)`)
+	batch.Queue(sql, args...).QueryRow(func(row pgx.Row) error { return row.Scan(&value) })
+	err = conn.SendBatch(ctx, &batch).Close()
+	return value, err
+}
+
+// Find lists the first rows that are pending and due, and that are not parked and have no outcome waiting. They are ordered by
+// due time, and then as in a backfill. The ids are those that the relay knows.
+func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
+	t, m := q.Table, q.Table.Mapping()
+	isFree := m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
+		where l.slot = $1 and l.id = (` + t.Known(m.ID()) + `) collate "default" and l.waiting offset 0)`
+	columns := "e." + t.Column("id") + " as id, " + m.DueTime() + " as due, " + m.BacklogTime() + " as at"
+	var tail string
+	if q.Indexed {
+		tail = firstByDueTime(t, "$2")
+	}
+	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
+	// that one which doesn't convert fails no statement.
+	ids, err := queryWithoutSorts[[][]byte](ctx, conn, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
+		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
+	if err != nil {
+		return nil, fmt.Errorf("look for pending rows of %s: %w", t, err)
+	}
+	known := make([]string, len(ids))
+	for i, id := range ids {
+		known[i] = t.Naming.Name(t.Columns.Charset.Text(string(id)))
+	}
+	return known, nil
+}
+
+// CreateIndex returns the statement for an index that serves the sweep.
+func (q Query) CreateIndex() string {
+	t, create, key := q.Table, "CREATE INDEX CONCURRENTLY", q.Table.Column("id")
+	if t.Layout.Partitioned {
+		create = "CREATE INDEX"
+	}
+	if t.Mapping().Has("due_at") {
+		key = t.Column("due_at") + ", " + key
+	}
+	statement := fmt.Sprintf("%s ON %s (%s)", create, t, key)
+	if !t.Mapping().HasMarker() {
+		return statement
+	}
+	conditions := make([]string, len(q.complete))
+	for i, marker := range q.complete {
+		conditions[i] = strings.TrimPrefix(marker, "e.")
+	}
+	return statement + " WHERE " + strings.Join(conditions, " OR ")
+}

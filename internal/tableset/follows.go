@@ -1,0 +1,61 @@
+package tableset
+
+import (
+	"context"
+
+	"github.com/jackc/pgerrcode"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// follows has the settings that decide what an event is. Matching needs the same events as the session that sent them, so
+// the checkpoint has these settings, and they change only while no event is unrecorded. The zero value follows inserts.
+type follows struct {
+	Rows  bool   `json:"rows"`
+	DueAt string `json:"due_at,omitempty"`
+}
+
+func followsOf(t outbox.Table) follows { return follows{t.Columns.FollowsRows, t.Columns.DueAt} }
+
+// keepRecordedFollows makes the session an interim one with its predecessor's settings, if events may be unrecorded.
+func (s *Set) keepRecordedFollows() {
+	if was := s.recorded; was.unrecorded && was.follows != followsOf(s.first) {
+		s.first.Columns.FollowsRows, s.first.Columns.DueAt = was.follows.Rows, was.follows.DueAt
+		s.Table, s.Members[0].Table, s.Interim = s.first, s.first, true
+	}
+}
+
+// BeginsToFollowRows reports whether the session follows rows, and the checkpoint doesn't say so yet.
+func (s *Set) BeginsToFollowRows() bool {
+	return s.first.Columns.FollowsRows && !s.recorded.follows.Rows
+}
+
+// RecordFollows records the session's settings under an epoch. Older checkpoints go, since other events follow them.
+// A relay that has published nothing takes over only now: the operator may have marked old rows since its first attempt.
+func (s *Set) RecordFollows(ctx context.Context, epoch int64) error {
+	now, t := followsOf(s.first), s.first
+	if now == s.recorded.follows {
+		return nil
+	}
+	var value *follows
+	if now.Rows {
+		value = &now
+	}
+	claimed, err := postgres.Value[bool](ctx, s.conn, `with changed as (update `+t.Kept("outbox_relay_checkpoints")+` set follows = $3,
+			started_at = case when message_id is null and ordinal = 0 and backfilled = 0 then now() else started_at end where slot = $1 and epoch = $2 returning slot),
+		older as (delete from `+t.Kept("outbox_relay_history")+` h using changed where h.slot = changed.slot)
+		select exists (select from changed)`, t.Slot, epoch, value)
+	switch {
+	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
+		return needsMigration(t)
+	case err != nil:
+		return fault.Wrap(err, "record what slot %s follows", t.Slot)
+	case !claimed:
+		return checkpoint.ErrSuperseded
+	}
+	s.recorded.follows = now
+	return nil
+}

@@ -1,0 +1,248 @@
+package e2e
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/testenv"
+	"outbox-relay/ops"
+)
+
+// boardCase is one row of the table of faults against surfaces.
+type boardCase struct {
+	// kinds are the problems that the fault causes, which every surface must show. found are those that only the
+	// commands can show, since the relay can't serve or has its own word for them.
+	kinds, found kinds
+	wait         waitResult
+	cause        func(t *testing.T) scene
+}
+
+type kinds []*problem.Kind
+
+// waitResult says how the command wait takes a fault.
+type waitResult int
+
+const (
+	waitPasses  waitResult = iota
+	waitFails              // with the text of the problem
+	waitHolds              // and says why, until the fault is fixed
+	waitRefuses            // to begin
+)
+
+// scene is a running system with a fault.
+type scene struct {
+	*bundle
+	relay *testenv.Relay // nil: none runs
+	// fix ends the fault, and gets the first kind's remedy as status prints it; nil: the test leaves the fault.
+	fix func(remedy string)
+}
+
+func TestEveryKindHasACase(t *testing.T) {
+	var covered kinds
+	for _, c := range boardCases {
+		covered = slices.Concat(covered, c.kinds, c.found)
+	}
+	for _, k := range problem.Kinds {
+		if !slices.Contains(covered, k) {
+			t.Errorf("no case of boardCases causes %s", k.Name)
+		}
+	}
+}
+
+func TestFaultsShowOnEverySurface(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for _, c := range boardCases {
+		all := slices.Concat(c.kinds, c.found)
+		t.Run(all[0].Name, func(t *testing.T) {
+			t.Parallel()
+			s := c.cause(t)
+			for _, k := range c.kinds {
+				s.requireShownByRelay(k)
+			}
+			listed := s.requireShownByStatus(all)
+			s.requireShownByDoctor(all)
+			waiting := s.requireShownByWait(c.wait, listed[0])
+			if s.fix == nil {
+				return
+			}
+			s.fix(listed[0].Remedy)
+			if waiting != nil {
+				requireEnd(t, waiting, 0)
+			}
+			if c.wait == waitFails {
+				s.runToEnd(0, "wait")
+			}
+			s.requireOver(all)
+		})
+	}
+}
+
+func (s scene) pageProblems() []ops.Problem {
+	var page struct{ Problems []ops.Problem }
+	s.must(json.Unmarshal([]byte(s.fetchBody("/api/status")), &page))
+	return page.Problems
+}
+
+func (s scene) statusProblems() []ops.Problem {
+	var status struct{ Problems []ops.Problem }
+	s.runForJSON(0, &status, "status", "--json")
+	return status.Problems
+}
+
+func indexOfKind(problems []ops.Problem, k *problem.Kind) int {
+	return slices.IndexFunc(problems, func(p ops.Problem) bool { return p.Kind == k.Name && p.Effect == string(k.Effect) })
+}
+
+// requireShownByRelay checks the page, the log, the metric and the probe.
+func (s scene) requireShownByRelay(k *problem.Kind) {
+	s.Helper()
+	testenv.Eventually(s, "the relay's address", func() bool { return s.readiness() != 0 })
+	testenv.Eventually(s, k.Name+" on the page", func() bool { return indexOfKind(s.pageProblems(), k) >= 0 })
+	s.relay.WaitLog(k.Message)
+	testenv.Eventually(s, k.Name+" in the metrics and the probe", func() bool {
+		return s.metric(fmt.Sprintf(`outbox_relay_problems{effect=%q,kind=%q}`, k.Effect, k.Name)) > 0 &&
+			strings.Contains(s.fetchBody("/readyz?verbose"), " "+k.Name+": ")
+	})
+	testenv.Eventually(s, "readiness by the effects", func() bool {
+		blocked := slices.ContainsFunc(s.pageProblems(), func(p ops.Problem) bool { return p.Effect == string(problem.BlocksAll) })
+		return blocked == (s.readiness() == http.StatusServiceUnavailable)
+	})
+}
+
+// readiness returns the status code of /readyz; 0 if nobody answers.
+func (s scene) readiness() int {
+	answer, err := http.Get("http://" + s.env["OUTBOX_HTTP_ADDR"] + "/readyz")
+	if err != nil {
+		return 0
+	}
+	defer answer.Body.Close()
+	return answer.StatusCode
+}
+
+// requireShownByStatus returns a problem of each kind.
+func (s scene) requireShownByStatus(all kinds) (listed []ops.Problem) {
+	s.Helper()
+	var problems []ops.Problem
+	for _, k := range all {
+		testenv.Eventually(s, k.Name+" in status", func() bool {
+			if indexOfKind(problems, k) < 0 {
+				problems = s.statusProblems()
+			}
+			return indexOfKind(problems, k) >= 0
+		})
+		p := problems[indexOfKind(problems, k)]
+		if listed = append(listed, p); p.What == "" || p.Remedy == "" {
+			s.Errorf("status has %+v", p)
+		}
+	}
+	if text := s.runToEnd(0, "status"); strings.Contains(text, "Nothing is wrong") || !strings.Contains(text, "\n! ") {
+		s.Errorf("status says:\n%s", text)
+	}
+	return listed
+}
+
+func (s scene) requireShownByDoctor(all kinds) {
+	s.Helper()
+	doctor := s.startCommand("doctor", "--json")
+	code := doctor.Wait(2 * time.Minute)
+	var diagnosis ops.Diagnosis
+	s.must(json.NewDecoder(strings.NewReader(doctor.Logs())).Decode(&diagnosis))
+	for _, k := range all {
+		name := cmp.Or(k.Check, k.Name)
+		if !slices.ContainsFunc(diagnosis.Checks, func(c ops.Check) bool {
+			return c.Name == name && (c.State == "warning" || c.State == "fault") || k == problem.NotChecked && c.State == "skipped"
+		}) {
+			s.Fatalf("doctor has no check %s that shows %s:\n%s", name, k.Name, s.runToEnd(code, "doctor"))
+		}
+		if isAboutConsumer := k == problem.ConsumerStuck || k == problem.ConsumerMissing; isAboutConsumer && code != 0 {
+			s.Errorf("doctor exits with %d for %s", code, k.Name)
+		}
+	}
+}
+
+// requireShownByWait returns the command if it is still waiting.
+func (s scene) requireShownByWait(want waitResult, p ops.Problem) *testenv.Relay {
+	s.Helper()
+	if k := problem.Named(p.Kind); k.EndsWait != (want == waitFails) {
+		s.Fatalf("the case and the declaration of %s disagree about wait", k.Name)
+	}
+	switch want {
+	case waitPasses:
+		s.runToEnd(0, "wait")
+	case waitFails:
+		requireWords(s.TB.(*testing.T), s.runToEnd(1, "wait"), p.What)
+	case waitRefuses:
+		s.runToEnd(1, "wait")
+	case waitHolds:
+		waiting := s.startCommand("wait")
+		waiting.WaitLog("waiting: ")
+		return waiting
+	}
+	return nil
+}
+
+// requireOver waits until status has none of the kinds, and the relay is ready.
+func (s scene) requireOver(all kinds) {
+	s.Helper()
+	testenv.Eventually(s, "the end of the problems in status", func() bool {
+		problems := s.statusProblems()
+		return !slices.ContainsFunc(all, func(k *problem.Kind) bool { return indexOfKind(problems, k) >= 0 })
+	})
+	testenv.Eventually(s, "the end of the problems on the page", func() bool {
+		if s.readiness() != http.StatusOK {
+			return false
+		}
+		problems := s.pageProblems()
+		return !slices.ContainsFunc(all, func(k *problem.Kind) bool { return indexOfKind(problems, k) >= 0 })
+	})
+}
+
+// runStatement runs the statement at the end of a remedy.
+func (b *bundle) runStatement(remedy string) {
+	b.Helper()
+	statement := regexp.MustCompile(`\b(DELETE FROM|ROLLBACK PREPARED|SELECT pg_terminate_backend).*`).FindString(remedy)
+	if statement == "" {
+		b.Fatalf("no statement in %s", remedy)
+	}
+	b.exec(statement)
+}
+
+// Text from a row doesn't make a line of the log, or a problem, as long as itself.
+func TestLongTextIsCutInLogAndBoard(t *testing.T) {
+	t.Parallel()
+	b := setupServed(t)
+	r := b.streaming("LOG_FORMAT=text")
+	b.exec(`create function refuse() returns trigger as $$ begin raise 'refused %', new.aggregate_id; end $$ language plpgsql;
+		create trigger refuse before update on events for each row execute function refuse();
+		insert into events (aggregate_type, aggregate_id, event_type, payload) values ('order', repeat('x', 100000), 'created', '{}')`)
+	r.WaitLog(problem.MarksRefused.Message)
+	page, err := json.Marshal(scene{bundle: b}.pageProblems())
+	b.must(err)
+	for surface, text := range map[string]string{"log": r.Logs(), "page": string(page), "wait": b.runToEnd(1, "wait"), "status": b.runToEnd(0, "status", "--json")} {
+		if longest := len(regexp.MustCompile(`x{100,}`).FindString(text)); longest == 0 || longest > 2000 {
+			t.Errorf("%s has %d bytes of the value", surface, longest)
+		}
+	}
+}
+
+// Without its only table in the publication no relay runs, and wait doesn't wait for one.
+func TestWaitFailsWithoutPublication(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	requireLeaves(t, b.streaming())
+	b.exec(`alter publication outbox_relay drop table events`)
+	b.insert(1)
+	requireWords(t, b.runToEnd(1, "wait"), `not published: "public"."events"`, "outbox-relay migrate")
+}

@@ -1,0 +1,116 @@
+package e2e
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/testenv"
+)
+
+const sharedWarning = "the stream has a subject for other publishers"
+
+// createSharedStream creates the relay's stream with an additional subject for other publishers.
+func (b *bundle) createSharedStream(retention jetstream.RetentionPolicy) {
+	b.Helper()
+	_, err := b.js.CreateStream(b.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>", "audit.>"}, Retention: retention})
+	b.must(err)
+}
+
+// A neighbour's first message arrives in the middle of a burst. If many events were in flight, it would take the sequence
+// of one, and the next ones would overtake that event.
+func TestNeighbourKeepsTheOrder(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for _, retention := range []jetstream.RetentionPolicy{jetstream.LimitsPolicy, jetstream.WorkQueuePolicy} {
+		t.Run(retention.String(), func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			b.createSharedStream(retention)
+			r := b.streaming()
+			seen := 0
+			_, err := b.nc.Subscribe("events.>", func(*nats.Msg) {
+				if seen++; seen == 50 {
+					_ = b.nc.Publish("audit.login", nil) // the test waits for it in the relay's log
+				}
+			})
+			b.must(err)
+			b.must(b.nc.Flush())
+			ids := b.insert(2000)
+			b.requireStatus("published", ids)
+			r.WaitLog("audit.login")
+			if diff := firstDifference(b.own(), ids); diff != "" {
+				t.Fatal(diff)
+			}
+			r.WaitLog(sharedWarning)
+		})
+	}
+}
+
+func TestExclusiveStream(t *testing.T) {
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	b.createSharedStream(jetstream.LimitsPolicy)
+	b.saying(b.with(), "OUTBOX_STREAM_EXCLUSIVE=true", "doctor")
+	b.saying(b.with("STREAM_EXCLUSIVE=true"), "stream_subjects events.>, audit.>", "doctor")
+	r := b.streaming("STREAM_EXCLUSIVE=true")
+	b.requireStatus("published", b.insert(3))
+	if strings.Contains(r.Logs(), sharedWarning) {
+		t.Error("the relay treats an exclusive stream as shared")
+	}
+}
+
+// BenchmarkSharedStream measures a backlog on a stream that has a subject for other publishers, who stay silent.
+func BenchmarkSharedStream(b *testing.B) {
+	const events = 20_000
+	for _, exclusive := range []bool{false, true} {
+		b.Run(fmt.Sprint("exclusive=", exclusive), func(b *testing.B) {
+			s := setup(b)
+			s.createSharedStream(jetstream.LimitsPolicy)
+			s.streaming(fmt.Sprint("STREAM_EXCLUSIVE=", exclusive), "LOG_LEVEL=info")
+			want := uint64(0)
+			for b.Loop() {
+				b.StopTimer()
+				s.insert(events)
+				want += events
+				b.StartTimer()
+				testenv.Eventually(b, "the backlog in the stream", func() bool { return s.last() == want })
+			}
+			b.ReportMetric(float64(want)/b.Elapsed().Seconds(), "events/s")
+		})
+	}
+}
+
+// While the relay is down after a crash, a neighbour publishes for the first time, and its message is consumed. It must not
+// count as the next event.
+func TestConsumedNeighbourIsNoEvent(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	b.createSharedStream(jetstream.WorkQueuePolicy)
+	r := b.streaming()
+	b.requireStatus("published", b.insert(1))
+	r.Kill()
+	unsent := b.insert(1)
+	_, err := b.js.Publish(t.Context(), "audit.login", nil)
+	b.must(err)
+	b.must(b.stream().Purge(t.Context()))
+	r = b.start()
+	testenv.Eventually(t, "the relay to decide", func() bool { return !r.Running() || strings.Contains(r.Logs(), "msg=streaming") })
+	if r.Running() {
+		t.Fatalf("the relay continues:\n%s", r.Logs())
+	}
+	b.exec(regexp.MustCompile(`UPDATE .*`).FindString(r.Logs()))
+	b.streaming()
+	b.requireStatus("published", unsent)
+	if diff := firstDifference(b.own(), unsent); diff != "" {
+		t.Fatal(diff)
+	}
+}

@@ -1,0 +1,106 @@
+package ops
+
+import (
+	"context"
+	"time"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/relay"
+)
+
+// Limits of a survey, which a relay makes for as long as it runs.
+const (
+	firstSurveyAfter = 10 * time.Second
+	surveyInterval   = 30 * time.Second
+	// A survey that was asked for comes sooner, but not before minSurveyPause. After one that was costly, the pause is
+	// restShare times its duration.
+	minSurveyPause = 3 * time.Second
+	restShare      = 20
+	surveyPages    = 1000 // that the search for passed rows may read
+)
+
+// Survey runs the finders of status next to a relay until ctx ends, and puts their results on its board. So its log,
+// its metrics and its page also show the problems that the relay doesn't meet by itself. A survey has its own short
+// connections, and never makes the relay unready.
+func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
+	s := surveyor{admin: a, relay: r}
+	for pause := firstSurveyAfter; ; pause = surveyInterval {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.Board().SurveyWanted():
+		case <-time.After(pause):
+		}
+		began := time.Now()
+		s.survey(ctx)
+		if wait.For(ctx, max(minSurveyPause, min(restShare*time.Since(began), 10*time.Minute))) != nil {
+			return
+		}
+	}
+}
+
+// surveyor has the state that lasts from one survey to the next.
+type surveyor struct {
+	admin    Admin
+	relay    *relay.Relay
+	denial   *ConsumersStatus // the last list, if NATS has denied it
+	deniedAt time.Time
+}
+
+// survey makes one survey if the relay is streaming. A standby leaves it to the relay that holds the slot, and a
+// backfill gives the table enough to do.
+func (s *surveyor) survey(ctx context.Context) {
+	before := s.relay.Status()
+	if before.State != relay.Streaming {
+		return
+	}
+	isSurveyed := func(f finder) bool { return !f.firstHand }
+	var found []problem.Problem
+	settings := outbox.CensusSettings()
+	settings["application_name"] = "outbox-relay survey"
+	err := s.admin.inspect(ctx, settings, func(in *inspection) error {
+		in.maxPages, in.blocked = surveyPages, before.Trouble.Why != ""
+		if err := in.status.noteUncounted(ctx, in.admin, in.admin.listFailures(ctx, in.conn, in.status)); err != nil {
+			return err
+		}
+		if before.NATS {
+			in.status.Consumers = s.readConsumers(ctx)
+		}
+		found = in.run(ctx, isSurveyed)
+		return nil
+	})
+	if ctx.Err() != nil || s.relay.Status().State != before.State {
+		return
+	}
+	board := s.relay.Board()
+	if err != nil {
+		board.Replace(problem.NotChecked, []problem.Problem{problem.FromFault(problem.NotChecked, &fault.Error{What: "the survey failed: " + err.Error()})})
+		return
+	}
+	byKind, unchecked := map[*problem.Kind][]problem.Problem{}, map[string]bool{problem.RowsPassed.Name: before.Trouble.Why != ""}
+	for _, p := range found {
+		byKind[p.Kind] = append(byKind[p.Kind], p)
+		unchecked[p.Subject] = unchecked[p.Subject] || p.Kind == problem.NotChecked
+	}
+	for _, f := range finders {
+		if isSurveyed(f) && !unchecked[f.kind.Name] { // otherwise the last result stays
+			board.Replace(f.kind, byKind[f.kind])
+		}
+	}
+	board.Replace(problem.NotChecked, byKind[problem.NotChecked])
+}
+
+// readConsumers doesn't repeat a request that NATS has denied lately, since the server logs each denial.
+func (s *surveyor) readConsumers(ctx context.Context) *ConsumersStatus {
+	if s.denial != nil && time.Since(s.deniedAt) < deniedPause {
+		return s.denial
+	}
+	list := s.admin.readConsumers(ctx, true)
+	if s.denial = nil; list.denied {
+		s.denial, s.deniedAt = &list, time.Now()
+	}
+	return &list
+}

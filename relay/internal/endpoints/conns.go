@@ -1,0 +1,229 @@
+// Package endpoints connects to Postgres and NATS, checks that they can keep the promise, and explains their errors.
+package endpoints
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
+)
+
+// Conns holds the connections to Postgres and NATS of a session, and the facts that were read over them. A
+// session, doctor and a standby open them in the same way and with the same checks. Whoever opens them
+// closes them. One goroutine uses them at a time, until the parts of a session take over the connections.
+type Conns struct {
+	Config Config
+	Report telemetry.Reporter
+
+	DB        *Database          // the recorder's, once a session runs
+	Walsender *replication.Conn  // reads from the slot, once that is started
+	System    replication.System // the server, as the walsender identifies it
+
+	Client *sink.Client // the supervisor closes it: it outlives a session
+	Stream sink.Stream  // as the leader had it when it was last asked
+}
+
+// New returns connections that are not connected yet.
+func New(config Config, report telemetry.Reporter) *Conns {
+	return &Conns{Config: config, Report: report, DB: &Database{Table: config.Table}}
+}
+
+// Close ends both connections to Postgres, without confirming anything.
+func (c *Conns) Close() {
+	if c.Walsender != nil {
+		c.Walsender.Close()
+	}
+	CloseSQL(c.DB.SQL)
+}
+
+// CloseSQL closes the connection within a second; conn may be nil. Its own context lets it say goodbye to
+// Postgres even if the session was cancelled.
+func CloseSQL(conn *pgx.Conn) {
+	if conn == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+	defer cancel()
+	_ = conn.Close(ctx)
+}
+
+// InOrder runs the steps in order, up to the first error.
+func InOrder(ctx context.Context, steps ...func(context.Context) error) error {
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// ConnectAs returns a step that opens the SQL connection of a relay's own, for statements that look up rows.
+func (c *Conns) ConnectAs(application string) func(context.Context) error {
+	return func(ctx context.Context) error {
+		config, err := c.Config.SQLConfig(application, outbox.LookupSettings())
+		if err != nil {
+			return err
+		}
+		return c.ConnectSQL(ctx, config)
+	}
+}
+
+// ConnectSQL opens the SQL connection with this configuration. The store that it creates knows the table
+// only by its configured names: LoadTables replaces it.
+func (c *Conns) ConnectSQL(ctx context.Context, config *pgx.ConnConfig) (err error) {
+	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
+		// "The transaction has already committed locally, but might not have
+		// been replicated to the standby." (syncrep.c) Triggers raise warnings
+		// of the same SQLSTATE, and texts are translated.
+		if notice.Routine == "SyncRepWaitForLSN" && c.DB.Store != nil {
+			c.DB.Store.NotReplicated()
+		}
+	}
+	if c.DB.SQL, err = pgx.ConnectConfig(ctx, config); err != nil {
+		return ExplainConnect(err)
+	}
+	c.DB.Store = checkpoint.NewStore(c.DB.SQL, c.DB.Table)
+	return nil
+}
+
+// CheckServer refuses a Postgres that is too old, is a standby, or doesn't decode WAL.
+func (c *Conns) CheckServer(ctx context.Context) error {
+	server, err := ReadServer(ctx, c.DB.SQL)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(server.CheckVersion(), server.CheckRecovery(), server.CheckWALLevel())
+}
+
+// NoteUnlogged records in the checkpoint that events were missed if err says that a partition is unlogged. Once that is
+// logged, the next start publishes them from the table.
+func (c *Conns) NoteUnlogged(ctx context.Context, err error) error {
+	if !errors.Is(err, outbox.ErrUnlogged) {
+		return err
+	}
+	return cmp.Or(c.DB.Store.NoteMissed(ctx), err)
+}
+
+// ConnectReplication opens the replication connection, which takes a walsender, and reads which server
+// answers.
+func (c *Conns) ConnectReplication(ctx context.Context) error {
+	config, err := c.Config.connConfig()
+	if err != nil {
+		return err
+	}
+	conn, err := replication.Connect(ctx, &config.Config, config.DialFunc)
+	if err != nil {
+		return ExplainConnect(err)
+	}
+	c.Walsender = conn
+	if c.System, err = conn.Identify(ctx); err != nil {
+		return err
+	}
+	return c.CheckSameServer(ctx, c.DB.SQL)
+}
+
+// CheckSameServer checks that events are read from the server that they are recorded on. If the URL names
+// several hosts, each connection chooses its own. The start time of the server tells them apart: a standby
+// has the same system identifier as its primary.
+func (c *Conns) CheckSameServer(ctx context.Context, sql *pgx.Conn) error {
+	var started string
+	if err := sql.QueryRow(ctx, `select pg_catalog.pg_postmaster_start_time()::text`).Scan(&started); err != nil {
+		return fmt.Errorf("identify server: %w", err)
+	}
+	if started != c.System.Started {
+		return &fault.Error{What: errclass.ErrTwoServers.Error(), Cause: errclass.ErrTwoServers,
+			Remedy: "name one host in OUTBOX_POSTGRES_URL, or add target_session_attrs=read-write"}
+	}
+	return nil
+}
+
+// ConnectAgain opens an additional SQL connection to the session's server: see Config.SQLConfig. Safe for concurrent use.
+func (c *Conns) ConnectAgain(ctx context.Context, application string, settings map[string]string) (*pgx.Conn, error) {
+	config, err := c.Config.SQLConfig(application, settings)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := pgx.ConnectConfig(ctx, config)
+	if err != nil {
+		return nil, ExplainConnect(err)
+	}
+	if err := c.CheckSameServer(ctx, conn); err != nil {
+		CloseSQL(conn)
+		return nil, err
+	}
+	return conn, nil
+}
+
+// CheckSlot refuses a slot that no relay of this database can use. A slot that doesn't exist is fine: the
+// start creates it.
+func (c *Conns) CheckSlot(ctx context.Context) error {
+	slot, err := replication.ReadSlot(ctx, c.DB.SQL, c.DB.Table.Slot)
+	switch {
+	case errors.Is(err, replication.ErrNoSlot):
+		return nil
+	case err != nil:
+		return err
+	}
+	database, err := postgres.Value[string](ctx, c.DB.SQL, `select pg_catalog.current_database()`) // the URL may not name it
+	if err != nil {
+		return fmt.Errorf("read slot %s: %w", slot.Name, err)
+	}
+	return slot.Check(database)
+}
+
+// OpenStream reads the stream's state from its leader. A stream that doesn't exist is created, unless the
+// checkpoint says that events of this relay were in it: then it was deleted, or the relay is connected to
+// the wrong server, and an operator has to decide.
+func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
+	config := c.Config.Sink(c.System).Stream
+	known := cp != nil && cp.Phase == record.Streaming
+	config.Create = config.Create && !known
+	c.Stream, err = c.Client.OpenStream(ctx, config)
+	return c.ExplainStream(err, known)
+}
+
+// ExplainStream adds the remedy if the error says that the stream doesn't exist. known says that the
+// checkpoint has events in it.
+func (c *Conns) ExplainStream(err error, known bool) error {
+	switch {
+	case known && errors.Is(err, sink.ErrOwner):
+		return ExplainOwner(err)
+	case !errors.Is(err, sink.ErrNoStream):
+		return err
+	case known:
+		return c.Outbox().RestartFault(err.Error()+": the checkpoint refers to this stream, so it was deleted, or OUTBOX_NATS_URL or OUTBOX_NATS_DOMAIN is wrong", "restore it; or run `outbox-relay adopt --stream-lost`, which keeps the slot; or, ", err)
+	}
+	return &fault.Error{What: err.Error(), Remedy: "create it, or set OUTBOX_STREAM_CREATE=true", Cause: err,
+		Shell: c.Config.Sink(c.System).Stream.Command()}
+}
+
+// ExplainOwner replaces the remedy where the stream is the one that the checkpoint knows: the outbox was moved,
+// or the relay of another cluster has taken the stream over. It returns any other error as it is.
+func ExplainOwner(err error) error {
+	if !errors.Is(err, sink.ErrOwner) {
+		return err
+	}
+	return &fault.Error{What: fault.Of(err).What, Cause: err,
+		Remedy: "to continue in this stream from this cluster, stop the other relay and run `outbox-relay adopt` here", Shell: "outbox-relay adopt"}
+}
+
+// Outbox returns the part of the configuration that package recovery needs.
+func (c *Conns) Outbox() recovery.Outbox {
+	return recovery.Outbox{Slot: c.DB.Table.Slot, Stream: c.Config.Sink(c.System).Stream.Name, Publication: c.DB.Table.Publication,
+		Table: c.DB.Table.String(), Checkpoints: c.DB.Table.Own("outbox_relay_checkpoints"), Keep: c.DB.Table.Mode == outbox.Keep, Backfill: c.Config.Backfill}
+}

@@ -1,0 +1,71 @@
+package endpoints
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/decoder"
+	"outbox-relay/internal/fault"
+	"outbox-relay/relay/internal/errclass"
+)
+
+// UnreadableSlot is an errclass.ErrSlotLost for a slot that Postgres has not invalidated: the events after its
+// confirmed LSN exist, but the walsender or the decoder fails at one of them. The catalog doesn't show
+// that, so the supervisor keeps the error for the next session.
+type UnreadableSlot struct {
+	confirmed pglogrepl.LSN // identifies the slot: see IsSameSlot
+	Why       string        // the reason, for the log and for recovery.Slot.Lost
+}
+
+func (u *UnreadableSlot) Error() string { return fmt.Sprintf("%s: %s", errclass.ErrSlotLost, u.Why) }
+
+func (u *UnreadableSlot) Unwrap() error { return errclass.ErrSlotLost }
+
+// IsSameSlot reports whether a slot with this confirmed LSN is still the unreadable one. It isn't if another relay
+// has recreated the slot meanwhile. u may be nil.
+func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
+	return u != nil && u.confirmed == confirmed
+}
+
+// ExplainReading adds the remedy to an error of reading if the slot can never be read past it. That happens
+// since Postgres looks up the publication and the names of columns as they were when the events were
+// inserted: to correct them now doesn't help. confirmed is the slot's confirmed LSN when reading began.
+//
+// If rows show their outcomes, the error is an *UnreadableSlot, and the next session recreates the slot and
+// publishes the pending rows. Otherwise it is final, and the operator has to choose.
+func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
+	what, before := "", ""
+	switch class := errclass.Of(err); {
+	case class.Is(errclass.NoPublication):
+		what, before = "events that were committed while the publication was missing can't be read from the slot", "create it with `outbox-relay migrate`, then"
+	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "": // outside a transaction: see AfterUnsendable
+		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
+			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
+	case class.Is(errclass.Unsendable):
+		what, before = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)",
+			"set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"
+	case errors.Is(err, decoder.ErrNoID):
+		return c.Outbox().RestartFault(fmt.Sprintf("events of table %s came without an id: %s; they are in the table with status 'pending'", c.DB.Table, err),
+			"restore the column's name, then, ", err)
+	default:
+		return err
+	}
+	if reason := c.Outbox().Unmarked(); reason != "" {
+		return c.Outbox().RestartFault(fmt.Sprintf("%s: %s; they are in the table with status 'pending', and %s", err, what, reason), before+", ", err)
+	}
+	return &UnreadableSlot{confirmed: confirmed, Why: fmt.Sprintf("%s: %s", err, what)}
+}
+
+// AfterUnsendable returns the LSN at which reading can continue if err says that Postgres can't send the rest of the decoder's open
+// transaction. It is 0 for other errors, and if the rows of that transaction can't be published from the table instead.
+//
+// Postgres skips the transactions whose commit record begins before that LSN. Source: DecodeTXNNeedSkip in
+// src/backend/replication/logical/decode.c.
+func (c *Conns) AfterUnsendable(err error, d *decoder.Decoder) pglogrepl.LSN {
+	if !errclass.Of(err).Is(errclass.Unsendable) || !d.InTransaction() || c.Outbox().Unmarked() != "" {
+		return 0
+	}
+	return d.Event.Position.Commit + 1
+}

@@ -1,0 +1,37 @@
+package endpoints
+
+import (
+	"context"
+	"errors"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/tableset"
+)
+
+// LoadTables reads the tables from the catalog. It refuses a first table or a publication from which events can't come.
+func (c *Conns) LoadTables(ctx context.Context) error {
+	db := c.DB
+	tables, err := tableset.Load(ctx, db.SQL, c.Config.Table)
+	if err != nil {
+		return err
+	}
+	db.Tables, db.Table = tables, tables.Table
+	db.Store = checkpoint.NewStore(db.SQL, db.Table)
+	return InOrder(ctx, c.checkMissingTables, db.loadPredecessors)
+}
+
+// checkMissingTables reports a table that OUTBOX_TABLE names in full and that doesn't exist. That
+// is a mistake in the configuration only at the first start with several tables.
+func (c *Conns) checkMissingTables(ctx context.Context) error {
+	_, _, err := c.Config.Table.Join(ctx, c.DB.SQL)
+	if absent := (*fault.Error)(nil); errors.As(err, &absent) && c.DB.Tables.Recorded() != nil {
+		c.Report.Board.Raise(problem.TableMissing, "", "error", absent.What)
+		return nil
+	}
+	if err == nil {
+		c.Report.Board.ClearOthers(problem.TableMissing)
+	}
+	return err
+}

@@ -1,0 +1,35 @@
+package errclass
+
+import "errors"
+
+// These errors end a session, and the next session can succeed.
+var (
+	// ErrRecovery says that the server is a standby. It may be about to be promoted, or the next connection may lead
+	// to the primary.
+	ErrRecovery = errors.New("the server is in recovery")
+	// ErrTwoServers says that the SQL and the replication connection lead to different servers. Each session chooses
+	// its hosts again.
+	ErrTwoServers = errors.New("the two connections lead to different servers")
+	// ErrMissed says that inserts may have bypassed the slot while the relay ran.
+	ErrMissed = errors.New("the slot may have missed events: publishing them from the table")
+	// ErrSlotLost says that nothing more can be read from the slot. The next session recreates it.
+	ErrSlotLost = errors.New("the slot is lost")
+	// ErrSlotFree says that another relay has released the slot. The next session begins at once.
+	ErrSlotFree = errors.New("the slot is free")
+	// ErrStalled says that the relay has ended a stalled session in order to start a new one.
+	ErrStalled = errors.New("the session was stalled: starting a new one")
+)
+
+// ErrWALLevel says that wal_level doesn't allow logical decoding.
+var ErrWALLevel = errors.New("wal_level is not logical")
+
+// ConfigError says that a setting which is read again for each connection can't be used now, for example because
+// the file of a secret is being replaced.
+type ConfigError struct{ Err error }
+
+func (e *ConfigError) Error() string { return e.Err.Error() }
+
+func (e *ConfigError) Unwrap() error { return e.Err }
+
+// ErrPostponed says that one of several tables can't be read now. A later backfill publishes its pending rows.
+var ErrPostponed = errors.New("a table can't be read: its rows are left to a later backfill")

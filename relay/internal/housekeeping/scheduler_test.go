@@ -1,0 +1,32 @@
+package housekeeping
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A job keeps its pace while another is blocked, a wake-up ends its pause, and its error ends all jobs.
+func TestScheduler(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began, wake, failure := time.Now(), make(chan struct{}, 1), errors.New("failure")
+		time.AfterFunc(13*time.Second, func() { wake <- struct{}{} })
+		var steps []int
+		paced := Job{Wake: wake, Step: func(context.Context) (time.Duration, error) {
+			if steps = append(steps, int(time.Since(began).Seconds())); len(steps) == 4 {
+				return 0, failure
+			}
+			return 10 * time.Second, nil
+		}}
+		blocked := Job{Step: func(ctx context.Context) (time.Duration, error) {
+			<-ctx.Done()
+			return 0, nil
+		}}
+		if err := Run(t.Context(), blocked, paced); !errors.Is(err, failure) || !slices.Equal(steps, []int{0, 10, 13, 23}) {
+			t.Errorf("steps at %v, and then %v", steps, err)
+		}
+	})
+}

@@ -1,0 +1,118 @@
+package pipeline
+
+import (
+	"time"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// backfillRows is the size of one part of the backlog's list, which becomes one batch.
+const backfillRows = 8192
+
+// backfillProgress reports the progress of a backfill to the terminal or the log, and to Status.
+type backfillProgress struct {
+	shown  *telemetry.Progress
+	report telemetry.Reporter
+}
+
+func newBackfillProgress(report telemetry.Reporter, bar telemetry.NewBar, total int) *backfillProgress {
+	report.Metrics.Totals.Backfill.Store(int64(total))
+	report.Metrics.Totals.BackfillLeft.Store(int64(total))
+	if total > 0 {
+		report.Log.Info("publishing the pending rows of the table", "rows", total)
+	}
+	return &backfillProgress{shown: telemetry.NewProgress(bar, "publishing the pending rows of the table", total), report: report}
+}
+
+func (b *backfillProgress) add(rows int) {
+	p := b.shown
+	mustLog := p.Set(p.Done + rows)
+	b.report.Metrics.Totals.BackfillLeft.Store(int64(max(0, p.Total-p.Done)))
+	if perSecond, left := p.Rate(); mustLog {
+		b.report.Log.Info("publishing the pending rows of the table", "done", p.Done, "rows", p.Total, "rows_per_second", perSecond, "left", left)
+	}
+}
+
+func (b *backfillProgress) end() {
+	b.shown.End()
+	b.report.Metrics.Totals.BackfillLeft.Store(0)
+	if done := b.shown.Done; done > 0 {
+		b.report.Log.Info("published the pending rows of the table", "rows", done, "duration", time.Since(b.shown.Began).Round(time.Millisecond))
+	}
+}
+
+// publishBacklog publishes the rows of the backlog's list, part by part, and then ends the backfilling phase.
+func (t *tableRows) publishBacklog() error {
+	ctx := t.publisher.ctx
+	if err := t.publisher.drain(); err != nil {
+		return err
+	}
+	total, err := t.list.RowsLeft(ctx)
+	if err != nil {
+		return err
+	}
+	progress := newBackfillProgress(t.report, t.bar, total)
+	defer progress.shown.End()
+	for more := true; more; {
+		if more, err = t.backfillPart(progress); err != nil {
+			return err
+		}
+	}
+	err = t.list.Finish(ctx)
+	if err == nil {
+		progress.end()
+	}
+	return err
+}
+
+// backfillPart publishes the next part of the list. more is false if there is none left.
+func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err error) {
+	part, err := t.list.Next(t.publisher.ctx)
+	if err != nil || len(part.IDs) == 0 {
+		return false, err
+	}
+	batch := record.TableBatch{Source: record.Backfill, End: t.publisher.position, Part: part.Number, IDs: part.IDs}
+	if err := t.addVersions(&batch); err != nil {
+		return false, err
+	}
+	if err := t.journal.BeginBatch(t.publisher.ctx, batch); err != nil {
+		return false, err
+	}
+	return true, t.publishBatch(batch, progress)
+}
+
+// listBacklog records which rows the backfill publishes, and then closes the snapshot that defines them.
+// The list depends only on that snapshot, and it counts only once it is complete, so a crash in between
+// does no harm. The start has deleted the list of an earlier backfill.
+func (t *tableRows) listBacklog() error {
+	if t.backlog == nil {
+		return nil
+	}
+	ctx, rows := t.publisher.ctx, 0
+	snapshot, err := t.backlog.Snapshot(ctx)
+	if err == nil {
+		err = t.list.AwaitSnapshot(ctx, snapshot)
+	}
+	if err != nil {
+		return err
+	}
+	for number := 1; ; number++ {
+		ids, err := t.backlog.Next(ctx, backfillRows)
+		if err != nil {
+			return err
+		}
+		if len(ids) == 0 {
+			break
+		}
+		rows += len(ids)
+		if err := t.list.Add(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
+			return err
+		}
+	}
+	unread := t.backlog.Unread
+	t.backlog.Close()
+	t.backlog = nil
+	return t.list.Complete(ctx, rows, unread)
+}

@@ -1,0 +1,28 @@
+package pipeline
+
+import (
+	"log/slog"
+	"testing"
+
+	"outbox-relay/relay/internal/telemetry"
+
+	"github.com/prometheus/client_golang/prometheus"
+)
+
+func TestBackfillProgress(t *testing.T) {
+	metrics := telemetry.NewMetrics(prometheus.NewRegistry())
+	p := newBackfillProgress(telemetry.Reporter{Log: slog.New(slog.DiscardHandler), Metrics: metrics}, nil, 5)
+	require := func(wantLeft int64) {
+		t.Helper()
+		if rows, left := metrics.Totals.Backfill.Load(), metrics.Totals.BackfillLeft.Load(); rows != 5 || left != wantLeft {
+			t.Errorf("%d of %d rows are left, want %d of 5", left, rows, wantLeft)
+		}
+	}
+	require(5)
+	p.add(2)
+	require(3)
+	p.add(4) // rows that were inserted meanwhile
+	require(0)
+	p.end()
+	require(0)
+}

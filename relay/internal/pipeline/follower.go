@@ -1,0 +1,314 @@
+package pipeline
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/rowread"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/decoding"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// follower sends the rows of inserts as they are committed, if the relay follows rows. The slot gives ids and order. Each insert
+// is added to the tracker at once, and waits in a page until that is full or the slot is idle. It runs in the reader's goroutine.
+type follower struct {
+	publisher *publisher
+	rows      CommittedRows
+	report    telemetry.Reporter
+	sent      *sentRows
+	changes   changes
+
+	hasDueTime      bool           // a deletion cancels an event
+	deletes         bool           // the relay deletes published rows
+	duplicateWindow time.Duration  // for how long the stream refuses a row's id; 0: it doesn't
+	recordedBefore  event.Position // see startup.Point
+
+	page   []insert
+	memory []byte // of the page's events; its length is the part in use
+	hasher rowversion.Hasher
+}
+
+// insert is an event of the slot that waits for its row.
+type insert struct {
+	event   event.Event // as WAL has it
+	id      string
+	index   uint64   // in the tracker
+	foundAt uint64   // the sequence of its message, which an earlier session has sent and which is gone; 0: it is still to be sent
+	missing []string // as in heldEvent
+	defect  string
+}
+
+func (in *insert) origin() origin {
+	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
+}
+
+// Limits of a page: its inserts, their bytes, and the bytes of the rows that are read at once.
+const pageInserts, pageBytes, pageRowBytes = 1024, 1 << 20, 16 << 20
+
+// addInsert adds the held event to the tracker and to the page.
+func (f *follower) addInsert(held *heldEvent) error {
+	p, e := f.publisher, &held.event
+	size := e.Size()
+	if len(f.page) == pageInserts || len(f.memory)+size > pageBytes {
+		if err := f.flush(); err != nil {
+			return err
+		}
+	}
+	index, err := p.trackEvent(e)
+	if err != nil {
+		return err
+	}
+	next := insert{id: string(e.ID), index: index, missing: held.missing, defect: held.defect}
+	m, isStored := p.findStored(e.Position, e.ID, e)
+	if isStored && (e.Emitted || m.hasVersion()) {
+		f.noteFound(index, next.id, m.version)
+		p.markFound(index, m.sequence, e.AggregateType)
+		return nil
+	}
+	next.foundAt = m.sequence
+	if size > pageBytes { // it is sent before the reader holds the next one
+		next.event = *e
+		f.page = append(f.page, next)
+		return f.flush()
+	}
+	if f.memory == nil {
+		f.memory = make([]byte, 0, pageBytes)
+	}
+	e.CopyTo(&next.event, f.memory[len(f.memory):])
+	f.page, f.memory = append(f.page, next), f.memory[:len(f.memory)+size]
+	return nil
+}
+
+// noteFound has the row of an earlier session's message marked only if it has the message's version.
+func (f *follower) noteFound(index uint64, id string, version rowversion.Digest) {
+	_, recorded := f.publisher.tracker.Progress()
+	f.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
+	f.sent.add(id, sentRow{index: index, digest: version}, recorded)
+}
+
+// holdsFound reports whether the page has an event that the stream has, too.
+func (f *follower) holdsFound() bool {
+	return slices.ContainsFunc(f.page, func(in insert) bool { return in.foundAt != 0 })
+}
+
+// flush gives each insert of the page its message or its outcome, in order. After an error, the page has those that are left.
+func (f *follower) flush() error {
+	all := f.page
+	for len(f.page) > 0 {
+		if err := context.Cause(f.publisher.ctx); err != nil { // the end of a session reads on, and must send nothing
+			return err
+		}
+		f.publisher.chain.Flush() // published events don't wait for Postgres
+		_, recorded := f.publisher.tracker.Progress()
+		readings, err := f.readRows()
+		if err != nil {
+			return err
+		}
+		for _, r := range readings {
+			if row := r.row(); row != nil && r.insert.foundAt == 0 {
+				f.changes.add(r.insert.origin(), row)
+			}
+		}
+		if err := f.changes.write(f.publisher.ctx, recorded); err != nil {
+			return err
+		}
+		for i, r := range readings {
+			if err := f.publishInsert(r, readings[i+1:], recorded); err != nil {
+				return err
+			}
+			f.page = f.page[1:]
+		}
+	}
+	clear(all)
+	f.page, f.memory = all[:0], f.memory[:0]
+	return nil
+}
+
+// reading is an insert with the page of rows that answers it. An emitted event has none.
+type reading struct {
+	insert *insert
+	page   *rowread.Page
+}
+
+// row returns nil if the row is gone, or the event has none.
+func (r reading) row() *outbox.Row {
+	if r.page == nil {
+		return nil
+	}
+	return r.page.Rows[r.insert.id]
+}
+
+// readRows reads the rows of the first inserts, with one reading for each table. It returns at least one, and ends
+// before the first that is not visible yet, or for which there is no room.
+func (f *follower) readRows() ([]reading, error) {
+	idsByTable := map[string][]string{}
+	for i := range f.page {
+		if in := &f.page[i]; !in.event.Emitted {
+			table, _ := event.CutTable(in.id)
+			idsByTable[table] = append(idsByTable[table], in.id)
+		}
+	}
+	readings := make([]reading, 0, len(f.page))
+	pages, taken, room := map[string]*rowread.Page{}, map[string]int{}, pageRowBytes
+	for i := range f.page {
+		in := &f.page[i]
+		if in.event.Emitted {
+			readings = append(readings, reading{insert: in})
+			continue
+		}
+		table, _ := event.CutTable(in.id)
+		page := pages[table]
+		if page == nil && room > 0 {
+			var awaited uint32 // only the first insert waits, so that the visible ones before it are sent
+			if i == 0 {
+				awaited = in.event.XID
+			}
+			var err error
+			if page, err = f.rows.Read(f.publisher.ctx, idsByTable[table], awaited, f.publisher.chain.LargestEvent(), room); err != nil {
+				return nil, err
+			}
+			for _, row := range page.Rows {
+				room -= row.Event.Size()
+			}
+			pages[table] = page
+		}
+		if taken[table]++; page == nil || taken[table] > page.Answered || !page.Unreadable && !page.Snapshot.Visible(in.event.XID) {
+			break
+		}
+		readings = append(readings, reading{in, page})
+	}
+	return readings, nil
+}
+
+// publishInsert sends the row of an insert, or the insert itself if its row is gone, or nothing. later are the readings after it.
+// recorded is how many events were recorded before the rows were read.
+func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
+	p, e := f.publisher, &r.insert.event
+	if e.Emitted {
+		return f.sendWithoutRow(r.insert)
+	}
+	row, was := r.row(), r.insert.origin()
+	if r.insert.foundAt != 0 {
+		f.noteGoneMessage(was, r.insert.id, row)
+		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
+		return nil
+	}
+	reason, err := f.judgeInsert(r, row, recorded)
+	switch {
+	case err != nil:
+		return err
+	case reason != "":
+		f.report.Metrics.NotSent[reason].Inc()
+		return p.skipEvent(r.insert.index, e.Position.Commit)
+	case row == nil:
+		f.report.Board.Raise(problem.RowsGone, "", "id", r.insert.id)
+		return f.sendWithoutRow(r.insert)
+	}
+	committed := &row.Event
+	committed.Position, committed.XID, committed.Commit, committed.Last = e.Position, e.XID, e.Commit, endsTransaction(r, later)
+	return f.sendRow(was, row, r.page, recorded)
+}
+
+// judgeInsert returns why nothing is sent for an insert; empty: its row is sent, or the insert if the row is nil.
+func (f *follower) judgeInsert(r reading, row *outbox.Row, recorded uint64) (telemetry.NotSent, error) {
+	e := &r.insert.event
+	last, wasSent := f.sent.find(r.insert.id)
+	// A stream that has forgotten messages needs them again, although the relay has marked or deleted their rows.
+	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
+	switch {
+	case r.page.Unreadable:
+		return telemetry.Unreadable, nil
+	case wasSent && last.read != nil && last.read.Visible(e.XID): // it was read for an earlier insert with this id
+		return telemetry.Done, nil
+	case row == nil && f.hasDueTime && (!isRepeat || !f.deletes):
+		return telemetry.Gone, nil
+	case row == nil:
+		return "", nil
+	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
+		return telemetry.Done, nil
+	case isRepeat && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
+		return "", nil
+	case string(row.Event.Status) == "failed": // the failure can be that of an earlier row with this id
+		if failed, err := f.publisher.rows.HasFailed(f.publisher.ctx, e); err != nil || failed {
+			return telemetry.Cancelled, err
+		}
+		return telemetry.Reused, nil
+	}
+	reason := judgeRow(row, r.page)
+	if reason == "" && wasSent && r.page.Now.Sub(last.readAt) < f.duplicateWindow {
+		return telemetry.Reused, nil
+	}
+	return reason, nil
+}
+
+// judgeRow returns why a row is no event at present; empty: it is one.
+func judgeRow(row *outbox.Row, page *rowread.Page) telemetry.NotSent {
+	switch {
+	case page.Unreadable:
+		return telemetry.Unreadable
+	case row == nil:
+		return telemetry.Gone
+	case string(row.Event.Status) == "published", page.HasOutcome(row):
+		return telemetry.Done
+	case !row.Pending():
+		return telemetry.Cancelled
+	case !decoding.IsDue(&row.Event, page.Now):
+		return telemetry.Scheduled
+	}
+	return ""
+}
+
+// endsTransaction reports whether no event of the insert's transaction follows it, as far as the readings show.
+func endsTransaction(r reading, later []reading) bool {
+	for i := 0; !r.insert.event.Last && i < len(later); i++ {
+		if r = later[i]; r.row() == nil || judgeRow(r.row(), r.page) == "" {
+			return false
+		}
+	}
+	return r.insert.event.Last
+}
+
+// noteGoneMessage decides whether the row of a message that is gone takes its outcome. A row that may have changed stays pending.
+func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
+	if row != nil && f.changes.isAsSent(was, row) {
+		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
+		return
+	}
+	f.publisher.tracker.SetVersion(was.index, rowversion.None)
+	if row != nil && row.Pending() {
+		f.publisher.reportResend(id)
+	}
+}
+
+// sendRow sends a row that was read. If it has changed, that must be stored already.
+func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
+	p, e, index := f.publisher, &row.Event, was.index
+	p.tracker.SetVersion(index, e.RowVersion)
+	f.sent.add(string(e.ID), sentRow{index, e.RowVersion.Digest, page.Now, &page.Snapshot}, recorded)
+	if f.changes.isDoubtful(was, row) {
+		p.doubts.Store(index, true)
+	}
+	if row.Unprintable != "" {
+		return p.rejectEvent(index, e, row.Unprintable)
+	}
+	return p.sendEvent(index, e)
+}
+
+// sendWithoutRow sends an event as WAL has it. Its outcome is for no row that gets its id later.
+func (f *follower) sendWithoutRow(in *insert) error {
+	e := &in.event
+	if e.RowVersion == (rowversion.Version{}) {
+		for _, value := range [][]byte{e.AggregateType, e.AggregateID, e.EventType, e.Payload, e.Headers, e.CreatedAt} {
+			f.hasher.Add(value)
+		}
+		e.RowVersion.Digest = f.hasher.Sum()
+	}
+	f.publisher.tracker.SetVersion(in.index, rowversion.None)
+	e.Emitted = true
+	return f.publisher.sendInsert(in.index, e, in.missing, in.defect)
+}

@@ -1,0 +1,90 @@
+package pipeline
+
+import (
+	"context"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/outbox/event"
+	"outbox-relay/sink/window"
+)
+
+// Stored implements sink.Listener: the stream has the event.
+func (p *publisher) Stored(s window.Stored) {
+	e := s.Event
+	if s.EndsForeign {
+		p.streamJournal.ForgetForeignAt(s.Sequence)
+	}
+	if s.Inferred && p.isDoubtful(s.Index) {
+		p.tracker.SetVersion(s.Index, rowversion.None)
+		p.reportResend(string(e.ID))
+	}
+	p.tracker.Stored(s.Index, s.Sequence, s.Divides && p.found.allowsCheckpointAt(s.Index))
+	var source record.Source
+	if e.Commit.IsZero() { // it came from the table: nothing else is under way then
+		source = p.source
+	}
+	if s.Sent.IsZero() {
+		p.report.Metrics.CountAlreadyStored(e.AggregateType, source)
+		return
+	}
+	p.trace.Done(e, s.Sequence, s.Sent, s.Answered, "")
+	p.report.Metrics.CountStored(s, source)
+}
+
+func (p *publisher) isDoubtful(index uint64) bool {
+	_, found := p.doubts.Load(index)
+	return found
+}
+
+// Rejected implements sink.Listener: the stream can never take the event. It returns when that is recorded,
+// because only then may later events be sent.
+func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, reason string) error {
+	if err := p.park(ctx, index, e, reason); err != nil {
+		return err
+	}
+	p.journal.Hurry()
+	return p.tracker.WaitRecorded(ctx, index)
+}
+
+// Foreign implements sink.Listener. It records in the checkpoint that foreign messages were seen, before
+// the chain sends anything after them.
+func (p *publisher) Foreign(ctx context.Context, messages int) error {
+	err := p.streamJournal.NoteForeign(ctx)
+	if err == nil { // otherwise they may be a successor's
+		p.report.ForeignMessages(messages)
+	}
+	return err
+}
+
+// Others implements sink.Listener. It records in the checkpoint, and reports, that others begin or cease to
+// publish to the stream on subjects of their own.
+func (p *publisher) Others(ctx context.Context, seen window.Others) error {
+	if seen.Messages > 0 {
+		p.report.OtherMessages(seen)
+	}
+	if (seen.Subject == "") == (*p.others.Load() == "") {
+		return nil
+	}
+	err := p.streamJournal.NoteOthers(ctx, seen.Subject)
+	if err == nil {
+		p.others.Store(&seen.Subject)
+	}
+	return err
+}
+
+// Accounted implements sink.Listener. While the slot is still to deliver events that the stream has, the checkpoint can't
+// pass them.
+func (p *publisher) Accounted(sequence uint64) {
+	if p.found.allPassed() && len(p.found.unmatched) == 0 {
+		p.tracker.Pass(sequence)
+	}
+}
+
+// Claimed implements sink.Listener.
+func (p *publisher) Claimed(ctx context.Context, read func(context.Context) error) error {
+	return p.streamJournal.WhileClaimed(ctx, read)
+}
+
+// Resync implements sink.Listener.
+func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }

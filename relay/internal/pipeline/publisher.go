@@ -1,0 +1,281 @@
+package pipeline
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/decoding"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
+	"outbox-relay/sink"
+)
+
+// publisher sends events to the stream in the order in which it gets them, and records their outcomes in
+// the tracker. The reader gives it events of the slot, and tableRows gives it rows of the table; both run
+// in the reader's goroutine. The chain reports outcomes to it from another goroutine, by the methods of
+// sink.Listener.
+type publisher struct {
+	ctx           context.Context     // of the reading, set by Pipeline.Read: when it ends, every wait returns
+	chain         *sink.Chain         // sends the events, and reports their outcomes
+	tracker       *checkpoint.Tracker // holds every event until its outcome is recorded
+	journal       Journal
+	streamJournal StreamJournal
+	rows          Rows
+	report        telemetry.Reporter
+	trace         Tracer
+	halt          bool // stop before an event that can't be published, instead of parking it
+	followsRows   bool
+	takesOver     bool     // see startup.Point
+	doubts        sync.Map // has the indexes of the events for which changes.isDoubtful holds
+
+	// position is that of the last event that was added to the tracker. Only the reader's goroutine uses
+	// it.
+	position event.Position
+	// source says why rows are being published from the table; empty: events come out of the slot. The
+	// chain's goroutine reads it without a lock, which is safe since it changes only while nothing is in
+	// flight.
+	source record.Source
+	// found says which of the first events the stream already has. The chain's goroutine calls only
+	// allowsCheckpointAt, which reads only fields that never change.
+	found foundEvents
+	// barrier is the last event that was not sent: nothing after it may be sent before it is recorded.
+	barrier barrier
+	// halted says before which event the relay stops, and why; nil: it doesn't. The reader or the chain
+	// sets it.
+	halted atomic.Pointer[Halt]
+	// others is the subject on which others publish to the stream lately, as the checkpoint has it; empty:
+	// they don't. The chain sets it.
+	others atomic.Pointer[string]
+}
+
+// barrier is an event that was parked or skipped. Nothing after it is sent before its outcome is recorded.
+// So no such event is ever between the checkpoint and the stream's end, and after a crash events and
+// sequences can be matched by their order alone.
+type barrier struct {
+	index uint64 // of the event in the tracker
+	up    bool   // its outcome may not be recorded yet
+	bytes int    // of the events skipped since the barrier was last down: the tracker holds parked ones whole
+}
+
+// barrierBytes is how much may be skipped without waiting until that is recorded.
+const barrierBytes = 1 << 20
+
+// trackEvent adds an event of the slot to the tracker, and blocks while that is full.
+func (p *publisher) trackEvent(e *event.Event) (index uint64, err error) {
+	if err := p.journal.CheckCommit(p.ctx, e.Position.Commit); err != nil {
+		return 0, err
+	}
+	if e.Emitted {
+		return p.tracker.AddEmitted(p.ctx, e.Position, e.XID, e.ID)
+	}
+	return p.tracker.Add(p.ctx, e.Position, e.XID, e.ID)
+}
+
+// findStored returns the message of the event that was added last, if the stream already has one. The event must then not be sent.
+// e is nil for a row of the table.
+func (p *publisher) findStored(at event.Position, id []byte, e *event.Event) (m foundMessage, isStored bool) {
+	p.position = at
+	return p.found.takeNext(at.Commit, id, e)
+}
+
+// markFound gives such an event its outcome.
+func (p *publisher) markFound(index, sequence uint64, aggregateType []byte) {
+	p.tracker.Stored(index, sequence, p.found.allowsCheckpointAt(index))
+	p.report.Metrics.CountAlreadyStored(aggregateType, p.source)
+}
+
+// reportResend reports a row that stays pending, since nobody knows which version of it an earlier session has sent.
+func (p *publisher) reportResend(id string) {
+	p.report.Resends.Again("a row may have changed, and its message is gone: publishing it again", "id", id,
+		"remedy", "none needed: consumers can drop a repetition by ce-id and Outbox-Version")
+	p.report.Resends.Lapse("no more rows published again")
+}
+
+// sendInsert sends an event as WAL has it. missing and defect are as in heldEvent.
+func (p *publisher) sendInsert(index uint64, e *event.Event, missing []string, defect string) (err error) {
+	if defect == "" && len(missing) > 0 {
+		if defect, err = p.fillMissingColumns(e, missing); err != nil {
+			return err
+		}
+	}
+	if defect != "" {
+		return p.rejectEvent(index, e, defect)
+	}
+	return p.sendEvent(index, e)
+}
+
+// fillMissingColumns reads the columns from the table that an event lacks because it was written before the publication
+// listed them. A column that the table doesn't have either is NULL. defect says why the event can't be
+// published; empty: it can be.
+func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect string, err error) {
+	names := p.rows.Columns(string(e.ID), missing)
+	if len(names) == 0 {
+		return "", nil
+	}
+	p.chain.Flush()
+	err = p.rows.Fill(p.ctx, e, names)
+	switch {
+	case errclass.Of(err).Is(errclass.Unprintable):
+		return fmt.Sprintf("its columns %v were not published when it was inserted, and Postgres can't send them: %s", names, errclass.Summarize(err)), nil
+	case errors.Is(err, outbox.ErrNoRow):
+		return fmt.Sprintf("its columns %v were not published when it was inserted, and its row is gone", names), nil
+	}
+	return "", err
+}
+
+// sendEvent sends the event with this index in the tracker. It waits first until the last event that was not
+// sent is recorded. An event that no message can carry is parked, and many of them in a row are recorded
+// together. e is copied.
+func (p *publisher) sendEvent(index uint64, e *event.Event) error {
+	var err error
+	if p.barrier.up {
+		err = p.chain.Fits(e)
+	}
+	if err == nil {
+		if err := p.awaitBarrier(); err != nil {
+			return err
+		}
+		err = p.chain.Publish(p.ctx, index, e)
+	}
+	if err == nil {
+		return nil // before errors.As, whose target would be allocated for every event
+	}
+	var rejection *sink.RejectedError
+	if !errors.As(err, &rejection) {
+		return err
+	}
+	return p.rejectEvent(index, e, rejection.Reason)
+}
+
+// rejectEvent parks an event that can't be published, or returns a *Halt.
+func (p *publisher) rejectEvent(index uint64, e *event.Event, reason string) error {
+	if p.barrier.bytes+e.Size() > barrierBytes {
+		if err := p.awaitBarrier(); err != nil {
+			return err
+		}
+	}
+	if err := p.raiseBarrier(index, e.Position.Commit); err != nil {
+		return err
+	}
+	p.barrier.bytes += e.Size()
+	return p.park(p.ctx, index, e, reason)
+}
+
+// skipEvent records that an event is not to be published. commit is that of its position.
+func (p *publisher) skipEvent(index uint64, commit pglogrepl.LSN) error {
+	err := p.raiseBarrier(index, commit)
+	if err == nil {
+		p.tracker.Skip(index)
+	}
+	return err
+}
+
+// skipRequest lets the checkpoint pass a request that has nothing to publish. The chain needn't know: no
+// earlier session can have sent a message for it.
+func (p *publisher) skipRequest(end event.Position, xid uint32) error {
+	index, err := p.tracker.Add(p.ctx, end, xid, nil)
+	if err != nil {
+		return err
+	}
+	p.tracker.Skip(index)
+	p.position, p.barrier.index, p.barrier.up = end, index, true
+	return nil
+}
+
+// raiseBarrier raises the barrier after an event that is not sent, and returns when its outcome may be recorded.
+func (p *publisher) raiseBarrier(index uint64, commit pglogrepl.LSN) error {
+	p.barrier.index, p.barrier.up = index, true
+	return p.chain.PassedOver(p.ctx, index, commit)
+}
+
+// awaitBarrier waits until the last event that was not sent is recorded. It flushes first: the events
+// published before it must not wait for that.
+func (p *publisher) awaitBarrier() error {
+	if !p.barrier.up {
+		return nil
+	}
+	p.chain.Flush()
+	p.journal.Hurry()
+	if err := p.tracker.WaitRecorded(p.ctx, p.barrier.index); err != nil {
+		return err
+	}
+	p.barrier = barrier{}
+	return nil
+}
+
+// drain waits until every event that was added has its outcome and that is recorded.
+func (p *publisher) drain() error {
+	if err := p.chain.Drain(p.ctx); err != nil {
+		return err
+	}
+	p.journal.Hurry()
+	return p.tracker.WaitEmpty(p.ctx)
+}
+
+// park records that an event can't be published. A replay is only skipped, since its row already says that
+// the event was published. With OUTBOX_ON_REJECT=halt it returns a *Halt instead. Both the reader and
+// the chain call it.
+func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reason string) error {
+	if p.source == record.Replay {
+		p.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: e.Position})
+		p.tracker.Skip(index)
+		p.report.Log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)
+		return nil
+	}
+	if p.leavesToSweep(e, reason) {
+		p.report.Metrics.NotSent[telemetry.Reused].Inc()
+		p.tracker.Skip(index)
+		return nil
+	}
+	halt, err := p.haltsBefore(ctx, e)
+	if err != nil {
+		return err
+	}
+	if halt {
+		halted := &Halt{ID: string(e.ID), Reason: reason}
+		p.halted.Store(halted)
+		return halted
+	}
+	whole := &tracker.Rejected{Reason: reason}
+	decoding.CollectGarbageFor(e.Size())
+	e.CopyTo(&whole.Event, nil)
+	if !p.followsRows || e.Emitted { // no sweep would publish a row that has changed
+		p.tracker.SetVersion(index, rowversion.Version{})
+	}
+	p.tracker.Park(index, whole)
+	p.report.Metrics.CountParked(e)
+	p.report.Board.AskForSurvey()
+	p.trace.Done(e, 0, time.Time{}, time.Now(), reason)
+	p.report.Log.Warn("event parked: it can't be published as it is", "id", string(e.ID), "reason", reason, "position", e.Position.String())
+	return nil
+}
+
+// leavesToSweep reports whether the sweep can publish an event that the stream refuses: its row is pending again within
+// the duplicate window. In a takeover, the other message is a poller's, which may have been consumed.
+func (p *publisher) leavesToSweep(e *event.Event, reason string) bool {
+	return p.followsRows && parkcode.DuplicateID.Begins(reason) && !e.Emitted && !e.Swept && (p.source != record.Backfill || !p.takesOver)
+}
+
+// haltsBefore reports whether the relay stops before the event. It passes an event that an operator has parked by
+// hand, and one that failed before and is being retried: that one fails again.
+func (p *publisher) haltsBefore(ctx context.Context, e *event.Event) (bool, error) {
+	if !p.halt || p.source == record.Retry {
+		return false, nil
+	}
+	failed, err := p.rows.HasFailed(ctx, e)
+	return err == nil && !failed, err
+}

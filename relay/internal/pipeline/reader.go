@@ -1,0 +1,303 @@
+package pipeline
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/decoder"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/tableset"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/decoding"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// reader takes each message of the walsender through the decoder to the publisher. All of it runs in the
+// goroutine that reads from the connection, so an event costs neither a channel nor a switch of goroutines.
+// It implements replication.Handler.
+type reader struct {
+	stop      context.CancelCauseFunc // ends the reading, with a cause; set by Pipeline.Read
+	decoder   *decoder.Decoder        // knows the relations that this session has sent
+	publisher *publisher              // gets the events
+	fromTable *tableRows              // gets the requests, and publishes the first work
+	follower  *follower               // gets the events in place of the publisher; nil: the relay follows inserts
+	journal   Journal
+	catalog   Catalog
+	table     outbox.Table // stands for the tables that can be used
+	report    telemetry.Reporter
+	streaming func() // called once, when events are published as they come
+
+	// done is the position up to which every event is recorded. The slot may give those events again, since
+	// a crash of Postgres can set its confirmed LSN back; the reader skips them.
+	done event.Position
+	// first is the work from the table that comes before the first event of the slot.
+	first firstWork
+	// batch is a batch from the table that an earlier session has not finished; empty: there is none.
+	batch record.TableBatch
+	// ignored has tables that the decoder doesn't have.
+	ignored ignoredTables
+	// secrets lets the decoder follow a secret that is replaced.
+	secrets secrets
+	// lastNotice was handled already: a transaction has one notice for each deferred event.
+	lastNotice notice
+	// hasMark says that the open transaction has a mark of package walmark.
+	hasMark bool
+	// sweeps has the request of the sweeper.
+	sweeps sweeps
+	// sampled is the commit time of the last event that was to be compared with its row.
+	sampled time.Time
+	// failed is the error with which Idle has ended the reading.
+	failed error
+	// held is the last event that was read, until the next message shows whether its transaction has more.
+	held heldEvent
+	// received is the LSN up to which WAL was read. Status reads it from other goroutines.
+	received atomic.Uint64
+}
+
+// firstWork describes the rows that are published from the table before the first event of the slot that the stream doesn't
+// have yet.
+type firstWork struct {
+	due      bool // there is such work, and it has not begun
+	backfill bool // a backfill is part of it, besides the rest of a batch
+	interim  bool // the session ends after the rest of the batch: see tableset.Set
+}
+
+// Data implements replication.Handler.
+func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
+	if r.failed != nil {
+		return r.failed
+	}
+	kind, err := decoding.Decode(r.decoder, start, data)
+	if err == nil && kind == decoder.BadRequest {
+		kind, err = r.decodeWithPresentSecrets(data)
+	}
+	if err == nil && kind != decoder.Insert {
+		err = r.handleUndecoded(kind, parseLogicalMessage(data, false))
+	}
+	return r.handleDecoded(kind, err)
+}
+
+func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
+	if err == nil && kind != decoder.Nothing && kind != decoder.Other {
+		err = r.publishHeld(kind == decoder.Commit)
+	}
+	switch {
+	case err != nil:
+		return err
+	case kind == decoder.Insert:
+		return r.handleInsert(&r.decoder.Event)
+	case kind == decoder.Request:
+		return r.handleRequest(r.decoder.Event.Position, r.decoder.Event.XID, r.decoder.Request)
+	case kind == decoder.Commit:
+		r.markReadUpTo(r.decoder.End)
+		if r.hasMark {
+			r.hasMark = false
+			r.journal.AnswerMark()
+			r.sweeps.noteMark()
+		}
+	case kind == decoder.Other:
+		return r.handleUnknownTable(r.decoder.Other())
+	}
+	return nil
+}
+
+// Keepalive implements replication.Handler. Outside a transaction, the end of WAL in a keepalive can be
+// confirmed like that of a commit: there are no events up to it that were not read. So the slot also
+// advances while only other tables change.
+func (r *reader) Keepalive(walEnd pglogrepl.LSN, urgent bool) error {
+	if r.failed != nil {
+		return r.failed
+	}
+	if err := r.publishFirstWork(); err != nil {
+		return err
+	}
+	if !r.decoder.InTransaction() {
+		r.markReadUpTo(walEnd)
+	}
+	if urgent {
+		r.journal.Hurry()
+	}
+	return nil
+}
+
+// markReadUpTo says that every event up to lsn has been read.
+func (r *reader) markReadUpTo(lsn pglogrepl.LSN) {
+	r.publisher.tracker.Cover(lsn)
+	r.received.Store(uint64(lsn))
+}
+
+// Notice implements replication.Handler.
+func (r *reader) Notice(text string) {
+	r.report.SlotNotices.Again("Postgres notice about the slot", "slot", r.table.Slot, "notice", text)
+	r.report.SlotNotices.Lapse("no more Postgres notices about the slot")
+}
+
+// Idle implements replication.Handler. It flushes the published events, which otherwise would wait for the
+// next message of the walsender.
+func (r *reader) Idle() {
+	if r.failed == nil {
+		if r.failed = r.flushPage(); r.failed != nil {
+			r.stop(r.failed)
+		}
+	}
+	r.publisher.chain.Flush()
+}
+
+// flushPage publishes the events that wait for their rows.
+func (r *reader) flushPage() error {
+	if r.follower == nil {
+		return nil
+	}
+	return r.follower.flush()
+}
+
+// publishWaiting publishes all that comes before a request.
+func (r *reader) publishWaiting() error {
+	if err := r.publishFirstWork(); err != nil {
+		return err
+	}
+	return r.flushPage()
+}
+
+// Lost implements replication.Handler. It ends the wait that the reader may be in, since nothing more will
+// come.
+func (r *reader) Lost(err error) { r.stop(err) }
+
+// publishFirstWork publishes, once, the rows that come before the events of the slot: the rest of a batch,
+// and the backfill. It waits for the first event that the stream doesn't have yet, since the order of the
+// stored events is fixed. With the rest of a batch it doesn't wait: the stream was matched with that
+// batch, and not with events of the slot.
+func (r *reader) publishFirstWork() error {
+	if !r.first.due || len(r.batch.Left()) == 0 && !r.publisher.found.allPassed() {
+		return nil
+	}
+	if err := r.flushPage(); err != nil {
+		return err
+	}
+	r.first.due = false
+	if err := r.fromTable.listBacklog(); err != nil { // its snapshot is not to be held for as long as a batch takes
+		return fmt.Errorf("list the backlog: %w", err)
+	}
+	if len(r.batch.Left()) > 0 {
+		r.done = r.batch.End // the slot gives its request again
+		if err := r.fromTable.resumeBatch(r.batch); err != nil {
+			return err
+		}
+	}
+	if r.first.interim {
+		return tableset.ErrChanged
+	}
+	if r.first.backfill {
+		if err := r.fromTable.publishBacklog(); err != nil {
+			return fmt.Errorf("backfill: %w", err)
+		}
+	}
+	r.streaming()
+	return nil
+}
+
+// handleRequest publishes the rows that a request asks for. In the order of commits it counts as one event:
+// everything before it is recorded first, and it is recorded before anything that follows.
+func (r *reader) handleRequest(end event.Position, xid uint32, request event.Request) error {
+	if err := r.publishWaiting(); err != nil || end.Compare(r.done) <= 0 {
+		return err
+	}
+	return r.fromTable.publishRequest(end, xid, request)
+}
+
+// handleInsert takes a row that was inserted, unless it is done already or is no event.
+func (r *reader) handleInsert(e *event.Event) error {
+	if err := r.publishFirstWork(); err != nil || e.Position.Compare(r.done) <= 0 {
+		return err
+	}
+	switch {
+	case decoding.IsEvent(e):
+		r.held.hold(e, r.decoder.Missing, r.decoder.Defect)
+		r.held.event.RowVersion = r.versionOf(e)
+	case decoding.IsPending(e):
+		r.report.Metrics.NotSent[telemetry.Scheduled].Inc()
+	default:
+		r.ignoreInsert(e)
+	}
+	return nil
+}
+
+// ignoreInsert reports a row that was inserted with another status than pending. One that is inserted as done is no event. If
+// the relay follows rows, the sweep publishes a row that becomes pending, so nothing is skipped for good.
+func (r *reader) ignoreInsert(e *event.Event) {
+	status := string(e.Status)
+	isDone := status == "published" || status == "failed"
+	if r.report.Metrics.Ignored.Inc(); isDone && r.follower != nil {
+		return
+	}
+	r.report.IgnoredInserts.Again("ignored an inserted row whose status isn't pending", "id", string(e.ID), "status", status, "position", e.Position.String())
+	r.report.IgnoredInserts.Lapse("no more inserted rows ignored")
+	if !isDone && r.follower == nil {
+		r.journal.Skip(skipped.Skip{Reason: skipped.Status, Position: e.Position, ID: r.storableID(e.ID)})
+	}
+}
+
+// versionOf returns the version of the row that was decoded last, if its outcome is to depend on that. Otherwise it returns one
+// version a second, which the recorder only compares with its row.
+func (r *reader) versionOf(e *event.Event) rowversion.Version {
+	if r.follower == nil && r.table.Mode != outbox.Delete {
+		if e.Emitted || e.Commit.Sub(r.sampled).Abs() < time.Second {
+			return rowversion.Version{}
+		}
+		r.sampled = e.Commit
+	}
+	return r.decoder.Version()
+}
+
+// heldEvent is an event that was read and isn't added to the tracker yet, so a session can end without it.
+type heldEvent struct {
+	event   event.Event
+	memory  []byte   // of its values
+	missing []string // its columns that WAL doesn't have
+	defect  string   // see decoder.Decoder.Defect
+	full    bool     // there is such an event
+}
+
+// heldMemory is how much memory is kept in any case, so that most events cost no allocation.
+const heldMemory = 64 << 10
+
+// hold copies the event.
+func (h *heldEvent) hold(e *event.Event, missing []string, defect string) {
+	if n := e.Size(); n > cap(h.memory) || cap(h.memory) > max(4*n, heldMemory) {
+		decoding.CollectGarbageFor(n)
+		h.memory = make([]byte, 0, max(n, heldMemory))
+	}
+	e.CopyTo(&h.event, h.memory)
+	h.missing, h.defect, h.full = missing, defect, true
+}
+
+// publishHeld publishes the event that is held. last says that its transaction has no other after it.
+func (r *reader) publishHeld(last bool) error {
+	if !r.held.full {
+		return nil
+	}
+	r.held.full, r.held.event.Last = false, last
+	if r.follower != nil {
+		return r.follower.addInsert(&r.held)
+	}
+	p, e := r.publisher, &r.held.event
+	index, err := p.trackEvent(e)
+	if err != nil {
+		return err
+	}
+	if e.RowVersion != (rowversion.Version{}) {
+		p.tracker.SetVersion(index, e.RowVersion)
+	}
+	if m, isStored := p.findStored(e.Position, e.ID, e); isStored {
+		p.markFound(index, m.sequence, e.AggregateType)
+		return nil
+	}
+	return p.sendInsert(index, e, r.held.missing, r.held.defect)
+}

@@ -1,0 +1,65 @@
+package recording
+
+import (
+	"context"
+	"time"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
+)
+
+// BacklogList implements pipeline.BacklogList on the recorder's connection.
+type BacklogList struct{ recorder *Recorder }
+
+// NewBacklogList returns the list of the recorder's slot.
+func NewBacklogList(r *Recorder) BacklogList { return BacklogList{r} }
+
+// AwaitSnapshot waits until the recorder's connection sees every row that the snapshot sees.
+func (l BacklogList) AwaitSnapshot(ctx context.Context, snapshot outbox.Snapshot) error {
+	defer l.recorder.shared.awaitsVisibility.Store(false)
+	return wait.Until(ctx, 10*time.Millisecond, func() (bool, error) {
+		l.recorder.shared.awaitsVisibility.Store(true)
+		return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
+			state, err := db.Table.Now(ctx, db.SQL)
+			return err == nil && state.Snapshot.Covers(snapshot), err
+		})
+	})
+}
+
+// Add adds a part to the list.
+func (l BacklogList) Add(ctx context.Context, part checkpoint.BacklogPart) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.AddBacklog(ctx, part) })
+}
+
+// Complete records that the list has all rows, except those of the unread tables.
+func (l BacklogList) Complete(ctx context.Context, rows int, unread []string) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		if err := db.Tables.NoteListed(ctx, unread); err != nil {
+			return err
+		}
+		l.recorder.skips.countUnknownStatuses(ctx, db)
+		return db.Store.EndBacklog(ctx, rows)
+	})
+}
+
+// RowsLeft counts the rows that are still to be published.
+func (l BacklogList) RowsLeft(ctx context.Context) (int, error) {
+	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) (int, error) {
+		rows, _, err := db.Store.BacklogLeft(ctx)
+		return rows, err
+	})
+}
+
+// Next returns the next part to publish.
+func (l BacklogList) Next(ctx context.Context) (checkpoint.BacklogPart, error) {
+	return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) (checkpoint.BacklogPart, error) {
+		return db.Store.NextBacklog(ctx)
+	})
+}
+
+// Finish ends the backfilling phase, and deletes the list.
+func (l BacklogList) Finish(ctx context.Context) error {
+	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.Backfilled(ctx) })
+}

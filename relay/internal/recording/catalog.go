@@ -1,0 +1,65 @@
+package recording
+
+import (
+	"context"
+
+	"outbox-relay/decoder"
+	"outbox-relay/internal/tableset"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+)
+
+// Catalog implements pipeline.Catalog on the recorder's connection.
+type Catalog struct{ recorder *Recorder }
+
+// NewCatalog returns the catalog of the recorder's database.
+func NewCatalog(r *Recorder) Catalog { return Catalog{r} }
+
+// Decide decides about an event of a table that the session doesn't have.
+func (c Catalog) Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error) {
+	var decision tableset.Decision
+	var before outbox.State
+	err := c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) (err error) {
+		if before, err = db.Table.Now(ctx, db.SQL); err == nil {
+			decision, err = db.Tables.Decide(ctx, table, inWAL)
+		}
+		return err
+	})
+	if err != nil { // the recorder may still be deciding
+		return tableset.Ignore, nil, err
+	}
+	return decision, &before.Snapshot, nil
+}
+
+// Secrets reads the secrets of the tables. One that is missing or unreadable is left out, and stops nothing.
+func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
+	proofs := map[uint32]event.Proof{}
+	var before outbox.State
+	err := c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) (err error) {
+		if before, err = db.Table.Now(ctx, db.SQL); err != nil {
+			return err
+		}
+		for _, table := range tables {
+			switch proof, err := table.ReadProof(ctx, db.SQL); {
+			case err == nil:
+				proofs[table.Layout.OID] = proof
+			case ctx.Err() != nil || errclass.Of(err).Is(errclass.Transient):
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil { // the recorder may still be reading
+		return nil, nil, err
+	}
+	return proofs, &before.Snapshot, nil
+}
+
+// MarkDeferred has the events emitted that a transaction has deferred for a table.
+func (c Catalog) MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error {
+	return c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) error {
+		return c.recorder.deferred.markDue(ctx, db, table)
+	})
+}

@@ -1,0 +1,160 @@
+package recording
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/rowread"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+)
+
+// CommittedRows implements pipeline.CommittedRows. It owns a connection, so that no event waits for a commit of the recorder.
+// Only the reader's goroutine uses it, and the session closes it.
+type CommittedRows struct {
+	recorder *Recorder
+	conns    *endpoints.Conns
+	tables   outbox.Table
+	epoch    int64     // of the session's claim
+	conn     *pgx.Conn // nil: not connected
+	readers  map[tableKey]*rowread.Reader
+	paused   map[string]time.Time // until when tables count as unreadable, by the prefix of their ids
+}
+
+// tableKey has all that a table's reader depends on.
+type tableKey struct {
+	oid      uint32
+	prefix   string
+	maxBytes int
+}
+
+// NewCommittedRows returns the rows of the session's tables. It connects at the first read.
+func NewCommittedRows(r *Recorder, conns *endpoints.Conns) *CommittedRows {
+	return &CommittedRows{recorder: r, conns: conns, tables: conns.DB.Table, epoch: conns.DB.Store.Epoch(),
+		readers: map[tableKey]*rowread.Reader{}, paused: map[string]time.Time{}}
+}
+
+// Close closes the connection.
+func (c *CommittedRows) Close() {
+	endpoints.CloseSQL(c.conn)
+	c.conn = nil
+}
+
+// Read reads the rows of the first ids once the transaction xid is visible. That usually takes a moment at most, so the pauses
+// begin short.
+func (c *CommittedRows) Read(ctx context.Context, ids []string, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
+	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
+		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), ids, bytes)
+		isInvisible := err == nil && !page.Unreadable && xid != 0 && !page.Snapshot.Visible(xid)
+		if c.recorder.shared.awaitsVisibility.Store(isInvisible); !isInvisible {
+			return page, err
+		}
+		if err := wait.For(ctx, pause); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// readOrPause waits for the lock of an only table. One of several that can't be read is left alone for a while.
+func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, ids []string, bytes int) (*rowread.Page, error) {
+	board := c.recorder.report.Board
+	prefix, _ := event.CutTable(ids[0])
+	for hasWaited := false; time.Now().After(c.paused[prefix]); hasWaited = true {
+		page, err := c.readPage(ctx, tables, ids, bytes)
+		if !tables.Several() && errclass.Of(err).Is(errclass.TableLocked) {
+			board.Raise(problem.RequestAwaitsLock, "", "id", ids[0])
+			continue
+		}
+		if hasWaited {
+			board.Clear(problem.RequestAwaitsLock, "")
+		}
+		if err == nil {
+			return page, nil
+		}
+		if fatal := c.explainFailure(ctx, err); fatal != nil {
+			return nil, fatal
+		}
+		c.paused[prefix] = time.Now().Add(unavailablePause)
+		table := tables.Parts(ids[:1])[0].Table.String()
+		board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(err))
+	}
+	return &rowread.Page{Answered: len(ids), Unreadable: true}, nil
+}
+
+// explainFailure returns the error with which the session ends; nil if only one of several tables is concerned. After a rename
+// the session ends, too, and the next one sends the table's events in their order.
+func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return c.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		if db.FailsAlone(err) {
+			return db.Tables.CheckCatalog(ctx)
+		}
+		return db.ExplainSchema(ctx, err)
+	})
+}
+
+// readPage connects if necessary. A connection that was closed while it was idle is replaced once.
+func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids []string, bytes int) (page *rowread.Page, err error) {
+	reader := c.readerOf(tables.Parts(ids[:1])[0].Table.WithMaxBytes(tables.Columns.MaxBytes))
+	if c.conn != nil {
+		if page, err = reader.Read(ctx, c.conn, ids, bytes); err == nil || !c.conn.IsClosed() {
+			return page, err
+		}
+	}
+	settings := outbox.LookupSettings()
+	settings["synchronous_commit"] = "local" // no event waits for a standby a second time
+	if settings["lock_timeout"] = "2s"; tables.Several() {
+		settings["lock_timeout"] = "250ms"
+	}
+	// Planning costs more than reading one row. Only the ids of a statement tell which partitions it can leave out.
+	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
+		settings["plan_cache_mode"] = "force_generic_plan"
+	}
+	if c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings); err != nil {
+		return nil, err
+	}
+	return reader.Read(ctx, c.conn, ids, bytes)
+}
+
+func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
+	key := tableKey{table.Layout.OID, table.Naming.Prefix, table.Columns.MaxBytes}
+	if c.readers[key] == nil {
+		c.readers[key] = rowread.NewReader(table)
+	}
+	return c.readers[key]
+}
+
+// WriteChanges implements pipeline.CommittedRows. It follows a read, so there is a connection.
+func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
+	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
+}
+
+// HoldIfReverted reports whether the relay's own mark was the last write to a row that is still pending, as after a trigger
+// that undoes it. The mark then waits among the leftovers, as one that Postgres refuses.
+func (c *CommittedRows) HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
+	r := c.recorder
+	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
+		if !db.Store.HasWritten(version.Xmin) {
+			return false, nil
+		}
+		mark := tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Version: version}
+		if _, err := db.Store.Record(ctx, checkpoint.Outcomes{Items: []tracker.Item{mark}, Hold: checkpoint.Tables{"": true}}); err != nil {
+			return false, err
+		}
+		r.rows.leftovers.add(1)
+		r.report.RowsRefused(errclass.ErrUnchanged)
+		return true, db.Store.NoteRefused(ctx, []string{id}, errclass.ErrUnchanged.Error())
+	})
+}

@@ -1,0 +1,98 @@
+package recording
+
+import (
+	"context"
+	"time"
+
+	"outbox-relay/internal/deferred"
+	"outbox-relay/internal/problem"
+	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// deferredPause is the delay after a failed attempt, which may have delayed outbox_emit while it waited for a lock.
+const deferredPause = 5 * time.Second
+
+// deferredEvents moves the events that outbox_emit has deferred to WAL, from where the reader gets them. A table is
+// due at the start of a session, and after a notice from a transaction that commits later. So an idle relay doesn't
+// poll. Only the recorder's goroutine uses it.
+type deferredEvents struct {
+	report telemetry.Reporter
+	due    map[uint32]dueTable // by OID
+	added  chan struct{}       // receives when a table has become due; has room for one
+}
+
+// dueTable is a table that may have deferred events.
+type dueTable struct {
+	table   outbox.Table
+	retryAt time.Time // zero: the last attempt didn't fail
+}
+
+// markDue has the next call of emitDue read those of the tables that can defer events.
+func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
+	tables, err := deferred.Outboxes(ctx, db.SQL, tables)
+	for _, table := range tables {
+		d.due[table.Layout.OID] = dueTable{table, d.due[table.Layout.OID].retryAt}
+	}
+	select {
+	case d.added <- struct{}{}:
+	default:
+	}
+	return err
+}
+
+// DeferredAdded receives when EmitDeferred has new work.
+func (r *Recorder) DeferredAdded() <-chan struct{} { return r.deferred.added }
+
+// EmitDeferred is the step of the job that emits deferred events. It runs no statement while no table is due.
+func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
+	var more bool
+	err := r.Maintain(ctx, "deferred", func(ctx context.Context, db *endpoints.Database) (err error) {
+		more, err = r.deferred.emitDue(ctx, db)
+		return err
+	})
+	if err != nil || more {
+		return 0, err
+	}
+	return deferredPause, nil
+}
+
+// emitDue moves one batch of each due table, and reports whether more events may follow. A table that fails delays no other.
+func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (more bool, err error) {
+	var failing []string
+	for oid, due := range d.due {
+		if time.Now().Before(due.retryAt) {
+			failing = append(failing, due.table.String())
+			continue
+		}
+		switch n, err := deferred.Emit(ctx, db.SQL, due.table); {
+		case err != nil && db.SQL.IsClosed():
+			return false, err
+		case err != nil:
+			failing = append(failing, due.table.String())
+			d.due[oid] = dueTable{due.table, time.Now().Add(deferredPause)}
+			d.report.Board.Raise(problem.EventsDeferred, due.table.String(), "error", errclass.WithGrantHint(err))
+		case n == 0:
+			delete(d.due, oid)
+		default:
+			more = true
+			d.report.Log.Info("publishing deferred events of outbox_emit", "table", due.table.String(), "events", n)
+		}
+	}
+	d.report.Metrics.TablesDeferred.Set(float64(len(failing)))
+	d.report.Board.ClearOthers(problem.EventsDeferred, failing...)
+	return more, nil
+}
+
+// RegisterSlot registers the slot for all tables, and begins to emit the events that were deferred before the session.
+func (r *Recorder) RegisterSlot(ctx context.Context) error {
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		err := r.deferred.markDue(ctx, db, db.Tables.Usable().All()...)
+		if err == nil {
+			_, err = r.deferred.emitDue(ctx, db)
+		}
+		return err
+	})
+}

@@ -1,0 +1,61 @@
+package recording
+
+import (
+	"context"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/relay/internal/endpoints"
+)
+
+// The methods in this file implement pipeline.Journal, which has their contracts.
+
+// Skip notes a skip, which is written before the checkpoint passes it.
+func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
+
+// AnswerMark records the position at once, and has refused outcomes tried again.
+func (r *Recorder) AnswerMark() {
+	r.rows.retryAsked.Store(true)
+	r.markRead.Store(true)
+	r.Hurry()
+}
+
+// BeginBatch records a batch of rows from the table.
+func (r *Recorder) BeginBatch(ctx context.Context, b record.TableBatch) error {
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		r.batch = b
+		return db.Store.Announce(ctx, b)
+	})
+}
+
+// ResumeBatch continues a batch that an earlier session has recorded.
+func (r *Recorder) ResumeBatch(ctx context.Context, b record.TableBatch) error {
+	return r.Do(ctx, func(context.Context, *endpoints.Database) error {
+		r.batch = b
+		return nil
+	})
+}
+
+// NoteForeign records that the stream has foreign messages.
+func (r *Recorder) NoteForeign(ctx context.Context) error {
+	r.foreignUntil.Store(0)
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
+}
+
+// ForgetForeignAt clears that record once the checkpoint has reached a sequence.
+func (r *Recorder) ForgetForeignAt(sequence uint64) { r.foreignUntil.Store(sequence) }
+
+// NoteOthers records the subject on which others publish to the stream.
+func (r *Recorder) NoteOthers(ctx context.Context, subject string) error {
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteOthers(ctx, subject) })
+}
+
+// WhileClaimed runs read, and then checks that the session still has the checkpoint.
+func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) error) error {
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		if err := read(ctx); err != nil {
+			return err
+		}
+		return db.Store.Claimed(ctx)
+	})
+}

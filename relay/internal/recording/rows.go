@@ -1,0 +1,114 @@
+package recording
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+)
+
+// pageBytes is how much one statement reads of rows, so that large payloads don't add up.
+const pageBytes = 16 << 20
+
+// Rows implements pipeline.Rows on the recorder's connection.
+type Rows struct {
+	recorder  *Recorder
+	backfills bool // a later backfill can publish pending rows that are skipped now
+}
+
+// NewRows returns the rows of the recorder's tables. backfills is OUTBOX_BACKFILL.
+func NewRows(r *Recorder, backfills bool) Rows { return Rows{r, backfills} }
+
+// FailsAlone reports whether the error concerns only one of several tables.
+func (t Rows) FailsAlone(err error) bool { return t.recorder.conn.db.FailsAlone(err) }
+
+// AwaitVisible waits until the rows of a transaction are visible.
+func (t Rows) AwaitVisible(ctx context.Context, xid uint32) error {
+	return t.recorder.doWhenVisible(ctx, xid, func(context.Context, *endpoints.Database) error { return nil })
+}
+
+// States reads the states of rows of one table.
+func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error) {
+	var states map[string]outbox.RowState
+	err := t.readOrPostpone(ctx, ids[0], isReplay, func(ctx context.Context, db *endpoints.Database) (err error) {
+		states, err = db.Table.RowStates(ctx, db.SQL, ids)
+		return err
+	})
+	if err != nil { // the recorder may still be reading
+		return nil, err
+	}
+	return states, nil
+}
+
+// Read reads the rows of the first ids, as many as pageBytes allows, and returns for how many ids it did.
+func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
+	var rows map[string]*outbox.Row
+	var n int
+	err := t.readOrPostpone(ctx, ids[0], isReplay, func(ctx context.Context, db *endpoints.Database) (err error) {
+		rows, n, err = db.Table.WithMaxBytes(largestEvent).FirstRows(ctx, db.SQL, ids, pageBytes)
+		if err != nil || t.recorder.rows.leftovers.waiting == 0 || isReplay {
+			return err
+		}
+		// A copy may have landed since the batch was announced, and its row be locked.
+		stored, err := db.Store.StoredLeftovers(ctx, ids[:n])
+		for _, id := range stored {
+			delete(rows, id)
+		}
+		return err
+	})
+	if err != nil { // the recorder may still be reading
+		return nil, 0, err
+	}
+	return rows, n, nil
+}
+
+// readOrPostpone runs read, which reads rows of the table of this id. If that one of several tables can't be read, its
+// pending rows are left to a later backfill, and the error is errclass.ErrPostponed. No backfill finds the rows of a
+// replay, so a replay waits for a lock.
+func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
+	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
+	for {
+		locked, err := query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
+			err := read(ctx, db)
+			if !db.FailsAlone(err) {
+				return false, db.ExplainTypes(ctx, err)
+			}
+			switch changed := db.Tables.CheckCatalog(ctx); {
+			case changed != nil:
+				return false, changed
+			case errclass.Of(err).Is(errclass.TableLocked) && (isReplay || !t.backfills):
+				return true, nil
+			case isReplay:
+				return false, err
+			}
+			return false, cmp.Or(db.Tables.Postpone(ctx, db.Table.Parts([]string{id})[0].Table, err), errclass.ErrPostponed)
+		})
+		if !locked {
+			return err
+		}
+		t.recorder.report.Board.Raise(problem.RequestAwaitsLock, "", "id", id)
+	}
+}
+
+// Columns returns those of the names that are columns of an event's table.
+func (t Rows) Columns(id string, names []string) []string {
+	columns := t.recorder.conn.db.Table.Parts([]string{id})[0].Table.Layout.Columns
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !columns[name] })
+}
+
+// Fill reads columns of an event from its row.
+func (t Rows) Fill(ctx context.Context, e *event.Event, columns []string) error {
+	return t.recorder.doWhenVisible(ctx, e.XID, func(ctx context.Context, db *endpoints.Database) error {
+		return db.ExplainSchema(ctx, db.Table.Fill(ctx, db.SQL, e, columns))
+	})
+}
+
+// HasFailed reports whether an event is recorded as failed.
+func (t Rows) HasFailed(ctx context.Context, e *event.Event) (bool, error) {
+	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) { return db.Store.IsParked(ctx, e) })
+}

@@ -1,0 +1,147 @@
+package recording
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"sync/atomic"
+	"time"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/problem"
+	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// rowWriter writes the outcomes of events to their rows, together with the checkpoint. If the application
+// holds a row locked, or Postgres refuses to change it, the outcome becomes a leftover: a row in
+// outbox_relay_leftovers that is tried again. So no single row ever stops the checkpoint. Only the
+// recorder's goroutine uses it.
+type rowWriter struct {
+	db        *endpoints.Database // the recorder's connection
+	report    telemetry.Reporter
+	refusals  refusals          // how many outcomes one statement may write
+	leftovers leftovers         // how far the present pass over the leftovers is
+	faulty    checkpoint.Tables // the session leaves their rows alone
+	// unavailable has the tables that were locked or gone at the last attempt, and when the next one is due.
+	unavailable map[string]time.Time
+	// retryAsked has the next pass try refused outcomes again. Other goroutines set it.
+	retryAsked atomic.Bool
+}
+
+// unavailablePause is how long a table is left alone after it has made the others wait for its lock.
+const unavailablePause = 3 * time.Second
+
+func newRowWriter(db *endpoints.Database, report telemetry.Reporter) *rowWriter {
+	w := &rowWriter{db: db, report: report, faulty: checkpoint.Tables{}, unavailable: map[string]time.Time{},
+		leftovers: leftovers{waiting: 1}} // not known before the first pass
+	for _, m := range db.Tables.Members {
+		if m.Fault != nil {
+			w.faulty[m.Table.String()] = true
+		}
+	}
+	return w
+}
+
+// untouchedTables returns the tables that no statement is to name at present.
+func (w *rowWriter) untouchedTables() checkpoint.Tables {
+	tables := maps.Clone(w.faulty)
+	for name, due := range w.unavailable {
+		if time.Now().Before(due) {
+			tables[name] = true
+		}
+	}
+	return tables
+}
+
+// noteUnavailable reports whether the error says that one of several tables is unavailable, and pauses that table.
+func (w *rowWriter) noteUnavailable(err error) bool {
+	var of *checkpoint.TableError
+	if !errors.As(err, &of) || !errclass.Of(err).Is(errclass.TableUnavailable) {
+		return false
+	}
+	w.unavailable[of.Table] = time.Now().Add(unavailablePause)
+	w.report.Board.Raise(problem.TableUnavailable, of.Table, "table", of.Table, "error", errclass.Summarize(err))
+	return true
+}
+
+// isFailing reports whether outcomes wait because the last write to one of several tables failed.
+func (w *rowWriter) isFailing(table outbox.Table) bool {
+	_, unavailable := w.unavailable[table.String()]
+	return w.leftovers.waiting > 0 && (unavailable || w.refusals.tables[table.String()] != nil)
+}
+
+// recordOutcomes moves the checkpoint and writes the outcomes of its events. written is false if Postgres has
+// refused one of the rows: nothing was written then, and a smaller batch is to be tried.
+func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, items []tracker.Item) (written bool, err error) {
+	held := w.refusals.heldTables(time.Now())
+	maps.Copy(held, w.untouchedTables())
+	for {
+		recorded, err := w.db.Store.Advance(ctx, a, checkpoint.Outcomes{Items: items, Hold: held})
+		table, refused := errclass.RefusingTable(err)
+		switch {
+		case err == nil:
+			w.noteWritten(items, held)
+			w.reportRecorded(recorded, len(items))
+			if n := recorded.Answered(); n > 0 && a.Batch.Source != record.Replay {
+				w.report.Log.Info("rows deleted or no longer pending: no outcome written", "rows", n)
+			}
+			return true, nil
+		case !held[table] && w.noteUnavailable(err):
+			held[table] = true
+			continue
+		case !refused || held[table]:
+			return false, err
+		}
+		w.report.RowsRefused(err)
+		if !w.refusals.noteRefused(table, len(items), time.Now()) {
+			return false, nil
+		}
+		held[table] = true
+	}
+}
+
+// noteWritten notes which tables took their rows.
+func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
+	if len(items) == 0 || held[""] {
+		return
+	}
+	took := []string{""}
+	if len(w.refusals.tables) > 0 {
+		ids := make([]string, len(items))
+		for i, item := range items {
+			ids[i] = string(item.ID)
+		}
+		for _, part := range w.db.Table.Parts(ids) {
+			if name := part.Table.String(); !held[name] {
+				took = append(took, name)
+			}
+		}
+	}
+	w.refusals.noteWritten(took...)
+}
+
+// reportRecorded counts and logs the results of a statement.
+func (w *rowWriter) reportRecorded(recorded checkpoint.Recorded, events int) {
+	w.report.Metrics.CountRecorded(events)
+	if recorded.Unchanged > 0 {
+		w.report.RowsRefused(errclass.ErrUnchanged)
+	}
+	if n := recorded.Locked() + recorded.Misplaced + recorded.Unchanged + recorded.Held; n > 0 {
+		w.leftovers.add(n)
+		w.report.Metrics.Leftovers.Add(float64(n))
+	}
+	if n := recorded.Locked(); n > 0 {
+		w.report.Log.Info("rows locked by the application: outcomes are written later", "rows", n)
+	}
+	if n := recorded.Misplaced; n > 0 {
+		w.report.Log.Info("rows not in the partition that their id implies: searching all partitions", "rows", n)
+	}
+	if recorded.Kept > 0 {
+		w.report.Log.Warn("parked events whose rows are gone are kept in full in outbox_relay_leftovers", "events", recorded.Kept)
+	}
+}

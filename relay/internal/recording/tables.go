@@ -1,0 +1,43 @@
+package recording
+
+import (
+	"context"
+	"errors"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/tableset"
+)
+
+// watchTables reports the tables that can't be used, and ends the reading if the next session has other tables. An
+// interim session ends by itself.
+func (r *Recorder) watchTables(ctx context.Context) error {
+	tables := r.conn.db.Tables
+	r.reportTableProblems(tables)
+	if tables.Interim {
+		return nil
+	}
+	err := tables.CheckCatalog(ctx)
+	if err == nil {
+		err = tables.CheckMembers(ctx)
+	}
+	if errors.Is(err, tableset.ErrChanged) {
+		r.stop(err)
+		return nil
+	}
+	return err
+}
+
+func (r *Recorder) reportTableProblems(tables *tableset.Set) {
+	var unusable []string
+	unwritten := 0
+	for _, m := range tables.Members {
+		if e, name := tables.Entry(m), m.Table.String(); e.Problem != "" {
+			unusable = append(unusable, name)
+			r.report.Board.Raise(problem.TableFailing, name, "table", name, "error", e.Problem, "remedy", e.Remedy)
+		} else if r.rows.isFailing(m.Table) {
+			unwritten++
+		}
+	}
+	r.report.Metrics.TablesFailing.Set(float64(len(unusable) + unwritten))
+	r.report.Board.ClearOthers(problem.TableFailing, unusable...)
+}

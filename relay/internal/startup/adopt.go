@@ -1,0 +1,268 @@
+package startup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
+	"outbox-relay/sink/window"
+)
+
+// Adoption carries out relay.Adoption, which describes it and its fields.
+type Adoption struct {
+	Move    recovery.Move
+	Facts   recovery.Facts
+	Stream  sink.Description
+	Silence time.Duration
+
+	owner sink.StreamConfig // as this relay has it
+	conns *endpoints.Conns
+}
+
+// NewAdoption returns an adoption over connections that are not open yet. The caller closes it.
+func NewAdoption(conns *endpoints.Conns) *Adoption { return &Adoption{conns: conns} }
+
+// Prepare connects to both servers, and finds out which of them has moved. It changes nothing. Unless idsKept is set,
+// it checks that copied rows have their old ids. retention is how long published rows stay; 0: forever.
+func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Duration) (err error) {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	e, sinkOf := a.conns, a.conns.Config.Sink
+	a.owner = sinkOf(e.System).Stream
+	if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
+		return err
+	}
+	if err := a.Stream.Faults.Kind; err != nil {
+		return err
+	}
+	if a.Facts, err = ReadFacts(ctx, e, new(Past)); err != nil {
+		return err
+	}
+	// The stream is read as its present owner, whoever that is.
+	system, slot := a.Stream.Owner()
+	e.Config.Sink = func(replication.System) sink.Config {
+		c := sinkOf(e.System)
+		c.Stream.Create = false
+		if slot != "" {
+			c.Stream.SystemID, c.Stream.Slot = system, slot
+		}
+		return c
+	}
+	if err := AddStream(ctx, e, &a.Facts); err != nil {
+		return err
+	}
+	if a.Move, err = recovery.Adopt(a.Facts, a.Stream.Faults.Owner == nil); err == nil && a.Move.Rows && !idsKept {
+		err = a.checkIDs(ctx, retention)
+	}
+	return err
+}
+
+// connect connects to both ends, with the checks of a session.
+func (a *Adoption) connect(ctx context.Context) error {
+	e := a.conns
+	err := endpoints.InOrder(ctx, e.ConnectAs("outbox-relay adopt"), e.CheckServer, e.LoadTables, e.CheckSlot, a.checkIdle, e.ConnectReplication)
+	if err == nil {
+		e.Client, err = sink.Connect(ctx, e.Config.Sink(e.System), e.Report.Log)
+	}
+	return err
+}
+
+// Close closes the connections.
+func (a *Adoption) Close() {
+	a.conns.Close()
+	if a.conns.Client != nil {
+		a.conns.Client.Close()
+	}
+}
+
+// checkIdle refuses to adopt while a relay of this cluster reads from the slot.
+func (a *Adoption) checkIdle(ctx context.Context) error {
+	slot, err := replication.FindSlot(ctx, a.conns.DB.SQL, a.conns.DB.Table.Slot)
+	if err == nil && slot != nil && slot.Active {
+		err = &fault.Error{What: fmt.Sprintf("a relay of this cluster is running: process %d of Postgres reads from slot %s", slot.Reader.PID, slot.Name), Remedy: "stop it first"}
+	}
+	return err
+}
+
+// sampled is how many messages, or rows, are looked at to tell whether the rows have kept their ids.
+const sampled = 100
+
+// checkIDs refuses rows that got new ids when they were copied: all of them are pending, and the stream has
+// their events by the old ids. If the last events had no rows, and those of others are all deleted, that looks the same.
+func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error {
+	e, cp := a.conns, a.Facts.Checkpoint
+	if e.DB.Table.Mode == outbox.Delete || retention > 0 && time.Since(cp.UpdatedAt) > retention || cp.Sequence == 0 {
+		return nil // the rows of these messages are deleted
+	}
+	first := cp.Sequence - min(cp.Sequence, sampled)
+	tail, err := e.Client.Tail(ctx, e.Stream, first, int(cp.Sequence-first))
+	if err != nil {
+		return err
+	}
+	var ids []string
+	for _, m := range tail {
+		if !m.Gone && m.Other == "" && e.DB.CanBeID(m.ID) {
+			ids = append(ids, m.ID)
+			if run := strings.LastIndexByte(m.ID, ':'); run > 0 { // of a replay: see event.MessageID
+				ids = append(ids, m.ID[:run])
+			}
+		}
+	}
+	without, err := e.DB.Table.WithoutRow(ctx, e.DB.SQL, ids)
+	if err != nil || len(ids) == 0 || len(without) < len(ids) {
+		return err
+	}
+	if published, err := e.DB.Table.HasOutcome(ctx, e.DB.SQL); err != nil || published {
+		return err
+	}
+	pending, err := e.DB.Table.HasPending(ctx, e.DB.SQL)
+	if err == nil && pending {
+		err = &fault.Error{What: fmt.Sprintf("the ids of the rows have changed: rows are pending, and none has the id of one of the %d messages before the checkpoint", len(ids)),
+			Remedy: "a restore of the data alone fires the trigger that gives ids: restore table and data in one step, or with pg_restore --disable-triggers; if these events never had rows (outbox_emit), pass --ids-kept"}
+	}
+	return err
+}
+
+// change is one step of an adoption, which can be repeated.
+type change struct {
+	what string
+	do   func(context.Context) error
+}
+
+// steps returns the changes, in this order: the checkpoint comes last.
+func (a *Adoption) steps() (all []change) {
+	add := func(do func(context.Context) error, format string, args ...any) {
+		all = append(all, change{fmt.Sprintf(format, args...), do})
+	}
+	stream, slot, checkpoint := a.Stream.Stream, a.conns.DB.Table.Slot, a.Facts.Checkpoint
+	if a.Move.Owner {
+		add(a.own, "write into stream %s that it belongs to slot %s of this cluster, which stops the other relay", stream.Name, slot)
+	}
+	if a.Move.Owner || a.Move.Rows {
+		add(a.awaitSilence, "wait until no event has been published for %s", a.Silence)
+	}
+	if a.Move.Rows {
+		add(a.recordRows, "mark rows as published if their events are among the %d messages after the checkpoint", stream.Last-min(stream.Last, checkpoint.Sequence))
+		if a.Facts.Slot == nil {
+			add(a.createSlot, "create slot %s", slot)
+		}
+		rest := "the relay then publishes the rows that are still pending"
+		if a.conns.DB.Table.Mode == outbox.Keep {
+			rest = "rows that were inserted here since the copy are not published: continue only if there are none"
+		}
+		add(a.renew, "write a new checkpoint for the slot; %s", rest)
+	} else if a.Move.Stream {
+		add(a.rename, "write the stream's name into the checkpoint")
+	}
+	return all
+}
+
+// Steps describes the steps of Adopt.
+func (a *Adoption) Steps() (all []string) {
+	for _, s := range a.steps() {
+		all = append(all, s.what)
+	}
+	return all
+}
+
+// Adopt does it, and calls begin before each step.
+func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
+	if _, err := a.conns.DB.Store.Claim(ctx); err != nil {
+		return err
+	}
+	for _, s := range a.steps() {
+		begin(s.what)
+		if err := s.do(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (a *Adoption) own(ctx context.Context) error {
+	err := a.conns.Client.Own(ctx, a.owner)
+	a.conns.Config.Sink = func(replication.System) sink.Config { return sink.Config{Stream: a.owner} }
+	return err
+}
+
+func (a *Adoption) rename(ctx context.Context) error {
+	return a.conns.DB.Store.Rename(ctx, a.conns.Stream.Name, a.conns.Stream.Created)
+}
+
+func (a *Adoption) createSlot(ctx context.Context) error {
+	_, err := createSlot(ctx, a.conns)
+	return err
+}
+
+// awaitSilence waits until no event was published for a while. Others may publish on subjects of their own.
+func (a *Adoption) awaitSilence(ctx context.Context) error {
+	e := a.conns
+	last, began := e.Stream.Last, time.Now()
+	for quiet := began; time.Since(quiet) < a.Silence; {
+		if err := wait.For(ctx, time.Second); err != nil {
+			return err
+		}
+		if err := e.OpenStream(ctx, a.Facts.Checkpoint); err != nil {
+			return err
+		}
+		tail, err := e.Client.Tail(ctx, e.Stream, last, int(e.Stream.Last-last))
+		if err != nil {
+			return err
+		}
+		last = e.Stream.Last
+		if !slices.ContainsFunc(tail, func(m window.Message) bool { return m.Other == "" }) {
+			continue
+		}
+		if quiet = time.Now(); quiet.Sub(began) > 3*a.Silence {
+			return &fault.Error{What: fmt.Sprintf("another relay still publishes events to stream %s: message %d is new", e.Stream.Name, last), Remedy: "stop the other relay, and run this again"}
+		}
+	}
+	return nil
+}
+
+// recordRows records in the rows which events the stream has after the checkpoint.
+func (a *Adoption) recordRows(ctx context.Context) error {
+	e, cp := a.conns, a.Facts.Checkpoint
+	cp.Bound = max(cp.Bound, 1) // the other relay published after the copy, so a message that is gone may have been an event
+	o := &opening{conns: e, past: &Past{}, claimed: *cp}
+	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
+		if len(without) > 0 {
+			e.Report.Log.Warn("stream contains events without a row here: inserted in the other cluster after the copy, or deleted since",
+				"messages", len(without), "first_sequence", without[0].Sequence, "first_id", without[0].ID)
+		}
+		return false
+	})
+}
+
+// renew writes the checkpoint for this cluster. With Keep the relay begins after the slot's start: all rows
+// are pending in the table, whatever was published.
+func (a *Adoption) renew(ctx context.Context) error {
+	e, cp := a.conns, *a.Facts.Checkpoint
+	state, err := e.DB.Table.State(ctx, e.DB.SQL)
+	if err != nil {
+		return err
+	}
+	slot, err := replication.ReadSlot(ctx, e.DB.SQL, e.DB.Table.Slot)
+	if err != nil {
+		return err
+	}
+	cp.SystemID, cp.Timeline, cp.Stream, cp.StreamCreated, cp.Publication = e.System.ID, e.System.Timeline, e.Stream.Name, e.Stream.Created, state.Publication
+	cp.Phase, cp.Position, cp.Confirmed = record.Creating, event.Position{}, 0
+	cp.Bound = 0 // the other relay's copies have landed
+	if e.DB.Table.Mode == outbox.Keep {
+		cp.Phase, cp.Position.Commit, cp.Confirmed = record.Streaming, slot.Confirmed, slot.Confirmed
+	}
+	return e.DB.Store.Renew(ctx, cp)
+}

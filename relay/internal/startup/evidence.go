@@ -1,0 +1,122 @@
+package startup
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink"
+	"outbox-relay/sink/window"
+)
+
+// origin returns the origin of the messages after the checkpoint. In an adoption it is that of the old cluster.
+func (o *opening) origin() string {
+	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
+}
+
+// serverStart returns when Postgres started, if no session has begun since; otherwise zero. The database may
+// then be a restored snapshot, which keeps its timeline.
+func (o *opening) serverStart() time.Time {
+	started, err := pgtime.Parse(o.conns.System.Started)
+	if err != nil || o.claimed.UpdatedAt.After(started) {
+		return time.Time{}
+	}
+	return started
+}
+
+// evidenceBytes is how much one statement reads of rows, so that large payloads don't add up.
+const evidenceBytes = 16 << 20
+
+// readRowEvidence returns the evidence of the rows with these ids. An id that is not in the result has no row.
+func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, origin string) (map[string]window.Evidence, error) {
+	evidence := make(map[string]window.Evidence, len(ids))
+	err := visitRows(ctx, d, ids, func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) })
+	return evidence, err
+}
+
+// visitRows passes each row that has one of the ids to visit.
+func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit func(id string, row *outbox.Row)) error {
+	for _, part := range d.Table.Parts(ids) {
+		for left := part.IDs; len(left) > 0; {
+			rows, n, err := part.Table.WithMaxBytes(event.MaxKept).FirstRows(ctx, d.SQL, left, evidenceBytes)
+			if err != nil {
+				return err
+			}
+			for id, row := range rows {
+				visit(part.Known(id), row)
+			}
+			left = left[n:]
+		}
+	}
+	return nil
+}
+
+// compareWithRows returns the versions of the rows that agree with the message of their id. If that row
+// differs, it marks the message as undone: the id was given again, or the row was edited, and either
+// way the row's event is still to be published.
+func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
+	origin := o.origin()
+	var ids, namesakes []string
+	for _, m := range messages {
+		if !m.Undone && o.conns.DB.CanBeID(m.ID) {
+			ids = append(ids, m.ID)
+		}
+	}
+	evidence, err := readRowEvidence(ctx, o.conns.DB, ids, origin)
+	if err != nil {
+		return nil, err
+	}
+	stored = map[string]rowversion.Version{}
+	for i, m := range messages {
+		switch row, exists := evidence[m.ID]; {
+		case m.Undone:
+		case !exists:
+			messages[i].Undone = !m.Agrees(window.Evidence{Origin: origin})
+		case m.Agrees(row):
+			stored[m.ID] = rowversion.Version{Digest: row.Version}
+		default:
+			messages[i].Undone, namesakes = true, append(namesakes, m.ID)
+		}
+	}
+	o.reportNamesakes(namesakes)
+	return stored, nil
+}
+
+// readBatchEvents returns the events that are still to come of an unfinished batch. All of them may be in the
+// stream already. The evidence of a deleted row is unknown, and so is that of any row if the relay follows rows.
+func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableBatch, origin string) (events window.Events, err error) {
+	var evidence map[string]window.Evidence
+	if !d.Table.Columns.FollowsRows {
+		evidence, err = readRowEvidence(ctx, d, b.Left(), origin)
+	}
+	events.Old = len(b.Left())
+	for _, id := range b.Left() {
+		events.IDs = append(events.IDs, event.MessageID(id, b.Run))
+		events.Evidence = append(events.Evidence, cmp.Or(evidence[id], window.Evidence{Origin: origin}))
+	}
+	return events, err
+}
+
+// reportNamesakes logs the ids that both a message and a different event have, each once per start.
+func (o *opening) reportNamesakes(ids []string) {
+	if o.namesakes == nil {
+		o.namesakes = map[string]bool{}
+	}
+	var unreported []string
+	for _, id := range ids {
+		if !o.namesakes[id] {
+			o.namesakes[id], unreported = true, append(unreported, id)
+		}
+	}
+	for some := range slices.Chunk(unreported, 100) {
+		o.conns.Report.Log.Warn("messages have the ids of different events: they don't count as these events", "ids", some,
+			"remedy", "after a restore, set the id's sequence above the ids in the stream; give each outbox its own stream; consumers that deduplicate by id skip these events")
+	}
+}

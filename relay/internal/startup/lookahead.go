@@ -1,0 +1,165 @@
+package startup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/decoder"
+	"outbox-relay/internal/postgres/frame"
+	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/decoding"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink/window"
+)
+
+// readAhead reads from the slot up to end, or until visit returns errEnough, and confirms nothing. It then starts
+// the session again, so that the slot gives the same events again to the reader.
+func (o *opening) readAhead(ctx context.Context, end pglogrepl.LSN, visit func(decoder.Kind, *decoder.Decoder) error) error {
+	e, wal := o.conns, o.from.WAL
+	ahead := &lookahead{decoder: e.DB.NewDecoder(o.from.Checkpoint.Position), end: end, visit: visit}
+	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
+	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
+	if err := endpoints.FlushWAL(ctx, e.DB.SQL); err != nil {
+		return err
+	}
+	reading, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// If no commit follows, only a keepalive shows that end was reached. The walsender sends one when it is
+	// asked.
+	asking := time.NewTicker(100 * time.Millisecond)
+	defer asking.Stop()
+	asked := make(chan struct{})
+	go func() {
+		defer close(asked)
+		for {
+			select {
+			case <-reading.Done():
+				return
+			case <-asking.C:
+				wal.Ask()
+			}
+		}
+	}()
+	err := wal.Run(reading, ahead)
+	cancel()
+	<-asked
+	if errors.Is(err, errEnough) {
+		return o.restartReading(ctx, 0)
+	}
+	if after := e.AfterUnsendable(err, ahead.decoder); after != 0 { // the reader will skip the same events
+		if err := o.restartReading(ctx, after); err != nil {
+			return err
+		}
+		return o.readAhead(ctx, end, visit)
+	}
+	return cmp.Or(context.Cause(ctx), e.ExplainReading(err, o.from.Confirmed))
+}
+
+// errEnough ends a lookahead that has read enough. It is no failure.
+var errEnough = errors.New("enough")
+
+// lookahead is the replication.Handler of readAhead. It hands each decoded message to visit.
+type lookahead struct {
+	decoder *decoder.Decoder                           // its own: the reader's must see the relations of its own session
+	end     pglogrepl.LSN                              // the lookahead is over once everything up to here was read
+	visit   func(decoder.Kind, *decoder.Decoder) error // gets each event or request; errEnough ends the lookahead early
+}
+
+func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
+	return l.handleDecoded(decoding.Decode(l.decoder, start, data))
+}
+
+// LargeData is Data for a message that is read in parts.
+func (l *lookahead) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
+	decoding.CollectGarbageFor(message.Len())
+	kind, err := l.decoder.DecodeLarge(message, event.MaxKept)
+	return l.handleDecoded(decoding.Check(l.decoder, start, kind, err))
+}
+
+func (l *lookahead) handleDecoded(kind decoder.Kind, err error) error {
+	switch {
+	case err != nil:
+		return err
+	case kind == decoder.Commit && l.decoder.End >= l.end:
+		return errEnough
+	}
+	return l.visit(kind, l.decoder)
+}
+
+// Idle has nothing to flush: a lookahead publishes nothing.
+func (l *lookahead) Idle() {}
+
+// Notice ignores the text: the reader gets it again.
+func (l *lookahead) Notice(string) {}
+
+// Lost has nothing to interrupt: no other method of the handler ever blocks.
+func (l *lookahead) Lost(error) {}
+
+// Keepalive ends the lookahead at a keepalive after end. Inside a transaction it doesn't count, since the rest
+// of the transaction is still to come.
+func (l *lookahead) Keepalive(walEnd pglogrepl.LSN, _ bool) error {
+	if walEnd >= l.end && !l.decoder.InTransaction() {
+		return errEnough
+	}
+	return nil
+}
+
+// collector collects the ids of the first events after a position, as candidates for the stream's messages
+// after the checkpoint.
+type collector struct {
+	after   event.Position // the checkpoint's position: events up to it are recorded
+	left    pglogrepl.LSN  // events that committed from here on can't have been published by an earlier session; 0: all can
+	since   time.Time      // nor can those that committed from this time on, so no gone message counts as one of them; zero: all can
+	origin  string         // of the outbox
+	columns event.Columns
+	limit   int                  // the largest number of events
+	enough  func(id string) bool // is true for the id with which every message of the stream has its event
+	events  window.Events        // the result
+}
+
+// addEvent adds an event. A request ends the collection: the batch that it asks for is announced before
+// anything after it is sent, so nothing after an unannounced request can be in the stream.
+func (c *collector) addEvent(kind decoder.Kind, d *decoder.Decoder) error {
+	e := &d.Event
+	switch {
+	case kind != decoder.Insert && kind != decoder.Request || e.Position.Compare(c.after) <= 0:
+		return nil
+	case kind == decoder.Request:
+		return errEnough
+	case !decoding.IsEvent(e):
+		return nil
+	}
+	c.events.IDs = append(c.events.IDs, string(e.ID))
+	c.events.Evidence = append(c.events.Evidence, decoding.EvidenceOf(e, c.columns, c.origin))
+	if (c.left == 0 || e.Position.Commit < c.left) && (c.since.IsZero() || e.Commit.Before(c.since)) {
+		c.events.Old = len(c.events.IDs)
+	}
+	if c.enough(string(e.ID)) || len(c.events.IDs) >= c.limit {
+		return errEnough
+	}
+	return nil
+}
+
+// slotRows collects which rows the slot delivers, so that the backlog leaves them out.
+type slotRows struct {
+	after   event.Position  // the checkpoint's position: what commits up to it is skipped when the slot delivers it
+	known   map[string]bool // ids of pending rows whose insert comes out of the slot
+	retried map[string]int  // ids of rows that a retry asks for, and the attempt that it asks for
+}
+
+func (s *slotRows) addRow(kind decoder.Kind, d *decoder.Decoder) error {
+	switch {
+	case d.Event.Position.Compare(s.after) <= 0:
+	case kind == decoder.Insert && decoding.IsPending(&d.Event) && !d.Event.Emitted:
+		s.known[string(d.Event.ID)] = true
+	case kind == decoder.Request && d.Request.Run == "":
+		for i, id := range d.Request.IDs {
+			s.retried[id] = d.Request.Attempts[i]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,211 @@
+package startup
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/fault"
+	"outbox-relay/outbox/event"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
+	"outbox-relay/replication"
+	"outbox-relay/sink/window"
+)
+
+// recreate replaces a lost slot. The messages after the checkpoint are recorded in the rows first;
+// the rows that are still pending then are the backlog of the new slot. Each step can be repeated, so a
+// crash in between loses nothing and publishes nothing twice.
+func (o *opening) recreate(ctx context.Context) error {
+	e := o.conns
+	if err := o.claim(ctx); err != nil {
+		return err
+	}
+	plan, err := decide(ctx, e, o.past) // now nobody else moves the checkpoint
+	switch {
+	case err != nil:
+		return err
+	case plan.Action != recovery.Recreate: // another relay has done it meanwhile
+		return replication.ErrSlotInUse
+	}
+	o.plan = plan
+	cp := &o.plan.Checkpoint
+	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
+		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost")
+	e.Report.Metrics.Stream.Healed.Inc()
+	sentSince := false
+	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
+		sentSince = sentSince || slices.ContainsFunc(without, o.isFromTwin)
+		return o.reportUnmatched(window.Found{Unmatched: without}, true)
+	})
+	if err != nil {
+		return err
+	}
+	if sentSince || plan.Left != 0 { // a relay may have run after this checkpoint's clean stop, and its messages may still arrive
+		cp.Bound = max(cp.Bound, 1)
+	}
+	if plan.DropSlot {
+		if err := o.dropSlot(ctx); err != nil {
+			return err
+		}
+	}
+	state, err := e.DB.Table.State(ctx, e.DB.SQL)
+	if err != nil {
+		return err
+	}
+	cp.Publication, cp.Timeline, cp.StreamCreated = state.Publication, e.System.Timeline, e.Stream.Created
+	cp.Phase, cp.Position, cp.Confirmed = record.Creating, event.Position{}, 0
+	if err := e.DB.Store.Renew(ctx, *cp); err != nil {
+		return err
+	}
+	o.past.Unreadable, o.from.RecordedBefore = nil, event.Position{}
+	return o.create(ctx)
+}
+
+// dropSlot drops the lost slot. If another relay uses it, the error is ErrSlotInUse, and this one stands
+// by.
+func (o *opening) dropSlot(ctx context.Context) error {
+	dropped, err := o.conns.DB.Store.DropSlot(ctx)
+	if err == nil && !dropped {
+		err = replication.ErrSlotInUse
+	}
+	if err != nil {
+		return fmt.Errorf("drop the lost slot %s: %w", o.conns.DB.Table.Slot, err)
+	}
+	return nil
+}
+
+// tailPart is how many messages are read from the stream, and recorded in one statement.
+const tailPart = 8192
+
+// recordTail marks the rows of all messages after the checkpoint as published. The checkpoint's sequence
+// moves along, so that a restart continues from there; its position stays, because no slot tells the
+// positions of these events. report gets the messages that have no row, and returns whether they are
+// foreign.
+func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool)) error {
+	e := o.conns
+	for cp.Sequence < e.Stream.Last {
+		tail, err := e.Client.Tail(ctx, e.Stream, cp.Sequence, tailPart)
+		if err != nil {
+			return err
+		}
+		if cp.SystemID == e.System.ID { // the LSNs of another cluster say nothing here
+			markUndone(tail, e.System)
+		}
+		without, err := o.recordPart(ctx, cp, tail)
+		if err != nil {
+			return err
+		}
+		cp.Foreign = report(without) || cp.Foreign
+		e.Report.Log.Info("checked which pending rows are already in the stream", "sequence", cp.Sequence, "last_sequence", e.Stream.Last)
+	}
+	return nil
+}
+
+// recordPart does that for one part of the tail, and updates cp when it is recorded. It returns the messages
+// that have no row.
+func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []window.Message) (without []window.Message, err error) {
+	e := o.conns
+	var present []window.Message
+	id := "" // of the last message
+	advance := checkpoint.Advance{Position: cp.Position, Sequence: min(cp.Sequence+tailPart, e.Stream.Last), MessageID: &id, Confirm: cp.Confirmed}
+	for _, m := range tail {
+		// A message that is gone may have been an event that was stored and not recorded. After a clean
+		// stop there was none, so it was somebody else's.
+		if m.Gone && cp.Bound > 0 {
+			return nil, o.ambiguousTail(*cp, m.Sequence)
+		}
+		if !m.Gone && m.Other == "" {
+			present = append(present, m)
+		}
+		if id = ""; !m.Gone && m.Sequence == advance.Sequence {
+			id = m.ID
+		}
+	}
+	without, items, err := o.findStoredRows(ctx, present)
+	if err != nil {
+		return nil, err
+	}
+	err = recordOrHold(e.Report, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+		return e.DB.Store.Advance(ctx, advance, outcomes)
+	})
+	if err == nil {
+		cp.Sequence, cp.MessageID = advance.Sequence, id
+	}
+	return without, err
+}
+
+// ambiguousTail returns the operator's choice if a message is gone that may have been an event: without the
+// slot, nothing shows which one it was.
+func (o *opening) ambiguousTail(cp record.Checkpoint, sequence uint64) error {
+	e := o.conns
+	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, unrecorded_bound = 0 WHERE slot = '%s'", e.Outbox().Checkpoints, e.Stream.Last, e.DB.Table.Slot)
+	return &fault.Error{What: fmt.Sprintf("message %d of stream %s, after the checkpoint at %d, is gone, and so is the slot that it could be matched with: it isn't known which events are stored",
+		sequence, e.Stream.Name, cp.Sequence),
+		Remedy: "see which of the pending rows were delivered, and set their status to 'published'; then, to publish the other ones, " + sql, SQL: sql}
+}
+
+// recordUnmatched marks the rows of messages that belong to no event of the slot as published: they were
+// published from the table. It returns the messages that have no row either.
+func (o *opening) recordUnmatched(ctx context.Context, messages []window.Message) ([]window.Message, error) {
+	if len(messages) == 0 {
+		return messages, nil
+	}
+	without, items, err := o.findStoredRows(ctx, messages)
+	if err != nil {
+		return nil, err
+	}
+	return without, o.recordStored(ctx, items)
+}
+
+// recordStored writes the outcomes of stored events to their rows, and leaves the checkpoint where it is.
+func (o *opening) recordStored(ctx context.Context, items []tracker.Item) error {
+	if len(items) == 0 {
+		return nil
+	}
+	e := o.conns
+	for _, it := range items {
+		if o.from.Backlog != nil { // its snapshot is older than this record, so it still shows these rows as pending
+			o.from.Backlog.Known[string(it.ID)] = true
+		}
+	}
+	return recordOrHold(e.Report, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+		return e.DB.Store.Record(ctx, outcomes)
+	})
+}
+
+// findStoredRows returns the outcome "stored" for the row of each message, and lists the messages that belong to no
+// row. It must come before the outcomes are written, which may delete the rows.
+func (o *opening) findStoredRows(ctx context.Context, messages []window.Message) (without []window.Message, items []tracker.Item, err error) {
+	messages, items = o.takeVersioned(messages, func(m window.Message) bool { return !m.Undone || isSwept(m) })
+	stored, err := o.compareWithRows(ctx, messages)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, m := range messages {
+		if version, agrees := stored[m.ID]; agrees && !m.Undone {
+			items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence, Version: version})
+		} else {
+			without = append(without, m)
+		}
+	}
+	return without, items, nil
+}
+
+// recordOrHold records the outcomes of these events with write. Those of tables whose rows Postgres refuses to change become
+// leftovers.
+func recordOrHold(r telemetry.Reporter, items []tracker.Item, write func(checkpoint.Outcomes) (checkpoint.Recorded, error)) error {
+	for held := (checkpoint.Tables{}); ; {
+		_, err := write(checkpoint.Outcomes{Items: items, Hold: held})
+		table, refused := errclass.RefusingTable(err)
+		if !refused || held[table] {
+			return err
+		}
+		r.RowsRefused(err)
+		held[table] = true
+	}
+}

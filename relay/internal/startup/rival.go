@@ -1,0 +1,143 @@
+package startup
+
+// A stream's metadata names its relay, but tools drop metadata, and a copy of a database has the name of its
+// original. So a newcomer also reads the messages, and stops if a rival publishes: another outbox, or the database
+// that its own was copied from. An established relay never stops for a message, since anybody can forge one.
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/quote"
+	"outbox-relay/internal/wait"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink"
+	"outbox-relay/sink/window"
+)
+
+const (
+	// retiredAfter is how long another outbox must have been silent before a first run takes over its stream.
+	retiredAfter = 10 * time.Minute
+	// originalSilence is how long the original of a copied or promoted database must be silent to count as gone.
+	originalSilence = 15 * time.Second
+)
+
+// CheckStreamUnused refuses a first run in a stream without an owner where another outbox has published lately.
+func CheckStreamUnused(ctx context.Context, e *endpoints.Conns, stream sink.Stream) error {
+	if stream.Owned {
+		return nil
+	}
+	config := e.Config.Sink(e.System).Stream
+	last, err := e.Client.LastWithOrigin(ctx, stream)
+	if err != nil || last == nil || last.Origin == config.Origin() {
+		return err
+	}
+	retired := last.StoredAt.Add(retiredAfter + time.Second)
+	if time.Now().After(retired) {
+		e.Report.Log.Warn("the stream's last event is from another outbox: taking the stream over", "stream", stream.Name, "sequence", last.Sequence,
+			"remedy", "if that outbox is still in use, give each outbox its own stream")
+		return nil
+	}
+	return &fault.Error{What: describeRival(stream, *last),
+		Remedy: fmt.Sprintf("set %s; or, if that outbox is retired, start again after %s", config.Own, retired.UTC().Format(time.RFC3339))}
+}
+
+func describeRival(stream sink.Stream, m window.Message) string {
+	return fmt.Sprintf("another outbox publishes to stream %s (message %d): one stream has one relay", stream.Name, m.Sequence)
+}
+
+// checkRivals refuses to start a newcomer if the messages after its checkpoint come from a rival.
+func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
+	cp := o.claimed
+	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
+	o.from.Newcomer = !hasPublished && !o.conns.Stream.Owned
+	if i := slices.IndexFunc(found.Unmatched, o.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
+		return otherOutboxFault(o.conns, found.Unmatched[i])
+	}
+	if !o.past.Streamed && o.mayBeCopy() && slices.ContainsFunc(found.Unmatched, o.isFromTwin) {
+		return o.awaitSilentOriginal(ctx)
+	}
+	return nil
+}
+
+// mayBeCopy reports whether no session has begun on this server since it was started or promoted, or got its slot.
+func (o *opening) mayBeCopy() bool {
+	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
+}
+
+// isFromOtherOutbox reports whether an unmatched message is an event of another outbox. A message without this
+// evidence in its origin has it in a commit that the slot lacks, unless this database may have lost that commit.
+func (o *opening) isFromOtherOutbox(m window.Message) bool {
+	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
+}
+
+// isFromTwin reports whether a relay may have published the message from a database that shares this one's past.
+func (o *opening) isFromTwin(m window.Message) bool {
+	return m.Timeline != 0 && m.Timeline <= o.conns.System.Timeline && (m.Origin == "" || m.Origin == o.origin())
+}
+
+// otherOutboxFault returns the choices of an outbox that has a slot and has published nothing. Both keep the slot.
+func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
+	config := e.Config.Sink(e.System).Stream
+	update := func(set string) string {
+		return fmt.Sprintf("UPDATE %s SET %s, unrecorded_bound = 0 WHERE slot = %s", e.Outbox().Checkpoints, set, quote.Literal(config.Slot))
+	}
+	move := update(fmt.Sprintf("stream = %s, stream_sequence = 0, phase = 'creating'", quote.Literal(config.OwnName)))
+	return &fault.Error{What: describeRival(e.Stream, m), SQL: move,
+		Remedy: fmt.Sprintf("set %s, and %s; or, if that outbox is retired, %s", config.Own, move, update(fmt.Sprint("stream_sequence = ", e.Stream.Last)))}
+}
+
+// arrivals follows the messages that a twin adds to the stream during a start.
+type arrivals struct {
+	after  uint64    // the stream was read up to this sequence
+	latest time.Time // when such a message was last found, or else when the stream was first read
+}
+
+// awaitSilentOriginal returns once no twin has published for originalSilence. Messages that arrive early may be
+// late copies from before a failover. One that arrives after their time proves that the original is alive.
+func (o *opening) awaitSilentOriginal(ctx context.Context) error {
+	e := o.conns
+	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)
+	for allLanded := false; ; {
+		asked := time.Now()
+		twin, err := o.readArrivals(ctx)
+		switch {
+		case err != nil:
+			return err
+		case twin != nil && allLanded:
+			return &fault.Error{What: fmt.Sprintf("another copy of this database still publishes to stream %s (message %d): this one is a clone, or the old primary is still running", e.Stream.Name, twin.Sequence),
+				Remedy: "on a clone, run `outbox-relay drop`, and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own + "; after a failover, stop the old primary and start the relay again"}
+		case asked.Sub(o.arrivals.latest) >= originalSilence:
+			return nil
+		}
+		allLanded = asked.After(e.Client.Landing())
+		if err := wait.For(ctx, time.Second); err != nil {
+			return err
+		}
+	}
+}
+
+// arrivalSample is how many of the newest messages readArrivals reads at most.
+const arrivalSample = 1024
+
+// readArrivals returns a message that a twin has published since the last call; nil if there is none.
+func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
+	config := o.conns.Config.Sink(o.conns.System).Stream
+	config.Create = false
+	stream, err := o.conns.Client.OpenStream(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	tail, err := o.conns.Client.Tail(ctx, stream, max(o.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
+	o.arrivals.after = max(o.arrivals.after, stream.Last)
+	i := slices.IndexFunc(tail, o.isFromTwin)
+	if i < 0 {
+		return nil, err
+	}
+	o.arrivals.latest = time.Now()
+	return &tail[i], nil
+}

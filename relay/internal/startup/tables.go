@@ -1,0 +1,58 @@
+package startup
+
+import (
+	"context"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/passed"
+	"outbox-relay/internal/tableset"
+	"outbox-relay/relay/internal/telemetry"
+)
+
+// beginTables records the session's tables, and reports why it backfills. fingerprint is the publication's: a table
+// that joined after LoadTables would be part of it and not of the session, so that ends the start.
+func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
+	e, tables := o.conns, o.conns.DB.Tables
+	was := tables.Recorded()
+	nothingMissed := tables.KeptMemberships(fingerprint) && o.from.Confirmed <= o.from.Checkpoint.Confirmed
+	if err := tables.CheckCatalog(ctx); err != nil {
+		return err
+	}
+	if err := tables.Begin(ctx, e.DB.Store.Epoch); err != nil {
+		return err
+	}
+	reportTableChanges(e.Report, was, tables.Roster)
+	o.past.carrySecrets(tables)
+	if o.plan.Missed != "" && !nothingMissed {
+		e.Report.Log.Warn("recovering missed events from the table", "reason", o.plan.Missed)
+		e.Report.Metrics.Stream.Healed.Inc()
+	}
+	if e.Config.Backfill {
+		return nil
+	}
+	err := passed.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
+	if err != nil || !tables.NeedsBackfill() {
+		return err
+	}
+	e.Report.Log.Warn("tables have joined or can be used again: their earlier pending rows are not published", "remedy", "park and retry them, or replay them")
+	return tables.NoteListed(ctx, nil)
+}
+
+// reportTableChanges logs how a roster differs from its predecessor.
+func reportTableChanges(r telemetry.Reporter, was, now tableset.Roster) {
+	if was == nil {
+		return
+	}
+	for _, oid := range now.OIDs() {
+		old, known := was[oid]
+		switch e := now[oid]; {
+		case e.Left:
+		case !known, old.Left:
+			r.Log.Info("table joined", "table", e.Name.String())
+		case e.LeavesAt != 0 && old.LeavesAt == 0:
+			r.Log.Warn("table was dropped, unpublished or renamed out of OUTBOX_TABLE: only its events in the slot are still published", "table", old.Name.String())
+		case e.Name != old.Name:
+			r.Log.Info("table renamed: its next events have the new name", "table", e.Name.String(), "old_name", old.Name.String())
+		}
+	}
+}

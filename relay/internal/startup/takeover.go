@@ -1,0 +1,77 @@
+package startup
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/outbox"
+	"outbox-relay/sink/window"
+)
+
+// takeoverMessages is how many of a stream's last messages are compared with the pending rows before the first backfill.
+const takeoverMessages = 8 * tailPart
+
+// recordPredecessorsRows marks the rows that a poller has published and not marked before it was stopped. In the first
+// backfill into its stream, a message with a row's id and payload is that row's message.
+func (o *opening) recordPredecessorsRows(ctx context.Context) error {
+	e, cp := o.conns, o.from.Checkpoint
+	o.from.TakesOver = cp.Phase == record.Backfilling && cp.Sequence > 0 && cp.MessageID == "" && cp.Backfilled == 0
+	if !o.from.TakesOver || e.DB.Table.Mode == outbox.Keep {
+		return nil
+	}
+	marked := 0
+	for after := max(cp.Sequence-min(cp.Sequence, takeoverMessages), max(e.Stream.First, 1)-1); after < cp.Sequence; after += tailPart {
+		messages, err := e.Client.Tail(ctx, e.Stream, after, int(min(tailPart, cp.Sequence-after)))
+		if err != nil {
+			return err
+		}
+		items, err := o.findPredecessorsRows(ctx, messages)
+		if err == nil {
+			err = o.recordStored(ctx, items)
+		}
+		if err != nil && !e.DB.FailsAlone(err) {
+			return err
+		}
+		marked += len(items)
+	}
+	if marked > 0 {
+		e.Report.Log.Info("pending rows were in the stream before the first start: recorded them as published", "rows", marked)
+	}
+	return nil
+}
+
+// findPredecessorsRows returns the outcome "stored" for each pending row whose message another program has published.
+func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
+	db, payloads := o.conns.DB, map[string][]window.Digest{}
+	for _, m := range messages {
+		if m.ID != "" && m.Origin == "" && db.CanBeID(m.ID) {
+			payloads[m.ID] = append(payloads[m.ID], m.Payload)
+		}
+	}
+	if len(payloads) == 0 {
+		return nil, nil
+	}
+	ids := slices.Sorted(maps.Keys(payloads))
+	states, err := db.Table.RowStates(ctx, db.SQL, ids)
+	if err != nil {
+		return nil, err
+	}
+	ids = slices.DeleteFunc(ids, func(id string) bool { return states[id].Status != "pending" })
+	err = visitRows(ctx, db, ids, func(id string, row *outbox.Row) {
+		if row.Unprintable == "" && hasPayload(payloads[id], row.Event.Payload) {
+			items = append(items, tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Version: row.Event.RowVersion})
+		}
+	})
+	return items, err
+}
+
+// hasPayload reports whether one of the digests is that of the payload. A poller that encodes JSON again leaves out its spaces.
+func hasPayload(digests []window.Digest, payload []byte) bool {
+	var compact bytes.Buffer
+	return slices.Contains(digests, window.DigestOf(payload)) || json.Compact(&compact, payload) == nil && slices.Contains(digests, window.DigestOf(compact.Bytes()))
+}

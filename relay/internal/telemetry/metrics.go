@@ -1,0 +1,229 @@
+package telemetry
+
+import (
+	"sync/atomic"
+
+	"github.com/prometheus/client_golang/prometheus"
+	dto "github.com/prometheus/client_model/go"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/outbox/event"
+	"outbox-relay/sink/window"
+)
+
+const Namespace = "outbox_relay"
+
+// Metrics are the counters and gauges of a relay. They belong to the process and outlive its sessions. The
+// relay's present state is exported from its Status. Safe for concurrent use.
+type Metrics struct {
+	Registry prometheus.Registerer   // also gets the metrics of the relay's Status
+	Totals   totals                  // the same events as the counters, readable for Status
+	types    *byLabel[typeCounters]  // counters for each aggregate type
+	tables   *byLabel[tableCounters] // counters for each table; nil: the relay has only one
+	first    event.TableName         // the first of several tables
+
+	MarkedByOthers                prometheus.Counter
+	Ignored, Unmatched            prometheus.Counter // inserts that are no events; requested rows that were left out
+	replayed, backfilled, swept   prometheus.Counter // events published from the table
+	recorded, Leftovers           prometheus.Counter // outcomes that are durable; those that could not be written to their row yet
+	SessionsLost                  prometheus.Counter // that ended by an error
+	publishSeconds, commitSeconds prometheus.Histogram
+	StandbyMatch                  prometheus.Gauge // 1 while synchronous_standby_names matches the relay
+	TablesDeferred                prometheus.Gauge // tables whose deferred events can't be emitted
+	RowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
+	Skipped                       map[skipped.Reason]prometheus.Counter
+	NotSent                       map[NotSent]prometheus.Counter
+	TablesUnpublished             prometheus.Gauge // those that match OUTBOX_TABLE and aren't in the publication
+	TablesFailing                 prometheus.Gauge // those of several tables that can't be used
+	Stream                        streamMetrics
+	Housekeeping                  housekeepingMetrics
+}
+
+// NotSent is why a row isn't sent when the relay reads it. If it is pending and due later, the sweep publishes it.
+type NotSent string
+
+// The values of the label "reason".
+const (
+	Scheduled  NotSent = "scheduled"  // it isn't due yet
+	Done       NotSent = "done"       // it is published, or its present version was sent already
+	Cancelled  NotSent = "cancelled"  // its status is neither pending nor published
+	Gone       NotSent = "gone"       // it was deleted
+	Reused     NotSent = "reused"     // the stream's duplicate window has its id, so it needs the sweep's
+	Unreadable NotSent = "unreadable" // its table can't be read
+)
+
+// streamMetrics count the differences between slot and stream.
+type streamMetrics struct {
+	Resyncs map[window.Reason]prometheus.Counter // for each reason
+	// Messages of other publishers, events whose transactions were lost, and times that the stream had lost
+	// acknowledged messages.
+	foreign, Phantoms, Forgotten prometheus.Counter
+	Healed                       prometheus.Counter // times that lost events were published from the table
+}
+
+// totals count events of all types since the process started. Prometheus counters can't be read back, so
+// Status has its own.
+type totals struct {
+	Published, Bytes, Parked, Recorded atomic.Uint64
+	Backfill, BackfillLeft             atomic.Int64 // rows of the last backfill
+}
+
+// NewMetrics registers the relay's metrics.
+func NewMetrics(registry prometheus.Registerer) *Metrics {
+	m := &Metrics{Registry: registry, types: newByType(registry)}
+	m.Stream.Resyncs = newByReason(registry, window.Reasons, "resyncs_total", "Times that publishing was interrupted and resynchronized with the stream.")
+	m.Skipped = newByReason(registry, skipped.Reasons, "skipped_total", "Rows and messages that were neither published nor parked.")
+	m.NotSent = newByReason(registry, []NotSent{Scheduled, Done, Cancelled, Gone, Reused, Unreadable}, "rows_not_sent_total",
+		"Rows that were inserted or found, and not sent then because of their state (OUTBOX_FOLLOW=rows).")
+	gauge := func(name, help string) prometheus.Gauge {
+		g := prometheus.NewGauge(prometheus.GaugeOpts{Namespace: Namespace, Name: name, Help: help})
+		registry.MustRegister(g)
+		return g
+	}
+	counter := func(name, help string) prometheus.Counter {
+		c := prometheus.NewCounter(prometheus.CounterOpts{Namespace: Namespace, Name: name, Help: help})
+		registry.MustRegister(c)
+		return c
+	}
+	histogram := func(name, help string) prometheus.Histogram {
+		h := prometheus.NewHistogram(prometheus.HistogramOpts{Namespace: Namespace, Name: name, Help: help,
+			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 16)})
+		registry.MustRegister(h)
+		return h
+	}
+	m.replayed = counter("events_replayed_total", "Events published again by a replay.")
+	m.backfilled = counter("events_backfilled_total", "Events published from the table, since the slot did not deliver them.")
+	m.swept = counter("events_swept_total", "Events published by the sweep: they fell due, or were pending again (OUTBOX_FOLLOW=rows).")
+	m.Unmatched = counter("requests_unmatched_total", "Requested rows that were deleted or changed since, and requests that can't be read.")
+	m.Stream.Healed = counter("heals_total", "Times that events lost with a slot were published from the table.")
+	m.MarkedByOthers = counter("rows_marked_by_others_total", "Published rows that somebody else, such as a poller, had marked first.")
+	m.Ignored = counter("inserts_ignored_total", "Inserts whose status was not pending.")
+	m.recorded = counter("events_recorded_total", "Events whose outcome is durable in Postgres.")
+	m.Leftovers = counter("rows_locked_total", "Rows that were locked, or that Postgres refused to change, when their outcome was recorded.")
+	m.SessionsLost = counter("sessions_lost_total", "Replication sessions that ended with an error.")
+	m.Stream.foreign = counter("foreign_messages_total", "Messages in the stream that are not this relay's.")
+	m.Stream.Phantoms = counter("phantom_events_total", "Messages in the stream whose transactions were lost in a failover or restore.")
+	m.Stream.Forgotten = counter("broker_forgot_total", "Times that the stream had lost messages which it had acknowledged.")
+	m.publishSeconds = histogram("publish_duration_seconds", "From sending an event to its ack.")
+	m.commitSeconds = histogram("commit_to_ack_seconds", "From an event's commit, by Postgres's clock, to its ack.")
+	m.StandbyMatch = gauge("synchronous_standby_match", "1 while synchronous_standby_names matches the relay.")
+	blocked := prometheus.NewGaugeVec(prometheus.GaugeOpts{Namespace: Namespace, Name: "tables_blocked",
+		Help: "Tables with events that the relay doesn't publish at present."}, []string{"reason"})
+	registry.MustRegister(blocked)
+	m.TablesDeferred = blocked.WithLabelValues("deferred")
+	m.TablesUnpublished = blocked.WithLabelValues("unpublished")
+	m.TablesFailing = blocked.WithLabelValues("failing")
+	m.RowsRefused = gauge("rows_refused", "Waiting rows whose outcome Postgres refuses to write, up to 10,000.")
+	m.Housekeeping = newHousekeepingMetrics(counter)
+	return m
+}
+
+// newByReason returns a counter for each reason: one that never was counts 0.
+func newByReason[R ~string](registry prometheus.Registerer, reasons []R, name, help string) map[R]prometheus.Counter {
+	vector := prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: Namespace, Name: name, Help: help}, []string{"reason"})
+	registry.MustRegister(vector)
+	counters := map[R]prometheus.Counter{}
+	for _, reason := range reasons {
+		counters[reason] = vector.WithLabelValues(string(reason))
+	}
+	return counters
+}
+
+// CountByTable adds counters for each table of a relay that has several.
+func (m *Metrics) CountByTable(first event.TableName) {
+	m.tables, m.first = newByTable(m.Registry), first
+}
+
+// countersOfTable returns the counters of an event's table; nil: the relay has only one.
+func (m *Metrics) countersOfTable(id []byte) *tableCounters {
+	if m.tables == nil {
+		return nil
+	}
+	of := event.TableOf(string(id), m.first)
+	return m.tables.of([]byte(of.Schema + "." + of.Table))
+}
+
+// CountStored counts an event that the stream has acknowledged. source is empty for an event from the slot.
+func (m *Metrics) CountStored(s window.Stored, source record.Source) {
+	c := m.types.of(s.Event.AggregateType)
+	m.countFromTable(source, c)
+	if table := m.countersOfTable(s.Event.ID); table != nil {
+		table.published.Inc()
+	}
+	size := s.Event.Size()
+	c.published.Inc()
+	c.bytes.Add(float64(size))
+	m.Totals.Published.Add(1)
+	m.Totals.Bytes.Add(uint64(size))
+	m.publishSeconds.Observe(s.Answered.Sub(s.Sent).Seconds())
+	if s.Event.Commit.IsZero() { // it did not come out of the slot
+		return
+	}
+	m.commitSeconds.Observe(s.Answered.Sub(s.Event.Commit).Seconds())
+}
+
+// Latencies reads the histogram of the times from commit to ack.
+func (m *Metrics) Latencies() *dto.Histogram {
+	var read dto.Metric
+	_ = m.commitSeconds.Write(&read) // it fails only for labels that are not UTF-8
+	return read.GetHistogram()
+}
+
+// CountAlreadyStored counts an event that was found in the stream and not sent again.
+func (m *Metrics) CountAlreadyStored(aggregateType []byte, source record.Source) {
+	c := m.types.of(aggregateType)
+	c.alreadyStored.Inc()
+	m.countFromTable(source, c)
+}
+
+// CountParked counts an event that can't be published.
+func (m *Metrics) CountParked(e *event.Event) {
+	if table := m.countersOfTable(e.ID); table != nil {
+		table.parked.Inc()
+	}
+	m.types.of(e.AggregateType).parked.Inc()
+	m.Totals.Parked.Add(1)
+}
+
+// CountRecorded counts events whose outcome is durable.
+func (m *Metrics) CountRecorded(events int) {
+	m.recorded.Add(float64(events))
+	m.Totals.Recorded.Add(uint64(events))
+}
+
+// countFromTable counts an event that is in the stream and was published from the table, by why it was. An event
+// of the slot has no source, and isn't counted here.
+func (m *Metrics) countFromTable(source record.Source, c *typeCounters) {
+	switch source {
+	case record.Backfill:
+		m.backfilled.Inc()
+	case record.Retry:
+		c.retried.Inc()
+	case record.Replay:
+		m.replayed.Inc()
+	case record.Sweep:
+		m.swept.Inc()
+	}
+}
+
+// Indicator is 1 for true.
+func Indicator(holds bool) float64 {
+	if holds {
+		return 1
+	}
+	return 0
+}
+
+// housekeepingMetrics count the housekeeper's changes.
+type housekeepingMetrics struct {
+	Removed, Dropped, Retried prometheus.Counter
+}
+
+func newHousekeepingMetrics(counter func(name, help string) prometheus.Counter) housekeepingMetrics {
+	return housekeepingMetrics{
+		Removed: counter("rows_removed_total", "Published rows that OUTBOX_RETENTION has removed."),
+		Dropped: counter("partitions_dropped_total", "Partitions that OUTBOX_RETENTION has dropped with all their rows."),
+		Retried: counter("automatic_retries_total", "Failed events that OUTBOX_RETRY_ATTEMPTS has set back to pending."),
+	}
+}

@@ -1,0 +1,63 @@
+package telemetry
+
+import (
+	"time"
+)
+
+// progressEvery is the pause between two lines of progress in the log, which is used if there is no
+// terminal.
+const progressEvery = 5 * time.Second
+
+// Progress follows a long task that somebody may be waiting for: a backfill, or the draining at a stop.
+type Progress struct {
+	Total, Done       int       // of the same unit, usually events or rows
+	Began, lastLogged time.Time // when the task began, and when the log last reported it
+	bar               Bar       // nil: the log reports the progress
+}
+
+// NewProgress starts to show a task of total parts. bar creates the terminal's progress bar; nil: there is
+// no terminal.
+func NewProgress(bar NewBar, title string, total int) *Progress {
+	now := time.Now()
+	p := &Progress{Total: total, Began: now, lastLogged: now}
+	if bar != nil && total > 0 {
+		p.bar = bar(title, total)
+	}
+	return p
+}
+
+// Set records how much is done. It returns true if the caller has to write a line to the log now.
+func (p *Progress) Set(done int) (mustLog bool) {
+	p.Done = done
+	if p.bar != nil {
+		p.bar.Set(done)
+		return false
+	}
+	if mustLog = time.Since(p.lastLogged) >= progressEvery; mustLog {
+		p.lastLogged = time.Now()
+	}
+	return mustLog
+}
+
+// Rate returns how much is done per second on average, and how long the rest takes at that rate.
+func (p *Progress) Rate() (perSecond int, left time.Duration) {
+	rate := float64(p.Done) / time.Since(p.Began).Seconds()
+	return int(rate), time.Duration(float64(max(0, p.Total-p.Done)) / max(rate, 1) * float64(time.Second)).Round(time.Second)
+}
+
+// End removes the bar.
+func (p *Progress) End() {
+	if p.bar != nil {
+		p.bar.End()
+	}
+}
+
+// Bar shows progress on a terminal. Only one goroutine at a time uses it. End removes it; a second End does
+// nothing.
+type Bar interface {
+	Set(done int)
+	End()
+}
+
+// NewBar creates a progress bar on a terminal.
+type NewBar func(title string, total int) Bar

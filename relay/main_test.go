@@ -1,9 +1,0 @@
-package relay
-
-import (
-	"testing"
-
-	"outbox-relay/internal/testenv"
-)
-
-func TestMain(m *testing.M) { testenv.Main(m) }

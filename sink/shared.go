@@ -1,0 +1,44 @@
+package sink
+
+import (
+	"slices"
+	"strings"
+)
+
+// sharedSubject returns the first of a stream's subjects that overlaps none of the relay's patterns. Such a subject can
+// only be there for other publishers. The result is empty if there is none, if the stream is declared exclusive, or if
+// the relay may use all subjects of the stream.
+func (c StreamConfig) sharedSubject(subjects []string) string {
+	patterns := c.patterns()
+	if c.Exclusive || len(patterns) == 0 {
+		return ""
+	}
+	for _, subject := range subjects {
+		if !slices.ContainsFunc(patterns, func(pattern string) bool { return overlaps(pattern, subject) }) {
+			return subject
+		}
+	}
+	return ""
+}
+
+// overlaps reports whether some subject matches both patterns.
+func overlaps(a, b string) bool {
+	first, second := strings.Split(a, "."), strings.Split(b, ".")
+	for i := range min(len(first), len(second)) {
+		switch x, y := first[i], second[i]; {
+		case x == ">" || y == ">":
+			return true
+		case x != y && x != "*" && y != "*":
+			return false
+		}
+	}
+	return len(first) == len(second)
+}
+
+// SharedSubject returns Stream.SharedSubject as the chain last read it: at its start, at each resync, and once per
+// Origin.LookEvery. While it isn't empty, the chain sends events one at a time. Safe for concurrent use.
+func (ch *Chain) SharedSubject() string {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return ch.sharedSubject
+}
