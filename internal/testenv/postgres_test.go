@@ -49,13 +49,17 @@ func TestOwnPostgres(t *testing.T) {
 func TestDatabaseIsDroppedInUse(t *testing.T) {
 	c := Postgres(t)
 	var name string
+	var walsender *pgconn.PgConn // the garbage collector would close it
 	t.Run("Uses it, \"quoted\" & with a name longer than Postgres takes", func(t *testing.T) {
 		url := Database(t, c)
 		name = query[string](t, url, "SELECT current_database()")
 		query[string](t, url, "SELECT slot_name FROM pg_create_logical_replication_slot('testenv_idle', 'pgoutput')")
 		query[string](t, url, "SELECT slot_name FROM pg_create_logical_replication_slot('testenv_busy', 'pgoutput')")
-		stream(t, url, "testenv_busy")
+		walsender = stream(t, url, "testenv_busy")
 	})
+	if walsender != nil {
+		_ = walsender.Close(t.Context())
+	}
 	if !regexp.MustCompile(`^[a-z0-9_]{1,63}$`).MatchString(name) {
 		t.Errorf("database name %q", name)
 	}
@@ -67,7 +71,7 @@ func TestDatabaseIsDroppedInUse(t *testing.T) {
 }
 
 // stream leaves a walsender active on slot: dropping the database has to end it.
-func stream(t *testing.T, url, slot string) {
+func stream(t *testing.T, url, slot string) *pgconn.PgConn {
 	t.Helper()
 	ctx := context.Background()
 	conn, err := pgconn.Connect(ctx, url+"&replication=database")
@@ -81,4 +85,5 @@ func stream(t *testing.T, url, slot string) {
 	if !query[bool](t, url, "SELECT active FROM pg_replication_slots WHERE slot_name = $1", slot) {
 		t.Fatal("the slot is not in use")
 	}
+	return conn
 }
