@@ -169,17 +169,19 @@ func (s *Store) advancing(ctx context.Context, a Advance, o Outcomes) ([]*statem
 // Record records outcomes without moving the checkpoint.
 func (s *Store) Record(ctx context.Context, o Outcomes) (r Recorded, err error) {
 	defer s.dropParts(ctx)
-	steps, err := s.begin(stay, pgx.NamedArgs{}).record(ctx, o)
+	steps, err := s.beginAhead(o.Items).record(ctx, o)
 	if err != nil {
 		return r, err
 	}
+	s.notReplicated = false
+	version, err := s.runAll(ctx, steps)
+	if err == nil && version == "" {
+		err = ErrSuperseded
+	}
 	for _, q := range steps {
-		if err := q.runClaimed(ctx); err != nil {
-			return r, err
-		}
 		r.add(q.recorded)
 	}
-	return r, nil
+	return r, s.explain("use", s.durable(err))
 }
 
 // advance moves the checkpoint. Everything after it in the statement depends on the expression "advanced",

@@ -38,8 +38,12 @@ func (s *Store) GoBack(ctx context.Context, now *record.Checkpoint, e record.Old
 	to.Position, to.MessageID = e.Position, e.MessageID
 	to.Bound = min(to.Bound+int(now.Sequence-e.Sequence), math.MaxInt32) // its column has no more
 	to.Sequence = e.Sequence
+	marked := ""
+	if s.table.Columns.FollowsRows {
+		marked = `, marked_ahead = marked_ahead + pg_catalog.int8multirange(pg_catalog.int8range(@sequence, stream_sequence, '(]'))`
+	}
 	err := s.change(ctx, "move back the", `commit_lsn = @commit::pg_lsn, ordinal = @ordinal, stream_sequence = @sequence,
-			message_id = nullif(@message::text, ''), unrecorded_bound = @bound, updated_at = now()`,
+			message_id = nullif(@message::text, ''), unrecorded_bound = @bound, updated_at = now()`+marked,
 		`, later as (delete from {history} h using changed where h.slot = changed.slot and h.stream_sequence > @sequence)`,
 		pgx.NamedArgs{"commit": to.Position.Commit.String(), "ordinal": to.Position.Ordinal,
 			"sequence": to.Sequence, "message": to.MessageID, "bound": to.Bound})

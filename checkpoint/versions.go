@@ -7,6 +7,9 @@ import (
 	"context"
 	"slices"
 
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox"
@@ -32,6 +35,24 @@ func (s *Store) withVersion(text, version string) string {
 	}
 	return s.sql(text, "{, version}", ", version", "{, its version}", ", nullif("+version+", '')", "{on conflict}",
 		"do update set version = excluded.version, outcome = excluded.outcome, reason = excluded.reason, event = excluded.event where l.waiting")
+}
+
+// beginAhead starts a statement that writes outcomes without moving the checkpoint. If the relay follows rows, it also lists the
+// sequences of their messages: see rowread.Marked.
+func (s *Store) beginAhead(items []tracker.Item) *statement {
+	var sequences []uint64
+	for _, item := range items {
+		if item.Sequence > 0 && s.table.Columns.FollowsRows {
+			sequences = append(sequences, item.Sequence)
+		}
+	}
+	if len(sequences) == 0 {
+		return s.begin(stay, pgx.NamedArgs{})
+	}
+	s.version = ""
+	return s.begin(`with advanced as (update {checkpoints} set marked_ahead = marked_ahead + (
+			select pg_catalog.range_agg(pg_catalog.int8range(n, n, '[]')) from unnest(@sequences::bigint[]) as n)
+		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 
 // afterOwnWrite is the version of a leftover whose row this statement has written in vain. A trigger that reverts the marker

@@ -442,3 +442,75 @@ func (f followed) createWorkQueue() {
 	_, err := f.js.CreateStream(f.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events"}, Retention: jetstream.WorkQueuePolicy})
 	f.must(err)
 }
+
+// requeue makes a published row pending again, with the same content.
+func (f followed) requeue(id int) {
+	f.Helper()
+	f.run(fmt.Sprintf(`update {} set %s where id = %d`, f.pending, id))
+}
+
+// A start marks the row of a message that it finds, and ends before the checkpoint has passed that message.
+func TestRowIsPendingAgainDuringRecovery(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	r := f.streaming()
+	release := f.holdRecording()
+	f.upsert(1, "a")
+	testenv.Eventually(t, "the message", func() bool { return f.last() == 1 })
+	f.killUnrecorded(r, release)
+	f.awaitFreeSlot()
+	f.exec(`select pg_replication_slot_advance($1, pg_current_wal_lsn())`, f.slot())
+	unlock := f.holdOpen(`lock table outbox_relay.outbox_relay_backlog in share mode`)
+	r = f.start()
+	f.awaitRows(1, "box2 where sent is not null")
+	r.Kill()
+	unlock("")
+	f.requeue(1)
+	f.start()
+	f.awaitRows(1, "box2 where sent is not null")
+	if n := f.last(); n != 2 {
+		t.Errorf("the row is marked, and the stream has %d messages, want 2", n)
+	}
+}
+
+// The relay goes back to a checkpoint before the first row's message, which the broker still has.
+func TestRowIsPendingAgainWhileBrokerForgets(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "time", "CONFIRM_DELAY=1h", noWindow)
+	broker := &forgetful{bundle: f.bundle}
+	r := f.streaming()
+	f.upsert(1, "first")
+	f.awaitRows(1, "box where sent is not null")
+	f.upsert(2, "kept")
+	f.awaitRows(2, "box where sent is not null")
+	broker.save()
+	f.upsert(3, "forgotten")
+	f.awaitRows(3, "box where sent is not null")
+	requireLeaves(t, r)
+	broker.cutPower()
+	f.requeue(2)
+	f.start()
+	f.awaitRows(3, "box where sent is not null")
+	if m := f.messages(); len(m) != 4 || string(m[3].Data) != "kept" {
+		t.Errorf("the stream has %d messages, want the second row again as the fourth", len(m))
+	}
+}
+
+func TestRowIsPendingAgainDuringItsReplay(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "time")
+	f.streaming()
+	f.upsert(1, "a")
+	f.requirePayloads("a")
+	application := f.connect()
+	_, err := application.Exec(t.Context(), `begin; lock table box in share mode`)
+	f.must(err)
+	testenv.StartRelay(t, f.env, "replay", "--id", "1", "--yes")
+	testenv.Eventually(t, "the replay", func() bool { return f.last() == 2 })
+	_, err = application.Exec(t.Context(), `update box set sent = null; commit`)
+	f.must(err)
+	f.awaitRows(1, "box where sent is not null")
+	if n := f.last(); n != 3 {
+		t.Fatalf("the row is marked, and the stream has %d messages, want 3", n)
+	}
+}

@@ -288,7 +288,11 @@ func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 // sendRow sends a row that was read. If it has changed, that must be stored already.
 func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
 	p, e, index := f.publisher, &row.Event, was.index
-	p.tracker.SetVersion(index, e.RowVersion)
+	if string(e.Status) == "published" { // the broker has forgotten its message; a second mark could undo a requeue
+		p.tracker.SetVersion(index, rowversion.None)
+	} else {
+		p.tracker.SetVersion(index, e.RowVersion)
+	}
 	f.sent.add(string(e.ID), sentRow{index, e.RowVersion.Digest, page.Now, &page.Snapshot}, recorded)
 	if f.changes.isDoubtful(was, row) {
 		p.doubts.Store(index, true)

@@ -85,6 +85,37 @@ func markListedRows(t outbox.Table) string {
 		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
 }
 
+// readMarked finds out which messages have marked their rows already.
+func (o *opening) readMarked(ctx context.Context) (err error) {
+	if db := o.conns.DB; db.Table.Columns.FollowsRows {
+		o.marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), o.conns.Stream.Last)
+	}
+	return err
+}
+
+// preventSecondMarks keeps the messages that the session gets from marking their rows again.
+func (o *opening) preventSecondMarks(ctx context.Context) error {
+	if err := o.readMarked(ctx); err != nil { // the list has grown during this start
+		return err
+	}
+	found := &o.from.Found
+	for i, sequence := range found.Stored {
+		if o.marked.Has(sequence) {
+			if found.Versions == nil {
+				found.Versions = map[int]rowversion.Digest{}
+			}
+			found.Versions[i] = rowversion.None.Digest
+		}
+	}
+	for id, m := range o.from.Unmatched {
+		if o.marked.Has(m.Sequence) {
+			m.Version = rowversion.None.Digest
+			o.from.Unmatched[id] = m
+		}
+	}
+	return nil
+}
+
 func isSwept(m window.Message) bool {
 	_, swept := sweep.RowID(m.ID)
 	return swept

@@ -12,7 +12,6 @@ import (
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/errclass"
-	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
 )
@@ -88,6 +87,9 @@ const tailPart = 8192
 // foreign.
 func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool)) error {
 	e := o.conns
+	if err := o.readMarked(ctx); err != nil {
+		return err
+	}
 	for cp.Sequence < e.Stream.Last {
 		tail, err := e.Client.Tail(ctx, e.Stream, cp.Sequence, tailPart)
 		if err != nil {
@@ -130,7 +132,7 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 	if err != nil {
 		return nil, err
 	}
-	err = recordOrHold(e.Report, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+	err = o.recordOrHold(items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
 		return e.DB.Store.Advance(ctx, advance, outcomes)
 	})
 	if err == nil {
@@ -173,7 +175,7 @@ func (o *opening) recordStored(ctx context.Context, items []tracker.Item) error 
 			o.from.Backlog.Known[string(it.ID)] = true
 		}
 	}
-	return recordOrHold(e.Report, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+	return o.recordOrHold(items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
 		return e.DB.Store.Record(ctx, outcomes)
 	})
 }
@@ -197,15 +199,16 @@ func (o *opening) findStoredRows(ctx context.Context, messages []window.Message)
 }
 
 // recordOrHold records the outcomes of these events with write. Those of tables whose rows Postgres refuses to change become
-// leftovers.
-func recordOrHold(r telemetry.Reporter, items []tracker.Item, write func(checkpoint.Outcomes) (checkpoint.Recorded, error)) error {
+// leftovers. No message marks its row a second time.
+func (o *opening) recordOrHold(items []tracker.Item, write func(checkpoint.Outcomes) (checkpoint.Recorded, error)) error {
+	items = slices.DeleteFunc(slices.Clone(items), func(item tracker.Item) bool { return o.marked.Has(item.Sequence) })
 	for held := (checkpoint.Tables{}); ; {
 		_, err := write(checkpoint.Outcomes{Items: items, Hold: held})
 		table, refused := errclass.RefusingTable(err)
 		if !refused || held[table] {
 			return err
 		}
-		r.RowsRefused(err)
+		o.conns.Report.RowsRefused(err)
 		held[table] = true
 	}
 }

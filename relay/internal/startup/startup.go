@@ -63,6 +63,7 @@ type opening struct {
 
 	claimed   record.Checkpoint // as it was at the last claim
 	arrivals  arrivals          // since the stream was first read
+	marked    rowread.Marked    // as it was last read
 	namesakes map[string]bool   // the ids that reportNamesakes has logged
 }
 
@@ -288,13 +289,16 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if o.plan.Left != 0 {
 		from.Earlier.End, from.Unmatched = o.plan.Left, map[string]window.Message{}
 	}
+	if err := o.readMarked(ctx); err != nil {
+		return err
+	}
 	if err := o.match(ctx, now.WALEnd); err != nil {
 		return err
 	}
 	if transit.FollowsCleanStop(cp.Bound, from.Found) {
 		e.Client.AllLanded()
 	}
-	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.recordFollows, o.reopenBacklog); err != nil {
+	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.recordFollows, o.reopenBacklog); err != nil {
 		return err
 	}
 	if from.Backlog != nil { // an older list lacks the rows that were skipped since, and Begin accepts the publication

@@ -47,31 +47,40 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 
 // findPredecessorsRows returns the outcome "stored" for each pending row whose message another program has published.
 func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
-	db, payloads := o.conns.DB, map[string][]window.Digest{}
+	db, byID := o.conns.DB, map[string][]window.Message{}
 	for _, m := range messages {
 		if m.ID != "" && m.Origin == "" && db.CanBeID(m.ID) {
-			payloads[m.ID] = append(payloads[m.ID], m.Payload)
+			byID[m.ID] = append(byID[m.ID], m)
 		}
 	}
-	if len(payloads) == 0 {
+	if len(byID) == 0 {
 		return nil, nil
 	}
-	ids := slices.Sorted(maps.Keys(payloads))
+	ids := slices.Sorted(maps.Keys(byID))
 	states, err := db.Table.RowStates(ctx, db.SQL, ids)
 	if err != nil {
 		return nil, err
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return states[id].Status != "pending" })
 	err = visitRows(ctx, db, ids, func(id string, row *outbox.Row) {
-		if row.Unprintable == "" && hasPayload(payloads[id], row.Event.Payload) {
-			items = append(items, tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Version: row.Event.RowVersion})
+		if sequence := sequenceWithPayload(byID[id], row.Event.Payload); sequence > 0 && row.Unprintable == "" {
+			items = append(items, tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Sequence: sequence, Version: row.Event.RowVersion})
 		}
 	})
 	return items, err
 }
 
-// hasPayload reports whether one of the digests is that of the payload. A poller that encodes JSON again leaves out its spaces.
-func hasPayload(digests []window.Digest, payload []byte) bool {
-	var compact bytes.Buffer
-	return slices.Contains(digests, window.DigestOf(payload)) || json.Compact(&compact, payload) == nil && slices.Contains(digests, window.DigestOf(compact.Bytes()))
+// sequenceWithPayload returns the sequence of the first message with the payload; 0: none has it. A poller that encodes JSON again
+// leaves out its spaces.
+func sequenceWithPayload(messages []window.Message, payload []byte) uint64 {
+	digests := []window.Digest{window.DigestOf(payload)}
+	if compact := new(bytes.Buffer); json.Compact(compact, payload) == nil {
+		digests = append(digests, window.DigestOf(compact.Bytes()))
+	}
+	for _, m := range messages {
+		if slices.Contains(digests, m.Payload) {
+			return m.Sequence
+		}
+	}
+	return 0
 }

@@ -86,6 +86,11 @@ func (w *world) editRow() {
 	default:
 		r.payload = w.nextPayload()
 	}
+	w.commitEdit(r)
+}
+
+// commitEdit ends the transaction that has written a row.
+func (w *world) commitEdit(r *row) {
 	if r.xmin, r.touched = w.nextXID(), true; r.status == "pending" {
 		r.offers = append(slices.Clip(r.offers), r.content)
 	}

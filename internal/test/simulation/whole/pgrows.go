@@ -19,6 +19,8 @@ var rowStatements = []model{
 	{`insert into "public"."outbox_relay_changes"`, (*statementCall).writeChanges},
 	{`delete from "public"."outbox_relay_changes"`, (*statementCall).deleteChanges},
 	{`from "public"."outbox_relay_changes"`, (*statementCall).readChanges},
+	{"set marked_ahead = marked_ahead + ", (*statementCall).recordAhead},
+	{"set marked_ahead = marked_ahead * ", (*statementCall).readMarked},
 	{" set follows = ", (*statementCall).writeFollows},
 }
 
@@ -97,5 +99,43 @@ func (p *pgClient) sendNotes(from, before pglogrepl.LSN) {
 		message := append(binary.BigEndian.AppendUint64([]byte{'M', 1}, uint64(n.commit)), n.prefix+"\x00"...)
 		p.copy(append(binary.BigEndian.AppendUint32(message, uint32(len(n.content))), n.content...), n.commit)
 		p.end(n.commit, n.commit+8, n.at)
+	}
+}
+
+// recordAhead writes outcomes, and lists the sequences of their messages.
+func (s *statementCall) recordAhead() [][]any {
+	if s.param(" and epoch = ").(int64) == int64(s.w.postgres.epoch) {
+		for _, sequence := range s.param("from unnest(").([]any) {
+			s.marked[sequence.(int64)] = true
+		}
+		s.version++
+	}
+	return s.record()
+}
+
+// readMarked returns the listed sequences. The stream forgets none, so none needs to be deleted.
+func (s *statementCall) readMarked() (ranges [][]any) {
+	for _, sequence := range slices.Sorted(maps.Keys(s.marked)) {
+		ranges = append(ranges, []any{sequence, sequence + 1})
+	}
+	return ranges
+}
+
+// disturbStart follows a statement that has marked rows without moving the checkpoint. The application may make these rows
+// pending again at once, and the session may end, so that the next one finds the same messages.
+func (s *statementCall) disturbStart(before []row) {
+	w := s.w
+	if !w.mix.Rows || w.calm() {
+		return
+	}
+	for i, was := range before {
+		if r := &w.postgres.rows[i]; was.status == "pending" && r.status == "published" && w.one(2) {
+			r.status, r.requeued = "pending", len(w.stream.messages)
+			w.commitEdit(r)
+		}
+	}
+	if w.one(2) {
+		w.tell("the answer to the marks is lost")
+		s.conn.cut(false)
 	}
 }

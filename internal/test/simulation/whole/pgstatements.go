@@ -272,6 +272,7 @@ func (s *statementCall) record() [][]any {
 	if s.param(" and epoch = ").(int64) != int64(s.w.postgres.epoch) {
 		return s.outcomes("")
 	}
+	defer s.disturbStart(slices.Clone(s.w.postgres.rows))
 	return s.outcomes(s.ctid())
 }
 

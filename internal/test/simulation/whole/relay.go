@@ -61,6 +61,7 @@ type servers struct {
 	roster  any                       // the checkpoint's, as JSON
 	follows any                       // the checkpoint's, as JSON
 	changes map[event.Position]string // the versions in outbox_relay_changes
+	marked  map[int64]bool            // the checkpoint's marked_ahead
 	renamed string                    // the second table's name; empty: it has its original one
 	conns   []*conn                   // the clients' ends of all connections
 	reader  *pgClient                 // that reads from the slot; nil: nobody does
@@ -81,7 +82,7 @@ type column struct {
 
 // newServers returns the servers of one history.
 func newServers(c *catalog, w *world) *servers {
-	s := &servers{catalog: c, w: w, began: time.Now(), follows: map[string]any{}, changes: map[event.Position]string{}}
+	s := &servers{catalog: c, w: w, began: time.Now(), follows: map[string]any{}, changes: map[event.Position]string{}, marked: map[int64]bool{}}
 	s.moved.L = &s.mu
 	about := c.rows(`select pg_catalog.pg_postmaster_start_time()::text, pg_catalog.current_database()::text`, nil, nil, nil)[0]
 	s.started, s.database = string(about[0]), string(about[1])
