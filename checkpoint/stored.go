@@ -33,7 +33,7 @@ const writeStored = `,
 		order by id, status = 'changed' on conflict (slot, id) {on conflict})`
 
 const storedCounts = `, (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
-	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed'))`
+	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed', 'ignored'))`
 
 // addStored adds the outcomes of the stored events with these ids. versions is nil unless the table checks them.
 func (q *statement) addStored(table outbox.Table, ids, versions []string) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/progress"
@@ -76,7 +77,7 @@ func newRun(now time.Time) string {
 }
 
 // Replay prints what is chosen, asks for confirmation, and then asks the relay for the rows, 1000 at a
-// time, in the order of their ids. It sends a request only once the one before the last is done, so that a
+// time, by their order column or their ids. It sends a request only once the one before the last is done, so that a
 // replay that is stopped leaves little behind. When ctx ends, it returns an error with the command that
 // continues the run.
 func (a Admin) Replay(ctx context.Context, r Replay) error {
@@ -108,6 +109,9 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 			return err
 		}
 		a.Table = a.Table.As(layout)
+		if r.AfterOrder, err = readOrder(ctx, conn, a.Table, r.After); err != nil {
+			return err
+		}
 		total, err := a.tellChosen(ctx, conn, r)
 		if err != nil {
 			return err
@@ -167,6 +171,8 @@ func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error 
 		switch row, there := states[id]; {
 		case !there:
 			printLine(a.Err, "%s: there is no such row", id)
+		case row.Status == "ignored":
+			printLine(a.Err, "%s is no event: its status is in OUTBOX_STATUS_IGNORED", quote.Shell(id))
 		case row.Status == "failed":
 			printLine(a.Err, "%s has failed: `outbox-relay retry %s` publishes it", quote.Shell(id), quote.Operand(a.Table.Naming.Name(id)))
 		}
@@ -220,10 +226,27 @@ func (r *replaying) ask(ctx context.Context) error {
 		if err != nil || len(ids) == 0 {
 			return err
 		}
+		// This comes first: the relay may delete the row once it has the request.
+		if r.AfterOrder, err = readOrder(ctx, r.conn, r.Table, ids[len(ids)-1]); err != nil {
+			return err
+		}
 		if err := r.request(ctx, r.Table, ids); err != nil {
 			return err
 		}
 	}
+}
+
+// readOrder returns the value of a row's order column; empty if the id is, or if the table has no such column.
+func readOrder(ctx context.Context, conn *pgx.Conn, table outbox.Table, id string) (string, error) {
+	m := table.Mapping()
+	if id == "" || !m.Has("order") {
+		return "", nil
+	}
+	value, err := postgres.Value[string](ctx, conn, `select `+m.Text("order")+` from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(id))
+	if errors.Is(err, pgx.ErrNoRows) {
+		return "", fmt.Errorf("row %s is gone, so its place in the order is unknown: continue with --from, or with --after and another id", quote.Shell(id))
+	}
+	return value, fault.Wrap(err, "read the order of row %s", quote.Shell(id))
 }
 
 // request asks for rows of a table, and waits until no earlier request is open.

@@ -16,13 +16,14 @@ import (
 )
 
 // Selection chooses rows to be published again. An empty field excludes nothing. Failed rows are never
-// chosen: they are for a retry. Nor are rows that are not due.
+// chosen: they are for a retry. Nor are rows that are ignored, or not due.
 type Selection struct {
 	From, To      time.Time // created_at is in [From, To); a row without one is older than all
 	AggregateType string
 	EventType     string
 	IDs           []string // only these
 	After         string   // only ids behind it, in the order of the rows
+	AfterOrder    string   // the value of the order column in the row of After, if the table has that column
 }
 
 // where returns the selection as a condition on the rows e, with its arguments.
@@ -33,7 +34,7 @@ func (s Selection) where(t Table) (condition string, args pgx.NamedArgs) {
 
 func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedArgs) {
 	m := t.Mapping()
-	parts, created := []string{m.State() + " <> 'failed'"}, m.Time("created_at")
+	parts, created := []string{m.State() + " not in ('failed', 'ignored')"}, m.Time("created_at")
 	args = pgx.NamedArgs{}
 	add := func(part, name string, value any) {
 		parts = append(parts, part)
@@ -54,10 +55,24 @@ func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedA
 	if len(s.IDs) > 0 {
 		add(m.IsAmong("@ids"), "ids", m.Argument(s.IDs...))
 	}
-	if s.After != "" {
+	switch {
+	case s.After == "":
+	case m.Has("order"):
+		column, value := "e."+t.Column("order"), "@after_order::text::"+m.OrderType()
+		add(column+" >= "+value, "after_order", s.AfterOrder) // for the index
+		add("("+column+", "+t.order()+") > ("+value+", "+t.ordered("@after")+")", "after", s.After)
+	default:
 		add(t.order()+" > "+t.ordered("@after"), "after", s.After)
 	}
 	return strings.Join(parts, " and "), args
+}
+
+// replayOrder returns the list for ORDER BY, with a direction after each item.
+func (t Table) replayOrder(direction string) string {
+	if t.Columns.Order == "" {
+		return t.order() + direction
+	}
+	return "e." + t.Column("order") + direction + ", " + t.order() + direction
 }
 
 // Kind is how many of the chosen rows have this aggregate type and event type.
@@ -88,7 +103,7 @@ func (t Table) CountNotDue(ctx context.Context, conn *pgx.Conn, s Selection) (in
 func (t Table) Bounds(ctx context.Context, conn *pgx.Conn, s Selection) (first, last string, err error) {
 	where, args := s.where(t)
 	bound := func(direction string) string {
-		return `coalesce((select ` + t.ID("e") + ` from ` + t.String() + ` e where ` + where + ` order by ` + t.order() + direction + ` limit 1), '')`
+		return `coalesce((select ` + t.ID("e") + ` from ` + t.String() + ` e where ` + where + ` order by ` + t.replayOrder(direction) + ` limit 1), '')`
 	}
 	if err := conn.QueryRow(ctx, `select `+bound("")+`, `+bound(" desc"), args).Scan(&first, &last); err != nil {
 		return "", "", fmt.Errorf("read ids of %s: %w", t, err)
@@ -101,7 +116,7 @@ func (t Table) Bounds(ctx context.Context, conn *pgx.Conn, s Selection) (first, 
 func (t Table) NextChosen(ctx context.Context, conn *pgx.Conn, s Selection, limit int) ([]string, error) {
 	where, args := s.where(t)
 	args["limit"] = limit
-	rows, _ := conn.Query(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+where+` order by `+t.order()+` limit @limit`, args)
+	rows, _ := conn.Query(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+where+` order by `+t.replayOrder("")+` limit @limit`, args)
 	ids, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	return ids, fault.Wrap(err, "read ids of %s", t)
 }

@@ -28,7 +28,7 @@ func (t Table) retryParked(ctx context.Context, conn *pgx.Conn) (int64, error) {
 		return postgres.Value[int64](ctx, conn, `select `+t.own(t.ownName("outbox_retry_all"))+`()`)
 	}
 	m := t.Mapping()
-	ids, err := postgres.Value[[]string](ctx, conn, `select array(select f.id from `+m.WithFailures()+` order by `+m.BacklogTime()+`, `+m.Key()+`)`)
+	ids, err := postgres.Value[[]string](ctx, conn, `select array(select f.id from `+m.WithFailures()+` order by `+m.Rank()+`, `+m.Key()+`)`)
 	if err != nil {
 		return 0, err
 	}

@@ -33,19 +33,18 @@ type columnFacts struct {
 
 // readColumnFacts completes the result of readColumns.
 func readColumnFacts(ctx context.Context, conn *pgx.Conn, tables []Table, layouts []Layout, catalogs []catalog) error {
-	rows, _ := conn.Query(ctx, `select given.number - 1, a.attname, bool_and(a.attnotnull),
-			bool_or(exists (select from pg_catalog.pg_attrdef where adrelid = c.oid and adnum = a.attnum and adbin::text like '{CONST %' offset 0)),
+	rows, _ := conn.Query(ctx, `select given.number - 1, a.attname, bool_and(declared.not_null), bool_or(declared.literal is not null),
 			bool_or(c.oid = given.oid and keys.is_primary is true), bool_and(c.relkind = 'p' or keys.is_primary is not null),
 			bool_or(c.relkind = 'p' and exists (select from pg_catalog.pg_depend d where d.classid = 'pg_catalog.pg_class'::regclass and d.objid = c.oid
 				and d.objsubid = a.attnum and d.refclassid = d.classid and d.refobjid = c.oid and d.deptype = 'i' offset 0)),
-			max(case when a.atttypid in ('varchar'::regtype, 'bpchar'::regtype) then greatest(a.atttypmod - 4, 0) else 0 end),
-			array(select enumlabel::text from pg_catalog.pg_enum where enumtypid = a.atttypid order by enumsortorder)
+			max(case when declared.base in ('varchar'::regtype, 'bpchar'::regtype) then greatest(declared.modifier - 4, 0) else 0 end),
+			array(select enumlabel::text from pg_catalog.pg_enum where enumtypid = declared.base order by enumsortorder)
 		from `+given+`, lateral `+tree("given.oid")+` t, `+class+`,
-			lateral (select * from pg_catalog.pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped offset 0) a,
+			lateral (select * from pg_catalog.pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped offset 0) a, lateral `+postgres.TypeOfColumn+` declared,
 			lateral (select bool_or(i.indisprimary and i.indnkeyatts = 1) as is_primary from pg_catalog.pg_index i
 				where i.indrelid = c.oid and i.indkey[0] = a.attnum and i.indisvalid and i.indpred is null and i.indcollation[0] = a.attcollation
 					and pg_catalog.pg_index_column_has_property(i.indexrelid, 1, 'orderable')) keys
-		group by given.number, a.attname, a.atttypid`, names(tables))
+		group by given.number, a.attname, declared.base`, names(tables))
 	var i int
 	var name string
 	var f columnFacts
@@ -72,7 +71,7 @@ func withID(c event.Columns, name string) event.Columns {
 
 // checkMapping refuses a table that the relay can't use as it is. The configured columns must exist.
 func (t Table) checkMapping(c catalog) error {
-	return cmp.Or(t.checkMarker(c), t.checkIDIsKnown(), t.checkGenerated(c), t.checkTypes(c.types), t.checkID(c), t.checkStatusValues(c))
+	return cmp.Or(t.checkMarker(c), t.checkIDIsKnown(), t.checkGenerated(c), t.checkTypes(c.types), t.checkID(c), t.checkOrder(c), t.checkStatusValues(c))
 }
 
 func (t Table) checkIDIsKnown() error {
@@ -98,6 +97,14 @@ func (t Table) checkID(c catalog) error {
 	return nil
 }
 
+func (t Table) checkOrder(c catalog) error {
+	if t.Columns.Order == "" || c.facts[t.Columns.Order].notNull {
+		return nil
+	}
+	sql := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET NOT NULL", t, t.Column("order"))
+	return &fault.Error{What: fmt.Sprintf("the order column %s of table %s allows NULL", t.Column("order"), t), Remedy: "name another in OUTBOX_COLUMN_ORDER, or " + sql, SQL: sql}
+}
+
 func (t Table) checkMarker(c catalog) error {
 	status, at := t.Columns.Name("status"), t.Columns.Name("published_at")
 	for _, name := range []string{status, at} {
@@ -116,8 +123,8 @@ func (t Table) checkMarker(c catalog) error {
 // checkStatusValues refuses a configured value that is not the text of any value of the status column.
 func (t Table) checkStatusValues(c catalog) error {
 	name, lists := t.Columns.Name("status"), t.Columns.Statuses
-	variables := []string{"OUTBOX_STATUS_PENDING", "OUTBOX_STATUS_PUBLISHED", "OUTBOX_STATUS_FAILED"}
-	for i, values := range [][]string{lists.Pending, lists.Published, lists.Failed} {
+	variables := []string{"OUTBOX_STATUS_PENDING", "OUTBOX_STATUS_PUBLISHED", "OUTBOX_STATUS_FAILED", "OUTBOX_STATUS_IGNORED"}
+	for i, values := range [][]string{lists.Pending, lists.Published, lists.Failed, lists.Ignored} {
 		for _, value := range values {
 			if wanted := c.facts[name].describeMisfit(c.types[name], value); wanted != "" {
 				return &fault.Error{What: fmt.Sprintf("column %s of table %s can't have the value %q", postgres.Quote(name), t, value),

@@ -175,15 +175,15 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 	behind := ""
 	if b.After != "" {
 		after := table.ordered("@after")
-		at := `coalesce((select min(` + m.BacklogTime() + `) from ` + m.Name + ` e where ` + table.order() + ` = ` + after + `), '-infinity')`
-		behind, args["after"] = " and ("+m.BacklogTime()+", "+table.order()+") > ("+at+", "+after+")", b.After
+		at := `coalesce((select min(` + m.Rank() + `) from ` + m.Name + ` e where ` + table.order() + ` = ` + after + `), '-infinity')`
+		behind, args["after"] = " and ("+m.Rank()+", "+table.order()+") > ("+at+", "+after+")", b.After
 	}
 	if m.Has("due_at") && !b.Scheduled {
 		behind += " and " + m.IsDue()
 	}
 	var err error
 	b.rows, err = b.conn.Query(ctx, `select id from (select id, min(at) as at from (
-				select *, null::int as asked, false as known from (select `+m.ID()+` as id, `+m.BacklogTime()+` as at, `+m.Attempts()+` as attempts
+				select *, null::int as asked, false as known from (select `+m.ID()+` as id, `+m.Rank()+` as at, `+m.Attempts()+` as attempts
 					from `+m.Name+` e where (`+m.State()+` = 'pending' or `+m.IsReplacement()+`)`+behind+table.sameTableGuard()+`) as pending
 				union all select `+table.ownID("id")+`, null, null, null, true from unnest(@known::text[]) as k(id)
 				union all select `+table.ownID("id")+`, null, null, null, true from `+table.Kept("outbox_relay_leftovers")+` where slot = @slot and waiting

@@ -2,12 +2,19 @@ package outbox
 
 import (
 	"cmp"
+	"context"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
 )
 
@@ -25,9 +32,12 @@ func remedy(c event.Columns, missing []string) string {
 	if slices.Contains(missing, c.DueAt) {
 		return "add it to the table, or correct OUTBOX_COLUMN_DUE_AT"
 	}
+	if slices.Contains(missing, c.Order) {
+		return "correct OUTBOX_COLUMN_ORDER"
+	}
 	for _, name := range c.Extra {
 		if slices.Contains(missing, name) {
-			return "add it, or leave it out of OUTBOX_SUBJECT"
+			return "add it, or leave it out of " + extraVariable(c, name)
 		}
 	}
 	switch {
@@ -70,4 +80,29 @@ func (t Table) Mapping() mapping.Table {
 func (t Table) finiteCreation() string {
 	at := t.Mapping().Time("created_at")
 	return "case when isfinite(" + at + ") then " + at + "::timestamptz end"
+}
+
+// checkZone refuses a zone that Postgres doesn't know.
+func checkZone(ctx context.Context, conn *pgx.Conn, zone *time.Location) error {
+	if zone == nil {
+		return nil
+	}
+	_, err := conn.Exec(ctx, `select now() at time zone $1::text`, pgtime.ZoneName(zone))
+	if postgres.HasCode(err, pgerrcode.InvalidParameterValue) {
+		return &fault.Error{What: "Postgres doesn't know the time zone " + pgtime.ZoneName(zone), Remedy: "in OUTBOX_TIME_ZONE, write a name from pg_timezone_names"}
+	}
+	return err
+}
+
+// isHeaderColumn reports whether OUTBOX_HEADER_COLUMNS names the column.
+func isHeaderColumn(c event.Columns, name string) bool {
+	return slices.ContainsFunc(c.HeaderColumns, func(h event.HeaderColumn) bool { return h.Column == name })
+}
+
+// extraVariable returns the variable that names one of the extra columns.
+func extraVariable(c event.Columns, name string) string {
+	if isHeaderColumn(c, name) {
+		return "OUTBOX_HEADER_COLUMNS"
+	}
+	return "OUTBOX_SUBJECT"
 }

@@ -54,12 +54,14 @@ func (l Layout) otherCase(name string) string {
 // rewrite says how to write the name of a missing column that exists in another case; empty: none of them
 // does.
 func rewrite(c event.Columns, missing []string, l Layout) string {
-	for _, field := range binding.New(c, &event.Event{}).Fields {
+	for _, field := range append(binding.New(c, &event.Event{}).Fields, event.Field{Usual: "order", Name: c.Order}) {
 		other := l.otherCase(field.Name)
 		switch {
 		case other == "" || !slices.Contains(missing, field.Name) || field.Usual == "status" && !c.AsIs || field.Usual == "version":
 		case field.Usual == binding.Member:
 			return "write " + postgres.Quote(other) + " in OUTBOX_PAYLOAD_COLUMNS"
+		case field.Usual == "" && isHeaderColumn(c, field.Name):
+			return "write " + postgres.Quote(other) + " in OUTBOX_HEADER_COLUMNS"
 		case field.Usual == "":
 			return "write {" + other + "} in OUTBOX_SUBJECT"
 		default:
@@ -106,7 +108,7 @@ func (t Table) checkGenerated(c catalog) error {
 		f := &fault.Error{What: fmt.Sprintf("column %s of table %s is generated: logical decoding does not send it", postgres.Quote(field.Name), t),
 			Remedy: "make it an ordinary column, which the application or a trigger fills"}
 		if field.Usual == "" {
-			f.Remedy = "leave it out of OUTBOX_SUBJECT, or " + f.Remedy
+			f.Remedy = "leave it out of " + extraVariable(t.Columns, field.Name) + ", or " + f.Remedy
 		}
 		return f
 	}

@@ -29,6 +29,7 @@ import (
 
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
@@ -228,7 +229,7 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 		catalogs[i] = catalog{map[string]string{}, map[string]bool{}, map[string]string{}, map[string]columnFacts{}}
 		layouts[i].types = catalogs[i].types
 	}
-	rows, _ := conn.Query(ctx, `select given.number - 1, a.attrelid, a.attname, pg_catalog.format_type(coalesce(nullif(t.typbasetype, 0), t.oid), null),
+	rows, _ := conn.Query(ctx, `select given.number - 1, a.attrelid, a.attname, pg_catalog.format_type(t.base, null),
 			case when a.attcollation in (0, 'pg_catalog.default'::regcollation) then '' else (select ' collate ' || pg_catalog.quote_ident(n.nspname) || '.' || pg_catalog.quote_ident(c.collname)
 				from pg_catalog.pg_collation c join pg_catalog.pg_namespace n on n.oid = c.collnamespace where c.oid = a.attcollation) end,
 			a.attnotnull and exists (select from pg_catalog.pg_partitioned_table p where p.partrelid = a.attrelid and p.partstrat = 'r'
@@ -237,8 +238,8 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 			(select c.relkind = 'p' from pg_catalog.pg_class c where c.oid = a.attrelid),
 			pg_catalog.has_table_privilege(a.attrelid, 'SELECT')
 		from `+given+`
-		join pg_catalog.pg_attribute a on a.attrelid = given.oid and a.attnum > 0 and not a.attisdropped
-		join pg_catalog.pg_type t on t.oid = a.atttypid`, names(tables), tables[0].Columns.AsIs)
+		join pg_catalog.pg_attribute a on a.attrelid = given.oid and a.attnum > 0 and not a.attisdropped,
+		lateral `+postgres.TypeOfColumn+` t`, names(tables), tables[0].Columns.AsIs)
 	var i int
 	var oid uint32
 	var column, kind, collate string
@@ -257,6 +258,9 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 		}
 		return nil
 	})
+	if err == nil {
+		err = checkZone(ctx, conn, tables[0].Columns.Zone)
+	}
 	if err == nil && tables[0].Columns.AsIs {
 		err = readColumnFacts(ctx, conn, tables, layouts, catalogs)
 	}
@@ -403,19 +407,22 @@ var (
 // checkTypes refuses columns of a type that the relay can't work with. A column that the table lacks is
 // judged by ReadLayout.
 func (t Table) checkTypes(types map[string]string) error {
-	ids, statuses, times := idTypes, statusTypes, timeTypes
+	ids, headers, statuses, times := idTypes, headerTypes, statusTypes, timeTypes
 	if t.Columns.AsIs {
-		ids, statuses, times = slices.Concat(ids, []string{"character"}), nil, slices.Concat(times, []string{"bigint", "integer"})
+		ids, headers, statuses, times = slices.Concat(ids, []string{"character"}), payloadTypes, nil, slices.Concat(times, []string{"bigint", "integer"})
 	}
 	for _, c := range []struct {
 		usual string
 		take  []string // nil: any
 	}{
-		{"id", ids}, {"payload", payloadTypes}, {"headers", headerTypes}, {"status", statuses},
+		{"id", ids}, {"payload", payloadTypes}, {"headers", headers}, {"status", statuses}, {"order", times},
 		{"created_at", times}, {"due_at", slices.Concat(timeTypes, []string{"bigint", "integer"})}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
 		{"failed_reasons", []string{"text[]"}},
 	} {
 		name := t.Columns.Name(c.usual)
+		if c.usual == "payload" && types[name] == "oid" {
+			return mapping.LargeObjectFault(postgres.Quote(name), t.String())
+		}
 		if kind := types[name]; kind != "" && c.take != nil && !slices.Contains(c.take, kind) {
 			return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type %s", postgres.Quote(name), t, kind),
 				Remedy: "it must be one of " + strings.Join(c.take, ", ")}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"time"
 
+	"outbox-relay/internal/mapping/header"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
@@ -38,7 +39,10 @@ type tracing struct {
 
 // Done implements pipeline.Tracer. It calls the tracer, if there is one and the event is traced.
 func (t *tracing) Done(e *event.Event, sequence uint64, sent, at time.Time, reason string) {
-	if t.tracer == nil || !bytes.Contains(e.Headers, traceparent) {
+	if t.tracer == nil {
+		return
+	}
+	if e = header.AsObject(&t.message.Columns, e); !bytes.Contains(e.Headers, traceparent) {
 		return
 	}
 	t.tracer.Done(Done{Event: e, Subject: sink.Subject(t.message, e), Stream: t.stream, Sequence: sequence,

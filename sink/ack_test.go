@@ -12,6 +12,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/mapping/header"
 	"outbox-relay/sink/window"
 )
 
@@ -127,7 +128,7 @@ func readAck(data []byte) (window.Ack, bool) {
 // legalStream reports whether a stream can have the name.
 // Source: nats-server, server/jetstream_api.go and server/util.go (isValidName).
 func legalStream(name []byte) bool {
-	return utf8.Valid(name) && len(name) > 0 && !bytes.ContainsAny(name, " \t\r\n\f.*>/\\\"") && legalValue(name)
+	return utf8.Valid(name) && len(name) > 0 && !bytes.ContainsAny(name, " \t\r\n\f.*>/\\\"") && header.IsLegalValue(name)
 }
 
 // FuzzParseReply: a reply subject is never taken for another event's, and what

@@ -81,8 +81,11 @@ func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte(";
 
 // addContentType adds the headers for the payload's type that the row doesn't have itself.
 func (b *builder) addContentType() {
-	header, attribute := b.config.contentType(), b.config.contentType()
-	if b.declared.value != nil {
+	var header, attribute []byte
+	if b.declared.value == nil {
+		header = b.contentType()
+		attribute = header
+	} else {
 		header, attribute = b.declared.value, compactType(b.declared.value)
 		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute)) // an SDK would refuse it
 	}

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/mapping/header"
 	"outbox-relay/outbox/event"
 )
 
@@ -49,7 +50,7 @@ func forRows(headers string) (map[string]string, bool) {
 		if string(member) == "null" {
 			continue
 		}
-		value := string(headerValue(member))
+		value := string(header.FormatJSON(member))
 		lower := strings.ToLower(name)
 		own := regexp.MustCompile(`^(nats-.*|outbox-.*|ce-(specversion|source|id|type|aggregatetype|eventversion|subject|time))$`).MatchString(lower)
 		if own || !regexp.MustCompile(`^[!-9;-~]+$`).MatchString(name) || regexp.MustCompile(`[\x00-\x08\x0A-\x1F\x7F]`).MatchString(value) {

@@ -3,6 +3,7 @@ package sink
 import (
 	"bytes"
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"math"
 	"net/url"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
 )
@@ -120,16 +122,18 @@ func (b *builder) constants() []byte {
 	return lines
 }
 
-// contentType returns the content type of a payload whose row names none. A text column doesn't say what it holds;
-// in an outbox that is JSON.
-func (c MessageConfig) contentType() []byte {
-	if c.Columns.Bytea() {
+// contentType returns the content type of a payload whose row names none. Only its content shows whether a text is JSON.
+func (b *builder) contentType() []byte {
+	switch kind := b.config.Columns.Payload; {
+	case kind == "bytea":
 		return typeBytes
+	case (kind == "text" || kind == "character varying") && !json.Valid(b.event.Payload):
+		return typeText
 	}
 	return typeJSON
 }
 
-var typeBytes, typeJSON = []byte("application/octet-stream"), []byte("application/json")
+var typeBytes, typeJSON, typeText = []byte("application/octet-stream"), []byte("application/json"), []byte("text/plain;charset=utf-8")
 
 // build writes the message of the event, except the reply subject and the expected sequence. limit is the
 // largest message that the server and the stream accept, in bytes. A *RejectedError says that no message
@@ -141,7 +145,7 @@ func (b *builder) build(e *event.Event, limit int) error {
 	b.reset(e)
 	// Readers of headers trim blanks and tabs, so such an id would arrive as another one, and couldn't be
 	// matched.
-	if !legalValue(e.ID) || len(e.ID) == 0 || blank(e.ID[0]) || blank(e.ID[len(e.ID)-1]) {
+	if !header.IsLegalValue(e.ID) || len(e.ID) == 0 || blank(e.ID[0]) || blank(e.ID[len(e.ID)-1]) {
 		return rejected("the id can't be a header value: it is empty, has control characters, or begins or ends with a space or tab")
 	}
 	b.messageID()

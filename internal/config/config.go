@@ -83,6 +83,7 @@ func Load(offline bool) (Config, error) {
 	}
 	variables := env.name()
 	env.PostgresURL.mandatory = !offline
+	env.clearNone()
 	var found faults
 	cfg := env.config(&found)
 	found = append(found, unknown(os.Environ(), variables)...)
@@ -104,6 +105,7 @@ func (e *environment) config(f *faults) Config {
 	r.Table.Publication = read(f, e.Publication, parsePublication)
 	e.readLayout(f, &r.Table)
 	r.Table.Columns.DueAt = read(f, e.ColumnDueAt, parseColumn)
+	r.Table.Columns.Zone = read(f, e.TimeZone, parseZone)
 	r.Table.Columns.FollowsRows = read(f, e.Follow, oneOf("inserts", "rows")) == "rows"
 	if r.Table.Several() {
 		r.Table.Columns.First = event.TableName{Schema: r.Table.Schema, Table: r.Table.Name}
@@ -113,6 +115,7 @@ func (e *environment) config(f *faults) Config {
 	// The subject may use the usual names of columns or the table's own, so those are read before it.
 	subject := read(f, e.Subject, parseSubject)
 	r.Table.Columns.Extra = subject.extra(r.Table.Columns)
+	e.readHeaderColumns(f, &r.Table.Columns)
 	c.Subject, to.Stream.Subjects, to.Stream.Slot = subject.String(), e.streamSubjects(f, subject), r.Table.Slot
 	to.Message = sink.MessageConfig{Subject: subject, Columns: r.Table.Columns, Table: r.Table.Name,
 		CloudEvents: read(f, e.Headers, oneOf("cloudevents", "minimal")) == "cloudevents",

@@ -35,12 +35,16 @@ type environment struct {
 	ColumnHeaders         text `split_words:"true" desc:"name of the headers column, if it isn't headers"`
 	ColumnCreatedAt       text `split_words:"true" desc:"name of the created_at column, if it isn't created_at"`
 	ColumnDueAt           text `split_words:"true" desc:"name of a column with the time before which a row isn't published; needs OUTBOX_FOLLOW=rows"`
-	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column"`
+	ColumnOrder           text `split_words:"true" desc:"with as-is: column by which rows from the table are published, such as a sequence next to a uuid"`
+	HeaderColumns         text `split_words:"true" desc:"comma-separated columns that become headers: column, column:name, or column:* for each of its members"`
+	TimeZone              text `split_words:"true" default:"UTC" desc:"zone of the table's columns of type timestamp, such as Europe/Berlin"`
+	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column: column, or column:name"`
 	ColumnPublishedAt     text `split_words:"true" desc:"with as-is: column for the time of publishing; without a status column, NULL is pending"`
 	ColumnStatus          text `split_words:"true" desc:"with as-is: column that shows whether a row is published"`
 	StatusPending         text `split_words:"true" desc:"comma-separated values of that column for a pending row; NULL is pending, too"`
 	StatusPublished       text `split_words:"true" desc:"its values for a published row; the relay writes the first"`
 	StatusFailed          text `split_words:"true" desc:"its values for a parked row, if it has any; the relay writes the first"`
+	StatusIgnored         text `split_words:"true" desc:"its values for a row that is no event, such as a cancelled one"`
 	Slot                  text `split_words:"true" default:"outbox_relay" desc:"replication slot; the first run creates it"`
 	Publication           text `split_words:"true" default:"outbox_relay" desc:"publication; migrate creates it"`
 	NatsURL               text `group:"NATS" main:"true" split_words:"true" default:"nats://127.0.0.1:4222" desc:"comma-separated NATS servers"`

@@ -6,7 +6,9 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay"
@@ -17,12 +19,14 @@ func (e *environment) readLayout(f *faults, t *outbox.Table) {
 	switch read(f, e.TableLayout, oneOf("managed", "as-is")) {
 	case "as-is":
 		t.OwnSchema = cmp.Or(read(f, e.Schema, parseSchema), "outbox_relay")
-		t.Columns = event.Columns{AsIs: true, PayloadColumns: read(f, e.PayloadColumns, parseColumnList), Names: e.readMappedNames(f), Statuses: e.readStatuses(f)}
+		t.Columns = event.Columns{AsIs: true, Order: read(f, e.ColumnOrder, parseColumn)}
+		e.readPayloadColumns(f, &t.Columns)
+		t.Columns.Names, t.Columns.Statuses = e.readMappedNames(f), e.readStatuses(f)
 		e.checkPayload(f, t.Columns)
 		e.fitDefaultSubject(t.Columns)
 	default:
 		t.Columns.Names = e.columns(f)
-		for _, v := range []text{e.Schema, e.PayloadColumns, e.ColumnStatus, e.ColumnPublishedAt, e.StatusPending, e.StatusPublished, e.StatusFailed} {
+		for _, v := range []text{e.Schema, e.ColumnOrder, e.PayloadColumns, e.ColumnStatus, e.ColumnPublishedAt, e.StatusPending, e.StatusPublished, e.StatusFailed, e.StatusIgnored} {
 			if v.given() {
 				f.add(v.name, "is only for %s=as-is: set that, or unset this", e.TableLayout.name)
 			}
@@ -68,18 +72,45 @@ func (e *environment) readStatuses(f *faults) event.Statuses {
 		}
 		return values
 	}
-	return event.Statuses{Pending: readList(e.StatusPending, true), Published: readList(e.StatusPublished, true), Failed: readList(e.StatusFailed, false)}
+	return event.Statuses{Pending: readList(e.StatusPending, true), Published: readList(e.StatusPublished, e.marksRows()),
+		Failed: readList(e.StatusFailed, false), Ignored: readList(e.StatusIgnored, false)}
 }
 
-// checkPayload refuses two payloads, and one that would change when its row is marked.
+func (e *environment) marksRows() bool {
+	return strings.EqualFold(strings.TrimSpace(e.AfterPublish.value), string(outbox.Mark))
+}
+
+// clearNone unsets the variables that have the answer "none" of init. A column of that name is written in double quotes.
+func (e *environment) clearNone() {
+	answers := []*text{&e.ColumnAggregateType, &e.ColumnAggregateID, &e.ColumnEventType, &e.ColumnPayload, &e.ColumnHeaders, &e.ColumnCreatedAt, &e.ColumnDueAt,
+		&e.ColumnOrder, &e.HeaderColumns, &e.ColumnPublishedAt, &e.ColumnStatus, &e.StatusFailed, &e.StatusIgnored}
+	if !e.marksRows() {
+		answers = append(answers, &e.StatusPublished)
+	}
+	for _, t := range answers {
+		if strings.TrimSpace(t.value) == "none" {
+			t.value = ""
+		}
+	}
+}
+
+// isWritten reports whether the relay writes the column.
+func isWritten(c event.Columns, name string) bool {
+	return name != "" && (name == c.Name("status") || name == c.Name("published_at") || !c.AsIs && slices.Contains(ownColumns, name))
+}
+
+// checkPayload refuses two payloads, and a payload or an order that would change when its row is marked.
 func (e *environment) checkPayload(f *faults, c event.Columns) {
 	if c.PayloadColumns != nil && c.Name("payload") != "" {
 		f.add(e.PayloadColumns.name, "is set in addition to %s: keep one of them", e.ColumnPayload.name)
 	}
 	for _, name := range c.PayloadColumns {
-		if name == c.Name("status") || name == c.Name("published_at") {
+		if isWritten(c, name) {
 			f.add(e.PayloadColumns.name, "has the marker %s, which changes after the insert: leave it out", name)
 		}
+	}
+	if isWritten(c, c.Order) {
+		f.add(e.ColumnOrder.name, "is the column %s, which the relay writes: name another", c.Order)
 	}
 }
 
@@ -121,7 +152,7 @@ func (e *environment) checkFollow(f *faults, t outbox.Table) {
 	case c.DueAt == "":
 	case !c.FollowsRows:
 		f.add(e.ColumnDueAt.name, "needs %s=rows: set that, or unset this", e.Follow.name)
-	case c.DueAt == c.Name("status") || c.DueAt == c.Name("published_at") || !c.AsIs && slices.Contains(ownColumns, c.DueAt):
+	case isWritten(c, c.DueAt):
 		f.add(e.ColumnDueAt.name, "is the column %s, which the relay writes: name another", c.DueAt)
 	}
 }
@@ -134,18 +165,12 @@ func parseSchema(s string) (string, error) {
 	return name, nil
 }
 
-func parseColumnList(s string) (names []string, err error) {
-	for rest, more := s, true; more; {
-		var name string
-		if name, rest, err = cutIdentifier(strings.TrimSpace(rest)); err != nil {
-			return nil, fmt.Errorf("is %q, which %w", s, err)
-		}
-		if rest, more = strings.CutPrefix(strings.TrimSpace(rest), ","); !more && rest != "" || slices.Contains(names, name) {
-			return nil, fmt.Errorf("is %q: list each column once, with commas between them and special characters in double quotes", s)
-		}
-		names = append(names, name)
+func parseZone(s string) (*time.Location, error) {
+	zone, err := pgtime.LoadZone(s)
+	if err != nil {
+		return nil, fmt.Errorf("is %q: %w", s, err)
 	}
-	return names, nil
+	return zone, nil
 }
 
 func parseStatusList(s string) ([]string, error) {

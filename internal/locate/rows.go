@@ -14,6 +14,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
@@ -106,12 +107,12 @@ func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) e
 	}
 	source, column := m.Name, table.Column("aggregate_id")
 	if !indexed {
-		source = fmt.Sprintf("(select * from %s e order by %s desc, e.%s desc limit %d)", m.Name, m.BacklogTime(), table.Column("id"), unindexedRows)
+		source = fmt.Sprintf("(select * from %s e order by %s desc, e.%s desc limit %d)", m.Name, m.Rank(), table.Column("id"), unindexedRows)
 		r.Notes = append(r.Notes, fmt.Sprintf("Table %s has no index on %s, so at most its newest %d rows were searched.", table, column, unindexedRows))
 	}
 	// In this mode, Postgres reads the argument as a value of the column's type. OFFSET 0 keeps the planner from walking all ids.
 	ids, err := postgres.Value[[]string](ctx, f.Conn, fmt.Sprintf(`select array(select %s from (select * from %s e where e.%s = $1 offset 0) e order by %s desc, e.%s desc limit %d)`,
-		m.ID(), source, column, m.BacklogTime(), table.Column("id"), maxEvents), pgx.QueryExecModeExec, r.aggregateID)
+		m.ID(), source, column, m.Rank(), table.Column("id"), maxEvents), pgx.QueryExecModeExec, r.aggregateID)
 	if err != nil && !outbox.Unprintable(err) { // otherwise the column can't have this value
 		return fmt.Errorf("read rows of %s: %w", table, err)
 	}
@@ -143,7 +144,7 @@ func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
 		return nil, nil
 	}
 	row := &Row{Table: postgres.Name(part.Table.Schema, part.Table.Name), State: string(e.Status), AggregateType: string(e.AggregateType), AggregateID: string(e.AggregateID),
-		EventType: string(e.EventType), CreatedAt: created.Time.UTC(), PublishedAt: marked.Time.UTC(), Headers: formatContent(e.Headers),
+		EventType: string(e.EventType), CreatedAt: created.Time.UTC(), PublishedAt: marked.Time.UTC(), Headers: formatContent(header.AsObject(&m.Columns, e).Headers),
 		Payload: cmp.Or(formatContent(e.Payload), found[id].Unprintable)}
 	if year := due.Time.UTC().Year(); year >= 1 && year <= 9999 { // JSON has no other times
 		row.DueAt = due.Time.UTC()

@@ -14,14 +14,15 @@ func (t Table) DueTime() string {
 		return "null::timestamptz"
 	case t.isInteger("due_at"):
 		return "pg_catalog.to_timestamp(" + column + " / case when " + column + " > 0 then coalesce(" + t.unitsPerSecond("due_at") + ", 1e9) end)"
-	case t.typeOf("due_at") == "timestamp without time zone":
-		return "(" + column + " at time zone 'UTC')"
+	case t.typeOf("due_at") == Timestamp:
+		return t.inZone(column)
 	default:
 		return column
 	}
 }
 
-// DueRanges returns conditions of which one holds if the row is due now. An index on the due column serves each.
+// DueRanges returns conditions of which one holds if the row is due now. An index on the due column serves each. In the hour before clocks
+// go back, one also holds for some rows that aren't due: see IsLocalTimeDue.
 func (t Table) DueRanges() []string {
 	if !t.Has("due_at") {
 		return []string{"true"}
@@ -31,8 +32,8 @@ func (t Table) DueRanges() []string {
 	switch t.typeOf("due_at") {
 	case "timestamp with time zone":
 		return append(ranges, column+" <= now()")
-	case "timestamp without time zone":
-		return append(ranges, column+" <= (now() at time zone 'UTC')")
+	case Timestamp:
+		return append(ranges, column+" <= "+t.inZone("now()"))
 	}
 	const now = "floor(extract(epoch from now()) * %s)::bigint"
 	ranges = append(ranges, fmt.Sprintf("%s <= "+now, column, "1"))
@@ -46,4 +47,14 @@ func (t Table) DueRanges() []string {
 }
 
 // IsDue returns the condition that the row is due now. It is never null.
-func (t Table) IsDue() string { return "(" + strings.Join(t.DueRanges(), " or ") + ")" }
+func (t Table) IsDue() string {
+	return "((" + strings.Join(t.DueRanges(), " or ") + ") and " + t.IsLocalTimeDue() + ")"
+}
+
+// IsLocalTimeDue returns the condition that completes DueRanges: a time that the clocks show twice is due at the second time.
+func (t Table) IsLocalTimeDue() string {
+	if !t.isLocal("due_at") {
+		return "true"
+	}
+	return "(" + t.DueTime() + " <= now()) is not false"
+}

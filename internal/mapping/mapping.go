@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"slices"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
@@ -68,8 +69,23 @@ func (t Table) Time(usual string) string {
 		return "null::timestamptz"
 	case t.isInteger(usual):
 		return "pg_catalog.to_timestamp(" + t.column(usual) + " / " + t.unitsPerSecond(usual) + ")"
+	case t.isLocal(usual):
+		return t.inZone(t.column(usual))
 	}
 	return t.column(usual)
+}
+
+// Timestamp is the type without a time zone, as format_type names it.
+const Timestamp = "timestamp without time zone"
+
+// isLocal reports whether the column has the times of another zone than UTC, which is that of the session.
+func (t Table) isLocal(usual string) bool {
+	return t.Columns.Zone != nil && t.typeOf(usual) == Timestamp
+}
+
+// inZone converts between a timestamptz and a timestamp in the table's zone.
+func (t Table) inZone(time string) string {
+	return "(" + time + " at time zone " + postgres.Literal(pgtime.ZoneName(t.Columns.Zone)) + ")"
 }
 
 // unitsPerSecond applies the rule of pgtime.AppendUTC to a number since 1970.
@@ -87,12 +103,32 @@ func (t Table) RetainedSince() string {
 }
 
 // IsOrderedByID reports whether a higher id counts as a newer row.
-func (t Table) IsOrderedByID() bool { return !t.Columns.AsIs || t.isInteger("id") }
+func (t Table) IsOrderedByID() bool { return !t.Columns.AsIs || t.isInteger("id") && !t.Has("order") }
 
-// BacklogTime returns the time that orders the backlog before the id does. It is never null.
-func (t Table) BacklogTime() string {
-	if t.IsOrderedByID() {
+// Rank returns the value that orders rows from the table before the id does: the order column, or else the creation time unless the ids
+// show the order. It is never null, and its type has the value '-infinity'.
+func (t Table) Rank() string {
+	switch {
+	case t.isInteger("order"):
+		return t.column("order") + "::numeric"
+	case t.Has("order"):
+		return t.column("order")
+	case t.IsOrderedByID():
 		return "'-infinity'::timestamptz"
 	}
 	return "coalesce(" + t.Time("created_at") + "::timestamptz, '-infinity')"
+}
+
+// OrderType returns the type to compare the order column with.
+func (t Table) OrderType() string {
+	if t.isInteger("order") {
+		return "bigint"
+	}
+	return t.typeOf("order")
+}
+
+// LargeObjectFault describes a payload column that refers to large objects. Both names are as in SQL.
+func LargeObjectFault(column, table string) *fault.Error {
+	return &fault.Error{What: fmt.Sprintf("column %s of table %s refers to large objects, so consumers would get a number in place of the payload", column, table),
+		Remedy: "store the content in the column, as text, jsonb or bytea; with JPA, remove @Lob"}
 }

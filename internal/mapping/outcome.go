@@ -33,6 +33,8 @@ func (t Table) Assignments(state string) (set []Assignment) {
 // now returns the present time for the marker. A bigint has the unit of the row's creation time, or milliseconds.
 func (t Table) now() string {
 	switch {
+	case t.isLocal("published_at"):
+		return t.inZone("now()")
 	case !t.isInteger("published_at"):
 		return "now()"
 	case t.typeOf("published_at") != "bigint":
@@ -116,7 +118,7 @@ func (t Table) Fail(name, where, reasons, versions string) string {
 // have to be replaced whenever the mapping changes. $1 is an Argument of at most 1000 ids, and ask is
 // outbox_relay_ask. The results are the number of rows, and the LSN of the request.
 func (t Table) Retry(ask string) string {
-	return `with failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.BacklogTime() + ` as at, ` + t.Attempts() + ` as attempts
+	return `with failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.Rank() + ` as at, ` + t.Attempts() + ` as attempts
 			from ` + t.Name + ` e where ` + t.IsAmong("$1") + ` and ` + t.State() + ` = 'failed' order by 2` + t.Lock("pending", "") + `),
 		reset as (` + t.mark("pending", t.IsAmong("array(select id from failed)")) + `),
 		retried as (insert into ` + t.Failures + ` as f (outbox, id, status, retried_at, retried_attempts)

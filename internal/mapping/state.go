@@ -9,7 +9,7 @@ import (
 // HasMarker reports whether a row can show that it is published.
 func (t Table) HasMarker() bool { return t.Has("status") || t.Has("published_at") }
 
-// Marker returns the state that the row itself shows: pending, published, failed, or an unknown status. It compares
+// Marker returns the state that the row itself shows: pending, published, failed, ignored, or an unknown status. It compares
 // text, so the status column can have any type. Package binding applies the same rule to a row in WAL.
 func (t Table) Marker() string {
 	switch {
@@ -19,7 +19,7 @@ func (t Table) Marker() string {
 		value, lists := "pg_catalog.rtrim("+t.column("status")+"::text)", t.Columns.Statuses
 		// The quotes keep an unknown status apart from the names of the states.
 		return "case " + value + mapValues(lists.Pending, "pending") + mapValues(lists.Published, "published") + mapValues(lists.Failed, "failed") +
-			" else coalesce('''' || " + value + " || '''', 'pending') end"
+			mapValues(lists.Ignored, "ignored") + " else coalesce('''' || " + value + " || '''', 'pending') end"
 	case t.Has("published_at"):
 		return "case when " + t.HasPublicationTime() + " then 'published' else 'pending' end"
 	}

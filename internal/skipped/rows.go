@@ -32,7 +32,7 @@ func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table, t
 		rows = m.Name + " e"
 	}
 	err = conn.QueryRow(ctx, `select count(*), quote_nullable(left(min(`+m.Text("status")+`), 40)) from `+rows+`
-		where `+m.Marker()+` not in ('pending', 'published', 'failed')`, pgx.QueryExecModeDescribeExec).Scan(&n, &example)
+		where `+m.Marker()+` not in ('pending', 'published', 'failed', 'ignored')`, pgx.QueryExecModeDescribeExec).Scan(&n, &example)
 	return n, example, fault.Wrap(err, "read the statuses of %s", t)
 }
 
@@ -41,9 +41,10 @@ func RemedyForStatuses(t outbox.Table) string {
 	switch {
 	case t.Columns.AsIs && t.Columns.FollowsRows:
 		return "if a poller has claimed them, let it finish or set them back; otherwise add the value to OUTBOX_STATUS_PUBLISHED if they were delivered, " +
-			"to OUTBOX_STATUS_PENDING if they are to be, or to the end of OUTBOX_STATUS_FAILED if they are no events; then restart the relay"
+			"to OUTBOX_STATUS_PENDING if they are to be, or to OUTBOX_STATUS_IGNORED if they are no events; then restart the relay"
 	case t.Columns.AsIs:
-		return "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered; otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
+		return "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered, or to OUTBOX_STATUS_IGNORED if they are no events; " +
+			"otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
 	}
 	return problem.UnknownStatuses.Remedy
 }

@@ -26,10 +26,11 @@ func readMarkers(ctx context.Context, conn *pgx.Conn, t outbox.Table) (complete,
 	}
 	var notNull bool
 	var placeholder *string // the column's default, if that is a literal
-	err = conn.QueryRow(ctx, `select attnotnull, (select pg_catalog.pg_get_expr(adbin, adrelid) from pg_catalog.pg_attrdef
-			where adrelid = attrelid and adnum = attnum and adbin::text like '{CONST %:constisnull false%')
-		from pg_catalog.pg_attribute where attrelid = $1::text::regclass and attname = $2`, t.String(), t.Columns.Name(marker)).Scan(&notNull, &placeholder)
-	column := "e." + t.Column(marker)
+	var cast string         // a domain over an enum has no operators
+	err = conn.QueryRow(ctx, `select not_null, literal, case when domains <> '{}' and exists (select from pg_catalog.pg_enum where enumtypid = base) then '::' || base::regtype else '' end
+		from pg_catalog.pg_attribute a, lateral `+postgres.TypeOfColumn+` declared where attrelid = $1::text::regclass and attname = $2`,
+		t.String(), t.Columns.Name(marker)).Scan(&notNull, &placeholder, &cast)
+	column := "e." + t.Column(marker) + cast
 	switch {
 	case marker == "status":
 		var values []string

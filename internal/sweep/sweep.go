@@ -67,7 +67,7 @@ func firstByDueTime(t outbox.Table, limit string) string {
 	if !m.Has("due_at") {
 		return ""
 	}
-	return " order by e." + t.Column("due_at") + ", " + m.BacklogTime() + ", e." + t.Column("id") + " limit " + limit
+	return " order by e." + t.Column("due_at") + ", " + m.Rank() + ", e." + t.Column("id") + " limit " + limit
 }
 
 // queryWithoutSorts returns a query's only value, by a plan that takes its order from an index wherever it can. If statistics say
@@ -84,9 +84,9 @@ func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, sql string, a
 // due time, and then as in a backfill. The ids are those that the relay knows.
 func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
 	t, m := q.Table, q.Table.Mapping()
-	isFree := m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
+	isFree := m.IsLocalTimeDue() + ` and ` + m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
 		where l.slot = $1 and l.id = (` + t.Known(m.ID()) + `) collate "default" and l.waiting offset 0)`
-	columns := "e." + t.Column("id") + " as id, " + m.DueTime() + " as due, " + m.BacklogTime() + " as at"
+	columns := "e." + t.Column("id") + " as id, " + m.DueTime() + " as due, " + m.Rank() + " as at"
 	var tail string
 	if q.Indexed {
 		tail = firstByDueTime(t, "$2")

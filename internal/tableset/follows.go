@@ -8,6 +8,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox"
 )
 
@@ -16,14 +17,24 @@ import (
 type follows struct {
 	Rows  bool   `json:"rows"`
 	DueAt string `json:"due_at,omitempty"`
+	Zone  string `json:"zone,omitempty"` // of the due time; empty: UTC
 }
 
-func followsOf(t outbox.Table) follows { return follows{t.Columns.FollowsRows, t.Columns.DueAt} }
+func followsOf(t outbox.Table) follows {
+	f := follows{Rows: t.Columns.FollowsRows, DueAt: t.Columns.DueAt}
+	if f.DueAt != "" && t.Columns.Zone != nil {
+		f.Zone = pgtime.ZoneName(t.Columns.Zone)
+	}
+	return f
+}
 
 // keepRecordedFollows makes the session an interim one with its predecessor's settings, if events may be unrecorded.
 func (s *Set) keepRecordedFollows() {
 	if was := s.recorded; was.unrecorded && was.follows != followsOf(s.first) {
 		s.first.Columns.FollowsRows, s.first.Columns.DueAt = was.follows.Rows, was.follows.DueAt
+		if zone, err := pgtime.LoadZone(was.follows.Zone); err == nil && was.follows.DueAt != "" {
+			s.first.Columns.Zone = zone
+		}
 		s.Table, s.Members[0].Table, s.Interim = s.first, s.first, true
 	}
 }

@@ -66,7 +66,7 @@ var Explanations = map[Doubt]string{
 	Removed:        "rows whose messages may have expired, or were purged or consumed",
 	InFlight:       "events in flight",
 	Scheduled:      "rows that are not due yet, or were marked as done before they were due",
-	Parked:         "rows that are parked, or have an unknown status",
+	Parked:         "rows that are parked, or have an ignored or unknown status",
 	WithoutRow:     "messages without a row: it was deleted, or never existed",
 	EarlierMessage: "messages of other publishers from before the relay took over",
 	Hole:           "messages deleted from the middle that no row accounts for",

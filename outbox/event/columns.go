@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"maps"
 	"slices"
+	"time"
 
 	"outbox-relay/internal/charset"
 )
@@ -13,7 +14,11 @@ type Columns struct {
 	// Names are the table's own names of columns, by their usual ones. What is not
 	// in it has its usual name, or with AsIs doesn't exist.
 	Names map[string]string
-	Extra []string // beyond the fields of Event: what the subject names
+	Extra []string // beyond the fields of Event: those that the subject names, and those of HeaderColumns
+	// HeaderColumns give headers, in addition to the column headers.
+	HeaderColumns []HeaderColumn
+	// Zone is that of the columns of type timestamp; nil: UTC.
+	Zone *time.Location
 	// Payload is the type of the payload, as format_type has it: Layout says it.
 	// Empty: jsonb.
 	Payload string
@@ -34,6 +39,10 @@ type Columns struct {
 	Statuses Statuses
 	// PayloadColumns make the payload, as a JSON object, if such a table has no payload column.
 	PayloadColumns []string
+	// PayloadNames has the names of the members that aren't named as their columns.
+	PayloadNames map[string]string
+	// Order is the column by which rows from such a table are published; empty: see mapping.Table.Rank.
+	Order string
 	// Types are those of the first table's columns, by their own names: Layout says them.
 	Types map[string]string
 
@@ -44,8 +53,11 @@ type Columns struct {
 	DueAt string
 }
 
-// Statuses lists the values that mean each state. The relay writes the first of a list.
-type Statuses struct{ Pending, Published, Failed []string }
+// HeaderColumn is a column of Columns.Extra with the name of its header.
+type HeaderColumn struct{ Column, Name string }
+
+// Statuses lists the values that mean each state. The relay writes the first of a list. An ignored row is no event.
+type Statuses struct{ Pending, Published, Failed, Ignored []string }
 
 // Field is a column and where its value goes.
 type Field struct {
@@ -103,8 +115,11 @@ func mappedFields(fields []Field) []Field {
 
 // Name is the table's own name of a column. It is empty if the table has none.
 func (c Columns) Name(usual string) string {
-	if usual == "due_at" {
+	switch usual {
+	case "due_at":
 		return c.DueAt
+	case "order":
+		return c.Order
 	}
 	if name := c.Names[usual]; name != "" || c.AsIs {
 		return name
@@ -135,9 +150,7 @@ func (c Columns) Required() []string {
 		return c.list(true)
 	}
 	names := slices.AppendSeq(slices.Concat(c.Extra, c.PayloadColumns), maps.Values(c.Names))
-	if c.DueAt != "" {
-		names = append(names, c.DueAt)
-	}
+	names = slices.DeleteFunc(append(names, c.DueAt, c.Order), func(name string) bool { return name == "" })
 	slices.Sort(names)
 	return slices.Compact(names)
 }

@@ -24,8 +24,8 @@ type Event struct {
 	Headers       []byte // a JSON object
 	Status        []byte
 	CreatedAt     []byte   // timestamptz as text: ISO, UTC
-	DueAt         []byte   // as its column has it: see pgtime.IsAfter
-	Extra         [][]byte // further columns that the subject names, in Columns.Extra's order
+	DueAt         []byte   // as its column has it, but in UTC: see pgtime.IsAfter
+	Extra         [][]byte // the values of Columns.Extra
 
 	LeftOut map[string]int // sizes of the values that were too large to read, by column; nil if there are none
 

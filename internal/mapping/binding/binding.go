@@ -17,14 +17,14 @@ type Binding struct {
 	// Fields has the columns to read. A column with several uses has a field for each.
 	Fields []event.Field
 
-	columns             event.Columns
-	event               *event.Event
-	absent              []event.Field // of the event, for which the table has no column
-	members             []event.Field // of a payload that is made of columns
-	status, publishedAt []byte        // the marker's values
-	createdAt, payload  []byte        // memory for the event's values
-	rawCreatedAt        []byte        // as its column has it
-	hasher              rowversion.Hasher
+	columns                event.Columns
+	event                  *event.Event
+	absent                 []event.Field // of the event, for which the table has no column
+	members                []event.Field // of a payload that is made of columns
+	status, publishedAt    []byte        // the marker's values
+	createdAt, payload     []byte        // memory for the event's values
+	rawCreatedAt, rawDueAt []byte        // as their columns have them
+	hasher                 rowversion.Hasher
 }
 
 // Member is the usual name of the fields of OUTBOX_PAYLOAD_COLUMNS.
@@ -55,7 +55,9 @@ const keptMemory = 1 << 20
 // the next call.
 func (b *Binding) Finish() {
 	e := b.event
-	if b.rawCreatedAt = e.CreatedAt; !b.columns.AsIs {
+	b.rawCreatedAt, b.rawDueAt = e.CreatedAt, e.DueAt
+	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), pgtime.ToUTC(e.DueAt, b.columns.Zone)
+	if !b.columns.AsIs {
 		return
 	}
 	for _, field := range b.absent {
@@ -69,7 +71,7 @@ func (b *Binding) Finish() {
 		e.CreatedAt = b.createdAt
 	}
 	if b.members != nil {
-		if e.Payload = appendObject(b.payload[:0], b.members, b.columns.Types); cap(e.Payload) <= keptMemory {
+		if e.Payload = appendObject(b.payload[:0], b.members, &b.columns); cap(e.Payload) <= keptMemory {
 			b.payload = e.Payload
 		}
 	}
@@ -86,6 +88,8 @@ func (b *Binding) Digest() rowversion.Digest {
 		switch {
 		case field.Usual == "created_at":
 			b.hasher.Add(b.rawCreatedAt)
+		case field.Usual == "due_at":
+			b.hasher.Add(b.rawDueAt)
 		case IsVersioned(field):
 			b.hasher.Add(*field.Value)
 		}
@@ -93,7 +97,7 @@ func (b *Binding) Digest() rowversion.Digest {
 	return b.hasher.Sum()
 }
 
-var pending, published, failed = []byte("pending"), []byte("published"), []byte("failed")
+var pending, published, failed, ignored = []byte("pending"), []byte("published"), []byte("failed"), []byte("ignored")
 
 // readMarker applies the rule of mapping.Table.Marker.
 func (b *Binding) readMarker() []byte {
@@ -111,6 +115,8 @@ func (b *Binding) readMarker() []byte {
 		return published
 	case slices.ContainsFunc(lists.Failed, isValue):
 		return failed
+	case slices.ContainsFunc(lists.Ignored, isValue):
+		return ignored
 	}
 	return []byte("'" + string(value) + "'")
 }

@@ -1,11 +1,13 @@
 package binding
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
@@ -16,17 +18,17 @@ var verbatimTypes = []string{"json", "jsonb", "smallint", "integer", "bigint", "
 
 // appendObject appends a JSON object with the members in their order. Its bytes are evidence after a crash, so no
 // release may change them.
-func appendObject(dst []byte, members []event.Field, types map[string]string) []byte {
+func appendObject(dst []byte, members []event.Field, c *event.Columns) []byte {
 	before := byte('{')
 	for _, member := range members {
-		dst = appendString(append(dst, before), []byte(member.Name))
-		dst, before = appendValue(append(dst, ':'), *member.Value, types[member.Name]), ','
+		dst = appendString(append(dst, before), []byte(cmp.Or(c.PayloadNames[member.Name], member.Name)))
+		dst, before = appendValue(append(dst, ':'), *member.Value, c.Types[member.Name], c.Zone), ','
 	}
 	return append(dst, '}')
 }
 
 // appendValue appends valid JSON even if the column had another type when the row was inserted.
-func appendValue(dst, text []byte, kind string) []byte {
+func appendValue(dst, text []byte, kind string, zone *time.Location) []byte {
 	switch {
 	case text == nil:
 		return append(dst, "null"...)
@@ -35,7 +37,7 @@ func appendValue(dst, text []byte, kind string) []byte {
 	case slices.Contains(verbatimTypes, kind) && json.Valid(text):
 		return append(dst, text...)
 	case strings.HasPrefix(kind, "timestamp "):
-		if at := pgtime.AppendRFC3339(nil, text); at != nil {
+		if at := pgtime.AppendRFC3339(nil, pgtime.ToUTC(text, zone)); at != nil {
 			text = at
 		}
 	}

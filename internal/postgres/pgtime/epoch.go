@@ -31,7 +31,7 @@ func AppendUTC(dst, text []byte) []byte {
 	case n < MillisecondsBelow:
 		n *= 1e3
 	}
-	return time.UnixMicro(n).UTC().AppendFormat(dst, "2006-01-02 15:04:05.999999-07")
+	return time.UnixMicro(n).UTC().AppendFormat(dst, printed)
 }
 
 // IsSet reports whether the text of a timestamp, or of a number since 1970, is a real time. In place of NULL,

@@ -34,15 +34,19 @@ func TestSameRowSameMessage(t *testing.T) {
 	const rows = 40
 	random := rand.New(rand.NewPCG(testenv.Number[uint64](t, "ROWS_SEED", 1), 0))
 	columns := append([][]string{timesByType[random.IntN(len(timesByType))]}, valuesByType...)
-	var names, definitions []string
+	var names, definitions, headers []string
 	for i, column := range columns {
 		names, definitions = append(names, fmt.Sprint("c", i)), append(definitions, fmt.Sprint("c", i, " ", column[0]))
+		if column[0] != "text" { // its line break would park the row
+			headers = append(headers, names[i]+[]string{"", ":h" + names[i], ":*"}[random.IntN(3)])
+		}
 	}
 	anyColumn := func() string { return names[random.IntN(len(names))] }
 	g := setupGuest(t, `create type mood as enum ('so so'); create domain flag as boolean; create type pair as (a boolean, b char(2));
 		create table box (`+strings.Join(definitions, ", ")+`, id serial primary key)`,
 		"AFTER_PUBLISH=keep", "COLUMN_CREATED_AT=c0", "COLUMN_AGGREGATE_TYPE="+anyColumn(), "COLUMN_AGGREGATE_ID="+anyColumn(), "COLUMN_EVENT_TYPE="+anyColumn(),
-		"PAYLOAD_COLUMNS="+strings.Join(names, ","), "SUBJECT=events.{"+strings.Join(names[1:11], "}.{")+"}")
+		"HEADER_COLUMNS="+strings.Join(headers, ","), "TIME_ZONE=America/St_Johns", "COLUMN_ORDER=id",
+		"PAYLOAD_COLUMNS="+strings.Join(names, ",")+":last", "SUBJECT=events.{"+strings.Join(names[1:11], "}.{")+"}")
 	for _, setting := range []string{"datestyle = german", "timezone = 'Asia/Tokyo'", "intervalstyle = iso_8601", "bytea_output = escape", "extra_float_digits = -3"} {
 		g.exec(`alter role ` + g.role + ` set ` + setting)
 	}

@@ -234,7 +234,7 @@ func (r *reader) handleInsert(e *event.Event) error {
 func (r *reader) ignoreInsert(e *event.Event) {
 	status := string(e.Status)
 	isDone := status == "published" || status == "failed"
-	if r.report.Metrics.Ignored.Inc(); isDone && r.follower != nil {
+	if r.report.Metrics.Ignored.Inc(); isDone && r.follower != nil || status == "ignored" && r.table.Columns.AsIs {
 		return
 	}
 	r.report.IgnoredInserts.Again("ignored an inserted row whose status isn't pending", "id", string(e.ID), "status", status, "position", e.Position.String())

@@ -1,0 +1,78 @@
+package pgtime
+
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"time"
+	_ "time/tzdata" // the image has no files of zones
+)
+
+// LoadZone returns a zone by a name that means the same to Postgres. UTC is nil.
+func LoadZone(name string) (*time.Location, error) {
+	zone, err := time.LoadLocation(name)
+	switch {
+	// Postgres takes these for abbreviations, which have no summer time.
+	case err != nil, slices.Contains([]string{"Local", "localtime", "CET", "EET", "MET", "WET"}, name):
+		return nil, errors.New("write the name of a time zone, such as Europe/Berlin or UTC")
+	case utcNames.MatchString(name):
+		return nil, nil
+	}
+	return zone, nil
+}
+
+var utcNames = regexp.MustCompile(`^(|(Etc/)?(UTC|UCT|GMT([+-]?0)?|Greenwich|Universal|Zulu))$`)
+
+// ZoneName is the inverse of LoadZone.
+func ZoneName(zone *time.Location) string { return zone.String() } // that of nil is UTC
+
+// ToUTC returns a timestamp without time zone as Postgres prints that time in UTC. Any other text, and any text if zone is nil, is
+// returned as it is.
+func ToUTC(text []byte, zone *time.Location) []byte {
+	if zone == nil || !isTimestamp(text) {
+		return text
+	}
+	wall, err := time.Parse(time.DateTime, string(text))
+	if err != nil {
+		return text
+	}
+	return wall.Add(-offsetOf(wall, zone)).AppendFormat(nil, printed)
+}
+
+// printed is the layout of a timestamptz.
+const printed = "2006-01-02 15:04:05.999999-07"
+
+// offsetOf returns the offset of a time that the zone's clocks show. Where they show it twice or never, Postgres takes the later time.
+//
+// Source: https://www.postgresql.org/docs/current/datetime-invalid-input.html
+func offsetOf(wall time.Time, zone *time.Location) time.Duration {
+	offsetAt := func(at time.Time) time.Duration {
+		_, seconds := at.In(zone).Zone()
+		return time.Duration(seconds) * time.Second
+	}
+	if after := offsetAt(wall.Add(24 * time.Hour)); offsetAt(wall.Add(-after)) == after {
+		return after
+	}
+	return offsetAt(wall.Add(-24 * time.Hour))
+}
+
+var (
+	presentTime = regexp.MustCompile(`(?i)\b(now\(\)|(current_|local|clock_|statement_|transaction_)timestamp)`)
+	namedZone   = regexp.MustCompile(`(?i)(?:timezone\(|at time zone )'([^']+)'`)
+)
+
+// ZoneOfDefault returns the zone in which the default of a timestamp column gives the present time, in a session of this zone. It is empty
+// for any other default.
+func ZoneOfDefault(sql, session string) string {
+	if !presentTime.MatchString(sql) {
+		return ""
+	}
+	named := namedZone.FindStringSubmatch(sql)
+	switch {
+	case named == nil:
+		return session
+	case named[1] == "utc":
+		return "UTC"
+	}
+	return named[1]
+}
