@@ -3,13 +3,18 @@ package ops
 import (
 	"context"
 
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/dumpers"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/marker"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/sweep"
+	"outbox-relay/outbox"
 )
 
 // eventChecks are the names of the checks for events that would be published never, twice or late.
-var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "other_publisher", "sweep"}
+var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "payloads", "time_zone", "backups", "other_publisher", "sweep"}
 
 // checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
 func (e *examination) checkEvents(ctx context.Context) {
@@ -31,11 +36,14 @@ func (e *examination) checkEvents(ctx context.Context) {
 			e.ok(name, "%s", good)
 		}
 	}
+	checkZone := func(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+		return marker.CheckZone(ctx, conn, t, e.zone)
+	}
 	severity := stateFault
 	if !e.Config.Backfill { // rows from before the slot are left alone on purpose
 		severity = stateWarning
 	}
-	check("statuses", severity, findUnknownStatuses, "the newest rows are pending, published or failed")
+	check("statuses", severity, findUnknownStatuses, "the newest rows have a known status")
 	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
 	check("marker", stateFault, findInEach(marker.CheckValues), "no type or constraint refuses the values that the relay writes")
 	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
@@ -44,6 +52,9 @@ func (e *examination) checkEvents(ctx context.Context) {
 	} else {
 		check("old_rows", stateFault, e.findOldRows, "none stops the next start")
 	}
+	check("payloads", stateFault, findInEach(marker.CheckLargeObjects), "none refers to a large object")
+	check("time_zone", stateWarning, findInEach(checkZone), "no default writes the time of another zone than "+pgtime.ZoneName(tables.Columns.Zone))
+	check("backups", stateWarning, dumpers.Find, "each role that can dump the application's tables can dump the relay's")
 	check("other_publisher", stateWarning, findOtherPublisher, "the relay has lately found no row that somebody else had marked")
 	if tables.Columns.FollowsRows {
 		check("sweep", stateWarning, sweep.FindUnindexed, "it reads only rows that are pending and due")

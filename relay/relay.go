@@ -21,6 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outbox-relay/internal/marker"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/repeat"
 	"outbox-relay/internal/tableset"
@@ -55,6 +56,8 @@ type Relay struct {
 	past startup.Past
 	// hasRecorded says that an earlier session has recorded an outcome, so the role had the privileges for it.
 	hasRecorded atomic.Bool
+	// hasCheckedSettings says that checkSettings has passed. Only the supervisor uses it.
+	hasCheckedSettings bool
 	// lastSession is the state in which the last session ended; nil: there was none.
 	lastSession atomic.Pointer[Status]
 	// slotStats is the state of the slot. A standby reads it, too.
@@ -229,11 +232,26 @@ func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 		func(context.Context) error { r.reached.Store(true); return nil },
 		e.CheckServer,
 		func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) },
+		func(ctx context.Context) error { return r.checkSettings(ctx, e) },
 		e.CheckSlot, // before the wait: it may be no relay of this database that holds the slot
 		func(ctx context.Context) error { return r.awaitSlot(ctx, e) },
 		e.ConnectReplication,
 		func(ctx context.Context) error { return r.slotStats.Refresh(ctx, e.DB.Table, e.DB.SQL, nil) },
 		func(ctx context.Context) error { return r.connectNATS(ctx, e) })
+}
+
+// checkSettings finds settings that don't fit the role or the rows, before this process publishes its first event. Later, the
+// statements that fail report a missing privilege.
+func (r *Relay) checkSettings(ctx context.Context, e *endpoints.Conns) error {
+	if r.hasCheckedSettings {
+		return nil
+	}
+	err := e.CheckPrivileges(ctx, r.config.Housekeeping.Uses())
+	if err == nil && !e.DB.Table.Several() {
+		err = marker.CheckLargeObjects(ctx, e.DB.SQL, e.DB.Table)
+	}
+	r.hasCheckedSettings = err == nil
+	return err
 }
 
 // connectNATS connects to NATS, unless the connection of an earlier session is still usable.

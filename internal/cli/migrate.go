@@ -11,6 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/dumpers"
+	"outbox-relay/internal/marker"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
@@ -94,12 +96,35 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 			break
 		}
 	}
-	return errors.Join(faults...)
+	if err := errors.Join(faults...); err != nil {
+		return err
+	}
+	keepDumpsWorking(ctx, conn, tables[0], newLogger(cfg.Log, out))
+	return nil
+}
+
+// keepDumpsWorking lets the database's owner read the relay's tables, and names the other roles that can't dump them. It fails no migration.
+func keepDumpsWorking(ctx context.Context, conn *pgx.Conn, table outbox.Table, log *slog.Logger) {
+	table, err := table.Resolve(ctx, conn)
+	if err == nil {
+		err = dumpers.GrantTrusted(ctx, conn, table)
+	}
+	found, notFound := dumpers.Find(ctx, conn, table)
+	for _, f := range found {
+		log.Warn("backups can fail: a role can't dump the relay's tables", "reason", f.What, "remedy", f.PrintableRemedy())
+	}
+	if err = errors.Join(err, notFound); err != nil {
+		log.Warn("backups can fail: a role can't dump the relay's tables", "error", err, "remedy", "run `outbox-relay doctor`")
+	}
 }
 
 // checkAndGrant checks a migrated table as a start of the relay would, and grants the roles their privileges.
 func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, roles outbox.Roles, uses outbox.Uses) error {
-	if _, err := table.Inspect(ctx, conn); err != nil {
+	inspected, err := table.Inspect(ctx, conn)
+	if err != nil {
+		return err
+	}
+	if err := marker.CheckLargeObjects(ctx, conn, inspected); err != nil {
 		return err
 	}
 	if err := table.CheckPublication(ctx, conn); err != nil {

@@ -1,4 +1,4 @@
-// Package marker finds mistakes in the marker of an application's table before they cost events. It only reads.
+// Package marker finds mistakes in the marker, the payload and the times of an application's table before they cost events. It only reads.
 package marker
 
 import (

@@ -22,7 +22,7 @@ func WithGrantHint(err error) error {
 	}
 	var connect *pgconn.ConnectError
 	if Of(err).Is(PermissionDenied) && !errors.As(err, &connect) { // ExplainConnect has said it
-		return fmt.Errorf("%w: grant the role the privileges in deploy/postgres/roles.sql", err)
+		return fmt.Errorf("%w: as the table's owner, run `outbox-relay migrate --grant-relay ROLE` with the same variables, or grant the privileges in deploy/postgres/roles.sql", err)
 	}
 	return err
 }
