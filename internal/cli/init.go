@@ -4,17 +4,21 @@ import (
 	"bufio"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
 	"os"
 	"strings"
+	"text/tabwriter"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/detect"
+	"outbox-relay/internal/marker"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
 	"outbox-relay/internal/quote"
@@ -50,6 +54,12 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if err != nil {
 		return err
 	}
+	if len(proposal.Open) > 0 {
+		var report strings.Builder
+		writeColumns(&report, proposal.Columns)
+		_, err := io.WriteString(std.err, report.String())
+		return cmp.Or(err, joinQuestions(proposal.Open))
+	}
 	var file, report strings.Builder
 	for _, s := range proposal.Settings {
 		value, err := quote.EnvValue(s.Value)
@@ -59,9 +69,13 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		fmt.Fprintf(&file, "%s=%s\n", s.Variable, value)
 		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
 	}
+	writeColumns(&report, proposal.Columns)
 	cfg, err := loadConfig(false)
 	if err == nil && proposal.AsIs {
-		err = describeFirstRun(ctx, conn, cfg, &report)
+		err = checkProposal(ctx, conn, cfg.Relay.Table)
+	}
+	if err == nil && proposal.AsIs {
+		err = describeFirstRun(ctx, conn, cfg, proposal.Backlog, &report)
 	}
 	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
 		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
@@ -86,23 +100,76 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
 	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
-		"lock_timeout": "10s", "jit": "off", "TimeZone": "UTC", "DateStyle": "ISO, MDY"})
+		"lock_timeout": "10s", "jit": "off"})
 	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
 	conn, err := pgx.ConnectConfig(ctx, server)
 	if err != nil {
 		return nil, relay.ExplainConnect(err)
 	}
+	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
+		_ = conn.Close(ctx)
+		return nil, err
+	}
 	return conn, nil
 }
 
+// writeColumns writes a line for each column of the table.
+func writeColumns(report *strings.Builder, columns []detect.Use) {
+	if len(columns) == 0 {
+		return
+	}
+	table := tabwriter.NewWriter(report, 0, 0, 2, ' ', 0)
+	_, _ = fmt.Fprint(table, "\nCOLUMN\tROLE\tWHY\n") // a strings.Builder takes everything
+	for _, c := range columns {
+		_, _ = fmt.Fprintf(table, "%s\t%s\t%s\n", quote.Line(c.Column), quote.Line(c.Role), quote.Line(c.Reason))
+	}
+	_ = table.Flush()
+}
+
+// joinQuestions returns an error with a line for each question.
+func joinQuestions(open []detect.Question) error {
+	var lines []error
+	for _, q := range open {
+		remedy := "Set " + q.Variable + ", and run init again"
+		if q.Safe != "" {
+			remedy += "; or pass --yes for " + q.Safe
+		}
+		lines = append(lines, errors.New(quote.Line("init needs a decision. "+q.Text+" "+remedy)))
+	}
+	return errors.Join(lines...)
+}
+
+// checkProposal makes the checks of migrate that need none of its objects, for all tables, and those of doctor that would end a switch.
+func checkProposal(ctx context.Context, conn *pgx.Conn, configured outbox.Table) error {
+	tables, err := configured.ToMigrate(ctx, conn)
+	for i := 0; i < len(tables) && err == nil; i++ {
+		table := tables[i]
+		table.OwnSchema = "" // it may not exist yet
+		var layout outbox.Layout
+		if layout, err = table.ReadLayout(ctx, conn); err == nil {
+			err = marker.CheckLargeObjects(ctx, conn, table.As(layout))
+		}
+		if err == nil {
+			err = marker.CheckValues(ctx, conn, table.As(layout))
+		}
+	}
+	return err
+}
+
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message.
-func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, report *strings.Builder) error {
+func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, backlog []string, report *strings.Builder) error {
 	sample, err := cfg.Relay.Table.Sample(ctx, conn)
 	if err != nil {
 		return err
 	}
 	if !cfg.Relay.Backfill && (!cfg.Relay.Table.Columns.FollowsRows || !cfg.Relay.PublishPending) {
-		sample.Pending = 0
+		sample.Pending, backlog = 0, nil
+	}
+	if backlog != nil {
+		report.WriteString("\n")
+	}
+	for _, line := range backlog {
+		fmt.Fprintln(report, quote.Line(line))
 	}
 	fmt.Fprintf(report, "\nRows that the first run would publish at once: %d\n", sample.Pending)
 	if sample.Event == nil {
@@ -152,21 +219,22 @@ func (u *initUser) Given(variable string) string {
 	return strings.TrimSpace(os.Getenv(variable))
 }
 
-func (u *initUser) Ask(_ context.Context, q detect.Question) (string, error) {
-	prompt, remedy := q.Variable, "Set "+q.Variable+", and run init again"
-	if q.Safe != "" {
-		if u.yes {
-			return q.Safe, nil
-		}
-		prompt, remedy = prompt+" ["+q.Safe+"]", remedy+"; or pass --yes for "+q.Safe
+func (u *initUser) Ask(q detect.Question) string {
+	isInteractive := !u.yes && progress.IsTerminal(u.std.in)
+	if u.yes || q.Optional && !isInteractive {
+		return q.Safe
 	}
-	for !u.yes && progress.IsTerminal(u.std.in) {
+	prompt := q.Variable
+	if q.Safe != "" {
+		prompt += " [" + q.Safe + "]"
+	}
+	for isInteractive {
 		if _, err := fmt.Fprintf(u.std.err, "%s\n%s: ", quote.Line(q.Text), quote.Line(prompt)); err != nil || !u.answers.Scan() {
 			break
 		}
 		if answer := cmp.Or(strings.TrimSpace(u.answers.Text()), q.Safe); answer != "" {
-			return answer, nil
+			return answer
 		}
 	}
-	return "", fmt.Errorf("init needs a decision. %s %s", q.Text, remedy)
+	return ""
 }

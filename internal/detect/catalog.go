@@ -3,10 +3,12 @@ package detect
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -32,16 +34,18 @@ type table struct {
 	Related      bool   // a foreign key leads to or from it
 	Readable     bool
 	Columns      []*column
+	Generated    []string // the other columns, quoted where necessary
 }
 
 // column is a column that logical replication sends.
 type column struct {
 	Name       string
 	SQL        string // its name, quoted where necessary
-	Type       string // as pg_type names it; of a domain, its base type
+	Type       string // as format_type names it; of a domain, its base type
 	Kind       kind   // empty for other types
 	Nullable   bool
 	Default    string   // as SQL; empty: it has none
+	Literal    bool     // the default is one
 	Serial     bool     // a sequence gives its values
 	InKey      bool     // it is part of the primary key
 	Unique     bool     // it has a unique index of its own
@@ -52,6 +56,7 @@ type column struct {
 
 	samples []string // the values of some rows, without NULLs
 	nulls   int      // how many of these rows have NULL
+	lead    lead     // of its times in pending rows
 }
 
 // Source of the type categories: https://www.postgresql.org/docs/current/catalog-pg-type.html
@@ -59,25 +64,26 @@ const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.
 	c.oid in (select unnest(array[conrelid, confrelid]) from pg_constraint where contype = 'f'),
 	has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select'),
 	(select json_agg(json_build_object(
-		'name', a.attname, 'sql', quote_ident(a.attname), 'type', t.typname, 'nullable', not a.attnotnull, 'default', d.expression,
+		'name', a.attname, 'sql', quote_ident(a.attname), 'type', format_type(t.oid, null), 'nullable', not declared.not_null,
+		'default', declared.default_value, 'literal', declared.literal is not null,
 		'kind', case when t.typname in ('json', 'jsonb') then 'json' when t.typname = 'bytea' then 'bytes' when t.typname = 'uuid' then 'uuid'
 			when t.typname in ('int2', 'int4', 'int8') then 'integer' when t.typname in ('timestamp', 'timestamptz') then 'time'
 			when t.typcategory = 'S' then 'text' when t.typcategory = 'E' then 'enum' when t.typcategory = 'B' then 'boolean' end,
-		'serial', a.attidentity <> '' or d.expression like 'nextval(%',
+		'serial', a.attidentity <> '' or declared.default_value like 'nextval(%',
 		'inKey', i.in_key, 'unique', i.is_unique, 'indexed', i.indexed, 'nullsIndex', i.nulls_index,
 		'labels', array(select enumlabel from pg_enum where enumtypid = t.oid order by enumsortorder),
 		'checks', array(select pg_get_constraintdef(k.oid) from pg_constraint k
-			where k.contype = 'c' and (k.conrelid = c.oid and k.conkey = array[a.attnum] or k.contypid = a.atttypid))) order by a.attnum)
+			where k.contype = 'c' and (k.conrelid = c.oid and k.conkey = array[a.attnum] or k.contypid = any (declared.domains)))) order by a.attnum)
 	from pg_attribute a
-		join pg_type declared on declared.oid = a.atttypid
-		join pg_type t on t.oid = coalesce(nullif(declared.typbasetype, 0), declared.oid)
-		left join lateral (select pg_get_expr(adbin, adrelid) as expression from pg_attrdef where adrelid = c.oid and adnum = a.attnum) d on true
+		cross join lateral ` + postgres.TypeOfColumn + ` declared
+		join pg_type t on t.oid = declared.base
 		cross join lateral (select bool_or(indisprimary and a.attnum = any (indkey[0:indnkeyatts - 1])) as in_key,
 				bool_or(indisunique and indnkeyatts = 1 and indkey[0] = a.attnum and indpred is null) as is_unique,
 				bool_or(indkey[0] = a.attnum and indpred is null) as indexed,
 				bool_or(strpos(pg_get_expr(indpred, indrelid), format('(%I IS NULL)', a.attname)) > 0) as nulls_index
 			from pg_index where indrelid = c.oid and indisvalid) i
-	where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = '')
+	where a.attrelid = c.oid and a.attnum > 0 and not a.attisdropped and a.attgenerated = ''),
+	array(select quote_ident(attname) from pg_attribute where attrelid = c.oid and not attisdropped and attgenerated <> '' order by attnum)
 from pg_class c join pg_namespace n on n.oid = c.relnamespace
 where c.relkind in ('r', 'p') and not c.relispartition and n.nspname !~ '^(pg_|information_schema$)' and c.relname !~ '^outbox_relay_'
 order by 1, 2`
@@ -151,6 +157,11 @@ func (c *column) is(kinds ...kind) bool { return slices.Contains(kinds, c.Kind) 
 func (c *column) holdsJSON() bool {
 	isProse := func(value string) bool { return strings.IndexAny(strings.TrimSpace(value), "{[") != 0 }
 	return c.is(kindJSON) || c.is(kindText) && len(c.samples) > 0 && !slices.ContainsFunc(c.samples, isProse)
+}
+
+// hasOnly reports whether the column has samples, and all of them match.
+func (c *column) hasOnly(pattern *regexp.Regexp) bool {
+	return len(c.samples) > 0 && len(filter(c.samples, pattern.MatchString)) == len(c.samples)
 }
 
 // filter returns the items for which keep is true.

@@ -7,7 +7,11 @@ package detect
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
+	"time"
+
+	"outbox-relay/outbox/event"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -22,7 +26,10 @@ type Setting struct {
 type Proposal struct {
 	Settings []Setting
 	Warnings []string
-	AsIs     bool // the table is the application's; false: migrate creates or has extended it
+	AsIs     bool       // the table is the application's; false: migrate creates or has extended it
+	Columns  []Use      // one for each column of such a table
+	Backlog  []string   // sentences about its rows that are pending and due
+	Open     []Question // that got no answer; the settings are incomplete if there is one
 }
 
 // Question is a decision that the table doesn't settle. Its answer is the value of Variable.
@@ -30,6 +37,7 @@ type Question struct {
 	Variable string
 	Text     string
 	Safe     string // an answer that does no harm; empty if there is none
+	Optional bool   // Safe is the answer also where nobody has accepted it
 }
 
 // None is the answer that no column has a role.
@@ -39,8 +47,8 @@ const None = "none"
 type User interface {
 	// Given returns the value that the user has set for a variable; empty if there is none.
 	Given(variable string) string
-	// Ask returns a non-empty answer, or an error that says how to give one.
-	Ask(context.Context, Question) (string, error)
+	// Ask returns the answer; empty if there is none.
+	Ask(Question) string
 }
 
 // survey is a proposal while it is made.
@@ -49,12 +57,16 @@ type survey struct {
 	user     User
 	table    *table
 	roles    map[*column]string // the variable that names each column
+	uses     map[*column]Use    // of the columns that are decided
+	statuses event.Statuses
+	zone     *time.Location // of its timestamps; nil: UTC
 	proposal Proposal
 }
 
-// Propose returns the configuration for the database's outbox. Without one, it offers the built-in table.
+// Propose returns the configuration for the database's outbox. Without one, it offers the built-in table. The connection
+// needs postgres.OutputSettings, but not as its parameters.
 func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
-	s := &survey{conn: conn, user: user, roles: map[*column]string{}}
+	s := &survey{conn: conn, user: user, roles: map[*column]string{}, uses: map[*column]Use{}}
 	if err := s.chooseTable(ctx); err != nil || s.table == nil {
 		return s.proposal, err
 	}
@@ -64,63 +76,98 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.proposal.AsIs = true
 	s.set("OUTBOX_TABLE_LAYOUT", "as-is", "migrate changes nothing in the table")
-	for _, step := range []func(context.Context) error{s.reserveDueColumn, s.chooseID, s.chooseMarker, s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish} {
+	s.reserveGivenColumns()
+	for _, step := range []func(context.Context) error{s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads, s.chooseAttributes, s.choosePayload,
+		s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}
 	}
 	s.warnOfMisreadRows()
+	s.listUses()
 	return s.proposal, nil
 }
 
 // guess is a value with its reason, or else a question.
 type guess struct {
 	value, reason string
-	question      string // if it is set, value is only the safe answer
+	question      string    // if it is set, value is only the safe answer
+	optional      bool      // see Question
+	candidates    []*column // that the question is about
 }
 
-// decide settles a variable: the user's own value comes first, then the guess, then the answer to its question.
-func (s *survey) decide(ctx context.Context, variable string, g guess) (guess, error) {
+// decide settles a variable: the user's own value comes first, then the guess, then the answer to its question. Without an answer the
+// value is empty, and the survey continues, so that the user gets all questions at once.
+func (s *survey) decide(variable string, g guess) guess {
 	if given := s.user.Given(variable); given != "" {
-		return guess{value: given, reason: "as you set it"}, nil
+		return guess{value: given, reason: "as you set it"}
 	}
 	if g.question == "" {
-		return g, nil
+		return g
 	}
-	answer, err := s.user.Ask(ctx, Question{Variable: variable, Text: g.question, Safe: g.value})
-	if answer != g.value {
-		g.value, g.reason = answer, "as you answered"
+	question := Question{Variable: variable, Text: g.question, Safe: g.value, Optional: g.optional}
+	switch answer := s.user.Ask(question); answer {
+	case "":
+		s.proposal.Open = append(s.proposal.Open, question)
+		for _, c := range g.candidates {
+			s.uses[c] = Use{Role: "open", Reason: "see the question for " + variable}
+		}
+		return guess{}
+	case g.value:
+		return g
+	default:
+		return guess{value: answer, reason: "as you answered"}
 	}
-	return g, err
+}
+
+// isOpen reports whether the question for one of the variables got no answer.
+func (s *survey) isOpen(variables ...string) bool {
+	return slices.ContainsFunc(s.proposal.Open, func(q Question) bool { return slices.Contains(variables, q.Variable) })
 }
 
 // chooseValue decides and sets a variable. An empty value sets nothing.
-func (s *survey) chooseValue(ctx context.Context, variable string, g guess) (string, error) {
-	g, err := s.decide(ctx, variable, g)
-	if err == nil && g.value != "" {
+func (s *survey) chooseValue(variable string, g guess) string {
+	if g = s.decide(variable, g); g.value != "" {
 		s.set(variable, g.value, g.reason)
 	}
-	return g.value, err
+	return g.value
 }
 
 // chooseColumn decides and sets a variable that names a column. It returns nil if no column has that role.
-func (s *survey) chooseColumn(ctx context.Context, variable string, g guess) (*column, error) {
-	g, err := s.decide(ctx, variable, g)
-	if err != nil || g.value == "" {
-		return nil, err
-	}
-	if g.value == None {
-		s.set(variable, "", g.reason) // this also overrides the answer where it was exported
+func (s *survey) chooseColumn(variable string, g guess) (*column, error) {
+	switch g = s.decide(variable, g); g.value {
+	case "":
+		return nil, nil
+	case None:
+		s.set(variable, "", g.reason)
 		return nil, nil
 	}
-	for _, c := range s.table.Columns {
-		if isSpelled(g.value, c.Name) {
+	c := s.table.findColumn(g.value)
+	if c == nil {
+		return nil, fmt.Errorf("%s is %q, and %s has no such column: choose one of %s", variable, g.value, s.table.SQL, listColumns(s.table.Columns))
+	}
+	s.roles[c] = variable
+	s.use(c, strings.ToLower(strings.ReplaceAll(strings.TrimPrefix(variable, "OUTBOX_COLUMN_"), "_", " ")), g.reason)
+	s.set(variable, c.SQL, g.reason)
+	return c, nil
+}
+
+// reserveGivenColumns keeps the guesses away from columns that the user has named for a role that is decided later.
+func (s *survey) reserveGivenColumns() {
+	for _, variable := range []string{dueVariable, payloadVariable} {
+		if c := s.table.findColumn(s.user.Given(variable)); c != nil {
 			s.roles[c] = variable
-			s.set(variable, c.SQL, g.reason)
-			return c, nil
 		}
 	}
-	return nil, fmt.Errorf("%s is %q, and %s has no such column: choose one of %s", variable, g.value, s.table.SQL, listColumns(s.table.Columns))
+}
+
+// findColumn returns the column that a user means by a name; nil if there is none.
+func (t *table) findColumn(name string) *column {
+	found := prefer(filter(t.Columns, func(c *column) bool { return isSpelled(name, c.Name) }), func(c *column) bool { return c.SQL == name })
+	if len(found) == 0 {
+		return nil
+	}
+	return found[0]
 }
 
 // isSpelled reports whether text is the name as SQL reads it, or as it is.
@@ -140,7 +187,7 @@ func onlyOne(candidates []*column, role, reason string) guess {
 }
 
 func askColumn(candidates []*column, role string) guess {
-	return guess{question: fmt.Sprintf("Which column %s: %s, or %s?", role, listColumns(candidates), None)}
+	return guess{question: fmt.Sprintf("Which column %s: %s, or %s?", role, listColumns(candidates), None), candidates: candidates}
 }
 
 // unused returns the columns that have no role yet.
@@ -166,10 +213,11 @@ func (s *survey) warn(format string, args ...any) {
 	s.proposal.Warnings = append(s.proposal.Warnings, fmt.Sprintf(format, args...))
 }
 
-func listColumns(columns []*column) string {
-	var names []string
+func listColumns(columns []*column) string { return strings.Join(columnNames(columns), ", ") }
+
+func columnNames(columns []*column) (names []string) {
 	for _, c := range columns {
 		names = append(names, c.SQL)
 	}
-	return strings.Join(names, ", ")
+	return names
 }

@@ -1,13 +1,15 @@
 package detect
 
 import (
+	"cmp"
 	"context"
-	"errors"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
 )
 
@@ -18,23 +20,21 @@ type script map[string]string
 
 func (s script) Given(variable string) string { return s[strings.TrimPrefix(variable, "OUTBOX_")] }
 
-func (script) Ask(_ context.Context, q Question) (string, error) {
-	if q.Safe == "" {
-		return "", errors.New("asks " + q.Variable)
-	}
-	return q.Safe, nil
-}
+func (script) Ask(q Question) string { return q.Safe }
+
+const trace = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 var shapes = []struct {
 	name, sql string
+	zone      string // of the database
 	given     script
-	want      string // the variables without OUTBOX_ and COLUMN_, or the error
-	warning   string
+	want      string // the variables without OUTBOX_ and COLUMN_, or those of the open questions
+	warning   string // parts of the warnings and of the lines for columns and pending rows, with | between them
 }{
 	{name: "status by its values",
 		sql: `create table mail_outbox (no serial primary key, kind text, body jsonb, state text, inserted_on timestamp);
 			insert into mail_outbox (state) values ('New'), ('Sent'), ('Error'), ('Sending')`,
-		want:    "TABLE=public.mail_outbox ID=no STATUS=state STATUS_PENDING=New STATUS_PUBLISHED=Sent STATUS_FAILED=Error EVENT_TYPE=kind CREATED_AT=inserted_on PAYLOAD=body FOLLOW=rows",
+		want:    "TABLE=public.mail_outbox ID=no STATUS=state STATUS_PENDING=New STATUS_PUBLISHED=Sent STATUS_FAILED=Error EVENT_TYPE=kind CREATED_AT=inserted_on PAYLOAD=body SUBJECT=events.{event_type>} FOLLOW=rows",
 		warning: `"Sending" (rows: 1)`},
 	{name: "empty table with an enum",
 		sql: `create type phase as enum ('WAITING', 'DISPATCHED');
@@ -66,7 +66,7 @@ var shapes = []struct {
 		warning: "sets it at insert"},
 	{name: "integer states",
 		sql:  `create table outbox (id int primary key, payload json, state int); insert into outbox values (1, '{}', 10), (2, '{}', 20)`,
-		want: "asks OUTBOX_STATUS_PENDING"},
+		want: "asks OUTBOX_STATUS_PENDING OUTBOX_STATUS_PUBLISHED"},
 	{name: "integer states that are given",
 		sql:   `create table outbox (id int primary key, payload json, state int)`,
 		given: script{"STATUS_PENDING": "10", "STATUS_PUBLISHED": "20"},
@@ -84,7 +84,7 @@ var shapes = []struct {
 		want: "asks OUTBOX_COLUMN_STATUS"},
 	{name: "no marker, and a composite key",
 		sql:     `create table outbox (tenant int, n bigserial, topic text, payload json, primary key (tenant, n))`,
-		want:    "TABLE=public.outbox ID=n PAYLOAD=payload SUBJECT=events.{topic>} AFTER_PUBLISH=keep BACKFILL=false",
+		want:    "TABLE=public.outbox ID=n PAYLOAD=payload SUBJECT=events.{topic>} AFTER_PUBLISH=keep BACKFILL=false HEADER_COLUMNS=tenant",
 		warning: "publishes no old rows"},
 	{name: "due time among other times",
 		sql: `create table outbox (id int primary key, payload json, available_at timestamptz not null, next_retry_at timestamptz, expires_at timestamptz,
@@ -128,12 +128,58 @@ var shapes = []struct {
 		sql: `create table outbox (id int primary key, topic text, payload json, metadata json, sent_at timestamp);
 			insert into outbox values (1, 'shop.paid', '{}', '{"user name": "x"}')`,
 		given:   script{"STREAM_SUBJECTS": "shop.>"},
-		want:    "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload SUBJECT={topic>} STREAM_SUBJECTS=shop.> FOLLOW=rows",
-		warning: "metadata isn't sent as headers"},
+		want:    "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload SUBJECT={topic>} STREAM_SUBJECTS=shop.> FOLLOW=rows HEADER_COLUMNS=metadata",
+		warning: "metadata: header metadata"},
+	{name: "headers by name and by value, and columns that are not sent",
+		sql: `create table outbox (id int primary key, payload json, sent_at timestamptz, "TenantKey" text, causation_id uuid, w3c text, bag bytea, "Schema Version" int,
+				handler text, routing_note text, attempts int, locked_by text, expires_at timestamptz, colour text, twice int generated always as (id * 2) stored);
+			insert into outbox (id, w3c, bag, routing_note) values (1, '` + trace + `', '{"traceparent": "` + trace + `"}', e'a\nb')`,
+		want:    `TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload FOLLOW=rows HEADER_COLUMNS="TenantKey",causation_id,w3c:traceparent,bag:*,"Schema Version":Schema_Version,handler`,
+		warning: "whatever handler says|routing_note isn't sent|attempts: not sent: a poller's|neither obeys nor writes expires_at|handler,colour'|twice: not sent"},
+	{name: "headers that are given",
+		sql:   `create table outbox (id int primary key, payload json, sent_at timestamptz, tenant text, colour text)`,
+		given: script{"HEADER_COLUMNS": "colour:c"},
+		want:  "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload FOLLOW=rows HEADER_COLUMNS=colour:c", warning: "colour: header c|tenant: not sent"},
+	{name: "event id next to a serial",
+		sql:  `create table outbox (n serial primary key, correlation_id uuid not null unique, kennung uuid not null unique, payload json, sent_at timestamptz)`,
+		want: "TABLE=public.outbox ID=kennung ORDER=n PUBLISHED_AT=sent_at PAYLOAD=payload FOLLOW=rows HEADER_COLUMNS=correlation_id"},
+	{name: "sequence next to a uuid",
+		sql:  `create table outbox (id uuid primary key, n bigint generated always as identity, payload json, sent_at timestamptz)`,
+		want: "TABLE=public.outbox ID=id ORDER=n PUBLISHED_AT=sent_at PAYLOAD=payload FOLLOW=rows"},
+	{name: "time of unknown meaning that lies ahead",
+		sql: `create table outbox (id int primary key, payload json, sent_at timestamptz, release_at timestamptz not null, state int);
+			insert into outbox values (1, '{}', null, now() + '1 day')`,
+		want: "asks OUTBOX_STATUS_PENDING OUTBOX_STATUS_PUBLISHED OUTBOX_COLUMN_DUE_AT"},
+	{name: "times ahead that are never due",
+		sql: `create table outbox (id int primary key, payload json, sent_at timestamptz, created_at timestamptz, expires_at timestamptz, lease_until timestamptz, last_attempt_at timestamptz);
+			insert into outbox select 1, '{}', null, t, t + '1 day', t + '1 day', t + '1 day' from (values (now() + '1 hour')) v (t)`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows"},
+	{name: "scheduled rows without a marker",
+		sql:  `create table outbox (id int primary key, payload json, scheduled_at timestamptz); insert into outbox values (1, '{}', now() + '1 day')`,
+		want: "asks OUTBOX_AFTER_PUBLISH"},
+	{name: "local default", zone: "Asia/Tokyo",
+		sql:  `create table outbox (id int primary key, payload json, sent_at timestamp, created_at timestamp(3) default current_timestamp(3))`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at TIME_ZONE=Asia/Tokyo CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows"},
+	{name: "default in UTC", zone: "Asia/Tokyo",
+		sql:  `create table outbox (id int primary key, payload json, sent_at timestamp, created_at timestamp default (now() at time zone 'utc'))`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows"},
+	{name: "local default that the application overrides", zone: "America/Chicago",
+		sql: `create table outbox (id int primary key, payload json, sent_at timestamp, created_at timestamp default now());
+			insert into outbox values (1, '{}', null, now() at time zone 'utc')`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at TIME_ZONE=UTC CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows", warning: "America/Chicago"},
+	{name: "cancelled rows, and a poller that deletes",
+		sql:   `create table outbox (id int primary key, payload json, status text default 'new'); insert into outbox values (1, '{}', 'Cancelled'), (2, '{}', 'failed')`,
+		given: script{"AFTER_PUBLISH": "delete"},
+		want:  "TABLE=public.outbox ID=id STATUS=status STATUS_PENDING=new STATUS_FAILED=failed STATUS_IGNORED=Cancelled PAYLOAD=payload AFTER_PUBLISH=delete FOLLOW=rows"},
+	{name: "old rows that the poller has given up",
+		sql: `create table outbox (id int primary key, payload json, created_at timestamptz, sent_at timestamptz, retry_count int);
+			insert into outbox values (1, '{}', now() - interval '960 hours', null, 5), (2, '{}', now() - interval '5 hours', null, 0), (3, '{}', now(), now(), 0)`,
+		want:    "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows",
+		warning: "40 days old, and the newest 5 hours|1 of them: retry_count is 3 or more|2 of them: it has published"},
 	{name: "among similar tables",
 		sql: `create table integration_events (id int primary key, event_type text, payload json, sent boolean);
 			create table inbox_events (like integration_events); create table integration_events_archive (like integration_events)`,
-		want: "TABLE=public.integration_events ID=id STATUS=sent STATUS_PENDING=false STATUS_PUBLISHED=true EVENT_TYPE=event_type PAYLOAD=payload FOLLOW=rows"},
+		want: "TABLE=public.integration_events ID=id STATUS=sent STATUS_PENDING=false STATUS_PUBLISHED=true EVENT_TYPE=event_type PAYLOAD=payload SUBJECT=events.{event_type>} FOLLOW=rows"},
 	{name: "two outboxes",
 		sql:  `create table a_outbox (payload json); create table b_outbox (payload json)`,
 		want: "asks OUTBOX_TABLE"},
@@ -143,15 +189,26 @@ var shapes = []struct {
 		want: "TABLE=public.outbox_events"},
 }
 
-func TestProposals(t *testing.T) {
-	conn, err := pgx.Connect(t.Context(), testenv.Database(t, testenv.Postgres(t)))
+func connect(t *testing.T, url string) *pgx.Conn {
+	t.Helper()
+	conn, err := pgx.Connect(t.Context(), url)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = conn.Close(t.Context()) }()
+	t.Cleanup(func() { _ = conn.Close(context.Background()) })
+	return conn
+}
+
+func TestProposals(t *testing.T) {
+	url := testenv.Database(t, testenv.Postgres(t))
+	owner := connect(t, url)
 	for _, shape := range shapes {
 		t.Run(shape.name, func(t *testing.T) {
-			if _, err := conn.Exec(t.Context(), `drop schema public cascade; create schema public; `+shape.sql); err != nil {
+			if _, err := owner.Exec(t.Context(), `drop schema public cascade; create schema public; `+shape.sql); err != nil {
+				t.Fatal(err)
+			}
+			conn := connect(t, url+"&timezone="+cmp.Or(shape.zone, "UTC"))
+			if err := postgres.ApplyOutputSettings(t.Context(), conn); err != nil {
 				t.Fatal(err)
 			}
 			proposal, err := Propose(t.Context(), conn, shape.given)
@@ -161,14 +218,28 @@ func TestProposals(t *testing.T) {
 					got = append(got, strings.TrimPrefix(strings.TrimPrefix(s.Variable, "OUTBOX_"), "COLUMN_")+"="+s.Value)
 				}
 			}
+			if len(proposal.Open) > 0 {
+				got = []string{"asks"}
+			}
+			for _, q := range proposal.Open {
+				got = append(got, q.Variable)
+			}
 			if err != nil {
-				got = []string{err.Error()}
+				t.Fatal(err)
 			}
 			if got := strings.Join(got, " "); got != shape.want {
 				t.Errorf("got  %s\nwant %s", got, shape.want)
 			}
-			if !strings.Contains(strings.Join(proposal.Warnings, "\n"), shape.warning) {
-				t.Errorf("the warnings %q lack %q", proposal.Warnings, shape.warning)
+			said := slices.Concat(proposal.Warnings, proposal.Backlog)
+			for _, c := range proposal.Columns {
+				if said = append(said, c.Column+": "+c.Role+": "+c.Reason); c.Role == "" || c.Reason == "" {
+					t.Errorf("a column has the line %+v", c)
+				}
+			}
+			for want := range strings.SplitSeq(shape.warning, "|") {
+				if !strings.Contains(strings.Join(said, "\n"), want) {
+					t.Errorf("%q lacks %q", said, want)
+				}
 			}
 		})
 	}

@@ -1,43 +1,108 @@
 package detect
 
-import "context"
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"outbox-relay/internal/quote"
+)
 
 const (
+	afterVariable  = "OUTBOX_AFTER_PUBLISH"
 	followVariable = "OUTBOX_FOLLOW"
 	dueVariable    = "OUTBOX_COLUMN_DUE_AT"
 )
 
-// reserveDueColumn keeps the guesses for other roles away from a due column that the user has named.
-func (s *survey) reserveDueColumn(context.Context) error {
-	for _, c := range s.table.Columns {
-		if isSpelled(s.user.Given(dueVariable), c.Name) {
-			s.roles[c] = dueVariable
-		}
+// chooseAfterPublish settles what happens to rows that the relay can't mark, and the variables that depend on that.
+func (s *survey) chooseAfterPublish(context.Context) error {
+	hasMarker := s.columnOf(statusVariable) != nil || s.columnOf(publishedAtVariable) != nil || s.isOpen(statusVariable, publishedAtVariable)
+	mode := s.chooseValue(afterVariable, s.guessAfterPublish(hasMarker))
+	followsRows, err := s.chooseFollow(mode == "delete" || s.isOpen(afterVariable) || hasMarker && mode != "keep")
+	var backfill guess
+	if !hasMarker {
+		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
+			question: "Shall the relay publish the rows that are in the table already: true or false?"}
 	}
-	return nil
+	old := s.chooseValue("OUTBOX_BACKFILL", backfill)
+	if mode == "keep" {
+		s.warn("the relay changes and deletes no rows: the table grows until you clean it up, and a lost slot needs your decision")
+	}
+	switch {
+	case old != "false":
+	case followsRows:
+		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
+	default:
+		s.warn("the relay publishes no old rows, only those inserted after its first start")
+	}
+	return err
+}
+
+// guessAfterPublish keeps the rows that can't be marked. That isn't safe if the application schedules rows, since a due time needs a mark or a deletion.
+func (s *survey) guessAfterPublish(hasMarker bool) (g guess) {
+	lacksValue := s.columnOf(statusVariable) != nil && s.statuses.Published == nil && !s.isOpen(publishedVariable)
+	remedy := "answer delete"
+	switch id := s.columnOf(idVariable); {
+	case id != nil && !id.Indexed:
+		g = guess{value: "keep", reason: "no index begins with " + id.SQL + ", so the relay can't find a row to mark or delete it"}
+		remedy = "create an index on " + id.SQL
+	case !hasMarker || lacksValue:
+		g = guess{value: "keep", reason: "the table has no done marker; if your poller deletes the rows that it has published, set delete",
+			question: "The table has no done marker. Shall the relay delete or keep the rows that it has published?"}
+	default:
+		return g
+	}
+	isScheduling := func(c *column) bool { // a poller that selects by a time has an index on it
+		return c.lead == ahead || dueNames.has(c.Name) && c.holdsTimes() && (c.lead == passed || c.Indexed)
+	}
+	if found := filter(s.unused(), isScheduling); len(found) > 0 && s.user.Given(dueVariable) != None && s.user.Given(followVariable) != "inserts" {
+		g = guess{question: fmt.Sprintf("Shall the relay delete or keep the rows that it has published? With keep, it publishes rows before the time in %s; otherwise %s.",
+			listColumns(found), remedy)}
+	}
+	return g
 }
 
 // chooseFollow follows rows, as a poller does, if a published row doesn't stay pending. Only then can a due time be respected.
-func (s *survey) chooseFollow(ctx context.Context, canFollowRows bool) (followsRows bool, err error) {
+func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) {
 	var g guess
 	if canFollowRows {
 		g = guess{value: "rows", reason: "like a poller, the relay publishes a row as it is committed, and again if it is pending again"}
 	}
-	follow, err := s.chooseValue(ctx, followVariable, g)
-	if err != nil {
-		return false, err
-	}
-	candidates := dueNames.best(filter(s.unused(), (*column).holdsTimes), kindTime, kindInteger)
-	g = onlyOne(candidates, "has the time before which a row must not be published", "its name and type: a row isn't published before this time")
-	if follow != "rows" {
-		g = guess{}
-		for _, c := range candidates {
-			s.warn("%s looks like a due time. Without %s=rows, the relay publishes each row at its commit, even if that time is in the future", c.SQL, followVariable)
+	followsRows = s.chooseValue(followVariable, g) == "rows"
+	byName := dueNames.best(filter(s.unused(), (*column).holdsTimes), kindTime, kindInteger)
+	others := filter(s.unused(), func(c *column) bool { return c.lead != level && !dueNames.has(c.Name) })
+	g = guessDue(byName, others)
+	for _, c := range slices.Concat(byName, others) {
+		settings := fmt.Sprintf("%s=rows %s=%s", followVariable, dueVariable, quote.Shell(c.SQL))
+		switch {
+		case !followsRows:
+			if g = (guess{}); !canFollowRows {
+				settings = afterVariable + "=delete " + settings
+			}
+			s.warn("%s looks like a due time, and the relay publishes each row at its commit, even if that time is in the future. To respect it, set %s", c.SQL, settings)
+		case !slices.Contains(others, c):
+			continue
 		}
+		s.uses[c] = Use{Role: notSent, Reason: "is it a due time? To respect it: " + settings}
 	}
-	due, err := s.chooseColumn(ctx, dueVariable, g)
-	if due != nil && due.Type == "timestamp" {
-		s.warn("%s has no time zone, and is read as UTC. If the application writes local times, rows are published early or late", due.SQL)
+	_, err = s.chooseColumn(dueVariable, g)
+	return followsRows, err
+}
+
+// guessDue takes the column with the name of a due time, and asks about other times that lie ahead. Leaving out one that
+// lies ahead of the present isn't safe.
+func guessDue(byName, others []*column) guess {
+	const role = "has the time before which a row must not be published"
+	g := onlyOne(byName, role, "its name and type: a row isn't published before this time")
+	if len(others) == 0 {
+		return g
 	}
-	return follow == "rows", err
+	asked := askColumn(slices.Concat(byName, others), role)
+	switch {
+	case len(byName) == 1:
+		asked.value, asked.reason, asked.optional = g.value, g.reason, true
+	case len(byName) == 0 && !slices.ContainsFunc(others, func(c *column) bool { return c.lead == ahead }):
+		asked.value, asked.reason, asked.optional = None, "no pending row has a time in the future", true
+	}
+	return asked
 }

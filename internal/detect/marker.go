@@ -13,20 +13,23 @@ import (
 const (
 	statusVariable      = "OUTBOX_COLUMN_STATUS"
 	publishedAtVariable = "OUTBOX_COLUMN_PUBLISHED_AT"
+	publishedVariable   = "OUTBOX_STATUS_PUBLISHED"
+	failedVariable      = "OUTBOX_STATUS_FAILED"
+	ignoredVariable     = "OUTBOX_STATUS_IGNORED"
 )
 
 // chooseMarker finds out how the table shows that a row is done.
 func (s *survey) chooseMarker(ctx context.Context) error {
 	statusGuess := onlyOne(statusCandidates(s.unused()), "shows that a row is published", "its name and type")
-	hasStatus := statusGuess != guess{} || s.user.Given(statusVariable) != ""
-	publishedAt, err := s.chooseColumn(ctx, publishedAtVariable, s.guessPublishedAt(hasStatus))
+	hasStatus := statusGuess.value != "" || statusGuess.question != "" || s.user.Given(statusVariable) != ""
+	publishedAt, err := s.chooseColumn(publishedAtVariable, s.guessPublishedAt(hasStatus))
 	if err != nil {
 		return err
 	}
-	if unexplained := filter(s.unused(), (*column).mayBeStatus); !hasStatus && publishedAt == nil && len(unexplained) > 0 {
+	if unexplained := filter(s.unused(), (*column).mayBeStatus); !hasStatus && publishedAt == nil && !s.isOpen(publishedAtVariable) && len(unexplained) > 0 {
 		statusGuess = askColumn(unexplained, "shows that a row is published")
 	}
-	status, err := s.chooseColumn(ctx, statusVariable, statusGuess)
+	status, err := s.chooseColumn(statusVariable, statusGuess)
 	if err != nil || status == nil {
 		return err
 	}
@@ -34,7 +37,8 @@ func (s *survey) chooseMarker(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return s.chooseStates(ctx, status, withDeclared(tallies, status))
+	s.chooseStates(status, withDeclared(tallies, status))
+	return nil
 }
 
 func statusCandidates(columns []*column) []*column {
@@ -57,7 +61,7 @@ func (c *column) mayBeStatus() bool {
 
 // beginsUnset reports whether a new row can have NULL or a placeholder in this column of times.
 func (c *column) beginsUnset() bool {
-	if values := constants(c.Default); len(values) > 0 && !strings.Contains(c.Default, "(") {
+	if values := constants(c.Default); len(values) > 0 && c.Literal {
 		return !pgtime.IsSet(values[0])
 	}
 	return (c.Default == "" || strings.HasPrefix(c.Default, "NULL")) && (c.Nullable || c.countUnset() > 0)
@@ -98,7 +102,7 @@ func (s *survey) mayBeLease(c *column) bool {
 }
 
 // constant matches a string in an expression as Postgres prints it, or an expression that is a number or a boolean.
-var constant = regexp.MustCompile(`'((?:[^']|'')*)'|^(-?\d+|true|false)$`)
+var constant = regexp.MustCompile(`'((?:[^']|'')*)'|^\(?(-?\d+|true|false)(?:\)::.*)?$`)
 
 func constants(sql string) (values []string) {
 	for _, match := range constant.FindAllStringSubmatch(sql, -1) {
@@ -138,6 +142,7 @@ const (
 	published
 	failed
 	inProgress
+	ignored
 )
 
 var yesValues, noValues = words(`true|1|y|yes`), words(`false|0|n|no`)
@@ -155,6 +160,8 @@ func classify(c *column, t tally) state {
 		meaning = pending
 	case failedValues.has(t.Value):
 		meaning = failed
+	case ignoredValues.has(t.Value):
+		meaning = ignored
 	case inProgressValues.has(t.Value):
 		meaning = inProgress
 	case publishedValues.has(t.Value), t.Rows > 0 && t.Timed == t.Rows:
@@ -167,47 +174,55 @@ func classify(c *column, t tally) state {
 }
 
 // chooseStates sorts the values of the status. The relay writes the first value of each list.
-func (s *survey) chooseStates(ctx context.Context, status *column, tallies []tally) error {
+func (s *survey) chooseStates(status *column, tallies []tally) {
 	byState := map[state][]tally{}
 	for _, t := range tallies {
 		meaning := classify(status, t)
 		byState[meaning] = append(byState[meaning], t)
 	}
 	// A value without a known meaning may be the one that the application inserts.
-	unexplained := slices.ContainsFunc(byState[unknown], func(t tally) bool { return t.Rows > 0 })
+	given := splitValues(s.user.Given(publishedVariable) + "," + s.user.Given(failedVariable) + "," + s.user.Given(ignoredVariable))
+	unexplained := slices.ContainsFunc(byState[unknown], func(t tally) bool { return t.Rows > 0 && !slices.Contains(given, t.Value) })
+	marks := !slices.Contains([]string{"delete", "keep"}, s.user.Given(afterVariable))
 	var listed []string
 	for _, list := range []struct {
-		variable, meaning string
-		values            []tally
-		unsure            bool
+		variable, meaning, hint string
+		values                  []tally
+		unsure                  bool
+		chosen                  *[]string
 	}{
-		{"OUTBOX_STATUS_PENDING", "is still to be published", byState[pending], unexplained || len(byState[pending]) == 0},
-		{"OUTBOX_STATUS_PUBLISHED", "is published", byState[published], len(byState[published]) != 1},
-		{"OUTBOX_STATUS_FAILED", "has failed", byState[failed], false},
+		{"OUTBOX_STATUS_PENDING", "is still to be published", "", byState[pending], unexplained || len(byState[pending]) == 0, &s.statuses.Pending},
+		{publishedVariable, "is published", " If your poller deletes such rows, answer none, or set " + afterVariable + "=delete.",
+			byState[published], marks && len(byState[published]) != 1, &s.statuses.Published},
+		{failedVariable, "has failed", "", byState[failed], false, &s.statuses.Failed},
+		{ignoredVariable, "is no event", "", byState[ignored], false, &s.statuses.Ignored},
 	} {
 		g := guess{reason: "such a row " + list.meaning + ", by the column's values, default and constraints"}
-		values := filter(list.values, func(t tally) bool { return !slices.Contains(listed, t.Value) })
 		if list.unsure {
-			g.question = fmt.Sprintf("Which values of %s say that a row %s? The relay needs OUTBOX_STATUS_PENDING and OUTBOX_STATUS_PUBLISHED, and the table has %s.",
-				status.SQL, list.meaning, describeTallies(tallies))
+			g.question = fmt.Sprintf("Which values of %s say that a row %s? The table has %s.%s", status.SQL, list.meaning, describeTallies(tallies), list.hint)
 		} else {
-			g.value = joinValues(values)
+			g.value = joinValues(filter(list.values, func(t tally) bool { return !slices.Contains(listed, t.Value) && !slices.Contains(given, t.Value) }))
 		}
-		chosen, err := s.chooseValue(ctx, list.variable, g)
-		if err != nil {
-			return err
-		}
-		for value := range strings.SplitSeq(chosen, ",") {
-			listed = append(listed, strings.TrimSpace(value))
+		if g = s.decide(list.variable, g); g.value != "" && (g.value != None || list.chosen == &s.statuses.Pending) {
+			s.set(list.variable, g.value, g.reason)
+			*list.chosen = splitValues(g.value)
+			listed = append(listed, *list.chosen...)
 		}
 	}
 	isLeftAlone := func(t tally) bool {
 		return t.Rows > 0 && (!slices.Contains(listed, t.Value) || classify(status, t) == failed)
 	}
-	if rest := filter(tallies, isLeftAlone); len(rest) > 0 {
-		s.warn("the relay doesn't publish the rows whose %s is %s. Let the poller finish them, or set them back before the first start", status.SQL, describeTallies(rest))
+	if rest := filter(tallies, isLeftAlone); len(rest) > 0 && !s.isOpen("OUTBOX_STATUS_PENDING", publishedVariable) {
+		s.warn("the relay doesn't publish the rows whose %s is %s. Let the poller finish them, set them back before the first start, or list values that are no events in %s",
+			status.SQL, describeTallies(rest), ignoredVariable)
 	}
-	return nil
+}
+
+func splitValues(list string) (values []string) {
+	for value := range strings.SplitSeq(list, ",") {
+		values = append(values, strings.TrimSpace(value))
+	}
+	return values
 }
 
 func joinValues(tallies []tally) string {
@@ -241,41 +256,12 @@ func (s *survey) warnOfMisreadRows() {
 	for _, c := range givenUpNames.best(s.unused(), kindTime, kindBoolean) {
 		s.warn("the relay ignores %s, so it also publishes the rows that your poller has given up. Mark or delete them before the first start", c.SQL)
 	}
-}
-
-// chooseAfterPublish settles what happens to rows that the relay can't mark, and the variables that depend on that.
-func (s *survey) chooseAfterPublish(ctx context.Context) error {
-	hasMarker := s.columnOf(statusVariable) != nil || s.columnOf(publishedAtVariable) != nil
-	var after, backfill guess
-	switch id := s.columnOf(idVariable); {
-	case !id.Indexed:
-		after = guess{value: "keep", reason: "no index begins with " + id.SQL + ", so the relay can't find a row to mark or delete it"}
-	case !hasMarker:
-		after = guess{value: "keep", reason: "the table has no done marker; if your poller deletes the rows that it has published, set delete",
-			question: "The table has no done marker. Shall the relay delete or keep the rows that it has published?"}
+	for _, c := range filter(s.unused(), func(c *column) bool { return expiryNames.has(c.Name) }) {
+		s.warn("the relay neither obeys nor writes %s. If your cleanup needs a time there in published rows, set OUTBOX_RETENTION instead", c.SQL)
 	}
-	mode, err := s.chooseValue(ctx, "OUTBOX_AFTER_PUBLISH", after)
-	if err != nil {
-		return err
+	for _, c := range filter(s.table.Columns, func(c *column) bool {
+		return listenerNames.has(c.Name) && !c.isBookkeeping() && !c.is(kindTime, kindBoolean, kindJSON)
+	}) {
+		s.warn("the relay takes every row, whatever %s says. If some rows are for another listener or destination, they are published and never reach it", c.SQL)
 	}
-	followsRows, err := s.chooseFollow(ctx, mode == "delete" || hasMarker && mode != "keep")
-	if err != nil {
-		return err
-	}
-	if !hasMarker {
-		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
-			question: "Shall the relay publish the rows that are in the table already: true or false?"}
-	}
-	old, err := s.chooseValue(ctx, "OUTBOX_BACKFILL", backfill)
-	if mode == "keep" {
-		s.warn("the relay changes and deletes no rows: the table grows until you clean it up, and a lost slot needs your decision")
-	}
-	switch {
-	case old != "false":
-	case followsRows:
-		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
-	default:
-		s.warn("the relay publishes no old rows, only those inserted after its first start")
-	}
-	return err
 }

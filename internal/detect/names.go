@@ -39,7 +39,7 @@ func (v vocabulary) best(columns []*column, kinds ...kind) []*column {
 
 // Parts of names.
 const (
-	noun = `(event|evt|message|msg|outbox|notification)`
+	noun = `(event|evt|message|msg|outbox|notification|record)`
 	when = `(at|on|date|time|datetime|timestamp|ts|dt)?(utc|ms|millis|epoch)?`
 	done = `(published|processed|sent|dispatched|delivered|completed?|relayed|handled|forwarded|done|emitted|produced|finished|synced|exported|acked|acknowledged)`
 	// The broker's name may follow, as in sent_to_kafka.
@@ -56,11 +56,12 @@ var (
 
 // Names of columns.
 var (
-	idNames            = words(`id`, noun+`(id|uuid)|uuid|guid`)
+	idNames            = words(`id`, noun+`(id|uuid|guid|identifier)|uuid|guid|uid|ulid|identifier|(public|external|unique)id`)
 	payloadNames       = words(noun+`?(json)?payload(json|data|bytes|text)?|`+noun+`(data|body|json|content)|serialized.*`, `(json)?(body|content|data)(json)?`, `message|msg|value|envelope`)
 	aggregateTypeNames = words(`(aggregate|agg|entity|resource)(root)?(type|name|kind)`, `aggregate|entity`)
 	aggregateIDNames   = words(`(aggregate|agg|entity|resource)(root)?(id|identifier|uuid|key)`, `(partition|ordering|kafka|`+noun+`)?key`)
 	eventTypeNames     = words(noun+`(type|name|kind|class)(name)?`, `type(name)?|payloadtype`, `event|kind`, `name|action|operation`)
+	otherTypeNames     = words(`.*type`)
 	topicNames         = words(`(nats|kafka|target|destination|`+noun+`)?topic(name)?|natssubject`, `subject|destination(name|address)?|routingkey|channel|queue(name)?`)
 	headerNames        = words(`(kafka|nats|`+noun+`)?headers?(json)?`, noun+`?meta(data)?(json)?`)
 	createdNames       = words(`(date|time)?(created?|creation|inserted|added)`+when, `(occur{1,2}ed|recorded|raised)`+when+`|`+noun+`?(time|timestamp|ts|date)(utc)?`)
@@ -68,8 +69,15 @@ var (
 		`next(attempt|retry|try|run|delivery)(after)?`+when+`|retry(at|after)(utc)?`)
 	givenUpNames = words(`(is)?(abandoned|discarded|dead|deadlettered|cancell?ed|failed|deleted|skipped|poisoned)` + when)
 	attemptNames = words(`.*(attempt|retry|retries|tries).*`)
+	counterNames = words(`.*(attempt|retry|retries|tries|error|fail).*`)
+	errorNames   = words(`.*(error|failure|exception).*`)
+	expiryNames  = words(`.*(expir|deadline).*|ttl|timetolive|validuntil|deliverby|keepuntil`)
+	timeNames    = words(`.*(at|on|after|until|date|time|timestamp|ts|ms|millis|epoch|utc)`)
+	// These are the times of leases and of what has happened.
+	neverDueNames = words(`(is|poller|worker|`+noun+`)?(lock|lease|claim|reserv|last|`+done+`).*`, `.*(locked|timeout|heartbeat|attempted|retried|updated|modified|fail|error|deleted|processing|started).*`)
+	progressNames = words(`(is|was|last)?(`+done+`|processing|heartbeat|inflight).*`, `(transaction|tx|instance|poller|processor|node)id|xid|partition(no|number)?|bucket|shard`)
 	// A poller or a framework maintains these. They say nothing about the event.
-	bookkeepingNames = words(`.*(attempt|retry|retries|error|failed|failure|resubmi).*|tries|(is|last)?(lock|locked|lease|leased|claimed|reserved|updated|modified|deleted|expires?|expiry|expiration|dead|deadlettered|processing|processingstarted|worker)(by|until|id|owner|token|expires|version)?` + when + `|deliverby`)
+	bookkeepingNames = words(`.*(attempt|retry|retries|error|failed|failure|resubmi|exception|stacktrace|traceback|concurrency).*|tries|rowversion|(is|last)?(lock|locked|lease|leased|claimed|reserved|updated|modified|deleted|dead|deadlettered|processing|processingstarted|worker)(by|until|id|owner|token|expires|version)?` + when)
 
 	publishedAtNames = words(`(date|time)?`+noun+`?`+done+broker+when, `(completion|publication|dispatch|delivery)`+when)
 	statusNames      = words(`(` + noun + `|publish(ing)?|publication|delivery|process(ing)?|send|dispatch|relay|sync)?(status|state)(name|code|id)?`)
@@ -77,10 +85,23 @@ var (
 	pendingFlagNames = words(`(is)?(pending|(un|not)` + done + `)|needs(publish|send|dispatch|process)(ing)?`)
 )
 
+// Names of columns that become headers.
+var (
+	tenantNames      = words(`.*(tenant|organi[sz]ation|workspace).*`, `(org|realm|company)(id|key|code)?`)
+	correlationNames = words(`.*(correlat|causation|conversation|idempot|dedup).*`, `(request|saga|initiator)id`)
+	traceNames       = words(`.*(trace|tracing|baggage|telemetry).*|otel.*`, `(parent)?span(id|context)?`)
+	versionNames     = words(`.*version|.*revision|schema.*`, `(aggregate|entity|stream)(sequence|seq)(number|no|nr)?`)
+	routingNames     = words(`.*(routing|topic|exchange|partitionkey|orderingkey|messagegroup|replyto).*`, `priority|source|(source|response|reply|fault)address`)
+	listenerNames    = words(`.*(listener|handler|subscriber|consumer|destination|transport|recipient).*`, `(target|queue|broker|sink)(name|id|type|system|service)?`)
+	metadataNames    = words(`.*(metadata|header|context|carrier|attributes|properties|options).*|.*meta`)
+	contentTypeNames = words(`(payload|body|data)?(content|mime|media)type`)
+)
+
 // Values of a status.
 var (
 	pendingValues    = words(`pending.*|new|created|scheduled|(en)?queued|ready.*|a?waiting.*|open|init(ial)?|todo|retry(ing)?|(un|not)` + done)
 	publishedValues  = words(done + broker + `|succe(ss|eded|ssful)|ok`)
 	failedValues     = words(`.*(fail|error).*`, `dead.*|dlq|poison(ed)?|rejected`)
+	ignoredValues    = words(`cancell?ed|skipped|discarded|ignored|aborted|void(ed)?|expired|obsolete|superseded|revoked|withdrawn|suppressed|deleted`)
 	inProgressValues = words(`(process|publish|send|dispatch|deliver|runn)ing|in(progress|process|flight)|locked|claimed|leased|reserved`)
 )

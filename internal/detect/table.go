@@ -10,7 +10,7 @@ import (
 // TableVariable names the outbox table.
 const TableVariable = "OUTBOX_TABLE"
 
-// chooseTable finds the outbox. It leaves s.table nil if migrate is to create the built-in table.
+// chooseTable finds the outbox. It leaves s.table nil if migrate is to create the built-in table, or if the question is open.
 func (s *survey) chooseTable(ctx context.Context) error {
 	tables, err := readTables(ctx, s.conn)
 	if err != nil {
@@ -26,9 +26,9 @@ func (s *survey) chooseTable(ctx context.Context) error {
 	if len(findTables(tables, builtIn)) > 0 {
 		builtIn = "public.outbox_events"
 	}
-	g, err := s.decide(ctx, TableVariable, guessTable(candidates, builtIn))
-	if err != nil {
-		return err
+	g := s.decide(TableVariable, guessTable(candidates, builtIn))
+	if g.value == "" {
+		return nil
 	}
 	first, others, several := g.value, "", false
 	if len(findTables(tables, first)) == 0 {

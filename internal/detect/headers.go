@@ -1,0 +1,219 @@
+package detect
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+	"unicode/utf8"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
+	"outbox-relay/outbox/event"
+	"outbox-relay/sink"
+)
+
+const headersVariable = "OUTBOX_HEADER_COLUMNS"
+
+// class is a kind of column that consumers need next to the payload.
+type class struct {
+	names   vocabulary
+	meaning string
+}
+
+var traceClass, metadataClass = &class{traceNames, "a trace"}, &class{metadataNames, "metadata"}
+
+var classes = []*class{traceClass, {tenantNames, "a tenant"}, {correlationNames, "a correlation id"}, {contentTypeNames, "the payload's type"},
+	{versionNames, "a version"}, {slices.Concat(routingNames, listenerNames, topicNames), "routing"}, metadataClass,
+	{slices.Concat(idNames, aggregateIDNames, aggregateTypeNames, eventTypeNames[:2]), "an id or a type of the event"}}
+
+// Source: https://www.w3.org/TR/trace-context/#traceparent-header
+const traceparent = `[[:xdigit:]]{2}-[[:xdigit:]]{32}-[[:xdigit:]]{16}-[[:xdigit:]]{2}`
+
+var isTraceparent, hasTraceparent = regexp.MustCompile(`^` + traceparent + `$`), regexp.MustCompile(traceparent + `|` + hex.EncodeToString([]byte("traceparent")))
+
+// classOf returns the class that a column's name or values show; nil if they show none.
+func classOf(c *column) *class {
+	if c.hasOnly(isTraceparent) {
+		return traceClass
+	}
+	if i := slices.IndexFunc(classes, func(class *class) bool { return class.names.has(c.Name) }); i >= 0 {
+		return classes[i]
+	}
+	if c.hasOnly(hasTraceparent) && !payloadNames.has(c.Name) {
+		return metadataClass
+	}
+	return nil
+}
+
+// chooseHeaders decides on each column that has no role: it becomes a header, or its line says why it isn't sent.
+func (s *survey) chooseHeaders(context.Context) error {
+	if given := s.user.Given(headersVariable); given != "" {
+		s.takeGivenHeaders(given)
+		return nil
+	}
+	var list headerList
+	var others []*column
+	for _, c := range s.unused() {
+		switch class := classOf(c); {
+		case s.uses[c].Role != "" && !s.isUsed(c):
+		case class != nil && !c.isBookkeeping() && !progressNames.has(c.Name):
+			s.addHeader(&list, c, "it has "+class.meaning)
+		case !s.isUsed(c) && !s.dismiss(c):
+			others = append(others, c)
+		}
+	}
+	var declined []*column
+	for _, c := range others {
+		answer := s.user.Ask(Question{Variable: headersVariable, Text: "Shall " + c.SQL + " be sent as a header: yes or no?", Safe: "no", Optional: true})
+		if yesValues.has(answer) {
+			s.addHeader(&list, c, "as you answered")
+		} else {
+			declined = append(declined, c)
+		}
+	}
+	for _, c := range declined {
+		with := append(slices.Clone(list), listedHeader{c, list.chooseName(c)})
+		s.uses[c] = Use{Role: notSent, Reason: "do consumers need it? To send it: " + headersVariable + "=" + quote.Shell(with.String())}
+	}
+	if len(declined) > 0 {
+		s.warn("consumers don't get %s. If they need such a column, add it to %s", listColumns(declined), headersVariable)
+	}
+	if len(list) > 0 {
+		s.set(headersVariable, list.String(), "consumers get these columns as headers")
+	}
+	return nil
+}
+
+func (s *survey) takeGivenHeaders(given string) {
+	if given != None {
+		s.set(headersVariable, given, "as you set it")
+		list, _ := config.ParseColumnList(given) // init reports a fault when it loads the configuration
+		for _, h := range list {
+			if c := s.table.findColumn(postgres.Quote(h.Column)); c != nil {
+				s.use(c, describeHeader(h.Name), "as you set it")
+			}
+		}
+	}
+	for _, c := range s.table.Columns {
+		if s.uses[c].Role == "" && !s.dismiss(c) {
+			s.uses[c] = Use{Role: notSent, Reason: headersVariable + " doesn't list it"}
+		}
+	}
+}
+
+// dismiss gives a column its line if it says nothing about the event, and reports whether it did.
+func (s *survey) dismiss(c *column) bool {
+	var reason string
+	switch {
+	case expiryNames.has(c.Name):
+		reason = "an expiry, which the relay neither obeys nor writes"
+	case c.isBookkeeping() || givenUpNames.has(c.Name) || progressNames.has(c.Name):
+		reason = "a poller's bookkeeping"
+	default:
+		return false
+	}
+	s.uses[c] = Use{Role: notSent, Reason: reason}
+	return true
+}
+
+// addHeader sends a column's members, or its whole value if a member would get its row parked. It leaves out a column for which both would.
+func (s *survey) addHeader(list *headerList, c *column, reason string) {
+	name := list.chooseName(c)
+	if name == header.Members && c.checkAsHeader(name) != nil {
+		name = plainName(c)
+	}
+	if err := c.checkAsHeader(name); err != nil {
+		s.warn("%s isn't sent as a header, since a row would be parked: %s", c.SQL, err)
+		if !s.isUsed(c) {
+			s.uses[c] = Use{Role: notSent, Reason: "some of its values can't be a header's"}
+		}
+		return
+	}
+	*list = append(*list, listedHeader{c, name})
+	s.use(c, describeHeader(name), reason)
+}
+
+func describeHeader(name string) string {
+	if name == header.Members {
+		return "headers"
+	}
+	return "header " + name
+}
+
+// headerList is the value of OUTBOX_HEADER_COLUMNS.
+type headerList []listedHeader
+
+type listedHeader struct {
+	column *column
+	name   string
+}
+
+func (l headerList) String() string {
+	items := make([]string, len(l))
+	for i, h := range l {
+		if items[i] = h.column.SQL; h.name != h.column.Name {
+			items[i] += ":" + h.name
+		}
+	}
+	return strings.Join(items, ",")
+}
+
+var (
+	standardNames = words(`traceparent`, `tracestate`, `baggage`)
+	mediaType     = regexp.MustCompile(`^[\w.+-]+/[\w.+-]+(; ?[\w-]+=[\w-]+)*$`)
+	notInNames    = regexp.MustCompile(`\W`)
+)
+
+// chooseName returns the name by which tracers and SDKs know the column's value, if no other header has it, and otherwise the column's.
+func (l headerList) chooseName(c *column) string {
+	var name string
+	switch class := classOf(c); {
+	case c.hasOnly(isTraceparent):
+		name = "traceparent"
+	case standardNames.has(c.Name) && !c.holdsJSON():
+		name = separators.Replace(strings.ToLower(c.Name))
+	case contentTypeNames.has(c.Name) && c.hasOnly(mediaType):
+		name = "content-type"
+	case class == metadataClass && c.is(kindJSON, kindBytes, kindText),
+		class == traceClass && (c.is(kindJSON, kindBytes) || c.holdsJSON() || metadataNames.has(c.Name) && c.is(kindText)):
+		return header.Members
+	}
+	if name == "" || slices.ContainsFunc(l, func(h listedHeader) bool { return h.name == name }) {
+		return plainName(c)
+	}
+	return name
+}
+
+// plainName returns the column's name, as far as a header can have it. Clients take a message with the header Status for a control message.
+func plainName(c *column) string {
+	if strings.EqualFold(c.Name, "status") {
+		return "row_status"
+	}
+	return notInNames.ReplaceAllString(c.Name, "_")
+}
+
+func (c *column) checkAsHeader(name string) error {
+	return c.checkSamples(event.Columns{Extra: []string{c.Name}, HeaderColumns: []event.HeaderColumn{{Column: c.Name, Name: name}}, Types: map[string]string{c.Name: c.Type}})
+}
+
+// checkSamples returns why a row would be parked if the column were the only header column, or else the column headers.
+func (c *column) checkSamples(columns event.Columns) error {
+	for _, value := range c.samples {
+		if utf8.RuneCountInString(value) >= sampleCharacters {
+			return errors.New("a value is too long for headers")
+		}
+		e := &event.Event{ID: []byte("1"), Headers: []byte(value)}
+		if columns.Extra != nil {
+			e.Headers, e.Extra = nil, [][]byte{e.Headers}
+		}
+		if _, err := sink.Preview(sink.MessageConfig{Columns: columns}, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
