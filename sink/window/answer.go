@@ -47,8 +47,23 @@ func (a *Ack) reason() Reason {
 // during publishes can set that sequence back. The stream then refuses every event until the server restarts.
 // Source: stream.purge in nats-server 2.10.27, server/stream.go.
 func (a *Ack) isBehind(known uint64) bool {
+	last, isNamed := a.lastSequence()
+	return isNamed && last < known
+}
+
+// lastSequence returns the stream's last sequence, if the error names it.
+func (a *Ack) lastSequence() (last uint64, isNamed bool) {
+	if a.Code != codeWrongLastSequence {
+		return 0, false
+	}
 	last, err := strconv.ParseUint(strings.TrimPrefix(a.Text, "wrong last sequence: "), 10, 64)
-	return a.Code == codeWrongLastSequence && err == nil && last < known
+	return last, err == nil
+}
+
+// streamEnd is the last sequence that a refusal has named. Unlike the stream's state, it isn't behind after a change of leader.
+type streamEnd struct {
+	last  uint64
+	heard time.Time // zero: no refusal has named one
 }
 
 // permanent reports whether the error says that the stream can't store the message.
@@ -99,6 +114,9 @@ func (w *Window) Answer(to Reply, a Ack, now time.Time) {
 		return
 	}
 	w.active, w.heard = now, now
+	if last, isNamed := a.lastSequence(); isNamed {
+		w.end = streamEnd{last, now}
+	}
 	switch {
 	case to.Named:
 		w.judge(w.queue.at(to.Number), a, to.Round)

@@ -237,9 +237,12 @@ type Overtaken struct{ First, Last *event.Event }
 // the next call.
 func (w *Window) Accept(v Verdict, last uint64, looked time.Time) (overtaken *Overtaken) {
 	// A leader that is behind hides what earlier sessions have stored, so with replicas only a stored event proves the
-	// stream's end. Beside others that can't be awaited: see Ahead.
-	if !w.origin.Stream.Replicated || v.Found.Others.Messages > 0 {
+	// stream's end. If others publish, that can't be awaited (see Ahead), and the end that a refusal has named serves.
+	switch {
+	case !w.origin.Stream.Replicated:
 		w.allLanded(looked)
+	case v.Found.Others.Messages > 0 && !w.end.heard.IsZero() && last >= w.end.last:
+		w.allLanded(w.end.heard)
 	}
 	if w.late == lateOver {
 		w.writeOff()

@@ -140,6 +140,7 @@ type Window struct {
 	unanswered int       // copies of all events in the window that are not known to be answered
 	active     time.Time // when something was last sent, arrived or was answered, or the connection came back
 	heard      time.Time // when the stream last answered
+	end        streamEnd // as the latest refusal has it
 	late       lateness  // whether late copies get their time before the window is sent again
 	early      bool      // copies of earlier sessions may have landed, or may still land, behind what is accounted for
 	behind     time.Time // since when the stream reports fewer messages than it has acknowledged; zero: it doesn't

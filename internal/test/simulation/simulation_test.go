@@ -71,9 +71,10 @@ func TestSeedRepeatsHistory(t *testing.T) {
 func TestRareHistories(t *testing.T) {
 	testenv.OneVersion(t)
 	for seed, name := range map[uint64]string{
-		2533370624889596757: "a stream that forgets", // an event that it acknowledged before an earlier one
-		7263816801218416802: "replicas",              // a session begins with a leader that is behind
-		5097989334469778655: "replicas",              // and reads the stream before it has any answer
+		2533370624889596757: "a stream that forgets",         // an event that it acknowledged before an earlier one
+		7263816801218416802: "replicas",                      // a session begins with a leader that is behind
+		5097989334469778655: "replicas",                      // and reads the stream before it has any answer
+		3178867729410382437: "a shared stream with replicas", // the leader shows another publisher's message, and hides an event after it
 	} {
 		mix := Mixes[slices.IndexFunc(Mixes, func(m Mix) bool { return m.Name == name })]
 		if Run(mix, seed, Options{}).Verdict != "" {

@@ -1,6 +1,7 @@
 package simulation
 
 import (
+	"fmt"
 	"slices"
 	"time"
 
@@ -86,7 +87,7 @@ func (w *world) publish(p packet) (a window.Ack, answered bool) {
 		w.tell("%s is a duplicate of %d", p.id, a.Sequence)
 	case p.after != last:
 		w.tell("%s is refused behind %d: the stream ends at %d", p.id, p.after, last)
-		a.Code, a.Text = 10071, "wrong last sequence"
+		a.Code, a.Text = 10071, fmt.Sprint("wrong last sequence: ", last)
 	case large:
 		a.Code, a.Text = 10054, "message size exceeds maximum allowed"
 	default:

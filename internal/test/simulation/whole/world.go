@@ -207,7 +207,7 @@ func (w *world) publish(m message, after uint64) window.Ack {
 		return window.Ack{Stream: []byte(streamName), Code: 10054, Text: "message size exceeds maximum allowed"}
 	case after != last:
 		w.tell("%s is refused behind %d: the stream ends at %d", id, after, last)
-		return window.Ack{Stream: []byte(streamName), Code: 10071, Text: "wrong last sequence"}
+		return window.Ack{Stream: []byte(streamName), Code: 10071, Text: fmt.Sprint("wrong last sequence: ", last)}
 	}
 	m.at = time.Now()
 	w.stream.messages = append(w.stream.messages, m)
