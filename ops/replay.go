@@ -25,7 +25,7 @@ import (
 // Replay says which rows are to be published again, and how the command behaves. The rows must still be in
 // the table.
 type Replay struct {
-	// To is set to the present time where it is empty, so that rows inserted meanwhile don't prolong the
+	// To is set to the present time where it is empty and no ids are given, so that rows inserted meanwhile don't prolong the
 	// replay.
 	outbox.Selection
 	All bool // every row is meant: without it, a selection that excludes nothing is taken for a mistake
@@ -92,7 +92,7 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		if err != nil {
 			return fmt.Errorf("ask Postgres for the time: %w", err)
 		}
-		if r.To.IsZero() && a.Table.Mapping().Has("created_at") {
+		if r.To.IsZero() && len(r.IDs) == 0 && a.Table.Mapping().Has("created_at") {
 			r.To = now
 		}
 		if r.Run == "" {

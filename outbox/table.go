@@ -415,8 +415,8 @@ func (t Table) checkTypes(types map[string]string) error {
 		usual string
 		take  []string // nil: any
 	}{
-		{"id", ids}, {"payload", payloadTypes}, {"headers", headers}, {"status", statuses}, {"order", times},
-		{"created_at", times}, {"due_at", slices.Concat(timeTypes, []string{"bigint", "integer"})}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
+		{"id", ids}, {"payload", payloadTypes}, {"headers", headers}, {"status", statuses}, {"order", slices.Concat(timeTypes, mapping.IntegerTypes)},
+		{"created_at", times}, {"due_at", slices.Concat(timeTypes, []string{"date", "bigint", "integer"})}, {"published_at", times}, {"failed_at", times}, {"retried_at", times},
 		{"failed_reasons", []string{"text[]"}},
 	} {
 		name := t.Columns.Name(c.usual)
@@ -424,8 +424,14 @@ func (t Table) checkTypes(types map[string]string) error {
 			return mapping.LargeObjectFault(postgres.Quote(name), t.String())
 		}
 		if kind := types[name]; kind != "" && c.take != nil && !slices.Contains(c.take, kind) {
-			return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type %s", postgres.Quote(name), t, kind),
-				Remedy: "it must be one of " + strings.Join(c.take, ", ")}
+			remedy := "it must be one of " + strings.Join(c.take, ", ")
+			if t.Columns.AsIs {
+				remedy += "; or correct OUTBOX_COLUMN_" + strings.ToUpper(c.usual)
+			}
+			if t.Columns.AsIs && c.usual == "payload" {
+				remedy += ", or send it within a JSON object by OUTBOX_PAYLOAD_COLUMNS"
+			}
+			return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type %s", postgres.Quote(name), t, kind), Remedy: remedy}
 		}
 	}
 	return nil

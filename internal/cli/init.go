@@ -9,6 +9,7 @@ import (
 	"io"
 	"maps"
 	"os"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -71,9 +72,6 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	}
 	writeColumns(&report, proposal.Columns)
 	cfg, err := loadConfig(false)
-	if err == nil && proposal.AsIs {
-		err = checkProposal(ctx, conn, cfg.Relay.Table)
-	}
 	if err == nil && proposal.AsIs {
 		err = describeFirstRun(ctx, conn, cfg, proposal.Backlog, &report)
 	}
@@ -139,26 +137,39 @@ func joinQuestions(open []detect.Question) error {
 	return errors.Join(lines...)
 }
 
-// checkProposal makes the checks of migrate that need none of its objects, for all tables, and those of doctor that would end a switch.
-func checkProposal(ctx context.Context, conn *pgx.Conn, configured outbox.Table) error {
+// sampleTables returns the sample of the first table, with the pending rows of all.
+func sampleTables(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (first outbox.Sample, err error) {
 	tables, err := configured.ToMigrate(ctx, conn)
-	for i := 0; i < len(tables) && err == nil; i++ {
-		table := tables[i]
-		table.OwnSchema = "" // it may not exist yet
-		var layout outbox.Layout
-		if layout, err = table.ReadLayout(ctx, conn); err == nil {
-			err = marker.CheckLargeObjects(ctx, conn, table.As(layout))
-		}
-		if err == nil {
-			err = marker.CheckValues(ctx, conn, table.As(layout))
-		}
+	if err != nil {
+		return first, err
 	}
-	return err
+	var pending int64
+	for _, table := range slices.Backward(tables) {
+		if err := checkTable(ctx, conn, table); err != nil {
+			return first, err
+		}
+		if first, err = table.Sample(ctx, conn); err != nil {
+			return first, err
+		}
+		pending += first.Pending
+	}
+	first.Pending = pending
+	return first, nil
+}
+
+// checkTable makes the checks of migrate and doctor that Sample leaves out, and that would end a switch.
+func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
+	table.OwnSchema = "" // it may not exist yet
+	layout, err := table.ReadLayout(ctx, conn)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(marker.CheckLargeObjects(ctx, conn, table.As(layout)), marker.CheckValues(ctx, conn, table.As(layout)))
 }
 
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message.
 func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, backlog []string, report *strings.Builder) error {
-	sample, err := cfg.Relay.Table.Sample(ctx, conn)
+	sample, err := sampleTables(ctx, conn, cfg.Relay.Table)
 	if err != nil {
 		return err
 	}

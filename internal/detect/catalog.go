@@ -22,6 +22,7 @@ const (
 	kindJSON    kind = "json"
 	kindBytes   kind = "bytes"
 	kindTime    kind = "time"
+	kindDate    kind = "date"
 	kindInteger kind = "integer"
 	kindBoolean kind = "boolean"
 	kindUUID    kind = "uuid"
@@ -68,7 +69,7 @@ const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.
 		'default', declared.default_value, 'literal', declared.literal is not null,
 		'kind', case when t.typname in ('json', 'jsonb') then 'json' when t.typname = 'bytea' then 'bytes' when t.typname = 'uuid' then 'uuid'
 			when t.typname in ('int2', 'int4', 'int8') then 'integer' when t.typname in ('timestamp', 'timestamptz') then 'time'
-			when t.typcategory = 'S' then 'text' when t.typcategory = 'E' then 'enum' when t.typcategory = 'B' then 'boolean' end,
+			when t.typname = 'date' then 'date' when t.typcategory = 'S' then 'text' when t.typcategory = 'E' then 'enum' when t.typcategory = 'B' then 'boolean' end,
 		'serial', a.attidentity <> '' or declared.default_value like 'nextval(%',
 		'inKey', i.in_key, 'unique', i.is_unique, 'indexed', i.indexed, 'nullsIndex', i.nulls_index,
 		'labels', array(select enumlabel from pg_enum where enumtypid = t.oid order by enumsortorder),

@@ -110,11 +110,12 @@ func (s *survey) choosePayload(context.Context) error {
 }
 
 func payloadCandidates(columns []*column) []*column {
-	// JPA makes an oid of @Lob. The checks of the configuration refuse it.
-	if found := filter(columns, func(c *column) bool { return c.Type == "oid" && payloadNames.has(c.Name) }); len(found) > 0 {
-		return found
-	}
 	found := payloadNames[:1].best(columns, kindJSON, kindText, kindBytes)
+	if len(found) == 0 { // init refuses other types by name, such as xml, or the oid of JPA's @Lob
+		found = filter(columns, func(c *column) bool {
+			return c.Kind == "" && payloadNames[:1].has(c.Name) || c.Type == "oid" && payloadNames.has(c.Name)
+		})
+	}
 	if len(found) > 0 {
 		return found
 	}

@@ -166,7 +166,17 @@ var shapes = []struct {
 	{name: "local default that the application overrides", zone: "America/Chicago",
 		sql: `create table outbox (id int primary key, payload json, sent_at timestamp, created_at timestamp default now());
 			insert into outbox values (1, '{}', null, now() at time zone 'utc')`,
-		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at TIME_ZONE=UTC CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows", warning: "America/Chicago"},
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at TIME_ZONE=UTC CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows"},
+	{name: "local times without a default", zone: "America/Chicago",
+		sql: `create table outbox (id int primary key, payload json, sent_at timestamp, created_at timestamp, due date);
+			insert into outbox values (1, '{}', null, now() at time zone 'America/Chicago')`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at TIME_ZONE=America/Chicago CREATED_AT=created_at PAYLOAD=payload FOLLOW=rows DUE_AT=due"},
+	{name: "due time west of UTC, and nothing shows its zone", zone: "America/Chicago",
+		sql:  `create table outbox (id int primary key, payload json, sent_at timestamp, available_at timestamp)`,
+		want: "asks OUTBOX_TIME_ZONE"},
+	{name: "serial that the application fills, and a due time in text",
+		sql:  `create table outbox (id uuid primary key, version serial, payload json, sent_at timestamptz, send_after text)`,
+		want: "TABLE=public.outbox ID=id PUBLISHED_AT=sent_at PAYLOAD=payload FOLLOW=rows HEADER_COLUMNS=version", warning: "doesn't wait for the time in send_after"},
 	{name: "cancelled rows, and a poller that deletes",
 		sql:   `create table outbox (id int primary key, payload json, status text default 'new'); insert into outbox values (1, '{}', 'Cancelled'), (2, '{}', 'failed')`,
 		given: script{"AFTER_PUBLISH": "delete"},

@@ -53,7 +53,7 @@ func (s *survey) guessAfterPublish(hasMarker bool) (g guess) {
 		return g
 	}
 	isScheduling := func(c *column) bool { // a poller that selects by a time has an index on it
-		return c.lead == ahead || dueNames.has(c.Name) && c.holdsTimes() && (c.lead == passed || c.Indexed)
+		return c.lead == ahead || dueNames.has(c.Name) && c.mayBeDue() && (c.lead == passed || c.Indexed)
 	}
 	if found := filter(s.unused(), isScheduling); len(found) > 0 && s.user.Given(dueVariable) != None && s.user.Given(followVariable) != "inserts" {
 		g = guess{question: fmt.Sprintf("Shall the relay delete or keep the rows that it has published? With keep, it publishes rows before the time in %s; otherwise %s.",
@@ -69,7 +69,7 @@ func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) 
 		g = guess{value: "rows", reason: "like a poller, the relay publishes a row as it is committed, and again if it is pending again"}
 	}
 	followsRows = s.chooseValue(followVariable, g) == "rows"
-	byName := dueNames.best(filter(s.unused(), (*column).holdsTimes), kindTime, kindInteger)
+	byName := dueNames.best(filter(s.unused(), (*column).mayBeDue), kindTime, kindInteger, kindDate)
 	others := filter(s.unused(), func(c *column) bool { return c.lead != level && !dueNames.has(c.Name) })
 	g = guessDue(byName, others)
 	for _, c := range slices.Concat(byName, others) {

@@ -61,7 +61,7 @@ func (s *survey) chooseHeaders(context.Context) error {
 	for _, c := range s.unused() {
 		switch class := classOf(c); {
 		case s.uses[c].Role != "" && !s.isUsed(c):
-		case class != nil && !c.isBookkeeping() && !progressNames.has(c.Name):
+		case class != nil && c.Type != "xml" && !c.isBookkeeping() && !progressNames.has(c.Name):
 			s.addHeader(&list, c, "it has "+class.meaning)
 		case !s.isUsed(c) && !s.dismiss(c):
 			others = append(others, c)
@@ -112,6 +112,9 @@ func (s *survey) dismiss(c *column) bool {
 	switch {
 	case expiryNames.has(c.Name):
 		reason = "an expiry, which the relay neither obeys nor writes"
+	case dueNames.has(c.Name) && !attemptNames.has(c.Name):
+		reason = "it is named like a due time, but isn't the one"
+		s.warn("the relay doesn't wait for the time in %s. If it should, name the column in %s", c.SQL, dueVariable)
 	case c.isBookkeeping() || givenUpNames.has(c.Name) || progressNames.has(c.Name):
 		reason = "a poller's bookkeeping"
 	default:

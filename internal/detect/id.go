@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 )
 
 const (
@@ -30,8 +31,10 @@ func (s *survey) chooseID(context.Context) error {
 	return err
 }
 
+// isSequence is false for a serial that the application fills with numbers of its own, such as versions.
 func (c *column) isSequence() bool {
-	return c.is(kindInteger) && !c.Nullable && (c.Serial || c.InKey && c.Unique)
+	repeats := len(slices.Compact(slices.Sorted(slices.Values(c.samples)))) < len(c.samples)
+	return c.is(kindInteger) && !c.Nullable && (c.InKey && c.Unique || c.Serial && !repeats && !versionNames.has(c.Name))
 }
 
 var uuidText = regexp.MustCompile(`^[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}$`)

@@ -201,7 +201,9 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 		if list.unsure {
 			g.question = fmt.Sprintf("Which values of %s say that a row %s? The table has %s.%s", status.SQL, list.meaning, describeTallies(tallies), list.hint)
 		} else {
-			g.value = joinValues(filter(list.values, func(t tally) bool { return !slices.Contains(listed, t.Value) && !slices.Contains(given, t.Value) }))
+			g.value = joinValues(filter(list.values, func(t tally) bool {
+				return !slices.Contains(listed, t.Value) && (list.chosen == &s.statuses.Pending || !slices.Contains(given, t.Value))
+			}))
 		}
 		if g = s.decide(list.variable, g); g.value != "" && (g.value != None || list.chosen == &s.statuses.Pending) {
 			s.set(list.variable, g.value, g.reason)
@@ -255,6 +257,9 @@ func (s *survey) warnOfMisreadRows() {
 	}
 	for _, c := range givenUpNames.best(s.unused(), kindTime, kindBoolean) {
 		s.warn("the relay ignores %s, so it also publishes the rows that your poller has given up. Mark or delete them before the first start", c.SQL)
+	}
+	for _, c := range holdNames.best(s.unused(), kindTime) {
+		s.warn("the relay takes %s for a poller's lease, and doesn't wait for it. If the application sets it to delay a row, name it in %s", c.SQL, dueVariable)
 	}
 	for _, c := range filter(s.unused(), func(c *column) bool { return expiryNames.has(c.Name) }) {
 		s.warn("the relay neither obeys nor writes %s. If your cleanup needs a time there in published rows, set OUTBOX_RETENTION instead", c.SQL)

@@ -71,13 +71,14 @@ var (
 	attemptNames = words(`.*(attempt|retry|retries|tries).*`)
 	counterNames = words(`.*(attempt|retry|retries|tries|error|fail).*`)
 	errorNames   = words(`.*(error|failure|exception).*`)
+	holdNames    = words(`lock(ed)?until`)
 	expiryNames  = words(`.*(expir|deadline).*|ttl|timetolive|validuntil|deliverby|keepuntil`)
 	timeNames    = words(`.*(at|on|after|until|date|time|timestamp|ts|ms|millis|epoch|utc)`)
 	// These are the times of leases and of what has happened.
 	neverDueNames = words(`(is|poller|worker|`+noun+`)?(lock|lease|claim|reserv|last|`+done+`).*`, `.*(locked|timeout|heartbeat|attempted|retried|updated|modified|fail|error|deleted|processing|started).*`)
 	progressNames = words(`(is|was|last)?(`+done+`|processing|heartbeat|inflight).*`, `(transaction|tx|instance|poller|processor|node)id|xid|partition(no|number)?|bucket|shard`)
 	// A poller or a framework maintains these. They say nothing about the event.
-	bookkeepingNames = words(`.*(attempt|retry|retries|error|failed|failure|resubmi|exception|stacktrace|traceback|concurrency).*|tries|rowversion|(is|last)?(lock|locked|lease|leased|claimed|reserved|updated|modified|deleted|dead|deadlettered|processing|processingstarted|worker)(by|until|id|owner|token|expires|version)?` + when)
+	bookkeepingNames = words(`.*(attempt|retry|retries|error|failed|failure|resubmi|exception|stacktrace|traceback|concurrency(stamp|token)).*|tries|rowversion|(is|last)?(lock|locked|lease|leased|claimed|acquired|reserved|updated|modified|deleted|dead|deadlettered|processing|processingstarted|worker)(by|until|id|owner|token|expires|version)?` + when)
 
 	publishedAtNames = words(`(date|time)?`+noun+`?`+done+broker+when, `(completion|publication|dispatch|delivery)`+when)
 	statusNames      = words(`(` + noun + `|publish(ing)?|publication|delivery|process(ing)?|send|dispatch|relay|sync)?(status|state)(name|code|id)?`)

@@ -1,8 +1,10 @@
 package detect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"time"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
@@ -16,7 +18,7 @@ const zoneVariable = "OUTBOX_TIME_ZONE"
 
 // chooseZone finds the zone of the columns that have none.
 func (s *survey) chooseZone(ctx context.Context) error {
-	g, err := s.guessZone(ctx, filter(s.table.Columns, func(c *column) bool { return c.Type == mapping.Timestamp }))
+	g, err := s.guessZone(ctx, filter(s.table.Columns, func(c *column) bool { return c.Type == mapping.Timestamp || c.is(kindDate) && dueNames.has(c.Name) }))
 	if err != nil {
 		return err
 	}
@@ -27,39 +29,58 @@ func (s *survey) chooseZone(ctx context.Context) error {
 	return nil
 }
 
-// guessZone takes the zone in which a default writes the present time. An ORM may write UTC in place of the default, which
-// shows if the times would lie ahead.
+// guessZone takes the zone that the newest row shows, or else the one in which a default writes the present time. The rows come first,
+// since an ORM may write UTC in place of the default.
 func (s *survey) guessZone(ctx context.Context, timestamps []*column) (guess, error) {
 	if len(timestamps) == 0 || s.user.Given(zoneVariable) != "" {
 		return guess{}, nil
 	}
-	database, err := marker.ReadDatabaseZone(ctx, s.conn)
+	name, err := marker.ReadDatabaseZone(ctx, s.conn)
 	if err != nil {
 		return guess{}, err
 	}
-	name, source := database, (*column)(nil)
+	var byDefault *column
 	for _, c := range prefer(timestamps, func(c *column) bool { return createdNames.has(c.Name) && c.Default != "" }) {
-		if written := pgtime.ZoneOfDefault(c.Default, database); written != "" && source == nil {
-			name, source = written, c
+		if written := pgtime.ZoneOfDefault(c.Default, name); written != "" && byDefault == nil {
+			name, byDefault = written, c
 		}
 	}
+	due := dueNames.best(timestamps, kindTime, kindDate)
 	zone, unknown := pgtime.LoadZone(name)
 	if zone == nil && unknown == nil {
-		if source == nil && len(dueNames.best(timestamps, kindTime)) > 0 {
-			s.warn("%s has no time zone, and is read as UTC. If the application writes local times, set %s", dueNames.best(timestamps, kindTime)[0].SQL, zoneVariable)
+		if byDefault == nil && len(due) > 0 {
+			s.warn("%s has no time zone, and is read as UTC. If the application writes local times, set %s", due[0].SQL, zoneVariable)
 		}
 		return guess{}, nil
 	}
-	if source != nil && unknown == nil {
-		isUTC, err := postgres.Value[bool](ctx, s.conn, fmt.Sprintf(`select (max(%s) at time zone $1::text > now() + interval '10 min'
-			and max(%[1]s) at time zone 'UTC' <= now() + interval '10 min') is true from %s`, source.SQL, s.table.SQL), name)
-		if !isUTC || !createdNames.has(source.Name) {
-			return guess{value: name, reason: "the default of " + source.SQL + " writes the time of this zone; if the application writes UTC there, set UTC"}, fault.Wrap(err, "read %s", source.SQL)
-		}
+	shown, err := s.readZoneOfRows(ctx, createdNames.best(timestamps, kindTime), zone)
+	switch {
+	case err != nil:
+		return guess{}, err
+	case shown != "":
+		return guess{value: shown, reason: "the creation time of the newest row fits this zone; the database's is " + name}, nil
+	case byDefault != nil && unknown == nil:
+		return guess{value: name, reason: "the default of " + byDefault.SQL + " writes the time of this zone; if the application writes UTC there, set UTC"}, nil
 	}
-	s.warn("%s can have the times of the database's time zone, %s, and are read as UTC unless you set %s", listColumns(timestamps), name, zoneVariable)
-	return guess{value: "UTC", reason: "no default shows that the application writes local times", optional: true,
-		question: fmt.Sprintf("In which time zone does the application write %s? The database's is %s.", listColumns(timestamps), name)}, nil
+	g := guess{question: fmt.Sprintf("In which time zone does the application write %s: UTC, or another? The database's is %s.", listColumns(timestamps), name)}
+	if _, offset := time.Now().In(cmp.Or(zone, time.UTC)).Zone(); offset >= 0 || len(due) == 0 { // otherwise UTC can send rows too early
+		g.value, g.reason, g.optional = "UTC", "nothing shows that the application writes local times", true
+		s.warn("%s can have the times of the database's time zone, %s, and are read as UTC unless you set %s", listColumns(timestamps), name, zoneVariable)
+	}
+	return g, nil
+}
+
+// readZoneOfRows returns the zone or UTC, if the newest creation time is just now in only one of them, or lies ahead in only the other.
+func (s *survey) readZoneOfRows(ctx context.Context, created []*column, zone *time.Location) (string, error) {
+	if len(created) == 0 || zone == nil {
+		return "", nil
+	}
+	shown, err := postgres.Value[string](ctx, s.conn, fmt.Sprintf(`select case
+			when local_age < '-10 min' and utc_age >= '-10 min' then 'UTC' when utc_age < '-10 min' and local_age >= '-10 min' then $1::text
+			when local_age between '-10 min' and '10 min' then $1 when utc_age between '-10 min' and '10 min' then 'UTC' else '' end
+		from (select now() - (newest at time zone $1) as local_age, now() - (newest at time zone 'UTC') as utc_age
+			from (select max(%s) as newest from %s where %[1]s < now() + interval '1 day' and isfinite(%[1]s)) as rows) as ages`, created[0].SQL, s.table.SQL), pgtime.ZoneName(zone))
+	return shown, fault.Wrap(err, "read the times of %s in %s", created[0].SQL, s.table.SQL)
 }
 
 // lead says how the times of a column relate to their pending rows.
@@ -90,10 +111,10 @@ func (s *survey) measureLeads(ctx context.Context) error {
 
 // mayBeDue is false for the times of creation, expiry, a lease and past attempts.
 func (c *column) mayBeDue() bool {
-	if !c.holdsTimes() || dueNames.has(c.Name) {
-		return c.holdsTimes()
+	if isTime := c.holdsTimes() || c.is(kindDate); !isTime || dueNames.has(c.Name) {
+		return isTime
 	}
-	return (c.is(kindTime) || timeNames.has(c.Name)) && !createdNames.has(c.Name) && !expiryNames.has(c.Name) && !neverDueNames.has(c.Name)
+	return (c.is(kindTime, kindDate) || timeNames.has(c.Name)) && !createdNames.has(c.Name) && !expiryNames.has(c.Name) && !neverDueNames.has(c.Name)
 }
 
 // mapping returns the pieces of SQL for the roles that are decided so far.
@@ -109,7 +130,7 @@ func (s *survey) mapping() mapping.Table {
 			m.Columns.Names["published_at"] = c.Name
 		case role == createdVariable && c.holdsTimes():
 			m.Columns.Names["created_at"] = c.Name
-		case role == dueVariable && c.holdsTimes():
+		case role == dueVariable && (c.holdsTimes() || c.is(kindDate)):
 			m.Columns.DueAt = c.Name
 		}
 	}

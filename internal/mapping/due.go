@@ -16,6 +16,8 @@ func (t Table) DueTime() string {
 		return "pg_catalog.to_timestamp(" + column + " / case when " + column + " > 0 then coalesce(" + t.unitsPerSecond("due_at") + ", 1e9) end)"
 	case t.typeOf("due_at") == Timestamp:
 		return t.inZone(column)
+	case t.typeOf("due_at") == "date":
+		return t.inZone(column + "::timestamp")
 	default:
 		return column
 	}
@@ -32,7 +34,7 @@ func (t Table) DueRanges() []string {
 	switch t.typeOf("due_at") {
 	case "timestamp with time zone":
 		return append(ranges, column+" <= now()")
-	case Timestamp:
+	case Timestamp, "date":
 		return append(ranges, column+" <= "+t.inZone("now()"))
 	}
 	const now = "floor(extract(epoch from now()) * %s)::bigint"

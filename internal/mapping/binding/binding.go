@@ -56,7 +56,7 @@ const keptMemory = 1 << 20
 func (b *Binding) Finish() {
 	e := b.event
 	b.rawCreatedAt, b.rawDueAt = e.CreatedAt, e.DueAt
-	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), pgtime.ToUTC(e.DueAt, b.columns.Zone)
+	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), pgtime.ToUTC(pgtime.ToTimestamp(e.DueAt), b.columns.Zone)
 	if !b.columns.AsIs {
 		return
 	}

@@ -26,6 +26,14 @@ var utcNames = regexp.MustCompile(`^(|(Etc/)?(UTC|UCT|GMT([+-]?0)?|Greenwich|Uni
 // ZoneName is the inverse of LoadZone.
 func ZoneName(zone *time.Location) string { return zone.String() } // that of nil is UTC
 
+// ToTimestamp returns a date as its midnight, and any other text as it is.
+func ToTimestamp(text []byte) []byte {
+	if len(text) != len(time.DateOnly) || text[4] != '-' {
+		return text
+	}
+	return slices.Concat(text, []byte(" 00:00:00"))
+}
+
 // ToUTC returns a timestamp without time zone as Postgres prints that time in UTC. Any other text, and any text if zone is nil, is
 // returned as it is.
 func ToUTC(text []byte, zone *time.Location) []byte {

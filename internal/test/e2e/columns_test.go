@@ -189,3 +189,23 @@ func TestBackupsAfterMigrate(t *testing.T) {
 		t.Errorf("doctor finds %+v", check)
 	}
 }
+
+// Kiritimati is 14 hours ahead of UTC, and Pago Pago 11 behind, so one of them always has another date.
+func TestDateIsDueAtLocalMidnight(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, zone := range []string{"Pacific/Kiritimati", "Pacific/Pago_Pago"} {
+		t.Run(zone, func(t *testing.T) {
+			t.Parallel()
+			g := setupGuest(t, `create table box (id serial primary key, n smallserial, payload text, due date, sent timestamptz)`,
+				"COLUMN_PUBLISHED_AT=sent", "COLUMN_DUE_AT=due", "COLUMN_ORDER=n", "FOLLOW=rows", "TIME_ZONE="+zone)
+			insert := fmt.Sprintf(`insert into box (due) values ((now() + '10 min') at time zone '%s' + '1 day'), (now() at time zone '%[1]s')`, zone)
+			g.exec(insert)
+			g.migrate()
+			g.streaming()
+			g.exec(insert)
+			g.expect(0, "", "wait")
+			g.requireIDs("2 4")
+		})
+	}
+}
