@@ -34,6 +34,7 @@ type Replay struct {
 	Run    string
 	Of     string // whose rows are meant, where the relay has several tables; empty: the first one's
 	DryRun bool   // only print what is chosen
+	Force  bool   // it may push unread messages out of the stream
 	Yes    bool   // do not ask before publishing
 }
 
@@ -116,7 +117,10 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		if err != nil {
 			return err
 		}
-		if err := a.tellMissing(ctx, conn, r); err != nil || r.DryRun || total == 0 {
+		if err := a.tellMissing(ctx, conn, r); err != nil || total == 0 {
+			return err
+		}
+		if err := a.checkRoomForReplay(ctx, total, r.Force || r.DryRun); err != nil || r.DryRun {
 			return err
 		}
 		if !r.Yes {
@@ -378,5 +382,8 @@ func (r *replaying) command() string {
 		add("--id", id)
 	}
 	add("--after", r.After)
+	if r.Force {
+		args = append(args, "--force")
+	}
 	return strings.Join(args, " ")
 }

@@ -26,6 +26,9 @@ type Verify struct {
 	ConfirmDelay time.Duration // the relay's: an idle relay shows its progress so much later
 	JSON         bool
 	Repair       bool // replay the missing rows
+	All          bool // Repair also replays rows for which no message is known to be gone
+	Force        bool // Repair may push unread messages out of the stream
+	AcceptGaps   bool // record that the messages which are gone by now are no findings
 	DryRun       bool // only say what Repair would replay
 	Yes          bool // do not ask before replaying
 }
@@ -36,20 +39,36 @@ const catchUpLimit = time.Minute
 // errFindings ends verify with exit code 1.
 var errFindings = errors.New("verify has findings: docs/verifying.md explains them")
 
-// Verify compares the rows with the stream, and prints a report. Findings are an error, unless it repairs them all.
-func (a Admin) Verify(ctx context.Context, v Verify) error {
+// check refuses options that contradict each other or the table.
+func (v Verify) check(table outbox.Table) error {
+	hasRange := !v.From.IsZero() || !v.To.IsZero()
 	switch {
-	case !v.Repair && (v.DryRun || v.Yes):
-		return fmt.Errorf("%w: --dry-run and --yes need --repair", ErrUsage)
+	case v.AcceptGaps && (v.Repair || v.DryRun || hasRange || v.Of != ""):
+		return fmt.Errorf("%w: --accept-gaps is for the whole stream: pass only --yes or --json with it", ErrUsage)
+	case !v.Repair && (v.DryRun || v.All || v.Force || v.Yes && !v.AcceptGaps):
+		return fmt.Errorf("%w: --dry-run, --all, --force and --yes need --repair", ErrUsage)
+	case v.All && hasRange:
+		return fmt.Errorf("%w: --all stands in place of a range: leave out --all, or --from and --to", ErrUsage)
 	case !v.From.IsZero() && !v.To.IsZero() && !v.From.Before(v.To):
 		return fmt.Errorf("%w: --from is not before --to", ErrUsage)
-	case a.Table.Columns.Name("created_at") == "" && (!v.From.IsZero() || !v.To.IsZero()):
-		return fmt.Errorf("%w: --from and --to need OUTBOX_COLUMN_CREATED_AT, which is not set", ErrUsage)
+	case table.Columns.Name("created_at") == "" && hasRange:
+		return fmt.Errorf("%w: --from and --to need OUTBOX_COLUMN_CREATED_AT, which is not set: --repair --all needs no times", ErrUsage)
+	}
+	return nil
+}
+
+// Verify compares the rows with the stream, and prints a report. Findings are an error, unless it repairs them all.
+func (a Admin) Verify(ctx context.Context, v Verify) error {
+	if err := v.check(a.Table); err != nil {
+		return err
 	}
 	return a.use(ctx, verify.Settings(), func(conn *pgx.Conn) error {
 		return a.useStream(ctx, func(stream *streamview.Stream) error {
-			if v.Repair {
+			switch {
+			case v.Repair:
 				return a.repair(ctx, conn, stream, v)
+			case v.AcceptGaps:
+				return a.acceptGaps(ctx, conn, stream, v)
 			}
 			return a.verifyOnce(ctx, conn, stream, v)
 		})
@@ -81,12 +100,12 @@ func (a Admin) printReport(r *verify.Report, asJSON bool) error {
 	if err := show(a.Out, (*verifyReport)(r), asJSON); err != nil || r.Findings() == 0 {
 		return err
 	}
-	return errFindings
+	return fmt.Errorf("%w. %s", errFindings, (*verifyReport)(r).describeJudged())
 }
 
 // compare runs one check, and prints its progress. The caller closes the result.
 func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) (*verify.Result, error) {
-	check := &verify.Check{Conn: conn, Stream: stream, Table: a.Table, From: v.From, To: v.To, Backfill: !a.NoBackfill, AwaitRequests: v.Repair,
+	check := &verify.Check{Conn: conn, Stream: stream, Table: a.Table, From: v.From, To: v.To, Backfill: !a.NoBackfill, Repairs: v.Repair, All: v.All,
 		Origin:  func(system string) string { return sink.StreamConfig{SystemID: system, Slot: a.Table.Slot}.Origin() },
 		CatchUp: func(ctx context.Context) (bool, error) { return a.catchUp(ctx, conn, catchUpLimit+v.ConfirmDelay) }}
 	if v.Of != "" {

@@ -23,14 +23,18 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		return errors.New("a repair needs a relay that has caught up: start it, run `outbox-relay wait`, and try again")
 	}
 	if v.DryRun || result.Repairs == 0 {
-		err := a.printReport(&result.Report, v.JSON)
-		a.describeRepair(result, v)
-		return err
+		a.describeRepair(result)
+		_, _ = a.checkRoom(ctx, stream, result.Repairs, true) // it prints a refusal as a warning
+		return a.printReport(&result.Report, v.JSON)
 	}
 	if err := show(a.Err, (*verifyReport)(&result.Report), false); err != nil {
 		return err
 	}
-	a.describeRepair(result, v)
+	a.describeRepair(result)
+	isConsumed, err := a.checkRoom(ctx, stream, result.Repairs, v.Force)
+	if err != nil {
+		return err
+	}
 	if !v.Yes {
 		if err := a.confirm(ctx, "Publish "+rows(result.Repairs)+" again?"); err != nil {
 			return err
@@ -39,15 +43,50 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 	if err := a.replayRepairs(ctx, conn, result); err != nil {
 		return fmt.Errorf("the repair is incomplete, so run it again: %w", err)
 	}
-	v.Repair = false
+	// Consumers remove the replays, so that nothing would show the repair.
+	if isConsumed && v.Of == "" && (v.All || !v.From.IsZero()) && result.Facts.CanStore {
+		if err := result.Facts.Accept(ctx, result.Began); err != nil {
+			return err
+		}
+	}
+	v.Repair, v.All = false, false
 	return a.verifyOnce(ctx, conn, stream, v)
 }
 
-func (a Admin) describeRepair(result *verify.Result, v Verify) {
+// acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
+func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) error {
+	result, err := a.compare(ctx, conn, stream, v)
+	if err != nil {
+		return err
+	}
+	result.Close()
+	report := &result.Report
+	if report.Missing.Count+report.Gaps.Count == 0 {
+		return a.printReport(report, v.JSON)
+	}
+	if err := show(a.Err, (*verifyReport)(report), false); err != nil {
+		return err
+	}
+	if !v.Yes {
+		if err := a.confirm(ctx, fmt.Sprintf("Accept for good that %s events are not in the stream?", grouped(report.Missing.Count+report.Gaps.Count))); err != nil {
+			return err
+		}
+	}
+	if err := result.Facts.Accept(ctx, result.Began); err != nil {
+		return err
+	}
+	return a.verifyOnce(ctx, conn, stream, v)
+}
+
+func (a Admin) describeRepair(result *verify.Result) {
 	missing, doubts := result.Report.Missing.Count, result.Report.NotJudged
+	if result.Unconfirmed {
+		printLine(a.Err, "To replay: nothing, since more rows seem missing (%s) than messages are gone (%s).", grouped(missing), grouped(result.Report.Gone))
+		return
+	}
 	printLine(a.Err, "To replay: %s missing, and %s not judged.", rows(missing), rows(result.Repairs-missing))
-	if left := doubts[verify.BeforeRelay] + doubts[verify.Removed]; left > 0 && v.From.IsZero() {
-		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then.", rows(left))
+	if left := doubts[verify.BeforeRelay] + doubts[verify.Uncertain] + doubts[verify.Removed] + missing - result.Repairs; left > 0 {
+		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then, and --all those that may be the relay's.", rows(left))
 	}
 	if result.Repairs > 0 {
 		printLine(a.Err, "Consumers see replays: after newer events, with the same ce-id and the header Outbox-Replay.")

@@ -26,6 +26,7 @@ func (r *verifyReport) text() string {
 	printFinding(&b, "out of order", r.OutOfOrder)
 	printFinding(&b, "stuck", r.Stuck)
 	printFinding(&b, "from other publishers", r.Foreign)
+	printFinding(&b, "gone from the stream, with no row missing for them", r.Gaps)
 	heading := "Not judged:\n"
 	for _, doubt := range slices.Sorted(maps.Keys(r.NotJudged)) {
 		if n := r.NotJudged[doubt]; n > 0 {
@@ -36,13 +37,40 @@ func (r *verifyReport) text() string {
 	for _, note := range r.Notes {
 		hang(&b, "", "", note)
 	}
-	switch {
-	case r.Missing.Count > 0:
-		printLine(&b, "With --repair, verify replays the missing rows.")
-	case (*verify.Report)(r).Findings() == 0:
-		printLine(&b, "No findings.")
+	r.printAdvice(&b)
+	if findings := (*verify.Report)(r).Findings(); findings == 0 {
+		printLine(&b, "No findings. %s", r.describeJudged())
+	} else {
+		printLine(&b, "Findings: %s. %s", grouped(findings), r.describeJudged())
 	}
 	return b.String()
+}
+
+func (r *verifyReport) describeJudged() string {
+	return fmt.Sprintf("Judged %s of %s.", grouped(r.Judged), rows(r.Rows))
+}
+
+// printAdvice names the command that ends each finding about lost events.
+func (r *verifyReport) printAdvice(b *strings.Builder) {
+	unjudged := r.NotJudged[verify.Uncertain] + r.NotJudged[verify.Removed]
+	switch {
+	case r.Missing.Count > r.Gone:
+		hang(b, "", "", fmt.Sprintf("Rows that seem missing: %s. Messages that are gone: %s. Somebody else may have marked these rows, so --repair alone sends nothing.",
+			grouped(r.Missing.Count), grouped(r.Gone)))
+		if unjudged == 0 {
+			printLine(b, "If consumers lack them, run `outbox-relay verify --repair --all`, or give a range with --from.")
+		} else {
+			hang(b, "", "", "If consumers lack them, send each with `outbox-relay replay --id ID`. With --from TIME or --all, --repair also sends rows that were not judged.")
+		}
+		printLine(b, "Otherwise run `outbox-relay verify --accept-gaps`.")
+	case r.Missing.Count > 0:
+		printLine(b, "`outbox-relay verify --repair` replays the missing rows.")
+	case r.Gaps.Count > 0 && unjudged > 0:
+		hang(b, "", "", "The messages that are gone can be those of rows that were not judged: --repair sends these with --from TIME or --all. "+
+			"Otherwise run `outbox-relay verify --accept-gaps`.")
+	case r.Gaps.Count > 0:
+		printLine(b, "No row can replace the messages that are gone. `outbox-relay verify --accept-gaps` ends this finding.")
+	}
 }
 
 func printFinding(b *strings.Builder, name string, f verify.Finding) {

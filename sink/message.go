@@ -305,7 +305,11 @@ func (b *builder) cloudEvent() {
 		b.constant = b.constants()
 	}
 	b.headers = append(b.headers, b.constant...)
-	b.encoded("ce-id", b.event.ID)
+	if b.event.FormerID != "" {
+		b.encoded("ce-id", []byte(b.event.FormerID))
+	} else {
+		b.encoded("ce-id", b.event.ID)
+	}
 	b.encoded("ce-type", b.eventType())
 	if b.event.AggregateType != nil {
 		b.encoded("ce-aggregatetype", b.event.AggregateType)

@@ -96,6 +96,8 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 	if err != nil {
 		return err
 	}
+	stream = stream.Keeping(maxShown)
+	subjects := stream.CountBySubject(ctx, info)
 	consumers, complete, err := stream.Consumers(ctx)
 	if err != nil {
 		r.Notes = append(r.Notes, err.Error())
@@ -103,26 +105,29 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 		r.Notes = append(r.Notes, "The list of consumers is incomplete.")
 	}
 	deadline := time.Now().Add(searchLimit)
-	for _, e := range slices.Backward(r.Events) {
-		if e.Row.State == "parked" {
-			continue
-		}
-		m, err := stream.Locate(ctx, info, e.clues, deadline)
-		if err != nil {
-			return err
-		}
-		e.setMessage(stream.Name, m, consumers)
-	}
-	if len(r.Events) > 0 {
-		return nil
-	}
-	found, err := r.locateWithoutRow(ctx, stream, info, deadline)
-	for _, m := range found {
-		e := &Event{ID: m.EventID()}
-		e.setMessage(stream.Name, m, consumers)
-		r.Events = append(r.Events, e)
+	sought, found, err := r.locate(ctx, stream, info, deadline)
+	for i, m := range found {
+		sought[i].setMessage(stream.Name, m, consumers, subjects)
 	}
 	return err
+}
+
+// locate returns events with their messages, which can be nil. It adds the events of messages without a row to the result.
+func (r *Result) locate(ctx context.Context, stream *streamview.Stream, info jetstream.StreamInfo, deadline time.Time) ([]*Event, []*streamview.Message, error) {
+	if len(r.Events) == 0 {
+		found, err := r.locateWithoutRow(ctx, stream, info, deadline)
+		for _, m := range found {
+			r.Events = append(r.Events, &Event{ID: m.EventID()})
+		}
+		return r.Events, found, err
+	}
+	sought := slices.DeleteFunc(slices.Clone(r.Events), func(e *Event) bool { return e.Row.State == "parked" })
+	clues := make([]streamview.Clues, len(sought))
+	for i, e := range sought {
+		clues[i] = e.clues
+	}
+	found, err := stream.Locate(ctx, info, deadline, clues...)
+	return sought, found, err
 }
 
 func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream, info jetstream.StreamInfo, deadline time.Time) ([]*streamview.Message, error) {
@@ -131,24 +136,24 @@ func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream
 		return stream.LocateAggregate(ctx, info, r.aggregateID, maxEvents, deadline)
 	}
 	for _, reading := range r.readings {
-		switch m, err := stream.Locate(ctx, info, streamview.Clues{ID: reading.id, Run: reading.run, Repeats: r.repeats}, deadline); {
+		switch found, err := stream.Locate(ctx, info, deadline, streamview.Clues{ID: reading.id, Run: reading.run, Repeats: r.repeats}); {
 		case err != nil:
 			return nil, err
-		case m != nil:
-			return []*streamview.Message{m}, nil
+		case found[0] != nil:
+			return found, nil
 		}
 	}
 	return nil, nil
 }
 
-func (e *Event) setMessage(stream string, m *streamview.Message, consumers []streamview.Consumer) {
+func (e *Event) setMessage(stream string, m *streamview.Message, consumers []streamview.Consumer, subjects map[string]uint64) {
 	if m == nil {
 		return
 	}
 	e.Message = &Message{Stream: stream, Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC(), Replay: m.Run(), Headers: m.Header, Payload: formatContent(m.Payload)}
 	for _, c := range consumers {
 		if c.Accepts(m.Subject) {
-			e.Consumers = append(e.Consumers, c.DeliveryOf(m))
+			e.Consumers = append(e.Consumers, c.DeliveryOf(m, subjects))
 		}
 	}
 }

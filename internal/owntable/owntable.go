@@ -44,7 +44,7 @@ var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
 // All lists the tables. The secret is not among them: it is no record, and relays only read it.
 var All = []Table{
 	{Name: Checkpoints, Scope: Slot, Required: true, Privileges: []string{"SELECT", "INSERT", "UPDATE"},
-		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead"}},
+		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts"}},
 	{Name: "outbox_relay_history", Scope: Slot, Required: true, Privileges: readWrite},
 	{Name: "outbox_relay_batches", Scope: Slot, Required: true, Privileges: readWrite, OptionalColumns: []string{"versions"}},
 	{Name: "outbox_relay_backlog", Scope: Slot, Required: true, Privileges: readWrite},

@@ -130,8 +130,9 @@ type Delivery struct {
 }
 
 // DeliveryOf returns the state of a message that the consumer accepts. JetStream reports only how far deliveries and
-// gapless acks have come, and counts a terminated message as acknowledged.
-func (c Consumer) DeliveryOf(m *Message) Delivery {
+// gapless acks have come, and counts a terminated message as acknowledged. subjects is the result of CountBySubject from before the
+// consumer was read.
+func (c Consumer) DeliveryOf(m *Message, subjects map[string]uint64) Delivery {
 	d := Delivery{Consumer: c.Name}
 	if c.Missing {
 		d.State, d.Text = "unknown", "unknown: NATS lists the consumer as missing"
@@ -143,16 +144,36 @@ func (c Consumer) DeliveryOf(m *Message) Delivery {
 		d.Text = fmt.Sprintf("waiting behind at most %d messages", d.Behind)
 	case c.mayStartAfter(m):
 		d.State, d.Text = "passed", "passed: the consumer may have started after this message"
+	case c.hasSkippedMessages(subjects):
+		d.State, d.Text = "passed", "passed: the consumer has skipped messages that its filter matches now, and this may be one"
 	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
 		d.State, d.Text = "delivered", "delivered; the consumer sends no acks"
 	case m.Sequence > c.AckFloor && c.Unacknowledged > 0:
 		d.State, d.Text = "delivered", "delivered; this or an earlier message waits for its ack"
 	case c.info.Config.MaxDeliver > 0:
 		d.State, d.Text = "acknowledged", "acknowledged, or given up after max_deliver attempts"
+	case !slices.Equal(c.filters(), []string{AnySubject}) && c.info.Delivered.Consumer != c.countPassed(subjects):
+		d.State, d.Text = "acknowledged", "acknowledged, or skipped by an earlier filter"
 	default:
 		d.State, d.Text = "acknowledged", "acknowledged"
 	}
 	return d
+}
+
+// countPassed returns how many messages of the stream match the consumer's filter, and are no longer ahead of it.
+func (c Consumer) countPassed(subjects map[string]uint64) uint64 {
+	var matching uint64
+	for subject, messages := range subjects {
+		if c.Accepts(subject) {
+			matching += messages
+		}
+	}
+	return matching - min(matching, c.Pending)
+}
+
+// hasSkippedMessages reports whether the consumer has had fewer deliveries than it has passed messages, as after its filter was widened.
+func (c Consumer) hasSkippedMessages(subjects map[string]uint64) bool {
+	return c.info.Config.DeliverPolicy == jetstream.DeliverAllPolicy && c.info.Delivered.Consumer < c.countPassed(subjects)
 }
 
 func (c Consumer) mayStartAfter(m *Message) bool {

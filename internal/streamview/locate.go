@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/errgroup"
 )
 
 // Clues describe the event whose message is sought. Only ID is required.
@@ -36,40 +37,68 @@ var errSearchOver = errors.New("the search is over")
 
 // search is the state of one Locate.
 type search struct {
-	stream *Stream
-	info   jetstream.StreamInfo
-	clues  Clues
-	found  *Message
+	stream   *Stream
+	info     jetstream.StreamInfo
+	clues    Clues
+	deadline time.Time
+	places   []uint64 // that were guessed
+	found    *Message
+	isOver   bool
 }
 
-// Locate looks for an event's message at the places that its clues suggest, and then around them until the deadline.
-// JetStream has no lookup by id, so nil doesn't mean that the stream lacks the message.
-func (s *Stream) Locate(ctx context.Context, info jetstream.StreamInfo, clues Clues, deadline time.Time) (*Message, error) {
-	q := search{stream: s, info: info, clues: clues}
-	if err := q.run(ctx, deadline); err != nil && !errors.Is(err, errSearchOver) {
-		return nil, err
+// Locate looks for the messages of events at the places that their clues suggest, all at once, and then around these places until the deadline.
+// JetStream has no lookup by id, so nil doesn't mean that the stream lacks the message. The reader must come from Keeping.
+func (s *Stream) Locate(ctx context.Context, info jetstream.StreamInfo, deadline time.Time, clues ...Clues) ([]*Message, error) {
+	searches := make([]search, len(clues))
+	near, nearCtx := errgroup.WithContext(ctx)
+	for i := range searches {
+		searches[i] = search{stream: s, info: info, clues: clues[i], deadline: deadline}
+		near.Go(func() error { return searches[i].try(nearCtx, searches[i].searchNear) })
 	}
-	return q.found, nil
+	err := near.Wait()
+	found := make([]*Message, len(clues))
+	for i := range slices.Backward(searches) {
+		if q := &searches[i]; err == nil {
+			err = q.try(ctx, q.searchFar)
+			found[i] = q.found
+		}
+	}
+	return found, err
 }
 
-func (q *search) run(ctx context.Context, deadline time.Time) error {
-	var places []uint64
+// try runs a part of the search, unless that is over.
+func (q *search) try(ctx context.Context, part func(context.Context) error) error {
+	if q.isOver {
+		return nil
+	}
+	err := part(ctx)
+	if q.isOver = errors.Is(err, errSearchOver); q.isOver {
+		return nil
+	}
+	return err
+}
+
+func (q *search) searchNear(ctx context.Context) error {
 	for _, guess := range []func(context.Context) (uint64, error){q.guessByOrder, q.followSubject, q.guessByMark, q.guessEnd} {
 		place, err := guess(ctx)
-		if err == nil && place != 0 && !slices.Contains(places, place) {
-			places = append(places, place)
+		if err == nil && place != 0 && !slices.Contains(q.places, place) {
+			q.places = append(q.places, place)
 			err = q.scanAround(ctx, place, nearRadius, q.inspect)
 		}
 		if err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+func (q *search) searchFar(ctx context.Context) error {
 	for _, radius := range []uint64{middleRadius, farRadius} {
-		for _, place := range places {
-			if time.Now().After(deadline) || q.hasPresentVersion() {
+		for _, place := range q.places {
+			if time.Now().After(q.deadline) || q.hasPresentVersion() {
 				return nil
 			}
-			err := q.scanAround(ctx, place, radius, stopAt(deadline, q.inspect))
+			err := q.scanAround(ctx, place, radius, stopAt(q.deadline, q.inspect))
 			if coversAll := q.info.State.LastSeq < q.info.State.FirstSeq+radius; err != nil || coversAll {
 				return err
 			}
@@ -93,10 +122,13 @@ func (q *search) scanAround(ctx context.Context, place, radius uint64, visit fun
 
 // inspect keeps the message if it is the event's. Ids can recur: a message with another time and payload is another event's.
 func (q *search) inspect(m *Message) error {
+	if q.hasPresentVersion() && time.Now().After(q.deadline) {
+		return errSearchOver
+	}
 	if m.EventID() != q.clues.ID {
 		return nil
 	}
-	if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() && !created.Equal(q.clues.Created) && sha256.Sum256(m.Payload) != q.clues.PayloadHash {
+	if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() && !created.Equal(q.clues.Created) && m.digest != q.clues.PayloadHash {
 		return nil
 	}
 	if m.idSuffix() == q.clues.Run && (q.clues.Run != "" || !q.clues.Repeats) {
@@ -122,7 +154,7 @@ func (q *search) rank(m *Message) (rank int) {
 
 // hasRowsPayload is true for every message if there is no row.
 func (q *search) hasRowsPayload(m *Message) bool {
-	return q.clues.PayloadHash == [sha256.Size]byte{} || sha256.Sum256(m.Payload) == q.clues.PayloadHash
+	return q.clues.PayloadHash == [sha256.Size]byte{} || m.digest == q.clues.PayloadHash
 }
 
 // hasPresentVersion reports whether a wider search for one of a row's several messages is needless.
@@ -132,13 +164,18 @@ func (q *search) hasPresentVersion() bool {
 
 // guessByOrder uses that events are stored roughly in the order of their times and ids, however late the relay was.
 func (q *search) guessByOrder(ctx context.Context) (uint64, error) {
-	return q.stream.Bisect(ctx, q.info.State, func(m *Message) bool {
+	var over error
+	place, err := q.stream.Bisect(ctx, q.info.State, func(m *Message) bool {
+		if over == nil { // the last step usually reads the event's message
+			over = q.inspect(m)
+		}
 		byTime := 0
 		if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() {
 			byTime = created.Compare(q.clues.Created)
 		}
 		return cmp.Or(byTime, CompareIDs(m.EventID(), q.clues.ID)) < 0
 	})
+	return place, cmp.Or(err, over)
 }
 
 // followSubject inspects the first messages of the subject since the row was created, and returns where they begin.

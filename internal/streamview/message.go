@@ -2,6 +2,7 @@ package streamview
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"regexp"
 	"strconv"
 	"strings"
@@ -17,6 +18,8 @@ type Message struct {
 	Subject  string
 	Header   nats.Header
 	Payload  []byte
+
+	digest [sha256.Size]byte // of the whole payload; set by a reader from Stream.Keeping
 }
 
 // Run returns the name of the replay that sent the message; it is empty for an original.

@@ -20,7 +20,6 @@ const (
 	pullMessages = 4096    // per request to the consumer
 	pullBytes    = 4 << 20 // per request, in addition to the largest message
 	pullExpiry   = 2 * time.Second
-	parallelGets = 16
 	getsPerRetry = 10_000 // sequences that are read without a consumer before the next attempt to create one
 )
 
@@ -59,7 +58,7 @@ func (c *cursor) readFromLeader(ctx context.Context, end uint64) error {
 			c.next = end + 1
 			return err
 		}
-		block := make([]*Message, min(parallelGets, end-first.Sequence+1))
+		block := make([]*Message, min(uint64(c.stream.parallel), end-first.Sequence+1))
 		block[0] = first
 		var requests errgroup.Group
 		for i := 1; i < len(block); i++ {
@@ -148,5 +147,5 @@ func (c *cursor) visitDelivery(ctx context.Context, delivery *nats.Msg) error {
 		return err
 	}
 	c.next++
-	return c.visit(&Message{Sequence: sequence, Stored: metadata.Timestamp, Subject: delivery.Subject, Header: delivery.Header, Payload: delivery.Data})
+	return c.visit(c.stream.newMessage(Message{Sequence: sequence, Stored: metadata.Timestamp, Subject: delivery.Subject, Header: delivery.Header, Payload: delivery.Data}))
 }

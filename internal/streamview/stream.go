@@ -3,15 +3,19 @@
 package streamview
 
 import (
+	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"strconv"
 	"time"
+	"unicode/utf8"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
+	"golang.org/x/sync/semaphore"
 
 	"outbox-relay/internal/fault"
 )
@@ -22,7 +26,7 @@ var ErrDenied = errors.New("NATS denies a permission")
 // CallFunc sends a request to the JetStream API, and decodes the answer.
 type CallFunc func(ctx context.Context, request, body string, answer any) error
 
-// Stream reads one stream. It is not safe for concurrent use.
+// Stream reads one stream. Only its requests for single messages are safe for concurrent use.
 type Stream struct {
 	Name string
 
@@ -30,12 +34,43 @@ type Stream struct {
 	api  string // the prefix of the API's subjects
 	call CallFunc
 
+	// gets has a token for each request for a message, whose answer can be as large as the server allows. Copies share it.
+	gets     *semaphore.Weighted
+	parallel int // how many tokens there are
+	keeps    int // bytes of a payload that are kept; 0: all
+
 	noConsumer error // why the last attempt to create the temporary consumer failed
 }
 
 // New returns a reader on a connection that the caller owns.
 func New(conn *nats.Conn, api, name string, call CallFunc) *Stream {
-	return &Stream{Name: name, conn: conn, api: api, call: call}
+	parallel := min(max(getBytes/max(conn.MaxPayload(), 1), 1), maxGets)
+	return &Stream{Name: name, conn: conn, api: api, call: call, gets: semaphore.NewWeighted(parallel), parallel: int(parallel)}
+}
+
+// Bounds of the requests for messages that are open at once. NATS cuts off a client for which 64 MiB wait.
+const maxGets, getBytes = 16, 16 << 20
+
+// Keeping returns a reader that keeps only so many bytes of each payload, and a few more to end a character.
+func (s *Stream) Keeping(bytes int) *Stream {
+	brief := *s
+	brief.keeps = bytes
+	return &brief
+}
+
+// newMessage cuts the payload if the reader keeps only its beginning.
+func (s *Stream) newMessage(m Message) *Message {
+	if s.keeps == 0 {
+		return &m
+	}
+	m.digest = sha256.Sum256(m.Payload)
+	if end := s.keeps + 1; len(m.Payload) > end+utf8.UTFMax {
+		for end < s.keeps+utf8.UTFMax && !utf8.RuneStart(m.Payload[end]) {
+			end++
+		}
+		m.Payload = bytes.Clone(m.Payload[:end])
+	}
+	return &m
 }
 
 // Info asks the stream's leader for its configuration and state.
@@ -74,6 +109,10 @@ func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Messa
 			Time       time.Time
 		}
 	}
+	if err := s.gets.Acquire(ctx, 1); err != nil {
+		return nil, context.Cause(ctx)
+	}
+	defer s.gets.Release(1)
 	switch err := s.callJSON(ctx, "STREAM.MSG.GET."+s.Name, request, &answer); {
 	case errors.Is(err, jetstream.ErrMsgNotFound):
 		return nil, nil
@@ -82,7 +121,7 @@ func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Messa
 	}
 	m := answer.Message
 	header, _ := nats.DecodeHeadersMsg(m.Hdrs) // a message without readable headers is another publisher's
-	return &Message{Sequence: m.Seq, Stored: m.Time, Subject: m.Subject, Header: header, Payload: m.Data}, nil
+	return s.newMessage(Message{Sequence: m.Seq, Stored: m.Time, Subject: m.Subject, Header: header, Payload: m.Data}), nil
 }
 
 func (s *Stream) callJSON(ctx context.Context, request string, body, answer any) error {

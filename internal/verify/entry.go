@@ -16,7 +16,7 @@ const (
 )
 
 // flags are properties of an entry.
-type flags uint8
+type flags uint16
 
 const (
 	isReplay       flags = 1 << iota // a replay sent the message, or all messages of the row
@@ -26,7 +26,9 @@ const (
 	isAbsent                         // the row has no message
 	isDifferent                      // no message has the payload of the row
 	hasVersion                       // the relay followed rows, so the row may have had a message before
-	isEarlier                        // another publisher sent the message, or one with the row's id, before the relay took over
+	isForeign                        // another publisher sent the message, or one with the row's id
+	isIncomparable                   // the row is too large to read, or the message was made with other settings or types
+	mayExpire                        // the row gives its message a lifetime
 )
 
 // entry is the digest of a row or a message. Times are microseconds since 1970, and 0 if they are not known.
@@ -37,9 +39,10 @@ type entry struct {
 	sequence uint64 // of a message
 	payload  uint64 // a hash
 	created  int64
-	finished int64 // when the row was marked, or the message was stored
+	finished int64 // when the row was marked, or since when it is pending and due; when the message was stored
 	order    int64 // a row's last transaction, relative to the start of the scan; a message's commit LSN
 	attempts int64 // how often the row was retried
+	doubt    Doubt // why a row may lack its message; empty: it is missing, or wasn't judged yet
 }
 
 func (e entry) has(f flags) bool { return e.flags&f != 0 }
@@ -59,23 +62,23 @@ func toMicros(t time.Time) int64 {
 func (e entry) encode(rank int64) string {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 160), uint64(max(rank, 0)))
 	b = append(binary.BigEndian.AppendUint32(b, uint32(len(e.id))), e.id...)
-	b = append(binary.BigEndian.AppendUint64(append(b, byte(e.kind)), e.sequence), byte(e.flags))
+	b = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(append(b, byte(e.kind)), e.sequence), uint16(e.flags))
 	b = binary.BigEndian.AppendUint64(b, e.payload)
 	for _, n := range [...]int64{e.created, e.finished - e.created, e.order, e.attempts} {
 		b = binary.AppendVarint(b, n)
 	}
-	return string(b)
+	return string(append(b, e.doubt...))
 }
 
 func decodeEntry(encoded string) entry {
 	end := 12 + binary.BigEndian.Uint32([]byte(encoded[8:12]))
 	b := []byte(encoded[end:])
-	e := entry{id: encoded[12:end], kind: kind(b[0]), sequence: binary.BigEndian.Uint64(b[1:]), flags: flags(b[9]), payload: binary.BigEndian.Uint64(b[10:])}
-	b = b[18:]
+	e := entry{id: encoded[12:end], kind: kind(b[0]), sequence: binary.BigEndian.Uint64(b[1:]), flags: flags(binary.BigEndian.Uint16(b[9:])), payload: binary.BigEndian.Uint64(b[11:])}
+	b = b[19:]
 	for _, field := range [...]*int64{&e.created, &e.finished, &e.order, &e.attempts} {
 		n, size := binary.Varint(b)
 		*field, b = n, b[size:]
 	}
-	e.finished += e.created
+	e.finished, e.doubt = e.finished+e.created, Doubt(b)
 	return e
 }

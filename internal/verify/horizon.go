@@ -4,20 +4,22 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 	"time"
-
-	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/streamview"
 )
 
-// horizon says from when on a row must have a message. Times are as in entry.
+// horizon says from when on the stream must still have a row's message. Times are as in entry.
 type horizon struct {
-	tookOver int64 // a row that was finished since then was finished by the relay
-	delivers int64 // a pending row that was created since then is the relay's to publish
 	retained int64 // the message of a row that was created since then was not purged or consumed
 	expired  int64 // a message from before then has exceeded max_age
 	now      int64
+
+	// The joiner finds these. They are orders of rows that have their messages: the lowest, and the highest among those from before retained.
+	oldest, edge int64
+	leads        []int64 // by how much the first of these rows' times are after their messages'
+	lead         int64   // the usual lead: it measures clocks that differ, and a wrong time zone
 }
 
 const (
@@ -25,52 +27,61 @@ const (
 
 	// roundedBy allows for columns that keep whole seconds.
 	roundedBy = time.Second
-	// slotCreation allows for the time between the first checkpoint and the beginning of its slot.
-	slotCreation = 10 * time.Minute
+	maxLeads  = 1001
 )
 
-// explainAbsence returns why a row may lack a message. It is empty if the message is missing.
-func (h horizon) explainAbsence(row entry, lead int64) Doubt {
-	created := row.created - lead
-	insertedAsDone := row.finished == row.created && row.created%1e6 != 0
-	switch {
-	case row.kind == publishedRow && (cmp.Or(row.finished, created) < h.tookOver || insertedAsDone), row.kind == pendingRow && created < h.delivers:
-		return BeforeRelay
-	case created < h.retained, created > h.now && h.retained != always, max(created, row.finished) < h.expired:
-		return Removed
-	}
-	return ""
-}
-
-// removesAnywhere reports whether the stream's configuration explains a hole.
-func removesAnywhere(c jetstream.StreamConfig) bool {
-	return c.Retention != jetstream.LimitsPolicy || c.MaxMsgsPerSubject > 0 || c.AllowMsgTTL || c.AllowRollup
-}
-
 // findHorizon needs the stream's state from after the last read, since messages expire meanwhile.
-func (r *messageReader) findHorizon(ctx context.Context, info jetstream.StreamInfo) (horizon, error) {
-	firstOwn := cmp.Or(toMicros(r.firstOwn), never)
-	h := horizon{tookOver: firstOwn, delivers: firstOwn, retained: always, expired: always, now: toMicros(info.TimeStamp)}
-	if !r.started.IsZero() {
-		h.tookOver, h.delivers = toMicros(r.started), min(firstOwn, toMicros(r.started.Add(slotCreation)))
+func findHorizon(ctx context.Context, stream *streamview.Stream, g *gaps) (*horizon, error) {
+	h := &horizon{retained: always, expired: always, now: toMicros(g.info.TimeStamp), oldest: never, edge: always}
+	if age := g.info.Config.MaxAge; age > 0 {
+		h.expired = h.now - age.Microseconds()
 	}
-	if r.Backfill {
-		h.delivers = always
-	}
-	if oldest := toMicros(info.TimeStamp.Add(-info.Config.MaxAge)); info.Config.MaxAge > 0 && oldest > h.tookOver {
-		h.expired = oldest
-	}
-	intactFrom := info.State.FirstSeq
-	if removesAnywhere(info.Config) {
-		intactFrom = max(intactFrom, r.lastHole+1)
-	}
-	if intactFrom <= streamview.FirstSequence(info.Config) {
+	if !g.hasRemovals() {
 		return h, nil
 	}
 	// Every message that was removed is older than this one.
-	first, err := r.Stream.Next(ctx, intactFrom, streamview.AnySubject)
+	first, err := stream.Next(ctx, g.intactFrom, streamview.AnySubject)
 	if h.retained = never; first != nil {
 		h.retained = toMicros(first.Stored.Add(roundedBy))
 	}
 	return h, err
+}
+
+// noteMatch takes a row with its original message.
+func (h *horizon) noteMatch(row, m entry) {
+	h.oldest = min(h.oldest, row.order)
+	if m.finished <= h.retained {
+		h.edge = max(h.edge, row.order)
+	}
+	if row.created != 0 && len(h.leads) < maxLeads {
+		h.leads = append(h.leads, row.created-m.finished)
+	}
+}
+
+// settleLead takes the median, which no single row with a wrong time moves.
+func (h *horizon) settleLead() {
+	if slices.Sort(h.leads); len(h.leads) > 2 {
+		h.lead = max(0, h.leads[(len(h.leads)-1)/2])
+	}
+}
+
+// mayBeRemoved reports whether a limit, a purge or a consumer can have removed the row's message.
+func (h *horizon) mayBeRemoved(row entry) bool {
+	var created, finished int64
+	if row.created != 0 {
+		created = row.created - h.lead
+	}
+	if row.kind == publishedRow {
+		finished = row.finished
+	}
+	switch at := cmp.Or(created, finished); {
+	case row.has(mayExpire), max(created, finished) < h.expired && (at != 0 || h.oldest == never || row.order < h.oldest):
+		return true
+	case h.retained == always:
+		return false
+	case at == 0:
+		return h.edge == always || row.order <= h.edge
+	default:
+		return at < h.retained || at > h.now || row.order < h.oldest && h.oldest != never
+	}
 }

@@ -9,15 +9,15 @@ import (
 type joiner struct {
 	report     *Report
 	holes      *holeAccount
+	horizon    *horizon
 	isSelected func(created int64) bool
 	suspect    func(entry) error // takes a row that may be missing, different or stuck
 	marks      bool              // a published row doesn't stay pending
 	lastBefore uint64            // the stream's end before the rows were read
 
-	// lead is the most by which a row's time is after the time at which its message was stored. It measures clocks
-	// that differ, and columns in local time.
-	lead  int64
-	group group
+	inFlight           int64 // messages that are newer than the rows
+	replayedWithoutRow int64 // ids that have no row, and only replays
+	group              group
 }
 
 // group is the state for one id.
@@ -26,7 +26,9 @@ type group struct {
 	row                 entry
 	hasRow, hasOriginal bool
 	originals           []entry // the latest messages that are no replays
-	hasEarlier          bool    // see isEarlier
+	hasReplay           bool
+	hasForeignID        bool // another publisher has sent a message with this id
+	hasForeignCopy      bool // and with the row's payload
 }
 
 // maxOriginals bounds the comparisons for an id that recurs very often.
@@ -40,13 +42,13 @@ func (j *joiner) add(e entry) error {
 		j.group = group{id: e.id, originals: j.group.originals[:0]}
 	}
 	switch g := &j.group; {
-	case e.has(isEarlier):
-		g.hasEarlier = true
+	case e.has(isForeign):
+		g.hasForeignID, g.hasForeignCopy = true, g.hasForeignCopy || g.hasRow && e.payload == g.row.payload
 	case e.kind == message:
 		j.addMessage(e)
 	case !g.hasRow:
 		g.row, g.hasRow = e, true
-		g.row.flags = isAbsent | isDifferent
+		g.row.flags |= isAbsent | isDifferent
 	}
 	return nil
 }
@@ -63,11 +65,13 @@ func (j *joiner) addMessage(m entry) {
 		return
 	case m.sequence > j.lastBefore:
 		j.report.NotJudged[InFlight]++
+		j.inFlight++
 	default:
 		j.report.NotJudged[WithoutRow]++
 	}
 	switch {
 	case m.has(isReplay):
+		g.hasReplay = true
 		return
 	case slices.ContainsFunc(g.originals, func(first entry) bool { return g.repeats(m, first) }):
 		j.report.Twice.add(m)
@@ -79,23 +83,21 @@ func (j *joiner) addMessage(m entry) {
 
 // belongsTo reports whether a message is the row's. Ids recur after a restore or a TRUNCATE.
 func belongsTo(m, row entry) bool {
-	return m.payload == row.payload || !m.has(hasOtherOrigin) && (m.created == 0 || row.created == 0 || m.created == row.created)
+	return m.payload == row.payload || !m.has(hasOtherOrigin) && (m.has(isIncomparable) || m.created == 0 || row.created == 0 || m.created == row.created)
 }
 
 func (j *joiner) matchRow(m entry) {
 	g := &j.group
 	g.row.flags &^= isAbsent
 	g.row.sequence = m.sequence
-	if m.payload == g.row.payload {
+	if m.payload == g.row.payload || (m.flags|g.row.flags)&isIncomparable != 0 {
 		g.row.flags &^= isDifferent
 	}
 	if m.has(isReplay) {
 		return
 	}
 	g.hasOriginal = true
-	if m.created == g.row.created || m.created == 0 {
-		j.lead = max(j.lead, g.row.created-m.finished)
-	}
+	j.horizon.noteMatch(g.row, m)
 	if m.has(isBesideHole) {
 		j.holes.addNeighbour(g.row)
 	}
@@ -117,19 +119,25 @@ func (g *group) repeats(m, first entry) bool {
 func (j *joiner) finishGroup() error {
 	g := &j.group
 	if !g.hasRow {
+		if g.hasReplay && len(g.originals) == 0 {
+			j.replayedWithoutRow++
+		}
 		return nil
 	}
 	j.report.Rows++
+	if g.hasForeignCopy && g.row.has(isAbsent) { // a poller was first
+		g.row.flags, g.hasOriginal = g.row.flags&^(isAbsent|isDifferent), true
+	}
 	if !g.row.has(isDifferent) {
 		j.report.Matched++
 	}
-	if g.hasEarlier && g.row.has(isAbsent) {
-		g.row.flags |= isEarlier
+	if g.hasForeignID && g.row.has(isAbsent) {
+		g.row.flags |= isForeign
 	}
 	if !g.hasOriginal && !g.row.has(isAbsent) {
 		g.row.flags |= isReplay
 	}
-	if g.row.flags != 0 || g.row.kind == pendingRow && j.marks {
+	if g.row.has(isAbsent|isDifferent|isReplay) || g.row.kind == pendingRow && j.marks {
 		return j.suspect(g.row)
 	}
 	return nil

@@ -21,7 +21,7 @@ func TestSecondMessageOfAnID(t *testing.T) {
 		"another outbox's event": {entry{payload: 1, created: 10}, entry{payload: 2, order: 100, flags: hasOtherOrigin}, "0 1 0"},
 	} {
 		r := Report{NotJudged: map[Doubt]int64{}}
-		j := joiner{report: &r, isSelected: func(int64) bool { return true }, suspect: func(e entry) error { return fmt.Errorf("suspects %+v", e) }}
+		j := joiner{report: &r, horizon: &horizon{}, isSelected: func(int64) bool { return true }, suspect: func(e entry) error { return fmt.Errorf("suspects %+v", e) }}
 		test.row.id, test.second.id, test.second.kind = "7", "7", message
 		for _, e := range []entry{test.row, first, test.second, {id: "8"}} {
 			if err := j.add(e); err != nil {
@@ -36,7 +36,7 @@ func TestSecondMessageOfAnID(t *testing.T) {
 
 func TestSorterSpillsToDisk(t *testing.T) {
 	makeEntry := func(n int64) entry {
-		return entry{id: strconv.FormatInt(n, 10), kind: message, flags: isReplay, sequence: 3, payload: 4, created: n, order: -n, attempts: 5}
+		return entry{id: strconv.FormatInt(n, 10), kind: message, flags: isReplay, sequence: 3, payload: 4, created: n, order: -n, attempts: 5, doubt: Removed}
 	}
 	sortAll := func() (seen int64, err error) {
 		s := startSorter(t.Context())

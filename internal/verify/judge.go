@@ -3,8 +3,11 @@ package verify
 import (
 	"context"
 	"fmt"
+	"slices"
+	"time"
 
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 )
 
@@ -12,30 +15,36 @@ import (
 type judge struct {
 	*Check
 	result  *Result
-	horizon horizon
-	lead    int64 // see joiner
+	duty    *duty
+	horizon *horizon
+	gaps    *gaps
 	holes   *holeAccount
+	// isIdle says that the checkpoint hasn't moved for pendingLimit. That dates the pending rows of a table without times.
+	isIdle bool
 
-	pending  []entry // rows whose state is to be read again
-	replayed int64   // rows of which the stream has only a replay
+	pending   []entry         // rows whose state is to be read again
+	hasWaited bool            // for a sweep
+	replayed  map[Doubt]int64 // events of which the stream has only a replay, by the doubt that they would have without it
+	uncertain Finding
 }
 
-// recheckedRows is how many rows one statement reads again.
-const recheckedRows = 5000
+const (
+	// recheckedRows is how many rows one statement reads again.
+	recheckedRows = 5000
+	// pendingLimit is for how long a row may be pending and due.
+	pendingLimit = 5 * time.Minute
+	// sweepTime is how long a relay that has caught up may need for a row that is pending again.
+	sweepTime = 3 * time.Second
+)
 
 func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 	err := suspects.drain(func(row entry) error {
 		if row.has(isReplay) {
-			j.replayed++
-			j.holes.addAbsent(row, "")
+			doubt := j.explainAbsence(row)
+			j.replayed[doubt]++
+			j.addToHoles(row, doubt, "")
 		}
-		if row.kind == pendingRow && j.Table.Columns.FollowsRows { // a sweep may send it after the stream was read
-			if row.has(isDifferent) {
-				j.result.Report.NotJudged[InFlight]++
-			}
-			return nil
-		}
-		if row.kind == publishedRow || !j.result.CaughtUp {
+		if row.kind == publishedRow || j.Table.Mode == outbox.Keep && !j.result.CaughtUp {
 			return j.judgeRow(row)
 		}
 		if j.pending = append(j.pending, row); len(j.pending) < recheckedRows {
@@ -46,34 +55,55 @@ func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 	if err == nil {
 		err = j.recheckPending(ctx)
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		j.addUp()
 	}
-	return j.accountForHoles()
+	return err
 }
 
 // recheckPending judges rows that were pending by their present state: the relay may have marked or parked them since.
 func (j *judge) recheckPending(ctx context.Context) error {
-	rows, report := j.pending, &j.result.Report
+	rows := j.pending
 	j.pending = nil
+	if j.Table.Columns.FollowsRows && j.result.CaughtUp && !j.hasWaited && slices.ContainsFunc(rows, j.isOverdue) {
+		j.hasWaited = true
+		if err := wait.For(ctx, sweepTime); err != nil {
+			return err
+		}
+	}
 	states, locked, err := j.readStates(ctx, rows)
-	for _, row := range rows {
-		if err != nil {
-			break
-		}
+	for i := 0; i < len(rows) && err == nil; i++ {
+		row := rows[i]
 		state, exists := states[row.id]
-		if !exists || locked[row.id] || int64(state.Attempts) != row.attempts || state.Status != "pending" && state.Status != "published" {
-			if row.has(isDifferent) {
-				report.NotJudged[InFlight]++
-			}
-			continue
-		}
-		if state.Status == "pending" && j.Table.Mode != outbox.Keep && j.horizon.explainAbsence(row, j.lead) != BeforeRelay {
-			report.Stuck.add(row)
-		}
-		err = j.judgeRow(row)
+		isSame := exists && !locked[row.id] && int64(state.Attempts) == row.attempts
+		err = j.judgePending(row, isSame && state.Status == "pending", isSame && state.Status == "published")
 	}
 	return err
+}
+
+// judgePending takes a row that was pending, with its state now. If the relay follows rows, a sweep may have sent it after the stream was read.
+func (j *judge) judgePending(row entry, isPending, isPublished bool) error {
+	report := &j.result.Report
+	hasPassed := j.result.CaughtUp && !j.Table.Columns.FollowsRows
+	isStuck := isPending && j.Table.Mode != outbox.Keep && (hasPassed || j.isOverdue(row)) && !j.duty.mayStayPending(row)
+	if isStuck {
+		report.Stuck.add(row)
+	}
+	switch {
+	case hasPassed && (isPending || isPublished):
+		return j.judgeRow(row)
+	case !isStuck && row.has(isDifferent):
+		report.NotJudged[InFlight]++
+	}
+	return nil
+}
+
+// isOverdue reports whether a pending row has been due for too long.
+func (j *judge) isOverdue(row entry) bool {
+	if row.finished == 0 {
+		return j.isIdle && !j.result.CaughtUp
+	}
+	return row.finished-j.horizon.lead < j.result.Began.At.Add(-pendingLimit).UnixMicro()
 }
 
 // readStates also returns the rows whose outcome waits for a lock. It reads these first, since the relay moves an outcome from
@@ -95,6 +125,15 @@ func (j *judge) readStates(ctx context.Context, rows []entry) (states map[string
 	return states, locked, err
 }
 
+// explainAbsence returns why a row may lack a message. It is empty if the message is missing.
+func (j *judge) explainAbsence(row entry) Doubt {
+	doubt := j.duty.explainAbsence(row)
+	if (doubt == "" || doubt == Uncertain) && j.horizon.mayBeRemoved(row) {
+		return Removed
+	}
+	return doubt
+}
+
 func (j *judge) judgeRow(row entry) error {
 	report := &j.result.Report
 	if !row.has(isAbsent) {
@@ -103,44 +142,74 @@ func (j *judge) judgeRow(row entry) error {
 		}
 		return nil
 	}
-	doubt := j.horizon.explainAbsence(row, j.lead)
-	if doubt == "" && row.kind == publishedRow && row.has(isEarlier) { // the first backfill marks a poller's last rows
-		doubt = BeforeRelay
+	row.doubt = j.explainAbsence(row)
+	if row.kind == pendingRow && !j.result.CaughtUp && row.doubt != BeforeRelay {
+		row.doubt = InFlight
 	}
-	if row.kind == pendingRow && !j.result.CaughtUp {
-		doubt = InFlight
-	}
-	if doubt != InFlight || j.Table.Mode == outbox.Keep {
-		j.holes.addAbsent(row, doubt)
-	}
-	if doubt == "" {
+	j.addToHoles(row, row.doubt, row.doubt)
+	if row.doubt == "" {
 		report.Missing.add(row)
 	} else {
-		report.NotJudged[doubt]++
+		report.NotJudged[row.doubt]++
 	}
-	if j.isRepaired(doubt) {
-		return j.result.addRepair(row)
+	if row.doubt == Uncertain {
+		j.uncertain.add(row)
 	}
-	return nil
+	if !j.Repairs || row.doubt == BeforeRelay && j.From.IsZero() && !j.duty.hasEarlierRun {
+		return nil
+	}
+	return j.result.absent.add(row, row.created)
 }
 
-// isRepaired reports whether a repair sends a row without a message.
-func (j *judge) isRepaired(doubt Doubt) bool {
-	return doubt == "" || doubt != InFlight && !j.From.IsZero()
+// addToHoles counts a row without its original message, unless the facts say that no hole is its own.
+func (j *judge) addToHoles(row entry, explanation, doubt Doubt) {
+	if explanation != Accepted && (explanation != BeforeRelay || j.duty.hasEarlierRun) {
+		j.holes.addAbsent(row, doubt)
+	}
 }
 
-func (j *judge) accountForHoles() error {
-	report := &j.result.Report
+// addUp holds the rows without a message against the messages that are gone.
+func (j *judge) addUp() {
+	result, report, gone := j.result, &j.result.Report, j.gaps.countGone()
 	for _, d := range j.holes.findDeleted() {
 		report.NotJudged[d.doubt]--
 		report.Missing.add(d.row)
-		if j.isRepaired(d.doubt) {
-			continue
-		}
-		if err := j.result.addRepair(d.row); err != nil {
-			return err
-		}
+		result.promoted[d.row.id] = true
 	}
-	report.NotJudged[Hole] = max(0, int64(j.holes.holes)-report.Missing.Count-j.replayed)
-	return nil
+	report.Gone = max(0, gone-j.replayed[""])
+	isWhole := j.Only == nil && j.From.IsZero() && j.To.IsZero()
+	result.doubts = []Doubt{""}
+	if n := j.uncertain.Count; isWhole && n > 0 && len(result.promoted) == 0 && report.Missing.Count+n == report.Gone-j.replayed[Uncertain] {
+		report.NotJudged[Uncertain], report.Missing.Count, result.doubts = 0, report.Missing.Count+n, append(result.doubts, Uncertain)
+		report.Missing.Events = append(report.Missing.Events, j.uncertain.Events[:min(len(j.uncertain.Events), maxExamples-len(report.Missing.Events))]...)
+	}
+	unexplained := report.Gone - report.Missing.Count - j.replayed[Uncertain] - j.replayed[Removed] - j.replayed[WithoutRow]
+	if len(j.gaps.losses) > 0 && !j.gaps.isConsumed() { // their messages had expired before the loss
+		unexplained -= report.NotJudged[Removed]
+	}
+	if unexplained = max(0, unexplained); isWhole && !j.gaps.usesTTL {
+		report.Gaps = j.gaps.finding(unexplained)
+	} else {
+		report.NotJudged[Hole] = unexplained
+	}
+	j.chooseRepairs()
+}
+
+// chooseRepairs decides which rows a repair sends. Unasked, it sends only rows for which as many messages are gone.
+func (j *judge) chooseRepairs() {
+	result, report := j.result, &j.result.Report
+	var unjudged []Doubt
+	switch {
+	case !j.From.IsZero():
+		unjudged = []Doubt{Uncertain, Removed, Accepted, BeforeRelay}
+	case j.All:
+		unjudged = []Doubt{Uncertain, Removed}
+	case report.Missing.Count > report.Gone:
+		result.Unconfirmed, result.doubts = true, nil
+		return
+	}
+	result.Repairs, result.doubts = report.Missing.Count, append(result.doubts, unjudged...)
+	for _, doubt := range unjudged {
+		result.Repairs += report.NotJudged[doubt]
+	}
 }

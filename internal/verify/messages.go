@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/facts"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 )
@@ -15,20 +16,25 @@ import (
 type messageReader struct {
 	*Check
 	entries *sorter
-	origin  string    // this outbox's Outbox-Origin-Id
-	started time.Time // of the relay's first run; zero if that is not recorded
+	duty    *duty
+	namer   facts.Namer
+	gaps    *gaps
+	// tookOver is the last message before the relay had its first table, and hadAll the last before it had all.
+	tookOver, hadAll uint64
+	origin           string    // this outbox's Outbox-Origin-Id
+	started          time.Time // of the relay's first run; zero if that is not recorded
 
 	next      uint64    // the first sequence that was not read
 	held      entry     // the last message of a relay; it waits until it is known whether a hole follows
 	firstOwn  time.Time // when the first message of a relay was stored
 	sawOrigin bool
 	previous  ordered
-	lead      int64 // as in joiner, by the messages so far
+	lead      int64 // the most by which an event's time was after its message's
 	ascending int64 // messages whose id is above that of the one before
 
-	holes, firstHole, lastHole uint64 // the count and range of the absent sequences that were read
-	foreign                    Finding
-	earlier, restarts          int64
+	lastHole          uint64 // the last absent sequence that counts
+	foreign           Finding
+	earlier, restarts int64
 }
 
 // ordered is a message that has a place in commit order.
@@ -52,9 +58,14 @@ func (r *messageReader) skipTo(sequence uint64) {
 	if sequence <= r.next {
 		return
 	}
-	r.holes, r.firstHole, r.lastHole = r.holes+sequence-r.next, cmp.Or(r.firstHole, r.next), sequence-1
-	r.held.flags |= isBesideHole
-	r.next = sequence
+	first := r.next
+	if r.firstOwn.IsZero() { // others may have deleted their messages before the relay began
+		first = max(first, r.tookOver+1)
+	}
+	if r.next = sequence; r.gaps.addHole(first, sequence-1) {
+		r.lastHole = sequence - 1
+		r.held.flags |= isBesideHole
+	}
 }
 
 func (r *messageReader) visit(m *streamview.Message) error {
@@ -62,9 +73,15 @@ func (r *messageReader) visit(m *streamview.Message) error {
 	e := entry{id: m.EventID(), kind: message, sequence: m.Sequence, payload: hashPayload(m.Payload), created: toMicros(m.Created()), finished: toMicros(m.Stored)}
 	r.skipTo(m.Sequence)
 	r.next++
+	r.gaps.noteMessage(m)
 	position, isRelayed := m.Position()
 	if !isRelayed || e.id == "" {
 		return r.noteForeign(e, m.Stored)
+	}
+	e.id = r.namer.Name(e.id, m.Sequence)
+	r.duty.hasEarlierRun = r.duty.hasEarlierRun || m.Sequence <= r.tookOver
+	if t := r.duty.tableOf(e.id); m.Sequence <= max(t.remapped, t.Began.Sequence) { // nothing says how an earlier run made its messages
+		e.flags |= isIncomparable
 	}
 	origin := m.Header.Get("Outbox-Origin-Id")
 	if r.sawOrigin = r.sawOrigin || origin == r.origin; r.sawOrigin && origin != "" && origin != r.origin {
@@ -105,7 +122,7 @@ func (r *messageReader) flush() error {
 }
 
 func (r *messageReader) noteForeign(e entry, stored time.Time) error {
-	isBefore := r.firstOwn.IsZero() && (r.started.IsZero() || stored.Before(r.started))
+	isBefore := e.sequence <= r.hadAll || r.firstOwn.IsZero() && (r.started.IsZero() || stored.Before(r.started))
 	switch {
 	case !r.isSelected(e.finished):
 	case isBefore:
@@ -113,7 +130,7 @@ func (r *messageReader) noteForeign(e entry, stored time.Time) error {
 	default:
 		r.foreign.add(e)
 	}
-	if e.flags = isEarlier; !isBefore || e.id == "" {
+	if e.flags = isForeign; e.id == "" {
 		return nil
 	}
 	return r.entries.add(e, 0)

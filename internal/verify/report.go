@@ -6,6 +6,8 @@ type Report struct {
 	Rows     int64  `json:"rows"`     // in the selection
 	Messages int64  `json:"messages"` // that were read
 	Matched  int64  `json:"matched"`  // rows whose payload is in the stream
+	Judged   int64  `json:"judged"`   // rows that are known to be right or wrong
+	Gone     int64  `json:"gone"`     // messages that are gone without a reason, and were not replayed
 
 	Missing    Finding `json:"missing"`
 	Twice      Finding `json:"twice"`
@@ -13,6 +15,7 @@ type Report struct {
 	OutOfOrder Finding `json:"out_of_order"`
 	Stuck      Finding `json:"stuck"`
 	Foreign    Finding `json:"foreign"`
+	Gaps       Finding `json:"gaps"` // messages that are gone, and for which no row is missing; its events are where gaps begin
 
 	NotJudged map[Doubt]int64 `json:"not_judged"`
 	Notes     []string        `json:"notes"`
@@ -20,7 +23,7 @@ type Report struct {
 
 // Findings returns the number of all findings.
 func (r *Report) Findings() int64 {
-	return r.Missing.Count + r.Twice.Count + r.Different.Count + r.OutOfOrder.Count + r.Stuck.Count + r.Foreign.Count
+	return r.Missing.Count + r.Twice.Count + r.Different.Count + r.OutOfOrder.Count + r.Stuck.Count + r.Foreign.Count + r.Gaps.Count
 }
 
 // maxExamples bounds the events that a finding lists.
@@ -50,6 +53,8 @@ type Doubt string
 // The keys of Report.NotJudged.
 const (
 	BeforeRelay    Doubt = "before_relay"
+	Uncertain      Doubt = "uncertain"
+	Accepted       Doubt = "accepted"
 	Removed        Doubt = "removed"
 	InFlight       Doubt = "in_flight"
 	Scheduled      Doubt = "scheduled"
@@ -62,13 +67,15 @@ const (
 
 // Explanations describes each doubt for people.
 var Explanations = map[Doubt]string{
-	BeforeRelay:    "rows that may be from before the relay took over, or were inserted as done",
+	BeforeRelay:    "rows from before the relay took over, or that were left out or inserted as done",
+	Uncertain:      "rows for which no record says whether the relay had to publish them",
+	Accepted:       "rows from before gaps were accepted",
 	Removed:        "rows whose messages may have expired, or were purged or consumed",
 	InFlight:       "events in flight",
 	Scheduled:      "rows that are not due yet, or were marked as done before they were due",
 	Parked:         "rows that are parked, or have an ignored or unknown status",
 	WithoutRow:     "messages without a row: it was deleted, or never existed",
 	EarlierMessage: "messages of other publishers from before the relay took over",
-	Hole:           "messages deleted from the middle that no row accounts for",
+	Hole:           "messages that are gone, and may be outside the selection or have had a lifetime",
 	Restart:        "places where positions start again, as after a restore",
 }

@@ -9,9 +9,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/facts"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
+	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -23,9 +26,13 @@ type rowReader struct {
 	entries *sorter
 
 	baseXID                   uint32 // the newest transaction at the start
-	sawPending                bool
+	allowsTTL                 bool   // the stream does
+	sawPending, sawTTL        bool
 	parked, unread, scheduled int64
 }
+
+// largestPayload bounds the memory: a larger one isn't read, and its row is matched by its id.
+const largestPayload = 16 << 20
 
 // statementAim is about how long one statement may take.
 const statementAim = 200 * time.Millisecond
@@ -57,21 +64,31 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 	var (
 		row                                 event.Event
 		state                               string
-		created, marked                     pgtype.Timestamptz
+		isLarge, hasTTL                     bool
+		created, marked, due                pgtype.Timestamptz
 		xmin                                uint32
 		attempts, parked, unread, scheduled int64
 	)
 	m, bound := table.Mapping(), binding.New(table.Columns, &row)
-	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", "e.xmin", m.Attempts()}
-	targets := []any{&state, &created, &marked, &xmin, &attempts}
+	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.xmin", m.Attempts(), "s.is_large", r.hasLifetime(m)}
+	targets := []any{&state, &created, &marked, &due, &xmin, &attempts, &isLarge, &hasTTL}
+	sizes := []string{"0"}
 	for _, field := range bound.Fields {
-		if field.Usual == "id" || field.Usual == "payload" || field.Usual == binding.Member {
-			columns, targets = append(columns, "case when s.state in ("+states+") then "+m.Value(field)+" end"), append(targets, field.Value)
+		isRead := "s.state in (" + states + ")"
+		switch field.Usual {
+		case "payload", binding.Member: // a value that is stored in its row is small, so it isn't converted twice
+			isRead += " and not s.is_large"
+			sizes = append(sizes, "case when pg_catalog.pg_column_size(e."+postgres.Quote(field.Name)+") > 2000 then pg_catalog.octet_length("+m.Value(field)+")::bigint else 0 end")
+		case "id":
+		default:
+			continue
 		}
+		columns, targets = append(columns, "case when "+isRead+" then "+m.Value(field)+" end"), append(targets, field.Value)
 	}
 	// CASE keeps the planner from walking an index of the time for each range.
-	rows, _ := r.Conn.Query(ctx, fmt.Sprintf(`select %s from %s e, lateral (select %s::text as state) s where e.ctid >= $1::text::tid and e.ctid < $2::text::tid
-			and case when %[4]s >= $4::timestamptz then false else $3::timestamptz is null or %[4]s >= $3 end`, strings.Join(columns, ", "), m.Name, stateOrScheduled(m), m.Time("created_at")),
+	rows, _ := r.Conn.Query(ctx, fmt.Sprintf(`select %s from %s e, lateral (select %s::text as state, %[5]s > %[6]d as is_large offset 0) s where e.ctid >= $1::text::tid and e.ctid < $2::text::tid
+			and case when %[4]s >= $4::timestamptz then false else $3::timestamptz is null or %[4]s >= $3 end`, strings.Join(columns, ", "), m.Name, stateOrScheduled(m), m.Time("created_at"),
+		strings.Join(sizes, " + "), largestPayload),
 		fmt.Sprintf("(%d,0)", first), fmt.Sprintf("(%d,0)", end), nullIfZero(r.From), nullIfZero(r.To))
 	_, err := pgx.ForEachRow(rows, targets, func() error {
 		r.rowsRead.Add(1)
@@ -87,10 +104,16 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 			return nil
 		}
 		bound.Finish()
-		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: toMicros(created.Time), finished: toMicros(marked.Time),
+		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: facts.Micros(created.Time), finished: facts.Micros(marked.Time),
 			order: int64(int32(xmin - r.baseXID)), attempts: attempts}
 		if state == "pending" {
-			e.kind, e.finished, r.sawPending = pendingRow, 0, true
+			e.kind, e.finished, r.sawPending = pendingRow, max(e.created, facts.Micros(due.Time)), true
+		}
+		if isLarge {
+			e.flags |= isIncomparable
+		}
+		if hasTTL {
+			e.flags, r.sawTTL = e.flags|mayExpire, true
 		}
 		return r.entries.add(e, 0)
 	})
@@ -98,6 +121,25 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		r.parked, r.unread, r.scheduled = r.parked+parked, r.unread+unread, r.scheduled+scheduled
 	}
 	return err
+}
+
+// hasLifetime returns the condition that the row may have the header Nats-TTL, and that the stream takes it.
+func (r *rowReader) hasLifetime(m mapping.Table) string {
+	conditions := []string{"false"}
+	for _, h := range append([]event.HeaderColumn{{Column: m.Columns.Name("headers"), Name: header.Members}}, m.Columns.HeaderColumns...) {
+		value := "e." + postgres.Quote(h.Column)
+		if m.Types[h.Column] == "bytea" {
+			value = "pg_catalog.encode(" + value + ", 'escape')"
+		}
+		switch {
+		case !r.allowsTTL || m.Types[h.Column] == "":
+		case h.Name == header.Members:
+			conditions = append(conditions, "pg_catalog.strpos(pg_catalog.lower("+value+"::text), 'nats-ttl') > 0")
+		case strings.EqualFold(h.Name, header.TTL):
+			conditions = append(conditions, value+" is not null")
+		}
+	}
+	return "(" + strings.Join(conditions, " or ") + ") is true"
 }
 
 // stateOrScheduled returns the row's state, or scheduled if the relay can't have published it: it is not due, or the

@@ -1,8 +1,9 @@
 // Package verify compares an outbox's rows with its stream's messages. It shares no matching code with the relay.
 //
 // It reads the rows (rows.go), lets the relay pass their commits, and reads the stream to its end (messages.go). Digests of
-// both are sorted by id on disk (entry.go, sorter.go) and compared (join.go). A row without a message is missing only if
-// times (horizon.go) or a count (holes.go) rule out every other explanation (judge.go).
+// both are sorted by id on disk (entry.go, sorter.go) and compared (join.go). A row without a message is missing only if the
+// recorded facts say that the relay had to publish it (duty.go), and the stream hasn't removed it (horizon.go), or if a count proves
+// it (holes.go). judge.go decides that, and holds the missing rows against the messages that are gone (gaps.go).
 package verify
 
 import (
@@ -14,10 +15,10 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/facts"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
@@ -35,8 +36,9 @@ type Check struct {
 	Origin func(systemID string) string
 	// CatchUp waits until the relay has passed every commit so far. It returns false if it gives up.
 	CatchUp func(context.Context) (bool, error)
-	// AwaitRequests calls CatchUp even if no row is pending, so that earlier replays are in the stream.
-	AwaitRequests bool
+	// Repairs collects the rows for a repair. It calls CatchUp even if no row is pending, so that earlier replays are in the stream.
+	Repairs bool
+	All     bool // a repair sends every row without a message, except those that the facts exclude
 
 	rowsRead, messagesRead, compared atomic.Int64
 }
@@ -57,35 +59,13 @@ func (c *Check) isSelected(at int64) bool {
 	return (c.From.IsZero() || at >= c.From.UnixMicro()) && (c.To.IsZero() || at < c.To.UnixMicro())
 }
 
-// Result is a report with the rows that a repair sends.
-type Result struct {
-	Report   Report
-	CaughtUp bool  // the relay had passed the commits of all rows before the stream's end was read
-	Repairs  int64 // the missing rows and, with Check.From, those whose absence was not judged
-
-	repairs *sorter
-}
-
-func (r *Result) addRepair(row entry) error {
-	r.Repairs++
-	return r.repairs.add(row, row.created)
-}
-
-// EachRepair visits the ids of these rows, oldest first. It can be called once.
-func (r *Result) EachRepair(visit func(id string) error) error {
-	return r.repairs.drain(func(row entry) error { return visit(row.id) })
-}
-
-// Close removes the temporary files.
-func (r *Result) Close() { r.repairs.close() }
-
 // Run compares. The caller closes the result.
 func (c *Check) Run(ctx context.Context) (*Result, error) {
 	entries := startSorter(ctx)
 	defer entries.close()
 	r := run{Check: c, rows: rowReader{Check: c, entries: entries}, messages: messageReader{Check: c, entries: entries},
-		result: &Result{Report: Report{Stream: c.Stream.Name, Notes: []string{}}, repairs: startSorter(ctx)}}
-	for _, step := range []func(context.Context) error{r.readCheckpoint, r.findStart, r.readBoth, r.readRest, r.compare} {
+		result: &Result{Report: Report{Stream: c.Stream.Name, Notes: []string{}}, absent: startSorter(ctx), promoted: map[string]bool{}}}
+	for _, step := range []func(context.Context) error{r.readCheckpoint, r.readFacts, r.findStart, r.readBoth, r.readRest, r.compare} {
 		if err := step(ctx); err != nil {
 			r.result.Close()
 			return nil, err
@@ -100,34 +80,49 @@ type run struct {
 	rows          rowReader
 	messages      messageReader
 	before, after jetstream.StreamInfo // before the first read, and after the last
+	isIdle        bool                 // see judge
 	result        *Result
 }
 
 func (r *run) readCheckpoint(ctx context.Context) error {
 	var system, stream string
-	var started pgtype.Timestamptz // schema 11 lacks the column
-	err := r.Conn.QueryRow(ctx, `select system_identifier, stream, (pg_catalog.to_jsonb(c) ->> 'started_at')::timestamptz,
-			pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::xid
-		from `+r.Table.Kept("outbox_relay_checkpoints")+` c where slot = $1`, r.Table.Slot).Scan(&system, &stream, &started, &r.rows.baseXID)
+	err := r.Conn.QueryRow(ctx, `select system_identifier, stream, updated_at < now() - $2::interval from `+r.Table.Kept("outbox_relay_checkpoints")+` where slot = $1`,
+		r.Table.Slot, pendingLimit).Scan(&system, &stream, &r.isIdle)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return fmt.Errorf("nothing to verify: slot %s has no checkpoint: start the relay, or correct OUTBOX_SLOT", r.Table.Slot)
 	case err == nil && stream != r.Stream.Name:
 		return fmt.Errorf("nothing to verify: the checkpoint belongs to stream %s: correct OUTBOX_STREAM", stream)
 	}
-	r.messages.origin, r.messages.started = r.Origin(system), started.Time
+	r.messages.origin = r.Origin(system)
 	return fault.Wrap(err, "read the checkpoint of slot %s", r.Table.Slot)
 }
 
-// maxLead is how long before its row's time a message can be stored: the column may be in any time zone.
-const maxLead = 15 * time.Hour
+func (r *run) readFacts(ctx context.Context) error {
+	record, err := facts.Read(ctx, r.Conn, r.Table)
+	if err != nil {
+		return err
+	}
+	m := &r.messages
+	if m.duty, err = readDuty(ctx, r.Check, record); err != nil {
+		return err
+	}
+	r.result.Facts, r.result.Began, r.rows.baseXID = record, record.Now, m.duty.baseXID
+	m.started, m.namer, m.gaps = record.StartedAt, record.NewNamer(r.Table.All()), &gaps{counted: record.AcceptedSequence()}
+	m.tookOver, m.hadAll = m.duty.sequences()
+	return nil
+}
 
 func (r *run) findStart(ctx context.Context) (err error) {
 	if r.before, err = r.Stream.Info(ctx); errors.Is(err, jetstream.ErrStreamNotFound) {
 		return fmt.Errorf("nothing to verify: stream %s does not exist: if it was deleted, run `outbox-relay adopt --stream-lost`", r.Stream.Name)
 	}
 	if r.messages.next = max(r.before.State.FirstSeq, 1); err == nil && !r.From.IsZero() {
-		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-maxLead))
+		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-facts.MaxSkew)) // the column may be in any time zone
+	}
+	r.result.Began.Sequence, r.rows.allowsTTL = r.before.State.LastSeq, r.before.Config.AllowMsgTTL
+	if r.before.Config.MaxMsgsPerSubject > 0 && r.From.IsZero() {
+		r.messages.gaps.subjects = map[string]*subjectCount{}
 	}
 	return err
 }
@@ -145,7 +140,7 @@ func (r *run) readBoth(ctx context.Context) error {
 				return err
 			}
 		}
-		if r.rows.sawPending || r.AwaitRequests {
+		if r.rows.sawPending || r.Repairs {
 			r.result.CaughtUp, err = r.CatchUp(ctx)
 		}
 		return err
@@ -169,14 +164,17 @@ func (r *run) readRest(ctx context.Context) error {
 }
 
 func (r *run) compare(ctx context.Context) error {
-	horizon, err := r.messages.findHorizon(ctx, r.after)
+	gaps, allHoles := r.messages.gaps, r.messages.gaps.countHoles()
+	gaps.usesTTL = gaps.usesTTL || r.rows.sawTTL
+	gaps.settle(r.after, r.result.Facts, r.messages.tookOver)
+	horizon, err := findHorizon(ctx, r.Stream, gaps)
 	if err != nil {
 		return err
 	}
 	r.reportReading()
-	suspects, holes := startSorter(ctx), r.countHoles()
+	suspects, holes := startSorter(ctx), r.openHoleAccount(allHoles)
 	defer suspects.close()
-	join := joiner{report: &r.result.Report, holes: holes, isSelected: r.isSelected, marks: r.Table.Mode != outbox.Keep, lastBefore: r.before.State.LastSeq,
+	join := joiner{report: &r.result.Report, holes: holes, horizon: horizon, isSelected: r.isSelected, marks: r.Table.Mode != outbox.Keep, lastBefore: r.before.State.LastSeq,
 		suspect: func(row entry) error { return suspects.add(row, 0) }}
 	err = r.rows.entries.drain(func(e entry) error {
 		r.compared.Add(1)
@@ -188,16 +186,40 @@ func (r *run) compare(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return (&judge{Check: r.Check, result: r.result, horizon: horizon, lead: join.lead, holes: holes}).judgeAll(ctx, suspects)
+	horizon.settleLead()
+	r.messages.duty.oldestMatched = horizon.oldest
+	judge := &judge{Check: r.Check, result: r.result, duty: r.messages.duty, horizon: horizon, gaps: gaps, holes: holes, isIdle: r.isIdle,
+		replayed: map[Doubt]int64{WithoutRow: join.replayedWithoutRow}}
+	if err := judge.judgeAll(ctx, suspects); err != nil {
+		return err
+	}
+	r.reportJudged(join.inFlight)
+	return nil
 }
 
-// countHoles counts none if retention may have made some of them.
-func (r *run) countHoles() *holeAccount {
+// openHoleAccount counts no holes if the stream's own rules explain some of all that were seen.
+func (r *run) openHoleAccount(all int64) *holeAccount {
 	m := &r.messages
-	if removesAnywhere(r.after.Config) || m.firstHole < r.after.State.FirstSeq {
+	if m.gaps.countHoles() != all || m.gaps.usesTTL {
 		return &holeAccount{}
 	}
-	return newHoleAccount(m.holes, m.lastHole > m.held.sequence, r.Table.Mapping().Has("created_at"), 4*m.ascending >= 3*r.messagesRead.Load())
+	return newHoleAccount(uint64(all), m.lastHole > m.held.sequence, r.Table.Mapping().Has("created_at"), 4*m.ascending >= 3*r.messagesRead.Load())
+}
+
+// reportJudged ends the report. messagesInFlight is the part of the events in flight that has no row.
+func (r *run) reportJudged(messagesInFlight int64) {
+	report := &r.result.Report
+	report.Judged = report.Rows + messagesInFlight
+	for _, doubt := range []Doubt{BeforeRelay, Uncertain, Accepted, Removed, InFlight, Scheduled, Parked} {
+		report.Judged -= report.NotJudged[doubt]
+	}
+	for _, table := range r.Table.All() {
+		if !r.messages.duty.tables[facts.Prefix(table)].hasFacts {
+			report.Notes = append(report.Notes, "Nothing records when the relay took over table "+table.String()+", so a row without a message is missing only if the stream has its gap. "+
+				"Run `outbox-relay migrate` and restart the relay, which records that from then on.")
+			return
+		}
+	}
 }
 
 // reportReading starts the report with the readers' counts.
@@ -205,9 +227,9 @@ func (r *run) reportReading() {
 	report := &r.result.Report
 	report.Rows, report.Messages, report.Foreign = r.rows.parked+r.rows.unread+r.rows.scheduled, r.messagesRead.Load(), r.messages.foreign
 	report.NotJudged = map[Doubt]int64{Parked: r.rows.parked, InFlight: r.rows.unread, EarlierMessage: r.messages.earlier, Restart: r.messages.restarts,
-		Scheduled: r.rows.scheduled, BeforeRelay: 0, Removed: 0, WithoutRow: 0}
+		Scheduled: r.rows.scheduled, BeforeRelay: 0, Uncertain: 0, Accepted: 0, Removed: 0, WithoutRow: 0, Hole: 0}
 	if r.rows.sawPending && !r.result.CaughtUp {
-		report.Notes = append(report.Notes, "No relay runs, or it is behind: pending rows without a message count as in flight.")
+		report.Notes = append(report.Notes, "No relay runs, or it is behind: pending rows without a message count as in flight for five minutes.")
 	}
 	if err := r.Stream.WhySlow(); err != nil {
 		report.Notes = append(report.Notes, "The stream was read slowly, without a consumer: "+err.Error())

@@ -26,6 +26,7 @@ create table {schema}.outbox_relay_checkpoints
     left_out_xid      xid8 null,
     follows           jsonb       null,
     marked_ahead      int8multirange not null default '{}',
+    facts             jsonb       not null default '{}',
     constraint outbox_relay_checkpoints_primary_key primary key (slot),
     constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'backfilling', 'streaming'))
 ) with (fillfactor = 50);
@@ -78,3 +79,5 @@ comment on column {schema}.outbox_relay_checkpoints.follows is
     'the settings that decide what an event is, if the relay follows rows; null: it follows inserts';
 comment on column {schema}.outbox_relay_checkpoints.marked_ahead is
     'if the relay follows rows, the sequences of messages that a start can find again although their rows have been marked';
+comment on column {schema}.outbox_relay_checkpoints.facts is
+    'for verify: when the relay took over each table, the names that it had, lost messages, and accepted gaps';

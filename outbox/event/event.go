@@ -29,8 +29,9 @@ type Event struct {
 
 	LeftOut map[string]int // sizes of the values that were too large to read, by column; nil if there are none
 
-	Run   string // of the replay or sweep that publishes it; empty: neither does
-	Swept bool   // Run is that of a sweep
+	Run      string // of the replay or sweep that publishes it; empty: neither does
+	FormerID string // the ce-id of a replay, if its table had another name when the row was published; otherwise empty
+	Swept    bool   // Run is that of a sweep
 
 	RowVersion rowversion.Version // its outcome is written only to a row that has this version
 }

@@ -91,7 +91,7 @@ func TestVerify(t *testing.T) {
 	r := b.streaming()
 	ids := b.insert(10)
 	b.requireStatus("published", ids)
-	requireWords(t, b.output("verify"), "10  matched", "19,900  rows that may be from before", "No findings.")
+	requireWords(t, b.output("verify"), "10  matched", "19,900  rows from before", "No findings. Judged 10 of 20,010 rows.")
 	requireLeaves(t, r)
 	b.must(b.stream().DeleteMsg(t.Context(), 5))
 	b.requireFindings("missing "+ids[4], "--repair", "--dry-run")
@@ -178,7 +178,8 @@ func TestVerifyRepairsLostSlot(t *testing.T) {
 	b.runToEnd(0, "drop", b.slot())
 	b.migrate()
 	b.streaming()
-	requireWords(t, b.runToEnd(0, "verify", "--repair", "--yes"), missed, "1 row missing, and 0 rows not judged", "Left out: 3 rows")
+	requireWords(t, b.runToEnd(1, "verify", "--repair", "--yes"), missed, "To replay: nothing", "verify --repair --all")
+	requireWords(t, b.runToEnd(0, "verify", "--repair", "--all", "--yes"), missed, "1 row missing, and 0 rows not judged", "Left out: 3 rows")
 }
 
 func TestVerifyConsumesNoWork(t *testing.T) {

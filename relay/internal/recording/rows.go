@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"outbox-relay/internal/facts"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -51,7 +52,10 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 	var n int
 	err := t.readOrPostpone(ctx, ids[0], isReplay, func(ctx context.Context, db *endpoints.Database) (err error) {
 		rows, n, err = db.Table.WithMaxBytes(largestEvent).FirstRows(ctx, db.SQL, ids, pageBytes)
-		if err != nil || t.recorder.rows.leftovers.waiting == 0 || isReplay {
+		if err == nil && isReplay {
+			return addFormerIDs(ctx, db, ids[:n], rows)
+		}
+		if err != nil || t.recorder.rows.leftovers.waiting == 0 {
 			return err
 		}
 		// A copy may have landed since the batch was announced, and its row be locked.
@@ -65,6 +69,19 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 		return nil, 0, err
 	}
 	return rows, n, nil
+}
+
+// addFormerIDs lets consumers recognize the replayed rows of a table that was renamed.
+func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, rows map[string]*outbox.Row) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	part := db.Table.Parts(ids)[0]
+	former, err := facts.FormerIDs(ctx, db.SQL, db.Table, part.Table, part.IDs)
+	for id, row := range rows {
+		row.Event.FormerID = former[id]
+	}
+	return err
 }
 
 // readOrPostpone runs read, which reads rows of the table of this id. If that one of several tables can't be read, its

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outbox-relay/internal/facts"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
 )
@@ -15,11 +16,11 @@ func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []str
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	facts, err := a.readLoss(ctx)
+	found, err := a.readLoss(ctx)
 	if err != nil {
 		return err
 	}
-	if approved, err := approve(describeLoss(facts)); err != nil || !approved {
+	if approved, err := approve(describeLoss(found)); err != nil || !approved {
 		return err
 	}
 	if err := a.checkIdle(ctx); err != nil {
@@ -28,12 +29,15 @@ func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []str
 	switch claimed, err := e.DB.Store.Claim(ctx); {
 	case err != nil:
 		return err
-	case claimed.Sequence != facts.Checkpoint.Sequence:
+	case claimed.Sequence != found.Checkpoint.Sequence:
 		return errors.New("nothing was done: a relay has published meanwhile")
+	}
+	if err := a.recordLoss(ctx, found); err != nil {
+		return err
 	}
 	// Events that were stored and not recorded get their old sequences again, so a mirror has each once.
 	stream := e.Config.Sink(e.System).Stream
-	stream.FirstSequence = facts.Checkpoint.Sequence + 1
+	stream.FirstSequence = found.Checkpoint.Sequence + 1
 	if e.Stream, err = e.Client.ContinueStream(ctx, stream); errors.Is(err, sink.ErrNoStream) {
 		return fmt.Errorf("%w: create it, and run this command again: %s", err, stream.Command())
 	} else if err != nil {
@@ -42,24 +46,37 @@ func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []str
 	return e.DB.Store.ContinueAfter(ctx, e.Stream.Last, e.Stream.Created)
 }
 
+// recordLoss records for verify which messages are lost.
+func (a *Adoption) recordLoss(ctx context.Context, found recovery.Facts) error {
+	record, err := facts.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	var kept uint64
+	if s := found.Stream; s != nil && s.Begin <= found.Checkpoint.Sequence {
+		kept = s.Last
+	}
+	return record.NoteLoss(ctx, kept)
+}
+
 // readLoss returns facts with a checkpoint. Their stream is nil if it doesn't exist.
 func (a *Adoption) readLoss(ctx context.Context) (recovery.Facts, error) {
 	e := a.conns
-	facts, err := ReadFacts(ctx, e, new(Past))
+	found, err := ReadFacts(ctx, e, new(Past))
 	if err != nil {
-		return facts, err
+		return found, err
 	}
-	if facts.Checkpoint == nil || facts.Checkpoint.Stream != facts.Outbox.Stream {
-		return facts, fmt.Errorf("nothing was done: slot %s has no checkpoint for stream %s: check OUTBOX_SLOT and OUTBOX_STREAM", facts.Outbox.Slot, facts.Outbox.Stream)
+	if found.Checkpoint == nil || found.Checkpoint.Stream != found.Outbox.Stream {
+		return found, fmt.Errorf("nothing was done: slot %s has no checkpoint for stream %s: check OUTBOX_SLOT and OUTBOX_STREAM", found.Outbox.Slot, found.Outbox.Stream)
 	}
 	switch _, err := e.Client.Describe(ctx, e.Config.Sink(e.System).Stream); {
 	case errors.Is(err, sink.ErrNoStream):
-		return facts, nil
+		return found, nil
 	case err != nil:
-		return facts, err
+		return found, err
 	}
-	err = AddStream(ctx, e, &facts)
-	return facts, err
+	err = AddStream(ctx, e, &found)
+	return found, err
 }
 
 func describeLoss(f recovery.Facts) (steps []string) {

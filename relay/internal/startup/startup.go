@@ -298,7 +298,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if transit.FollowsCleanStop(cp.Bound, from.Found) {
 		e.Client.AllLanded()
 	}
-	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.recordFollows, o.reopenBacklog); err != nil {
+	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.recordFollows, o.recordFacts, o.reopenBacklog); err != nil {
 		return err
 	}
 	if from.Backlog != nil { // an older list lacks the rows that were skipped since, and Begin accepts the publication

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/facts"
 	"outbox-relay/internal/passed"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/relay/internal/telemetry"
@@ -36,6 +37,25 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	}
 	e.Report.Log.Warn("tables have joined or can be used again: their earlier pending rows are not published", "remedy", "park and retry them, or replay them")
 	return tables.NoteListed(ctx, nil)
+}
+
+// recordFacts records for verify which tables the relay has from now on. It follows the marks for a predecessor's messages, and the
+// checks for which an operator marks old rows.
+func (o *opening) recordFacts(ctx context.Context) error {
+	db := o.conns.DB
+	if db.Tables.Interim {
+		return nil
+	}
+	record, err := facts.Read(ctx, db.SQL, db.Table)
+	if err != nil {
+		return err
+	}
+	start := facts.Start{Now: record.Now, Usable: db.Tables.Usable().All(), LeftOut: o.conns.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
+	start.Now.Sequence = o.conns.Stream.Last
+	for _, m := range db.Tables.Members {
+		start.Members = append(start.Members, m.Table)
+	}
+	return record.NoteStart(ctx, start)
 }
 
 // reportTableChanges logs how a roster differs from its predecessor.

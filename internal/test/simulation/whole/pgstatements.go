@@ -19,6 +19,7 @@ import (
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
 var statements = slices.Concat(rowStatements, tableStatements, []model{
+	{" as facts, ", (*statementCall).readFacts},
 	{" as roster, ", (*statementCall).readRoster},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
@@ -204,6 +205,11 @@ func (s *statementCall) read() [][]any {
 	}
 	return [][]any{{int64(s.w.postgres.epoch), cp.Format, string(cp.Phase), cp.SystemID, cp.Timeline, cp.Position.Commit.String(), int64(cp.Position.Ordinal), cp.Confirmed.String(),
 		cp.Stream, cp.StreamCreated, int64(cp.Sequence), cp.MessageID, cp.Bound, cp.Foreign, cp.Others, cp.Publication, cp.Backfilled, cp.UpdatedAt}}
+}
+
+// readFacts answers as a checkpoint without a place for them: no history runs verify.
+func (s *statementCall) readFacts() [][]any {
+	return [][]any{{map[string]any{}, false, "", time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil}}
 }
 
 func (s *statementCall) claim() [][]any {

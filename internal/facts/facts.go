@@ -1,0 +1,227 @@
+// Package facts records what the relay was responsible for, when that is known: for each table when the relay took it over and
+// under which names, and for the stream which messages were lost. verify reads the facts, so that it needn't infer them.
+//
+// facts.go has the values, store.go keeps them in the checkpoint's row, and rows.go places a row among them.
+package facts
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+)
+
+// Facts are those of one slot.
+type Facts struct {
+	// Database identifies the database in which the OIDs and transaction ids hold. A restored dump has other ones.
+	Database string  `json:"database,omitempty"`
+	Tables   []Table `json:"tables,omitempty"`
+	Losses   []Loss  `json:"losses,omitempty"`
+	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
+	Accepted Moment `json:"accepted,omitzero"`
+}
+
+// Moment is one point in Postgres and in the stream.
+type Moment struct {
+	At       time.Time `json:"at,omitzero"`        // by Postgres's clock
+	XID      int64     `json:"xid,omitempty"`      // the first transaction after it; 0: it isn't known
+	Sequence uint64    `json:"sequence,omitempty"` // the last message before it
+}
+
+// Table has the facts of one table.
+type Table struct {
+	OID  uint32 `json:"oid"`
+	Name string `json:"name"` // quoted for SQL, as at the last start
+
+	// Rows that were done before Began were never the relay's, and those that were done after Since were. For rows in between, nothing
+	// was recorded: the table has left and joined again, was restored, got another id, or is older than the facts.
+	Began Moment `json:"began"`
+	Since Moment `json:"since"`
+	// LeftOut says that the rows which were pending at Since were not published.
+	LeftOut bool `json:"left_out,omitempty"`
+	// Away says that the table wasn't among the relay's at the last start.
+	Away bool `json:"away,omitempty"`
+
+	// Keeps says that published rows stay pending. KeptUntil is when that last ended.
+	Keeps     bool   `json:"keeps,omitempty"`
+	KeptUntil Moment `json:"kept_until,omitzero"`
+
+	// IDColumn and Content say how a row makes its message. Messages up to the sequence Remapped were made with another Content.
+	IDColumn string `json:"id_column"`
+	Content  string `json:"content"`
+	Remapped uint64 `json:"remapped,omitempty"`
+
+	// Names are the prefixes that the table's ids have had, oldest first. That of the first table is empty.
+	Names []Name `json:"names"`
+}
+
+// Name is a prefix of ids, with the moment from which messages had it.
+type Name struct {
+	Prefix string `json:"prefix"`
+	Since  Moment `json:"since"`
+}
+
+// Loss is a range of sequences whose messages the stream has lost.
+type Loss struct {
+	First uint64    `json:"first"`
+	Last  uint64    `json:"last"`
+	At    time.Time `json:"at"`
+	// Reused says that the stream gives these sequences again, as after a restore.
+	Reused bool `json:"reused,omitempty"`
+}
+
+// Prefix returns the prefix of a table's ids.
+func Prefix(t outbox.Table) string {
+	if t.Naming.First {
+		return ""
+	}
+	return t.Naming.Prefix
+}
+
+// Content describes the settings and types on which a row's payload and creation time depend.
+func Content(t outbox.Table) string {
+	c, types := t.Columns, t.Mapping().Types
+	text := pgtime.ZoneName(c.Zone)
+	for _, name := range append([]string{c.Name("created_at"), c.Name("payload")}, c.PayloadColumns...) {
+		text += fmt.Sprintf(" %q %s %q", name, types[name], c.PayloadNames[name])
+	}
+	return text
+}
+
+// Find returns the facts of a table that has its layout; nil if there are none.
+func (f *Facts) Find(t outbox.Table) *Table {
+	i := slices.IndexFunc(f.Tables, func(known Table) bool { return known.OID == t.Layout.OID || known.OID == 0 && known.Name == t.String() })
+	if i < 0 {
+		return nil
+	}
+	return &f.Tables[i]
+}
+
+// forgetDatabase removes what holds only in the database in which it was recorded.
+func (f *Facts) forgetDatabase() {
+	f.Accepted.XID = 0
+	for i := range f.Tables {
+		t := &f.Tables[i]
+		t.OID, t.Began.XID, t.Since.XID, t.KeptUntil.XID = 0, 0, 0, 0
+		t.Names = slices.Clone(t.Names)
+		for j := range t.Names {
+			t.Names[j].Since.XID = 0
+		}
+	}
+}
+
+// Start describes the start of a session, at which every message of earlier sessions is accounted for.
+type Start struct {
+	Now     Moment
+	Members []outbox.Table // all tables of the session
+	Usable  []outbox.Table // those whose columns are known
+	LeftOut bool           // pending rows of a table that joins now are not published
+	// Earlier is when the relay began, if it has published before there were facts; otherwise nil.
+	Earlier *Moment
+}
+
+// noteStart brings the tables up to date.
+func (f *Facts) noteStart(s Start) {
+	members := map[uint32]bool{}
+	for _, t := range s.Members {
+		members[t.Layout.OID] = true
+		if f.Find(t) == nil {
+			began := s.Now
+			if s.Earlier != nil {
+				began = *s.Earlier
+			}
+			f.Tables = append(f.Tables, Table{Name: t.String(), Began: began, Names: []Name{{Prefix(t), began}}})
+		}
+		f.Find(t).noteMember(t, s)
+	}
+	for i := range f.Tables {
+		f.Tables[i].Away = !members[f.Tables[i].OID]
+	}
+	for _, t := range s.Usable {
+		if known := f.Find(t); known != nil {
+			known.noteMapping(t, s)
+		}
+	}
+}
+
+func (known *Table) noteMember(t outbox.Table, s Start) {
+	if isNew := known.Since.At.IsZero(); isNew || known.Away {
+		known.Since, known.LeftOut = s.Now, s.LeftOut
+	} else if known.OID == 0 {
+		known.Since = s.Now
+	}
+	known.OID, known.Name = t.Layout.OID, t.String()
+	if known.Names[len(known.Names)-1].Prefix != Prefix(t) {
+		known.Names = append(known.Names, Name{Prefix(t), s.Now})
+	}
+}
+
+func (known *Table) noteMapping(t outbox.Table, s Start) {
+	id, content, keeps := t.Columns.Name("id"), Content(t), t.Mode == outbox.Keep
+	if known.IDColumn != "" && known.IDColumn != id {
+		known.Since = s.Now
+	}
+	if known.Content != "" && known.Content != content {
+		known.Remapped = s.Now.Sequence
+	}
+	if known.Keeps && !keeps {
+		known.KeptUntil = s.Now
+	}
+	known.IDColumn, known.Content, known.Keeps = id, content, keeps
+}
+
+// Namer gives the ids of messages the prefixes that their tables have now.
+type Namer map[string][]formerName
+
+type formerName struct {
+	after  uint64 // the sequence
+	prefix string // of today
+}
+
+// NewNamer returns the namer of these tables. It is empty if no table has had another prefix.
+func (f *Facts) NewNamer(tables []outbox.Table) Namer {
+	namer, hasRenames := Namer{}, false
+	for _, t := range tables {
+		known := f.Find(t)
+		if known == nil {
+			continue
+		}
+		for _, name := range known.Names {
+			namer[name.Prefix] = append(namer[name.Prefix], formerName{name.Since.Sequence, Prefix(t)})
+			hasRenames = hasRenames || name.Prefix != Prefix(t)
+		}
+	}
+	if !hasRenames {
+		return nil
+	}
+	return namer
+}
+
+// Name returns the present form of the id of the message at a sequence. Two tables can have had one name, at different times.
+func (n Namer) Name(id string, sequence uint64) string {
+	prefix, own := event.CutTable(id)
+	if len(n[prefix]) == 0 {
+		return id
+	}
+	owner := n[prefix][0]
+	for _, other := range n[prefix][1:] {
+		if other.after < sequence && (other.after >= owner.after || owner.after >= sequence) {
+			owner = other
+		}
+	}
+	return owner.prefix + own
+}
+
+// AcceptedSequence returns up to which sequence gaps are accepted. A restored stream gives some sequences again.
+func (f *Facts) AcceptedSequence() uint64 {
+	last := f.Accepted.Sequence
+	for _, loss := range f.Losses {
+		if loss.Reused && loss.At.After(f.Accepted.At) {
+			last = min(last, loss.First-1)
+		}
+	}
+	return last
+}

@@ -1,0 +1,92 @@
+package facts
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/owntable"
+	"outbox-relay/outbox"
+)
+
+// Record is the facts with their checkpoint.
+type Record struct {
+	Facts
+	Now          Moment    // of the reading, with the checkpoint's sequence
+	CanStore     bool      // migrate has added the column
+	HasPublished bool      // the relay has, by its checkpoint
+	StartedAt    time.Time // the relay's first run; zero if that is not recorded
+
+	conn   *pgx.Conn
+	tables outbox.Table
+}
+
+// Read also works before migrate has added the column. The error is pgx.ErrNoRows if the slot has no checkpoint.
+func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, error) {
+	r := &Record{conn: conn, tables: tables}
+	var database string
+	var started pgtype.Timestamptz
+	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, concat_ws(' ', c.system_identifier, c.tableoid),
+			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
+			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz
+		from `+tables.Kept(owntable.Checkpoints)+` c, pg_catalog.to_jsonb(c) as whole where slot = $1`, tables.Slot).
+		Scan(&r.Facts, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started)
+	if err != nil {
+		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
+	}
+	if r.StartedAt = started.Time; r.Database != database {
+		r.forgetDatabase()
+		r.Database = database
+	}
+	return r, nil
+}
+
+// store replaces the members that these facts have, and no others: the relay and an operator's command can write at the same time.
+func (r *Record) store(ctx context.Context, changed Facts) error {
+	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(owntable.Checkpoints)+` set facts = facts || $2 where slot = $1`, r.tables.Slot, changed)
+	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
+}
+
+// NoteStart records what has changed since the last start. The caller holds the slot.
+func (r *Record) NoteStart(ctx context.Context, s Start) error {
+	if len(r.Tables) == 0 && r.HasPublished {
+		s.Earlier = &Moment{At: r.StartedAt}
+	}
+	before, err := json.Marshal(r.Tables)
+	r.noteStart(s)
+	after, unencoded := json.Marshal(r.Tables)
+	if err = errors.Join(err, unencoded); err != nil || slices.Equal(before, after) || !r.CanStore {
+		return err
+	}
+	return r.store(ctx, Facts{Database: r.Database, Tables: r.Tables, Accepted: r.Accepted})
+}
+
+// NoteLoss records that the stream has lost the messages after a sequence, up to the checkpoint. With 0, it has lost them all, and
+// continues after the checkpoint. It can be repeated.
+func (r *Record) NoteLoss(ctx context.Context, after uint64) error {
+	loss := Loss{First: after + 1, Last: r.Now.Sequence, At: r.Now.At, Reused: after > 0}
+	for _, earlier := range r.Losses {
+		if !earlier.Reused && earlier.Last <= loss.Last {
+			loss.First = max(loss.First, earlier.Last+1)
+		}
+	}
+	isRepeated := slices.ContainsFunc(r.Losses, func(l Loss) bool { return l.First == loss.First && l.Last == loss.Last && l.At.After(r.Accepted.At) })
+	if loss.First > loss.Last || isRepeated || !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{Losses: append(r.Losses, loss)})
+}
+
+// Accept records that an operator accepts all gaps up to a moment.
+func (r *Record) Accept(ctx context.Context, until Moment) error {
+	if !r.CanStore {
+		return &fault.Error{What: "the checkpoint has no place for accepted gaps", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
+	}
+	return r.store(ctx, Facts{Accepted: until})
+}

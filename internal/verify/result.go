@@ -1,0 +1,35 @@
+package verify
+
+import (
+	"slices"
+
+	"outbox-relay/internal/facts"
+)
+
+// Result is a report with the rows that a repair sends.
+type Result struct {
+	Report   Report
+	CaughtUp bool  // the relay had passed the commits of all rows before the stream's end was read
+	Repairs  int64 // how many rows EachRepair visits
+	// Unconfirmed says that more rows seem missing than messages are gone, so that only an explicit choice sends them.
+	Unconfirmed bool
+	Began       facts.Moment // before anything was read
+	Facts       *facts.Record
+
+	absent   *sorter         // rows without a message, oldest first
+	doubts   []Doubt         // those of the rows that a repair sends; the empty one is that of a missing row
+	promoted map[string]bool // rows with another doubt that a hole has proved missing
+}
+
+// EachRepair visits the ids of the rows to send, oldest first. It can be called once.
+func (r *Result) EachRepair(visit func(id string) error) error {
+	return r.absent.drain(func(row entry) error {
+		if slices.Contains(r.doubts, row.doubt) || r.promoted[row.id] && len(r.doubts) > 0 {
+			return visit(row.id)
+		}
+		return nil
+	})
+}
+
+// Close removes the temporary files.
+func (r *Result) Close() { r.absent.close() }
