@@ -33,7 +33,7 @@ func TestStandbyThatCouldNotTakeOver(t *testing.T) {
 	first := serve(t, e.config())
 	first.run()
 	first.await("/readyz", http.StatusOK, "streaming")
-	e.exec(t, `create role reader login; grant pg_read_all_data to reader`)
+	e.exec(t, `create role reader login; grant pg_read_all_data, pg_write_all_data to reader`)
 	for name, c := range map[string]struct {
 		change func(*relay.Config)
 		says   string

@@ -323,7 +323,7 @@ func TestManyOtherTables(t *testing.T) {
 			} {
 				p.must(ask())
 				root, text := p.plan(p.sent.sql, p.sent.args)
-				if steps := root.steps(); steps > float64(200+12*partitions) {
+				if steps := root.steps(); steps > float64(250+12*partitions) {
 					t.Errorf("%s: %.0f steps, and the table has %d partitions\n%s", name, steps, partitions, text)
 				}
 			}

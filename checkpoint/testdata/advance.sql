@@ -37,4 +37,4 @@ with advanced as (
 		select distinct on (id) @slot, id, 'failed', reason, event::jsonb, false from bad where status is null or status = 'published'
 		on conflict (slot, id) do update set event = excluded.event where l.outcome = 'failed' and l.event is null returning 1)
 	select coalesce((select ctid::text from advanced), ''), (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
-	(select count(*) from unwritten where free), (select count(*) from unwritten where false), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)
+	(select count(*) from unwritten where free), (select count(*) from unwritten where false), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed', 'ignored')), (select count(*) from bad_written where done), (select count(*) from bad_locked), (select count(*) from bad_gone)
