@@ -27,7 +27,7 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 	if unread == 0 {
 		return isConsumed, nil
 	}
-	harm := fmt.Sprintf("publishing %s can push %s unread messages out of stream %s, which discards old messages at its %s", rows(n), grouped(int64(unread)), stream.Name, limit)
+	harm := fmt.Sprintf("publishing %s can push unread messages (about %s) out of stream %s, which discards old messages at its %s", rows(n), grouped(int64(unread)), stream.Name, limit)
 	if force {
 		printLine(a.Err, "Warning: %s.", harm)
 		return isConsumed, nil

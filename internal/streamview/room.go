@@ -43,22 +43,27 @@ func (s *Stream) countRead(ctx context.Context, state jetstream.StreamState) uin
 	if len(consumers) == 0 || !complete {
 		return 0
 	}
-	read := state.Msgs
+	floor := state.LastSeq
 	for _, c := range consumers {
 		if c.Missing || c.backlog() > 0 {
-			read = min(read, state.Msgs-min(state.Msgs, state.LastSeq-min(state.LastSeq, c.AckFloor)))
+			floor = min(floor, c.AckFloor)
 		}
 	}
-	return read
+	unread := state.LastSeq - floor
+	var details jetstream.StreamInfo
+	if state.NumDeleted > 0 && state.NumDeleted <= maxListed && s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]bool{"deleted_details": true}, &details) == nil {
+		unread -= uint64(len(slices.DeleteFunc(details.State.Deleted, func(sequence uint64) bool { return sequence <= floor || sequence > state.LastSeq })))
+	}
+	return state.Msgs - min(state.Msgs, unread)
 }
 
-// maxCountedSubjects bounds the answer of CountBySubject.
-const maxCountedSubjects = 10_000
+// maxListed bounds the subjects or deleted sequences that NATS is asked to list.
+const maxListed = 10_000
 
 // CountBySubject returns how many messages each subject has; nil if there are too many subjects, or NATS doesn't say.
 func (s *Stream) CountBySubject(ctx context.Context, info jetstream.StreamInfo) map[string]uint64 {
 	var answer jetstream.StreamInfo
-	if info.State.NumSubjects > maxCountedSubjects || s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]string{"subjects_filter": AnySubject}, &answer) != nil {
+	if info.State.NumSubjects > maxListed || s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]string{"subjects_filter": AnySubject}, &answer) != nil {
 		return nil
 	}
 	if answer.State.Subjects == nil {

@@ -105,7 +105,7 @@ func (d *duty) explainDone(row entry, t *tableDuty, traces facts.Row) Doubt {
 	switch {
 	case insertedAsDone, t.clock.Compare(traces, t.Began) == facts.Before:
 		return BeforeRelay
-	case row.has(isForeign), wasLeftOut, t.clock.Compare(traces, t.Since) != facts.After:
+	case row.has(isForeign | isAttached), wasLeftOut, t.clock.Compare(traces, t.Since) != facts.After:
 		return Uncertain
 	}
 	return ""

@@ -28,6 +28,7 @@ const (
 	hasVersion                       // the relay followed rows, so the row may have had a message before
 	isForeign                        // another publisher sent the message, or one with the row's id
 	isIncomparable                   // the row is too large to read, or the message was made with other settings or types
+	isAttached                       // the row was written before its partition was attached
 	mayExpire                        // the row gives its message a lifetime
 )
 

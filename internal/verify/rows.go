@@ -3,6 +3,7 @@ package verify
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -25,8 +26,9 @@ type rowReader struct {
 	*Check
 	entries *sorter
 
-	baseXID                   uint32 // the newest transaction at the start
-	allowsTTL                 bool   // the stream does
+	attachedBy                map[uint32][]uint32 // the transactions that have attached a partition and its ancestors, by its OID
+	baseXID                   uint32              // the newest transaction at the start
+	allowsTTL                 bool                // the stream does
 	sawPending, sawTTL        bool
 	parked, unread, scheduled int64
 }
@@ -38,6 +40,9 @@ const largestPayload = 16 << 20
 const statementAim = 200 * time.Millisecond
 
 func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
+	if err := r.readAttachments(ctx, table); err != nil {
+		return err
+	}
 	page, step := int64(0), int64(16)
 	for range 2 { // the second round reads the pages that were added during the first
 		var pages int64
@@ -59,6 +64,13 @@ func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
 	return nil
 }
 
+func (r *rowReader) readAttachments(ctx context.Context, table outbox.Table) (err error) {
+	r.attachedBy, err = postgres.Value[map[uint32][]uint32](ctx, r.Conn, `select pg_catalog.jsonb_object_agg(relid::oid, array(select i.xmin::text::bigint
+			from pg_catalog.pg_partition_ancestors(tree.relid) a join pg_catalog.pg_inherits i on i.inhrelid = a.relid))
+		from pg_catalog.pg_partition_tree($1::text::pg_catalog.regclass) tree where isleaf`, table.String())
+	return fault.Wrap(err, "read the partitions of %s", table)
+}
+
 // readPages adds the rows of a range of pages that have one of the states, and counts the others.
 func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, end int64, states string) error {
 	var (
@@ -66,12 +78,12 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		state                               string
 		isLarge, hasTTL                     bool
 		created, marked, due                pgtype.Timestamptz
-		xmin                                uint32
+		partition, xmin                     uint32
 		attempts, parked, unread, scheduled int64
 	)
 	m, bound := table.Mapping(), binding.New(table.Columns, &row)
-	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.xmin", m.Attempts(), "s.is_large", r.hasLifetime(m)}
-	targets := []any{&state, &created, &marked, &due, &xmin, &attempts, &isLarge, &hasTTL}
+	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.tableoid", "e.xmin", m.Attempts(), "s.is_large", r.hasLifetime(m)}
+	targets := []any{&state, &created, &marked, &due, &partition, &xmin, &attempts, &isLarge, &hasTTL}
 	sizes := []string{"0"}
 	for _, field := range bound.Fields {
 		isRead := "s.state in (" + states + ")"
@@ -111,6 +123,9 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		}
 		if isLarge {
 			e.flags |= isIncomparable
+		}
+		if slices.ContainsFunc(r.attachedBy[partition], func(xid uint32) bool { return int32(xmin-xid) < 0 }) {
+			e.flags |= isAttached
 		}
 		if hasTTL {
 			e.flags, r.sawTTL = e.flags|mayExpire, true

@@ -117,13 +117,20 @@ func TestReplayKeepsUnreadMessages(t *testing.T) {
 	m, err := consumer.Next()
 	b.must(err)
 	b.must(m.DoubleAck(t.Context()))
-	requireWords(t, b.runToEnd(1, "verify", "--repair", "--all", "--yes"), "can push 1 unread", "max_msgs", "--force")
-	requireWords(t, b.runToEnd(1, "replay", "--all", "--yes"), "can push 5 unread")
+	requireWords(t, b.runToEnd(1, "verify", "--repair", "--all", "--yes"), "unread messages (about 1)", "max_msgs", "--force")
+	requireWords(t, b.runToEnd(1, "replay", "--all", "--yes"), "unread messages (about 5)")
 	b.runToEnd(0, "replay", "--id", ids[0], "--yes")
 	if last := b.last(); last != 7 {
 		t.Fatalf("the stream ends at %d, want 7", last)
 	}
 	requireWords(t, b.runToEnd(0, "replay", "--id", ids[1], "--yes", "--force"), "Warning: publishing 1 row")
+
+	// A deleted message is not unread: of 5 to 8, the consumer has read 5, and 7 is gone.
+	m, err = consumer.Next()
+	b.must(err)
+	b.must(m.DoubleAck(t.Context()))
+	b.must(b.stream().DeleteMsg(t.Context(), 7))
+	b.runToEnd(0, "replay", "--id", ids[0], "--id", ids[1], "--yes")
 }
 
 func TestRepairOfLostWorkQueue(t *testing.T) {
@@ -184,4 +191,20 @@ func TestVerifyAndShowLargeEvents(t *testing.T) {
 			t.Errorf("event %d of %d is not located", i+1, len(shown.Events))
 		}
 	}
+}
+
+func TestVerifyAttachedPartition(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := setupGuest(t, `create table box (id int primary key, payload text, sent timestamptz) partition by range (id);
+		create table low partition of box for values from (0) to (10)`, "COLUMN_PUBLISHED_AT=sent")
+	g.migrate()
+	g.streaming()
+	g.exec(`insert into box values (1, 'a'), (2, 'b'), (3, 'c'); create table high (like box including all); insert into high values (11, 'd', now()), (12, 'e', now())`)
+	g.exec(`alter table box attach partition high for values from (10) to (20)`)
+	g.expect(0, "", "wait")
+	g.requireNotJudged(g.requireFindings(""), verify.Uncertain, 2)
+
+	g.must(g.stream().DeleteMsg(t.Context(), 2))
+	g.expect(0, "1 row missing, and 0 rows not judged", "verify --repair --yes")
 }
