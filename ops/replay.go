@@ -66,7 +66,7 @@ func (r *Replay) check() error {
 func (r *Replay) checkColumns(m mapping.Table) error {
 	for usual, used := range map[string]bool{"created_at": !r.From.IsZero() || !r.To.IsZero(), "aggregate_type": r.AggregateType != "", "event_type": r.EventType != ""} {
 		if used && !m.Has(usual) {
-			return fmt.Errorf("%w: a filter needs OUTBOX_COLUMN_%s, which is not set: pass --id or --all", ErrUsage, strings.ToUpper(usual))
+			return fmt.Errorf("%w: a filter needs OUTBOX_COLUMN_%s, which is not set: choose the rows in another way, such as with --id or --all", ErrUsage, strings.ToUpper(usual))
 		}
 	}
 	return nil

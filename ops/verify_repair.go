@@ -23,14 +23,12 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		return errors.New("a repair needs a relay that has caught up: start it, run `outbox-relay wait`, and try again")
 	}
 	if v.DryRun || result.Repairs == 0 {
-		a.describeRepair(result)
+		a.describeRepair(result, v)
 		_, _ = a.checkRoom(ctx, stream, result.Repairs, true) // it prints a refusal as a warning
 		return a.printReport(&result.Report, v.JSON)
 	}
-	if err := show(a.Err, (*verifyReport)(&result.Report), false); err != nil {
-		return err
-	}
-	a.describeRepair(result)
+	printLine(a.Err, "%s", (*verifyReport)(&result.Report).describeCounts())
+	a.describeRepair(result, v)
 	isConsumed, err := a.checkRoom(ctx, stream, result.Repairs, v.Force)
 	if err != nil {
 		return err
@@ -78,7 +76,7 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	return a.verifyOnce(ctx, conn, stream, v)
 }
 
-func (a Admin) describeRepair(result *verify.Result) {
+func (a Admin) describeRepair(result *verify.Result, v Verify) {
 	missing, doubts := result.Report.Missing.Count, result.Report.NotJudged
 	if result.Unconfirmed {
 		printLine(a.Err, "To replay: nothing, since more rows seem missing (%s) than messages are gone (%s).", grouped(missing), grouped(result.Report.Gone))
@@ -86,7 +84,11 @@ func (a Admin) describeRepair(result *verify.Result) {
 	}
 	printLine(a.Err, "To replay: %s missing, and %s not judged.", rows(missing), rows(result.Repairs-missing))
 	if left := doubts[verify.BeforeRelay] + doubts[verify.Uncertain] + doubts[verify.Removed] + missing - result.Repairs; left > 0 {
-		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then, and --all those that may be the relay's.", rows(left))
+		orAll := ", and --all those that may be the relay's"
+		if v.All {
+			orAll = ""
+		}
+		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then%s.", rows(left), orAll)
 	}
 	if result.Repairs > 0 {
 		printLine(a.Err, "Consumers see replays: after newer events, with the same ce-id and the header Outbox-Replay.")

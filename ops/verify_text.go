@@ -16,17 +16,19 @@ type verifyReport verify.Report
 // listedExamples is how many events of a finding the text names.
 const listedExamples = 20
 
-func (r *verifyReport) text() string {
+func (r *verifyReport) text() string { return r.describeCounts() + r.describeVerdict() }
+
+func (r *verifyReport) describeCounts() string {
 	var b strings.Builder
 	printLine(&b, "Compared %s with %s messages of stream %s.", rows(r.Rows), grouped(r.Messages), r.Stream)
 	printLine(&b, "%12s  matched", grouped(r.Matched))
-	printFinding(&b, "missing", r.Missing)
-	printFinding(&b, "twice", r.Twice)
-	printFinding(&b, "different", r.Different)
-	printFinding(&b, "out of order", r.OutOfOrder)
-	printFinding(&b, "stuck", r.Stuck)
-	printFinding(&b, "from other publishers", r.Foreign)
-	printFinding(&b, "gone from the stream, with no row missing for them", r.Gaps)
+	printFinding(&b, "missing", "at", r.Missing)
+	printFinding(&b, "twice", "at", r.Twice)
+	printFinding(&b, "different", "at", r.Different)
+	printFinding(&b, "out of order", "at", r.OutOfOrder)
+	printFinding(&b, "stuck", "at", r.Stuck)
+	printFinding(&b, "from other publishers", "at", r.Foreign)
+	printFinding(&b, "gone from the stream, with no row missing for them", "in the gap that begins at", r.Gaps)
 	heading := "Not judged:\n"
 	for _, doubt := range slices.Sorted(maps.Keys(r.NotJudged)) {
 		if n := r.NotJudged[doubt]; n > 0 {
@@ -37,6 +39,11 @@ func (r *verifyReport) text() string {
 	for _, note := range r.Notes {
 		hang(&b, "", "", note)
 	}
+	return b.String()
+}
+
+func (r *verifyReport) describeVerdict() string {
+	var b strings.Builder
 	r.printAdvice(&b)
 	if findings := (*verify.Report)(r).Findings(); findings == 0 {
 		printLine(&b, "No findings. %s", r.describeJudged())
@@ -69,11 +76,12 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 		hang(b, "", "", "The messages that are gone can be those of rows that were not judged: --repair sends these with --from TIME or --all. "+
 			"Otherwise run `outbox-relay verify --accept-gaps`.")
 	case r.Gaps.Count > 0:
-		printLine(b, "No row can replace the messages that are gone. `outbox-relay verify --accept-gaps` ends this finding.")
+		hang(b, "", "", "No row can replace the messages that are gone: their rows were deleted, or they were replays or older versions of a row.")
+		printLine(b, "`outbox-relay verify --accept-gaps` ends this finding.")
 	}
 }
 
-func printFinding(b *strings.Builder, name string, f verify.Finding) {
+func printFinding(b *strings.Builder, name, place string, f verify.Finding) {
 	printLine(b, "%12s  %s", grouped(f.Count), name)
 	for _, e := range f.Events[:min(len(f.Events), listedExamples)] {
 		var words []string
@@ -81,7 +89,7 @@ func printFinding(b *strings.Builder, name string, f verify.Finding) {
 			words = append(words, quote.Shell(e.ID))
 		}
 		if e.Sequence != 0 {
-			words = append(words, fmt.Sprintf("at sequence %d", e.Sequence))
+			words = append(words, fmt.Sprintf("%s sequence %d", place, e.Sequence))
 		}
 		printLine(b, "%16s%s", "", strings.Join(words, " "))
 	}

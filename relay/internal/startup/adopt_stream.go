@@ -83,7 +83,8 @@ func describeLoss(f recovery.Facts) (steps []string) {
 	cp, s := f.Checkpoint, f.Stream
 	switch {
 	case s == nil:
-		return []string{fmt.Sprintf("create stream %s, which continues at sequence %d", cp.Stream, cp.Sequence+1), "write the new stream into the checkpoint"}
+		return []string{fmt.Sprintf("create stream %s, which continues at sequence %d, from the OUTBOX_STREAM_* settings (if yours had others, as a work queue does, create it first)",
+			cp.Stream, cp.Sequence+1), "write the new stream into the checkpoint"}
 	case f.Forgotten() == "" && (s.Begin <= cp.Sequence || s.Created.Equal(cp.StreamCreated)):
 		return nil
 	case s.Last == 0:
