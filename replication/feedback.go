@@ -12,9 +12,11 @@ import (
 //
 // Postgres passes over a walsender whose last flush position is 0, but only a flush position moves the slot. So each confirmed LSN
 // is reported as flushed once, and the same write takes the position back. That releases no commit: the LSN lies before the commit
-// of its checkpoint, which the real standbys have acknowledged.
+// of its checkpoint, which the real standbys have flushed. They may not have applied it, so that message has the lowest valid write
+// and apply positions: among several synchronous standbys, Postgres would pass over a 0.
 //
-// Source: SyncRepGetCandidateStandbys in src/backend/replication/syncrep.c; ProcessStandbyReplyMessage and WalSndDone in walsender.c.
+// Source: SyncRepGetCandidateStandbys and SyncRepGetOldestSyncRecPtr in src/backend/replication/syncrep.c; ProcessStandbyReplyMessage
+// and WalSndDone in walsender.c.
 type feedback struct {
 	flushed   pglogrepl.LSN // the slot's confirmed LSN once the walsender has read all messages
 	flushedAt time.Time     // when it was reported; zero if the slot began there
@@ -22,14 +24,16 @@ type feedback struct {
 }
 
 // compose returns the messages that report the confirmed LSN, valid until the next call. They move the slot unless it was moved less
-// than pause ago.
-func (f *feedback) compose(confirmed pglogrepl.LSN, pause time.Duration, replyRequested bool, now time.Time) []byte {
+// than pause ago. Postgres measures its lags against handled. The write position stays short of that, since a walsender sends
+// no keepalive once all is written.
+func (f *feedback) compose(confirmed, handled pglogrepl.LSN, pause time.Duration, replyRequested bool, now time.Time) []byte {
 	f.buffer = f.buffer[:0]
 	if confirmed > f.flushed && now.Sub(f.flushedAt) >= pause {
 		f.flushed, f.flushedAt = confirmed, now
-		f.appendStatus(pglogrepl.StandbyStatusUpdate{WALFlushPosition: confirmed, ClientTime: now})
+		f.appendStatus(pglogrepl.StandbyStatusUpdate{WALWritePosition: 1, WALFlushPosition: confirmed, WALApplyPosition: 1, ClientTime: now})
 	}
-	f.appendStatus(pglogrepl.StandbyStatusUpdate{WALWritePosition: confirmed, WALApplyPosition: confirmed, ClientTime: now, ReplyRequested: replyRequested})
+	handled = max(handled, confirmed)
+	f.appendStatus(pglogrepl.StandbyStatusUpdate{WALWritePosition: max(handled-1, confirmed), WALApplyPosition: handled, ClientTime: now, ReplyRequested: replyRequested})
 	return f.buffer
 }
 

@@ -90,6 +90,7 @@ type Session struct {
 	conn      *Conn
 	slot      string        // its name, for errors
 	confirmed atomic.Uint64 // end LSN below which everything is done; never 0, and never moves back
+	handled   atomic.Uint64 // see ReportHandled
 	moved     chan struct{} // receives after confirmed has moved; has room for one
 	ask       chan struct{} // receives when status must be sent now; has room for one
 	asking    atomic.Bool   // the next status requests a keepalive
@@ -181,6 +182,10 @@ func (s *Session) Confirm(lsn pglogrepl.LSN) {
 		}
 	}
 }
+
+// ReportHandled has the next status say that everything below lsn is done. That ends the lag in pg_stat_replication, and doesn't
+// move the slot. Safe for concurrent use.
+func (s *Session) ReportHandled(lsn pglogrepl.LSN) { s.handled.Store(uint64(lsn)) }
 
 // SetConfirmPause sets the shortest pause between two moves of the slot. Finish ignores it. Safe for concurrent use.
 func (s *Session) SetConfirmPause(pause time.Duration) { s.pause.Store(int64(pause)) }
@@ -393,7 +398,7 @@ func (s *Session) write(ctx context.Context) error {
 
 // sendStatus reports the confirmed LSN, and moves the slot unless it was moved less than pause ago.
 func (s *Session) sendStatus(pause time.Duration, replyRequested bool) error {
-	_, err := s.conn.pg.Conn().Write(s.feedback.compose(s.Confirmed(), pause, replyRequested, time.Now()))
+	_, err := s.conn.pg.Conn().Write(s.feedback.compose(s.Confirmed(), pglogrepl.LSN(s.handled.Load()), pause, replyRequested, time.Now()))
 	return err
 }
 
