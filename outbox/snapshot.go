@@ -40,6 +40,9 @@ func ParseSnapshot(text string) (Snapshot, error) {
 	return s, nil
 }
 
+// Oldest returns the oldest transaction that had not ended, or else the next one.
+func (s Snapshot) Oldest() uint64 { return s.xmin }
+
 // Covers reports whether s sees every transaction that other sees. It may not, although it is newer: a
 // transaction that waits for its synchronous standby is visible to the snapshot of a new slot, and to
 // nobody else yet.

@@ -48,9 +48,11 @@ type Facts struct {
 	Server      Server
 	Publication string  // fingerprint of the publication now; empty: not known
 	Stream      *Stream // nil: not known
-	// Replicated says that the server of the last session sent only what its standbys had (synchronized_standby_slots),
-	// so the one that was promoted since has every event that came out of the slot.
+	// Replicated says that the server of the last session sent only what its standbys had (synchronized_standby_slots).
 	Replicated bool
+	// LastSent is the highest commit whose events this process may have sent. The server that was promoted need not be one of those
+	// standbys, so only this shows whether it has them all.
+	LastSent pglogrepl.LSN
 }
 
 // Outbox is what is configured: the names for faults and remedies, and whether rows show what was
@@ -183,7 +185,7 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 	}
 	// Rows of the table can be read before standbys have them. A clean stop proves nothing after a failover, which may
 	// have lost the start of a later session.
-	replaced := plan.Left != 0 && (!f.Replicated || cp.Phase != record.Streaming || cp.Bound == 0)
+	replaced := plan.Left != 0 && (!f.Replicated || f.LastSent >= plan.Left || cp.Phase != record.Streaming || cp.Bound == 0)
 	plan.AwaitCopies = replaced || (cp.Phase == record.Creating || plan.Missed != "") && cp.Bound > 0
 	if plan.Forgotten = f.Forgotten(); plan.Forgotten != "" {
 		if plan.GoBack = f.older(); plan.GoBack == nil {

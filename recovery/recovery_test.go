@@ -60,6 +60,9 @@ func TestDecide(t *testing.T) {
 		{"a promoted standby that has all that was sent", func(f *Facts) {
 			f.Server, f.Checkpoint.Bound, f.Replicated = Server{SystemID: "7", Timeline: 3, Left: 95}, 9, true
 		}, "resume streaming at 0/5A left 0/5F"},
+		{"another standby than the one that had all", func(f *Facts) {
+			f.Server, f.Checkpoint.Bound, f.Replicated, f.LastSent = Server{SystemID: "7", Timeline: 3, Left: 95}, 9, true, 95
+		}, "resume streaming at 0/5A left 0/5F awaiting copies"},
 		{"a promoted standby, while rows of the table were under way", func(f *Facts) {
 			f.Server, f.Checkpoint.Bound, f.Checkpoint.Phase, f.Replicated = Server{SystemID: "7", Timeline: 3, Left: 95}, 9, record.Backfilling, true
 		}, "resume backfilling at 0/5A left 0/5F awaiting copies"},

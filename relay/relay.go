@@ -209,7 +209,8 @@ func (r *Relay) runSession(ctx context.Context) error {
 		s.describe(&last)
 		r.lastSession.Store(&last)
 		r.past.Trial = s.chain.Trial()
-		r.past.Replicated = s.recorder.State().Replicated
+		recorder := s.recorder.State()
+		r.past.Replicated, r.past.LastSent = recorder.Replicated, max(r.past.LastSent, recorder.LastCommit)
 		r.hasRecorded.Store(r.recorded())
 		r.phase.Store(&phase{state: s.endState()})
 		r.session.Store(nil)

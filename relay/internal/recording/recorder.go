@@ -60,6 +60,7 @@ type Recorder struct {
 	batch record.TableBatch
 	// confirms holds the LSNs that are recorded and not confirmed yet.
 	confirms confirmations
+	release  walRelease
 	// rows writes the outcomes to the table, and keeps those that could not be written.
 	rows *rowWriter
 	// marks reports rows that others have marked.
@@ -96,6 +97,8 @@ type recordedAt struct {
 type Slot interface {
 	// Confirm lets Postgres remove the WAL before an LSN.
 	Confirm(pglogrepl.LSN)
+	// ReportHandled tells Postgres that the relay doesn't lag before an LSN.
+	ReportHandled(pglogrepl.LSN)
 }
 
 // StandbyGuard protects the application's commits while the slot moves.
@@ -253,11 +256,17 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
 		return false, err
 	}
-	if len(batch.Items) > 0 || batch.Last != nil || markRead && batch.Safe > r.at.confirm || r.isWorthConfirming(batch) {
-		if err := r.recordBatch(ctx, batch); err != nil {
-			return false, err
-		}
+	isDue := len(batch.Items) > 0 || batch.Last != nil || markRead && batch.Safe > r.at.confirm || r.isWorthConfirming(batch)
+	if !isDue && batch.Safe > r.at.confirm {
+		isDue, err = r.release.isDue(ctx, db, state, r.at)
 	}
+	if isDue {
+		err = r.recordBatch(ctx, batch)
+	}
+	if err != nil {
+		return false, err
+	}
+	r.wal.ReportHandled(r.tracker.Safe())
 	r.shared.outcomesInvisible.Store(len(batch.Items) == 0 && r.tracker.Ended())
 	r.shared.walAge.Store(int64(r.slotStats.WALAge(state.WALEnd, r.tracker.Safe())))
 	r.marks.countNew(db, began)
@@ -343,8 +352,9 @@ func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 const walSlack = 1 << 30
 
 // CheckCommit refuses a commit LSN that is far past the end of WAL. A damaged LSN must not get into messages,
-// which would then not match their events. Safe for concurrent use.
+// which would then not match their events. It keeps the LSN for State. Safe for concurrent use.
 func (r *Recorder) CheckCommit(ctx context.Context, commit pglogrepl.LSN) error {
+	r.shared.lastCommit.Store(uint64(commit))
 	if uint64(commit) < r.shared.walEnd.Load()+walSlack {
 		return nil
 	}

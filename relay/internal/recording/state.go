@@ -11,6 +11,7 @@ import (
 type sharedState struct {
 	walEnd            atomic.Uint64
 	walAge            atomic.Int64
+	lastCommit        atomic.Uint64
 	replicated        atomic.Bool
 	rowsWaiting       atomic.Int64
 	recorded          atomic.Bool
@@ -24,6 +25,7 @@ type State struct {
 	WALEnd      pglogrepl.LSN // where WAL ended in the last round
 	WALAge      time.Duration // of the oldest WAL that wasn't read and recorded then
 	Replicated  bool          // Postgres sent only WAL that its standbys had
+	LastCommit  pglogrepl.LSN // of the last event from the slot
 	RowsWaiting int           // outcomes that could not be written to their rows yet
 	HasRecorded bool          // an event was recorded, so the role had the privileges for it
 	Refused     bool          // Postgres refuses to record, and the recorder keeps trying
@@ -35,7 +37,7 @@ type State struct {
 func (r *Recorder) State() State {
 	s := &r.shared
 	return State{WALEnd: pglogrepl.LSN(s.walEnd.Load()), WALAge: time.Duration(s.walAge.Load()), Replicated: s.replicated.Load(),
-		RowsWaiting: int(s.rowsWaiting.Load()), HasRecorded: s.recorded.Load(), Refused: s.refused.Load(),
+		LastCommit: pglogrepl.LSN(s.lastCommit.Load()), RowsWaiting: int(s.rowsWaiting.Load()), HasRecorded: s.recorded.Load(), Refused: s.refused.Load(),
 		Invisible: s.outcomesInvisible.Load() || s.awaitsVisibility.Load(), Answers: r.conn.rounds.Load()}
 }
 

@@ -24,7 +24,7 @@ import (
 // there is a slot, only a checkpoint that was read after it counts: an earlier one could be missing, and
 // the slot would seem to be somebody else's.
 func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Facts, error) {
-	f := recovery.Facts{Outbox: e.Outbox(), Replicated: past.Replicated,
+	f := recovery.Facts{Outbox: e.Outbox(), Replicated: past.Replicated, LastSent: past.LastSent,
 		Server: recovery.Server{SystemID: e.System.ID, Timeline: e.System.Timeline}}
 	var err error
 	if f.Checkpoint, err = readCheckpoint(ctx, e); err != nil {

@@ -3,6 +3,8 @@ package startup
 import (
 	"sync/atomic"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
@@ -19,6 +21,7 @@ type Past struct {
 	Trial        window.Trial              // how the first event of the last session fared when it was sent alone
 	Transit      transit.History           // its last claim
 	Replicated   bool                      // the last session's server sent only what its standbys had: see recovery.Facts
+	LastSent     pglogrepl.LSN             // see recovery.Facts
 	tableSecrets map[uint32]event.Proof    // of the last session's tables, by OID
 	Unclean      atomic.Bool               // the process before this one didn't stop cleanly: see Status.Restart
 }
