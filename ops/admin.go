@@ -102,10 +102,11 @@ func (a Admin) dial(ctx context.Context, settings map[string]string) (*pgx.Conn,
 	if err != nil {
 		return nil, relay.ExplainConnect(err)
 	}
-	if err = postgres.ApplyOutputSettings(ctx, conn); err == nil {
-		err = a.check(ctx, conn)
+	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
+		hangUp(conn)
+		return nil, relay.ExplainConnect(err)
 	}
-	if err != nil {
+	if err := a.check(ctx, conn); err != nil {
 		hangUp(conn)
 		return nil, explain(err)
 	}

@@ -106,7 +106,7 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 	}
 	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
 		_ = conn.Close(ctx)
-		return nil, err
+		return nil, relay.ExplainConnect(err)
 	}
 	return conn, nil
 }

@@ -14,10 +14,13 @@ func OutputSettings() map[string]string {
 // ApplyOutputSettings sets them for the open transaction if there is one, and otherwise for the session. A pooler
 // would refuse some of them as parameters of the connection.
 func ApplyOutputSettings(ctx context.Context, conn *pgx.Conn) error {
+	if conn.PgConn().TxStatus() == 'I' {
+		return Set(ctx, conn.PgConn(), OutputSettings())
+	}
 	var names, values []string
 	for name, value := range OutputSettings() {
 		names, values = append(names, name), append(values, value)
 	}
-	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, value, $3) from unnest($1::text[], $2::text[]) as s(name, value)`, names, values, conn.PgConn().TxStatus() != 'I')
+	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, value, true) from unnest($1::text[], $2::text[]) as s(name, value)`, names, values)
 	return err
 }

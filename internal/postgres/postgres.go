@@ -31,7 +31,5 @@ func InClass(code string, others ...string) bool {
 // (ReorderBufferProcessTXN in src/backend/replication/logical/reorderbuffer.c). It can't be one of the settings at
 // the start of a session, since Postgres 15 and 16 don't know it and would refuse the connection.
 func NoTransactionTimeout(ctx context.Context, conn *pgconn.PgConn) error {
-	_, err := conn.Exec(ctx, `select pg_catalog.set_config('transaction_timeout', '0', false)
-		where pg_catalog.current_setting('transaction_timeout', true) is not null`).ReadAll()
-	return err
+	return Set(ctx, conn, map[string]string{"transaction_timeout": "0"})
 }

@@ -8,6 +8,11 @@ import (
 	"testing"
 )
 
+// StartupParameters are those that a pooler must skip to let all commands in.
+const StartupParameters = "lock_timeout,statement_timeout,idle_session_timeout,idle_in_transaction_session_timeout,default_transaction_isolation," +
+	"default_transaction_read_only,synchronous_commit,plan_cache_mode,standard_conforming_strings,client_min_messages,jit,row_security," +
+	"tcp_keepalives_idle,tcp_keepalives_interval,tcp_keepalives_count,search_path,extra_float_digits"
+
 // Pooler starts pgbouncer before the server of address, as a pooler of
 // transactions that skips these startup parameters, and returns the address
 // to reach the same database through it.

@@ -71,8 +71,13 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 // checkpoint frees WAL. This runs after the check of target_session_attrs, which so still sees the default. A
 // connection that has asked to be read-only stays so.
 func prepareSession(ctx context.Context, conn *pgconn.PgConn) error {
-	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, 'off', false) from pg_catalog.pg_settings
-		where name = 'default_transaction_read_only' and source <> 'client'`).ReadAll()
+	if err := postgres.NoteSharing(ctx, conn); err != nil {
+		return err
+	}
+	results, err := conn.Exec(ctx, `select name from pg_catalog.pg_settings where name = 'default_transaction_read_only' and source <> 'client'`).ReadAll()
+	if err == nil && len(results[0].Rows) > 0 {
+		err = postgres.Set(ctx, conn, map[string]string{"default_transaction_read_only": "off"})
+	}
 	if err != nil {
 		return err
 	}

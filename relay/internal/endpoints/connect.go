@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -85,20 +84,9 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 		if err := first(ctx, conn); err != nil {
 			return err
 		}
-		return applySettings(ctx, conn, all)
+		return postgres.Set(ctx, conn, all)
 	}
 	return config, nil
-}
-
-// applySettings changes settings of the session. Names and values go into the statement as they are, so they must
-// need no quoting.
-func applySettings(ctx context.Context, conn *pgconn.PgConn, settings map[string]string) error {
-	var calls []string
-	for name, value := range settings {
-		calls = append(calls, fmt.Sprintf("pg_catalog.set_config('%s', '%s', false)", name, value))
-	}
-	_, err := conn.Exec(ctx, "select "+strings.Join(calls, ", ")).ReadAll()
-	return err
 }
 
 // ExplainConnect adds the remedy to a failure to connect to Postgres. All commands use it, so the same
@@ -116,10 +104,10 @@ func ExplainConnect(err error) error {
 		f.Remedy = "check sslcert and sslkey in OUTBOX_POSTGRES_URL, and ssl_ca_file on the server"
 	case class.Is(errclass.Insecure):
 		f.Remedy = "set ssl on the server, or check sslmode, channel_binding and sslcertmode in OUTBOX_POSTGRES_URL"
+	case errors.Is(err, postgres.ErrSharedSession), pgErr != nil && pgErr.Code == pgerrcode.ProtocolViolation:
+		f.Remedy = "is OUTBOX_POSTGRES_URL that of a connection pooler? The relay needs the server itself"
 	case pgErr == nil:
 		f.Remedy = "check that Postgres is running and that OUTBOX_POSTGRES_URL is right"
-	case pgErr.Code == pgerrcode.ProtocolViolation:
-		f.Remedy = "is OUTBOX_POSTGRES_URL that of a connection pooler? The relay needs the server itself"
 	case pgErr.Code == pgerrcode.InvalidCatalogName:
 		f.Remedy = "create the database, or correct OUTBOX_POSTGRES_URL"
 	case class.Is(errclass.PermissionDenied):
