@@ -55,7 +55,7 @@ func schemaOwnerRefusal(migrator string) step {
     from pg_namespace as home, pg_roles as migrator, pg_class as c
     where home.oid = to_regnamespace({'schema'}) and migrator.oid = ` + migrator + ` and c.oid = {outbox} and c.relnamespace <> home.oid
         and not pg_has_role(nspowner, migrator.oid, 'member') and not pg_has_role(nspowner, c.relowner, 'member') and nspowner <> 'pg_database_owner'::regrole
-        and (migrator.rolsuper or not pg_has_role(migrator.oid, nspowner, 'member'))`,
+        and (migrator.rolsuper or not pg_has_role(migrator.oid, nspowner, ` + actsAs + `))`,
 	}
 }
 

@@ -5,11 +5,15 @@ import "outbox-relay/internal/postgres"
 // currentRole is the OID of the role that runs the statement.
 const currentRole = `(select oid from pg_roles where rolname = current_user)`
 
+// actsAs is the privilege of a role that can act as another. From Postgres 16 on, membership doesn't show that: a role with CREATEROLE is a
+// member of each role that it creates, only to administer it.
+const actsAs = `case when current_setting('server_version_num')::int < 160000 then 'member' else 'usage, set' end`
+
 // ownerRefusals refuse objects with which an untrusted role could have its code run by the migrating role or by
 // the relay. They read only the catalog, and run before anything else is touched.
 //
-// A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role was
-// made its member, or if it installed the outbox: it owns the publication and can act as the table's owner.
+// A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role can
+// act as it, or if it installed the outbox: it owns the publication and can act as the table's owner.
 func (t Target) ownerRefusals(migrator string) []step {
 	schema := step{
 		drift: "the schema is missing",
@@ -38,7 +42,7 @@ func (t Target) ownerRefusals(migrator string) []step {
         where ` + isOwnTable() + `) as found
     where home.oid = to_regnamespace({'schema'}) and migrator.oid = ` + migrator + `
         and not pg_has_role(owner, migrator.oid, 'member') and not pg_has_role(owner, nspowner, 'member')
-        and (migrator.rolsuper or not pg_has_role(migrator.oid, owner, 'member'))
+        and (migrator.rolsuper or not pg_has_role(migrator.oid, owner, ` + actsAs + `))
         and not exists (select from pg_publication, pg_class as c
             where pubname = {publication_name} and pubowner = owner and c.oid = {outbox} and pg_has_role(owner, c.relowner, 'member'))
     order by object`,
