@@ -25,8 +25,8 @@ func Render(t Target) ([]File, error) {
 		return nil, err
 	}
 	return []File{
-		{Name: definitionFile, SQL: gooseUp + renderStatement(t.renderSteps())},
-		{Name: "publication.sql", SQL: gooseUp + renderStatement(t.publicationFix())},
+		{Name: definitionFile, SQL: gooseUp + t.renderStatement(t.renderSteps())},
+		{Name: "publication.sql", SQL: gooseUp + t.renderStatement(t.publicationFix())},
 	}, nil
 }
 
@@ -44,14 +44,14 @@ func Script(targets []Target, grants func(index int) []string) (string, error) {
 		for _, statement := range grants(i) {
 			parts = append(parts, "execute "+quoteLiteral(statement)+";")
 		}
-		script.WriteString(renderStatement(strings.Join(parts, "\n")))
+		script.WriteString(t.renderStatement(strings.Join(parts, "\n")))
 	}
 	return script.String(), nil
 }
 
 // renderStatement wraps PL/pgSQL in a DO statement that takes the migration lock and leaves the session's settings
 // as they were. Every name is qualified until search_path is set.
-func renderStatement(body string) string {
+func (t Target) renderStatement(body string) string {
 	return fmt.Sprintf(`
 -- +goose StatementBegin
 do $outbox_relay$
@@ -63,7 +63,7 @@ declare
 begin
 perform pg_catalog.set_config('search_path', '%s', true);
 perform pg_advisory_xact_lock(%d);
-perform set_config('lock_timeout', '%s', true);
+%s
 
 %s
 
@@ -72,7 +72,7 @@ perform set_config('search_path', saved_search_path, true);
 end;
 $outbox_relay$;
 -- +goose StatementEnd
-`, searchPath, lockKey, lockTimeout, body)
+`, searchPath, lockKey, t.passAutovacuum(), body)
 }
 
 // renderSteps returns PL/pgSQL that runs the steps of stepsToRun.

@@ -134,9 +134,16 @@ func (m *migration) checkServer(ctx context.Context) error {
 // commitWithRetries runs the parts in one transaction under the migration lock. If a table is in use, it rolls
 // back, which lets the application's statements through, and tries again until ctx ends.
 func (m *migration) commitWithRetries(ctx context.Context, parts ...func(context.Context) error) error {
-	for waited := false; ; waited = true {
+	for blockers := ""; ; {
 		err := pgx.BeginTxFunc(ctx, m.conn, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(pgx.Tx) error {
-			err := m.awaitMigrationLock(ctx)
+			// A pooler may have dropped the settings of the connection.
+			_, err := m.conn.Exec(ctx, `set local search_path = `+searchPath+`; set local lock_timeout = '`+lockTimeout+`'`)
+			if err == nil {
+				err = m.awaitMigrationLock(ctx)
+			}
+			if err == nil && blockers != "" {
+				err = m.executeBlock(ctx, m.target.passAutovacuum())
+			}
 			for i := 0; i < len(parts) && err == nil; i++ {
 				err = parts[i](ctx)
 			}
@@ -145,8 +152,12 @@ func (m *migration) commitWithRetries(ctx context.Context, parts ...func(context
 		if !postgres.HasCode(err, pgerrcode.LockNotAvailable, pgerrcode.DeadlockDetected) {
 			return err
 		}
-		if !waited {
-			m.log.Info("waiting for a lock: long transactions use the table", "table", m.target.String())
+		earlier := blockers
+		if blockers, err = m.describeBlockers(ctx); err != nil {
+			return err
+		}
+		if blockers != earlier {
+			m.log.Info("waiting for a lock on the table", "table", m.target.String(), "held_by", blockers)
 		}
 		if err := wait.For(ctx, lockRest); err != nil {
 			return err
@@ -259,6 +270,9 @@ func explain(err error, t Target, config *pgx.ConnConfig) error {
 	var pgErr *pgconn.PgError
 	if !errors.As(err, &pgErr) {
 		return err
+	}
+	if remedy := postgres.ExplainPinnedPath(err); remedy != "" {
+		return fmt.Errorf("%w; %s", err, remedy)
 	}
 	switch pgErr.Code {
 	case pgerrcode.InsufficientPrivilege:

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 )
 
@@ -54,9 +55,12 @@ func Summarize(err error) string {
 	return text
 }
 
-// raisedIn returns the innermost function or statement in which the error was raised.
+// raisedIn returns the innermost function or statement in which the error was raised, and the remedy if our search_path is the cause.
 func raisedIn(pgErr *pgconn.PgError) string {
 	where, _, _ := strings.Cut(pgErr.Where, "\n")
+	if remedy := postgres.ExplainPinnedPath(pgErr); remedy != "" {
+		where += "; " + remedy
+	}
 	return where
 }
 
