@@ -30,6 +30,7 @@ func (t Target) ownerRefusals(migrator string) []step {
 		refusal: `select format('role %s owns %s, and could use it to run code with the privileges of others', owner::regrole, object),
         format('if that role installed the outbox, migrate as that role; otherwise drop or rename the object, or review it and run ALTER %s OWNER TO %I, '
             'and revoke CREATE on schema %I from roles that you don''t trust', object, migrator.rolname, nspname)
+            || case when migrator.rolsuper then '' else format('; to trust that role, run GRANT %s TO %I', owner::regrole, migrator.rolname) end
     from pg_namespace as home, pg_roles as migrator, lateral (
         select 'ROUTINE ' || f.oid::regprocedure as object, proowner as owner from pg_proc as f
         where pronamespace = home.oid and (proname = any (` + textArray(t.functionNames()...) + `)

@@ -18,7 +18,7 @@ func TestCreatedRoleIsNotTrusted(t *testing.T) {
 		set role analyst; create table notes (); create function encode(text, int) returns text language sql as 'select null::text'; set role admin`)
 	config.User = "admin"
 	target := Target{Schema: "public", Table: "events", Publication: "outbox_relay"}
-	requireError(t, Up(t.Context(), config, target, quiet()), "role analyst owns ROUTINE public.encode")
+	requireError(t, Up(t.Context(), config, target, quiet()), "role analyst owns ROUTINE public.encode", "GRANT analyst TO admin")
 
 	execute(t, conn, `grant analyst to admin`)
 	up(t, config, target)

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"errors"
-	"fmt"
 	"regexp"
 	"strings"
 
@@ -12,7 +11,7 @@ import (
 
 // triggerFrame matches a function without arguments, as that of a trigger is, in the context of an error. Only its signature is
 // not translated.
-var triggerFrame = regexp.MustCompile(`PL/pgSQL.*?(("(?:[^"]|"")+"|[\w$]+)\.("(?:[^"]|"")+"|[\w$]+)\(\))`)
+var triggerFrame = regexp.MustCompile(`PL/pgSQL.*?((?:"(?:[^"]|"")+"|[\w$]+)\.("(?:[^"]|"")+"|[\w$]+)\(\))`)
 
 // ExplainPinnedPath returns the remedy if a trigger's function hasn't found a name, as happens under our search_path if the name lacks
 // its schema. Otherwise it is empty.
@@ -21,17 +20,15 @@ func ExplainPinnedPath(err error) string {
 	if !errors.As(err, &pgErr) || !HasCode(err, pgerrcode.UndefinedTable, pgerrcode.UndefinedFunction, pgerrcode.UndefinedObject) {
 		return ""
 	}
-	var function, path string
+	var function string
 	for _, frame := range triggerFrame.FindAllStringSubmatch(pgErr.Where, -1) { // the last is the outermost, whose setting the others inherit
-		if !strings.HasPrefix(strings.TrimPrefix(frame[3], `"`), "outbox_") {
-			function, path = frame[1], frame[2]
+		if !strings.HasPrefix(strings.TrimPrefix(frame[2], `"`), "outbox_") {
+			function = frame[1]
 		}
 	}
 	if function == "" {
 		return ""
 	}
-	if path != "public" {
-		path += ", public"
-	}
-	return fmt.Sprintf("outbox-relay searches only pg_catalog, so a trigger that leaves out a schema needs its own path: ALTER FUNCTION %s SET search_path = %s, pg_temp", function, path)
+	return "outbox-relay searches only pg_catalog, so a trigger that leaves out a schema needs its own path. In a session with the application's search_path, run " +
+		"ALTER FUNCTION " + function + " SET search_path FROM CURRENT"
 }

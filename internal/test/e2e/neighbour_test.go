@@ -68,11 +68,12 @@ func TestTriggerThatNeedsASearchPath(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
-	b.exec(`create table audit (what text); grant insert on audit to public;
+	b.exec(`create schema history; create table history.audit (what text); grant usage on schema history to public; grant insert on history.audit to public;
+		set search_path = public, history;
 		create function "Note DDL"() returns event_trigger language plpgsql as $$ begin insert into audit values (tg_tag); end $$;
 		create function note_update() returns trigger language plpgsql as $$ begin insert into audit values (new.id); return new; end $$;
 		create event trigger note on ddl_command_end execute function "Note DDL"()`)
-	const forDDL, forUpdate = `ALTER FUNCTION public."Note DDL"() SET search_path = public, pg_temp`, `ALTER FUNCTION public.note_update() SET search_path = public, pg_temp`
+	const forDDL, forUpdate = `ALTER FUNCTION public."Note DDL"() SET search_path FROM CURRENT`, `ALTER FUNCTION public.note_update() SET search_path FROM CURRENT`
 	requireWords(t, b.runToEnd(1, "migrate"), forDDL)
 	b.exec(forDDL)
 	b.runToEnd(0, "migrate")
