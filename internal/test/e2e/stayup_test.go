@@ -160,3 +160,24 @@ func TestHaltedSidecarsLeaveTheSlotFree(t *testing.T) {
 	b.runToEnd(0, "adopt", "--stream-lost", "--yes")
 	b.requireStatus("published", later)
 }
+
+// A copy of the crashed relay can land while its successor waits for that. If the successor's stop counted as clean, the next start
+// would take a table's new name, and not recognize the copy.
+func TestStopBeforeEarlierEventsIsNotClean(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	crashed := b.streaming()
+	b.requireStatus("published", b.insert(1))
+	crashed.Kill()
+	b.awaitFreeSlot()
+	b.publish(nil)
+	b.insert(1)
+	waiting := b.streaming()
+	waiting.WaitLog("messages of earlier sessions")
+	requireLeaves(t, waiting)
+	if b.last() == 2 && b.count(`select unrecorded_bound from outbox_relay_checkpoints`) == 0 {
+		t.Error("the checkpoint says that no event can be in the stream after it")
+	}
+}

@@ -55,6 +55,8 @@ type Recorder struct {
 
 	// at is where the checkpoint is.
 	at recordedAt
+	// earlierEnd is the LSN before which events may have copies of earlier sessions on their way; 0: none may.
+	earlierEnd pglogrepl.LSN
 	// batch is the batch from the table that is being published, or was last. Its Done counts the rows that are
 	// recorded.
 	batch record.TableBatch
@@ -126,8 +128,13 @@ type Config struct {
 // New returns the recorder of a session. Nothing runs before Run.
 func New(c Config) *Recorder {
 	c.DB.Store.TakeMarkedByOthers() // the start can record an outcome twice
+	var earlierEnd pglogrepl.LSN
+	if c.Earlier.Events > 0 && !c.DB.Tables.Interim { // an interim session has waited for them
+		earlierEnd = c.Earlier.End
+	}
 	return &Recorder{
-		conn: connection{db: c.DB, loans: make(chan loan), activity: c.Activity}, report: c.Report, outbox: c.Outbox,
+		earlierEnd: earlierEnd,
+		conn:       connection{db: c.DB, loans: make(chan loan), activity: c.Activity}, report: c.Report, outbox: c.Outbox,
 		tracker: c.Tracker, wal: c.Slot, guard: c.Guard, slotStats: c.SlotStats,
 		at:          recordedAt{position: c.Checkpoint.Position, confirm: c.Checkpoint.Confirmed},
 		confirms:    confirmations{delay: c.ConfirmDelay},
@@ -382,7 +389,8 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 }
 
 // Flush records and confirms everything that has an outcome, for a stop. drained says that nothing else is
-// in flight: then nothing can be stored beyond the checkpoint, and the stop is marked as clean.
+// in flight. If the session has also passed all that earlier ones may have sent, nothing can be stored beyond the checkpoint,
+// and the stop is marked as clean.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
 		left := 0
@@ -397,7 +405,7 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 			if r.confirms.delay == 0 && !r.publication.changed { // otherwise the slot stays back, also over a stop
 				left += len(r.confirms.pending)
 			}
-			if left == 0 && drained {
+			if left == 0 && drained && r.tracker.Safe() >= r.earlierEnd {
 				return db.Store.MarkCleanStop(ctx)
 			}
 			return nil
