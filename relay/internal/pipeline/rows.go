@@ -191,7 +191,8 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) 
 		return err
 	}
 	switch {
-	case t.follower != nil && (row == nil || string(row.Event.Status) != "failed"): // only the sweep answers a row that is pending again
+	// A message that was made before the row became pending again must not mark it.
+	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.None)
 	case isStored && t.follower != nil: // a replay that an earlier session has sent
 		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.None.Digest)})
