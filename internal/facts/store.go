@@ -32,7 +32,7 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	r := &Record{conn: conn, tables: tables}
 	var database string
 	var started pgtype.Timestamptz
-	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, concat_ws(' ', c.system_identifier, c.tableoid),
+	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, `+owntable.CheckpointDatabase+`,
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz
 		from `+tables.Kept(owntable.Checkpoints)+` c, pg_catalog.to_jsonb(c) as whole where slot = $1`, tables.Slot).

@@ -75,3 +75,6 @@ func RequiredNames() (names []string) {
 	}
 	return names
 }
+
+// CheckpointDatabase is SQL that identifies the database of the checkpoint c. A restored dump has another, and other OIDs.
+const CheckpointDatabase = `concat_ws(' ', c.system_identifier, c.tableoid)`
