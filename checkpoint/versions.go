@@ -12,6 +12,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/owntable"
 	"outbox-relay/outbox"
 )
 
@@ -50,8 +51,7 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		return s.begin(stay, pgx.NamedArgs{})
 	}
 	s.version = ""
-	return s.begin(`with advanced as (update {checkpoints} set marked_ahead = marked_ahead + (
-			select pg_catalog.range_agg(pg_catalog.int8range(n, n, '[]')) from unnest(@sequences::bigint[]) as n)
+	return s.begin(`with advanced as (update {checkpoints} set `+owntable.MarkedWith("@sequences")+`
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 

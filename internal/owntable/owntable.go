@@ -78,3 +78,9 @@ func RequiredNames() (names []string) {
 
 // CheckpointDatabase is SQL that identifies the database of the checkpoint c. A restored dump has another, and other OIDs.
 const CheckpointDatabase = `concat_ws(' ', c.system_identifier, c.tableoid)`
+
+// MarkedWith returns the assignment that adds the sequences in a parameter to a checkpoint's list of marked messages.
+func MarkedWith(parameter string) string {
+	return `marked_ahead = marked_ahead + (
+			select pg_catalog.range_agg(pg_catalog.int8range(n, n, '[]')) from unnest(` + parameter + `::bigint[]) as n)`
+}

@@ -42,3 +42,10 @@ func ReadMarked(ctx context.Context, conn *pgx.Conn, tables outbox.Table, epoch 
 	marked, err := pgx.CollectRows(rows, pgx.RowToStructByPos[sequences])
 	return marked, fault.Wrap(err, "read %s", table)
 }
+
+// AddMarked lists more sequences. It belongs in the transaction that marks their rows.
+func AddMarked(ctx context.Context, conn *pgx.Conn, tables outbox.Table, sequences []uint64) error {
+	table := tables.Kept(owntable.Checkpoints)
+	_, err := conn.Exec(ctx, `update `+table+` set `+owntable.MarkedWith("$2")+` where slot = $1`, tables.Slot, sequences)
+	return fault.Wrap(err, "write %s", table)
+}

@@ -514,3 +514,33 @@ func TestRowIsPendingAgainDuringItsReplay(t *testing.T) {
 		t.Fatalf("the row is marked, and the stream has %d messages, want 3", n)
 	}
 }
+
+// A start finds the late copy of a parked event and marks its row, and ends before the checkpoint has passed the copy.
+func TestRowIsPendingAgainAfterItsLateCopy(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.env["OUTBOX_FOLLOW"] = "rows"
+	b.migrate()
+	awaitMark := func() {
+		t.Helper()
+		testenv.Eventually(t, "the mark", func() bool { return b.count(`select count(*) from events where status = 'published'`) == 1 })
+	}
+	r := b.streaming()
+	b.insert(1)
+	awaitMark()
+	requireLeaves(t, r)
+	b.exec(`update events set status = 'failed', published_at = null, retried_attempts = 1;
+		update outbox_relay_checkpoints set stream_sequence = 0, message_id = null`)
+	unlock := b.holdOpen(`lock table outbox_relay_changes`)
+	r = b.start()
+	awaitMark()
+	r.Kill()
+	unlock("")
+	b.exec(`update events set status = 'pending', published_at = null`)
+	b.start()
+	awaitMark()
+	if n := b.last(); n != 2 {
+		t.Errorf("the row is marked, and the stream has %d messages, want 2", n)
+	}
+}

@@ -8,9 +8,11 @@ import (
 	"slices"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -94,11 +96,40 @@ func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (
 	if err != nil {
 		return nil, err
 	}
-	landed, err := o.conns.DB.Store.Landed(ctx, slices.Sorted(maps.Keys(stored)))
+	sequences := map[string]uint64{}
+	for _, m := range messages {
+		if _, agrees := stored[m.ID]; agrees && !m.Undone && !o.marked.Has(m.Sequence) {
+			sequences[m.ID] = m.Sequence
+		}
+	}
+	landed, err := o.markLanded(ctx, sequences)
+	if err != nil {
+		return nil, err
+	}
 	for _, id := range landed {
 		o.conns.Report.Log.Warn("parked event found in the stream: its row is published now", "id", id)
 	}
-	return slices.DeleteFunc(messages, func(m window.Message) bool { return !m.Undone && slices.Contains(landed, m.ID) }), err
+	return slices.DeleteFunc(messages, func(m window.Message) bool { return !m.Undone && slices.Contains(landed, m.ID) }), nil
+}
+
+// markLanded marks the failed rows among those of these messages, which are given by id and sequence. If the relay follows rows,
+// the same transaction lists the sequences, so that no later start marks a row again.
+func (o *opening) markLanded(ctx context.Context, sequences map[string]uint64) (landed []string, err error) {
+	db, ids := o.conns.DB, slices.Sorted(maps.Keys(sequences))
+	if len(ids) == 0 || !db.Table.Columns.FollowsRows {
+		return db.Store.Landed(ctx, ids)
+	}
+	err = pgx.BeginFunc(ctx, db.SQL, func(pgx.Tx) error {
+		if landed, err = db.Store.Landed(ctx, ids); err != nil || len(landed) == 0 {
+			return err
+		}
+		var marked []uint64
+		for _, id := range landed {
+			marked = append(marked, sequences[id])
+		}
+		return rowread.AddMarked(ctx, db.SQL, db.Table, marked)
+	})
+	return landed, err
 }
 
 // reopenBacklog opens the backlog if a backfill is to be done and there is no complete list of its rows. A
