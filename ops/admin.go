@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -62,6 +61,7 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	if err != nil {
 		return nil, err
 	}
+	a.followDev(ctx, conn)
 	a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
 	if missing, ok := errors.AsType[*fault.Error](err); ok && a.inspects {
 		a.missingTable, err = missing, nil
@@ -172,29 +172,10 @@ func explain(err error) error {
 // errNobody says that there is no one to answer a question: input is no terminal, or has ended.
 var errNobody = errors.New("stdin is not a terminal: pass --yes, or preview with --dry-run")
 
-// confirm asks a question on a terminal, and returns nil only for yes. Where there is no terminal, --yes
-// has to answer beforehand, so that a script never waits for an answer.
+// confirm asks a question on a terminal, and returns nil only for yes.
 func (a Admin) confirm(ctx context.Context, question string) error {
-	if !progress.IsTerminal(a.In) {
-		return errNobody
+	if err := progress.Confirm(ctx, a.In, a.Err, question); !errors.Is(err, progress.ErrNoTerminal) {
+		return err
 	}
-	fmt.Fprintf(a.Err, "%s [y/N] ", question)
-	answered := make(chan string, 1)
-	go func() { // reading can't be interrupted: where ctx ends first, this ends with the program
-		line, _ := bufio.NewReader(a.In).ReadString('\n') // an error is the end of the input: nobody is there
-		answered <- line
-	}()
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case answer := <-answered:
-		switch strings.ToLower(strings.TrimSpace(answer)) {
-		case "y", "yes":
-			return nil
-		}
-		if answer == "" {
-			return errNobody
-		}
-		return errors.New("nothing was done")
-	}
+	return errNobody
 }

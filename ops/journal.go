@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"strings"
 	"time"
+
+	"outbox-relay/internal/parkcode"
 )
 
 // The page shows so much of the log, whatever happens.
@@ -12,10 +14,6 @@ const (
 	journalEntries = 30  // the oldest is dropped first
 	journalText    = 600 // bytes of one entry, the rest is cut off
 )
-
-// parkedMessage is the log's message about a parked event. The page lists parked events from Postgres, so the
-// journal leaves them out: many of them would displace what else went wrong.
-const parkedMessage = "event parked: it can't be published as it is"
 
 // Journal is a slog.Handler that keeps the last warnings and errors for the status page, and hands every
 // record on. It shows what the log shows, and so no secret. Safe for concurrent use.
@@ -47,7 +45,8 @@ func (j *Journal) Enabled(ctx context.Context, level slog.Level) bool {
 
 // Handle implements slog.Handler.
 func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
-	if r.Level >= slog.LevelWarn && r.Message != parkedMessage {
+	// The page lists parked events from Postgres. Here, many of them would displace the other warnings.
+	if r.Level >= slog.LevelWarn && r.Message != parkcode.LogMessage {
 		j.keep(r)
 	}
 	if !j.next.Enabled(ctx, r.Level) {

@@ -37,6 +37,8 @@ type Config struct {
 	// StayUp makes Run report a fatal error in Status and try again, instead of returning it. Run then also
 	// replaces a stalled session.
 	StayUp bool
+	// OnDone gets every event that is stored or parked, under the rules of Tracer.Done. It may be nil.
+	OnDone func(Done)
 }
 
 // Housekeeping says what the relay does to the table in addition to publishing. The zero value does

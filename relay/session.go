@@ -103,7 +103,7 @@ func (s *session) connectPipeline(from startup.Point) {
 	s.pipeline = pipeline.New(pipeline.Config{
 		Journal: s.recorder, StreamJournal: s.recorder, Rows: recording.NewRows(s.recorder, s.conns.Config.Backfill), CommittedRows: s.rows,
 		BacklogList: recording.NewBacklogList(s.recorder), Catalog: recording.NewCatalog(s.recorder),
-		Tracer:  &tracing{tracer: s.config.Tracer, message: config.Message, stream: stream.Name},
+		Tracer:  &tracing{tracer: s.config.Tracer, onDone: s.config.OnDone, message: config.Message, stream: stream.Name},
 		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
 		NewChain: func(listener sink.Listener) *sink.Chain {
 			s.chain = s.conns.Client.NewChain(origin, listener)

@@ -32,19 +32,24 @@ var traceparent = []byte(`"traceparent"`)
 
 // tracing is a tracer with what it needs to know about the messages.
 type tracing struct {
-	tracer  Tracer // nil: none
+	tracer  Tracer     // nil: none
+	onDone  func(Done) // nil: none
 	message sink.MessageConfig
 	stream  string
 }
 
-// Done implements pipeline.Tracer. It calls the tracer, if there is one and the event is traced.
+// Done implements pipeline.Tracer. It passes every event to onDone, and one that is traced to the tracer.
 func (t *tracing) Done(e *event.Event, sequence uint64, sent, at time.Time, reason string) {
+	describe := func(e *event.Event) Done {
+		return Done{Event: e, Subject: sink.Subject(t.message, e), Stream: t.stream, Sequence: sequence, Reason: reason, Sent: sent, At: at}
+	}
+	if t.onDone != nil {
+		t.onDone(describe(e))
+	}
 	if t.tracer == nil {
 		return
 	}
-	if e = header.AsObject(&t.message.Columns, e); !bytes.Contains(e.Headers, traceparent) {
-		return
+	if e = header.AsObject(&t.message.Columns, e); bytes.Contains(e.Headers, traceparent) {
+		t.tracer.Done(describe(e))
 	}
-	t.tracer.Done(Done{Event: e, Subject: sink.Subject(t.message, e), Stream: t.stream, Sequence: sequence,
-		Reason: reason, Sent: sent, At: at})
 }

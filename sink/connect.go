@@ -55,6 +55,9 @@ type Config struct {
 	Message     MessageConfig
 	MaxInflight int // messages that may be sent and not answered
 	MaxBytes    int // the bytes of their events
+	// Development trades exactness for speed on a laptop: nothing waits for late copies of earlier sessions, and an event whose
+	// id is in use waits for the end of the duplicate window instead of being parked.
+	Development bool
 }
 
 // DialFunc opens a connection, as net.Dialer.DialContext does.
@@ -142,6 +145,9 @@ func (c *Client) Landing() time.Time { return *c.landing.Load() }
 // MayLand says that copies of an ended chain, of this process or of another, may have been under way at that time.
 func (c *Client) MayLand(at time.Time) {
 	until := at.Add(window.TransitWait)
+	if c.config.Development {
+		until = at
+	}
 	for known := c.landing.Load(); known == nil || known.Before(until); known = c.landing.Load() {
 		c.landing.CompareAndSwap(known, &until)
 	}

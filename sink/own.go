@@ -2,11 +2,11 @@ package sink
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/streamview"
 )
 
 // ErrOwner says that the stream belongs to another relay.
@@ -16,28 +16,13 @@ var ErrOwner = errors.New("belongs to another relay")
 // half a minute, and stops. The rest of the configuration stays as it is, also what this client doesn't know
 // of it. Without the permission to update the stream, the error is a *fault.Error with the command.
 func (c *Client) Own(ctx context.Context, owner StreamConfig) error {
-	var info struct{ Config map[string]json.RawMessage }
-	metadata := map[string]string{}
-	err := c.call(ctx, "STREAM.INFO."+owner.Name, "", &info)
-	if err == nil && info.Config["metadata"] != nil {
-		err = json.Unmarshal(info.Config["metadata"], &metadata)
-	}
-	if err != nil {
-		return fmt.Errorf("read stream %s: %w", owner.Name, err)
-	}
-	metadata[metaSystem], metadata[metaSlot] = owner.SystemID, owner.Slot
-	info.Config["metadata"], _ = json.Marshal(metadata) // strings can be encoded
-	config, err := json.Marshal(info.Config)
-	if err != nil {
-		return fmt.Errorf("update stream %s: %w", owner.Name, err)
-	}
-	err = c.call(ctx, "STREAM.UPDATE."+owner.Name, string(config), new(struct{}))
+	err := streamview.New(c.nc, c.api, owner.Name, c.call).Update(ctx, map[string]string{metaSystem: owner.SystemID, metaSlot: owner.Slot}, nil)
 	if errors.As(err, new(*DeniedError)) {
 		shell := owner.OwnCommand()
 		return &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
 			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
 	}
-	return fault.Wrap(err, "update stream %s", owner.Name)
+	return err
 }
 
 // OwnCommand returns the command that does the same as Client.Own.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
+	"outbox-relay/internal/wait"
 	"outbox-relay/sink/window"
 )
 
@@ -268,6 +269,10 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 		ch.mu.Unlock()
 		if !refused || r.Late {
 			return r.Late, nil
+		}
+		if r.DuplicateOf != 0 && ch.client.config.Development {
+			ch.do(func(w *window.Window) { w.ForgetDuplicate(r.Index) })
+			return false, wait.For(ctx, stream.duplicateWindow)
 		}
 		if r.DuplicateOf != 0 {
 			storedAt := time.Now() // an upper bound, if the message is gone

@@ -12,9 +12,11 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/devname"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/quote"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
 )
 
@@ -39,11 +41,7 @@ type StreamConfig struct {
 // patterns returns Subjects as a list.
 func (c StreamConfig) patterns() []string { return strings.Fields(c.Subjects) }
 
-// Metadata keys of a stream that a relay created. They keep two relays from publishing to one stream.
-const (
-	metaSystem = "outbox-relay.system"
-	metaSlot   = "outbox-relay.slot"
-)
+const metaSystem, metaSlot = streamview.OwnerSystemKey, streamview.OwnerSlotKey
 
 // Stream is the state of a stream, as its leader reported it.
 type Stream struct {
@@ -205,9 +203,22 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
 		f.Owner = &fault.Error{What: fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s): one stream has one relay", config.Name, slot, system),
-			Remedy: "set " + owner.Own, Cause: ErrOwner}
+			Remedy: owner.remedyOwner(system, slot), Cause: ErrOwner}
 	}
 	return f
+}
+
+// remedyOwner lists the ways on if another relay owns the stream.
+func (c StreamConfig) remedyOwner(system, slot string) string {
+	switch {
+	case devname.IsSlot(slot):
+		return "that is `outbox-relay dev`: stop it (if it was killed, start and stop it); or set " + c.Own
+	case system == c.SystemID:
+		return "set " + c.Own
+	}
+	return fmt.Sprintf("if that relay is in use, set %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
+		"otherwise delete the stream with its messages and consumers (%s), or keep them and hand the stream to this relay: %s",
+		c.Own, natscli.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
 }
 
 // edited returns a command for a change that `nats stream edit` has no flag for. edit is a jq expression on

@@ -47,6 +47,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	help := newHelpCommand(build, std)
 	root.AddCommand(
 		newRunCommand(build, std),
+		newDevCommand(build, std),
 		newInitCommand(std),
 		newMigrateCommand(std),
 		newStatusCommand(std),

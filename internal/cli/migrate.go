@@ -35,7 +35,8 @@ func newMigrateCommand(std streams) *cobra.Command {
 				if printOnly {
 					return printMigrations(cfg, partitioned, roles, std)
 				}
-				return applyMigrations(ctx, cfg, partitioned, roles, std)
+				out, bars := openTerminal(std.err)
+				return applyMigrations(ctx, cfg, partitioned, roles, newLogger(cfg.Log, out), bars)
 			})
 		},
 	}
@@ -61,7 +62,7 @@ func migrationTarget(table outbox.Table) migrations.Target {
 }
 
 // applyMigrations migrates each table in a transaction of its own. A fault of an additional table stops no other.
-func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
+func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, log *slog.Logger, bars func(string, int) relay.Bar) error {
 	url, err := cfg.Relay.Postgres()
 	if err != nil {
 		return err
@@ -70,7 +71,6 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
-	out, bars := openTerminal(std.err)
 	conn, err := pgx.ConnectConfig(ctx, server)
 	if err != nil {
 		return relay.ExplainConnect(err)
@@ -89,7 +89,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		}
 		err := table.CheckBefore(ctx, conn)
 		if err == nil {
-			err = migrateWithProgress(ctx, server, target, newLogger(cfg.Log, out), bars)
+			err = migrateWithProgress(ctx, server, target, log, bars)
 		}
 		faults = append(faults, err)
 		if err != nil && (i == 0 || ctx.Err() != nil) { // the first table's schema has the tables that all share
@@ -99,7 +99,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err := errors.Join(faults...); err != nil {
 		return err
 	}
-	keepDumpsWorking(ctx, conn, tables[0], newLogger(cfg.Log, out))
+	keepDumpsWorking(ctx, conn, tables[0], log)
 	return nil
 }
 

@@ -42,7 +42,9 @@ func runRelay(build Build, std streams) error {
 				return nil // stopped by a signal
 			}
 		}
-		return relayEvents(ctx, cfg, build, std)
+		out, bars := openTerminal(std.err)
+		cfg.Relay.Bar = bars
+		return relayEvents(ctx, cfg, newProcess(build, std, newLogger(cfg.Log, out).Handler()))
 	})
 	log := newLogger(cfg.Log, std.err)
 	switch {
@@ -58,14 +60,27 @@ func runRelay(build Build, std streams) error {
 	return err
 }
 
+// process has the surroundings of a relay.
+type process struct {
+	build   Build
+	std     streams
+	log     slog.Handler
+	listen  func(addr string) (net.Listener, error)
+	created func(*relay.Relay) // gets the relay before it runs
+}
+
+// newProcess returns the surroundings of `run`.
+func newProcess(build Build, std streams, log slog.Handler) process {
+	return process{build: build, std: std, log: log, listen: listenHTTP, created: func(*relay.Relay) {}}
+}
+
 // relayEvents sets up the log, the memory limit and tracing, and runs the relay. Warnings pass through a journal,
 // from which the status page shows them.
-func relayEvents(ctx context.Context, cfg config.Config, build Build, std streams) error {
-	out, bars := openTerminal(std.err)
-	journal := ops.NewJournal(newLogger(cfg.Log, out).Handler())
+func relayEvents(ctx context.Context, cfg config.Config, p process) error {
+	journal := ops.NewJournal(p.log)
 	log := slog.New(journal)
-	cfg.Relay.Sink, cfg.Relay.Bar = withinMemory(cfg.Relay.Sink, log), bars
-	switch tracing, err := ops.StartTracing(ctx, build.Version, cfg.Subject, log); {
+	cfg.Relay.Sink = withinMemory(cfg.Relay.Sink, log)
+	switch tracing, err := ops.StartTracing(ctx, p.build.Version, cfg.Subject, log); {
 	case err != nil && cfg.Relay.StayUp:
 		log.Error("publishing without tracing", "error", err)
 	case err != nil:
@@ -74,19 +89,20 @@ func relayEvents(ctx context.Context, cfg config.Config, build Build, std stream
 		defer tracing.Stop()
 		cfg.Relay.Tracer = tracing
 	}
-	return serveRelay(ctx, cfg, journal, build, std)
+	return serveRelay(ctx, cfg, journal, p)
 }
 
 // serveRelay runs the relay and its HTTP server until ctx ends or one of them fails, and returns when both
 // have ended.
-func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, build Build, std streams) error {
-	log := slog.New(journal)
+func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, p process) error {
+	log, build := slog.New(journal), p.build
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		collectors.NewBuildInfoCollector())
 	registry.MustRegister(newBuildMetric(build))
 	r := relay.New(cfg.Relay, log, relay.NewMetrics(registry))
-	admin, table := newAdmin(cfg, std), cfg.Relay.Table
+	p.created(r)
+	admin, table := newAdmin(cfg, p.std), cfg.Relay.Table
 	log.Info("outbox-relay", "version", build.Version, "table", postgres.Name(table.Schema, table.Name), "slot", table.Slot,
 		"stream", admin.Sink.Stream.Name, "after_publish", string(table.Mode))
 	surveying, endSurveys := context.WithCancel(ctx)
@@ -112,7 +128,7 @@ func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, bu
 		})
 	} else {
 		// The relay starts after this, so an address that is in use is reported before any event is published.
-		listener, err := listenHTTP(cfg.HTTP.Addr)
+		listener, err := p.listen(cfg.HTTP.Addr)
 		if err != nil {
 			return err
 		}

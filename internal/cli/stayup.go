@@ -29,10 +29,10 @@ func loadConfigOrFallback() (cfg config.Config, valid bool, err error) {
 // awaitValidConfig serves a halted relay until the configuration is valid, and returns that. The environment
 // can't change, but the files that it names can. The only error is the end of ctx.
 func awaitValidConfig(ctx context.Context, fallback config.Config, build Build, std streams) (cfg config.Config, err error) {
-	journal := ops.NewJournal(newLogger(fallback.Log, std.err).Handler())
+	p := newProcess(build, std, newLogger(fallback.Log, std.err).Handler())
 	halted, stop := context.WithCancel(ctx)
 	var serving sync.WaitGroup
-	serving.Go(func() { _ = serveRelay(halted, fallback, journal, build, std) }) // a relay that stays up returns nil
+	serving.Go(func() { _ = serveRelay(halted, fallback, ops.NewJournal(p.log), p) }) // a relay that stays up returns nil
 	defer serving.Wait()
 	defer stop()
 	err = wait.Until(ctx, recheckEvery, func() (bool, error) {

@@ -36,3 +36,6 @@ func (c Code) Begins(reason string) bool {
 func (c Code) Matches(reason string) string {
 	return "(pg_catalog.split_part(" + reason + ", ':', 1) = " + quote.Literal(string(c)) + ") is true"
 }
+
+// LogMessage is the message of the log line about a parked event.
+const LogMessage = "event parked: it can't be published as it is"

@@ -153,3 +153,10 @@ func (s *Stream) Bisect(ctx context.Context, state jetstream.StreamState, isBefo
 func (s *Stream) SequenceAt(ctx context.Context, state jetstream.StreamState, at time.Time) (uint64, error) {
 	return s.Bisect(ctx, state, func(m *Message) bool { return m.Stored.Before(at) })
 }
+
+// Named returns a reader of another stream.
+func (s *Stream) Named(name string) *Stream {
+	other := *s
+	other.Name = name
+	return &other
+}

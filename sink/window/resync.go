@@ -339,6 +339,13 @@ func (w *Window) Drop(index uint64) {
 	}
 }
 
+// ForgetDuplicate lets the first event be sent again, which was refused for its id.
+func (w *Window) ForgetDuplicate(index uint64) {
+	if w.queue.len() > 0 && w.queue.at(w.queue.head).index == index {
+		w.queue.at(w.queue.head).elsewhere = 0
+	}
+}
+
 // SendAgain opens the window again. What is left in it must be sent again, behind the last message that is
 // accounted for. That can be later than the last message that was read, since answers have come meanwhile. If an event
 // was skipped meanwhile, the window stays broken until late copies had their time.

@@ -1,0 +1,228 @@
+package dev
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/devname"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/owntable"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/dsn"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/relay"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
+)
+
+// database is dev's own connection to Postgres. It holds an advisory lock, so one dev at a time uses the slot.
+type database struct {
+	conn    *pgx.Conn
+	name    string
+	system  string       // the cluster's identifier
+	table   outbox.Table // with dev's slot
+	runSlot string       // the slot that `run` would use
+}
+
+// openDatabase connects, and takes the lock.
+func openDatabase(ctx context.Context, c relay.Config) (*database, error) {
+	url, err := c.Postgres()
+	if err != nil {
+		return nil, err
+	}
+	server, err := dsn.Parse(url)
+	if err != nil {
+		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
+	}
+	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay dev", "jit": "off", "client_encoding": "UTF8"})
+	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
+	conn, err := pgx.ConnectConfig(ctx, server)
+	if err != nil {
+		if postgres.HasCode(err, pgerrcode.InvalidPassword, pgerrcode.InvalidAuthorizationSpecification) {
+			return nil, relay.ExplainConnect(err)
+		}
+		return nil, absentError{relay.ExplainConnect(err)}
+	}
+	db := &database{conn: conn, table: c.Table, runSlot: c.Table.Slot}
+	if err := db.lock(ctx); err != nil {
+		_ = conn.Close(ctx)
+		return nil, err
+	}
+	return db, nil
+}
+
+// lock names the slot and the connection, and takes the lock.
+func (db *database) lock(ctx context.Context) error {
+	err := db.conn.QueryRow(ctx, `select pg_catalog.current_database(), system_identifier::text from pg_catalog.pg_control_system()`).Scan(&db.name, &db.system)
+	if err != nil {
+		return fmt.Errorf("identify server: %w", err)
+	}
+	db.table.Slot = devname.Slot(db.name, db.runSlot)
+	isLocked, err := postgres.Value[bool](ctx, db.conn, `select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended($1, 0))
+		from pg_catalog.set_config('application_name', $1, false)`, db.table.Slot)
+	if err == nil && !isLocked {
+		return &fault.Error{What: "another `outbox-relay dev` is running on database " + db.name, Remedy: "stop it, or give each dev a database of its own"}
+	}
+	return err
+}
+
+// key identifies the database. It stays the same if the database is recreated.
+func (db *database) key() string { return db.system + " " + postgres.Quote(db.name) }
+
+// snapshot is the state of the database at one look.
+type snapshot struct {
+	system, database string // the cluster's identifier, and the database's OID
+	tableName        string
+	table            string // the OID of the first table; empty: it doesn't exist
+	otherTables      string // those of the additional tables
+	publication      string // its OID
+	comment          string // on the publication: see noteUse
+	use              string // how that comment begins if dev has used this outbox
+	hasSlot          bool
+	hasOtherRelay    bool   // there is a checkpoint that is not dev's
+	checkpoint       string // dev's row as JSON; empty: there is none
+}
+
+func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
+	now := snapshot{system: db.system, tableName: db.table.String(), use: usePrefix + db.key() + " " + db.table.String() + " "}
+	tables, err := db.listTables(ctx)
+	if err != nil {
+		return now, err
+	}
+	checkpoints := db.table.Kept(owntable.Checkpoints)
+	var hasCheckpoints bool
+	err = db.conn.QueryRow(ctx, `select d.oid::text, coalesce(pg_catalog.to_regclass(($1::text[])[1])::oid::text, ''),
+			array(select pg_catalog.to_regclass(unnest(($1::text[])[2:]))::oid)::text,
+			coalesce(p.oid::text, ''), coalesce(pg_catalog.obj_description(p.oid, 'pg_publication'), ''),
+			exists (select from pg_catalog.pg_replication_slots where slot_name = $3), pg_catalog.to_regclass($4) is not null
+		from pg_catalog.pg_database d left join pg_catalog.pg_publication p on p.pubname = $2 where d.datname = pg_catalog.current_database()`,
+		tables, db.table.Publication, db.table.Slot, checkpoints).
+		Scan(&now.database, &now.table, &now.otherTables, &now.publication, &now.comment, &now.hasSlot, &hasCheckpoints)
+	if err == nil && hasCheckpoints {
+		err = db.conn.QueryRow(ctx, `select coalesce((select pg_catalog.to_jsonb(c)::text from `+checkpoints+` c where slot = $1), ''),
+			exists (select from `+checkpoints+` where not starts_with(slot, $2))`, db.table.Slot, devname.SlotPrefix).Scan(&now.checkpoint, &now.hasOtherRelay)
+	}
+	return now, fault.Wrap(err, "read the state of database %s", db.name)
+}
+
+// listTables returns the quoted names of the outbox's tables, the first one first. Not all of them must exist.
+func (db *database) listTables(ctx context.Context) (names []string, err error) {
+	tables, err := db.table.ToMigrate(ctx, db.conn)
+	for _, t := range tables {
+		names = append(names, t.String())
+	}
+	return names, err
+}
+
+// describeChange says why the slot of an earlier snapshot is of no use any more; empty: it still is.
+func (now snapshot) describeChange(before snapshot) string {
+	switch {
+	case before.database == "":
+		return ""
+	case now.system != before.system:
+		return "Postgres was replaced"
+	case now.database != before.database:
+		return "the database was recreated"
+	case now.table != before.table:
+		return "table " + now.tableName + " was dropped"
+	case now.publication != before.publication:
+		return "the publication was dropped"
+	case before.hasSlot && !now.hasSlot:
+		return "the slot was dropped"
+	}
+	return ""
+}
+
+const usePrefix = "used by outbox-relay dev: "
+
+// isKnownOutbox reports whether dev has published from a table of this name in this database.
+func (now snapshot) isKnownOutbox() bool { return strings.HasPrefix(now.comment, now.use) }
+
+// isKnownTable is isKnownOutbox for a table that was not recreated since.
+func (now snapshot) isKnownTable() bool { return now.comment == now.use+now.table }
+
+// noteUse records that dev has used the outbox, in a comment on the publication: that outlasts truncated tables and a dropped
+// schema. It names the cluster, so it is not true of a restored dump. A comment of the user's stays.
+func (db *database) noteUse(ctx context.Context, now snapshot) error {
+	if now.isKnownTable() || now.comment != "" && !strings.HasPrefix(now.comment, usePrefix) {
+		return nil
+	}
+	_, err := db.conn.Exec(ctx, `comment on publication `+postgres.Quote(db.table.Publication)+` is `+postgres.Literal(now.use+now.table))
+	return fault.Wrap(err, "comment on publication %s", db.table.Publication)
+}
+
+// dropRelay drops dev's slot and its rows in the relay's tables.
+func (db *database) dropRelay(ctx context.Context) error {
+	var slot *replication.Slot
+	err := wait.Until(ctx, 10*time.Millisecond, func() (_ bool, err error) {
+		if slot, err = replication.FindSlot(ctx, db.conn, db.table.Slot); err != nil || slot == nil || !slot.Active {
+			return true, err
+		}
+		// The relay has ended. Its walsender may not have noticed, above all while it waits to create the slot.
+		_, err = db.conn.Exec(ctx, `select pg_catalog.pg_terminate_backend(active_pid) from pg_catalog.pg_replication_slots where slot_name = $1`, db.table.Slot)
+		return false, err
+	})
+	if err == nil && slot != nil { // first, since a lock on a table must not keep the slot
+		_, err = db.conn.Exec(ctx, `select pg_catalog.pg_drop_replication_slot($1)`, db.table.Slot)
+	}
+	if err != nil {
+		return fmt.Errorf("drop slot %s: %w", db.table.Slot, err)
+	}
+	_, err = checkpoint.NewStore(db.conn, db.table).Drop(ctx, checkpoint.Remains{}, false)
+	return err
+}
+
+// explainSlotLeft adds the remedy to an error of the clean-up. A database that is gone has no slot.
+func explainSlotLeft(err error) error {
+	if refusal, ok := errors.AsType[*pgconn.PgError](err); err == nil || ok && refusal.Code == pgerrcode.InvalidCatalogName {
+		return nil
+	}
+	sql := "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE starts_with(slot_name, '" + devname.SlotPrefix + "') AND NOT active"
+	return &fault.Error{What: "dev may have left its slot, which holds WAL: " + fault.Of(err).What, Remedy: "start and stop dev again, or " + sql, SQL: sql}
+}
+
+// restoreCheckpoint inserts a copy of the checkpoint. The relay then continues as after a crash, and sends nothing twice. If it
+// has confirmed events since the copy was made, the checkpoint passes their messages.
+func (db *database) restoreCheckpoint(ctx context.Context, row string, s *stream) error {
+	table := db.table.Kept(owntable.Checkpoints)
+	var sequence uint64
+	var text string
+	err := db.conn.QueryRow(ctx, `select ($1::jsonb ->> 'stream_sequence')::bigint, confirmed_flush_lsn::text from pg_catalog.pg_replication_slots where slot_name = $2`,
+		row, db.table.Slot).Scan(&sequence, &text)
+	if err != nil {
+		return fmt.Errorf("read slot %s: %w", db.table.Slot, err)
+	}
+	confirmed, err := pglogrepl.ParseLSN(text)
+	if err != nil {
+		return err
+	}
+	passed, err := s.findLastBefore(ctx, sequence, confirmed)
+	if err != nil {
+		return err
+	}
+	_, err = db.conn.Exec(ctx, `insert into `+table+` select restored.* from pg_catalog.jsonb_populate_record(null::`+table+`, $1::jsonb) as c,
+		pg_catalog.jsonb_populate_record(c, pg_catalog.jsonb_build_object('confirmed_lsn', greatest(c.confirmed_lsn, $2::text::pg_lsn),
+			'stream_sequence', $3::bigint, 'message_id', case when c.stream_sequence = $3 then c.message_id end)) as restored`, row, text, passed)
+	return fault.Wrap(err, "write %s", table)
+}
+
+// continueAfter moves the checkpoint to the end of a new stream.
+func (db *database) continueAfter(ctx context.Context, s sink.Stream) error {
+	store := checkpoint.NewStore(db.conn, db.table)
+	if _, err := store.Claim(ctx); err != nil {
+		return err
+	}
+	return store.ContinueAfter(ctx, s.Last, s.Created)
+}

@@ -1,0 +1,284 @@
+// Package dev runs the real relay for development and integration tests. Where `run` stops and asks an operator, it resets
+// the relay's state and continues. So it refuses whatever `run` has used.
+//
+// It has a slot of its own name, by which it tells its checkpoint and its stream from those of `run`. dev.go supervises the relay.
+// guard.go protects production, database.go and stream.go observe and reset the two servers, and printer.go has the output.
+package dev
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/relay"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
+)
+
+// Command is one run of `outbox-relay dev`.
+type Command struct {
+	Config      config.Config
+	NamesStream bool   // OUTBOX_STREAM is set, so dev chooses no other stream
+	Page        string // URL of the status page; empty: there is none
+	Out         *Printer
+	// Confirm returns nil if the user agrees. facts describe what may be production.
+	Confirm func(ctx context.Context, facts string) error
+	// Migrate installs the outbox.
+	Migrate func(ctx context.Context, log *slog.Logger) error
+	// Serve runs a relay until ctx ends. It passes the relay to created first.
+	Serve func(ctx context.Context, cfg config.Config, log slog.Handler, created func(*relay.Relay)) error
+}
+
+const (
+	lookPause = 100 * time.Millisecond // between two looks at the servers
+	// stopGrace is the relay's time to drain. After a reset it often can't, so this delays the next start.
+	stopGrace = time.Second
+	// firstAttempts is how often the first start is tried: a test may reset the database meanwhile.
+	firstAttempts = 3
+)
+
+// refusedError ends dev, even if it has run before.
+type refusedError struct{ error }
+
+func (e refusedError) Unwrap() error { return e.error }
+
+// absentError is waited out, even at the first start: a server, the database or the table isn't there yet.
+type absentError struct{ error }
+
+// supervisor has the state that lasts from one relay to the next.
+type supervisor struct {
+	Command
+	db     *database // nil: not connected
+	stream *stream   // nil: not connected
+
+	approved string   // the database that the user has agreed to, or that had no rows: see database.key
+	last     snapshot // the latest one under which a relay ran; zero: none has run
+	hasBegun bool     // dev may have created a slot
+	wasReady bool     // a relay has streamed
+	isReady  bool     // the last relay has streamed, so a reset is news
+	halt     string   // why the last relay has ended, if no reset explains that
+}
+
+// Run relays until ctx ends, and then drops its slot.
+func (c Command) Run(ctx context.Context) error {
+	s := &supervisor{Command: c}
+	err := s.supervise(ctx)
+	cleaning, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	defer cancel()
+	return errors.Join(err, s.cleanUp(cleaning))
+}
+
+// supervise starts one relay after another.
+func (s *supervisor) supervise(ctx context.Context) error {
+	for failures := 0; ; {
+		began := time.Now()
+		err := s.runRelay(ctx)
+		if s.isReady && time.Since(began) > 3*time.Second {
+			failures = 0
+		}
+		pause := 2 * lookPause
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case err == nil:
+			failures = 0
+			continue
+		case errors.As(err, new(refusedError)):
+			return err
+		case errors.As(err, new(absentError)):
+			s.Out.printWaiting(err)
+		case !s.wasReady && failures+1 == firstAttempts:
+			return err
+		default:
+			if failures++; failures >= firstAttempts {
+				s.Out.printWaiting(err)
+				pause = time.Second
+			}
+		}
+		_ = wait.For(ctx, pause) // the next round ends with ctx
+	}
+}
+
+// runRelay prepares both servers, and runs a relay on them. It returns nil if they need a reset.
+func (s *supervisor) runRelay(ctx context.Context) error {
+	if err := s.connect(ctx); err != nil {
+		return err
+	}
+	found, err := s.checkAllowed(ctx)
+	if err != nil {
+		return err
+	}
+	now, err := s.prepare(ctx, found)
+	if err != nil {
+		return err
+	}
+	cfg, log := s.configureRelay(now), s.Out.newHeldLog()
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	created, ended := make(chan *relay.Relay, 1), make(chan struct{})
+	var failure error
+	go func() {
+		defer close(ended)
+		failure = s.Serve(running, cfg, log, func(r *relay.Relay) { created <- r })
+	}()
+	isReset, err := s.watch(ctx, created, ended, log)
+	stop()
+	<-ended
+	if ctx.Err() != nil {
+		s.Out.print(log.take()...)
+	}
+	if isReset || err != nil {
+		return err
+	}
+	failure = cmp.Or(failure, errors.New("the relay has stopped"))
+	s.halt = fault.Of(failure).What
+	return failure
+}
+
+// connect opens the connections that are not open.
+func (s *supervisor) connect(ctx context.Context) (err error) {
+	if s.db == nil || s.db.conn.IsClosed() {
+		if s.db, err = openDatabase(ctx, s.Config.Relay); err != nil {
+			return err
+		}
+	}
+	if s.stream == nil || s.stream.client.Closed() {
+		s.stream, err = openStream(ctx, s.Config.Relay, slog.New(s.Out.newLog()))
+	}
+	return err
+}
+
+// prepare migrates, takes the stream, and resets as little of the relay's state as lets it continue.
+func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, error) {
+	s.hasBegun = true
+	if err := s.Migrate(ctx, slog.New(s.Out.newLog())); err != nil {
+		return snapshot{}, err
+	}
+	now, err := s.db.readSnapshot(ctx)
+	if err != nil {
+		return now, err
+	}
+	taken, err := s.stream.take(ctx, found)
+	if err != nil {
+		return now, err
+	}
+	report := func(cause, action string) {
+		if s.isReady && cause != "" {
+			s.Out.printReset(cause, action)
+		}
+	}
+	switch change := cmp.Or(now.describeChange(s.last), s.halt); {
+	case change != "", !now.hasSlot, now.checkpoint == "" && s.last.checkpoint == "":
+		report(change, "migrated, and started over with a new slot")
+		now.checkpoint, now.hasSlot, err = "", false, s.db.dropRelay(ctx)
+	case now.checkpoint == "":
+		report("the relay's tables were emptied", "restored its checkpoint")
+		now.checkpoint, err = s.last.checkpoint, s.db.restoreCheckpoint(ctx, s.last.checkpoint, s.stream)
+	}
+	if err == nil && !found.isTaken {
+		report("stream "+taken.Name+" was deleted", "continued in a new one")
+		if now.checkpoint != "" {
+			err = s.db.continueAfter(ctx, taken)
+		}
+	}
+	if err == nil {
+		s.last, s.halt, s.isReady = now, "", false
+	}
+	return now, err
+}
+
+// configureRelay returns the configuration of the next relay.
+func (s *supervisor) configureRelay(now snapshot) config.Config {
+	cfg, target := s.Config, s.stream.config
+	r := &cfg.Relay
+	r.Table.Slot, r.OnDone = s.db.table.Slot, s.Out.printEvent
+	r.Grace, r.ConfirmDelay, r.Halt, r.StayUp = stopGrace, 0, false, false
+	// A port-forward can lead to another server at any moment. A stream that only dev creates, and whose owner is this cluster,
+	// keeps the relay from starting there.
+	target.Stream.Create, target.Development = false, true
+	r.Sink = func(system replication.System) sink.Config {
+		c := target
+		c.Stream.SystemID, c.Message.Timeline = system.ID, system.Timeline
+		return c
+	}
+	switch {
+	case now.isKnownTable(): // with keep, a backfill would publish its rows again
+		r.Backfill = r.Backfill && r.Table.Mode != outbox.Keep
+	case s.wasReady: // the table is new, and so are its rows
+		r.Backfill, r.PublishPending = true, true
+	}
+	return cfg
+}
+
+// watch looks at both servers until they need a reset, or the relay has ended. The relay may notice a reset first, and its
+// warnings would mislead then. So they are printed only after a look has found none.
+func (s *supervisor) watch(ctx context.Context, created <-chan *relay.Relay, ended <-chan struct{}, log *heldLog) (isReset bool, err error) {
+	var starting *relay.Relay
+	for hasEnded := false; !hasEnded; {
+		select {
+		case <-ctx.Done():
+			return false, context.Cause(ctx)
+		case starting = <-created:
+		case <-ended:
+			hasEnded = true
+		case <-time.After(lookPause):
+		}
+		held, isStreaming := log.take(), starting != nil && starting.Status().State == relay.Streaming
+		if isReset, err := s.needsReset(ctx); isReset || err != nil {
+			return isReset, err
+		}
+		if isStreaming {
+			if err := s.db.noteUse(ctx, s.last); err != nil {
+				return false, err
+			}
+			starting, s.wasReady, s.isReady = nil, true, true
+			s.Out.printReady(s.db, s.stream.config.Stream, s.Page)
+		}
+		s.Out.print(held...)
+	}
+	return false, nil
+}
+
+// needsReset reports whether a server has lost something that the relay needs. It migrates a table that has joined.
+func (s *supervisor) needsReset(ctx context.Context) (bool, error) {
+	now, err := s.db.readSnapshot(ctx)
+	switch {
+	case err != nil:
+		return false, err
+	case now.hasOtherRelay, now.describeChange(s.last) != "", now.checkpoint == "" && s.last.checkpoint != "":
+		return true, nil
+	case now.otherTables != s.last.otherTables:
+		if err := s.Migrate(ctx, slog.New(s.Out.newLog())); err != nil {
+			return false, err
+		}
+	}
+	s.last = now
+	return s.stream.isLost(ctx), nil
+}
+
+// cleanUp drops the slot, and leaves the stream so that `run` can use it.
+func (s *supervisor) cleanUp(ctx context.Context) (err error) {
+	if s.stream != nil {
+		defer s.stream.client.Close()
+		defer s.stream.release(ctx)
+	}
+	if s.hasBegun && (s.db == nil || s.db.conn.IsClosed()) {
+		if s.db, err = openDatabase(ctx, s.Config.Relay); err != nil {
+			return explainSlotLeft(err)
+		}
+	}
+	if s.db == nil {
+		return nil
+	}
+	defer func() { _ = s.db.conn.Close(ctx) }()
+	if !s.hasBegun {
+		return nil
+	}
+	return explainSlotLeft(s.db.dropRelay(ctx))
+}

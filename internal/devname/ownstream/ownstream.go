@@ -1,0 +1,24 @@
+// Package ownstream gives the dev of a database a stream and subjects that no other database has.
+package ownstream
+
+import (
+	"slices"
+	"strings"
+
+	"outbox-relay/internal/devname"
+	"outbox-relay/sink"
+)
+
+// Of returns the configuration with the database's name as the stream, and as the first token of the subjects.
+func Of(c sink.Config, database string) sink.Config {
+	template := c.Message.Subject
+	token := devname.Token(database, template[0].Literal)
+	rest := ">" // a column has the whole subject
+	if template[0].Column == "" {
+		_, rest, _ = strings.Cut(c.Stream.Subjects, ".")
+		template = template[1:]
+	}
+	c.Message.Subject = slices.Concat([]sink.Token{{Literal: token}}, template)
+	c.Stream.Name, c.Stream.Subjects = strings.ToUpper(token), strings.TrimSuffix(token+"."+rest, ".")
+	return c
+}
