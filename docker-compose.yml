@@ -1,5 +1,6 @@
 # Postgres, NATS, the migration and the relay: `docker compose up --build --wait`.
 # Then insert a row and read the stream: see docs/deploy.md.
+# For development, Postgres, NATS and `outbox-relay dev` instead: `docker compose up dev`.
 #
 # POSTGRES_PORT, NATS_PORT and HTTP_PORT are the ports on this machine; an empty one lets Docker choose.
 # A second relay as a standby: HTTP_PORT= docker compose up --wait --scale relay=2
@@ -78,6 +79,16 @@ services:
       start_period: 10s
     depends_on:
       roles: { condition: service_completed_successfully }
+      nats: { condition: service_healthy }
+
+  dev:
+    profiles: ["dev"]
+    build: .
+    command: ["dev", "--yes"] # the database is this file's
+    environment: *environment
+    ports: ["127.0.0.1:${HTTP_PORT-8080}:8080"]
+    depends_on:
+      postgres: { condition: service_healthy }
       nats: { condition: service_healthy }
 
 volumes:

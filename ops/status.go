@@ -171,6 +171,7 @@ func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, 
 		if err := in.status.noteUncounted(ctx, in.admin, in.admin.count(ctx, in.conn, in.status)); err != nil {
 			return err
 		}
+		a.Sink, a.Table.Slot = in.admin.Sink, in.admin.Table.Slot // they may be those of dev
 		var reported []problem.Problem
 		in.status.Relay, reported = a.askRelay(ctx)
 		_, in.blocked = problem.FirstBlocking(reported)

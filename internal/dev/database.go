@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -78,8 +77,10 @@ func (db *database) lock(ctx context.Context) error {
 	return err
 }
 
-// key identifies the database. It stays the same if the database is recreated.
-func (db *database) key() string { return db.system + " " + postgres.Quote(db.name) }
+// key identifies the outbox. It stays the same if the table or the database is recreated.
+func (db *database) key() string {
+	return db.system + " " + postgres.Quote(db.name, db.table.Schema, db.table.Name)
+}
 
 // snapshot is the state of the database at one look.
 type snapshot struct {
@@ -88,15 +89,13 @@ type snapshot struct {
 	table            string // the OID of the first table; empty: it doesn't exist
 	otherTables      string // those of the additional tables
 	publication      string // its OID
-	comment          string // on the publication: see noteUse
-	use              string // how that comment begins if dev has used this outbox
 	hasSlot          bool
 	hasOtherRelay    bool   // there is a checkpoint that is not dev's
 	checkpoint       string // dev's row as JSON; empty: there is none
 }
 
 func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
-	now := snapshot{system: db.system, tableName: db.table.String(), use: usePrefix + db.key() + " " + db.table.String() + " "}
+	now := snapshot{system: db.system, tableName: db.table.String()}
 	tables, err := db.listTables(ctx)
 	if err != nil {
 		return now, err
@@ -105,11 +104,10 @@ func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
 	var hasCheckpoints bool
 	err = db.conn.QueryRow(ctx, `select d.oid::text, coalesce(pg_catalog.to_regclass(($1::text[])[1])::oid::text, ''),
 			array(select pg_catalog.to_regclass(unnest(($1::text[])[2:]))::oid)::text,
-			coalesce(p.oid::text, ''), coalesce(pg_catalog.obj_description(p.oid, 'pg_publication'), ''),
-			exists (select from pg_catalog.pg_replication_slots where slot_name = $3), pg_catalog.to_regclass($4) is not null
+			coalesce(p.oid::text, ''), exists (select from pg_catalog.pg_replication_slots where slot_name = $3), pg_catalog.to_regclass($4) is not null
 		from pg_catalog.pg_database d left join pg_catalog.pg_publication p on p.pubname = $2 where d.datname = pg_catalog.current_database()`,
 		tables, db.table.Publication, db.table.Slot, checkpoints).
-		Scan(&now.database, &now.table, &now.otherTables, &now.publication, &now.comment, &now.hasSlot, &hasCheckpoints)
+		Scan(&now.database, &now.table, &now.otherTables, &now.publication, &now.hasSlot, &hasCheckpoints)
 	if err == nil && hasCheckpoints {
 		err = db.conn.QueryRow(ctx, `select coalesce((select pg_catalog.to_jsonb(c)::text from `+checkpoints+` c where slot = $1), ''),
 			exists (select from `+checkpoints+` where not starts_with(slot, $2))`, db.table.Slot, devname.SlotPrefix).Scan(&now.checkpoint, &now.hasOtherRelay)
@@ -143,24 +141,6 @@ func (now snapshot) describeChange(before snapshot) string {
 		return "the slot was dropped"
 	}
 	return ""
-}
-
-const usePrefix = "used by outbox-relay dev: "
-
-// isKnownOutbox reports whether dev has published from a table of this name in this database.
-func (now snapshot) isKnownOutbox() bool { return strings.HasPrefix(now.comment, now.use) }
-
-// isKnownTable is isKnownOutbox for a table that was not recreated since.
-func (now snapshot) isKnownTable() bool { return now.comment == now.use+now.table }
-
-// noteUse records that dev has used the outbox, in a comment on the publication: that outlasts truncated tables and a dropped
-// schema. It names the cluster, so it is not true of a restored dump. A comment of the user's stays.
-func (db *database) noteUse(ctx context.Context, now snapshot) error {
-	if now.isKnownTable() || now.comment != "" && !strings.HasPrefix(now.comment, usePrefix) {
-		return nil
-	}
-	_, err := db.conn.Exec(ctx, `comment on publication `+postgres.Quote(db.table.Publication)+` is `+postgres.Literal(now.use+now.table))
-	return fault.Wrap(err, "comment on publication %s", db.table.Publication)
 }
 
 // dropRelay drops dev's slot and its rows in the relay's tables.

@@ -57,12 +57,13 @@ type supervisor struct {
 	db     *database // nil: not connected
 	stream *stream   // nil: not connected
 
-	approved string   // the database that the user has agreed to, or that had no rows: see database.key
-	last     snapshot // the latest one under which a relay ran; zero: none has run
-	hasBegun bool     // dev may have created a slot
-	wasReady bool     // a relay has streamed
-	isReady  bool     // the last relay has streamed, so a reset is news
-	halt     string   // why the last relay has ended, if no reset explains that
+	approved  string   // the outbox that the user has agreed to, or that had no rows: see database.key
+	published string   // the OID of the table that dev has last published
+	last      snapshot // the latest one under which a relay ran; zero: none has run
+	hasBegun  bool     // dev may have created a slot
+	wasReady  bool     // a relay has streamed
+	isReady   bool     // the last relay has streamed, so a reset is news
+	halt      string   // why the last relay has ended, if no reset explains that
 }
 
 // Run relays until ctx ends, and then drops its slot.
@@ -157,12 +158,15 @@ func (s *supervisor) connect(ctx context.Context) (err error) {
 // prepare migrates, takes the stream, and resets as little of the relay's state as lets it continue.
 func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, error) {
 	s.hasBegun = true
-	if err := s.Migrate(ctx, slog.New(s.Out.newLog())); err != nil {
+	if err := s.migrate(ctx); err != nil {
 		return snapshot{}, err
 	}
 	now, err := s.db.readSnapshot(ctx)
 	if err != nil {
 		return now, err
+	}
+	if s.last.system != "" && s.last.system != now.system { // OIDs repeat in another cluster
+		s.published = ""
 	}
 	taken, err := s.stream.take(ctx, found)
 	if err != nil {
@@ -193,6 +197,14 @@ func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, 
 	return now, err
 }
 
+// migrate prints warnings only before the first start. Later ones are about what a reset has destroyed.
+func (s *supervisor) migrate(ctx context.Context) error {
+	if s.wasReady {
+		return s.Migrate(ctx, slog.New(slog.DiscardHandler))
+	}
+	return s.Migrate(ctx, slog.New(s.Out.newLog()))
+}
+
 // configureRelay returns the configuration of the next relay.
 func (s *supervisor) configureRelay(now snapshot) config.Config {
 	cfg, target := s.Config, s.stream.config
@@ -208,7 +220,7 @@ func (s *supervisor) configureRelay(now snapshot) config.Config {
 		return c
 	}
 	switch {
-	case now.isKnownTable(): // with keep, a backfill would publish its rows again
+	case now.table == s.published: // with keep, a backfill would publish its rows again
 		r.Backfill = r.Backfill && r.Table.Mode != outbox.Keep
 	case s.wasReady: // the table is new, and so are its rows
 		r.Backfill, r.PublishPending = true, true
@@ -234,9 +246,10 @@ func (s *supervisor) watch(ctx context.Context, created <-chan *relay.Relay, end
 			return isReset, err
 		}
 		if isStreaming {
-			if err := s.db.noteUse(ctx, s.last); err != nil {
+			if err := s.stream.noteUse(ctx, s.db.key(), s.last.table); err != nil {
 				return false, err
 			}
+			s.published = s.last.table
 			starting, s.wasReady, s.isReady = nil, true, true
 			s.Out.printReady(s.db, s.stream.config.Stream, s.Page)
 		}
@@ -254,7 +267,7 @@ func (s *supervisor) needsReset(ctx context.Context) (bool, error) {
 	case now.hasOtherRelay, now.describeChange(s.last) != "", now.checkpoint == "" && s.last.checkpoint != "":
 		return true, nil
 	case now.otherTables != s.last.otherTables:
-		if err := s.Migrate(ctx, slog.New(s.Out.newLog())); err != nil {
+		if err := s.migrate(ctx); err != nil {
 			return false, err
 		}
 	}

@@ -29,20 +29,22 @@ func (s *supervisor) checkAllowed(ctx context.Context) (streamState, error) {
 		return found, err
 	}
 	var facts []string
-	if s.approved != s.db.key() && !now.isKnownOutbox() {
+	if s.approved != s.db.key() && (found.outbox != s.db.key() || found.foreign > 0) {
 		if facts, err = s.db.describeRows(ctx); err != nil {
 			return found, err
 		}
 	}
 	if found.foreign > 0 {
-		facts = append(facts, fmt.Sprintf("stream %s has had %d messages that are not from dev", s.stream.config.Stream.Name, found.foreign))
+		facts = append(facts, fmt.Sprintf("stream %s has had messages that are not from dev (%d)", s.stream.config.Stream.Name, found.foreign))
 	}
 	if len(facts) > 0 {
 		if err := s.Confirm(ctx, s.db.describeServer()+": "+strings.Join(facts, "; ")); err != nil {
 			return found, refusedError{err}
 		}
 	}
-	s.approved = s.db.key()
+	if s.approved = s.db.key(); found.outbox == s.approved {
+		s.published = found.table
+	}
 	if columns := s.db.table.Columns; now.table == "" && (columns.AsIs || columns.Names != nil) { // the application creates it
 		return found, absentError{s.db.table.Absent(ctx, s.db.conn)}
 	}

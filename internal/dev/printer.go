@@ -16,6 +16,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/relay"
 	"outbox-relay/sink"
@@ -132,7 +133,7 @@ func (p *Printer) printReady(db *database, stream sink.StreamConfig, page string
 	p.mu.Lock()
 	p.waiting = ""
 	p.mu.Unlock()
-	message := "table " + db.table.String() + " of database " + db.name + " goes to stream " + stream.Name
+	message := "table " + postgres.Name(db.table.Schema, db.table.Name) + " of database " + db.name + " goes to stream " + stream.Name
 	if stream.Subjects != "" {
 		message += " on " + stream.Subjects
 	}

@@ -29,6 +29,13 @@ const (
 	devLastKey = "outbox-relay.dev-last-sequence"
 )
 
+// These keys name the outbox that dev has last published to the stream, and its table's OID. Dev writes nothing of the kind
+// to the database, where it would show in dumps of the schema.
+const (
+	devOutboxKey = "outbox-relay.dev-outbox"
+	devTableKey  = "outbox-relay.dev-table"
+)
+
 // duplicateWindow is the shortest that NATS accepts. An event whose id is in use again waits this long.
 const duplicateWindow = 100 * time.Millisecond
 
@@ -53,10 +60,11 @@ func (s *stream) view() *streamview.Stream { return s.client.View().Named(s.conf
 
 // streamState is what dev finds in a stream.
 type streamState struct {
-	exists  bool
-	holder  string // the slot of the dev that has used it last; empty: none has
-	isTaken bool   // this dev owns it, or did before Postgres was replaced
-	foreign uint64 // messages that it has had from others, and that the user hasn't agreed to
+	exists        bool
+	holder        string // the slot of the dev that has used it last; empty: none has
+	isTaken       bool   // this dev owns it, or did before Postgres was replaced
+	foreign       uint64 // messages that it has had from others, and that the user hasn't agreed to
+	outbox, table string // of devOutboxKey and devTableKey
 }
 
 // choose sets the stream: the database's own if that exists, or if the default one belongs to the dev of another database.
@@ -101,16 +109,19 @@ func (s *stream) inspect(ctx context.Context, db *database) (found streamState, 
 	}
 	metadata, last := info.Config.Metadata, info.State.LastSeq
 	system, slot := metadata[streamview.OwnerSystemKey], metadata[streamview.OwnerSlotKey]
+	found = streamState{exists: true, holder: metadata[devSlotKey], outbox: metadata[devOutboxKey], table: metadata[devTableKey]}
 	if devname.IsSlot(slot) {
 		if slot == db.table.Slot && system != db.system && s.taken.SystemID == db.system {
 			return found, refusedError{explainOtherDev(info.Config.Name)}
 		}
-		return streamState{exists: true, holder: slot, isTaken: slot == db.table.Slot}, nil
+		found.holder, found.isTaken = slot, slot == db.table.Slot
+		return found, nil
 	}
 	devLast, _ := strconv.ParseUint(metadata[devLastKey], 10, 64) // 0 if dev has never used it
-	found = streamState{exists: true, holder: metadata[devSlotKey], foreign: last - min(last, devLast)}
+	found.foreign = last - min(last, devLast)
 	if slot == "" {
-		return found, s.checkMessages(ctx, db, info, &found)
+		err := s.checkMessages(ctx, db, info, &found)
+		return found, err
 	}
 	hasSlot, err := db.hasSlot(ctx, slot)
 	isDropped, isUntouched := system == db.system && !hasSlot, found.holder != "" && found.foreign == 0 && system != db.system
@@ -160,6 +171,11 @@ func (s *stream) take(ctx context.Context, found streamState) (sink.Stream, erro
 		s.taken = c
 	}
 	return taken, err
+}
+
+// noteUse records which table dev publishes.
+func (s *stream) noteUse(ctx context.Context, outbox, table string) error {
+	return s.view().Update(ctx, map[string]string{devOutboxKey: outbox, devTableKey: table}, nil)
 }
 
 // isLost reports whether the stream is gone, or has another owner. While NATS doesn't answer, the relay reports that.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -23,7 +24,7 @@ const (
 // Proxy is a TCP proxy that can break connections in many ways. Its methods are
 // safe for concurrent use. A fault set by one lasts until it is taken back.
 type Proxy struct {
-	target   string // host:port
+	target   atomic.Pointer[string] // host:port
 	listener *net.TCPListener
 	wg       sync.WaitGroup
 
@@ -47,12 +48,12 @@ func NewProxy(tb testing.TB, target string) *Proxy {
 		tb.Fatalf("proxy to %s: %v", target, err)
 	}
 	p := &Proxy{
-		target:   target,
 		listener: listener,
 		changed:  make(chan struct{}),
 		budget:   map[Direction]int{},
 		links:    map[*link]bool{},
 	}
+	p.target.Store(&target)
 	p.wg.Go(p.accept)
 	tb.Cleanup(p.close)
 	return p
@@ -185,7 +186,7 @@ func (p *Proxy) add(l *link) bool {
 // serve forwards until both directions have ended.
 func (p *Proxy) serve(l *link) {
 	defer l.close()
-	if !l.dial(p.target) {
+	if !l.dial(*p.target.Load()) {
 		l.reset()
 		return
 	}
@@ -306,4 +307,10 @@ func (p *Proxy) spend(d Direction, n int) (allowed int, last bool) {
 	}
 	delete(p.budget, d)
 	return budget, true
+}
+
+// Redirect cuts the connections, and forwards new ones to another host:port.
+func (p *Proxy) Redirect(target string) {
+	p.target.Store(&target)
+	p.Cut()
 }

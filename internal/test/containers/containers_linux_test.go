@@ -68,7 +68,7 @@ func TestContainers(t *testing.T) {
 		if t.Failed() {
 			t.Log(run(t, "docker compose logs --tail 50"))
 		}
-		run(t, "docker compose down --volumes")
+		run(t, "docker compose --profile dev down --volumes")
 	})
 	if seen := run(t, steps[1]); strings.Contains(seen, "Pulling") {
 		t.Errorf("an image is asked of a registry:\n%s", seen)
@@ -84,4 +84,14 @@ func TestContainers(t *testing.T) {
 	if volumes := strings.Fields(run(t, "docker volume ls --quiet")); len(volumes) != 2 {
 		t.Errorf("%d volumes are left, want those of Postgres and NATS: %v", len(volumes), volumes)
 	}
+
+	run(t, "docker compose down --volumes && docker compose up --wait dev")
+	awaitDevLine(t, "ready")
+	run(t, `docker compose exec -T postgres psql --username=app --command="INSERT INTO events (aggregate_type, event_type, payload) VALUES ('order', 'placed', '{}')"`)
+	awaitDevLine(t, "events.order.placed  {}")
+}
+
+func awaitDevLine(t *testing.T, text string) {
+	t.Helper()
+	testenv.Eventually(t, "dev to print "+text, func() bool { return strings.Contains(run(t, "docker compose logs dev"), text) })
 }
