@@ -1,6 +1,7 @@
 package ops_test
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -9,6 +10,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/testenv"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
 )
 
 func TestPageFindsEventsAndConsumers(t *testing.T) {
@@ -61,5 +64,53 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 	defer b.mu.Unlock()
 	if len(b.problems) > 0 {
 		t.Errorf("the page has problems: %q", b.problems)
+	}
+}
+
+// The list and the search show a row's values only with the token, and each event of the list leads to its search result.
+func TestPageOpensOnLatestEvents(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	e := newEnds(t)
+	config := e.config()
+	configure := config.Sink
+	config.Sink = func(system replication.System) sink.Config {
+		c := configure(system)
+		c.Message.Subject, c.Stream.Subjects = []sink.Token{{Literal: "events"}, {Column: "aggregate_id"}, {Column: "event_type"}}, "events.*.*"
+		return c
+	}
+	s := serve(t, config, withToken)
+	s.run()
+	s.await("/readyz", 200, "streaming")
+	e.exec(t, `insert into events (aggregate_type, aggregate_id, event_type, payload, headers)
+		values ('order', 'private-1', 'placed', '"<img>private"', '{"note": "private"}'), ('order', 'private-2', 'paid', '{}', '{"Nats-TTL": "private"}')`)
+
+	b := newBrowser(t)
+	b.size(320, 800)
+	b.open("http://" + s.addr + "/")
+	b.says("latest", `^events\.\*\.placed `)
+	b.says("attention", `1 parked event`)
+	eval[any](b, `document.querySelector("#latest a").click()`)
+	b.says("found", `subjectevents\.\*\.placed`)
+	b.open(eval[string](b, `document.querySelector("#latest a").href`))
+	b.says("found", `subjectevents\.\*\.placed`)
+	b.says("parked", `Nats-TTL`)
+	if text := eval[string](b, `document.body.textContent`); strings.Contains(text, "private") {
+		t.Errorf("without the token, the page has: %s", text)
+	}
+	if text := eval[string](b, `document.body.innerText`); strings.Contains(text, "Recorder") || strings.Contains(text, "None since") {
+		t.Errorf("the page shows: %s", text)
+	}
+	order := `["state", "latest", "parked", "consumers-title", "events"].map((id) => document.getElementById(id).getBoundingClientRect().top)`
+	if tops := eval[[]float64](b, order); !slices.IsSorted(tops) {
+		t.Errorf("the parts are at %v", tops)
+	}
+
+	b.await("the button", `!document.querySelector("#latest-reveal").hidden`)
+	eval[any](b, `document.querySelector("#latest-reveal").click()`)
+	b.press(token + kb.Enter)
+	b.says("latest", `^events\.private-1\.placed .*"<img>private"$`)
+	if !eval[bool](b, `!document.querySelector("img") && document.documentElement.scrollWidth <= 320`) {
+		t.Error("a row has become markup, or has widened the page")
 	}
 }

@@ -252,6 +252,7 @@ func TestPage(t *testing.T) {
 		b.scheme("light", "reduce")
 	})
 	b.step("motion", func(t *testing.T) {
+		eval[any](b, `document.querySelector("#pipeline").open = true`)
 		moving := `document.getAnimations().length > 0`
 		if eval[bool](b, moving) {
 			t.Error("something moves although less motion is wanted")
@@ -303,7 +304,7 @@ func retryByKeyboard(t *testing.T, b *browser, e *ends) {
 	e.exec(t, `update events set headers = null where id = $1`, id)
 	eval[any](b, `document.activeElement.blur()`)
 	focused := `document.activeElement.ariaLabel === ` + quoted("Retry "+id)
-	for range 20 {
+	for range 40 {
 		if b.press(kb.Tab); eval[bool](b, focused) {
 			break
 		}

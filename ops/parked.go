@@ -13,6 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/locate"
 	"outbox-relay/outbox"
 )
 
@@ -57,6 +58,9 @@ func (p *parked) get(ctx context.Context) (parkedList, error) {
 	admin := p.admin
 	p.err = admin.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		p.list.Failed, p.list.Exact, p.list.Rows, err = admin.Table.Failures(ctx, conn, parkedListed)
+		for i, row := range p.list.Rows {
+			p.list.Rows[i].Reason = locate.HideReason(row.Reason)
+		}
 		return err
 	})
 	p.asked = time.Now()

@@ -42,7 +42,7 @@ func TestPageTellsWhatIsWrong(t *testing.T) {
 	b.open("http://" + s.addr + "/")
 
 	b.says("state", `^[\d.,]+ events per second, .* from commit to ack$`)
-	b.says("slot-note", `^of WAL held, reserved\nsafe for another 1.GiB$`)
+	b.await("the latest events", `document.querySelectorAll("#latest a").length === 8`)
 	b.picture("status", "light", "dark", `parseFloat(document.querySelector("#events path.curve").getAttribute("d").slice(1)) < 70`)
 
 	e.exec(t, `insert into events (aggregate_type, event_type, payload)
@@ -54,6 +54,7 @@ func TestPageTellsWhatIsWrong(t *testing.T) {
 	nats.Refuse(true)
 	nats.Cut()
 	b.says("state", `^NATS unreachable for \d+.s$`)
+	b.says("slot-note", `^of WAL held, reserved\nsafe for another [\d.,]+.[GM]iB$`)
 	b.says("danger", `^Events wait in .* of WAL; Postgres keeps up to 1.GiB for the slot`)
 	b.await("the stream to be marked", `[...document.querySelectorAll(".failing")].map((e) => e.id).join() === "stream"`)
 	b.picture("status-away", "light", "dark", `parseInt(document.querySelector("#state").textContent.match(/\d+/)) >= 45`)

@@ -13,7 +13,7 @@ const searchTimeout = 25 * time.Second
 type searchAnswer struct {
 	Events []facts  `json:"events"`
 	Notes  []string `json:"notes"`
-	Hidden bool     `json:"hidden"` // payloads and headers are left out, since the request has no token
+	Hidden bool     `json:"hidden"` // payloads, headers and aggregate ids are left out, since the request has no token
 }
 
 // search answers the page's search box. One search runs at a time, which bounds what browsers can cost the servers.
@@ -22,12 +22,11 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if (query.ID == "") == (query.AggregateID == "") {
 		return nil, refusal(http.StatusBadRequest, "pass either id or aggregate_id")
 	}
-	answer := searchAnswer{Events: []facts{}, Hidden: r.Header.Get("Authorization") == ""}
-	if !answer.Hidden {
-		if err := s.authorize(r); err != nil {
-			return nil, err
-		}
+	hidden, err := s.hidesContent(r)
+	if err != nil {
+		return nil, err
 	}
+	answer := searchAnswer{Events: []facts{}, Hidden: hidden}
 	if !s.searching.TryLock() {
 		return nil, refusal(http.StatusTooManyRequests, "another search is running: try again")
 	}
@@ -39,10 +38,18 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 		return nil, err
 	}
 	if answer.Notes = result.Notes; answer.Hidden {
-		result.HideContent()
+		result.HideContent(s.Admin.Sink.Message)
 	}
 	for _, e := range result.Events {
 		answer.Events = append(answer.Events, append(facts{{"event", e.ID}}, describeEvent(e)...))
 	}
 	return answer, nil
+}
+
+// hidesContent reports whether a request has no token. A wrong one is an error.
+func (s *Server) hidesContent(r *http.Request) (bool, error) {
+	if r.Header.Get("Authorization") == "" {
+		return true, nil
+	}
+	return false, s.authorize(r)
 }

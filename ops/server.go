@@ -6,7 +6,7 @@
 //
 // The server is in server.go. Its answers are in health.go (probes), page.go (the page and its figures,
 // with history.go and journal.go for what happened before, both kept by recent.go), parked.go (failed
-// events, the only part that can change something), search.go and consumers_watch.go. tracing.go exports spans.
+// events, the only part that can change something), latest.go, search.go and consumers_watch.go. tracing.go exports spans.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
 // and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is
@@ -56,6 +56,7 @@ type Server struct {
 	history *recent[point] // one point per second, whether somebody looks or not
 	parked  parked         // the list of failed events, shared by all who look
 
+	latest    latest
 	consumers *consumerWatch
 	scheduled *scheduledWatch
 	searching sync.Mutex // held during a search
@@ -63,7 +64,7 @@ type Server struct {
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
-	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin},
+	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin}, latest: latest{admin: what.Admin},
 		consumers: newConsumerWatch(what.Admin), scheduled: newScheduledWatch(what.Admin)}
 }
 
@@ -121,6 +122,7 @@ func (s *Server) pageRoutes() http.Handler {
 	mux.HandleFunc("GET /api/status", s.status)
 	mux.Handle("GET /api/parked", answering(s.listParked))
 	mux.Handle("GET /api/consumers", answering(s.listConsumers))
+	mux.Handle("GET /api/latest", answering(s.listLatest))
 	mux.Handle("GET /api/show", answering(s.search))
 	mux.Handle("POST /api/retry", answering(s.retry))
 	if s.Debug {

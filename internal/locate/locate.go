@@ -78,18 +78,6 @@ func formatContent(content []byte) string {
 	return string(shown) + ellipsis
 }
 
-// HideContent removes payloads and headers, and the aggregate ids, which are headers, too.
-func (r *Result) HideContent() {
-	for _, e := range r.Events {
-		if e.Row != nil {
-			e.Row.Headers, e.Row.Payload, e.Row.AggregateID = "", "", ""
-		}
-		if e.Message != nil {
-			e.Message.Headers, e.Message.Payload = nil, ""
-		}
-	}
-}
-
 // AddMessages looks for the messages of the rows or, if no row was found, for messages alone.
 func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) error {
 	info, err := stream.Info(ctx)

@@ -231,6 +231,8 @@ function show(id, text) {
   $(id).hidden = !text;
 }
 
+let hasUnfolded = false; // the pipeline opens by itself only once, so that it can be closed
+
 function showState(s, last) {
   const trouble = troubleOf(s), since = last?.since;
   document.body.dataset.state = mood(s, trouble);
@@ -242,6 +244,7 @@ function showState(s, last) {
   show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
   show("advice", trouble ? trouble[2].replaceAll("`", "") : "");
   show("cause", s.trouble);
+  if ((trouble || s.state === "standby") && !hasUnfolded) $("pipeline").open = hasUnfolded = true;
   for (const station of document.querySelectorAll(".rail li")) station.classList.toggle("failing", station.id === trouble?.[0]);
   announce(trouble ? trouble[1] : said[s.state]);
   document.title = `${trouble ? trouble[1] : said[s.state]} · outbox-relay`;
@@ -276,7 +279,8 @@ function showPipeline(s) {
   $("slot-value").textContent = s.wal_held === null ? "–" : size(s.wal_held);
   $("slot-note").textContent = s.wal_held === null ? "not known" : `of WAL held, ${s.wal_status}${s.wal_safe === null ? "" : `\nsafe for another ${size(s.wal_safe)}`}`;
   $("window-value").textContent = count(s.in_flight);
-  $("window-note").textContent = `in flight\noldest event: ${s.oldest === null ? "–" : span(s.oldest)}${s.scheduled ? `\nscheduled: ${count(s.scheduled)}` : ""}`;
+  $("window-note").textContent = `in flight\noldest event: ${s.oldest === null ? "–" : span(s.oldest)}`;
+  show("scheduled", s.scheduled ? `Scheduled for later: ${count(s.scheduled)}` : "");
   $("stream-value").textContent = count(s.published);
   $("recorder-value").textContent = count(s.unrecorded);
   $("recorder-fill").style.width = `${(100 * s.unrecorded) / s.recordable}%`;
@@ -309,7 +313,7 @@ function showLog(entries) {
     $("log").prepend(row);
   }
   while ($("log").children.length > 30) $("log").lastElementChild.remove();
-  $("log-note").hidden = $("log").children.length > 0;
+  $("log-section").hidden = $("log").children.length === 0;
 }
 
 const rows = new Map(); // id of a parked event to its element
@@ -439,18 +443,23 @@ function showConsumers(list) {
   const shown = (list.durable ?? []).slice(0, shownConsumers);
   $("consumers").replaceChildren(...shown.map(buildConsumer));
   let note = list.count === 0 ? "The stream has no durable consumer." : "";
-  if (list.count > shown.length || !list.exact) note = `${list.exact ? "" : "At least "}${count(list.count)} in all; those with the largest backlog:`;
+  if (list.count > shown.length || !list.exact) note = `${list.exact ? "" : "At least "}${count(list.count)} in all; those that are furthest behind:`;
   show("consumers-note", list.error ? `Not listed: ${list.error}.` : note);
 }
 
-async function search() {
+// tokenHeaders returns the headers of a request that shows more with the token.
+function tokenHeaders() {
   const token = canRetry && sessionStorage.getItem(tokenKey);
+  return token ? { "Authorization": `Bearer ${token}` } : {};
+}
+
+async function search() {
   const query = new URLSearchParams({ [$("search-by").value]: $("search-text").value.trim() });
   $("search-note").textContent = "Searching…";
   $("found").replaceChildren();
   $("reveal").hidden = true;
   try {
-    const answer = await fetch(`/api/show?${query}`, { cache: "no-store", credentials: "omit", headers: token ? { "Authorization": `Bearer ${token}` } : {} });
+    const answer = await fetch(`/api/show?${query}`, { cache: "no-store", credentials: "omit", headers: tokenHeaders() });
     const body = await answer.json();
     if (answer.ok) return showFound(body);
     $("search-note").textContent = body.error;
@@ -478,14 +487,59 @@ $("search").addEventListener("submit", (event) => {
 });
 $("reveal").addEventListener("click", () => askToken(search, ""));
 
+// The latest events
+
+function findEvent(id) {
+  [$("search-by").value, $("search-text").value] = ["id", id];
+  $("search-title").focus();
+  search();
+}
+
+function buildLatest(e) {
+  const link = Object.assign(build("a", "", e.subject), { href: `?${new URLSearchParams({ id: e.id })}` });
+  link.addEventListener("click", (event) => {
+    if (event.ctrlKey || event.metaKey || event.shiftKey) return;
+    event.preventDefault();
+    window.history.replaceState(null, "", link.href);
+    findEvent(e.id);
+  });
+  const time = build("time", "");
+  setTime(time, e.stored_at);
+  return build("li", "", build("p", "what", build("strong", "", link), " ", time), build("p", "id", e.payload ?? e.id));
+}
+
+let listedLatest = "";
+
+// showLatest holds the list still while the pointer or the keyboard is in it, so that a link can be chosen.
+function showLatest(list) {
+  $("latest-reveal").hidden = !list.hidden || !canRetry || list.events.length === 0;
+  const none = list.last_sequence === 0 ? "None yet." : "The stream's last messages were consumed, or are no events.";
+  show("latest-note", list.events.length === 0 ? none : "");
+  const isInUse = $("latest").contains(document.activeElement) || matchMedia("(hover: hover)").matches && $("latest").matches(":hover");
+  if (isInUse || JSON.stringify(list.events) === listedLatest) return;
+  listedLatest = JSON.stringify(list.events);
+  $("latest").replaceChildren(...list.events.map(buildLatest));
+}
+
+async function lookLatest() {
+  try {
+    showLatest(await ask("/api/latest", tokenHeaders()));
+  } catch (error) {
+    show("latest-note", `Not listed: ${error.message}.`);
+    if (error.cause === 401) sessionStorage.removeItem(tokenKey);
+  }
+}
+
+$("latest-reveal").addEventListener("click", () => askToken(lookLatest, ""));
+
 // Looking
 
 let points = [], logged = 0, canRetry = false, server = "", answered = 0;
 
-async function ask(path) {
-  const answer = await fetch(path, { cache: "no-store", credentials: "omit", signal: AbortSignal.timeout(10000) });
+async function ask(path, headers = {}) {
+  const answer = await fetch(path, { cache: "no-store", credentials: "omit", headers, signal: AbortSignal.timeout(10000) });
   const body = await answer.json();
-  if (!answer.ok) throw new Error(body.error);
+  if (!answer.ok) throw new Error(body.error, { cause: answer.status });
   return body;
 }
 
@@ -550,4 +604,7 @@ for (const plot of document.querySelectorAll(".plot")) resized.observe(plot);
 await look().catch(lost);
 repeat(every, () => look().catch(lost));
 repeat(everyParked, lookParked);
+repeat(2 * every, lookLatest);
+const linked = new URLSearchParams(location.search).get("id");
+if (linked) findEvent(linked);
 repeat(2 * every, () => ask("/api/consumers").then(showConsumers, () => {})); // look reports a relay that doesn't answer

@@ -1,0 +1,108 @@
+package ops
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"outbox-relay/internal/locate"
+	"outbox-relay/internal/streamview"
+	"outbox-relay/relay"
+)
+
+// Limits of what the list of the latest events can cost NATS.
+const (
+	latestListed  = 8
+	latestScanned = 24          // messages at the stream's end, which may be other publishers'
+	latestFresh   = time.Second // NATS is asked no more often, however many look
+	latestPayload = 200         // bytes that are shown
+)
+
+// latest lists the newest events. It reads them from the stream, and only when somebody looks, so publishing does nothing
+// for it. Safe for concurrent use.
+type latest struct {
+	admin Admin
+
+	mu       sync.Mutex // held while NATS is asked, so that those who come meanwhile share the answer
+	asked    time.Time
+	created  time.Time             // of the stream
+	last     uint64                // the stream's last sequence
+	messages []*streamview.Message // oldest first
+	err      error
+}
+
+// get returns the messages, and the stream's last sequence.
+func (l *latest) get(ctx context.Context) ([]*streamview.Message, uint64, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.asked) >= latestFresh {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), streamTimeout) // others wait for this answer, too
+		defer cancel()
+		l.err = l.admin.useStream(ctx, func(stream *streamview.Stream) error { return l.readNew(ctx, stream.Keeping(latestPayload)) })
+		l.asked = time.Now()
+	}
+	return slices.Clone(l.messages), l.last, l.err
+}
+
+// readNew adds the messages that have come since the last look.
+func (l *latest) readNew(ctx context.Context, stream *streamview.Stream) error {
+	info, err := stream.Info(ctx)
+	if err != nil {
+		return err
+	}
+	last := info.State.LastSeq
+	if !info.Created.Equal(l.created) || last < l.last {
+		l.created, l.last, l.messages = info.Created, 0, nil
+	}
+	err = stream.Scan(ctx, info.Config, max(l.last, last-min(last, latestScanned))+1, last, func(m *streamview.Message) error {
+		if _, isEvent := m.Position(); isEvent {
+			l.messages = append(l.messages[max(0, len(l.messages)+1-latestListed):], m)
+		}
+		l.last = m.Sequence
+		return nil
+	})
+	if err == nil {
+		l.last = last
+	}
+	return err
+}
+
+// latestAnswer is the answer of /api/latest.
+type latestAnswer struct {
+	Events []latestEvent `json:"events"`        // newest first
+	Last   uint64        `json:"last_sequence"` // of the stream
+	Hidden bool          `json:"hidden"`        // as in searchAnswer
+}
+
+type latestEvent struct {
+	ID       string    `json:"id"`
+	Sequence uint64    `json:"sequence"`
+	Subject  string    `json:"subject"`
+	StoredAt time.Time `json:"stored_at"`
+	Payload  string    `json:"payload,omitempty"` // its beginning
+}
+
+func (s *Server) listLatest(_ http.ResponseWriter, r *http.Request) (any, error) {
+	hidden, err := s.hidesContent(r)
+	if err != nil {
+		return nil, err
+	}
+	if now := s.Relay.Status(); !now.NATS && now.State != relay.Standby { // don't compete with it for a connection
+		return nil, refusal(http.StatusServiceUnavailable, "the relay is not connected to NATS")
+	}
+	messages, last, err := s.latest.get(r.Context())
+	answer := latestAnswer{Events: []latestEvent{}, Last: last, Hidden: hidden}
+	for _, m := range slices.Backward(messages) {
+		e := latestEvent{ID: m.EventID(), Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC()}
+		if hidden {
+			e.Subject = locate.HideSubject(s.Admin.Sink.Message, m.Subject, m.Header.Get("ce-subject"))
+		} else if e.Payload = strings.ToValidUTF8(string(m.Payload[:min(len(m.Payload), latestPayload)]), "\ufffd"); len(m.Payload) > latestPayload {
+			e.Payload += "…"
+		}
+		answer.Events = append(answer.Events, e)
+	}
+	return answer, err
+}
