@@ -12,7 +12,7 @@ type File struct {
 	SQL  string // it has goose's annotations, which are comments to other tools
 }
 
-// definitionFile names the steps as a whole, in Render and in the log.
+// definitionFile names the steps as a whole in Render.
 var definitionFile = fmt.Sprintf("%03d_outbox.sql", schemaVersion)
 
 const gooseUp = "-- +goose Up\n"

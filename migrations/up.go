@@ -242,8 +242,10 @@ func (m *migration) logResult(took time.Duration) {
 	switch {
 	case m.schemaIsNewer:
 		m.log.Info("nothing to migrate: the schema is from a newer release", "table", table)
+	case m.hasInstalled():
+		m.log.Info("migration applied", "table", table, "schema_version", schemaVersion, "duration", took)
 	case len(m.fixed) > 0:
-		m.log.Info("migration applied", "file", definitionFile, "table", table, "fixed", m.summarizeFixes(), "duration", took)
+		m.log.Info("migration applied", "table", table, "schema_version", schemaVersion, "fixed", strings.Join(slices.Compact(m.fixed), "; "), "duration", took)
 	case !m.publicationChanged:
 		m.log.Info("nothing to migrate", "table", table)
 	}
@@ -255,13 +257,10 @@ func (m *migration) logResult(took time.Duration) {
 	}
 }
 
-// summarizeFixes lists a repair or an upgrade in full, but not each object of a first installation.
-func (m *migration) summarizeFixes() string {
-	if slices.Contains(m.fixed, describeMissing("schema", m.target.OwnSchema)) ||
-		slices.Contains(m.fixed, describeMissing("table", m.target.versionTable())) && slices.Contains(m.fixed, describeOutdated(RetryFunction(m.target.Table))) {
-		return "the outbox is not installed"
-	}
-	return strings.Join(slices.Compact(m.fixed), "; ")
+// hasInstalled reports whether the migration was the first installation, whose objects the log doesn't list.
+func (m *migration) hasInstalled() bool {
+	return slices.Contains(m.fixed, describeMissing("schema", m.target.OwnSchema)) ||
+		slices.Contains(m.fixed, describeMissing("table", m.target.versionTable())) && slices.Contains(m.fixed, describeOutdated(RetryFunction(m.target.Table)))
 }
 
 // explain adds to an error of Postgres what the user can do about it, otherwise its detail and hint, which

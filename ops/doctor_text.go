@@ -12,43 +12,53 @@ import (
 const (
 	stateWidth = 9
 	nameWidth  = 24
+	groupWidth = 10
 )
 
 // groupNames are the headings of the groups.
 var groupNames = map[string]string{"postgres": "Postgres", "nats": "NATS", "relay": "Relay"}
 
-// text is the diagnosis for people. A line with a statement or a command is never broken, so that it can be
-// pasted.
+// text is the diagnosis for people. It ends with what is wrong, since the end stays on the screen. A line with a statement or a
+// command is never broken, so that it can be pasted.
 func (d Diagnosis) text() string {
 	var b strings.Builder
-	group := ""
-	for _, c := range folded(d.Checks) {
-		if c.Group != group {
-			if group = c.Group; b.Len() > 0 {
-				b.WriteByte('\n')
-			}
-			fmt.Fprintf(&b, "%s\n", groupNames[group])
+	for _, state := range []string{stateOK, stateSkipped} {
+		for _, group := range []string{"postgres", "nats", "relay"} {
+			d.writeNames(&b, state, group)
 		}
-		c.text(&b)
+	}
+	for _, state := range []string{stateWarning, stateFault} {
+		for _, c := range d.Checks {
+			if c.State == state {
+				b.WriteByte('\n')
+				c.text(&b)
+			}
+		}
 	}
 	fmt.Fprintf(&b, "\n%s\n", d.summary())
 	return b.String()
 }
 
-// folded joins checks that were skipped for the same reason to one line.
-func folded(checks []Check) []Check {
-	var lines []Check
-	for i, c := range checks {
-		switch last := len(lines) - 1; {
-		case c.State != stateSkipped:
-			lines = append(lines, c)
-		case i > 0 && checks[i-1].State == stateSkipped && checks[i-1].Found == c.Found && checks[i-1].Group == c.Group:
-			lines[last].Found += ", " + c.Name
-		default:
-			lines = append(lines, Check{Group: c.Group, Name: "not checked", State: c.State, Found: c.Found + ": " + c.Name})
+// writeNames lists the checks of a group that have passed, or those that were skipped, by their reason.
+func (d Diagnosis) writeNames(b *strings.Builder, state, group string) {
+	var reasons []string
+	names := map[string][]string{}
+	for _, c := range d.Checks {
+		if c.State != state || c.Group != group {
+			continue
+		}
+		reason := ""
+		if state == stateSkipped {
+			reason = "not checked: " + c.Found + ": "
+		}
+		if names[reason] = append(names[reason], c.Name); len(names[reason]) == 1 {
+			reasons = append(reasons, reason)
 		}
 	}
-	return lines
+	head := fmt.Sprintf("  %-*s%-*s", stateWidth, strings.Replace(state, stateSkipped, "-", 1), groupWidth, groupNames[group])
+	for _, reason := range reasons {
+		hang(b, head, strings.Repeat(" ", len(head)-2), reason+strings.Join(names[reason], ", "))
+	}
 }
 
 // summary is the last line. It is what a reader looks at first.
@@ -61,12 +71,8 @@ func (d Diagnosis) summary() string {
 
 // text writes one check. A remedy that is only the statement is not repeated in words.
 func (c Check) text(b *strings.Builder) {
-	state := c.State
-	if state == stateSkipped {
-		state = "-"
-	}
 	margin := strings.Repeat(" ", 2+stateWidth)
-	head := fmt.Sprintf("  %-*s%-*s", stateWidth, state, nameWidth, c.Name)
+	head := fmt.Sprintf("  %-*s%-*s", stateWidth, c.State, nameWidth, c.Name)
 	hang(b, head, strings.Repeat(" ", len(head)), c.Found)
 	if c.Remedy != "" && c.Remedy != c.SQL {
 		hang(b, margin+"-> ", margin+"   ", c.Remedy)

@@ -11,6 +11,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
 	"outbox-relay/internal/wait"
@@ -138,9 +140,16 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 	return result, nil
 }
 
-// findTable returns the table of --table. The default schema is that of the first table.
+// findTable returns the table of --table. It takes the name as the catalog has it, or as OUTBOX_TABLE does. The default schema is
+// that of the first table, and then public.
 func (a Admin) findTable(name string) (outbox.Table, error) {
-	for _, spelling := range []string{name, a.Table.Schema + "." + name} {
+	spellings := []string{name, a.Table.Schema + "." + name}
+	for _, sql := range []string{postgres.Quote(a.Table.Schema) + "." + name, name} {
+		if table, err := config.ParseTable(sql); err == nil {
+			spellings = append(spellings, table.String())
+		}
+	}
+	for _, spelling := range spellings {
 		if table, known := a.Table.Named(spelling); known {
 			return table, nil
 		}

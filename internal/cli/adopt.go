@@ -13,10 +13,10 @@ import (
 func newAdoptCommand(std streams) *cobra.Command {
 	adopt := ops.Adopt{In: std.in, Out: std.out, Err: std.err}
 	cmd := &cobra.Command{
-		Use: "adopt",
-		Short: "continue in the existing stream after a move: rows restored in another\n" +
-			"Postgres cluster, or a stream that was renamed, copied or lost",
-		Args: rejectArguments,
+		Use:   "adopt",
+		Short: "continue in the existing stream after a move",
+		Long:  "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.",
+		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
 				adopt.Config, adopt.Log = cfg.Relay, newLogger(cfg.Log, std.err)

@@ -97,3 +97,10 @@ func captureOutput(t *testing.T, args ...string) string {
 	}
 	return out.String()
 }
+
+func TestHelpFitsOneScreen(t *testing.T) {
+	lines := strings.Split(captureOutput(t, "help"), "\n")
+	if len(lines) > 24 || slices.ContainsFunc(lines, func(line string) bool { return len(line) > 80 }) {
+		t.Errorf("help is larger than 80 by 24:\n%s", strings.Join(lines, "\n"))
+	}
+}

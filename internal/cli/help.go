@@ -14,14 +14,17 @@ func newHelpCommand(build Build, std streams) *cobra.Command {
 	var asManual bool
 	cmd := &cobra.Command{
 		Use:   "help [COMMAND]",
-		Short: "show this and all variables of the configuration, or one command",
+		Short: "show a command's flags; `help variables` shows the configuration",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			root := cmd.Root()
 			if asManual {
 				return std.printResult(formatManual(root, build))
 			}
 			if len(args) == 0 {
-				return std.printResult(fmt.Sprintf("%s %s.\n\n%s\n%s", root.Name(), root.Short, formatCommands(root.Commands()...), config.Usage()))
+				return std.printResult(formatOverview(root))
+			}
+			if args[0] == "variables" {
+				return std.printResult(config.Usage())
 			}
 			topic, err := findCommand(root, args[0])
 			if err != nil {
@@ -36,9 +39,19 @@ func newHelpCommand(build Build, std streams) *cobra.Command {
 
 const exitCodesHelp = "0 success, 1 failure, 2 invalid configuration or command line.\n"
 
+// formatOverview lists the commands on one screen.
+func formatOverview(root *cobra.Command) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "%s %s.\n\n", root.Name(), root.Short)
+	for _, cmd := range root.Commands() {
+		fmt.Fprintf(&b, "  %-12s %s\n", cmd.Name(), cmd.Short)
+	}
+	return b.String()
+}
+
 // formatCommandHelp returns the help of one command.
 func formatCommandHelp(cmd *cobra.Command) string {
-	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help\n"
+	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help variables\n"
 }
 
 // formatCommands lists commands and their flags in two columns.
@@ -52,7 +65,7 @@ func formatCommands(commands ...*cobra.Command) string {
 		}
 	}
 	for _, cmd := range commands {
-		writeRow(commandWidth, "  outbox-relay "+cmd.Use, cmd.Short)
+		writeRow(commandWidth, "  outbox-relay "+cmd.Use, strings.TrimSpace(cmd.Short+"\n"+cmd.Long))
 		for _, flag := range listFlags(cmd) {
 			if flag.Name == envFileFlag {
 				continue

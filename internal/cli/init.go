@@ -34,7 +34,8 @@ func newInitCommand(std streams) *cobra.Command {
 	user := &initUser{std: std, answers: bufio.NewScanner(std.in)}
 	cmd := &cobra.Command{
 		Use:   "init",
-		Short: "find your outbox table, and print the variables that use it as it is;\nit only reads",
+		Short: "find your outbox table, and print the variables for it",
+		Long:  "It only reads.",
 		Args:  rejectArguments,
 		// It changes nothing, so a signal may end the process, even in the middle of a question.
 		RunE: func(cmd *cobra.Command, _ []string) error { return proposeConfig(cmd.Context(), user, std) },

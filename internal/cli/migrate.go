@@ -24,7 +24,7 @@ func newMigrateCommand(std streams) *cobra.Command {
 	var roles outbox.Roles
 	cmd := &cobra.Command{
 		Use:   "migrate",
-		Short: "create or update the outbox table, its publication and the relay's tables",
+		Short: "create or update the outbox and the relay's tables",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			cfg, err := loadConfig(printOnly)

@@ -14,7 +14,8 @@ const goneFlag = "gone"
 func newParkCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "park ID [REASON]",
-		Short: "mark the event at which the relay halted as failed, so that it continues",
+		Short: "pass the event at which the relay has halted",
+		Long:  "It marks the event as failed.",
 		// Every word after the id except --gone belongs to the reason, even if it begins with a hyphen.
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -2,8 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -14,19 +12,20 @@ import (
 // newReplayCommand only reads the flags. ops.Admin.Replay checks which of them make sense together.
 func newReplayCommand(std streams) *cobra.Command {
 	var replay ops.Replay
+	var times timeRange
 	cmd := &cobra.Command{
 		Use:   "replay",
 		Short: "republish rows that are still in the table",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+				replay.From, replay.To = times.resolve(cfg.Relay.Table.Columns.Zone, std.err)
 				return newAdmin(cfg, std).Replay(ctx, replay)
 			})
 		},
 	}
 	flags := cmd.Flags()
-	flags.Func("from", "only rows created at or after `TIME`: RFC 3339, or a date in UTC", parseTimeInto(&replay.From))
-	flags.Func("to", "only rows created before `TIME`", parseTimeInto(&replay.To))
+	times.addFlags(flags)
 	flags.StringVar(&replay.AggregateType, "aggregate-type", "", "only the aggregate type `T`")
 	flags.StringVar(&replay.EventType, "event-type", "", "only the event type `T`")
 	flags.StringArrayVar(&replay.IDs, "id", nil, "only the row with this `ID`; can be repeated")
@@ -38,18 +37,4 @@ func newReplayCommand(std streams) *cobra.Command {
 	flags.BoolVar(&replay.Force, "force", false, "even if that pushes unread messages out of the stream")
 	flags.BoolVar(&replay.Yes, "yes", false, "do not ask")
 	return cmd
-}
-
-// parseTimeInto returns a parser that sets t from a time in RFC 3339, or from a date, which means midnight
-// in UTC.
-func parseTimeInto(t *time.Time) func(string) error {
-	return func(text string) (err error) {
-		if *t, err = time.Parse(time.RFC3339, text); err == nil {
-			return nil
-		}
-		if *t, err = time.Parse(time.DateOnly, text); err != nil {
-			return errors.New("unknown format: expected a time such as 2026-11-24T15:30:00Z, or a date")
-		}
-		return nil
-	}
 }

@@ -12,7 +12,8 @@ func newStatusCommand(std streams) *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "show slot, checkpoint, stream and rows, and what is wrong;\nexit code 0 whatever it finds, as long as Postgres answers",
+		Short: "show slot, checkpoint, stream and rows, and what is wrong",
+		Long:  "The exit code is 0 whatever it finds, as long as Postgres answers.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {

@@ -12,21 +12,23 @@ import (
 
 func newVerifyCommand(std streams) *cobra.Command {
 	var verify ops.Verify
+	var times timeRange
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "compare the rows with the stream; exit code 1 if it finds a fault",
+		Short: "compare the rows with the stream",
+		Long:  "The exit code is 1 if it finds a fault.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
 				collectGarbageRarely()
 				verify.ConfirmDelay = cfg.Relay.ConfirmDelay
+				verify.From, verify.To = times.resolve(cfg.Relay.Table.Columns.Zone, std.err)
 				return newAdmin(cfg, std).Verify(ctx, verify)
 			})
 		},
 	}
 	flags := cmd.Flags()
-	flags.Func("from", "only rows created at or after `TIME`: RFC 3339, or a date in UTC", parseTimeInto(&verify.From))
-	flags.Func("to", "only rows created before `TIME`", parseTimeInto(&verify.To))
+	times.addFlags(flags)
 	flags.StringVar(&verify.Of, "table", "", "only the table `NAME`, if the relay has several")
 	flags.BoolVar(&verify.JSON, "json", false, "print JSON")
 	flags.BoolVar(&verify.Repair, "repair", false, "replay the missing rows; with --from, also those not judged")

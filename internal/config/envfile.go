@@ -2,9 +2,11 @@ package config
 
 import (
 	"fmt"
+	"io"
 	"maps"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/hashicorp/go-envparse"
@@ -32,23 +34,48 @@ func LoadEnvFiles(paths []string) error {
 	return nil
 }
 
+// maxEnvFile is the size above which a file is taken for the wrong one. maxEnvLine is the limit of the parser.
+const maxEnvFile, maxEnvLine = 1 << 20, 60 << 10
+
+// readLimited reads at most one byte more than the limit, so that a device or a pipe can't fill the memory.
+func readLimited(path string) ([]byte, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = file.Close() }()
+	return io.ReadAll(io.LimitReader(file, maxEnvFile+1))
+}
+
 func readEnvFile(path string, variables map[string]string) error {
-	content, err := os.ReadFile(path)
+	content, err := readLimited(path)
+	if len(content) > maxEnvFile {
+		return fmt.Errorf("%s is larger than 1 MiB: pass a file with one NAME=value per line", path)
+	}
 	if err == nil { // Windows writes a byte order mark, and its PowerShell writes UTF-16
 		content, _, err = transform.Bytes(unicode.BOMOverride(transform.Nop), content)
 	}
 	if err != nil {
 		return fmt.Errorf("%s can't be read: %s", path, reason(err))
 	}
-	for i, line := range lineEnd.Split(string(content), -1) {
+	lines := lineEnd.Split(string(content), -1)
+	for i := 0; i < len(lines); i++ {
+		line := lines[i]
 		if strings.HasPrefix(strings.TrimSpace(line), ";") { // a comment for systemd
 			continue
 		}
-		parsed, err := envparse.Parse(strings.NewReader(quoteBareValue(line)))
-		if err != nil {
+		parsed, err := envparse.Parse(strings.NewReader(cutComment(quoteBareValue(line))))
+		skipped := countForeignLines(lines[i:], err == nil)
+		switch {
+		case skipped > 0:
+			i += skipped - 1
+		case err == nil:
+			maps.Copy(variables, parsed)
+		case len(line) > maxEnvLine:
+			return fmt.Errorf("line %d of %s is longer than 60 KiB: put the value into a file of its own", i+1, path)
+		default:
 			return fmt.Errorf("line %d of %s is not NAME=value: write one variable per line, and a value with special characters in single quotes", i+1, path)
 		}
-		maps.Copy(variables, parsed)
 	}
 	return nil
 }
@@ -56,7 +83,52 @@ func readEnvFile(path string, variables map[string]string) error {
 var (
 	lineEnd   = regexp.MustCompile(`\r\n?|\n`)
 	bareValue = regexp.MustCompile(`^([\w\s]+=)(\s*[^\s'"#].*?|#.*?)(\s+#.*)?\s*$`)
+	// commented matches a line up to the comment after its value.
+	commented = regexp.MustCompile(`^((?:[^'"#]|'[^']*'|"(?:[^"\\]|\\.)*")*)#`)
+	// assignment matches the name of a variable, and quotedValue a whole value in quotes, of any number of lines.
+	assignment  = regexp.MustCompile(`^\s*(?:export\s+)?([\w.-]+)\s*=\s*`)
+	quotedValue = regexp.MustCompile(`^(?s:'[^']*'|"(?:[^"\\]|\\.)*")`)
+	// usedLine matches a line with a variable that the relay or one of its libraries reads.
+	usedLine = regexp.MustCompile(`^\s*(?:export\s+)?(?:OUTBOX_|OTEL_|SSL_CERT_|PG[A-Z]|GO(?:MEMLIMIT|GC|MAXPROCS|DEBUG)\b)\w*\s*=`)
 )
+
+// cutComment removes the comment after a value. With one, go-envparse 0.1.0 drops the value's last byte if that is not ASCII.
+func cutComment(line string) string {
+	if parts := commented.FindStringSubmatch(line); parts != nil {
+		return parts[1]
+	}
+	return line
+}
+
+// countForeignLines returns how many lines to skip because they have another program's value in a syntax that the relay lacks: of
+// several lines, or with other escapes. isParsed says that the first line can be read by itself. A quote that someone has
+// forgotten to close must not hide the relay's variables, so nothing is skipped if one is among the lines.
+func countForeignLines(lines []string, isParsed bool) int {
+	name := assignment.FindString(lines[0])
+	if name == "" {
+		return 0
+	}
+	n := 1
+	switch value := lines[0][len(name):]; {
+	case isParsed:
+		for n < len(lines) && strings.HasSuffix(lines[n-1], `\`) && strings.TrimSpace(lines[n]) != "" && !assignment.MatchString(lines[n]) {
+			n++
+		}
+		if n == 1 {
+			return 0
+		}
+	case strings.HasPrefix(value, `'`), strings.HasPrefix(value, `"`):
+		whole := quotedValue.FindString(strings.Join(lines, "\n")[len(name):])
+		if whole == "" {
+			return 0
+		}
+		n += strings.Count(whole, "\n")
+	}
+	if slices.ContainsFunc(lines[:n], usedLine.MatchString) {
+		return 0
+	}
+	return n
+}
 
 // quoteBareValue keeps # and quotes within a value that doesn't begin with a quote, as systemd and Compose do.
 // The library would cut a password at its #.

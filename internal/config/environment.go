@@ -19,7 +19,7 @@ import (
 //   - needed: the variable, or the one for its file, must be set.
 //   - default: the value of a variable that is not set, or empty.
 //   - empty: an empty value means this, and not the default.
-//   - desc: the meaning in `outbox-relay help`.
+//   - desc: the meaning in `outbox-relay help variables`.
 //   - group: the heading there, also of the variables that follow. main: it is among those that most users set.
 type environment struct {
 	PostgresURL           text `group:"Postgres" main:"true" split_words:"true" needed:"true" desc:"URL or DSN of the database; several hosts allowed"`

@@ -218,3 +218,6 @@ func LoadPostgresURL() (string, error) {
 	}
 	return url()
 }
+
+// ParseTable reads the name of one table as OUTBOX_TABLE does.
+func ParseTable(s string) (outbox.Table, error) { return parseTable(strings.TrimSpace(s)) }

@@ -114,6 +114,7 @@ func TestEnvFilesReadTheSame(t *testing.T) {
 		"UTF-16":   utf16,
 		"export":   strings.ReplaceAll(plain, "OUTBOX", "  export OUTBOX"),
 		"comments": "# it's\n; so\n\nOUTBOX_STREAM= # none\n" + strings.ReplaceAll(plain, "\n", " # see #1\n"),
+		"others":   "KEY=\"-----BEGIN\nab \\\"c=\n\n-----END\"\nJSON='{\n \"a\": 1\n}' # note\nDIR=\"C:\\dir\"\nOPTS=-a \\\n  -b\n" + plain,
 		"quotes":   `OUTBOX_TABLE="app.\"Outbox\""` + "\nOUTBOX_NATS_TOKEN = 'a#b$HOME' # note",
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -128,5 +129,34 @@ func TestEnvFilesReadTheSame(t *testing.T) {
 				t.Errorf("got %s", got)
 			}
 		})
+	}
+}
+
+func TestEnvFileLosesNothing(t *testing.T) {
+	for content, want := range map[string]string{
+		"OUTBOX_NATS_TOKEN='café' # note":                 "café",
+		`OUTBOX_NATS_TOKEN="# \"é"# it's`:                 `# "é`,
+		"OUTBOX_NATS_TOKEN=café # note":                   "café",
+		"DIR=C:\\\nOUTBOX_NATS_TOKEN=kept":                "kept",
+		"A='unclosed\nOUTBOX_NATS_TOKEN='hidden'":         "line 1 of",
+		"OUTBOX_NATS_TOKEN='two\nlines'":                  "line 1 of",
+		"OUTBOX_NATS_TOKEN=" + strings.Repeat("x", 1<<16): "longer than 60 KiB",
+		strings.Repeat("#\n", 1<<20):                      "larger than 1 MiB",
+	} {
+		t.Setenv("OUTBOX_NATS_TOKEN", "")
+		t.Setenv("DIR", "")
+		path := filepath.Join(t.TempDir(), "env")
+		err := errors.Join(os.WriteFile(path, []byte(content), 0o600), LoadEnvFiles([]string{path}))
+		if got := os.Getenv("OUTBOX_NATS_TOKEN"); got != want && (err == nil || !strings.Contains(err.Error(), want)) {
+			t.Errorf("%.50q gives %q and %v, want %q", content, got, err, want)
+		}
+	}
+}
+
+func TestCalendarUnitsAreRefusedWithDays(t *testing.T) {
+	for text, want := range map[string]string{"1y": "365d", "6 months": "180d"} {
+		if _, err := parseDuration(text); err == nil || !strings.HasSuffix(err.Error(), want) {
+			t.Errorf("%s: %v", text, err)
+		}
 	}
 }

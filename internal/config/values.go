@@ -77,6 +77,12 @@ var durationUnits = map[time.Duration][]string{
 	7 * 24 * time.Hour: {"w", "week", "weeks"},
 }
 
+// calendarUnits has the days that are suggested for a month or a year.
+var calendarUnits = map[string]float64{"mo": 30, "mon": 30, "mons": 30, "month": 30, "months": 30, "y": 365, "yr": 365, "yrs": 365, "year": 365, "years": 365}
+
+// ParseDuration reads a duration as the variables do.
+func ParseDuration(s string) (time.Duration, error) { return parseDuration(s) }
+
 // durationPart matches the first number of a duration, and its unit.
 var durationPart = regexp.MustCompile(`^\+?(\d+\.?\d*|\.\d+) *(\pL+) *`)
 
@@ -92,6 +98,10 @@ func parseDuration(s string) (time.Duration, error) {
 	sum := 0.0
 	for rest := s; ; {
 		part := durationPart.FindStringSubmatch(rest)
+		if part != nil && calendarUnits[strings.ToLower(part[2])] > 0 {
+			number, _ := strconv.ParseFloat(part[1], 64)
+			return 0, fmt.Errorf("is %q, but months and years have no fixed length: write days, such as %gd", s, math.Round(number*calendarUnits[strings.ToLower(part[2])]))
+		}
 		if part == nil || findUnit(part[2]) == 0 {
 			return 0, fmt.Errorf("is %q: write a duration with its unit, like 10s, 2m, 24h or 7d", s)
 		}

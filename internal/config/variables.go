@@ -10,7 +10,7 @@ import (
 	"outbox-relay/internal/config/typo"
 )
 
-// Variable is one row of the table of variables, as `outbox-relay help` and the documentation have it.
+// Variable is one row of the table of variables, as `outbox-relay help variables` and the documentation have it.
 type Variable struct {
 	Name    string // with the prefix OUTBOX_
 	Default string // empty: there is none; "required": one must be set
@@ -85,5 +85,5 @@ func suggestion(name string, known []Variable) string {
 	if nearest := typo.Nearest(strings.TrimPrefix(strings.ToUpper(name), prefix+"_"), names); nearest != "" {
 		return "a typing error? did you mean " + prefix + "_" + nearest
 	}
-	return "unset it, or see `outbox-relay help` for all variables"
+	return "unset it, or see `outbox-relay help variables`"
 }

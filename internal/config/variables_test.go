@@ -59,7 +59,7 @@ func TestUnknown(t *testing.T) {
 	for _, err := range found {
 		got = append(got, err.Error())
 	}
-	const none = " is not known: unset it, or see `outbox-relay help` for all variables"
+	const none = " is not known: unset it, or see `outbox-relay help variables`"
 	const near = " is not known: a typing error? did you mean OUTBOX_"
 	equal(t, "faults", strings.Join(got, "\n"), strings.Join([]string{
 		"OUTBOX_" + none,

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"outbox-relay/internal/config"
 )
 
 // TableVariable names the outbox table.
@@ -71,6 +73,11 @@ func findTables(tables []*table, name string) []*table {
 	found := filter(tables, func(t *table) bool {
 		return t.SQL == name || isSpelled(name, t.Name) || isSpelled(schema, t.Schema) && isSpelled(rest, t.Name)
 	})
+	if sql, err := config.ParseTable(name); err == nil && len(found) != 1 { // as OUTBOX_TABLE means it
+		if exact := filter(tables, func(t *table) bool { return t.Schema == sql.Schema && t.Name == sql.Name }); len(exact) > 0 {
+			return exact
+		}
+	}
 	return prefer(found, func(t *table) bool { return t.Schema == "public" })
 }
 

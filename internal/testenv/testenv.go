@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"go.uber.org/goleak"
+
+	"outbox-relay/internal/testenv/cleanenv"
 )
 
 // leakTimeout is how long goroutines that are about to end may take.
@@ -28,6 +30,7 @@ const parallelTests = 8
 func Main(m *testing.M) { os.Exit(run(m)) }
 
 func run(m *testing.M) int {
+	cleanenv.Clear()
 	// m.Run parses the command line afterwards, so an explicit -parallel wins.
 	if err := flag.Set("test.parallel", strconv.Itoa(parallelTests)); err != nil {
 		fmt.Fprintln(os.Stderr, "testenv:", err)

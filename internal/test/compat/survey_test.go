@@ -96,7 +96,12 @@ var (
 // collectHelp adds the commands, their flags, and the variables with their defaults.
 func (s *survey) collectHelp() {
 	command := ""
-	for line := range strings.Lines(s.runCommand("help")) {
+	// The manual page has all that an older release has in its help.
+	text := s.runCommand("help")
+	if !strings.Contains(text, "OUTBOX_SLOT") {
+		text = strings.NewReplacer(`\-`, "-", `\e`, `\`).Replace(s.runCommand("help", "--man"))
+	}
+	for line := range strings.Lines(text) {
 		if match := helpVariable.FindStringSubmatch(line); match != nil {
 			s.addEntry("variable %s", match[1])
 			if match[2] != "" && match[2] != "required" {
