@@ -122,7 +122,7 @@ func (m *migration) checkServer(ctx context.Context) error {
 	case version < oldestVersion:
 		return fmt.Errorf("the server is Postgres %s: the outbox needs %d or newer", name, oldestVersion/10000)
 	case standby:
-		return errors.New("the server is a standby: connect to its primary (target_session_attrs=read-write picks it)")
+		return errors.New("the server is a standby: connect to its primary (target_session_attrs=primary picks it)")
 	}
 	if !pgversion.Decodes(version, walLevel) {
 		m.log.Warn("wal_level isn't logical: set it and restart Postgres before you start the relay",

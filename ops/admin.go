@@ -53,7 +53,7 @@ func (a Admin) leavesRowsOut() bool { return a.NoBackfill && !a.Table.Columns.Fo
 var ErrUsage = errors.New("usage")
 
 // errRecovery says that the server is a standby, on which no command works.
-var errRecovery = errors.New("the server is in recovery: this command needs the primary (several hosts? add target_session_attrs=read-write to OUTBOX_POSTGRES_URL)")
+var errRecovery = errors.New("the server is in recovery: this command needs the primary (several hosts? add target_session_attrs=primary to OUTBOX_POSTGRES_URL)")
 
 // connect is dial for a command that works with rows: it also finds the outbox's tables.
 func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.Conn, error) {

@@ -29,10 +29,11 @@ type logLine struct {
 	level, message string
 	fields         []string
 	where          string
+	isUnlisted     bool // it is about a problem, or ends a fault
 }
 
 func (l logLine) row() string {
-	return strings.ReplaceAll(fmt.Sprintf("| %s | `%s` |", l.message, strings.Join(l.fields, "` `")), "``", "")
+	return strings.TrimSuffix(fmt.Sprintf("- %s (`%s`)", l.message, strings.Join(l.fields, "`, `")), " (``)")
 }
 
 // logLines are all calls of the relay that log, the worst first, then by message.
@@ -96,6 +97,7 @@ func readLog(t *testing.T, set *token.FileSet, call *ast.CallExpr) (line logLine
 	case !slices.Contains(levels, method.Sel.Name) || !isLogger(method.X):
 		return line, false
 	}
+	line.isUnlisted = method.Sel.Name == "Over" || method.Sel.Name == "Lapse"
 	line.message, ok = text(call.Args[0])
 	if !ok || call.Ellipsis.IsValid() {
 		t.Fatalf("%s: a message is a literal", line.where)
@@ -138,15 +140,21 @@ func text(x ast.Expr) (string, bool) {
 // messagesTable lists the messages and their fields by level.
 func messagesTable(lines []logLine) string {
 	var table strings.Builder
-	last := logLine{}
+	var merged []logLine
 	for _, line := range lines {
-		if line.level != last.level {
-			fmt.Fprintf(&table, "\n### Level %s\n\n| message | fields |\n|---|---|\n", strings.ToLower(line.level))
-		} else if line.row() == last.row() {
-			continue
+		switch i := slices.IndexFunc(merged, func(m logLine) bool { return m.level == line.level && m.message == line.message }); {
+		case line.isUnlisted:
+		case i < 0:
+			merged = append(merged, line)
+		default:
+			merged[i].fields = slices.Compact(slices.Sorted(slices.Values(slices.Concat(merged[i].fields, line.fields))))
+		}
+	}
+	for i, line := range merged {
+		if i == 0 || line.level != merged[i-1].level {
+			fmt.Fprintf(&table, "\n### Level %s\n\n", strings.ToLower(line.level))
 		}
 		fmt.Fprintln(&table, line.row())
-		last = line
 	}
 	return table.String()
 }

@@ -14,10 +14,10 @@ import (
 	"testing"
 )
 
-// Every warning, and every error that doesn't say more than what happened, has its entry in docs/errors.md, where it can
+// Every warning and error that lacks a remedy of its own has its entry in docs/errors.md or docs/problems.md, where it can
 // be found by a part of its text that is always the same.
 func TestErrorsAreExplained(t *testing.T) {
-	page := strings.Join(strings.Fields(readFile(t, filepath.Join("docs", "errors.md"))), " ")
+	page := strings.Join(strings.Fields(readFile(t, "docs/errors.md")+readFile(t, "docs/problems.md")), " ")
 	said := utterances(t)
 	for _, text := range slices.Sorted(maps.Keys(said)) {
 		if !strings.Contains(page, text) {
@@ -89,7 +89,7 @@ func utterancesOf(t *testing.T, file string, said map[string]token.Position) {
 	}
 	ast.Inspect(parsed, func(node ast.Node) bool {
 		// After a colon comes the cause, or what to do.
-		if text, ok := constantText(uttered(node)); ok && (logs(node) || !strings.Contains(text, ": ")) {
+		if text, ok := constantText(uttered(node)); ok && (logs(node) && !hasRemedy(node) || !logs(node) && !strings.Contains(text, ": ")) {
 			event, _, _ := strings.Cut(text, ": ")
 			if part := lastingPart(event); part != "" {
 				said[part] = set.Position(node.Pos())
@@ -111,6 +111,14 @@ func uttered(node ast.Node) ast.Expr {
 func logs(node ast.Node) bool {
 	method, ok := node.(*ast.CallExpr).Fun.(*ast.SelectorExpr)
 	return ok && slices.Contains(loud, method.Sel.Name)
+}
+
+// hasRemedy reports whether a call of the log has the field remedy.
+func hasRemedy(node ast.Node) bool {
+	return slices.ContainsFunc(node.(*ast.CallExpr).Args, func(arg ast.Expr) bool {
+		field, _ := text(arg)
+		return field == "remedy"
+	})
 }
 
 // loud are the methods that log a warning or an error.

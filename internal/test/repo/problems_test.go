@@ -33,7 +33,7 @@ func raisedKind(t *testing.T, call *ast.CallExpr) *problem.Kind {
 
 // lineOf returns the line that the board logs for a problem.
 func lineOf(k *problem.Kind, fields []string) logLine {
-	line := logLine{level: "Warn", message: k.Message, fields: fields, where: k.Name}
+	line := logLine{level: "Warn", message: k.Message, fields: fields, where: k.Name, isUnlisted: true}
 	if k.Level != nil {
 		name := k.Level.Level().String()
 		line.level = name[:1] + strings.ToLower(name[1:])
@@ -55,7 +55,7 @@ func boardLines(t *testing.T) (lines []logLine) {
 	}
 	for _, k := range problem.Kinds {
 		if k.Ended != "" {
-			lines = append(lines, logLine{level: "Info", message: k.Ended})
+			lines = append(lines, logLine{level: "Info", message: k.Ended, isUnlisted: true})
 		}
 	}
 	return append(lines, lineOf(problem.NotChecked, []string{"reason"}))

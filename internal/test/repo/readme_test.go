@@ -23,10 +23,10 @@ func readFile(t *testing.T, name string) string {
 // The Go code in the guides is that of the examples, word for word.
 func TestGuidesShowTheExamples(t *testing.T) {
 	var examples strings.Builder
-	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/trace", "internal/test/examples"} {
+	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/integration", "internal/test/examples"} {
 		examples.WriteString(sources(t, filepath.FromSlash(folder)))
 	}
-	for _, page := range []string{"docs/producing.md", "docs/consuming.md"} {
+	for _, page := range []string{"docs/developing.md", "docs/consuming.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, filepath.FromSlash(page)), -1)
 		for _, block := range blocks {
 			if !strings.Contains(examples.String(), block[1]) {

@@ -147,7 +147,7 @@ func (c *Conns) CheckSameServer(ctx context.Context, sql *pgx.Conn) error {
 	}
 	if started != c.System.Started {
 		return &fault.Error{What: errclass.ErrTwoServers.Error(), Cause: errclass.ErrTwoServers,
-			Remedy: "name one host in OUTBOX_POSTGRES_URL, or add target_session_attrs=read-write"}
+			Remedy: "name one host in OUTBOX_POSTGRES_URL, or add target_session_attrs=primary"}
 	}
 	return nil
 }

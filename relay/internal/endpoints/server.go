@@ -51,7 +51,7 @@ func (s Server) CheckRecovery() error {
 		return nil
 	}
 	return &fault.Error{What: errclass.ErrRecovery.Error(), Cause: errclass.ErrRecovery,
-		Remedy: "a relay reads from the primary (several hosts? add target_session_attrs=read-write to OUTBOX_POSTGRES_URL)"}
+		Remedy: "a relay reads from the primary (several hosts? add target_session_attrs=primary to OUTBOX_POSTGRES_URL)"}
 }
 
 // CheckWALLevel refuses a server whose WAL can't be decoded.
