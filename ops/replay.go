@@ -7,18 +7,18 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/progress"
 	"outbox-relay/internal/quote"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 )
 
@@ -193,25 +193,31 @@ type replaying struct {
 	total int64     // rows that were chosen at the beginning
 	began time.Time // for the rate and the time that is left
 
-	asked int64          // rows in requests that were sent
-	done  int64          // rows in requests that the relay is done with
-	last  string         // id of the last of these
-	open  []outbox.Asked // requests that the relay is not done with, oldest first
-	relay follower
+	asked int64     // rows in requests that were sent
+	done  int64     // rows in requests that the relay is done with
+	last  string    // id of the last of these
+	open  []request // requests that the relay is not done with, oldest first
+	relay *catchup.Relay
 	told  time.Time     // when the last line of progress was printed
 	bar   *progress.Bar // nil: output is no terminal
+}
+
+// request is a request for rows, and the mark after it.
+type request struct {
+	asked outbox.Asked
+	mark  pglogrepl.LSN
 }
 
 // run asks for all rows, and returns when the relay is done with them, or an error says how to continue.
 func (r *replaying) run(ctx context.Context) error {
 	fmt.Fprintf(r.Err, "run %s\n", r.Run)
-	r.relay, r.told, r.last = follower{table: r.Table, moved: r.began}, r.began, r.After
+	r.relay, r.told, r.last = catchup.Watch(r.conn, r.Table), r.began, r.After
 	if terminal := progress.Open(r.Err); terminal != nil {
 		r.bar = terminal.Bar("replaying", int(r.total))
 	}
 	err := r.ask(ctx)
-	for err == nil && len(r.open) > 0 {
-		err = r.follow(ctx)
+	if err == nil {
+		err = r.awaitRequests(ctx, 0)
 	}
 	if r.bar != nil {
 		r.bar.End()
@@ -261,46 +267,36 @@ func (r *replaying) request(ctx context.Context, table outbox.Table, ids []strin
 	}
 	r.After = asked.Last
 	r.asked += int64(asked.Rows)
-	r.open = append(r.open, asked)
-	for err == nil && len(r.open) > 1 {
-		err = r.follow(ctx)
-	}
-	return err
-}
-
-// follow looks how far the relay is, removes the requests that it is done with, and waits a moment if there
-// were none.
-func (r *replaying) follow(ctx context.Context) error {
-	if err := r.relay.look(ctx, r.conn); err != nil {
+	mark, err := r.relay.Mark(ctx)
+	if err != nil {
 		return err
 	}
-	if r.relay.lost {
-		return errLost
-	}
-	passed := 0
-	// A request is done once the relay has recorded its batch, or once the slot is confirmed behind it.
-	// Requests are carried out in their order, so those before it are done, too.
-	for i, asked := range r.open {
-		if r.relay.progress.Passed(r.Run, asked) || r.relay.slot != nil && r.relay.slot.Confirmed >= asked.End { // and so are those before it
-			passed = i + 1
-		}
-	}
-	for _, asked := range r.open[:passed] {
-		r.done, r.last = r.done+int64(asked.Rows), asked.Last
-	}
-	r.open = slices.Delete(r.open, 0, passed)
-	r.tell()
-	if passed > 0 {
+	r.open = append(r.open, request{asked, mark})
+	return r.awaitRequests(ctx, 1)
+}
+
+// awaitRequests waits until at most so many requests are open.
+func (r *replaying) awaitRequests(ctx context.Context, left int) error {
+	if len(r.open) <= left {
 		return nil
 	}
-	return wait.For(ctx, lookPause)
+	return r.relay.Await(ctx, func() (bool, error) {
+		if r.relay.Lost {
+			return false, errLost
+		}
+		for ; len(r.open) > 0 && r.relay.HasRecorded(r.open[0].mark); r.open = r.open[1:] {
+			r.done, r.last = r.done+int64(r.open[0].asked.Rows), r.open[0].asked.Last
+		}
+		r.tell()
+		return len(r.open) <= left, nil
+	})
 }
 
 // tell shows the progress: by a bar on a terminal, elsewhere by a line every few seconds.
 func (r *replaying) tell() {
 	if r.bar != nil {
 		r.bar.Set(int(r.published()))
-		r.bar.Note(r.relay.waiting())
+		r.bar.Note(r.explainWaiting(r.relay))
 		return
 	}
 	if time.Since(r.told) >= tellPause {
@@ -313,7 +309,7 @@ func (r *replaying) tell() {
 func (r *replaying) line() string {
 	done := r.published()
 	line := fmt.Sprintf("%s of %s", grouped(done), rows(r.total))
-	if why := r.relay.waiting(); why != "" {
+	if why := r.explainWaiting(r.relay); why != "" {
 		return line + "; " + why
 	}
 	if elapsed := time.Since(r.began); done > 0 && elapsed > time.Second {
@@ -329,7 +325,7 @@ func (r *replaying) line() string {
 // published returns how many rows the relay is done with, including those of the request that it is working
 // on.
 func (r *replaying) published() int64 {
-	if b := r.relay.progress.Batch; b != nil && b.Run == r.Run && b.Done < b.Rows {
+	if b := r.relay.Progress.Batch; b != nil && b.Run == r.Run && b.Done < b.Rows {
 		return r.done + int64(b.Done)
 	}
 	return r.done

@@ -10,13 +10,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
 	"outbox-relay/internal/wait"
-	"outbox-relay/internal/walmark"
 	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
@@ -159,22 +158,14 @@ func (a Admin) findTable(name string) (outbox.Table, error) {
 
 // catchUp waits until the relay has confirmed every commit so far. It returns false if no relay runs, or after the limit.
 func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration) (caughtUp bool, err error) {
-	end, err := walmark.Write(ctx, conn)
+	relay, began := catchup.Watch(conn, a.Table), time.Now()
+	mark, err := relay.Mark(ctx)
 	if err != nil {
 		return false, err
 	}
-	relay, began, marked := follower{table: a.Table}, time.Now(), time.Now()
-	err = wait.Until(ctx, lookPause, func() (_ bool, err error) {
-		if err := relay.look(ctx, conn); err != nil || relay.slot == nil || !relay.slot.Active {
-			return true, err
-		}
-		c := relay.progress.Checkpoint
-		caughtUp = c != nil && c.Phase == record.Streaming && min(c.Confirmed, relay.slot.Confirmed) >= end
-		if time.Since(marked) > time.Second { // an idle relay can take one mark for WAL of its own
-			marked = time.Now()
-			_, err = walmark.Write(ctx, conn)
-		}
-		return caughtUp || time.Since(began) > limit, err
+	err = relay.Await(ctx, func() (bool, error) {
+		caughtUp = relay.IsRunning() && relay.HasConfirmed(mark)
+		return caughtUp || !relay.IsRunning() || time.Since(began) > limit, nil
 	})
 	return caughtUp, err
 }

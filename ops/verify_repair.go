@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
 )
@@ -98,7 +99,7 @@ func (a Admin) describeRepair(result *verify.Result, v Verify) {
 // replayRepairs requests the rows as replay does, and returns when the relay is done with them.
 func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result) error {
 	now := time.Now()
-	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: follower{table: a.Table, moved: now}}
+	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: catchup.Watch(conn, a.Table)}
 	var ids []string
 	err := result.EachRepair(func(id string) error {
 		if ids = append(ids, id); len(ids) < replayRows && r.asked+int64(len(ids)) < r.total {
@@ -112,8 +113,8 @@ func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify
 		ids = nil
 		return nil
 	})
-	for err == nil && len(r.open) > 0 {
-		err = r.follow(ctx)
+	if err == nil {
+		err = r.awaitRequests(ctx, 0)
 	}
 	if err == nil {
 		printLine(a.Err, "run %s: the relay is done with %s; verifying again", r.Run, rows(r.done))

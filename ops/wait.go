@@ -9,15 +9,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/tableset"
-	"outbox-relay/internal/wait"
-	"outbox-relay/internal/walmark"
-	"outbox-relay/outbox"
-	"outbox-relay/replication"
 )
 
 // Wait returns nil once every event that was committed before is published or parked, and its row says so: also those without a
@@ -25,7 +21,7 @@ import (
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
 	return a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
-		w := waiter{admin: a, conn: conn, relay: follower{table: a.Table, moved: time.Now()}, told: time.Now()}
+		w := waiter{admin: a, conn: conn, relay: catchup.Watch(conn, a.Table), told: time.Now()}
 		// Deferred events get their place in WAL first, so that they are before the mark.
 		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
 			if err := step(ctx); err != nil {
@@ -40,39 +36,32 @@ func (a Admin) Wait(ctx context.Context) error {
 type waiter struct {
 	admin   Admin
 	conn    *pgx.Conn
-	relay   follower
+	relay   *catchup.Relay
 	told    time.Time     // when it last printed why it waits
 	pending []pendingRows // rows that were pending at the start, and were not seen with an outcome since
 }
 
-// poll repeats check until it is done. Now and then it prints why it waits: the relay's state, and the problems that hold events up.
-func (w *waiter) poll(ctx context.Context, pause time.Duration, check func() (done bool, err error)) error {
-	for {
-		if err := w.relay.look(ctx, w.conn); err != nil {
-			return err
-		}
-		done, err := check()
-		if done || err != nil {
-			return err
-		}
-		if time.Since(w.told) >= tellPause {
-			w.told = time.Now()
-			if err := w.tellWhy(ctx); err != nil {
-				return err
+// poll waits for the relay until check is done. A check that reads the tables is repeated less and less often. Now and then poll
+// prints why it waits: the relay's state, and the problems that hold events up.
+func (w *waiter) poll(ctx context.Context, readsTables bool, check func() (done bool, err error)) error {
+	began, next := time.Now(), time.Time{}
+	return w.relay.Await(ctx, func() (bool, error) {
+		if !readsTables || !time.Now().Before(next) {
+			if done, err := check(); done || err != nil {
+				return done, err
 			}
-			// A relay that has started since may begin after the first mark, and one of an older release may not answer it.
-			if _, err := walmark.Write(ctx, w.conn); err != nil {
-				return err
-			}
+			next = time.Now().Add(min(time.Since(began), tablesPause))
 		}
-		if err := wait.For(ctx, pause); err != nil {
-			return err
+		if time.Since(w.told) < tellPause {
+			return false, nil
 		}
-	}
+		w.told = time.Now()
+		return false, w.tellWhy(ctx)
+	})
 }
 
 func (w *waiter) awaitDeferred(ctx context.Context) error {
-	return w.poll(ctx, tablesPause, func() (bool, error) {
+	return w.poll(ctx, true, func() (bool, error) {
 		found, err := findDeferred(ctx, w.conn, w.admin.Table)
 		return len(found) == 0, err
 	})
@@ -102,7 +91,7 @@ func (w *waiter) tellWhy(ctx context.Context) error {
 	for _, p := range append(slices.DeleteFunc(reported, isHarmless), found...) {
 		printLine(w.admin.Err, "waiting: %s", p.Fault())
 	}
-	if why := w.relay.waiting(); why != "" {
+	if why := w.admin.explainWaiting(w.relay); why != "" {
 		printLine(w.admin.Err, "%s", why)
 	}
 	return err
@@ -129,19 +118,16 @@ func (w *waiter) findFailures(ctx context.Context) ([]problem.Problem, error) {
 	})
 }
 
-// awaitMark writes a mark into WAL, and waits until the relay has confirmed it to the slot: only then the publication was checked
-// for events that have passed it by. A slot that somebody else has made or moved confirms nothing, so the checkpoint must say the same.
-// It also waits for the outcomes that aren't in their rows yet, unless Postgres has refused them since the mark.
+// awaitMark writes a mark, and waits until the relay has confirmed it. It also waits for the outcomes that aren't in their rows yet,
+// unless Postgres has refused them since the mark.
 func (w *waiter) awaitMark(ctx context.Context) error {
-	marked, table := w.relay.progress.At, w.admin.Table
-	end, err := walmark.Write(ctx, w.conn)
+	marked, table := w.relay.Progress.At, w.admin.Table
+	mark, err := w.relay.Mark(ctx)
 	if err != nil {
 		return err
 	}
-	return w.poll(ctx, lookPause, func() (bool, error) {
-		slot, p := w.relay.slot, w.relay.progress
-		c := p.Checkpoint
-		if isConfirmed := slot != nil && c != nil && c.Phase == record.Streaming && min(slot.Confirmed, c.Confirmed) >= end; !isConfirmed || p.Waiting == 0 {
+	return w.poll(ctx, false, func() (bool, error) {
+		if isConfirmed := w.relay.HasConfirmed(mark); !isConfirmed || w.relay.Progress.Waiting == 0 {
 			return isConfirmed, nil
 		}
 		return postgres.Value[bool](ctx, w.conn, `select not exists (select from `+table.Kept("outbox_relay_leftovers")+`
@@ -169,7 +155,7 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 	if len(found) > 0 {
 		return w.fail(found)
 	}
-	if kept := w.relay.progress.Kept; kept > 0 {
+	if kept := w.relay.Progress.Kept; kept > 0 {
 		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
 	}
 	if a.leavesRowsOut() {
@@ -184,47 +170,19 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 
 // Pauses of a command that follows the relay.
 const (
-	lookPause   = 25 * time.Millisecond  // between two looks at the relay's progress
 	tablesPause = 500 * time.Millisecond // between two looks at all tables
 	tellPause   = 3 * time.Second        // between two lines of progress, where there is no bar
 	stallTime   = 10 * time.Second       // without an advance, until the progress says that something is wrong
 )
 
-// follower watches how far the relay comes.
-type follower struct {
-	table    outbox.Table
-	progress checkpoint.Progress // as of the last look
-	slot     *replication.Slot   // as of the last look; nil: it does not exist
-	moved    time.Time           // when the relay was last seen to advance
-	lost     bool                // the slot did not exist, or was made again: what was in WAL before may never reach the relay
-}
-
-func (f *follower) look(ctx context.Context, conn *pgx.Conn) (err error) {
-	before := f.progress
-	if f.progress, err = checkpoint.NewStore(conn, f.table).Progress(ctx); err != nil {
-		return err
-	}
-	if f.slot, err = replication.FindSlot(ctx, conn, f.table.Slot); err != nil {
-		return err
-	}
-	streams := func(p checkpoint.Progress) bool { return p.Checkpoint != nil && p.Checkpoint.Phase == record.Streaming }
-	f.lost = f.lost || f.slot == nil || f.slot.WALStatus == "lost" || streams(before) && !streams(f.progress)
-	if f.progress.MovedSince(before) {
-		f.moved = time.Now()
-	}
-	return nil
-}
-
-// waiting says why the relay does not advance; empty: it does.
-func (f *follower) waiting() string {
-	p := f.progress
-	stalled := time.Since(f.moved)
-	switch {
-	case f.slot == nil:
-		return "waiting: slot " + f.table.Slot + " does not exist: start the relay"
-	case !f.slot.Active:
-		return "waiting: no relay reads from slot " + f.table.Slot + ": start it"
-	case p.Checkpoint != nil && p.Checkpoint.Phase == record.Backfilling:
+// explainWaiting says why the relay does not advance; empty: it does.
+func (a Admin) explainWaiting(relay *catchup.Relay) string {
+	switch c, stalled := relay.Progress.Checkpoint, time.Since(relay.Moved); {
+	case relay.Slot == nil:
+		return "waiting: slot " + a.Table.Slot + " does not exist: start the relay"
+	case !relay.IsRunning():
+		return "waiting: no relay reads from slot " + a.Table.Slot + ": start it"
+	case c != nil && c.Phase == record.Backfilling:
 		return "waiting: the relay first publishes the rows that are older than its slot"
 	case stalled > stallTime:
 		return "waiting: the relay has got nowhere for " + span(stalled) + ": see its log"

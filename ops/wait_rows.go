@@ -67,7 +67,7 @@ func (w *waiter) listUnswept(ctx context.Context) error {
 
 // awaitPending waits until it has seen each of these rows not pending, or a problem shows that waiting doesn't help.
 func (w *waiter) awaitPending(ctx context.Context) error {
-	return w.poll(ctx, tablesPause, func() (bool, error) {
+	return w.poll(ctx, true, func() (bool, error) {
 		for ; len(w.pending) > 0; w.pending = w.pending[1:] {
 			table := w.pending[0].table
 			left, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding()) from `+table.String()+` e

@@ -379,7 +379,7 @@ func (s *Session) write(ctx context.Context) error {
 		case <-alive.C:
 		case <-s.ask:
 		case <-s.moved:
-			if wait.For(ctx, confirmInterval) != nil {
+			if wait.For(ctx, time.Until(s.feedback.flushedAt.Add(confirmInterval))) != nil {
 				return nil
 			}
 		}

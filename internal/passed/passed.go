@@ -9,7 +9,6 @@ package passed
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
@@ -26,7 +26,6 @@ import (
 	"outbox-relay/internal/sweep"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/internal/wait"
-	"outbox-relay/internal/walmark"
 	"outbox-relay/outbox"
 )
 
@@ -162,17 +161,18 @@ func keepPassed(ctx context.Context, conn *pgx.Conn, pending []pendingRows) ([]p
 
 // awaitMark writes a mark, and returns the checkpoint once that is past it, or says that a backfill comes first.
 func awaitMark(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (cp record.Checkpoint, err error) {
-	mark, err := walmark.Write(ctx, conn)
+	relay, deadline := catchup.Watch(conn, tables), time.Now().Add(patience)
+	mark, err := relay.Mark(ctx)
 	if err != nil {
 		return cp, err
 	}
-	deadline := time.Now().Add(patience)
-	err = wait.Until(ctx, 25*time.Millisecond, func() (done bool, err error) {
-		switch cp, err = checkpoint.NewStore(conn, tables).Read(ctx); {
-		case errors.Is(err, checkpoint.ErrNone):
+	err = relay.Await(ctx, func() (bool, error) {
+		if c := relay.Progress.Checkpoint; c != nil {
+			cp = *c
+		}
+		switch {
+		case !relay.IsStreaming(), relay.HasRecorded(mark):
 			return true, nil
-		case err != nil, cp.Phase != record.Streaming, cp.Confirmed >= mark:
-			return true, err
 		case mark-cp.Confirmed > maxLag, time.Now().After(deadline):
 			return true, errBehind
 		}

@@ -25,7 +25,7 @@ type Journal interface {
 	// Hurry asks for the outcomes to be recorded at once, and doesn't wait for that.
 	Hurry()
 	// AnswerMark says that the tracker covers a mark of package walmark, for which a command waits.
-	AnswerMark()
+	AnswerMark(end pglogrepl.LSN)
 	// Skip notes a row or message that is neither published nor parked. The tracker must not know a later position yet.
 	Skip(skipped.Skip)
 	// CheckCommit refuses a commit LSN that is far past the end of WAL.

@@ -99,7 +99,7 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 		r.markReadUpTo(r.decoder.End)
 		if r.hasMark {
 			r.hasMark = false
-			r.journal.AnswerMark()
+			r.journal.AnswerMark(r.decoder.End)
 			r.sweeps.noteMark()
 		}
 	case kind == decoder.Other:

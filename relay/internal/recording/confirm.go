@@ -79,16 +79,24 @@ func (c *confirmations) takeConfirmable(now time.Time, state outbox.State) (safe
 
 // publication is the state of the comparisons of the publication's fingerprint.
 type publication struct {
-	fingerprint string    // under which the session reads; if it changes, inserts may have been missed
-	compared    time.Time // when that was last compared with the present one
-	changed     bool      // whether they differed
+	fingerprint  string        // under which the session reads; if it changes, inserts may have been missed
+	compared     time.Time     // when that was last compared with the present one
+	changed      bool          // whether they differed
+	comparedUpTo pglogrepl.LSN // the LSN that was recorded then
 }
 
+// comparePause is the pause between two comparisons. It is below restPause, so that a comparison needs no round of its own.
+const comparePause = restPause - 2*gatherPause
+
 // isComparisonDue reports whether the next round compares the publication's fingerprint. Reading it costs more than the rest of a round,
-// and the more, the more tables there are, so most rounds don't. LSNs wait for one that does. While nothing happens there is a round
-// every checkEvery, which can come a little early.
+// and the more, the more tables there are, so rounds in quick succession don't. LSNs wait for one that does.
 func (r *Recorder) isComparisonDue() bool {
-	return time.Since(r.publication.compared) >= checkEvery-recordPause
+	return time.Since(r.publication.compared) >= comparePause || r.awaitsComparison(pglogrepl.LSN(r.mark.Load()))
+}
+
+// awaitsComparison reports whether a recorded mark lacks only a comparison, and has not had one yet.
+func (r *Recorder) awaitsComparison(mark pglogrepl.LSN) bool {
+	return r.publication.comparedUpTo < mark && mark <= r.at.confirm && r.confirms.isDue(time.Now())
 }
 
 // confirmRecorded reads the database's state, and confirms the LSNs that were recorded before if the publication is unchanged.
@@ -112,7 +120,8 @@ func (r *Recorder) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	}
 	now := time.Now()
 	r.publication.compared = now.Add(9 * now.Sub(began)) // a slow comparison, as with an unusable table, comes less often
-	if r.publication.changed {                           // outcomes are still recorded
+	r.publication.comparedUpTo = r.at.confirm
+	if r.publication.changed { // outcomes are still recorded
 		return state, nil
 	}
 	safe, err := r.confirms.takeConfirmable(now, state)

@@ -3,6 +3,8 @@ package recording
 import (
 	"context"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/relay/internal/endpoints"
@@ -13,10 +15,10 @@ import (
 // Skip notes a skip, which is written before the checkpoint passes it.
 func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 
-// AnswerMark records the position at once, and has refused outcomes tried again.
-func (r *Recorder) AnswerMark() {
+// AnswerMark records and confirms up to a mark's end at once, and has refused outcomes tried again.
+func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
-	r.markRead.Store(true)
+	r.mark.Store(uint64(end))
 	r.Hurry()
 }
 

@@ -29,10 +29,8 @@ import (
 )
 
 const (
-	recordLimit  = 4096                  // events recorded by one statement, at most
-	recordPause  = 50 * time.Millisecond // between two statements that are not full, so that events gather
-	idleInterval = 5 * time.Second       // between two checkpoints that record no event and only confirm an LSN
-	checkEvery   = time.Second           // between two rounds while there is nothing to record
+	recordLimit  = 4096            // events recorded by one statement, at most
+	idleInterval = 5 * time.Second // between two checkpoints that record no event and only confirm an LSN
 	// ownNoise is how much WAL follows from our own checkpoint: the background writer logs the running
 	// transactions, and Postgres writes checkpoints of its own. So little WAL is no reason to confirm again
 	// while the outbox is idle: each confirmation would cause the next, and an idle database would never
@@ -43,7 +41,7 @@ const (
 // Recorder writes outcomes to Postgres together with the checkpoint, and confirms LSNs to the slot. It runs
 // in its own goroutine, so that publishing never waits for a commit. It owns the SQL connection of the
 // session and lends it to the other parts. Its fields belong to that goroutine, or to whoever has borrowed
-// the connection, except urgent, foreignUntil, markRead, skips and shared.
+// the connection, except urgent, awaitedEvents, mark, foreignUntil, skips and shared.
 type Recorder struct {
 	conn      connection // lent by do
 	report    telemetry.Reporter
@@ -81,8 +79,11 @@ type Recorder struct {
 	urgent chan struct{}
 	// foreignUntil is the sequence at which the checkpoint may forget foreign messages; 0: there is none. The chain sets it.
 	foreignUntil atomic.Uint64
-	// markRead has the next round write a checkpoint, however little WAL it confirms.
-	markRead atomic.Bool
+	// awaitedEvents is the tracker's count of events at the last Hurry.
+	awaitedEvents atomic.Uint64
+	// mark is the end of the last mark that was read. A checkpoint passes it at once, however little WAL that confirms.
+	mark   atomic.Uint64
+	pacing pacing
 	// shared is read by other goroutines.
 	shared sharedState
 }
@@ -152,56 +153,83 @@ func New(c Config) *Recorder {
 // is to drain and then to restart.
 func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc) error {
 	r.stop = stopReading
-	tick := time.NewTicker(checkEvery)
-	defer tick.Stop()
 	for {
-		select {
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		case l := <-r.conn.loans:
-			r.conn.serveLoan(ctx, l)
-			continue
-		case <-r.urgent:
-		case <-r.tracker.Ready():
-		case <-tick.C:
+		w, err := r.awaitRound(ctx)
+		if err != nil {
+			return err
 		}
+		r.pacing.begin(w, time.Now())
 		full, err := r.attemptRound(ctx)
 		if err != nil {
 			return err
 		}
-		if err := r.pauseBetweenRounds(ctx, full); err != nil {
-			return err
+		if r.pacing.last = time.Now(); full {
+			r.wake()
 		}
 	}
 }
 
-// pauseBetweenRounds waits for recordPause before the next round, so that events gather. It returns early if somebody
-// asks for a round or borrows the connection, and at once if there is more than one statement's worth to
-// record.
-func (r *Recorder) pauseBetweenRounds(ctx context.Context, full bool) error {
-	if full {
-		r.Hurry()
-		return nil
-	}
-	timer := time.NewTimer(recordPause)
+// awaitRound lends the connection until the next round is due, and returns the reason for it.
+func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
+	timer := time.NewTimer(0)
 	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-r.urgent:
-		r.Hurry()
-	case l := <-r.conn.loans:
-		r.conn.serveLoan(ctx, l)
-	case <-timer.C:
+	for {
+		w := r.findWork()
+		left, ready := time.Until(r.pacing.nextRound(w)), r.tracker.Ready()
+		if w == fewOutcomes { // the tracker doesn't say when they are many
+			left, ready = min(left, gatherPause), nil
+		}
+		timer.Reset(left)
+		select {
+		case <-ctx.Done():
+			return w, context.Cause(ctx)
+		case l := <-r.conn.loans:
+			r.conn.serveLoan(ctx, l)
+		case <-r.urgent:
+			return awaitedWork, nil
+		case <-ready:
+		case <-timer.C:
+			if !time.Now().Before(r.pacing.nextRound(w)) {
+				return w, nil
+			}
+		}
 	}
-	if r.confirms.isDue(time.Now()) && r.isComparisonDue() || r.shared.outcomesInvisible.Load() {
-		r.Hurry()
-	}
-	return nil
 }
 
-// Hurry asks for a round at once, and doesn't wait for it. Safe for concurrent use.
+// findWork returns the most pressing reason for a round.
+func (r *Recorder) findWork() work {
+	hasOutcomes, mark := r.tracker.Ended(), pglogrepl.LSN(r.mark.Load())
+	added, recorded := r.tracker.Progress()
+	switch {
+	case hasOutcomes && r.shared.outcomesInvisible.Load():
+		return dueWork
+	case hasOutcomes && recorded < r.awaitedEvents.Load(), r.isMarkUnrecorded(mark, r.tracker.Safe()), r.awaitsComparison(mark):
+		return awaitedWork
+	case hasOutcomes && added-recorded >= manyEvents, r.at.ownEnd == 0:
+		return dueWork
+	case hasOutcomes:
+		return fewOutcomes
+	}
+	return noWork
+}
+
+// isMarkUnrecorded reports whether the checkpoint is before the mark, and can move toward it.
+func (r *Recorder) isMarkUnrecorded(mark, safe pglogrepl.LSN) bool {
+	return r.at.confirm < mark && r.at.confirm < safe
+}
+
+// Hurry asks for a round at once, and for more until the events that were read so far are recorded. It doesn't wait. Safe for
+// concurrent use.
 func (r *Recorder) Hurry() {
+	added, _ := r.tracker.Progress()
+	for awaited := r.awaitedEvents.Load(); awaited < added && !r.awaitedEvents.CompareAndSwap(awaited, added); {
+		awaited = r.awaitedEvents.Load()
+	}
+	r.wake()
+}
+
+// wake asks for one round at once. Safe for concurrent use.
+func (r *Recorder) wake() {
 	select {
 	case r.urgent <- struct{}{}:
 	default:
@@ -255,7 +283,6 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if r.at.ownEnd == 0 {
 		r.at.ownEnd = state.WALEnd
 	}
-	markRead := r.markRead.Swap(false) // before nextBatch, so that the batch covers the mark
 	batch, full := r.nextBatch(state)
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
@@ -263,7 +290,7 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
 		return false, err
 	}
-	isDue := len(batch.Items) > 0 || batch.Last != nil || markRead && batch.Safe > r.at.confirm || r.isWorthConfirming(batch)
+	isDue := len(batch.Items) > 0 || batch.Last != nil || r.isMarkUnrecorded(pglogrepl.LSN(r.mark.Load()), batch.Safe) || r.isWorthConfirming(batch)
 	if !isDue && batch.Safe > r.at.confirm {
 		isDue, err = r.release.isDue(ctx, db, state, r.at)
 	}
@@ -325,7 +352,7 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		return err
 	}
 	if !written {
-		r.Hurry()
+		r.wake()
 		return nil
 	}
 	if db := r.conn.db; !db.Table.Columns.FollowsRows { // otherwise the sweep publishes them
@@ -333,6 +360,9 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, b.Safe), written: now}
+	if r.pacing.nextSpare().After(now) { // events keep coming, so no round is spent on finding the end of this write
+		r.at.ownEnd = pglogrepl.LSN(r.shared.walEnd.Load())
+	}
 	r.batch.Done += advance.Batch.Rows
 	r.tracker.Recorded(b)
 	r.confirms.add(b.Safe, now)

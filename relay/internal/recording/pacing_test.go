@@ -1,0 +1,30 @@
+package recording
+
+import (
+	"testing"
+	"time"
+)
+
+// Under a steady flow, the first rounds come at once, the others about once a second, and none takes longer.
+func TestPacingOfSteadyFlow(t *testing.T) {
+	var p pacing
+	began := time.Unix(1, 0)
+	now, rounds := began, 0
+	for ; now.Sub(began) < time.Minute; rounds++ {
+		next := latest(now, p.nextRound(fewOutcomes))
+		if pause := next.Sub(now); pause >= time.Second || rounds < spareRounds && pause > gatherPause {
+			t.Fatalf("round %d comes after %s", rounds, pause)
+		}
+		p.begin(fewOutcomes, next)
+		now, p.last = next, next
+	}
+	if rounds > 75 {
+		t.Errorf("%d rounds in a minute", rounds)
+	}
+	if pause := p.nextRound(awaitedWork).Sub(now); pause > awaitedPause {
+		t.Errorf("somebody waits for %s", pause)
+	}
+	if pause := p.nextRound(dueWork).Sub(now); pause > gatherPause {
+		t.Errorf("many outcomes wait for %s", pause)
+	}
+}
