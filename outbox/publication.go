@@ -32,7 +32,8 @@ const NoStandbys = ^pglogrepl.LSN(0)
 // outbox_relay_publication_state, made by migrate). A name in synchronized_standby_slots that has no slot
 // counts as position 0, since the walsender waits for it, too.
 func (t Table) State(ctx context.Context, conn *pgx.Conn) (State, error) {
-	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`($1::pg_catalog.name, pg_catalog.to_regclass($2))`+t.othersState()+`, '')`, t.Publication, t.String())
+	return t.state(ctx, conn, `coalesce(`+t.own("outbox_relay_publication_state")+`(`+postgres.Literal(t.Publication)+`::pg_catalog.name,
+		pg_catalog.to_regclass(`+postgres.Literal(t.String())+`))`+t.othersState()+`, '')`)
 }
 
 // Now is State without the fingerprint.
@@ -40,8 +41,9 @@ func (t Table) Now(ctx context.Context, conn *pgx.Conn) (State, error) {
 	return t.state(ctx, conn, `''`)
 }
 
-// state reads the State. fingerprint is an expression with these arguments.
-func (t Table) state(ctx context.Context, conn *pgx.Conn, fingerprint string, arguments ...any) (State, error) {
+// state reads the State. fingerprint is an expression. The statement has no parameters, so Postgres plans it only once, even
+// with force_custom_plan.
+func (t Table) state(ctx context.Context, conn *pgx.Conn, fingerprint string) (State, error) {
 	var s State
 	var snapshot, walEnd string
 	var standbys *string
@@ -52,8 +54,8 @@ func (t Table) state(ctx context.Context, conn *pgx.Conn, fingerprint string, ar
 			(select min(coalesce(s.restart_lsn, '0/0'))::text
 				from pg_catalog.regexp_split_to_table(nullif(
 					pg_catalog.current_setting('synchronized_standby_slots', true), ''), '[[:space:]]*,[[:space:]]*') as n(name)
-				left join pg_catalog.pg_replication_slots s on s.slot_name = pg_catalog.btrim(n.name, '" '))`,
-		arguments...).Scan(&snapshot, &s.Publication, &walEnd, &standbys)
+				left join pg_catalog.pg_replication_slots s on s.slot_name = pg_catalog.btrim(n.name, '" '))`).
+		Scan(&snapshot, &s.Publication, &walEnd, &standbys)
 	if err != nil {
 		return s, fmt.Errorf("inspect publication %s: %w", t.Publication, err)
 	}
@@ -78,7 +80,7 @@ func (t Table) othersState() string {
 		return ""
 	}
 	return ` || ' ' || (select pg_catalog.md5(coalesce(string_agg(concat_ws(' ', r.oid, r.xmin, r.prrelid), ',' order by r.oid), ''))
-				from pg_catalog.pg_publication_rel r join pg_catalog.pg_publication p on p.oid = r.prpubid where p.pubname = $1)`
+				from pg_catalog.pg_publication_rel r join pg_catalog.pg_publication p on p.oid = r.prpubid where p.pubname = ` + postgres.Literal(t.Publication) + `)`
 }
 
 // ErrUnlogged says that a partition writes no WAL: the slot brings nothing that was inserted into it.
