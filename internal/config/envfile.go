@@ -87,7 +87,7 @@ var (
 	commented = regexp.MustCompile(`^((?:[^'"#]|'[^']*'|"(?:[^"\\]|\\.)*")*)#`)
 	// assignment matches the name of a variable, and quotedValue a whole value in quotes, of any number of lines.
 	assignment  = regexp.MustCompile(`^\s*(?:export\s+)?([\w.-]+)\s*=\s*`)
-	quotedValue = regexp.MustCompile(`^(?s:'[^']*'|"(?:[^"\\]|\\.)*")`)
+	quotedValue = regexp.MustCompile(`^(?s:'[^']*'|"(?:[^"\\]|\\.)*"|\x60[^\x60]*\x60)`)
 	// usedLine matches a line with a variable that the relay or one of its libraries reads.
 	usedLine = regexp.MustCompile(`^\s*(?:export\s+)?(?:OUTBOX_|OTEL_|SSL_CERT_|PG[A-Z]|GO(?:MEMLIMIT|GC|MAXPROCS|DEBUG)\b)\w*\s*=`)
 )
@@ -110,14 +110,14 @@ func countForeignLines(lines []string, isParsed bool) int {
 	}
 	n := 1
 	switch value := lines[0][len(name):]; {
-	case isParsed:
+	case isParsed && (!strings.HasPrefix(value, "`") || strings.Count(value, "`") > 1):
 		for n < len(lines) && strings.HasSuffix(lines[n-1], `\`) && strings.TrimSpace(lines[n]) != "" && !assignment.MatchString(lines[n]) {
 			n++
 		}
 		if n == 1 {
 			return 0
 		}
-	case strings.HasPrefix(value, `'`), strings.HasPrefix(value, `"`):
+	case strings.HasPrefix(value, `'`), strings.HasPrefix(value, `"`), strings.HasPrefix(value, "`"):
 		whole := quotedValue.FindString(strings.Join(lines, "\n")[len(name):])
 		if whole == "" {
 			return 0

@@ -114,7 +114,7 @@ func TestEnvFilesReadTheSame(t *testing.T) {
 		"UTF-16":   utf16,
 		"export":   strings.ReplaceAll(plain, "OUTBOX", "  export OUTBOX"),
 		"comments": "# it's\n; so\n\nOUTBOX_STREAM= # none\n" + strings.ReplaceAll(plain, "\n", " # see #1\n"),
-		"others":   "KEY=\"-----BEGIN\nab \\\"c=\n\n-----END\"\nJSON='{\n \"a\": 1\n}' # note\nDIR=\"C:\\dir\"\nOPTS=-a \\\n  -b\n" + plain,
+		"others":   "KEY=\"-----BEGIN\nab \\\"c=\n\n-----END\"\nJSON='{\n \"a\": 1\n}' # note\nDIR=\"C:\\dir\"\nNODE=`a\nb`\nOPTS=-a \\\n  -b\n" + plain,
 		"quotes":   `OUTBOX_TABLE="app.\"Outbox\""` + "\nOUTBOX_NATS_TOKEN = 'a#b$HOME' # note",
 	} {
 		t.Run(name, func(t *testing.T) {
