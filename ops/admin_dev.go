@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -10,6 +11,8 @@ import (
 	"outbox-relay/internal/devname/ownstream"
 	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/replication"
+	"outbox-relay/sink"
 )
 
 // followDev takes the slot and the stream of `outbox-relay dev` if that runs in this database, so that a command needs no other
@@ -28,4 +31,26 @@ func (a *Admin) followDev(ctx context.Context, conn *pgx.Conn) {
 	if err == nil && stream != a.Sink.Stream.Name {
 		a.Sink = ownstream.Of(a.Sink, database)
 	}
+}
+
+// followDev is that of Admin for the doctor, whose own checks report a server that doesn't answer.
+func (d Doctor) followDev(ctx context.Context) Doctor {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	configure := d.Config.Sink
+	a := Admin{Postgres: d.Config.Postgres, Table: d.Config.Table, Sink: configure(replication.System{})}
+	conn, err := a.dial(ctx, map[string]string{"default_transaction_read_only": "on"})
+	if err != nil {
+		return d
+	}
+	defer hangUp(conn)
+	if a.followDev(ctx, conn); a.Table.Slot != d.Config.Table.Slot {
+		d.Config.Table.Slot = a.Table.Slot
+		d.Config.Sink = func(system replication.System) sink.Config {
+			c := configure(system)
+			c.Stream.Name, c.Stream.Subjects, c.Stream.Slot, c.Message.Subject = a.Sink.Stream.Name, a.Sink.Stream.Subjects, a.Table.Slot, a.Sink.Message.Subject
+			return c
+		}
+	}
+	return d
 }

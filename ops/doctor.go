@@ -86,7 +86,7 @@ const patience = 20 * time.Second
 // Run examines both ends and prints the diagnosis, for people or as JSON. It returns an error if a check
 // found a fault; warnings are none.
 func (d Doctor) Run(ctx context.Context, asJSON bool) error {
-	diagnosis := d.examine(ctx)
+	diagnosis := d.followDev(ctx).examine(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}

@@ -31,7 +31,16 @@ func newDevCommand(build Build, std streams) *cobra.Command {
 		Long:  "It continues after tables, database or stream were reset, and leaves no slot behind.\nIt refuses a database or a stream that `outbox-relay run` has used.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error { return develop(ctx, cfg, asJSON, yes, build, std) })
+			cfg, err := loadConfig(false)
+			if err != nil {
+				return err
+			}
+			// Only the first signal counts: timeout(1) and some test runners send two, and the slot must still be dropped.
+			stopped, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt, syscall.SIGHUP)
+			defer stop()
+			first := make(chan os.Signal, 1)
+			defer context.AfterFunc(stopped, func() { first <- os.Interrupt })()
+			return obey(first, cfg.Relay.Grace, func(ctx context.Context) error { return develop(ctx, cfg, asJSON, yes, build, std) })
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print a JSON object per line")
@@ -39,9 +48,9 @@ func newDevCommand(build Build, std streams) *cobra.Command {
 	return cmd
 }
 
-// develop runs dev until a signal, or until nobody reads its output: a closed terminal or pipe must not leave the slot.
+// develop runs dev until a signal, or until nobody reads its output: a closed pipe must not leave the slot.
 func develop(ctx context.Context, cfg config.Config, asJSON, yes bool, build Build, std streams) error {
-	ctx, stop := signal.NotifyContext(ctx, syscall.SIGHUP)
+	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	signal.Ignore(syscall.SIGPIPE)
 	var debug slog.Handler
@@ -102,7 +111,7 @@ func reservePort(addr string) (port *os.File, url string, err error) {
 
 // confirmDev asks whether dev may work on what could be production.
 func confirmDev(ctx context.Context, facts string, std streams) error {
-	const risk = "dev publishes the pending rows and marks or deletes them"
+	const risk = "dev publishes events from there, and may mark or delete rows"
 	err := progress.Confirm(ctx, std.in, std.err, quote.Line(facts)+".\nA port-forward looks local, and "+risk+". Is this a development system?")
 	if errors.Is(err, progress.ErrNoTerminal) {
 		return fmt.Errorf("%s: %s: if this is a development system, pass --yes", facts, risk)

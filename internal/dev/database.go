@@ -82,6 +82,8 @@ func (db *database) key() string {
 	return db.system + " " + postgres.Quote(db.name, db.table.Schema, db.table.Name)
 }
 
+const secretTable = "outbox_relay_secret"
+
 // snapshot is the state of the database at one look.
 type snapshot struct {
 	system, database string // the cluster's identifier, and the database's OID
@@ -91,6 +93,8 @@ type snapshot struct {
 	publication      string // its OID
 	hasSlot          bool
 	hasOtherRelay    bool   // there is a checkpoint that is not dev's
+	ownTables        string // the OIDs of the tables of checkpoints and secret; empty: one is missing
+	secret           string // its row as JSON; empty: there is none
 	checkpoint       string // dev's row as JSON; empty: there is none
 }
 
@@ -100,17 +104,20 @@ func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
 	if err != nil {
 		return now, err
 	}
-	checkpoints := db.table.Kept(owntable.Checkpoints)
-	var hasCheckpoints bool
+	checkpoints, secret := db.table.Kept(owntable.Checkpoints), db.table.Kept(secretTable)
 	err = db.conn.QueryRow(ctx, `select d.oid::text, coalesce(pg_catalog.to_regclass(($1::text[])[1])::oid::text, ''),
 			array(select pg_catalog.to_regclass(unnest(($1::text[])[2:]))::oid)::text,
-			coalesce(p.oid::text, ''), exists (select from pg_catalog.pg_replication_slots where slot_name = $3), pg_catalog.to_regclass($4) is not null
+			coalesce(p.oid::text, ''), exists (select from pg_catalog.pg_replication_slots where slot_name = $3),
+			coalesce(pg_catalog.to_regclass($4)::oid::text || ' ' || pg_catalog.to_regclass($5)::oid::text, '')
 		from pg_catalog.pg_database d left join pg_catalog.pg_publication p on p.pubname = $2 where d.datname = pg_catalog.current_database()`,
-		tables, db.table.Publication, db.table.Slot, checkpoints).
-		Scan(&now.database, &now.table, &now.otherTables, &now.publication, &now.hasSlot, &hasCheckpoints)
-	if err == nil && hasCheckpoints {
+		tables, db.table.Publication, db.table.Slot, checkpoints, secret).
+		Scan(&now.database, &now.table, &now.otherTables, &now.publication, &now.hasSlot, &now.ownTables)
+	if err == nil && now.ownTables != "" {
 		err = db.conn.QueryRow(ctx, `select coalesce((select pg_catalog.to_jsonb(c)::text from `+checkpoints+` c where slot = $1), ''),
 			exists (select from `+checkpoints+` where not starts_with(slot, $2))`, db.table.Slot, devname.SlotPrefix).Scan(&now.checkpoint, &now.hasOtherRelay)
+	}
+	if err == nil && now.ownTables != "" { // in a statement of its own, which can't deadlock with a TRUNCATE of both tables
+		now.secret, err = postgres.Value[string](ctx, db.conn, `select coalesce((select pg_catalog.to_jsonb(s)::text from `+secret+` s limit 1), '')`)
 	}
 	return now, fault.Wrap(err, "read the state of database %s", db.name)
 }
@@ -171,6 +178,12 @@ func explainSlotLeft(err error) error {
 	}
 	sql := "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE starts_with(slot_name, '" + devname.SlotPrefix + "') AND NOT active"
 	return &fault.Error{What: "dev may have left its slot, which holds WAL: " + fault.Of(err).What, Remedy: "start and stop dev again, or " + sql, SQL: sql}
+}
+
+func (db *database) restoreSecret(ctx context.Context, row string) error {
+	table := db.table.Kept(secretTable)
+	_, err := db.conn.Exec(ctx, `insert into `+table+` select * from pg_catalog.jsonb_populate_record(null::`+table+`, $1::jsonb)`, row)
+	return fault.Wrap(err, "write %s", table)
 }
 
 // restoreCheckpoint inserts a copy of the checkpoint. The relay then continues as after a crash, and sends nothing twice. If it

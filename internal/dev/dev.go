@@ -83,7 +83,7 @@ func (s *supervisor) supervise(ctx context.Context) error {
 		if s.isReady && time.Since(began) > 3*time.Second {
 			failures = 0
 		}
-		pause := 2 * lookPause
+		pause := 200 * time.Millisecond
 		switch {
 		case ctx.Err() != nil:
 			return nil
@@ -128,7 +128,7 @@ func (s *supervisor) runRelay(ctx context.Context) error {
 		defer close(ended)
 		failure = s.Serve(running, cfg, log, func(r *relay.Relay) { created <- r })
 	}()
-	isReset, err := s.watch(ctx, created, ended, log)
+	isReset, err := s.watch(ctx, cfg.Relay.Backfill, created, ended, log)
 	stop()
 	<-ended
 	if ctx.Err() != nil {
@@ -150,7 +150,7 @@ func (s *supervisor) connect(ctx context.Context) (err error) {
 		}
 	}
 	if s.stream == nil || s.stream.client.Closed() {
-		s.stream, err = openStream(ctx, s.Config.Relay, slog.New(s.Out.newLog()))
+		s.stream, err = openStream(ctx, s.Config.Relay, s.Out)
 	}
 	return err
 }
@@ -158,12 +158,12 @@ func (s *supervisor) connect(ctx context.Context) (err error) {
 // prepare migrates, takes the stream, and resets as little of the relay's state as lets it continue.
 func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, error) {
 	s.hasBegun = true
-	if err := s.migrate(ctx); err != nil {
-		return snapshot{}, err
-	}
-	now, err := s.db.readSnapshot(ctx)
+	now, err := s.repairSchema(ctx)
 	if err != nil {
 		return now, err
+	}
+	if !found.isTaken { // that has ended the relay
+		s.halt = ""
 	}
 	if s.last.system != "" && s.last.system != now.system { // OIDs repeat in another cluster
 		s.published = ""
@@ -182,7 +182,7 @@ func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, 
 		report(change, "migrated, and started over with a new slot")
 		now.checkpoint, now.hasSlot, err = "", false, s.db.dropRelay(ctx)
 	case now.checkpoint == "":
-		report("the relay's tables were emptied", "restored its checkpoint")
+		report("the relay's tables were emptied", "restored them; events that were not published by then may be gone")
 		now.checkpoint, err = s.last.checkpoint, s.db.restoreCheckpoint(ctx, s.last.checkpoint, s.stream)
 	}
 	if err == nil && !found.isTaken {
@@ -195,6 +195,26 @@ func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, 
 		s.last, s.halt, s.isReady = now, "", false
 	}
 	return now, err
+}
+
+// repairSchema migrates, and returns the state afterwards. If tables were only emptied, it restores the secret instead: that is
+// quicker, and keeps unread events of outbox_emit valid.
+func (s *supervisor) repairSchema(ctx context.Context) (snapshot, error) {
+	now, err := s.db.readSnapshot(ctx)
+	if err != nil {
+		return now, err
+	}
+	isEmptied := now.describeChange(s.last) == "" && now.ownTables == s.last.ownTables && now.checkpoint == "" && s.last.checkpoint != "" && s.last.secret != ""
+	if isEmptied && now.secret == "" {
+		err = s.db.restoreSecret(ctx, s.last.secret)
+	}
+	if err == nil && (!isEmptied || s.db.table.Several()) { // other schemas have secrets of their own
+		err = s.migrate(ctx)
+	}
+	if err != nil {
+		return now, err
+	}
+	return s.db.readSnapshot(ctx)
 }
 
 // migrate prints warnings only before the first start. Later ones are about what a reset has destroyed.
@@ -230,7 +250,7 @@ func (s *supervisor) configureRelay(now snapshot) config.Config {
 
 // watch looks at both servers until they need a reset, or the relay has ended. The relay may notice a reset first, and its
 // warnings would mislead then. So they are printed only after a look has found none.
-func (s *supervisor) watch(ctx context.Context, created <-chan *relay.Relay, ended <-chan struct{}, log *heldLog) (isReset bool, err error) {
+func (s *supervisor) watch(ctx context.Context, backfills bool, created <-chan *relay.Relay, ended <-chan struct{}, log *heldLog) (isReset bool, err error) {
 	var starting *relay.Relay
 	for hasEnded := false; !hasEnded; {
 		select {
@@ -250,8 +270,8 @@ func (s *supervisor) watch(ctx context.Context, created <-chan *relay.Relay, end
 				return false, err
 			}
 			s.published = s.last.table
+			s.Out.printReady(s.db, s.stream.config.Stream, s.Page, !backfills && !s.wasReady)
 			starting, s.wasReady, s.isReady = nil, true, true
-			s.Out.printReady(s.db, s.stream.config.Stream, s.Page)
 		}
 		s.Out.print(held...)
 	}
@@ -271,6 +291,7 @@ func (s *supervisor) needsReset(ctx context.Context) (bool, error) {
 			return false, err
 		}
 	}
+	now.secret = cmp.Or(now.secret, s.last.secret) // a cleaner can empty one table after another
 	s.last = now
 	return s.stream.isLost(ctx), nil
 }

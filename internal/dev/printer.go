@@ -50,9 +50,11 @@ type Printer struct {
 	debug  slog.Handler // gets the relay's whole log; nil: nobody does
 	added  chan struct{}
 
-	mu      sync.Mutex
-	queue   []line
-	waiting string // the reason that was printed last, since dev was last ready
+	mu       sync.Mutex
+	queue    []line
+	early    []line // events before the first line "ready", which programs wait for
+	wasReady bool
+	waiting  string // the reason that was printed last, since dev was last ready
 }
 
 // NewPrinter returns a printer, which writes only during Run. debug may be nil.
@@ -70,7 +72,9 @@ func (p *Printer) Run(ctx context.Context, out io.Writer) error {
 		}
 		p.mu.Lock()
 		lines := p.queue
-		p.queue = nil
+		if p.queue = nil; hasEnded {
+			lines = append(lines, p.early...)
+		}
 		p.mu.Unlock()
 		for _, l := range lines {
 			if _, err := io.WriteString(out, p.format(l)); err != nil {
@@ -113,7 +117,16 @@ func (p *Printer) print(lines ...line) {
 		return
 	}
 	p.mu.Lock()
-	p.queue = append(p.queue, lines...)
+	for _, l := range lines {
+		switch {
+		case l.Type == "ready":
+			p.queue, p.early, p.wasReady, p.waiting = append(append(p.queue, l), p.early...), nil, true, ""
+		case l.ID != "" && !p.wasReady:
+			p.early = append(p.early, l)
+		default:
+			p.queue = append(p.queue, l)
+		}
+	}
 	p.mu.Unlock()
 	select {
 	case p.added <- struct{}{}:
@@ -129,13 +142,13 @@ func (p *Printer) printEvent(d relay.Done) {
 	p.print(l)
 }
 
-func (p *Printer) printReady(db *database, stream sink.StreamConfig, page string) {
-	p.mu.Lock()
-	p.waiting = ""
-	p.mu.Unlock()
+func (p *Printer) printReady(db *database, stream sink.StreamConfig, page string, leavesOldRows bool) {
 	message := "table " + postgres.Name(db.table.Schema, db.table.Name) + " of database " + db.name + " goes to stream " + stream.Name
 	if stream.Subjects != "" {
 		message += " on " + stream.Subjects
+	}
+	if leavesOldRows {
+		message += ", without the rows from before this start"
 	}
 	if page != "" {
 		message += "; status page: " + page

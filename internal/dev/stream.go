@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
@@ -48,8 +49,15 @@ type stream struct {
 	taken     sink.StreamConfig // as of the last take; zero: there was none
 }
 
-func openStream(ctx context.Context, c relay.Config, log *slog.Logger) (*stream, error) {
-	client, err := sink.Connect(ctx, c.Sink(replication.System{}), log)
+// openStream prints why it waits for NATS. Afterwards, the relay reports an outage.
+func openStream(ctx context.Context, c relay.Config, out *Printer) (*stream, error) {
+	var isOpen atomic.Bool
+	defer isOpen.Store(true)
+	client, err := sink.Connect(ctx, c.Sink(replication.System{}), slog.New(problemLog{add: func(lines ...line) {
+		if !isOpen.Load() {
+			out.print(lines...)
+		}
+	}}))
 	if err != nil {
 		return nil, err
 	}
@@ -67,14 +75,14 @@ type streamState struct {
 	outbox, table string // of devOutboxKey and devTableKey
 }
 
-// choose sets the stream: the database's own if that exists, or if the default one belongs to the dev of another database.
+// choose sets the stream: the database's own if dev has used that, or if the default one belongs to the dev of another database.
 func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (streamState, error) {
 	configured := s.configure(replication.System{ID: db.system, Database: db.name})
 	configured.Stream.Slot = db.table.Slot
 	own := ownstream.Of(configured, db.name)
 	if !isNamed {
 		s.config = own
-		if found, err := s.inspect(ctx, db); found.holder == db.table.Slot {
+		if found, err := s.inspect(ctx, db); found.holder == db.table.Slot || s.taken.Name == own.Stream.Name {
 			return found, err
 		}
 	}

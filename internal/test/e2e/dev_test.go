@@ -207,6 +207,23 @@ func TestDevKeepsUpWithCleaner(t *testing.T) {
 	}
 }
 
+// An event of outbox_emit that was not read before the tables were emptied is still published.
+func TestDevKeepsUnreadEmittedEvents(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	l := setupSharedLaptop(t, "built-in")
+	l.startDev()
+	l.nats.Stop()
+	l.exec(`select outbox_emit('order', 'placed', '0')`)
+	l.exec(truncateAll)
+	l.nats.Restart()
+	l.publishOne()
+	l.expect(0, "", "wait")
+	testenv.Eventually(t, "the test's connection", l.nc.IsConnected)
+	l.requireEach(0)
+	l.stopDev(syscall.SIGINT)
+}
+
 func TestDevContinuesOnNewDatabaseAndServer(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
@@ -305,6 +322,22 @@ func TestDevOfTwoDatabases(t *testing.T) {
 		l.expect(0, `"name": "`+l.lines("ready")[0].Stream+`"`, "status --json")
 	}
 	first.requireEach(1)
+	second.expect(0, "", "doctor")
+
+	// Each keeps its stream when NATS comes back empty, whichever is quicker.
+	first.dev.Freeze()
+	first.nats.Stop()
+	first.must(os.RemoveAll(first.nats.StoreDir()))
+	second.exec(`select outbox_emit('order', 'placed', '7')`)
+	first.nats.Restart()
+	second.dev.WaitLog(`"payload":7}`)
+	first.dev.Thaw()
+	first.publishOne()
+	for _, l := range []*laptop{first, second} {
+		if events := l.lines("event"); events[1].Stream != events[0].Stream {
+			t.Errorf("dev has moved from %s to %s", events[0].Stream, events[1].Stream)
+		}
+	}
 	second.exec(`insert into events (aggregate_type, event_type, payload, headers) values ('order', 'placed', '{}', '{"a b": "c"}')`)
 	second.dev.WaitLog(`"type":"parked"`)
 	second.stopDev(syscall.SIGINT)
