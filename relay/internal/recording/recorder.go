@@ -205,10 +205,12 @@ func (r *Recorder) findWork() work {
 		return dueWork
 	case hasOutcomes && recorded < r.awaitedEvents.Load(), r.isMarkUnrecorded(mark, r.tracker.Safe()), r.awaitsComparison(mark):
 		return awaitedWork
-	case hasOutcomes && added-recorded >= manyEvents, r.at.ownEnd == 0:
+	case hasOutcomes && added-recorded >= manyEvents:
 		return dueWork
 	case hasOutcomes:
 		return fewOutcomes
+	case r.at.ownEnd == 0:
+		return dueWork
 	}
 	return noWork
 }
