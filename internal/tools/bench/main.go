@@ -3,7 +3,8 @@
 // backlog through the same publication into a file; a reader at the relay's own
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
-// poller as the baseline, pauses at a restart, following rows, latency, and an idle relay.
+// poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart,
+// following rows, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about half an hour
@@ -56,6 +57,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	}
 	if len(args) == 3 && args[0] == "poll" { // likewise
 		return poll(ctx, args[1], args[2])
+	}
+	if len(args) == 2 && args[0] == "floor" { // likewise
+		return runFloor(ctx, args[1])
 	}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	quick := flags.Bool("quick", false, "small backlogs, read once")

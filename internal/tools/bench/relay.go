@@ -31,14 +31,19 @@ func (s *servers) startRelay(d *measure.Database, b *broker, settings ...string)
 		program, args := b.remote.Wrap(s.path("relay"))
 		cmd, postgresURL = exec.Command(program, args...), strings.Replace(d.URL, loopback, b.remote.Host, 1)
 	}
-	cmd.Env = append([]string{
+	cmd.Env = relayEnvironment(postgresURL, d, b, settings...)
+	return startLogged(cmd)
+}
+
+// relayEnvironment returns the variables of a relay that reaches the database by this URL.
+func relayEnvironment(postgresURL string, d *measure.Database, b *broker, settings ...string) []string {
+	return append([]string{
 		"OUTBOX_POSTGRES_URL=" + postgresURL,
 		"OUTBOX_NATS_URL=" + b.url(),
 		"OUTBOX_SLOT=" + d.Slot("relay"),
 		"OUTBOX_STREAM=" + stream,
 		"OUTBOX_HTTP_ADDR=",
 	}, settings...)
-	return startLogged(cmd)
 }
 
 // startLogged starts a program, and keeps its log for the case that it fails.
