@@ -228,6 +228,7 @@ func TestVerifySeveralTables(t *testing.T) {
 	b.must(b.stream().DeleteMsg(t.Context(), 2))
 	b.requireNotJudged(b.requireFindings("", "--table", "events"), verify.WithoutRow, 0)
 	b.requireFindings("missing "+id, "--table", "tenant_1.events")
+	b.requireFindings("missing "+id, "--table", `TENANT_1."events"`)
 	b.requireFindings("", "--repair", "--yes")
 	replayed := b.messages()[3]
 	for _, seen := range []string{replayed.id, replayed.Header.Get("ce-id")} {
