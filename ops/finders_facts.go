@@ -153,7 +153,7 @@ func (s *Status) findLockedRows() *fault.Error {
 	if locked <= 0 {
 		return nil
 	}
-	return &fault.Error{What: rowsAre(int64(locked)) + " locked by the application, or not tried again yet: their outcome is written later"}
+	return &fault.Error{What: rowsAre(int64(locked)) + " locked by the application, or not tried again yet: outcomes are written later"}
 }
 
 // findUnreadFacts lists the facts that could not be read. The finders that need them find nothing.

@@ -348,7 +348,7 @@ func (r *replaying) interrupted(ctx context.Context, err error) error {
 		return err
 	}
 	if r.asked >= r.total {
-		return fmt.Errorf("%w: all %s were requested, and %s of them are done; the relay publishes the others later", err, rows(r.asked), grouped(r.done))
+		return fmt.Errorf("%w: everything is requested (%s of %s done); the relay publishes the rest later", err, grouped(r.done), rows(r.asked))
 	}
 	return fmt.Errorf("%w: %s of %s were requested; the relay publishes those later. To continue:\n  %s",
 		err, grouped(r.asked), rows(r.total), r.command())

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -20,7 +21,7 @@ import (
 // row, which no query finds. It returns an error if the relay has passed events without either.
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
-	return a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
+	err := a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
 		w := waiter{admin: a, conn: conn, relay: catchup.Watch(conn, a.Table), told: time.Now()}
 		// Deferred events get their place in WAL first, so that they are before the mark.
 		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
@@ -30,7 +31,13 @@ func (a Admin) Wait(ctx context.Context) error {
 		}
 		return w.printVerdict(ctx)
 	})
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("stopped: %w", errNotAllPublished)
+	}
+	return err
 }
+
+var errNotAllPublished = errors.New("not every event committed before this command is known to be published")
 
 // waiter is the state of one Wait.
 type waiter struct {
@@ -140,7 +147,7 @@ func (w *waiter) fail(found []problem.Problem) error {
 	for _, p := range found {
 		printLine(w.admin.Err, "%s", p.Fault())
 	}
-	return errors.New("not every event committed before this command is known to be published")
+	return errNotAllPublished
 }
 
 // printVerdict prints the events that the relay has passed, or that there are none.

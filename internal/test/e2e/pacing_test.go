@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"syscall"
 	"testing"
 	"time"
 
@@ -27,4 +28,15 @@ func TestEvenFlowIsRecordedRarely(t *testing.T) {
 	if records, most := b.count(`select last_value from records`), 8+2*int(time.Since(began).Seconds()); records > most {
 		t.Errorf("%d records for %d events, want at most %d", records, events, most)
 	}
+}
+
+// A script's time limit ends wait with a line that says what is in doubt.
+func TestWaitIsInterrupted(t *testing.T) {
+	t.Parallel()
+	b := setupFresh(t)
+	b.migrate()
+	waiting := testenv.StartRelay(t, b.asRelay(b.with()), "wait")
+	waiting.WaitLog("start the relay")
+	waiting.Signal(syscall.SIGTERM)
+	requireEnd(t, waiting, 1, "stopped: not every event")
 }
