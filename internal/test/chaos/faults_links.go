@@ -1,6 +1,7 @@
 package chaos
 
 import (
+	"sync"
 	"time"
 
 	"outbox-relay/internal/testenv"
@@ -56,14 +57,20 @@ func (f linkFault) strike(s *season, proxies []*testenv.Proxy) injury {
 	for _, p := range proxies {
 		f.begin(p, c)
 	}
-	return injury{s.between(f.least, f.most), func() {
+	end := sync.OnceFunc(func() {
 		for _, p := range proxies {
 			if f.end != nil {
 				f.end(p, c)
 			}
 		}
-	}}
+	})
+	time.AfterFunc(linkLimit, end)
+	return injury{s.between(f.least, f.most), end}
 }
+
+// linkLimit ends a fault of a link even if the fault beside it is still striking. A fast stop of Postgres waits until the
+// relay has heard of it, so a stall toward the relay would otherwise never end.
+const linkLimit = stopLimit - 10*time.Second
 
 // linkFaults lists the faults of both sides.
 func linkFaults() (all []fault) {
