@@ -367,7 +367,7 @@ func TestDoctorCommand(t *testing.T) {
 	if code != 0 {
 		t.Errorf("exit code %d of one that finds no fault", code)
 	}
-	d.says(out, "Postgres\n", "NATS\n", "  ok       wal_level               logical\n", "warnings: ")
+	d.says(out, "  ok       Postgres  connection, ", "  ok       NATS      connection, ", "  warning  slot_limits ", "warnings: ")
 	d.exec(`alter publication outbox_relay set (publish = 'delete')`)
 	code, out = d.command("doctor")
 	if code != 1 {
