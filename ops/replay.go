@@ -7,10 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/catchup"
@@ -193,19 +193,13 @@ type replaying struct {
 	total int64     // rows that were chosen at the beginning
 	began time.Time // for the rate and the time that is left
 
-	asked int64     // rows in requests that were sent
-	done  int64     // rows in requests that the relay is done with
-	last  string    // id of the last of these
-	open  []request // requests that the relay is not done with, oldest first
+	asked int64          // rows in requests that were sent
+	done  int64          // rows in requests that the relay is done with
+	last  string         // id of the last of these
+	open  []outbox.Asked // requests that the relay is not done with, oldest first
 	relay *catchup.Relay
 	told  time.Time     // when the last line of progress was printed
 	bar   *progress.Bar // nil: output is no terminal
-}
-
-// request is a request for rows, and the mark after it.
-type request struct {
-	asked outbox.Asked
-	mark  pglogrepl.LSN
 }
 
 // run asks for all rows, and returns when the relay is done with them, or an error says how to continue.
@@ -267,11 +261,7 @@ func (r *replaying) request(ctx context.Context, table outbox.Table, ids []strin
 	}
 	r.After = asked.Last
 	r.asked += int64(asked.Rows)
-	mark, err := r.relay.Mark(ctx)
-	if err != nil {
-		return err
-	}
-	r.open = append(r.open, request{asked, mark})
+	r.open = append(r.open, asked)
 	return r.awaitRequests(ctx, 1)
 }
 
@@ -284,8 +274,9 @@ func (r *replaying) awaitRequests(ctx context.Context, left int) error {
 		if r.relay.Lost {
 			return false, errLost
 		}
-		for ; len(r.open) > 0 && r.relay.HasRecorded(r.open[0].mark); r.open = r.open[1:] {
-			r.done, r.last = r.done+int64(r.open[0].asked.Rows), r.open[0].asked.Last
+		isDone := func(asked outbox.Asked) bool { return r.relay.HasCarriedOut(r.Run, asked) }
+		for ; slices.ContainsFunc(r.open, isDone); r.open = r.open[1:] { // requests are carried out in order
+			r.done, r.last = r.done+int64(r.open[0].Rows), r.open[0].Last
 		}
 		r.tell()
 		return len(r.open) <= left, nil

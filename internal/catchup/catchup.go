@@ -76,6 +76,11 @@ func (r *Relay) HasConfirmed(mark pglogrepl.LSN) bool {
 	return r.HasRecorded(mark) && r.Slot != nil && r.Slot.Confirmed >= mark
 }
 
+// HasCarriedOut reports whether the relay is done with a request of this run. A request serves as its own mark.
+func (r *Relay) HasCarriedOut(run string, asked outbox.Asked) bool {
+	return r.Progress.Passed(run, asked) || r.Slot != nil && r.Slot.Confirmed >= asked.End
+}
+
 // Mark writes a mark, and returns where it ends.
 func (r *Relay) Mark(ctx context.Context) (pglogrepl.LSN, error) { return walmark.Write(ctx, r.conn) }
 
