@@ -221,7 +221,7 @@ func TestCommandsOfSeveralTables(t *testing.T) {
 	b := setupTenants(t, 2)
 	r := b.streaming(noWindow)
 	want := b.publish(2)
-	if said := b.output("doctor"); !strings.Contains(said, "2 more are published") {
+	if said := b.output("doctor", "--json"); !strings.Contains(said, "2 more are published") {
 		t.Errorf("doctor says %s", said)
 	}
 	if said := b.output("replay", "--table", "tenant_2.events", "--all", "--yes", "--run", "x"); !strings.Contains(said, "2 rows") {
