@@ -12,7 +12,7 @@
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
 //	go run ./internal/tools/bench -network             also over a network, for root
-//	go run ./internal/tools/bench -from bench.json -svg docs/performance.svg
+//	go run ./internal/tools/bench -from bench.json -svg bench.svg
 //	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)
 //	go run ./internal/tools/bench costs insert         the cost in Postgres (see package costs)
 //	go run ./internal/tools/bench verify -events 1000000   verify and show, next to the relay

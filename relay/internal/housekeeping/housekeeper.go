@@ -19,7 +19,7 @@ import (
 
 const (
 	// removeStep is how many rows one statement of the retention looks at. A commit that needs one of them
-	// can have to wait for as long as that takes (docs/performance.md).
+	// can have to wait for as long as that takes.
 	removeStep = 200
 	retryStep  = 100 // failed rows that are looked at before any is retried
 	// restShare is how much longer than its work the housekeeper rests after each step. So it never uses
