@@ -3,15 +3,12 @@ package dev
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"maps"
 	"time"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/devname"
@@ -19,6 +16,7 @@ import (
 	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
+	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
@@ -173,7 +171,7 @@ func (db *database) dropRelay(ctx context.Context) error {
 
 // explainSlotLeft adds the remedy to an error of the clean-up. A database that is gone has no slot.
 func explainSlotLeft(err error) error {
-	if refusal, ok := errors.AsType[*pgconn.PgError](err); err == nil || ok && refusal.Code == pgerrcode.InvalidCatalogName {
+	if err == nil || postgres.HasCode(err, pgerrcode.InvalidCatalogName) {
 		return nil
 	}
 	sql := "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE starts_with(slot_name, '" + devname.SlotPrefix + "') AND NOT active"
@@ -197,7 +195,7 @@ func (db *database) restoreCheckpoint(ctx context.Context, row string, s *stream
 	if err != nil {
 		return fmt.Errorf("read slot %s: %w", db.table.Slot, err)
 	}
-	confirmed, err := pglogrepl.ParseLSN(text)
+	confirmed, err := lsn.Parse(text)
 	if err != nil {
 		return err
 	}
