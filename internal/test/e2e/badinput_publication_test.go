@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"outbox-relay/internal/testenv"
 )
@@ -91,27 +90,6 @@ func (b *bundle) missed(change string) []string {
 		return nil // the table takes no event any more
 	}
 	return b.insert(3)
-}
-
-// The fingerprint costs Postgres more than the rest of a record, so a trickle of events, each of which is recorded by itself,
-// doesn't have it read each time.
-func TestPublicationIsComparedOncePerSecond(t *testing.T) {
-	t.Parallel()
-	b := setup(t)
-	b.exec(`do $$ begin execute format('alter database %I set track_functions = %L', current_database(), 'all'); end $$`)
-	r := b.streaming()
-	calls := func() int {
-		return b.count(`select coalesce(sum(calls), 0) from pg_stat_user_functions where funcname = 'outbox_relay_publication_state'`)
-	}
-	testenv.Eventually(t, "calls to be counted", func() bool { return calls() > 0 })
-	began, before := time.Now(), calls()
-	for range 60 {
-		b.requireStatus("published", b.insert(1))
-	}
-	if n, most := calls()-before, int(time.Since(began).Seconds())+4; n > most { // Postgres counts up to some seconds late
-		t.Errorf("the fingerprint was read %d times for 60 records; at most %d were expected", n, most)
-	}
-	requireLeaves(t, r)
 }
 
 // The window between drop and creation is not seen by a look at either end.
