@@ -63,3 +63,22 @@ func TestInitAsksWhereItIsNotSure(t *testing.T) {
 	testenv.Eventually(t, "the marker to advance", func() bool { return b.count(`select count(*) from "Bob's Outbox" where state = 7`) == 2 })
 	b.requireContents(`2="waiting"`)
 }
+
+func TestInitTakesTableAsSQLSpellsIt(t *testing.T) {
+	testenv.OneVersion(t)
+	t.Parallel()
+	cluster := testenv.Postgres(t)
+	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
+	b.exec(`create schema shop; create table shop."Outbox" (id serial primary key, payload jsonb, published_at timestamptz);
+		create table outbox (id serial primary key, payload jsonb, published_at timestamptz)`)
+	for typed, meant := range map[string]string{`SHOP."Outbox"`: `shop."Outbox"`, `OUTBOX`: `public.outbox`} {
+		file, reasons, err := b.runInit(nil, "--yes", "--table", typed)
+		if err != nil {
+			t.Fatalf("--table %s: %v\n%s", typed, err, reasons)
+		}
+		b.sourceFile(file)
+		if chosen := b.env["OUTBOX_TABLE"]; b.count(`select ($1::regclass = $2::regclass)::int`, chosen, meant) != 1 {
+			t.Errorf("--table %s: init chose %s, want %s", typed, chosen, meant)
+		}
+	}
+}
