@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -20,10 +21,11 @@ func lines(log, text string) (found []string) {
 }
 
 // requireTold makes sure that what was logged behind the first `from` bytes is at
-// most so many lines, and that the last of them holds the text.
+// most so many lines, and that the last of them holds the text. A seasoned database has
+// parked rows, which the relay's survey reports at a time of its own: that line doesn't count.
 func requireTold(t *testing.T, log string, from, most int, last string) {
 	t.Helper()
-	told := lines(log[from:], "level=")
+	told := slices.DeleteFunc(lines(log[from:], "level="), func(line string) bool { return strings.Contains(line, "the outbox has parked events") })
 	if len(told) == 0 || len(told) > most || !strings.Contains(told[len(told)-1], last) {
 		t.Errorf("%d lines, want at most %d, the last with %q:\n%s", len(told), most, last, strings.Join(told, ""))
 	}
