@@ -29,15 +29,16 @@ import (
 // ErrUsage. A command that wants something of the relay asks it in WAL, so the relay need not run at that
 // time.
 type Admin struct {
-	Postgres   func() (string, error) // the URL; asked again for each connection
-	Table      outbox.Table           // as configured; use adds what only the catalog knows
-	Sink       sink.Config            // for status, verify and show
-	HTTP       string                 // where the relay of this machine serves; empty: it does not
-	StayUp     bool                   // the relay of this machine has relay.Config.StayUp
-	NoBackfill bool                   // the relay leaves rows from before its slot alone
-	In         io.Reader              // answers to questions; read only if it is a terminal
-	Out        io.Writer              // results
-	Err        io.Writer              // progress, and questions
+	Postgres    func() (string, error) // the URL; asked again for each connection
+	Table       outbox.Table           // as configured; use adds what only the catalog knows
+	Sink        sink.Config            // for status, verify and show
+	HTTP        string                 // where the relay of this machine serves; empty: it does not
+	StayUp      bool                   // the relay of this machine has relay.Config.StayUp
+	NoBackfill  bool                   // the relay leaves rows from before its slot alone
+	YieldsLocks bool                   // as in relay.Config
+	In          io.Reader              // answers to questions; read only if it is a terminal
+	Out         io.Writer              // results
+	Err         io.Writer              // progress, and questions
 
 	unpublished  []string     // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
 	inspects     bool         // the command reports a missing one of several tables, and continues with the others
@@ -95,6 +96,9 @@ func (a Admin) dial(ctx context.Context, settings map[string]string) (*pgx.Conn,
 		"jit": "off", // compiling would take longer than the statements that a command repeats
 	})
 	maps.Copy(config.RuntimeParams, settings)
+	if a.YieldsLocks {
+		config.RuntimeParams["lock_timeout"] = postgres.ShortLockWait
+	}
 	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
 	// ten seconds.
 	config.DialFunc, config.ConnectTimeout = replication.Dial, cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)

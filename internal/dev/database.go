@@ -165,8 +165,23 @@ func (db *database) dropRelay(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("drop slot %s: %w", db.table.Slot, err)
 	}
-	_, err = checkpoint.NewStore(db.conn, db.table).Drop(ctx, checkpoint.Remains{}, false)
-	return err
+	return db.deleteRows(ctx)
+}
+
+// deleteRows deletes dev's rows. That locks several tables, so it gives way to a cleaner as the relay does, and tries again.
+func (db *database) deleteRows(ctx context.Context) error {
+	if _, err := db.conn.Exec(ctx, postgres.LimitLockWaits); err != nil {
+		return fmt.Errorf("limit waits for locks: %w", err)
+	}
+	err := wait.Until(ctx, lookPause, func() (bool, error) {
+		_, err := checkpoint.NewStore(db.conn, db.table).Drop(ctx, checkpoint.Remains{}, false)
+		if postgres.HasCode(err, pgerrcode.LockNotAvailable) {
+			return false, nil
+		}
+		return true, err
+	})
+	_, resetErr := db.conn.Exec(ctx, `reset lock_timeout`)
+	return cmp.Or(err, resetErr)
 }
 
 // explainSlotLeft adds the remedy to an error of the clean-up. A database that is gone has no slot.

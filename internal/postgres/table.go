@@ -13,5 +13,8 @@ func IsTableUnreadable(err error) bool {
 	return IsTableUnavailable(err) || HasCode(err, pgerrcode.InsufficientPrivilege)
 }
 
+// ShortLockWait is a lock_timeout well below the default deadlock_timeout, so that we give up before Postgres chooses a victim.
+const ShortLockWait = "250ms"
+
 // LimitLockWaits is the statement that keeps a connection from waiting long for one table while others have work.
-const LimitLockWaits = `set lock_timeout = '250ms'`
+const LimitLockWaits = `set lock_timeout = '` + ShortLockWait + `'`

@@ -207,6 +207,37 @@ func TestDevKeepsUpWithCleaner(t *testing.T) {
 	}
 }
 
+// A cleaner locks one table after another, and a record needs several of them. The cleaner must not be a deadlock's victim.
+func TestDevGivesWayToCleaner(t *testing.T) {
+	t.Parallel()
+	for _, lockedFirst := range []string{"events", "outbox_relay_checkpoints", "outbox_relay_leftovers"} {
+		t.Run(lockedFirst, func(t *testing.T) {
+			t.Parallel()
+			l := setupSharedLaptop(t, "built-in")
+			cleaner := l.connect()
+			l.exec(`do $$ begin execute format('alter database %I set deadlock_timeout = %L', current_database(), '1h'); end $$`) // the relay is never the victim
+			l.startDev()
+			l.nats.Stop()
+			l.events++
+			l.exec(fmt.Sprintf(insertEvent, l.events))
+			_, err := cleaner.Exec(t.Context(), `begin; lock `+lockedFirst)
+			l.must(err)
+			l.nats.Restart()
+			testenv.Eventually(t, "the record to wait for the lock", func() bool {
+				return l.count(`select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'
+					and application_name = 'outbox-relay recorder'`) > 0
+			})
+			_, err = cleaner.Exec(t.Context(), truncateAll+`commit`)
+			l.must(err)
+			l.publishOne()
+			l.expect(0, "", "wait")
+			testenv.Eventually(t, "the test's connection", l.nc.IsConnected)
+			l.requireEach(1)
+			l.stopDev(syscall.SIGTERM)
+		})
+	}
+}
+
 // An event of outbox_emit that was not read before the tables were emptied is still published.
 func TestDevKeepsUnreadEmittedEvents(t *testing.T) {
 	testenv.Full(t)
