@@ -7,6 +7,7 @@ import (
 
 	"github.com/nats-io/nats-server/v2/server"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/testenv"
 )
 
@@ -25,7 +26,7 @@ func lines(log, text string) (found []string) {
 // parked rows, which the relay's survey reports at a time of its own: that line doesn't count.
 func requireTold(t *testing.T, log string, from, most int, last string) {
 	t.Helper()
-	told := slices.DeleteFunc(lines(log[from:], "level="), func(line string) bool { return strings.Contains(line, "the outbox has parked events") })
+	told := slices.DeleteFunc(lines(log[from:], "level="), func(line string) bool { return strings.Contains(line, problem.Parked.Message) })
 	if len(told) == 0 || len(told) > most || !strings.Contains(told[len(told)-1], last) {
 		t.Errorf("%d lines, want at most %d, the last with %q:\n%s", len(told), most, last, strings.Join(told, ""))
 	}

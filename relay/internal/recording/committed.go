@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
@@ -116,7 +117,7 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids [
 	settings := outbox.LookupSettings()
 	settings["synchronous_commit"] = "local" // no event waits for a standby a second time
 	if settings["lock_timeout"] = "2s"; tables.Several() {
-		settings["lock_timeout"] = "250ms"
+		settings["lock_timeout"] = postgres.ShortLockWait
 	}
 	// Planning costs more than reading one row. Only the ids of a statement tell which partitions it can leave out.
 	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
