@@ -22,7 +22,7 @@ const fullAfter = 10 * time.Second
 // recorded), or the recorder got no answer from Postgres. What is known to pass, or to need a correction
 // elsewhere, is no stall: an interrupted stream, a large event on a slow link, a Postgres that refuses to
 // write, a transaction that waits for a synchronous standby. Neither is a session that has nothing to do,
-// for example while the walsender decodes changes of other tables.
+// or only a part of a transaction, while the walsender decodes changes of other tables.
 type watch struct {
 	limit time.Duration // Config.StallAfter
 
@@ -51,7 +51,7 @@ func (s *session) sample() sample {
 	recorder := s.recorder.State()
 	at := sample{done: s.chain.Done(), rounds: recorder.Answers}
 	at.read, at.recorded = s.tracker.Progress()
-	at.waits = s.interruption() != "" || s.chain.Underway() || recorder.Refused || recorder.Invisible
+	at.waits = s.interruption() != "" || s.chain.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
 	return at
 }
 

@@ -127,12 +127,40 @@ func TestCancelledAndDeletedRows(t *testing.T) {
 	f.run(`insert into {} (id, payload) values (1, 'kept'), (2, 'cancelled'), (3, 'done'); update {} set state = 'bad' where id = 2; update {} set state = 'sent' where id = 3`)
 	f.run(`insert into {} (id, payload) values (4, 'deleted'); delete from {} where id = 4`)
 	f.run(`insert into {} (id, payload, state) values (5, 'draft', 'draft'); update {} set state = 'new' where id = 5`)
-	if last := f.requirePayloads("kept", "deleted", "draft")[0].Header.Get("Outbox-Last"); last != "true" {
-		t.Errorf("the only message of its transaction has Outbox-Last %q", last)
-	}
+	requireEnds(t, f.requirePayloads("kept", "deleted", "draft")[:2], "LL")
 	r.WaitLog("rows were deleted before they were read")
 	f.awaitNotSent("cancelled", 1)
 	f.awaitNotSent("done", 1)
+}
+
+func TestLastRowThatIsSentEndsItsTransaction(t *testing.T) {
+	eachFollowedShape(t, func(f followed) {
+		f.streaming()
+		f.run(`insert into {} (id, payload, due) values (1, 'before scheduled', null), (2, '', now() + '1 day')`)
+		f.run(`insert into {} (id, payload) values (3, 'before deleted'), (4, ''); delete from {} where id = 4`)
+		f.run(`insert into {} (id) values (5); delete from {} where id = 5; insert into {} (id, payload) values (5, 'replaced')`)
+		// The slot is silent in the middle of this transaction, while the walsender passes the other table's rows.
+		f.run(`create table other (n int); insert into {} (id, payload) values (6, 'first'), (7, 'before postponed'), (8, '');
+			insert into other select generate_series(1, 50000); update {} set due = now() + '1 day' where id = 8`)
+		requireEnds(f, f.requirePayloads("before scheduled", "before deleted", "replaced", "first", "before postponed"), "LLL-L")
+	})
+}
+
+func TestTransactionThatIsSentAgainHasOneEnd(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "time", "CONFIRM_DELAY=1h", noWindow)
+	broker := &forgetful{bundle: f.bundle}
+	r := f.streaming()
+	f.upsert(1, "kept")
+	f.awaitRows(1, "box where sent is not null")
+	broker.save()
+	f.run(`insert into {} (id, payload) values (2, 'first'), (3, 'second')`)
+	f.awaitRows(3, "box where sent is not null")
+	requireLeaves(t, r)
+	broker.cutPower()
+	f.start()
+	testenv.Eventually(t, "the messages again", func() bool { return f.last() == 3 })
+	requireEnds(t, f.messages(), "L-L")
 }
 
 func TestRowIsPublishedWhenDue(t *testing.T) {

@@ -96,11 +96,23 @@ func TestLastEventOfATransaction(t *testing.T) {
 		b.insertRow(`'{"ce-id": "no"}'`, `'1'`)
 		return nil
 	}))
-	var last string
-	for _, m := range b.requireStream(ids) {
-		last += map[string]string{"": "-", "true": "L"}[m.Header.Get("Outbox-Last")]
+	b.must(pgx.BeginFunc(t.Context(), b.sql, func(pgx.Tx) error {
+		ids = append(ids, b.insert(1)...)
+		b.exec(`set local session_replication_role = replica;
+			insert into events (id, aggregate_type, event_type, payload, status, created_at) values ('done', 'order', 'imported', '{}', 'published', now())`)
+		return nil
+	}))
+	requireEnds(t, b.requireStream(ids), "--LL-L-L")
+}
+
+// requireEnds checks which messages end a transaction: want has an L for each of them, and a hyphen for each other.
+func requireEnds(t testing.TB, messages []message, want string) {
+	t.Helper()
+	var got string
+	for _, m := range messages {
+		got += map[string]string{"": "-", "true": "L"}[m.Header.Get("Outbox-Last")]
 	}
-	if want := "--LL-L-"; last != want {
-		t.Errorf("the events say %s, want %s", last, want)
+	if got != want {
+		t.Errorf("the ends of transactions are %s, want %s", got, want)
 	}
 }

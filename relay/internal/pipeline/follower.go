@@ -3,7 +3,10 @@ package pipeline
 import (
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowread"
@@ -31,6 +34,8 @@ type follower struct {
 	page   []insert
 	memory []byte // of the page's events; its length is the part in use
 	hasher rowversion.Hasher
+
+	awaitsCommit atomic.Bool // the page waits for the rest of a transaction; other goroutines read it
 }
 
 // insert is an event of the slot that waits for its row.
@@ -97,15 +102,29 @@ func (f *follower) holdsFound() bool {
 }
 
 // flush gives each insert of the page its message or its outcome, in order. After an error, the page has those that are left.
-func (f *follower) flush() error {
+func (f *follower) flush() error { return f.flushAllBut(0) }
+
+// flushBefore is flush for the transactions before one that isn't read to its end. Only the later rows of that one
+// show which of its messages is the last.
+func (f *follower) flushBefore(open pglogrepl.LSN) error {
+	first := slices.IndexFunc(f.page, func(in insert) bool { return in.event.Position.Commit == open })
+	if first < 0 {
+		return f.flush()
+	}
+	return f.flushAllBut(len(f.page) - first)
+}
+
+// flushAllBut is flush, but leaves the last inserts in the page.
+func (f *follower) flushAllBut(kept int) error {
+	f.awaitsCommit.Store(false)
 	all := f.page
-	for len(f.page) > 0 {
+	for len(f.page) > kept {
 		if err := context.Cause(f.publisher.ctx); err != nil { // the end of a session reads on, and must send nothing
 			return err
 		}
 		f.publisher.chain.Flush() // published events don't wait for Postgres
 		_, recorded := f.publisher.tracker.Progress()
-		readings, err := f.readRows()
+		readings, err := f.readRows(f.page[:len(f.page)-kept])
 		if err != nil {
 			return err
 		}
@@ -123,6 +142,10 @@ func (f *follower) flush() error {
 			}
 			f.page = f.page[1:]
 		}
+	}
+	if kept > 0 {
+		f.awaitsCommit.Store(true)
+		return nil
 	}
 	clear(all)
 	f.page, f.memory = all[:0], f.memory[:0]
@@ -145,18 +168,18 @@ func (r reading) row() *outbox.Row {
 
 // readRows reads the rows of the first inserts, with one reading for each table. It returns at least one, and ends
 // before the first that is not visible yet, or for which there is no room.
-func (f *follower) readRows() ([]reading, error) {
+func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	idsByTable := map[string][]string{}
-	for i := range f.page {
-		if in := &f.page[i]; !in.event.Emitted {
+	for i := range inserts {
+		if in := &inserts[i]; !in.event.Emitted {
 			table, _ := event.CutTable(in.id)
 			idsByTable[table] = append(idsByTable[table], in.id)
 		}
 	}
-	readings := make([]reading, 0, len(f.page))
+	readings := make([]reading, 0, len(inserts))
 	pages, taken, room := map[string]*rowread.Page{}, map[string]int{}, pageRowBytes
-	for i := range f.page {
-		in := &f.page[i]
+	for i := range inserts {
+		in := &inserts[i]
 		if in.event.Emitted {
 			readings = append(readings, reading{insert: in})
 			continue
@@ -189,34 +212,40 @@ func (f *follower) readRows() ([]reading, error) {
 // recorded is how many events were recorded before the rows were read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
 	p, e := f.publisher, &r.insert.event
-	if e.Emitted {
-		return f.sendWithoutRow(r.insert)
-	}
 	row, was := r.row(), r.insert.origin()
 	if r.insert.foundAt != 0 {
 		f.noteGoneMessage(was, r.insert.id, row)
 		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
 		return nil
 	}
-	reason, err := f.judgeInsert(r, row, recorded)
+	reason, err := f.judgeInsert(r, recorded)
 	switch {
 	case err != nil:
 		return err
 	case reason != "":
 		f.report.Metrics.NotSent[reason].Inc()
 		return p.skipEvent(r.insert.index, e.Position.Commit)
-	case row == nil:
-		f.report.Board.Raise(problem.RowsGone, "", "id", r.insert.id)
+	}
+	if e.Last, err = f.endsTransaction(r.insert, later, recorded); err != nil {
+		return err
+	}
+	if row == nil {
+		if !e.Emitted {
+			f.report.Board.Raise(problem.RowsGone, "", "id", r.insert.id)
+		}
 		return f.sendWithoutRow(r.insert)
 	}
 	committed := &row.Event
-	committed.Position, committed.XID, committed.Commit, committed.Last = e.Position, e.XID, e.Commit, endsTransaction(r, later)
+	committed.Position, committed.XID, committed.Commit, committed.Last = e.Position, e.XID, e.Commit, e.Last
 	return f.sendRow(was, row, r.page, recorded)
 }
 
 // judgeInsert returns why nothing is sent for an insert; empty: its row is sent, or the insert if the row is nil.
-func (f *follower) judgeInsert(r reading, row *outbox.Row, recorded uint64) (telemetry.NotSent, error) {
-	e := &r.insert.event
+func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
+	e, row := &r.insert.event, r.row()
+	if e.Emitted {
+		return "", nil
+	}
 	last, wasSent := f.sent.find(r.insert.id)
 	// A stream that has forgotten messages needs them again, although the relay has marked or deleted their rows.
 	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
@@ -264,13 +293,18 @@ func judgeRow(row *outbox.Row, page *rowread.Page) telemetry.NotSent {
 }
 
 // endsTransaction reports whether no event of the insert's transaction follows it, as far as the readings show.
-func endsTransaction(r reading, later []reading) bool {
-	for i := 0; !r.insert.event.Last && i < len(later); i++ {
-		if r = later[i]; r.row() == nil || judgeRow(r.row(), r.page) == "" {
-			return false
+func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
+	isLast := sent.event.Last
+	for i := 0; !isLast && i < len(later); i++ {
+		next := later[i]
+		if isSameRow := next.insert.id == sent.id && next.row() != nil && !sent.event.Emitted; !isSameRow {
+			if reason, err := f.judgeInsert(next, recorded); reason == "" || err != nil {
+				return false, err
+			}
 		}
+		isLast = next.insert.event.Last
 	}
-	return r.insert.event.Last
+	return isLast, nil
 }
 
 // noteGoneMessage decides whether the row of a message that is gone takes its outcome. A row that may have changed stays pending.

@@ -134,6 +134,11 @@ func (p *Pipeline) HasPassedFound() bool {
 	return p.publisher.found.allPassed() && (p.reader.follower == nil || !p.reader.follower.holdsFound())
 }
 
+// AwaitsCommit reports whether events wait for the walsender to send the rest of their transaction. Safe for concurrent use.
+func (p *Pipeline) AwaitsCommit() bool {
+	return p.reader.follower != nil && p.reader.follower.awaitsCommit.Load()
+}
+
 // Halt says that the pipeline stopped before an event that can't be published.
 type Halt struct{ ID, Reason string }
 

@@ -85,7 +85,8 @@ func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
 }
 
 func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
-	if err == nil && kind != decoder.Nothing && kind != decoder.Other {
+	isNoEvent := kind == decoder.Nothing || kind == decoder.Other || kind == decoder.Insert && !decoding.IsEvent(&r.decoder.Event)
+	if err == nil && !isNoEvent {
 		err = r.publishHeld(kind == decoder.Commit)
 	}
 	switch {
@@ -143,7 +144,7 @@ func (r *reader) Notice(text string) {
 // next message of the walsender.
 func (r *reader) Idle() {
 	if r.failed == nil {
-		if r.failed = r.flushPage(); r.failed != nil {
+		if r.failed = r.flushWholeTransactions(); r.failed != nil {
 			r.stop(r.failed)
 		}
 	}
@@ -156,6 +157,14 @@ func (r *reader) flushPage() error {
 		return nil
 	}
 	return r.follower.flush()
+}
+
+// flushWholeTransactions is flushPage for the transactions that were read to their end.
+func (r *reader) flushWholeTransactions() error {
+	if r.follower != nil && r.held.full {
+		return r.follower.flushBefore(r.held.event.Position.Commit)
+	}
+	return r.flushPage()
 }
 
 // publishWaiting publishes all that comes before a request.
