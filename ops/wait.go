@@ -188,7 +188,7 @@ func (a Admin) explainWaiting(relay *catchup.Relay) string {
 	case relay.Slot == nil:
 		return "waiting: slot " + a.Table.Slot + " does not exist: start the relay"
 	case !relay.IsRunning():
-		return "waiting: no relay reads from slot " + a.Table.Slot + ": start it"
+		return "waiting: no relay reads from slot " + a.Table.Slot + ": start it, or see its log if it has stopped"
 	case c != nil && c.Phase == record.Backfilling:
 		return "waiting: the relay first publishes the rows that are older than its slot"
 	case stalled > stallTime:
