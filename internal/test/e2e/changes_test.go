@@ -331,10 +331,11 @@ func (w *way) fill() []string {
 	return ids
 }
 
-// warnings returns what the relay has warned of.
+// warnings returns what the relay has warned of, except that its new slot has waited: tests share a cluster.
 func warnings(r *testenv.Relay) (lines []string) {
 	for line := range strings.Lines(r.Logs()) {
-		if strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR") {
+		isWarning := strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR")
+		if isWarning && !strings.Contains(line, "the slot still waits for an open transaction") {
 			lines = append(lines, line)
 		}
 	}

@@ -116,7 +116,9 @@ func TestRowIsPublishedAsCommitted(t *testing.T) {
 		}
 		f.awaitNotSent("gone", 1)
 		f.awaitNotSent("scheduled", 1)
-		requireNotLogged(f, r, "level=WARN", "level=ERROR")
+		if said := warnings(r); len(said) > 0 {
+			f.Errorf("the relay warns: %q", said)
+		}
 	})
 }
 

@@ -42,6 +42,7 @@ func TestNATSDownUnderLoad(t *testing.T) {
 	walsender := b.walsender()
 	w := b.write(1)
 	w.await(10_000) // the window was full once
+	logged := len(r.Logs())
 	b.nats.Stop()
 	stopped := time.Now()
 	down := b.now()
@@ -66,7 +67,7 @@ func TestNATSDownUnderLoad(t *testing.T) {
 	}
 	repeated := int(time.Since(stopped).Minutes()) // under load the outage lasts longer than was asked for
 	for said, most := range map[string]int{"publishing is interrupted": 1 + repeated, "publishing resumed": 1, "level=(WARN|ERROR)": 3 + 2*repeated} {
-		if n := len(regexp.MustCompile(said).FindAllString(r.Logs(), -1)); n < 1 || n > most {
+		if n := len(regexp.MustCompile(said).FindAllString(r.Logs()[logged:], -1)); n < 1 || n > most {
 			t.Errorf("the log has %d times %q, want 1 to %d:\n%s", n, said, most, r.Logs())
 		}
 	}
