@@ -33,8 +33,8 @@ type database struct {
 	runSlot string       // the slot that `run` would use
 }
 
-// openDatabase connects, and takes the lock.
-func openDatabase(ctx context.Context, c relay.Config) (*database, error) {
+// openDatabase connects, and takes the lock, for which it waits at most for patience.
+func openDatabase(ctx context.Context, c relay.Config, patience time.Duration) (*database, error) {
 	url, err := c.Postgres()
 	if err != nil {
 		return nil, err
@@ -53,7 +53,7 @@ func openDatabase(ctx context.Context, c relay.Config) (*database, error) {
 		return nil, absentError{relay.ExplainConnect(err)}
 	}
 	db := &database{conn: conn, table: c.Table, runSlot: c.Table.Slot}
-	if err := db.lock(ctx); err != nil {
+	if err := db.lock(ctx, patience); err != nil {
 		_ = conn.Close(ctx)
 		return nil, err
 	}
@@ -61,18 +61,21 @@ func openDatabase(ctx context.Context, c relay.Config) (*database, error) {
 }
 
 // lock names the slot and the connection, and takes the lock.
-func (db *database) lock(ctx context.Context) error {
+func (db *database) lock(ctx context.Context, patience time.Duration) error {
 	err := db.conn.QueryRow(ctx, `select pg_catalog.current_database(), system_identifier::text from pg_catalog.pg_control_system()`).Scan(&db.name, &db.system)
 	if err != nil {
 		return fmt.Errorf("identify server: %w", err)
 	}
 	db.table.Slot = devname.Slot(db.name, db.runSlot)
-	isLocked, err := postgres.Value[bool](ctx, db.conn, `select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended($1, 0))
-		from pg_catalog.set_config('application_name', $1, false)`, db.table.Slot)
-	if err == nil && !isLocked {
-		return &fault.Error{What: "another `outbox-relay dev` is running on database " + db.name, Remedy: "stop it, or give each dev a database of its own"}
-	}
-	return err
+	began := time.Now()
+	return wait.Until(ctx, lookPause, func() (bool, error) {
+		isLocked, err := postgres.Value[bool](ctx, db.conn, `select pg_catalog.pg_try_advisory_lock(pg_catalog.hashtextextended($1, 0))
+			from pg_catalog.set_config('application_name', $1, false)`, db.table.Slot)
+		if err == nil && !isLocked && time.Since(began) >= patience {
+			return false, &fault.Error{What: "another `outbox-relay dev` is running on database " + db.name, Remedy: "stop it, or give each dev a database of its own"}
+		}
+		return isLocked, err
+	})
 }
 
 // key identifies the outbox. It stays the same if the table or the database is recreated.

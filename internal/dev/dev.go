@@ -41,6 +41,9 @@ const (
 	stopGrace = time.Second
 	// firstAttempts is how often the first start is tried: a test may reset the database meanwhile.
 	firstAttempts = 3
+	// lingering is how long the backend of dev's former connection may still hold the lock. A stop in the middle of a
+	// query closes that connection.
+	lingering = 5 * time.Second
 )
 
 // refusedError ends dev, even if it has run before.
@@ -70,7 +73,7 @@ type supervisor struct {
 func (c Command) Run(ctx context.Context) error {
 	s := &supervisor{Command: c}
 	err := s.supervise(ctx)
-	cleaning, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+	cleaning, cancel := context.WithTimeout(context.WithoutCancel(ctx), lingering+3*time.Second)
 	defer cancel()
 	return errors.Join(err, s.cleanUp(cleaning))
 }
@@ -145,7 +148,7 @@ func (s *supervisor) runRelay(ctx context.Context) error {
 // connect opens the connections that are not open.
 func (s *supervisor) connect(ctx context.Context) (err error) {
 	if s.db == nil || s.db.conn.IsClosed() {
-		if s.db, err = openDatabase(ctx, s.Config.Relay); err != nil {
+		if s.db, err = openDatabase(ctx, s.Config.Relay, 0); err != nil {
 			return err
 		}
 	}
@@ -303,7 +306,7 @@ func (s *supervisor) cleanUp(ctx context.Context) (err error) {
 		defer s.stream.release(ctx)
 	}
 	if s.hasBegun && (s.db == nil || s.db.conn.IsClosed()) {
-		if s.db, err = openDatabase(ctx, s.Config.Relay); err != nil {
+		if s.db, err = openDatabase(ctx, s.Config.Relay, lingering); err != nil {
 			return explainSlotLeft(err)
 		}
 	}

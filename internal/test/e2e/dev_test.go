@@ -73,6 +73,11 @@ func (l *laptop) startDev(flags ...string) {
 func (l *laptop) stopDev(signal os.Signal) {
 	l.Helper()
 	l.dev.Signal(signal)
+	l.requireStopped()
+}
+
+func (l *laptop) requireStopped() {
+	l.Helper()
 	if code := l.dev.Wait(time.Minute); code != 0 {
 		l.Fatalf("dev exits with %d", code)
 	}
@@ -236,6 +241,36 @@ func TestDevGivesWayToCleaner(t *testing.T) {
 			l.stopDev(syscall.SIGTERM)
 		})
 	}
+}
+
+// A stop in the middle of a query ends dev's connection, whose backend holds dev's lock a little longer.
+func TestDevDropsSlotAfterInterruptedQuery(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	l := setupSharedLaptop(t, "built-in")
+	l.startDev()
+	slot := l.text(`select slot_name from pg_replication_slots where database = current_database()`)
+	awaitBackend := func(condition string) {
+		testenv.Eventually(t, condition, func() bool {
+			return l.count(`select count(*) from pg_stat_activity where datname = current_database() and `+condition) > 0
+		})
+	}
+	cleaner, formerBackend := l.connect(), l.connect()
+	_, err := cleaner.Exec(t.Context(), `begin; lock outbox_relay_secret`)
+	l.must(err)
+	awaitBackend(`wait_event = 'relation' and application_name = '` + slot + `'`)
+	locked := make(chan error, 1)
+	go func() {
+		_, err := formerBackend.Exec(t.Context(), `select pg_advisory_lock(hashtextextended($1, 0))`, slot)
+		locked <- err
+	}()
+	awaitBackend(`wait_event = 'advisory'`)
+	l.dev.Signal(syscall.SIGINT)
+	l.must(<-locked)
+	l.must(cleaner.Close(t.Context()))
+	awaitBackend(`state = 'idle' and query like '%pg_try_advisory_lock%'`)
+	l.must(formerBackend.Close(t.Context()))
+	l.requireStopped()
 }
 
 // An event of outbox_emit that was not read before the tables were emptied is still published.
