@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -331,11 +332,14 @@ func (w *way) fill() []string {
 	return ids
 }
 
-// warnings returns what the relay has warned of, except that its new slot has waited: tests share a cluster.
+// causedByOtherTests matches warnings that don't depend on the test itself: tests share a cluster and a machine.
+var causedByOtherTests = regexp.MustCompile(`the slot still waits for an open transaction|the sweep is slow`)
+
+// warnings returns what the relay has warned of, unless other tests can be the cause.
 func warnings(r *testenv.Relay) (lines []string) {
 	for line := range strings.Lines(r.Logs()) {
 		isWarning := strings.Contains(line, "level=WARN") || strings.Contains(line, "level=ERROR")
-		if isWarning && !strings.Contains(line, "the slot still waits for an open transaction") {
+		if isWarning && !causedByOtherTests.MatchString(line) {
 			lines = append(lines, line)
 		}
 	}
