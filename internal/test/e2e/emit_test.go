@@ -81,7 +81,9 @@ func TestEmittedEventsAfterReplay(t *testing.T) {
 	ids := b.insert(2)
 	b.requireStatus("published", ids)
 	b.ask(map[string]any{"replay": "again", "ids": ids})
-	testenv.Eventually(t, "the rows again", func() bool { return b.last() == 4 })
+	testenv.Eventually(t, "the replay to be recorded, since nothing follows it before", func() bool {
+		return b.count(`select count(*) from outbox_relay_checkpoints where stream_sequence = 4`) == 1
+	})
 
 	release := b.holdRecording()
 	ids = b.insert(1)

@@ -81,7 +81,7 @@ func TestGoneBackAndInterrupted(t *testing.T) {
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(f.nats.URL(), "nats://"))
-	changes := []string{noWindow, "CONFIRM_DELAY=10s", "NATS_URL=nats://" + proxy.Addr(), "MAX_INFLIGHT=4"}
+	changes := []string{noWindow, "CONFIRM_DELAY=40s", "NATS_URL=nats://" + proxy.Addr(), "MAX_INFLIGHT=4"}
 	r := f.streaming(changes...)
 	ids := f.insert(20)
 	f.requireRecorded(ids)
@@ -98,7 +98,7 @@ func TestGoneBackAndInterrupted(t *testing.T) {
 	down := f.now()
 	testenv.Eventually(t, "the delay to be over", func() bool {
 		return f.count(`select count(*) from pg_stat_replication, pg_replication_slots where pid = active_pid and slot_name = $1
-			and reply_time > $2::timestamptz + interval '12 s'`, f.slot(), down) == 1
+			and reply_time > $2::timestamptz + interval '42 s'`, f.slot(), down) == 1
 	})
 	r.Kill()
 	f.nats.Restart()
