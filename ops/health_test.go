@@ -100,6 +100,35 @@ func TestOutagesAreNoStall(t *testing.T) {
 	s.await("/readyz", http.StatusOK, "streaming")
 }
 
+// With rows, events wait for the rest of their transaction. A restart would only read it again.
+func TestEventsThatAwaitTheirCommitAreNoStall(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	e := newEnds(t)
+	server := e.sql.Config()
+	postgres := testenv.NewProxy(t, net.JoinHostPort(server.Host, strconv.Itoa(int(server.Port))))
+	e.through(t, postgres.Addr())
+	config := e.config()
+	config.StallAfter, config.Table.Columns.FollowsRows = time.Second, true
+	s := serve(t, config)
+	s.run()
+	s.await("/readyz", http.StatusOK, "streaming")
+	e.exec(t, insertOne)
+	testenv.Eventually(t, "the end of the first sweep", func() bool { return s.relay.Status().Totals.Recorded == 1 })
+
+	postgres.Throttle(8 << 10) // the last insert takes more than a minute
+	e.exec(t, `insert into events (aggregate_type, event_type, payload)
+		select 'order', 'placed', to_jsonb(repeat('x', size)) from unnest(array[1, 1, 600000]) size`)
+	testenv.Eventually(t, "an event to be read", func() bool { return s.relay.Status().Unrecorded > 0 })
+	s.tick(config)
+	s.require("/healthz", http.StatusOK, "ok")
+	if recorded := s.relay.Status().Totals.Recorded; recorded != 1 {
+		t.Errorf("%d events are recorded before the commit was read, want 1", recorded)
+	}
+	postgres.Throttle(0)
+	testenv.Eventually(t, "all events to be recorded", func() bool { return s.relay.Status().Totals.Recorded == 4 })
+}
+
 // A standby does its part, and waits for as long as it takes.
 func TestStandbyIsWellAndReady(t *testing.T) {
 	e := newEnds(t)
