@@ -297,6 +297,8 @@ func (s *Store) explain(verb string, err error) error {
 		return nil
 	case errors.Is(err, pgx.ErrNoRows):
 		return ErrNone
+	case errors.Is(err, ErrSuperseded): // the verb may mislead: what seemed another publisher's can be the successor's
+		return fmt.Errorf("slot %s: %w", s.table.Slot, err)
 	default:
 		return fmt.Errorf("%s checkpoint of slot %s: %w", verb, s.table.Slot, err)
 	}

@@ -249,12 +249,15 @@ func TestZombieRecordsNothing(t *testing.T) {
 				"begin":           zombie.Begin(t.Context(), first),
 				"settle":          zombie.MarkCleanStop(t.Context()),
 				"note of foreign": zombie.NoteForeign(t.Context()),
+				"note of marks":   zombie.NoteMarkedByOthers(t.Context()),
 				"record":          recorded,
 				"hold":            held,
 				"write leftovers": written,
 			} {
 				if !errors.Is(err, checkpoint.ErrSuperseded) {
 					t.Errorf("%s: %v, want ErrSuperseded", name, err)
+				} else if strings.Contains(err.Error(), "publisher") {
+					t.Errorf("%s: the successor is taken for another publisher: %v", name, err)
 				}
 			}
 			if after := b.whole(); after != before {
