@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 )
 
 // Announce records the batch, and replaces the last one, which must be done. It deletes the older
@@ -55,6 +55,6 @@ func (s *Store) Batch(ctx context.Context) (record.TableBatch, error) {
 	case b.Source == record.Retry && b.Run != "":
 		b.Source = record.Sweep
 	}
-	b.End.Commit, err = lsn.Parse(commit)
+	b.End.Commit, err = postgres.ParseLSN(commit)
 	return b, s.explain("read the batch of the", err)
 }

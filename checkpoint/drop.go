@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 )
 
@@ -35,10 +34,10 @@ func (s *Store) Remains(ctx context.Context) (r Remains, err error) {
 			(select count(*) from {leftovers} where slot = $1 and not waiting),
 			pg_catalog.to_regclass($5) is not null
 		from (select) as one left join pg_catalog.pg_publication p on p.pubname = $2`,
-		s.table.Slot, s.table.Publication, s.table.String(), s.tableOIDs(), s.table.Kept(owntable.Skipped)).
+		s.table.Slot, s.table.Publication, s.table.String(), s.tableOIDs(), s.table.Kept(postgres.SkippedTable)).
 		Scan(&r.Publication, &others, &tables, &r.Waiting, &r.Kept, &hasSkips)
 	if err == nil && hasSkips { // a body without an id is no event
-		r.Unverified, err = postgres.Value[int](ctx, s.conn, `select count(*) from `+s.table.Kept(owntable.Skipped)+`
+		r.Unverified, err = postgres.Value[int](ctx, s.conn, `select count(*) from `+s.table.Kept(postgres.SkippedTable)+`
 			where slot = $1 and id is not null and body is not null`, s.table.Slot)
 	}
 	if err != nil {
@@ -74,7 +73,7 @@ type Dropped struct {
 func (s *Store) Drop(ctx context.Context, r Remains, slot bool) (Dropped, error) {
 	d := Dropped{Rows: map[string]int64{}, Kept: map[string]int64{}, Publication: r.Publication && r.Shared == ""}
 	err := pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
-		for _, own := range owntable.Of(s.table.Columns.AsIs) {
+		for _, own := range postgres.OwnTablesFor(s.table.Columns.AsIs) {
 			if err := s.dropRows(ctx, own, d); err != nil {
 				return fmt.Errorf("delete the rows of slot %s from %s: %w", s.table.Slot, own.Name, err)
 			}
@@ -94,7 +93,7 @@ func (s *Store) Drop(ctx context.Context, r Remains, slot bool) (Dropped, error)
 }
 
 // dropRows deletes the slot's rows from one of the relay's own tables, or counts the outbox's rows there, and adds the number to d.
-func (s *Store) dropRows(ctx context.Context, own owntable.Table, d Dropped) error {
+func (s *Store) dropRows(ctx context.Context, own postgres.OwnTable, d Dropped) error {
 	tables, err := s.findOwnTables(ctx, own)
 	if err != nil {
 		return err
@@ -102,10 +101,10 @@ func (s *Store) dropRows(ctx context.Context, own owntable.Table, d Dropped) err
 	for _, table := range tables {
 		counts, sql, argument := d.Rows, `delete from `+table+` where slot = $1 returning 1`, any(s.table.Slot)
 		switch own.Scope {
-		case owntable.Slot:
-		case owntable.Registry:
+		case postgres.SlotScope:
+		case postgres.RegistryScope:
 			sql = `delete from ` + table + ` where slots = array[$1::name] returning 1`
-		case owntable.Outbox:
+		case postgres.OutboxScope:
 			counts, sql, argument = d.Kept, `select from `+table+` where outbox::oid = any ($1::oid[])`, s.tableOIDs()
 		}
 		n, err := postgres.Value[int64](ctx, s.conn, `with found as (`+sql+`) select count(*) from found`, argument)
@@ -119,12 +118,12 @@ func (s *Store) dropRows(ctx context.Context, own owntable.Table, d Dropped) err
 
 // findOwnTables returns the existing tables of this kind, quoted for SQL. Of those that each schema has, it leaves out the ones that
 // the role can't change, and the ones of another owner, whose triggers would run with the role's privileges.
-func (s *Store) findOwnTables(ctx context.Context, own owntable.Table) ([]string, error) {
+func (s *Store) findOwnTables(ctx context.Context, own postgres.OwnTable) ([]string, error) {
 	if !own.Emit {
 		return postgres.Value[[]string](ctx, s.conn, `select array(select $1::text where pg_catalog.to_regclass($1) is not null)`, s.table.Kept(own.Name))
 	}
 	return postgres.Value[[]string](ctx, s.conn, `select array(select c.oid::regclass::text from pg_catalog.pg_class c
 		where relname = $1 and relkind = 'r' and relowner = (select relowner from pg_catalog.pg_class where oid = pg_catalog.to_regclass($2))
 			and has_schema_privilege(relnamespace, 'USAGE') and has_table_privilege(c.oid, 'SELECT') and has_table_privilege(c.oid, 'DELETE'))`,
-		own.Name, s.table.Kept(owntable.Checkpoints))
+		own.Name, s.table.Kept(postgres.CheckpointsTable))
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 )
 
 // Older returns the kept checkpoints at a lower sequence than the present one, the newest first.
@@ -21,10 +21,10 @@ func (s *Store) Older(ctx context.Context) ([]record.Older, error) {
 		if err = row.Scan(&commit, &e.Position.Ordinal, &confirmed, &e.Sequence, &e.MessageID); err != nil {
 			return e, err
 		}
-		if e.Position.Commit, err = lsn.Parse(commit); err != nil {
+		if e.Position.Commit, err = postgres.ParseLSN(commit); err != nil {
 			return e, err
 		}
-		e.Confirmed, err = lsn.Parse(confirmed)
+		e.Confirmed, err = postgres.ParseLSN(confirmed)
 		return e, err
 	})
 	return earlier, s.explain("read an older", err)

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/fault"
 )
 
 // arrival is an event of a row, before its outcome is recorded.
@@ -33,7 +33,7 @@ const predatesInsert = `(a.xid <> '0' and pg_catalog.age(r.xmin) not between 0 a
 // after the insert can still be an earlier event's, if the relay was behind. It is the arrival's own if an operator has parked
 // the event before the relay read it, or if the relay went back and parks the event again for the same reason.
 func isOfEarlierEvent(reason string) string {
-	return `(` + predatesInsert + ` or not ` + parkcode.ByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
+	return `(` + predatesInsert + ` or not ` + fault.ParkedByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
 }
 
 // retireLeftovers removes the leftovers of earlier events. One that would mark the row of a parked event as published goes, too.

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/parkcode"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -92,7 +91,7 @@ func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err 
 		m := part.Table.Mapping()
 		failed := `array(select ` + m.ID() + ` from ` + m.Name + ` e where ` + m.IsAmong("$1") + `
 			and case ` + m.State() + ` when 'failed' then true when 'pending' then ` + m.Attempts() + ` > 0 end
-			and not ` + parkcode.DuplicateID.Matches(m.LastReason()) + m.Lock("published", "skip locked") + `)`
+			and not ` + fault.ParkedAsDuplicate.Matches(m.LastReason()) + m.Lock("published", "skip locked") + `)`
 		rows, _ := s.conn.Query(ctx, `with `+m.Publish("landed", m.IsAmong(failed))+` select id from landed`, m.Argument(part.IDs...))
 		own, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {

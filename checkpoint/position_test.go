@@ -17,7 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
 
@@ -44,7 +44,7 @@ func FuzzPosition(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, text string, commit, ordinal, otherCommit, otherOrdinal uint64) {
 		want, legal := modelLSN(text)
-		if got, err := lsn.Parse(text); legal != (err == nil) || got != want {
+		if got, err := postgres.ParseLSN(text); legal != (err == nil) || got != want {
 			t.Fatalf("%q: %s, %v, want %s, %v", text, got, err, want, legal)
 		}
 		p, q := event.Position{Commit: pglogrepl.LSN(commit), Ordinal: ordinal}, event.Position{Commit: pglogrepl.LSN(otherCommit), Ordinal: otherOrdinal}
@@ -63,7 +63,7 @@ func FuzzPosition(f *testing.F) {
 func parsePosition(t testing.TB, text string) event.Position {
 	t.Helper()
 	slash := strings.LastIndexByte(text, '/')
-	lsn, err := lsn.Parse(text[:max(slash, 0)])
+	lsn, err := postgres.ParseLSN(text[:max(slash, 0)])
 	ordinal, err2 := strconv.ParseUint(text[slash+1:], 10, 64)
 	if err := errors.Join(err, err2); err != nil {
 		t.Fatalf("%q: %v", text, err)

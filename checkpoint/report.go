@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
@@ -65,7 +65,7 @@ func (s *Store) Progress(ctx context.Context) (p Progress, err error) {
 		return p, nil
 	}
 	if err == nil {
-		b.Commit, err = lsn.Parse(commit)
+		b.Commit, err = postgres.ParseLSN(commit)
 	}
 	p.Batch = &b
 	return p, s.explain("read the batch of the", err)

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -312,10 +312,10 @@ func scan(row pgx.Row) (c record.Checkpoint, epoch int64, err error) {
 	if err != nil {
 		return c, epoch, err
 	}
-	if c.Position.Commit, err = lsn.Parse(commit); err != nil {
+	if c.Position.Commit, err = postgres.ParseLSN(commit); err != nil {
 		return c, epoch, err
 	}
-	c.Confirmed, err = lsn.Parse(confirmed)
+	c.Confirmed, err = postgres.ParseLSN(confirmed)
 	return c, epoch, err
 }
 

@@ -12,7 +12,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/owntable"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -51,7 +51,7 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		return s.begin(stay, pgx.NamedArgs{})
 	}
 	s.version = ""
-	return s.begin(`with advanced as (update {checkpoints} set `+owntable.MarkedWith("@sequences")+`
+	return s.begin(`with advanced as (update {checkpoints} set `+postgres.AssignMarkedAhead("@sequences")+`
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 

@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 )
 
@@ -25,7 +24,7 @@ func (t Target) ownTableSteps() []step {
     and conname = 'outbox_relay_checkpoints_phase_check' and pg_get_constraintdef(oid) not like '%backfilling%')`},
 		fix: `alter table {checkpoints} drop constraint outbox_relay_checkpoints_phase_check;`,
 	}}
-	for _, table := range owntable.Of(t.isAsIs()) {
+	for _, table := range postgres.OwnTablesFor(t.isAsIs()) {
 		steps = append(steps, t.renamedTableRefusal(table.Name))
 		steps = append(steps, tableSteps(table, t.relationOID(table.Name))...)
 	}
@@ -56,14 +55,14 @@ func (t Target) renamedTableRefusal(name string) step {
 // ownTableNames lists the tables that all outboxes of a schema share.
 func ownTableNames() []string {
 	names := []string{"outbox_relay_secret"}
-	for _, table := range owntable.All {
+	for _, table := range postgres.OwnTables {
 		names = append(names, table.Name)
 	}
 	return names
 }
 
 // tableSteps returns the steps of one table; oid is an expression for it.
-func tableSteps(o owntable.Table, oid string) []step {
+func tableSteps(o postgres.OwnTable, oid string) []step {
 	definition, table := readSQL("tables/"+o.Name), "{schema}."+o.Name
 	var columns, required, additions []string
 	var constraints []step
@@ -95,7 +94,7 @@ func tableSteps(o owntable.Table, oid string) []step {
 }
 
 // initialGrants returns PL/pgSQL that sets the privileges of the new table.
-func initialGrants(o owntable.Table, oid string) string {
+func initialGrants(o postgres.OwnTable, oid string) string {
 	if o.Emit {
 		return revokeFromOthers(oid, `select relacl, relowner from pg_class where oid = `+oid) + grantTo(verifyingRoles, "select", oid)
 	}

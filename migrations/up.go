@@ -14,7 +14,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/pgversion"
 	"outbox-relay/internal/wait"
 )
 
@@ -124,7 +123,7 @@ func (m *migration) checkServer(ctx context.Context) error {
 	case standby:
 		return errors.New("the server is a standby: connect to its primary (target_session_attrs=primary picks it)")
 	}
-	if !pgversion.Decodes(version, walLevel) {
+	if !postgres.HasLogicalDecoding(version, walLevel) {
 		m.log.Warn("wal_level isn't logical: set it and restart Postgres before you start the relay",
 			"wal_level", walLevel, "remedy", "ALTER SYSTEM SET wal_level = 'logical'")
 	}

@@ -7,9 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/config"
 	"outbox-relay/internal/devname"
-	"outbox-relay/internal/devname/ownstream"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
@@ -27,9 +26,9 @@ func (a *Admin) followDev(ctx context.Context, conn *pgx.Conn) {
 		return
 	}
 	a.Table.Slot, a.Sink.Stream.Slot = slot, slot
-	stream, err := postgres.Value[string](ctx, conn, `select stream from `+a.Table.Kept(owntable.Checkpoints)+` where slot = $1`, slot)
+	stream, err := postgres.Value[string](ctx, conn, `select stream from `+a.Table.Kept(postgres.CheckpointsTable)+` where slot = $1`, slot)
 	if err == nil && stream != a.Sink.Stream.Name {
-		a.Sink = ownstream.Of(a.Sink, database)
+		a.Sink = config.WithDevStream(a.Sink, database)
 	}
 }
 

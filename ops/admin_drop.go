@@ -9,7 +9,6 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/replication"
@@ -106,7 +105,7 @@ func (a Admin) tellDropped(slot bool, there checkpoint.Remains, d checkpoint.Dro
 	default:
 		printLine(a.Out, "publication %s does not exist", a.Table.Publication)
 	}
-	for _, own := range owntable.All {
+	for _, own := range postgres.OwnTables {
 		if n, exists := d.Rows[own.Name]; exists {
 			printLine(a.Out, "deleted %s from %s", rows(n), own.Name)
 		}

@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 )
@@ -56,8 +55,8 @@ func (a Admin) explainDropDenied(ctx context.Context, conn *pgx.Conn, denied err
 // readDropRoles returns the current role, and then the owners of the slot's tables and of the publication, if that is to be dropped.
 func (a Admin) readDropRoles(ctx context.Context, conn *pgx.Conn, publication bool) ([]dropRole, error) {
 	var tables []string
-	for _, own := range owntable.All {
-		if own.Scope == owntable.Slot {
+	for _, own := range postgres.OwnTables {
+		if own.Scope == postgres.SlotScope {
 			tables = append(tables, a.Table.Kept(own.Name))
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
@@ -67,7 +67,7 @@ func (a Admin) tellRetried(n int64) {
 // this event (OUTBOX_ON_REJECT=halt), which skips it at the next start. gone allows an id that has no
 // row: the outcome is then kept in the leftovers.
 func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
-	text := parkcode.ByHand.Reason(reason)
+	text := fault.ParkedByHand.Reason(reason)
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if !gone { // otherwise another reading of the id could name the wrong row
 			ids, err := a.resolveIDs(ctx, conn, id)

@@ -5,9 +5,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/dumpers"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/sweep"
 	"outbox-relay/outbox"
@@ -37,7 +36,7 @@ func (e *examination) checkEvents(ctx context.Context) {
 		}
 	}
 	checkZone := func(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
-		return marker.CheckZone(ctx, conn, t, e.zone)
+		return inspect.CheckZone(ctx, conn, t, e.zone)
 	}
 	severity := stateFault
 	if !e.Config.Backfill { // rows from before the slot are left alone on purpose
@@ -45,16 +44,16 @@ func (e *examination) checkEvents(ctx context.Context) {
 	}
 	check("statuses", severity, findUnknownStatuses, "the newest rows have a known status")
 	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
-	check("marker", stateFault, findInEach(marker.CheckValues), "no type or constraint refuses the values that the relay writes")
+	check("marker", stateFault, findInEach(inspect.CheckMarkerValues), "no type or constraint refuses the values that the relay writes")
 	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
 	if e.mayStopBeforeFirstSweep(ctx, tables) {
 		check("old_rows", stateWarning, findUnsweptRows, "none stops the next start")
 	} else {
 		check("old_rows", stateFault, e.findOldRows, "none stops the next start")
 	}
-	check("payloads", stateFault, findInEach(marker.CheckLargeObjects), "none refers to a large object")
+	check("payloads", stateFault, findInEach(inspect.CheckLargeObjects), "none refers to a large object")
 	check("time_zone", stateWarning, findInEach(checkZone), "no default writes the time of another zone than "+pgtime.ZoneName(tables.Columns.Zone))
-	check("backups", stateWarning, dumpers.Find, "each role that can dump the application's tables can dump the relay's")
+	check("backups", stateWarning, inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")
 	check("other_publisher", stateWarning, findOtherPublisher, "the relay has lately found no row that somebody else had marked")
 	if tables.Columns.FollowsRows {
 		check("sweep", stateWarning, sweep.FindUnindexed, "it reads only rows that are pending and due")

@@ -9,8 +9,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/marker"
-	"outbox-relay/internal/owntable"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
@@ -39,7 +38,7 @@ func (e *examination) findOldRows(ctx context.Context, conn *pgx.Conn, t outbox.
 	if _, err := checkpoint.NewStore(conn, t).Read(ctx); !errors.Is(err, checkpoint.ErrNone) {
 		return nil, err
 	}
-	return findInEach(marker.CheckOldRows)(ctx, conn, t)
+	return findInEach(inspect.CheckOldRows)(ctx, conn, t)
 }
 
 // mayStopBeforeFirstSweep reports whether the next start is the first that follows rows, and refuses pending rows that the slot lacks.
@@ -48,7 +47,7 @@ func (e *examination) mayStopBeforeFirstSweep(ctx context.Context, t outbox.Tabl
 		return false
 	}
 	isFirst, err := postgres.Value[bool](ctx, e.sql, `select coalesce((select pg_catalog.to_jsonb(c) #> '{follows,rows}' is null
-		from `+t.Kept(owntable.Checkpoints)+` c where slot = $1), $2)`, t.Slot, !e.Config.Backfill)
+		from `+t.Kept(postgres.CheckpointsTable)+` c where slot = $1), $2)`, t.Slot, !e.Config.Backfill)
 	return err == nil && isFirst
 }
 

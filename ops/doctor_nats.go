@@ -15,7 +15,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
+	"outbox-relay/internal/quote"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
 	"outbox-relay/sink"
@@ -279,10 +279,10 @@ func (e *examination) checkStreamLimits() {
 	case bounded && c.Discard == jetstream.DiscardOld:
 		e.warn("stream_limits", &fault.Error{What: fmt.Sprintf("%s, discard old: when the stream is full, the oldest events are deleted, consumed or not", bounds(c)),
 			Remedy: "let the stream refuse new events instead, so that the relay waits; or remove the limits",
-			Shell:  natscli.StreamCommand("edit", name, "--force --discard=new")})
+			Shell:  quote.StreamCommand("edit", name, "--force --discard=new")})
 	case (c.MaxMsgs > 0 || c.MaxBytes > 0) && c.Retention == jetstream.LimitsPolicy && c.MaxAge == 0:
 		e.warn("stream_limits", &fault.Error{What: fmt.Sprintf("%s, discard new, and no age limit: once the stream is full, the relay waits until you make room", bounds(c)),
-			Remedy: "set an age limit that keeps the stream from filling up", Shell: natscli.StreamCommand("edit", name, "--force --max-age=7d")})
+			Remedy: "set an age limit that keeps the stream from filling up", Shell: quote.StreamCommand("edit", name, "--force --max-age=7d")})
 	case bounded:
 		e.ok("stream_limits", "%s, discard new: when the stream is full, the relay waits", bounds(c))
 	default:
@@ -313,7 +313,7 @@ func (e *examination) checkMessageSize() {
 	limit, own := e.client.Server().MaxPayload, int64(e.stream.Stream.MaxMsgSize)
 	if own > 0 && own < limit {
 		e.warn("stream_message_size", &fault.Error{What: fmt.Sprintf("%s, less than the server's %s: larger events are parked as failed", size(own), size(limit)),
-			Remedy: "if events can be larger, remove the stream's own limit", Shell: natscli.StreamCommand("edit", e.stream.Stream.Name, "--force --max-msg-size=-1")})
+			Remedy: "if events can be larger, remove the stream's own limit", Shell: quote.StreamCommand("edit", e.stream.Stream.Name, "--force --max-msg-size=-1")})
 		return
 	}
 	e.ok("stream_message_size", "%s, the server's max_payload: larger events are parked as failed", size(limit))
@@ -333,7 +333,7 @@ func (e *examination) checkDurability() {
 		f := &fault.Error{What: "1 replica: a power cut at the NATS server can lose messages that it has acknowledged but not synced; " + unseen,
 			Remedy: "set sync_interval: always on the server, or make OUTBOX_CONFIRM_DELAY longer than sync_interval, or use more replicas"}
 		if e.client.Server().Cluster != "" {
-			f.Shell = natscli.StreamCommand("edit", e.stream.Stream.Name, "--force --replicas=3")
+			f.Shell = quote.StreamCommand("edit", e.stream.Stream.Name, "--force --replicas=3")
 		}
 		e.warn("stream_durability", f)
 	}

@@ -12,7 +12,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -251,7 +250,7 @@ func (e *examination) checkStandbys(room outbox.Room) {
 
 // checkStandbyNames checks that Postgres can't take the relay for a synchronous standby.
 func (e *examination) checkStandbyNames(ctx context.Context) {
-	names, err := syncrep.Read(ctx, e.sql)
+	names, err := postgres.ReadStandbyNames(ctx, e.sql)
 	switch {
 	case !e.judge("synchronous", err):
 	case names.IsHarmful():

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 )
@@ -27,7 +27,7 @@ func (e *examination) checkReadOnly(ctx context.Context) {
 		return
 	}
 	defer hangUp(conn)
-	e.zone, _ = marker.ReadDatabaseZone(ctx, conn) // the next statement reports an error of the connection
+	e.zone, _ = inspect.ReadDatabaseZone(ctx, conn) // the next statement reports an error of the connection
 	switch readOnly, err := postgres.IsReadOnlyByDefault(ctx, conn); {
 	case !e.judge("read_only", err):
 	case readOnly:

@@ -9,10 +9,8 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/lost"
-	"outbox-relay/internal/passed"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
@@ -50,7 +48,7 @@ var finders = []finder{
 	{problem.UnknownStatuses, inRows(findUnknownStatuses), false},
 	{problem.Parked, fromFacts((*Status).findParked), false},
 	{problem.ParkedWithoutRow, fromFacts((*Status).findKept), false},
-	{problem.ParkedRowsLost, inRows(lost.FindParked), false},
+	{problem.ParkedRowsLost, inRows(inspect.FindLostParkedRows), false},
 	{problem.TableUnpublished, findUnpublishedTables, true},
 	{problem.TableMissing, findMissingTable, false},
 	{problem.TableFailing, func(_ context.Context, in *inspection) ([]*fault.Error, error) { return in.status.failingTables, nil }, true},
@@ -170,7 +168,7 @@ func findPassedRows(ctx context.Context, in *inspection) ([]*fault.Error, error)
 	if in.blocked || in.admin.Table.Mode == outbox.Keep || in.status.Rows.Error != nil {
 		return nil, nil
 	}
-	return passed.Find(ctx, in.conn, in.admin.Table, in.maxPages, !in.admin.leavesRowsOut())
+	return inspect.FindPassedRows(ctx, in.conn, in.admin.Table, in.maxPages, !in.admin.leavesRowsOut())
 }
 
 func findUnpublishedTables(ctx context.Context, in *inspection) (found []*fault.Error, _ error) {
@@ -189,7 +187,7 @@ func findMissingTable(_ context.Context, in *inspection) ([]*fault.Error, error)
 }
 
 func findStandbyNames(ctx context.Context, in *inspection) ([]*fault.Error, error) {
-	names, err := syncrep.Read(ctx, in.conn)
+	names, err := postgres.ReadStandbyNames(ctx, in.conn)
 	if err != nil || !names.MatchesRelay() {
 		return nil, err
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/fault"
 )
 
 // The page shows so much of the log, whatever happens.
@@ -46,7 +46,7 @@ func (j *Journal) Enabled(ctx context.Context, level slog.Level) bool {
 // Handle implements slog.Handler.
 func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
 	// The page lists parked events from Postgres. Here, many of them would displace the other warnings.
-	if r.Level >= slog.LevelWarn && r.Message != parkcode.LogMessage {
+	if r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage {
 		j.keep(r)
 	}
 	if !j.next.Enabled(ctx, r.Level) {

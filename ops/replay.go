@@ -13,8 +13,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/progress"
@@ -197,7 +197,7 @@ type replaying struct {
 	done  int64          // rows in requests that the relay is done with
 	last  string         // id of the last of these
 	open  []outbox.Asked // requests that the relay is not done with, oldest first
-	relay *catchup.Relay
+	relay *inspect.RelayWatch
 	told  time.Time     // when the last line of progress was printed
 	bar   *progress.Bar // nil: output is no terminal
 }
@@ -205,7 +205,7 @@ type replaying struct {
 // run asks for all rows, and returns when the relay is done with them, or an error says how to continue.
 func (r *replaying) run(ctx context.Context) error {
 	fmt.Fprintf(r.Err, "run %s\n", r.Run)
-	r.relay, r.told, r.last = catchup.Watch(r.conn, r.Table), r.began, r.After
+	r.relay, r.told, r.last = inspect.WatchRelay(r.conn, r.Table), r.began, r.After
 	if terminal := progress.Open(r.Err); terminal != nil {
 		r.bar = terminal.Bar("replaying", int(r.total))
 	}

@@ -6,9 +6,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/deferred"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 )
 
@@ -42,12 +42,12 @@ func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (f
 
 // findDeferred describes the tables that have deferred events.
 func findDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
-	tables, err := deferred.Outboxes(ctx, conn, t.All())
+	tables, err := tableset.FindDeferring(ctx, conn, t.All())
 	if err != nil {
 		return nil, err
 	}
 	for _, table := range tables {
-		switch exist, err := deferred.Exist(ctx, conn, table); {
+		switch exist, err := tableset.HasDeferred(ctx, conn, table); {
 		case err != nil:
 			return nil, err
 		case exist:

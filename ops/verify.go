@@ -10,8 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/catchup"
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
@@ -158,7 +158,7 @@ func (a Admin) findTable(name string) (outbox.Table, error) {
 
 // catchUp waits until the relay has confirmed every commit so far. It returns false if no relay runs, or after the limit.
 func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration) (caughtUp bool, err error) {
-	relay, began := catchup.Watch(conn, a.Table), time.Now()
+	relay, began := inspect.WatchRelay(conn, a.Table), time.Now()
 	mark, err := relay.Mark(ctx)
 	if err != nil {
 		return false, err

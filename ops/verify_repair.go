@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/catchup"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/verify"
 )
@@ -99,7 +99,7 @@ func (a Admin) describeRepair(result *verify.Result, v Verify) {
 // replayRepairs requests the rows as replay does, and returns when the relay is done with them.
 func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result) error {
 	now := time.Now()
-	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: catchup.Watch(conn, a.Table)}
+	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: inspect.WatchRelay(conn, a.Table)}
 	var ids []string
 	err := result.EachRepair(func(id string) error {
 		if ids = append(ids, id); len(ids) < replayRows && r.asked+int64(len(ids)) < r.total {

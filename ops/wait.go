@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/catchup"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/tableset"
@@ -22,7 +22,7 @@ import (
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
 	err := a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
-		w := waiter{admin: a, conn: conn, relay: catchup.Watch(conn, a.Table), told: time.Now()}
+		w := waiter{admin: a, conn: conn, relay: inspect.WatchRelay(conn, a.Table), told: time.Now()}
 		// Deferred events get their place in WAL first, so that they are before the mark.
 		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
 			if err := step(ctx); err != nil {
@@ -43,7 +43,7 @@ var errNotAllPublished = errors.New("not every event committed before this comma
 type waiter struct {
 	admin   Admin
 	conn    *pgx.Conn
-	relay   *catchup.Relay
+	relay   *inspect.RelayWatch
 	told    time.Time     // when it last printed why it waits
 	pending []pendingRows // rows that were pending at the start, and were not seen with an outcome since
 }
@@ -183,7 +183,7 @@ const (
 )
 
 // explainWaiting says why the relay does not advance; empty: it does.
-func (a Admin) explainWaiting(relay *catchup.Relay) string {
+func (a Admin) explainWaiting(relay *inspect.RelayWatch) string {
 	switch c, stalled := relay.Progress.Checkpoint, time.Since(relay.Moved); {
 	case relay.Slot == nil:
 		return "waiting: slot " + a.Table.Slot + " does not exist: start the relay"

@@ -12,7 +12,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/lsn"
 )
 
 // Selection chooses rows to be published again. An empty field excludes nothing. Failed rows are never
@@ -145,10 +144,10 @@ func (t Table) AskReplay(ctx context.Context, conn *pgx.Conn, run string, ids []
 		err = conn.QueryRow(ctx, `select pg_catalog.pg_current_wal_insert_lsn()::text`).Scan(&end)
 	}
 	if err == nil {
-		asked.Start, err = lsn.Parse(start)
+		asked.Start, err = postgres.ParseLSN(start)
 	}
 	if err == nil {
-		asked.End, err = lsn.Parse(end)
+		asked.End, err = postgres.ParseLSN(end)
 	}
 	return asked, fault.Wrap(err, "ask for a replay")
 }

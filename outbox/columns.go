@@ -12,7 +12,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
@@ -71,7 +70,7 @@ func (t Table) Mapping() mapping.Table {
 	m := mapping.Table{Name: t.String(), Columns: t.Columns, Types: t.Layout.types, NoCTID: t.Layout.noCTID || t.ByTime, Unindexed: t.Layout.unindexed,
 		NoSystemColumns: t.Layout.columnsOnly, Deletes: t.Mode == Delete, ReadOnly: t.Columns.AsIs && t.Mode == Keep}
 	if t.OwnSchema != "" {
-		m.Failures = t.Kept(owntable.Failures)
+		m.Failures = t.Kept(postgres.FailuresTable)
 	}
 	return m
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 )
 
@@ -136,7 +135,7 @@ func (t Table) grants(uses Uses) []grant {
 		events.rights = append(events.rights, "DELETE")
 	}
 	all := []grant{events, update}
-	for _, own := range owntable.Of(t.Columns.AsIs) {
+	for _, own := range postgres.OwnTablesFor(t.Columns.AsIs) {
 		all = append(all, t.ownGrant(own))
 	}
 	secret := t.own("outbox_relay_secret")
@@ -185,7 +184,7 @@ func (t Table) managedGrants(uses Uses) []grant {
 }
 
 // ownGrant is the relay's privileges on one of its own tables.
-func (t Table) ownGrant(own owntable.Table) grant {
+func (t Table) ownGrant(own postgres.OwnTable) grant {
 	name := t.Kept(own.Name)
 	if own.Emit {
 		name = t.own(own.Name)

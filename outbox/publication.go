@@ -12,7 +12,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/lsn"
 )
 
 // State is what one new snapshot of the database shows: whether inserts still come through the publication,
@@ -62,12 +61,12 @@ func (t Table) state(ctx context.Context, conn *pgx.Conn, fingerprint string) (S
 	if s.Snapshot, err = ParseSnapshot(snapshot); err != nil {
 		return s, err
 	}
-	if s.WALEnd, err = lsn.Parse(walEnd); err != nil {
+	if s.WALEnd, err = postgres.ParseLSN(walEnd); err != nil {
 		return s, err
 	}
 	s.Standbys = NoStandbys
 	if standbys != nil {
-		s.Standbys, err = lsn.Parse(*standbys)
+		s.Standbys, err = postgres.ParseLSN(*standbys)
 	}
 	return s, err
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping/rowscan"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox/event"
 )
 
@@ -78,7 +78,7 @@ func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[
 	if len(ids) == 0 {
 		return byID, nil
 	}
-	scanner := rowscan.New(t.Mapping())
+	scanner := mapping.NewRowScanner(t.Mapping())
 	err := t.lookUpAs(ctx, conn, ids, scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()), scanner.Select, func(r pgx.CollectableRow) (string, error) {
 		row, err := scanner.Scan(r)
 		if err == nil {
@@ -147,11 +147,11 @@ func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, 
 // firstStep is how many rows are read at first, while nothing is known of their size.
 const firstStep = 16
 
-// rowsInOrder adds rows of the first of these ids to byID, as rowscan.Scanner.ScanFirst reads them.
+// rowsInOrder adds rows of the first of these ids to byID, as mapping.RowScanner.ScanFirst reads them.
 func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, bytes int, byID map[string]*Row) (n, size int, err error) {
-	l, scanner := t.NewList(pgx.NamedArgs{}, "listed", ids), rowscan.New(t.Mapping())
+	l, scanner := t.NewList(pgx.NamedArgs{}, "listed", ids), mapping.NewRowScanner(t.Mapping())
 	rows, _ := conn.Query(ctx, scanner.Select(l.withRows(scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()))), l.args)
-	return scanner.ScanFirst(rows, ids, bytes, func(id string, row *rowscan.Row) { byID[id] = (*Row)(row) })
+	return scanner.ScanFirst(rows, ids, bytes, func(id string, row *mapping.Row) { byID[id] = (*Row)(row) })
 }
 
 // stateColumns are the columns of a row e that make its RowState.

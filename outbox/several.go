@@ -13,7 +13,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/lsn"
 )
 
 // A relay can publish several tables through one slot. The first one is the Table itself: its schema has the relay's own
@@ -93,7 +92,7 @@ func (t Table) Joined(ctx context.Context, conn *pgx.Conn, oid uint32) (matches,
 		return false, false, 0, nil
 	}
 	if err == nil {
-		end, err = lsn.Parse(at)
+		end, err = postgres.ParseLSN(at)
 	}
 	return true, published, end, fault.Wrap(err, "look up table %d", oid)
 }

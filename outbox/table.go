@@ -31,7 +31,6 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
@@ -450,7 +449,7 @@ func (l Layout) Lacks(names []string) []string {
 
 // OwnTables are those of the relay's own tables without which no relay works. Relays of one schema share them: each
 // row has the slot of its relay.
-var OwnTables = owntable.RequiredNames()
+var OwnTables = postgres.RequiredOwnTables()
 
 // ownTables are their names, quoted for SQL.
 func (t Table) ownTables() (quoted []string) {
@@ -464,7 +463,7 @@ func (t Table) ownTables() (quoted []string) {
 func (t Table) requiredTables() []string {
 	quoted := t.ownTables()
 	if t.Columns.AsIs {
-		quoted = append(quoted, t.Kept(owntable.Failures))
+		quoted = append(quoted, t.Kept(postgres.FailuresTable))
 	}
 	for _, one := range t.All() {
 		quoted = append(quoted, one.own("outbox_relay_secret"))

@@ -21,7 +21,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/repeat"
 	"outbox-relay/internal/tableset"
@@ -249,7 +249,7 @@ func (r *Relay) checkSettings(ctx context.Context, e *endpoints.Conns) error {
 	}
 	err := e.CheckPrivileges(ctx, r.config.Housekeeping.Uses())
 	if err == nil && !e.DB.Table.Several() {
-		err = marker.CheckLargeObjects(ctx, e.DB.SQL, e.DB.Table)
+		err = inspect.CheckLargeObjects(ctx, e.DB.SQL, e.DB.Table)
 	}
 	r.hasCheckedSettings = err == nil
 	return err

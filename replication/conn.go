@@ -26,8 +26,6 @@ import (
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/frame"
-	"outbox-relay/internal/postgres/lsn"
-	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/replication/pace"
 )
 
@@ -54,7 +52,7 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 	config = config.Copy()
 	for name, value := range map[string]string{
 		"replication":         "database",
-		"application_name":    syncrep.RelayName,
+		"application_name":    postgres.WalsenderName,
 		"client_encoding":     "UTF8",
 		"statement_timeout":   "0",
 		"lock_timeout":        "0",
@@ -157,7 +155,7 @@ func (s System) Left(timeline int32) (pglogrepl.LSN, error) {
 	for line := range strings.Lines(s.history) {
 		fields := strings.Fields(line)
 		if len(fields) >= 2 && fields[0] == strconv.Itoa(int(timeline)) {
-			return lsn.Parse(fields[1])
+			return postgres.ParseLSN(fields[1])
 		}
 	}
 	return 0, fmt.Errorf("%w: timeline %d", ErrNotAncestor, timeline)
@@ -189,7 +187,7 @@ func (c *Conn) CreateSlot(ctx context.Context, slot string, failover bool) (Crea
 	case err != nil:
 		return Created{}, fmt.Errorf("create slot %s: %w", slot, err)
 	}
-	point, err := lsn.Parse(created.ConsistentPoint)
+	point, err := postgres.ParseLSN(created.ConsistentPoint)
 	return Created{Point: point, Snapshot: created.SnapshotName}, err
 }
 

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 )
 
 // ErrNoSlot says that the slot doesn't exist.
@@ -67,7 +67,7 @@ func ReadSlot(ctx context.Context, conn *pgx.Conn, name string) (Slot, error) {
 		lsn  *pglogrepl.LSN
 	}{{restart, &s.Restart}, {confirmed, &s.Confirmed}, {end, &s.End}} {
 		if err == nil {
-			*at.lsn, err = lsn.Parse(at.text)
+			*at.lsn, err = postgres.ParseLSN(at.text)
 		}
 	}
 	return s, fault.Wrap(err, "read slot %s", name)

@@ -6,7 +6,7 @@ import (
 	"fmt"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
+	"outbox-relay/internal/quote"
 )
 
 // ContinueStream is OpenStream, and moves a stream that never had a message to owner.FirstSequence. It purges up to
@@ -20,7 +20,7 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 	}
 	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		shell := natscli.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
+		shell := quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
 			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
 	}

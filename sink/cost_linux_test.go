@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/migrations"
@@ -160,7 +160,7 @@ func (l *backlog) readByRelay() time.Duration {
 	var confirmed string
 	l.must(l.sql.QueryRow(l.Context(), `select 'events'::regclass::oid, confirmed_flush_lsn::text from pg_replication_slots
 		where slot_name = 'relay'`).Scan(&table, &confirmed))
-	from, err := lsn.Parse(confirmed)
+	from, err := postgres.ParseLSN(confirmed)
 	l.must(err)
 	session, err := conn.Start(l.Context(), "relay", "outbox_relay", from)
 	l.must(err)

@@ -12,7 +12,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 )
@@ -51,7 +50,7 @@ func (c StreamConfig) Command() string {
 	}
 	flags := fmt.Sprintf("--subjects=%s --storage=file --retention=limits %s --replicas=%d --max-age=%s --dupe-window=%s --allow-direct --defaults",
 		quote.Shell(cmp.Or(strings.Join(c.patterns(), ","), "SUBJECTS")), limit, c.Replicas, c.MaxAge, c.DuplicateWindow)
-	return natscli.StreamCommand("add", c.Name, flags)
+	return quote.StreamCommand("add", c.Name, flags)
 }
 
 // create creates the stream with the relay's identity in its metadata.

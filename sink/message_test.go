@@ -15,7 +15,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go"
 
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/outbox/event"
 )
@@ -487,7 +487,7 @@ func FuzzMessage(f *testing.F) {
 			t.Fatalf("headers %q", header)
 		}
 		_, position, _ := strings.Cut(header["Outbox-Position"][0], "/")
-		lsn, err := lsn.Parse(position[:strings.LastIndexByte(position, '/')])
+		lsn, err := postgres.ParseLSN(position[:strings.LastIndexByte(position, '/')])
 		if err != nil || lsn != e.Position.Commit {
 			t.Fatalf("the position %q has LSN %s, %v, want %s", position, lsn, err, e.Position.Commit)
 		}

@@ -14,7 +14,6 @@ import (
 
 	"outbox-relay/internal/devname"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
@@ -199,7 +198,7 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return covered(pattern, config.Subjects) }); len(missing) > 0 {
 		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
 			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM",
-			Shell:  natscli.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
+			Shell:  quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
 		f.Owner = &fault.Error{What: fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s): one stream has one relay", config.Name, slot, system),
@@ -218,7 +217,7 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 	}
 	return fmt.Sprintf("if that relay is in use, set %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
 		"otherwise delete the stream with its messages and consumers (%s), or keep them and hand the stream to this relay: %s",
-		c.Own, natscli.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
+		c.Own, quote.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
 }
 
 // edited returns a command for a change that `nats stream edit` has no flag for. edit is a jq expression on
@@ -228,8 +227,8 @@ func edited(stream, edit string) string {
 		return ""
 	}
 	file := quote.Shell(stream + ".json")
-	return fmt.Sprintf("%s | jq %s > %s && %s", natscli.StreamCommand("info", stream, "--json"), quote.Shell(".config | "+edit), file,
-		natscli.StreamCommand("edit", stream, "--force --config="+file))
+	return fmt.Sprintf("%s | jq %s > %s && %s", quote.StreamCommand("info", stream, "--json"), quote.Shell(".config | "+edit), file,
+		quote.StreamCommand("edit", stream, "--force --config="+file))
 }
 
 // unfit says why no relay may use a stream of this configuration, and returns the jq expression that

@@ -22,7 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/sink/window"
 )
@@ -220,7 +220,7 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 func parsePosition(position string) (timeline int32, commit pglogrepl.LSN) {
 	first, rest, _ := strings.Cut(position, "/")
 	number, err := strconv.ParseInt(first, 10, 32)
-	commit, bad := lsn.Parse(rest[:max(strings.LastIndexByte(rest, '/'), 0)])
+	commit, bad := postgres.ParseLSN(rest[:max(strings.LastIndexByte(rest, '/'), 0)])
 	if err != nil || bad != nil {
 		return 0, 0
 	}

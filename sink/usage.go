@@ -9,7 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
+	"outbox-relay/internal/quote"
 )
 
 // Usage is how much a stream holds, for the status command.
@@ -107,7 +107,7 @@ func adviseFullStream(c jetstream.StreamConfig) *fault.Error {
 	if c.MaxBytes > 0 {
 		flags += fmt.Sprintf(" --max-bytes=%d", 2*c.MaxBytes)
 	}
-	command := natscli.StreamCommand("edit", c.Name, flags)
+	command := quote.StreamCommand("edit", c.Name, flags)
 	return &fault.Error{Remedy: "raise the stream's limits with `" + command + "`, or free space; " + adviseFreeing(c), Shell: command}
 }
 
@@ -121,7 +121,7 @@ func adviseFreeing(c jetstream.StreamConfig) string {
 		return "have the consumers acknowledge their messages, and give each subject a consumer"
 	}
 	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
-		natscli.StreamCommand("purge", c.Name, "--force --seq=N") + "`"
+		quote.StreamCommand("purge", c.Name, "--force --seq=N") + "`"
 	if c.MaxAge > 0 {
 		advice += fmt.Sprintf(", or wait until they are %s old", c.MaxAge)
 	}

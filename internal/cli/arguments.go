@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"outbox-relay/internal/config/typo"
+	"outbox-relay/internal/config"
 )
 
 // normalizeCommandLine rewrites a command line so that cobra reads every released spelling. The first word
@@ -75,7 +75,7 @@ func findCommand(root *cobra.Command, name string) (*cobra.Command, error) {
 		return root.Commands()[i], nil
 	}
 	suggestion := ""
-	if nearest := typo.Nearest(name, names); nearest != "" {
+	if nearest := config.NearestName(name, names); nearest != "" {
 		suggestion = " (did you mean " + nearest + "?)"
 	}
 	return nil, exitError{exitUsage, fmt.Sprintf("outbox-relay: unknown command %q%s: see `outbox-relay help`", name, suggestion)}

@@ -18,7 +18,7 @@ import (
 
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/detect"
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/progress"
@@ -165,7 +165,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(marker.CheckLargeObjects(ctx, conn, table.As(layout)), marker.CheckValues(ctx, conn, table.As(layout)))
+	return cmp.Or(inspect.CheckLargeObjects(ctx, conn, table.As(layout)), inspect.CheckMarkerValues(ctx, conn, table.As(layout)))
 }
 
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message.

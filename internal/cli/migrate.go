@@ -11,8 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dumpers"
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
@@ -107,9 +106,9 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 func keepDumpsWorking(ctx context.Context, conn *pgx.Conn, table outbox.Table, log *slog.Logger) {
 	table, err := table.Resolve(ctx, conn)
 	if err == nil {
-		err = dumpers.GrantTrusted(ctx, conn, table)
+		err = inspect.GrantTrustedDumpRoles(ctx, conn, table)
 	}
-	found, notFound := dumpers.Find(ctx, conn, table)
+	found, notFound := inspect.FindDumpRoles(ctx, conn, table)
 	for _, f := range found {
 		log.Warn("backups can fail: a role can't dump the relay's tables", "reason", f.What, "remedy", f.PrintableRemedy())
 	}
@@ -124,7 +123,7 @@ func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, role
 	if err != nil {
 		return err
 	}
-	if err := marker.CheckLargeObjects(ctx, conn, inspected); err != nil {
+	if err := inspect.CheckLargeObjects(ctx, conn, inspected); err != nil {
 		return err
 	}
 	if err := table.CheckPublication(ctx, conn); err != nil {

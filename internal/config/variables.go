@@ -6,8 +6,6 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
-
-	"outbox-relay/internal/config/typo"
 )
 
 // Variable is one row of the table of variables, as `outbox-relay help variables` and the documentation have it.
@@ -82,7 +80,7 @@ func suggestion(name string, known []Variable) string {
 	for _, v := range known {
 		names = append(names, strings.TrimPrefix(v.Name, prefix+"_"))
 	}
-	if nearest := typo.Nearest(strings.TrimPrefix(strings.ToUpper(name), prefix+"_"), names); nearest != "" {
+	if nearest := NearestName(strings.TrimPrefix(strings.ToUpper(name), prefix+"_"), names); nearest != "" {
 		return "a typing error? did you mean " + prefix + "_" + nearest
 	}
 	return "unset it, or see `outbox-relay help variables`"

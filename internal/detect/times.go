@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/marker"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
@@ -35,7 +35,7 @@ func (s *survey) guessZone(ctx context.Context, timestamps []*column) (guess, er
 	if len(timestamps) == 0 || s.user.Given(zoneVariable) != "" {
 		return guess{}, nil
 	}
-	name, err := marker.ReadDatabaseZone(ctx, s.conn)
+	name, err := inspect.ReadDatabaseZone(ctx, s.conn)
 	if err != nil {
 		return guess{}, err
 	}

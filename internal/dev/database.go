@@ -13,10 +13,8 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/devname"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/internal/postgres/lsn"
 	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
@@ -105,7 +103,7 @@ func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
 	if err != nil {
 		return now, err
 	}
-	checkpoints, secret := db.table.Kept(owntable.Checkpoints), db.table.Kept(secretTable)
+	checkpoints, secret := db.table.Kept(postgres.CheckpointsTable), db.table.Kept(secretTable)
 	err = db.conn.QueryRow(ctx, `select d.oid::text, coalesce(pg_catalog.to_regclass(($1::text[])[1])::oid::text, ''),
 			array(select pg_catalog.to_regclass(unnest(($1::text[])[2:]))::oid)::text,
 			coalesce(p.oid::text, ''), exists (select from pg_catalog.pg_replication_slots where slot_name = $3),
@@ -205,7 +203,7 @@ func (db *database) restoreSecret(ctx context.Context, row string) error {
 // restoreCheckpoint inserts a copy of the checkpoint. The relay then continues as after a crash, and sends nothing twice. If it
 // has confirmed events since the copy was made, the checkpoint passes their messages.
 func (db *database) restoreCheckpoint(ctx context.Context, row string, s *stream) error {
-	table := db.table.Kept(owntable.Checkpoints)
+	table := db.table.Kept(postgres.CheckpointsTable)
 	var sequence uint64
 	var text string
 	err := db.conn.QueryRow(ctx, `select ($1::jsonb ->> 'stream_sequence')::bigint, confirmed_flush_lsn::text from pg_catalog.pg_replication_slots where slot_name = $2`,
@@ -213,7 +211,7 @@ func (db *database) restoreCheckpoint(ctx context.Context, row string, s *stream
 	if err != nil {
 		return fmt.Errorf("read slot %s: %w", db.table.Slot, err)
 	}
-	confirmed, err := lsn.Parse(text)
+	confirmed, err := postgres.ParseLSN(text)
 	if err != nil {
 		return err
 	}

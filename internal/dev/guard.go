@@ -9,7 +9,6 @@ import (
 
 	"outbox-relay/internal/devname"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 )
@@ -55,9 +54,9 @@ func (s *supervisor) checkAllowed(ctx context.Context) (streamState, error) {
 // production, dev would otherwise install a second outbox there.
 func (db *database) checkUnused(ctx context.Context) error {
 	tables, err := postgres.Value[[]string](ctx, db.conn, `select array(select oid::regclass::text from pg_catalog.pg_class where relname = $1 and relkind = 'r')`,
-		owntable.Checkpoints)
+		postgres.CheckpointsTable)
 	if err != nil {
-		return fault.Wrap(err, "look for table %s", owntable.Checkpoints)
+		return fault.Wrap(err, "look for table %s", postgres.CheckpointsTable)
 	}
 	slots := `select slot_name::text from pg_catalog.pg_replication_slots where slot_name = $1 and database = pg_catalog.current_database()`
 	for _, table := range tables {
@@ -66,7 +65,7 @@ func (db *database) checkUnused(ctx context.Context) error {
 	slot, err := postgres.Value[string](ctx, db.conn, `select coalesce(min(slot), '') from (`+slots+`) as used (slot) where not starts_with(slot, $2)`,
 		db.runSlot, devname.SlotPrefix)
 	if err != nil || slot == "" {
-		return fault.Wrap(err, "read %s", owntable.Checkpoints)
+		return fault.Wrap(err, "read %s", postgres.CheckpointsTable)
 	}
 	return refusedError{&fault.Error{What: fmt.Sprintf("dev refuses %s: `outbox-relay run` has used it, with slot %s", db.describeServer(), slot),
 		Remedy: "use another database; or, if this one is not production, stop that relay and run `outbox-relay drop " + quote.Shell(slot) + "` with its variables"}}

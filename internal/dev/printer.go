@@ -15,7 +15,6 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/parkcode"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 	"outbox-relay/relay"
@@ -187,7 +186,7 @@ func (h problemLog) Enabled(_ context.Context, level slog.Level) bool {
 func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 	r = r.Clone()
 	r.AddAttrs(h.attrs...)
-	if r.Level >= slog.LevelWarn && r.Message != parkcode.LogMessage { // a parked event has a line of its own
+	if r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage { // a parked event has a line of its own
 		l := line{Time: r.Time, Type: "problem", Message: r.Message, Details: map[string]string{}}
 		r.Attrs(func(a slog.Attr) bool {
 			value := quote.Shorten(a.Value.Resolve().String())

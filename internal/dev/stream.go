@@ -12,10 +12,9 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/config"
 	"outbox-relay/internal/devname"
-	"outbox-relay/internal/devname/ownstream"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/natscli"
 	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/relay"
@@ -79,7 +78,7 @@ type streamState struct {
 func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (streamState, error) {
 	configured := s.configure(replication.System{ID: db.system, Database: db.name})
 	configured.Stream.Slot = db.table.Slot
-	own := ownstream.Of(configured, db.name)
+	own := config.WithDevStream(configured, db.name)
 	if !isNamed {
 		s.config = own
 		if found, err := s.inspect(ctx, db); found.holder == db.table.Slot || s.taken.Name == own.Stream.Name {
@@ -160,7 +159,7 @@ func (s *stream) refuse(slot string) error {
 	name := s.config.Stream.Name
 	return refusedError{&fault.Error{What: fmt.Sprintf("dev refuses stream %s: `outbox-relay run` has used it", name),
 		Remedy: fmt.Sprintf("use another NATS server, or set %s; or, if this is not production, run `outbox-relay drop %s` in that relay's database, and delete the stream: %s",
-			s.config.Stream.Own, quote.Shell(slot), natscli.StreamCommand("rm", name, "--force"))}}
+			s.config.Stream.Own, quote.Shell(slot), quote.StreamCommand("rm", name, "--force"))}}
 }
 
 // take creates the stream, or makes dev its owner. Its messages and consumers stay.

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -32,10 +32,10 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	r := &Record{conn: conn, tables: tables}
 	var database string
 	var started pgtype.Timestamptz
-	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, `+owntable.CheckpointDatabase+`,
+	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, `+postgres.CheckpointDatabase+`,
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz
-		from `+tables.Kept(owntable.Checkpoints)+` c, pg_catalog.to_jsonb(c) as whole where slot = $1`, tables.Slot).
+		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole where slot = $1`, tables.Slot).
 		Scan(&r.Facts, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started)
 	if err != nil {
 		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
@@ -49,7 +49,7 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 
 // store replaces the members that these facts have, and no others: the relay and an operator's command can write at the same time.
 func (r *Record) store(ctx context.Context, changed Facts) error {
-	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(owntable.Checkpoints)+` set facts = facts || $2 where slot = $1`, r.tables.Slot, changed)
+	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = facts || $2 where slot = $1`, r.tables.Slot, changed)
 	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
 }
 

@@ -18,7 +18,7 @@ import (
 // Table is the mapping of one table.
 type Table struct {
 	Name      string // quoted for SQL
-	Failures  string // owntable.Failures, quoted for SQL; empty: the table is managed, or not migrated yet
+	Failures  string // postgres.FailuresTable, quoted for SQL; empty: the table is managed, or not migrated yet
 	Columns   event.Columns
 	Types     map[string]string // of the columns, by their own names
 	Unindexed bool              // no index finds an id

@@ -1,6 +1,6 @@
 package mapping
 
-import "outbox-relay/internal/parkcode"
+import "outbox-relay/internal/fault"
 
 // HidesFailures reports whether a parked row looks like any other to the application, whose cleanup may then delete it.
 func (t Table) HidesFailures() bool { return t.Failures != "" && t.Assignments("failed") == nil }
@@ -18,5 +18,5 @@ func (t Table) IsReplacement() string {
 			where c.oid = e.tableoid and c.relfilenode <> c.oid and pg_catalog.age(c.xmin) < pg_catalog.age(f.xmin)))`
 	}
 	return "(" + t.Marker() + " = 'pending' and exists (select from " + t.ownFailures() + " and f.id = " + t.ID() + ` collate "default" and f.status = 'failed'
-		and not ` + parkcode.ByHand.Matches("f.failed_reasons[cardinality(f.failed_reasons)]") + " and " + isNewer + " offset 0))"
+		and not ` + fault.ParkedByHand.Matches("f.failed_reasons[cardinality(f.failed_reasons)]") + " and " + isNewer + " offset 0))"
 }

@@ -1,5 +1,5 @@
 // Package postgres is what every package that talks to Postgres writes and reads alike: names
-// in SQL, and SQLSTATEs.
+// in SQL, SQLSTATEs, LSNs, settings of the server, marks in WAL, and the list of the relay's own tables.
 package postgres
 
 import (

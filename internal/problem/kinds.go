@@ -3,7 +3,7 @@ package problem
 import (
 	"log/slog"
 
-	"outbox-relay/internal/postgres/syncrep"
+	"outbox-relay/internal/postgres"
 )
 
 // Kinds lists all kinds in the order of their declarations, which has the gravest first.
@@ -149,7 +149,7 @@ var (
 		Remedy: "let the relay catch up now; raise max_slot_wal_keep_size"})
 	StandbyNames = declare(Kind{Name: "standby_names", Effect: Notice, Check: "synchronous",
 		Message: "synchronous_standby_names matches the relay, which is no standby", Ended: "synchronous_standby_names no longer matches the relay",
-		Remedy: syncrep.Remedy})
+		Remedy: postgres.StandbyNamesRemedy})
 	GuardFailed = declare(Kind{Name: "guard_failed", Effect: Notice, Lapses: true,
 		Message: "can't watch synchronous replication", Ended: "no more failures to watch synchronous replication",
 		Remedy: "allow the relay's role one more connection"})

@@ -7,8 +7,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -28,12 +27,12 @@ func (c Changes) Write(ctx context.Context, conn *pgx.Conn, tables outbox.Table,
 	for at, version := range c {
 		commits, ordinals, versions = append(commits, at.Commit.String()), append(ordinals, at.Ordinal), append(versions, string(version.Append(nil)))
 	}
-	table := tables.Kept(owntable.Changes)
+	table := tables.Kept(postgres.ChangesTable)
 	var batch pgx.Batch
 	batch.Queue(`delete from `+table+` where slot = $1 and (commit_lsn, ordinal) > ($2::pg_lsn, $3::bigint) and (commit_lsn, ordinal) <= ($4::pg_lsn, $5::bigint)`,
 		tables.Slot, recorded.After.Commit.String(), recorded.After.Ordinal, recorded.Last.Commit.String(), recorded.Last.Ordinal)
 	var written int
-	batch.Queue(`with written as (insert into `+table+` select slot, u.* from `+tables.Kept(owntable.Checkpoints)+`,
+	batch.Queue(`with written as (insert into `+table+` select slot, u.* from `+tables.Kept(postgres.CheckpointsTable)+`,
 			unnest($3::text[]::pg_lsn[], $4::bigint[], $5::text[]) as u where slot = $1 and epoch = $2
 		on conflict (slot, commit_lsn, ordinal) do update set version = excluded.version returning 1) select count(*) from written`,
 		tables.Slot, epoch, commits, ordinals, versions).QueryRow(func(row pgx.Row) error { return row.Scan(&written) })
@@ -46,12 +45,12 @@ func (c Changes) Write(ctx context.Context, conn *pgx.Conn, tables outbox.Table,
 
 // ReadChanges returns the stored changes.
 func ReadChanges(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (Changes, error) {
-	changes, table := Changes{}, tables.Kept(owntable.Changes)
+	changes, table := Changes{}, tables.Kept(postgres.ChangesTable)
 	var at event.Position
 	var commit, version string
 	rows, _ := conn.Query(ctx, `select commit_lsn::text, ordinal, version from `+table+` where slot = $1`, tables.Slot)
 	_, err := pgx.ForEachRow(rows, []any{&commit, &at.Ordinal, &version}, func() (err error) {
-		at.Commit, err = lsn.Parse(commit)
+		at.Commit, err = postgres.ParseLSN(commit)
 		changes[at] = rowversion.ParseDigest(version)
 		return err
 	})

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -34,7 +34,7 @@ func (m Marked) Has(sequence uint64) bool {
 // again, and those after the stream's last one, which a broker that has forgotten messages gives again. A first backfill also
 // reads the messages before the checkpoint.
 func ReadMarked(ctx context.Context, conn *pgx.Conn, tables outbox.Table, epoch int64, last uint64) (Marked, error) {
-	table := tables.Kept(owntable.Checkpoints)
+	table := tables.Kept(postgres.CheckpointsTable)
 	rows, _ := conn.Query(ctx, `with trimmed as (update `+table+` set marked_ahead = marked_ahead * pg_catalog.int8multirange(
 			pg_catalog.int8range(case phase when 'streaming' then least(stream_sequence, $3) else 0 end, $3, '(]'))
 		where slot = $1 and epoch = $2 and marked_ahead <> '{}' returning marked_ahead)
@@ -45,7 +45,7 @@ func ReadMarked(ctx context.Context, conn *pgx.Conn, tables outbox.Table, epoch 
 
 // AddMarked lists more sequences. It belongs in the transaction that marks their rows.
 func AddMarked(ctx context.Context, conn *pgx.Conn, tables outbox.Table, sequences []uint64) error {
-	table := tables.Kept(owntable.Checkpoints)
-	_, err := conn.Exec(ctx, `update `+table+` set `+owntable.MarkedWith("$2")+` where slot = $1`, tables.Slot, sequences)
+	table := tables.Kept(postgres.CheckpointsTable)
+	_, err := conn.Exec(ctx, `update `+table+` set `+postgres.AssignMarkedAhead("$2")+` where slot = $1`, tables.Slot, sequences)
 	return fault.Wrap(err, "write %s", table)
 }

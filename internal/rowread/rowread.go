@@ -10,7 +10,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/mapping/rowscan"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 )
@@ -38,7 +37,7 @@ func (p *Page) HasOutcome(row *outbox.Row) bool {
 type Reader struct {
 	table   outbox.Table
 	mapping mapping.Table
-	scanner *rowscan.Scanner
+	scanner *mapping.RowScanner
 
 	// The statements. Those for rows are empty if they depend on the ids. plainRows doesn't look for recorded failures.
 	facts, leftovers, rows, plainRows string
@@ -54,7 +53,7 @@ const firstStep, lastStep = 16, 1 << 16
 // NewReader returns the reader of one table.
 func NewReader(table outbox.Table) *Reader {
 	m, waiting := table.Mapping(), table.Kept("outbox_relay_leftovers")+" where slot = $1 and waiting"
-	r := &Reader{table: table, mapping: m, scanner: rowscan.New(m), step: firstStep,
+	r := &Reader{table: table, mapping: m, scanner: mapping.NewRowScanner(m), step: firstStep,
 		facts:     `select pg_catalog.pg_current_snapshot()::text as before_rows, pg_catalog.clock_timestamp(), exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
 		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
 	if !table.ByTime {
@@ -67,7 +66,7 @@ func NewReader(table outbox.Table) *Reader {
 
 // selectRows returns the query for the rows of the ids $1.
 func selectRows(table outbox.Table, m mapping.Table) string {
-	l, scanner := table.NewList(pgx.NamedArgs{}, "listed", nil), rowscan.New(m)
+	l, scanner := table.NewList(pgx.NamedArgs{}, "listed", nil), mapping.NewRowScanner(m)
 	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
 }
 
@@ -95,7 +94,7 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes i
 	if query != "" {
 		batch.Queue(query, r.mapping.Argument(own...)).Query(func(rows pgx.Rows) (err error) {
 			var size int
-			page.Answered, size, err = r.scanner.ScanFirst(rows, own, bytes, func(id string, row *rowscan.Row) { take(id, (*outbox.Row)(row)) })
+			page.Answered, size, err = r.scanner.ScanFirst(rows, own, bytes, func(id string, row *mapping.Row) { take(id, (*outbox.Row)(row)) })
 			if len(page.Rows) > 0 {
 				r.rowBytes = size / len(page.Rows)
 			}

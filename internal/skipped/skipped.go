@@ -10,13 +10,12 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/quote"
 )
 
 // TableName is the record's table, in the schema of the checkpoints.
-const TableName = owntable.Skipped
+const TableName = postgres.SkippedTable
 
 // Reason says why something was skipped. The values are stored, and are labels of a metric.
 type Reason string

@@ -12,7 +12,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/pgcharset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -44,7 +43,7 @@ type Set struct {
 func Load(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (*Set, error) {
 	first, err := Check(ctx, conn, configured)
 	if err == nil {
-		first.Columns.Charset, err = pgcharset.Load(ctx, conn)
+		first.Columns.Charset, err = postgres.LoadCharset(ctx, conn)
 	}
 	if err != nil {
 		return nil, err

@@ -13,7 +13,6 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/owntable"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
@@ -36,7 +35,7 @@ func (r record) hasLeft(e Entry) bool {
 
 // readRecord ignores the roster of a restored dump. It also works before migrate has added the roster's column.
 func readRecord(ctx context.Context, conn *pgx.Conn, first outbox.Table) (r record, err error) {
-	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+owntable.CheckpointDatabase+` as roster, coalesce(nullif(pg_catalog.to_jsonb(c) -> 'follows', 'null'), '{}'),
+	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+postgres.CheckpointDatabase+` as roster, coalesce(nullif(pg_catalog.to_jsonb(c) -> 'follows', 'null'), '{}'),
 			unrecorded_bound > 0, coalesce(publication_state, ''),
 			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text
 		from `+first.Kept("outbox_relay_checkpoints")+` c where slot = $1`, first.Slot).Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
@@ -65,7 +64,7 @@ func ReadRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table) (Roster
 // replaceRoster writes the roster, and gives the stored ids of renamed tables their new prefixes. Outcomes for a
 // dropped table (after is null) stop waiting, since another table can get its name and its ids. ORDER BY has all
 // leftovers deleted before one is inserted, so two tables can swap names. Older checkpoints go if ids change.
-const replaceRoster = `with changed as (update {checkpoints} c set tables = pg_catalog.jsonb_build_object(` + owntable.CheckpointDatabase + `, @roster::jsonb)
+const replaceRoster = `with changed as (update {checkpoints} c set tables = pg_catalog.jsonb_build_object(` + postgres.CheckpointDatabase + `, @roster::jsonb)
 		where slot = @slot and epoch = @epoch returning slot),
 	renames as (select r.* from changed, unnest(@old::text[], @new::text[]) as r(before, after)),
 	moved as (delete from {leftovers} l using renames r where l.slot = @slot and l.waiting and starts_with(l.id, r.before) returning l as whole, l.id, l.outcome, r.*),

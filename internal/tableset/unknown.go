@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/deferred"
 )
 
 // Decision says how the reader treats an insert, a request or an emitted event that its decoder has no table for.
@@ -45,7 +44,7 @@ func (s *Set) Decide(ctx context.Context, other decoder.OtherTable, inWAL Name) 
 	table, exists := found[other.OID]
 	wasRead := false
 	if err == nil && other.Emitted && exists && !table.isMember() {
-		wasRead, err = deferred.IsRegistered(ctx, s.conn, table.name.Schema, other.OID, s.first.Slot)
+		wasRead, err = isSlotRegistered(ctx, s.conn, table.name.Schema, other.OID, s.first.Slot)
 	}
 	switch {
 	case err != nil:

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/fault"
 	"outbox-relay/outbox/event"
 )
 
@@ -322,7 +322,7 @@ func (w *Window) Refused() (r Refusal, ok bool) {
 	r = Refusal{Index: en.index, Event: &en.event, Reason: en.refusal}
 	if r.Reason == "" && en.elsewhere != 0 && en.elsewhere <= w.accounted {
 		r.DuplicateOf = en.elsewhere
-		r.Reason = parkcode.DuplicateID.Reason(fmt.Sprintf("message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name))
+		r.Reason = fault.ParkedAsDuplicate.Reason(fmt.Sprintf("message %d of stream %s already has it", en.elsewhere, w.origin.Stream.Name))
 	}
 	if r.Reason == "" {
 		return r, false

@@ -29,7 +29,7 @@ func TestErrorsAreExplained(t *testing.T) {
 // Every message that docs/errors.md explains is one of the program.
 func TestErrorsExist(t *testing.T) {
 	var program strings.Builder
-	for _, folder := range append(folders(t), "internal/mapping/header", "internal/mapping/rowscan", "internal/marker", "internal/problem", "internal/passed", "internal/postgres/dsn",
+	for _, folder := range append(folders(t), "internal/mapping/header", "internal/mapping", "internal/inspect", "internal/problem", "internal/postgres/dsn",
 		"internal/verify", "sink/window") {
 		program.WriteString(strings.ReplaceAll(sources(t, folder), `\"`, `"`))
 	}

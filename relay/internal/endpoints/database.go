@@ -10,7 +10,6 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
-	"outbox-relay/internal/deferred"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
@@ -88,14 +87,14 @@ func (d *Database) ExplainTypes(ctx context.Context, err error) error {
 // loadPredecessors finds the tables that the relay's have replaced. An emitted event names its table by OID, and
 // can still be in the slot.
 func (d *Database) loadPredecessors(ctx context.Context) error {
-	tables, err := deferred.Outboxes(ctx, d.SQL, d.Tables.Signers())
+	tables, err := tableset.FindDeferring(ctx, d.SQL, d.Tables.Signers())
 	if err != nil {
 		return err
 	}
 	d.predecessors = map[uint32][]uint32{}
 	for _, table := range tables {
 		// A missing table or privilege stops nothing: deferredEvents and the doctor report it.
-		if d.predecessors[table.Layout.OID], err = deferred.Predecessors(ctx, d.SQL, table); err != nil && errclass.Of(err).Is(errclass.Transient) {
+		if d.predecessors[table.Layout.OID], err = tableset.ReadPredecessors(ctx, d.SQL, table); err != nil && errclass.Of(err).Is(errclass.Transient) {
 			return err
 		}
 	}

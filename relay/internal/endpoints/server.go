@@ -8,8 +8,6 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/pgversion"
-	"outbox-relay/internal/postgres/syncrep"
 	"outbox-relay/internal/problem"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/relay/internal/telemetry"
@@ -56,7 +54,7 @@ func (s Server) CheckRecovery() error {
 
 // CheckWALLevel refuses a server whose WAL can't be decoded.
 func (s Server) CheckWALLevel() error {
-	if pgversion.Decodes(s.Version, s.WALLevel) {
+	if postgres.HasLogicalDecoding(s.Version, s.WALLevel) {
 		return nil
 	}
 	const sql = "ALTER SYSTEM SET wal_level = 'logical'"
@@ -77,7 +75,7 @@ func ReportReadOnly(ctx context.Context, conn *pgx.Conn, r telemetry.Reporter) e
 
 // ReportStandbyNames reads synchronous_standby_names, and shows in log and metrics whether it matches the relay.
 func ReportStandbyNames(ctx context.Context, conn *pgx.Conn, r telemetry.Reporter) (matches bool, err error) {
-	names, err := syncrep.Read(ctx, conn)
+	names, err := postgres.ReadStandbyNames(ctx, conn)
 	if err != nil {
 		return false, err
 	}

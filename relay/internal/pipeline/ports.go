@@ -24,7 +24,7 @@ import (
 type Journal interface {
 	// Hurry asks for the outcomes to be recorded at once, and doesn't wait for that.
 	Hurry()
-	// AnswerMark says that the tracker covers a mark of package walmark, for which a command waits.
+	// AnswerMark says that the tracker covers a mark of postgres.WriteMark, for which a command waits.
 	AnswerMark(end pglogrepl.LSN)
 	// Skip notes a row or message that is neither published nor parked. The tracker must not know a later position yet.
 	Skip(skipped.Skip)

@@ -13,7 +13,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/parkcode"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/skipped"
 	"outbox-relay/outbox"
@@ -267,7 +267,7 @@ func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reas
 // leavesToSweep reports whether the sweep can publish an event that the stream refuses: its row is pending again within
 // the duplicate window. In a takeover, the other message is a poller's, which may have been consumed.
 func (p *publisher) leavesToSweep(e *event.Event, reason string) bool {
-	return p.followsRows && parkcode.DuplicateID.Begins(reason) && !e.Emitted && !e.Swept && (p.source != record.Backfill || !p.takesOver)
+	return p.followsRows && fault.ParkedAsDuplicate.Begins(reason) && !e.Emitted && !e.Swept && (p.source != record.Backfill || !p.takesOver)
 }
 
 // haltsBefore reports whether the relay stops before the event. It passes an event that an operator has parked by

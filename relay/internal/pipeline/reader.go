@@ -47,7 +47,7 @@ type reader struct {
 	secrets secrets
 	// lastNotice was handled already: a transaction has one notice for each deferred event.
 	lastNotice notice
-	// hasMark says that the open transaction has a mark of package walmark.
+	// hasMark says that the open transaction has a mark of postgres.WriteMark.
 	hasMark bool
 	// sweeps has the request of the sweeper.
 	sweeps sweeps

@@ -8,8 +8,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/walmark"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -48,7 +48,7 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	if request := r.sweeps.takeRequest(m); request != nil {
 		return r.handleSweep(request)
 	}
-	r.hasMark = r.hasMark || string(m.prefix) == walmark.Prefix
+	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {
 		oid, _ := strconv.ParseUint(string(number), 10, 32) // 0 is no table
 		return r.handleNotice(notice{r.decoder.Event.Position.Commit, uint32(oid)})

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/internal/deferred"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -32,7 +32,7 @@ type dueTable struct {
 
 // markDue has the next call of emitDue read those of the tables that can defer events.
 func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
-	tables, err := deferred.Outboxes(ctx, db.SQL, tables)
+	tables, err := tableset.FindDeferring(ctx, db.SQL, tables)
 	for _, table := range tables {
 		d.due[table.Layout.OID] = dueTable{table, d.due[table.Layout.OID].retryAt}
 	}
@@ -67,7 +67,7 @@ func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (m
 			failing = append(failing, due.table.String())
 			continue
 		}
-		switch n, err := deferred.Emit(ctx, db.SQL, due.table); {
+		switch n, err := tableset.EmitDeferred(ctx, db.SQL, due.table); {
 		case err != nil && db.SQL.IsClosed():
 			return false, err
 		case err != nil:

@@ -14,7 +14,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/marker"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/transit"
@@ -135,7 +135,7 @@ func (o *opening) makeSlot(ctx context.Context, backfillAll bool) (err error) {
 // checkOldRows stops a first run whose backfill would publish rows that seem to be published already.
 func checkOldRows(ctx context.Context, e *endpoints.Conns) error {
 	for _, table := range e.DB.Tables.Usable().All() {
-		if err := marker.CheckOldRows(ctx, e.DB.SQL, table); err != nil && !e.DB.FailsAlone(err) {
+		if err := inspect.CheckOldRows(ctx, e.DB.SQL, table); err != nil && !e.DB.FailsAlone(err) {
 			return err
 		}
 	}

@@ -5,7 +5,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/facts"
-	"outbox-relay/internal/passed"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/tableset"
 	"outbox-relay/relay/internal/telemetry"
 )
@@ -31,7 +31,7 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	if e.Config.Backfill {
 		return nil
 	}
-	err := passed.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
+	err := inspect.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}

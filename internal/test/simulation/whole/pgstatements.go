@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/lsn"
+	"outbox-relay/internal/postgres"
 )
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
@@ -117,7 +117,7 @@ func (s *statementCall) value(i int) any {
 func (s *statementCall) lsn(behind string) pglogrepl.LSN { return parse(s.param(behind)) }
 
 func parse(text any) pglogrepl.LSN {
-	at, err := lsn.Parse(text.(string))
+	at, err := postgres.ParseLSN(text.(string))
 	if err != nil {
 		panic(err)
 	}

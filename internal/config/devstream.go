@@ -1,0 +1,23 @@
+package config
+
+import (
+	"slices"
+	"strings"
+
+	"outbox-relay/internal/devname"
+	"outbox-relay/sink"
+)
+
+// WithDevStream returns the configuration with the database's name as the stream, and as the first token of the subjects.
+func WithDevStream(c sink.Config, database string) sink.Config {
+	template := c.Message.Subject
+	token := devname.Token(database, template[0].Literal)
+	rest := ">" // a column has the whole subject
+	if template[0].Column == "" {
+		_, rest, _ = strings.Cut(c.Stream.Subjects, ".")
+		template = template[1:]
+	}
+	c.Message.Subject = slices.Concat([]sink.Token{{Literal: token}}, template)
+	c.Stream.Name, c.Stream.Subjects = strings.ToUpper(token), strings.TrimSuffix(token+"."+rest, ".")
+	return c
+}

@@ -1,0 +1,97 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/outbox"
+)
+
+// rule is a CHECK constraint, or a column's type.
+type rule struct {
+	Name      string
+	Condition string            // in SQL
+	Types     map[string]string // of the columns that it names
+	Triggered bool              // a trigger can change the row before the rule is applied
+}
+
+// CheckMarkerValues refuses a marker value that the table's types or CHECK constraints refuse. It evaluates expressions of
+// the table's owner, as an update would.
+func CheckMarkerValues(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	rows, _ := conn.Query(ctx, `select name, condition,
+			(select jsonb_object_agg(attname, format_type(atttypid, -1)) from pg_attribute where attrelid = to_regclass($1) and attnum = any (columns)),
+			exists (select from pg_trigger where tgrelid = to_regclass($1) and tgtype & 19 = 19) -- BEFORE UPDATE FOR EACH ROW
+		from (select format('the type of column %I', attname), format('%I is not null', attname), array[attnum]
+				from pg_attribute where attrelid = to_regclass($1) and attname = $2
+			union all select format('constraint %I', conname), pg_get_expr(conbin, conrelid), conkey
+				from pg_constraint where conrelid = to_regclass($1) and contype = 'c' and 0 < all (conkey)) as rules (name, condition, columns)`,
+		t.String(), t.Columns.Name("status"))
+	rules, err := pgx.CollectRows(rows, pgx.RowToStructByPos[rule])
+	states := []string{"failed"}
+	if t.Mode == outbox.Mark {
+		states = []string{"published", "failed"}
+	}
+	for _, state := range states {
+		for i := 0; i < len(rules) && err == nil; i++ {
+			err = rules[i].check(ctx, conn, t, state)
+		}
+	}
+	return err
+}
+
+// check applies the rule to a row that gets this state.
+func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state string) error {
+	row := r.selectMarkedRow(t, state)
+	if row == "" {
+		return nil
+	}
+	refused, err := postgres.Value[bool](ctx, conn, `select exists (select from (`+row+` offset 0) as marked where not (`+r.Condition+`))`)
+	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && postgres.InClass(pgErr.Code, pgerrcode.DataException, pgerrcode.CheckViolation) {
+		refused, err = true, nil
+	}
+	if !refused {
+		return fault.Wrap(err, "evaluate %s of table %s", r.Name, t)
+	}
+	remedy := "change it, or run `outbox-relay init` to use the table's own values"
+	if t.Columns.AsIs {
+		remedy = "correct OUTBOX_STATUS_" + strings.ToUpper(state) + ", or OUTBOX_COLUMN_PUBLISHED_AT"
+	}
+	first := t.Mapping().Assignments(state)[0]
+	return &fault.Error{What: fmt.Sprintf("%s of table %s refuses the marker %s = %s", r.Name, t, postgres.Quote(first.Column), first.Value), Remedy: remedy}
+}
+
+// selectMarkedRow returns a query for the rule's columns after the update. Those that the relay doesn't write come
+// from a pending row, if there is one. The result is empty if the rule doesn't apply, or can't be predicted.
+func (r rule) selectMarkedRow(t outbox.Table, state string) string {
+	m := t.Mapping()
+	set := m.Assignments(state)
+	var written, kept []string
+	for name, kind := range r.Types {
+		if i := slices.IndexFunc(set, func(a mapping.Assignment) bool { return a.Column == name }); i >= 0 {
+			written = append(written, "("+set[i].Value+")::"+kind+" as "+postgres.Quote(name))
+		} else {
+			kept = append(kept, "e."+postgres.Quote(name))
+		}
+	}
+	selectFrom := "select " + strings.Join(slices.Concat(written, kept), ", ") + " from "
+	switch {
+	case written == nil:
+		return ""
+	case kept == nil:
+		return selectFrom + "(select (null::" + m.Name + ").*) e"
+	case r.Triggered, state == "failed" && !t.Columns.AsIs: // more than the marker is written
+		return ""
+	}
+	return selectFrom + skipped.NewestRows(t) + " where " + m.Marker() + " = 'pending' limit 1"
+}

@@ -1,0 +1,42 @@
+package inspect
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// With OUTBOX_BACKFILL=false, the relay leaves the rows pending that its slot doesn't deliver. The checkpoint has a
+// transaction id that is newer than all of them, so a row that is pending again since then can be told apart.
+
+// NoteLeftOut records that pending rows of earlier transactions may be left out. Unless there are new such rows, it
+// keeps a record that exists. Before migrate has added the column, it does nothing.
+func NoteLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table, hasNewRows bool) error {
+	_, err := conn.Exec(ctx, `update `+tables.Kept("outbox_relay_checkpoints")+` set left_out_xid = pg_catalog.pg_current_xact_id()
+		where slot = $1 and ($2 or left_out_xid is null)`, tables.Slot, hasNewRows)
+	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {
+		return nil
+	}
+	return fault.Wrap(err, "record that pending rows are left out")
+}
+
+// maxXIDAge is how old the record may be. A row has only 32 bits of its transaction's id, which wrap around.
+const maxXIDAge = 1 << 30
+
+// readLeftOut returns a condition for the rows e that were written since that record. It is empty if there is no
+// record that can be used.
+func readLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNewer string, err error) {
+	xid, err := postgres.Value[*uint32](ctx, conn, `select (select xid % (1::bigint << 32)
+		from `+tables.Kept("outbox_relay_checkpoints")+` c, cast(pg_catalog.to_jsonb(c) ->> 'left_out_xid' as bigint) xid
+		where slot = $1 and pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, maxXIDAge)
+	if err != nil || xid == nil {
+		return "", fault.Wrap(err, "read which rows are left out")
+	}
+	return fmt.Sprintf(`pg_catalog.age(e.xmin) between 0 and pg_catalog.age('%d'::xid)`, *xid), nil
+}

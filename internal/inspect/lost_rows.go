@@ -1,0 +1,59 @@
+package inspect
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
+	"outbox-relay/outbox"
+)
+
+// This file finds parked events that the application has removed without knowing that they were never published.
+
+// FindLostParkedRows returns a fault for each table with parked rows that were deleted or marked as published, unless its rows show
+// their failures. It checks each table's outbox.CensusFailed oldest failures, which a cleanup reaches first.
+func FindLostParkedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
+	for _, table := range tables.All() {
+		if !table.Mapping().HidesFailures() {
+			continue
+		}
+		ids, err := readLostIDs(ctx, conn, table)
+		if err != nil {
+			return nil, fmt.Errorf("look for the parked rows of %s: %w", table, err)
+		}
+		if len(ids) > 0 {
+			found = append(found, describeLostRows(table, ids))
+		}
+	}
+	return found, nil
+}
+
+// readLostIDs returns the ids of failures that have no unpublished row, oldest first.
+func readLostIDs(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]string, error) {
+	m := table.Mapping()
+	return postgres.Value[[]string](ctx, conn, `with parked as materialized (select id, failed_at from `+m.Failures+`
+			where outbox = $1::text::regclass and status = 'failed' order by failed_at limit $2)
+		select array(select id from parked where id not in (
+			select `+m.ID()+` collate "default" from `+m.Name+` e where `+m.IsAmong("array(select id from parked)")+` and (`+m.Marker()+` <> 'published') is true)
+			order by failed_at, id)`, pgx.QueryExecModeDescribeExec, table.String(), outbox.CensusFailed)
+}
+
+// describeLostRows returns the fault, with a statement that deletes the table's failures that have no unpublished row.
+func describeLostRows(table outbox.Table, ids []string) *fault.Error {
+	m := table.Mapping()
+	row := m.Key() + " = f.id::" + m.KeyType()
+	if m.HasMarker() {
+		row += " AND " + m.Marker() + " <> 'published'"
+	}
+	sql := fmt.Sprintf("DELETE FROM %s f WHERE outbox = %s::regclass AND status = 'failed' AND NOT EXISTS (SELECT FROM %s e WHERE %s) RETURNING id, failed_reasons",
+		m.Failures, postgres.Literal(m.Name), m.Name, row)
+	return &fault.Error{
+		What: fmt.Sprintf("parked rows of %s were deleted or marked as published, but their events were never published: %d, such as id %s",
+			table, len(ids), quote.Cut(ids[0])),
+		Remedy: "write these events again if you need them, and keep the cleanup away from parked rows (docs/operating.md#parked-rows-and-your-cleanup); " +
+			"to list them and end this report: " + quote.Statement(sql), SQL: sql}
+}

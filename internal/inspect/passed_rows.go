@@ -1,0 +1,235 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/quote"
+	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+)
+
+// This file finds rows that are pending although the relay has passed them: an upsert or an admin page has set
+// them back, or they came into the table without an insert that the slot delivers. A relay that follows rows sweeps these
+// up, and passes only due rows with a marker that its sweep doesn't look for.
+//
+// No clock decides this. A row was passed if it was pending before a mark in WAL, and is still pending once the checkpoint
+// is past that mark.
+
+const (
+	maxRows   = 1000 // pending rows that are followed in each table
+	namedRows = 20   // ids in a remedy
+	// usualDelay is how long most rows are pending. Only rows that take longer cost a mark in WAL.
+	usualDelay = 250 * time.Millisecond
+	// A row that is written again and again must be pending at so many readings, at this interval.
+	busyReadings, busyInterval = 20, 50 * time.Millisecond
+	// patience is how long the relay may take to pass the mark, and maxLag how much WAL it can read in that time.
+	patience = 7 * time.Second
+	maxLag   = 256 << 20
+)
+
+// errBehind says that the relay hasn't reached the mark in time.
+var errBehind = &fault.Error{What: "whether the relay will publish the pending rows: it is behind", Remedy: "run `outbox-relay wait`, which ends when it has caught up"}
+
+// pendingRows are rows of one table that were pending whenever they were read.
+type pendingRows struct {
+	table outbox.Table
+	ids   [][]byte    // in the database's encoding, which may not convert
+	xmins []string    // the transactions that had written them when they were listed
+	sweep sweep.Query // of the table, if the relay follows rows
+}
+
+// FindPassedRows describes the tables with passed rows. It reads about maxPages pages, and the newest rows of larger tables. The
+// rows must show their outcomes, and a relay must be running. backfills says that it leaves no rows out on purpose.
+func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, maxPages int, backfills bool) (found []*fault.Error, err error) {
+	isNewer, err := readLeftOut(ctx, conn, tables)
+	if err != nil || isNewer == "" && !backfills { // any pending row may be left out
+		return nil, err
+	}
+	var pending []pendingRows
+	all := tables.All()
+	for _, table := range all {
+		rows := pendingRows{table: table}
+		if err := rows.list(ctx, conn, cmp.Or(isNewer, "true"), max(maxPages/len(all), 100)); err != nil {
+			return nil, err
+		}
+		if len(rows.ids) > 0 {
+			pending = append(pending, rows)
+		}
+	}
+	if len(pending) == 0 {
+		return nil, nil
+	}
+	if err := wait.For(ctx, usualDelay); err != nil {
+		return nil, err
+	}
+	if pending, _, err = keepPending(ctx, conn, pending); err != nil || len(pending) == 0 {
+		return nil, err
+	}
+	cp, err := awaitMark(ctx, conn, tables)
+	if err != nil {
+		return nil, err
+	}
+	if pending, err = dropAwaitingBackfill(ctx, conn, tables, cp, pending); err != nil {
+		return nil, err
+	}
+	pending, err = keepPassed(ctx, conn, pending)
+	for i := 0; i < len(pending) && err == nil; i++ {
+		var f *fault.Error
+		f, err = describePassedRows(ctx, conn, pending[i])
+		found = append(found, f)
+	}
+	return found, err
+}
+
+// selectPending returns a query for the pending rows among these rows e. It leaves out rows whose outcome waits in
+// the leftovers. The slot's name is its first parameter.
+func selectPending(t outbox.Table, rows, condition string) string {
+	return `select pg_catalog.convert_to(` + t.ID("e") + `, pg_catalog.getdatabaseencoding()) as id, e.xmin::text as xmin from ` + rows + `
+		where ` + condition + ` and ` + t.Mapping().State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
+			where l.slot = $1 and l.id = (` + t.Known(t.ID("e")) + `) collate "default" and l.waiting offset 0)`
+}
+
+// list finds the pending rows that meet a condition or, if the relay follows rows, that the sweep misses. It reads a table of at
+// most maxPages whole. Of a larger one it reads the newest rows, and that many pages, spread over the table.
+func (rows *pendingRows) list(ctx context.Context, conn *pgx.Conn, condition string, maxPages int) (err error) {
+	t := rows.table
+	if t.Columns.FollowsRows {
+		if rows.sweep, err = sweep.Inspect(ctx, conn, t); err != nil {
+			return err
+		}
+		condition = rows.sweep.IsPending() + " is not true and " + t.Mapping().IsDue()
+	}
+	pages, err := postgres.Value[int](ctx, conn, `select (coalesce(sum(pg_catalog.pg_relation_size(relid)), pg_catalog.pg_relation_size($1::text::regclass))
+		/ pg_catalog.current_setting('block_size')::int)::bigint from pg_catalog.pg_partition_tree($1::text::regclass)`, t.String())
+	if err != nil {
+		return fault.Wrap(err, "read the size of %s", t)
+	}
+	query := selectPending(t, t.String()+` e tablesample system ($2) repeatable (0)`, condition)
+	if pages > maxPages {
+		query = selectPending(t, t.String()+" e", condition+" and "+t.Mapping().IsAmong(`array(select `+t.ID("e")+` from `+skipped.NewestRows(t)+` where `+t.Mapping().State()+` = 'pending')`)) + ` union all ` + query
+	}
+	err = conn.QueryRow(ctx, `select array_agg(id), array_agg(xmin) from (select distinct * from (`+query+` limit $3) some_rows) p`,
+		t.Slot, min(100, 100*float32(maxPages)/float32(pages)), maxRows).Scan(&rows.ids, &rows.xmins)
+	return fault.Wrap(err, "list the pending rows of %s", t)
+}
+
+// keepPending returns those of the rows that are still pending, and whether some of these were written since they were listed.
+func keepPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows) (kept []pendingRows, written bool, err error) {
+	for _, rows := range pending {
+		t, differs := rows.table, false
+		among := t.Mapping().IsAmong(`array(select pg_catalog.convert_from(unnest($2::bytea[]), pg_catalog.getdatabaseencoding()))`)
+		err := conn.QueryRow(ctx, `with present as materialized (`+selectPending(t, t.String()+" e", among)+`)
+			select array_agg(id order by id), array_agg(listed.xmin order by id), coalesce(bool_or(listed.xmin <> present.xmin), false)
+			from present join unnest($2::bytea[], $3::text[]) as listed (id, xmin) using (id)`,
+			t.Slot, rows.ids, rows.xmins).Scan(&rows.ids, &rows.xmins, &differs)
+		if err != nil {
+			return nil, false, fault.Wrap(err, "read the pending rows of %s", t)
+		}
+		if len(rows.ids) > 0 {
+			kept, written = append(kept, rows), written || differs
+		}
+	}
+	return kept, written, nil
+}
+
+// keepPassed is keepPending once the relay has passed the mark. A row that was written since may be a new one with the
+// same id, which the relay publishes in a moment. A row that upserts keep pending is pending at every reading.
+func keepPassed(ctx context.Context, conn *pgx.Conn, pending []pendingRows) ([]pendingRows, error) {
+	readings := 0
+	err := wait.Until(ctx, busyInterval, func() (done bool, err error) {
+		var written bool
+		pending, written, err = keepPending(ctx, conn, pending)
+		readings++
+		return !written || readings == busyReadings, err
+	})
+	return pending, err
+}
+
+// awaitMark writes a mark, and returns the checkpoint once that is past it, or says that a backfill comes first.
+func awaitMark(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (cp record.Checkpoint, err error) {
+	relay, deadline := WatchRelay(conn, tables), time.Now().Add(patience)
+	mark, err := relay.Mark(ctx)
+	if err != nil {
+		return cp, err
+	}
+	err = relay.Await(ctx, func() (bool, error) {
+		if c := relay.Progress.Checkpoint; c != nil {
+			cp = *c
+		}
+		switch {
+		case !relay.IsStreaming(), relay.HasRecorded(mark):
+			return true, nil
+		case mark-cp.Confirmed > maxLag, time.Now().After(deadline):
+			return true, errBehind
+		}
+		return false, nil
+	})
+	return cp, err
+}
+
+// dropAwaitingBackfill removes the tables whose pending rows the relay will publish from the table, or can't get.
+func dropAwaitingBackfill(ctx context.Context, conn *pgx.Conn, tables outbox.Table, cp record.Checkpoint, pending []pendingRows) ([]pendingRows, error) {
+	state, err := tables.State(ctx, conn)
+	if err != nil || cp.Phase != record.Streaming || state.Publication != cp.Publication {
+		return nil, err
+	}
+	roster, err := tableset.ReadRoster(ctx, conn, tables)
+	if err != nil {
+		return nil, err
+	}
+	served := map[string]bool{tables.String(): roster == nil}
+	for _, e := range roster {
+		served[e.Name.String()] = !e.BacklogDue && !e.Excluded && e.LeavesAt == 0
+	}
+	// A session that has begun since the checkpoint was read may have started a backfill for the roster's tables.
+	if cp, err = checkpoint.NewStore(conn, tables).Read(ctx); err != nil || cp.Phase != record.Streaming {
+		return nil, err
+	}
+	return slices.DeleteFunc(pending, func(rows pendingRows) bool { return !served[rows.table.String()] }), nil
+}
+
+// describePassedRows returns a fault whose command publishes the first of the rows.
+func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (*fault.Error, error) {
+	t, n := rows.table, len(rows.ids)
+	ids, err := postgres.Value[[]string](ctx, conn, `select array(select pg_catalog.convert_from(unnest($1::bytea[]), pg_catalog.getdatabaseencoding()))`, rows.ids[:min(n, namedRows)])
+	if err != nil {
+		return nil, fault.Wrap(err, "read the ids of pending rows of %s", t)
+	}
+	command := []string{"outbox-relay replay --yes"}
+	for _, id := range ids {
+		command = append(command, "--id", quote.Shell(t.Naming.Name(id)))
+	}
+	f := &fault.Error{Shell: strings.Join(command, " ")}
+	count, them, publish := fmt.Sprintf("%d rows are", n), "them", "to publish them"
+	switch {
+	case n == 1:
+		count, them = "1 row is", "it"
+	case n >= maxRows:
+		count = "at least " + count
+	}
+	if n > namedRows {
+		publish = fmt.Sprintf("to publish a range of them, use replay with --from and --to; for the first %d", namedRows)
+	}
+	cause, prevention := "only inserts are published, and not rows that an update makes pending", "set OUTBOX_FOLLOW=rows"
+	if t.Columns.FollowsRows {
+		cause = "the sweep looks only for the usual value of the marker, which an index finds"
+		prevention = "write that value, or run " + quote.Statement(rows.sweep.CreateIndex()) + " and restart the relay"
+	}
+	f.What = fmt.Sprintf("in table %s, %s pending although the relay has passed %s: %s", t, count, them, cause)
+	f.Remedy = fmt.Sprintf("to have such rows published in future, %s; mark those as published that need no event; %s: `%s`", prevention, publish, f.Shell)
+	return f, nil
+}

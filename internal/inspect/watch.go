@@ -1,0 +1,109 @@
+package inspect
+
+import (
+	"context"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/wait"
+	"outbox-relay/outbox"
+	"outbox-relay/replication"
+)
+
+// This file is the one way in which a command waits for the relay: it writes a mark into WAL, and watches until the relay
+// has passed it.
+
+const (
+	// The pause between two looks grows from the first to the last: a relay that has caught up answers within milliseconds.
+	firstPause, lastPause = 4 * time.Millisecond, 25 * time.Millisecond
+	// markPause is the pause before another mark. A relay that has started since may begin after the first one, and one of an
+	// older release can take a mark for WAL of its own.
+	markPause = time.Second
+)
+
+// RelayWatch is a command's view of the relay. It uses the command's connection.
+type RelayWatch struct {
+	Progress checkpoint.Progress // as of the last look
+	Slot     *replication.Slot   // as of the last look; nil: it does not exist
+	Moved    time.Time           // when the relay was last seen to advance
+	Lost     bool                // the slot was missing or recreated, so earlier WAL may never reach the relay
+
+	conn  *pgx.Conn
+	table outbox.Table
+}
+
+// WatchRelay returns a view that has not looked yet.
+func WatchRelay(conn *pgx.Conn, table outbox.Table) *RelayWatch {
+	return &RelayWatch{Moved: time.Now(), conn: conn, table: table}
+}
+
+// Look reads the checkpoint and the slot.
+func (r *RelayWatch) Look(ctx context.Context) (err error) {
+	before, wasStreaming := r.Progress, r.IsStreaming()
+	if r.Progress, err = checkpoint.NewStore(r.conn, r.table).Progress(ctx); err != nil {
+		return err
+	}
+	if r.Slot, err = replication.FindSlot(ctx, r.conn, r.table.Slot); err != nil {
+		return err
+	}
+	r.Lost = r.Lost || r.Slot == nil || r.Slot.WALStatus == "lost" || wasStreaming && !r.IsStreaming()
+	if r.Progress.MovedSince(before) {
+		r.Moved = time.Now()
+	}
+	return nil
+}
+
+// IsStreaming reports whether the checkpoint exists, and no backfill comes first.
+func (r *RelayWatch) IsStreaming() bool {
+	return r.Progress.Checkpoint != nil && r.Progress.Checkpoint.Phase == record.Streaming
+}
+
+// IsRunning reports whether somebody reads the slot.
+func (r *RelayWatch) IsRunning() bool { return r.Slot != nil && r.Slot.Active }
+
+// HasRecorded reports whether everything that the slot delivers before the mark has an outcome.
+func (r *RelayWatch) HasRecorded(mark pglogrepl.LSN) bool {
+	return r.IsStreaming() && r.Progress.Checkpoint.Confirmed >= mark
+}
+
+// HasConfirmed reports whether the relay has also checked the publication for events that have passed it by, and then moved the
+// slot. A slot that somebody else has made or moved proves nothing, so the checkpoint must agree.
+func (r *RelayWatch) HasConfirmed(mark pglogrepl.LSN) bool {
+	return r.HasRecorded(mark) && r.Slot != nil && r.Slot.Confirmed >= mark
+}
+
+// HasCarriedOut reports whether the relay is done with a request of this run. A request serves as its own mark.
+func (r *RelayWatch) HasCarriedOut(run string, asked outbox.Asked) bool {
+	return r.Progress.Passed(run, asked) || r.Slot != nil && r.Slot.Confirmed >= asked.End
+}
+
+// Mark writes a mark, and returns where it ends.
+func (r *RelayWatch) Mark(ctx context.Context) (pglogrepl.LSN, error) {
+	return postgres.WriteMark(ctx, r.conn)
+}
+
+// Await looks at the relay until isDone says so, or fails. It repeats the mark while a relay runs.
+func (r *RelayWatch) Await(ctx context.Context, isDone func() (bool, error)) error {
+	for pause, marked := firstPause, time.Now(); ; pause = min(pause+pause/4, lastPause) {
+		if err := r.Look(ctx); err != nil {
+			return err
+		}
+		if done, err := isDone(); done || err != nil {
+			return err
+		}
+		if time.Since(marked) >= markPause && r.IsRunning() {
+			if _, err := r.Mark(ctx); err != nil {
+				return err
+			}
+			marked = time.Now()
+		}
+		if err := wait.For(ctx, pause); err != nil {
+			return err
+		}
+	}
+}

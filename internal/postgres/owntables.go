@@ -1,0 +1,87 @@
+package postgres
+
+// This file has the one list of the tables in which relays keep their records. migrate creates them, the
+// relay's role gets its privileges on them, and drop cleans them up, all by this list.
+
+// Names of the tables that are used outside this list.
+const (
+	CheckpointsTable = "outbox_relay_checkpoints"
+	SkippedTable     = "outbox_relay_skipped"
+	ChangesTable     = "outbox_relay_changes"
+	FailuresTable    = "outbox_relay_failures"
+)
+
+// RowScope says to whom the rows of a table belong.
+type RowScope int
+
+const (
+	// SlotScope is for rows that have the column slot, and end with that slot.
+	SlotScope RowScope = iota
+	// RegistryScope is for rows that name slots in the column slots, and end with the last of them.
+	RegistryScope
+	// OutboxScope is for rows that have the column outbox. They outlive a slot, as the outbox's own rows do.
+	OutboxScope
+)
+
+// OwnTable is one of the relay's own tables. The file of its name in migrations/tables defines it.
+type OwnTable struct {
+	Name  string
+	Scope RowScope
+	// Required says that no relay or command works without the table. Schema 11 has only these.
+	Required bool
+	// AsIs says that the table exists only for outboxes that are used as they are.
+	AsIs bool
+	// Emit says that the table is behind outbox_emit, so each schema with a managed outbox has its own. Only functions write it:
+	// a role that could write it could publish events, or lose them.
+	Emit bool
+	// Privileges are those that the relay's role needs.
+	Privileges []string
+	// OptionalColumns are those that older schemas lack. Their defaults are true of every existing row.
+	OptionalColumns []string
+}
+
+var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
+
+// OwnTables lists the tables. The secret is not among them: it is no record, and relays only read it.
+var OwnTables = []OwnTable{
+	{Name: CheckpointsTable, Scope: SlotScope, Required: true, Privileges: []string{"SELECT", "INSERT", "UPDATE"},
+		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts"}},
+	{Name: "outbox_relay_history", Scope: SlotScope, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_batches", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"versions"}},
+	{Name: "outbox_relay_backlog", Scope: SlotScope, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_leftovers", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"refused", "refused_at", "version"}},
+	{Name: SkippedTable, Scope: SlotScope, Privileges: readWrite},
+	{Name: ChangesTable, Scope: SlotScope, Privileges: readWrite},
+	{Name: FailuresTable, Scope: OutboxScope, AsIs: true, Privileges: readWrite, OptionalColumns: []string{"version"}},
+	{Name: "outbox_relay_readers", Scope: RegistryScope, Emit: true, Privileges: []string{"SELECT"}},
+	{Name: "outbox_relay_deferred", Scope: OutboxScope, Emit: true, Privileges: []string{"SELECT"}},
+}
+
+// OwnTablesFor returns the tables that migrate creates for an outbox that is used as it is, or for a managed one.
+func OwnTablesFor(asIs bool) (tables []OwnTable) {
+	for _, t := range OwnTables {
+		if asIs && !t.Emit || !asIs && !t.AsIs {
+			tables = append(tables, t)
+		}
+	}
+	return tables
+}
+
+// RequiredOwnTables returns the names of the required tables.
+func RequiredOwnTables() (names []string) {
+	for _, t := range OwnTables {
+		if t.Required {
+			names = append(names, t.Name)
+		}
+	}
+	return names
+}
+
+// CheckpointDatabase is SQL that identifies the database of the checkpoint c. A restored dump has another, and other OIDs.
+const CheckpointDatabase = `concat_ws(' ', c.system_identifier, c.tableoid)`
+
+// AssignMarkedAhead returns the assignment that adds the sequences in a parameter to a checkpoint's list of marked messages.
+func AssignMarkedAhead(parameter string) string {
+	return `marked_ahead = marked_ahead + (
+			select pg_catalog.range_agg(pg_catalog.int8range(n, n, '[]')) from unnest(` + parameter + `::bigint[]) as n)`
+}
