@@ -9,7 +9,7 @@ VERSIONS ?= 15 16 17 18
 
 # The packages whose tests run the product's goroutines in their own process. The pure packages have no
 # goroutines, and the other suites start the binary: see test-versions.
-RACE = ./checkpoint ./internal/progress ./internal/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
+RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
 
 # The packages that speak SQL or the replication protocol themselves, and all that depend on the version of Postgres.
 PROTOCOL = ./checkpoint ./decoder ./migrations ./outbox ./replication

@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
 

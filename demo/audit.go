@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 )
 
 // message is one message of the stream, as the audit sees it.

@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv/pgserver/child"
-	"outbox-relay/internal/wait"
 )
 
 // program is a process with its log.

@@ -16,9 +16,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv/gotool"
 	"outbox-relay/internal/testenv/pgserver"
-	"outbox-relay/internal/wait"
 )
 
 const stream = "EVENTS"

@@ -13,8 +13,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/wait"
 )
 
 const (

@@ -13,11 +13,11 @@ import (
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/progress"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/internal/progress"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"

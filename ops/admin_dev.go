@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/devname"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/replication"
 	"outbox-relay/sink"

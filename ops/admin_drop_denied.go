@@ -7,9 +7,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 )
 
 // dropRole is a role, with what it lacks to delete the relay's rows and to drop its publication.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 )
 
 // Pauses between two lists of the consumers.

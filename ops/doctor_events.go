@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
 )
 

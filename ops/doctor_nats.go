@@ -14,8 +14,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
 	"outbox-relay/sink"

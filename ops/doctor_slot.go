@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/recovery"
 	"outbox-relay/replication"
 )

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
 

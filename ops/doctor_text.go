@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // Widths of the columns of the doctor's text, in characters: the state and the check's name. What was found

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/quote"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
 )

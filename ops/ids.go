@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/locate"
+	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/outbox"
 )
 

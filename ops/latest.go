@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"outbox-relay/internal/locate"
+	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/relay"
 )

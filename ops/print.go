@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // printLine writes one line for a terminal, whatever characters its arguments contain.

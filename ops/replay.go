@@ -13,12 +13,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/progress"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/progress"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/locate"
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"

@@ -11,10 +11,10 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/sink"

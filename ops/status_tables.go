@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
 

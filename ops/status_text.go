@@ -8,7 +8,7 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.

@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 )

@@ -20,7 +20,7 @@ import (
 	semconv "go.opentelemetry.io/otel/semconv/v1.43.0"
 	"go.opentelemetry.io/otel/trace"
 
-	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/base/repeat"
 	"outbox-relay/relay"
 )
 

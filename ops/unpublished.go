@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
 

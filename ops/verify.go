@@ -10,12 +10,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
-	"outbox-relay/internal/verify"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/streamview"
-	"outbox-relay/internal/verify"
 )
 
 // repair replays the rows that a check finds missing, and then reports a second check.

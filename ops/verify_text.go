@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/quote"
-	"outbox-relay/internal/verify"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/inspect/verify"
 )
 
 // verifyReport gives the report its text.

@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 )
 
 // Wait returns nil once every event that was committed before is published or parked, and its row says so: also those without a

@@ -8,8 +8,8 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
 )
 

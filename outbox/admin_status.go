@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 )
 
 // What a census reads at most: the rows with the newest ids, pages for the rows before them, and rows that

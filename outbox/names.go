@@ -9,10 +9,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 

@@ -27,12 +27,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/charset"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 

@@ -11,9 +11,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 )
 
 // Unprintable reports whether Postgres failed to print a value: text that does not convert to UTF-8, bytea

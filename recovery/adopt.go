@@ -4,8 +4,8 @@ import (
 	"fmt"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 )
 
 // Move says what separates an outbox from its stream after one of them has moved.

@@ -13,7 +13,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"

@@ -6,7 +6,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"

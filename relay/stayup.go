@@ -8,9 +8,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/transit"
-	"outbox-relay/internal/wait"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/sink/window"
 )

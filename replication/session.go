@@ -16,9 +16,9 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/frame"
-	"outbox-relay/internal/wait"
 	"outbox-relay/replication/pace"
 )
 

@@ -32,9 +32,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/repeat"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/repeat"
-	"outbox-relay/internal/wait"
 	"outbox-relay/sink/window"
 )
 

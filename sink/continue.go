@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 )
 
 // ContinueStream is OpenStream, and moves a stream that never had a message to owner.FirstSequence. It purges up to

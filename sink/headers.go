@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/mapping/header"
-	"outbox-relay/internal/quote"
 )
 
 // rowHeaders adds the headers that the row gives.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/sink/window"
 )
 

@@ -12,9 +12,9 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/devname"
+	"outbox-relay/internal/base/devname"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
 )

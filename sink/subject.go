@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/outbox/event"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 )
 
 // Usage is how much a stream holds, for the status command.

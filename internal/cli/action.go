@@ -8,9 +8,9 @@ import (
 	"os/signal"
 	"syscall"
 
+	"outbox-relay/internal/base/progress"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/progress"
-	"outbox-relay/internal/quote"
 	"outbox-relay/ops"
 	"outbox-relay/relay"
 	"outbox-relay/replication"

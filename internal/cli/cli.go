@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/ops"
 )
 

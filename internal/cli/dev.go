@@ -15,10 +15,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/base/progress"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/cli/dev"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/dev"
-	"outbox-relay/internal/progress"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 )

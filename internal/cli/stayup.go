@@ -5,9 +5,9 @@ import (
 	"sync"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/wait"
 	"outbox-relay/ops"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/pflag"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/quote"
 )
 
 // timeRange has the flags --from and --to as they were typed: their zone is known only once the configuration is read.

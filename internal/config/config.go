@@ -24,7 +24,7 @@ import (
 
 	"github.com/kelseyhightower/envconfig"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay"

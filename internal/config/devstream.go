@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/devname"
+	"outbox-relay/internal/base/devname"
 	"outbox-relay/sink"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )

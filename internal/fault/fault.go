@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // Error is a fault that somebody can fix.

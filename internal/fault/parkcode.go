@@ -3,7 +3,7 @@ package fault
 import (
 	"strings"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // This file has the codes with which some stored reasons of parked events begin.

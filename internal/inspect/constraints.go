@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
 )
 

@@ -12,13 +12,13 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/sweep"
-	"outbox-relay/internal/tableset"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/sweep"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
 

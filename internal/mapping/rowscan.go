@@ -10,9 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 )
 

@@ -4,7 +4,7 @@ import (
 	"regexp"
 	"strings"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 // Literal returns a string constant for SQL.

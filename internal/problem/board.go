@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"outbox-relay/internal/quote"
-	"outbox-relay/internal/repeat"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/repeat"
 )
 
 // maxPerKind bounds the problems of one kind on a board. Additional ones are only logged.

@@ -10,8 +10,8 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 )
 
 // Effect says what a problem does to events. The values are in JSON and in a label of a metric.

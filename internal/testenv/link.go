@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 )
 
 // link is a client's connection and the one to the server that belongs to it.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/pgserver"
-	"outbox-relay/internal/wait"
 	"outbox-relay/migrations"
 )
 

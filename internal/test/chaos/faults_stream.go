@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/wait"
 )
 
 func notConsumed(p plan) bool { return p.retention != consumed }

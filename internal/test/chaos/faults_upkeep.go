@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	pg "outbox-relay/internal/postgres"
-	"outbox-relay/internal/wait"
 )
 
 // What a database's keepers do to it while everything runs. They are drawn more

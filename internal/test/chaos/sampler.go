@@ -10,8 +10,8 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	pg "outbox-relay/internal/postgres"
-	"outbox-relay/internal/wait"
 )
 
 const samplePause = 200 * time.Millisecond

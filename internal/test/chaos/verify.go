@@ -4,8 +4,8 @@ import (
 	"encoding/json"
 	"strings"
 
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/verify"
 )
 
 // requireVerifyAgrees runs `outbox-relay verify` after the relays have stopped. It must find no more than the checker,

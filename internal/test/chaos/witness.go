@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 
 	"github.com/nats-io/nats.go/jetstream"
 )

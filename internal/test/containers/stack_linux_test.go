@@ -14,8 +14,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/wait"
 )
 
 // awaitEngine waits for the engine, and makes the images to start from.

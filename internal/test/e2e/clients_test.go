@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/wait"
 )
 
 // insertWithHeaders inserts an event, waits for its outcome, and returns its status.

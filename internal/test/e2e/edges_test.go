@@ -13,8 +13,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/wait"
 )
 
 // share adds subjects of others to the relay's stream.

@@ -9,9 +9,9 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/verify"
 )
 
 // lifeShape is a table with the columns id and payload. done marks a row as its poller does.

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/wait"
 )
 
 // eventGate is a link to NATS that delays single events. It keeps the order of a connection's bytes, and delivers them

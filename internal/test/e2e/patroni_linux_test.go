@@ -16,11 +16,11 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv"
 	"outbox-relay/internal/testenv/pgserver"
 	"outbox-relay/internal/testenv/pgserver/child"
-	"outbox-relay/internal/wait"
 )
 
 // patroniLimit bounds each step of Patroni, which starts and restarts servers.

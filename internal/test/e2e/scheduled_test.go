@@ -7,9 +7,9 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/locate"
+	"outbox-relay/internal/inspect/locate"
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/verify"
 	"outbox-relay/ops"
 )
 

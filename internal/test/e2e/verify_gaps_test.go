@@ -8,8 +8,8 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/verify"
 )
 
 // setupStream starts a relay on a stream with these options.

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/verify"
 )
 
 // runToEnd runs a command, requires its exit code, and returns its output.

@@ -81,7 +81,7 @@ func TestStructure(t *testing.T) {
 			}
 		}
 	}
-	helpers := []string{"outbox-relay/internal/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/pgtime"}
+	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "regexp",
 		"slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 )
 
 // Try locks the folder dir against other processes, until the returned file

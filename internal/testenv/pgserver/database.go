@@ -8,8 +8,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/wait"
 )
 
 // DropDatabase drops a database with its replication slots, whoever still uses them. It shuts

@@ -7,9 +7,9 @@ import (
 	"io"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/internal/wait"
 )
 
 // share is of the most that can be inserted and relayed at once.

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/outbox"

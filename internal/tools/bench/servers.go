@@ -15,12 +15,12 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/testenv/gotool"
 	"outbox-relay/internal/testenv/natsnode"
 	"outbox-relay/internal/testenv/netns"
 	"outbox-relay/internal/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/internal/wait"
 )
 
 const natsVersion = server.VERSION

@@ -12,11 +12,11 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/locate"
+	"outbox-relay/internal/inspect/locate"
+	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/proc"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/internal/verify"
 )
 
 // benchVerify lets the relay publish a backlog, and measures verify and show on the same events.

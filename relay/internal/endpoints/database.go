@@ -11,7 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/errclass"

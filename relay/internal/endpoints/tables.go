@@ -7,7 +7,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 )
 
 // LoadTables reads the tables from the catalog. It refuses a first table or a publication from which events can't come.

@@ -14,7 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/replication/pace"

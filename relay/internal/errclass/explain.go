@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 )
 
 // WithGrantHint adds the remedy if Postgres says that the role lacks a privilege. If the error was raised inside a

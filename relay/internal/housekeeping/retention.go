@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/errclass"
 )

@@ -10,7 +10,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"

@@ -6,10 +6,10 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/wait"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/replication"

@@ -7,8 +7,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/telemetry"
 )

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"

@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/decoding"

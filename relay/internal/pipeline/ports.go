@@ -9,10 +9,10 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/rowread"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

@@ -15,7 +15,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/decoding"

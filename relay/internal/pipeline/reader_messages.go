@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/decoder"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

@@ -4,10 +4,10 @@ import (
 	"time"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/skipped"
-	"outbox-relay/internal/tableset"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
 

@@ -6,7 +6,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/decoding"

@@ -4,8 +4,8 @@ import (
 	"errors"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/errclass"

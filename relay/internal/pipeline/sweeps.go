@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox/event"
 )
 

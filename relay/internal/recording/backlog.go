@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 )

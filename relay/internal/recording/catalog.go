@@ -4,7 +4,7 @@ import (
 	"context"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"

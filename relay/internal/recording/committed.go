@@ -9,11 +9,11 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"

@@ -7,9 +7,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/tableset"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/telemetry"
 )

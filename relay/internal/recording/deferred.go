@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"

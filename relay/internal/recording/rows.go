@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"outbox-relay/internal/facts"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
@@ -77,7 +77,7 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 		return nil
 	}
 	part := db.Table.Parts(ids)[0]
-	former, err := facts.FormerIDs(ctx, db.SQL, db.Table, part.Table, part.IDs)
+	former, err := provenance.FormerIDs(ctx, db.SQL, db.Table, part.Table, part.IDs)
 	for id, row := range rows {
 		row.Event.FormerID = former[id]
 	}

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/relay/internal/telemetry"

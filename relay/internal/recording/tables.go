@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 )
 
 // watchTables reports the tables that can't be used, and ends the reading if the next session has other tables. An

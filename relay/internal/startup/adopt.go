@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"

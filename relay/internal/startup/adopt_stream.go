@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"outbox-relay/internal/facts"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
 )
@@ -48,7 +48,7 @@ func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []str
 
 // recordLoss records for verify which messages are lost.
 func (a *Adoption) recordLoss(ctx context.Context, found recovery.Facts) error {
-	record, err := facts.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	record, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 	if err != nil {
 		return err
 	}

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/wait"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"

@@ -8,12 +8,12 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
-	"outbox-relay/internal/rowread"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/rowread"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
 	"outbox-relay/sink/window"
 )

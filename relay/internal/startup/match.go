@@ -12,7 +12,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/rowread"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"

@@ -5,7 +5,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
-	"outbox-relay/internal/wait"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"

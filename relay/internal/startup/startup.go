@@ -14,11 +14,11 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/rowread"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/transit"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"

@@ -4,9 +4,9 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/facts"
 	"outbox-relay/internal/inspect"
-	"outbox-relay/internal/tableset"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/telemetry"
 )
 
@@ -46,11 +46,11 @@ func (o *opening) recordFacts(ctx context.Context) error {
 	if db.Tables.Interim {
 		return nil
 	}
-	record, err := facts.Read(ctx, db.SQL, db.Table)
+	record, err := provenance.Read(ctx, db.SQL, db.Table)
 	if err != nil {
 		return err
 	}
-	start := facts.Start{Now: record.Now, Usable: db.Tables.Usable().All(), LeftOut: o.conns.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
+	start := provenance.Start{Now: record.Now, Usable: db.Tables.Usable().All(), LeftOut: o.conns.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
 	start.Now.Sequence = o.conns.Stream.Last
 	for _, m := range db.Tables.Members {
 		start.Members = append(start.Members, m.Table)

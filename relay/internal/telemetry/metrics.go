@@ -7,7 +7,7 @@ import (
 	dto "github.com/prometheus/client_model/go"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/skipped"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )

@@ -4,8 +4,8 @@ package telemetry
 import (
 	"log/slog"
 
+	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/repeat"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/sink/window"
 )

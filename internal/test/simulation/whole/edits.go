@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 )
 
 // Statuses that only the application gives.

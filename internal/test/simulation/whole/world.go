@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/sweep"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )

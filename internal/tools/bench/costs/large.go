@@ -7,10 +7,10 @@ import (
 	"io"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/internal/wait"
 )
 
 // memories are what the walsender may use for a transaction before it writes it to

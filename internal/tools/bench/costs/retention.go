@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/tools/bench/measure"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 )
 

@@ -13,10 +13,10 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"

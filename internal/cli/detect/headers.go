@@ -9,10 +9,10 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )

@@ -10,12 +10,12 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"outbox-relay/internal/facts"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -116,10 +116,10 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 			return nil
 		}
 		bound.Finish()
-		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: facts.Micros(created.Time), finished: facts.Micros(marked.Time),
+		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: provenance.Micros(created.Time), finished: provenance.Micros(marked.Time),
 			order: int64(int32(xmin - r.baseXID)), attempts: attempts}
 		if state == "pending" {
-			e.kind, e.finished, r.sawPending = pendingRow, max(e.created, facts.Micros(due.Time)), true
+			e.kind, e.finished, r.sawPending = pendingRow, max(e.created, provenance.Micros(due.Time)), true
 		}
 		if isLarge {
 			e.flags |= isIncomparable

@@ -11,11 +11,11 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/devname"
+	"outbox-relay/internal/base/devname"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"

@@ -1,8 +1,8 @@
-// Package facts records what the relay was responsible for, when that is known: for each table when the relay took it over and
+// Package provenance records what the relay was responsible for, when that is known: for each table when the relay took it over and
 // under which names, and for the stream which messages were lost. verify reads the facts, so that it needn't infer them.
 //
 // facts.go has the values, store.go keeps them in the checkpoint's row, and rows.go places a row among them.
-package facts
+package provenance
 
 import (
 	"fmt"

@@ -7,7 +7,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/facts"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 )
@@ -17,7 +17,7 @@ type messageReader struct {
 	*Check
 	entries *sorter
 	duty    *duty
-	namer   facts.Namer
+	namer   provenance.Namer
 	gaps    *gaps
 	// tookOver is the last message before the relay had its first table, and hadAll the last before it had all.
 	tookOver, hadAll uint64

@@ -3,7 +3,7 @@ package verify
 import (
 	"slices"
 
-	"outbox-relay/internal/facts"
+	"outbox-relay/internal/store/provenance"
 )
 
 // Result is a report with the rows that a repair sends.
@@ -13,8 +13,8 @@ type Result struct {
 	Repairs  int64 // how many rows EachRepair visits
 	// Unconfirmed says that more rows seem missing than messages are gone, so that only an explicit choice sends them.
 	Unconfirmed bool
-	Began       facts.Moment // before anything was read
-	Facts       *facts.Record
+	Began       provenance.Moment // before anything was read
+	Facts       *provenance.Record
 
 	absent   *sorter         // rows without a message, oldest first
 	doubts   []Doubt         // those of the rows that a repair sends; the empty one is that of a missing row

@@ -14,9 +14,9 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 	"outbox-relay/relay"
 	"outbox-relay/sink"
 )

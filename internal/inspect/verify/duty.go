@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/internal/facts"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -12,7 +12,7 @@ import (
 // duty says, by the recorded facts, which rows the relay had to publish.
 type duty struct {
 	tables   map[string]*tableDuty // by the prefix of their ids
-	accepted facts.Moment
+	accepted provenance.Moment
 	baseXID  uint32 // see entry.order
 
 	// hasEarlierRun says that the stream has messages of a relay from before the facts begin, as after a lost slot or a way back.
@@ -22,41 +22,41 @@ type duty struct {
 
 // tableDuty is the duty for one table.
 type tableDuty struct {
-	facts.Table
-	clock       facts.Clock
+	provenance.Table
+	clock       provenance.Clock
 	hasFacts    bool
 	followsRows bool
 	remapped    uint64 // messages up to this sequence were made of the rows in another way than now
 }
 
 // readDuty takes the facts of the tables. Without them, it knows only when the relay first ran.
-func readDuty(ctx context.Context, c *Check, record *facts.Record) (*duty, error) {
+func readDuty(ctx context.Context, c *Check, record *provenance.Record) (*duty, error) {
 	d := &duty{tables: map[string]*tableDuty{}, accepted: record.Accepted, baseXID: uint32(record.Now.XID), oldestMatched: never}
 	for _, table := range c.Table.All() {
-		t := &tableDuty{Table: facts.Table{Began: facts.Moment{At: record.StartedAt}, LeftOut: !c.Backfill}, followsRows: table.Columns.FollowsRows}
+		t := &tableDuty{Table: provenance.Table{Began: provenance.Moment{At: record.StartedAt}, LeftOut: !c.Backfill}, followsRows: table.Columns.FollowsRows}
 		if known := record.Find(table); known != nil {
 			t.Table, t.hasFacts, t.remapped = *known, true, known.Remapped
 			t.noteUnrecordedChanges(table)
 		}
 		var err error
-		if t.clock, err = facts.ReadClock(ctx, c.Conn, table, record.Now); err != nil {
+		if t.clock, err = provenance.ReadClock(ctx, c.Conn, table, record.Now); err != nil {
 			return nil, err
 		}
-		d.tables[facts.Prefix(table)] = t
+		d.tables[provenance.Prefix(table)] = t
 	}
 	return d, nil
 }
 
 // noteUnrecordedChanges allows for changes since the relay's last start.
 func (t *tableDuty) noteUnrecordedChanges(table outbox.Table) {
-	if t.Content != facts.Content(table) {
+	if t.Content != provenance.Content(table) {
 		t.remapped = 1<<64 - 1
 	}
 	if t.Away || t.IDColumn != table.Columns.Name("id") {
-		t.Since = facts.Moment{}
+		t.Since = provenance.Moment{}
 	}
 	if t.Keeps {
-		t.KeptUntil = facts.Moment{At: time.Now().Add(facts.MaxSkew)}
+		t.KeptUntil = provenance.Moment{At: time.Now().Add(provenance.MaxSkew)}
 	}
 }
 
@@ -78,8 +78,8 @@ func (d *duty) sequences() (first, last uint64) {
 	return first, last
 }
 
-func (d *duty) traces(row entry) facts.Row {
-	r := facts.Row{Created: row.created, Xmin: d.baseXID + uint32(row.order)}
+func (d *duty) traces(row entry) provenance.Row {
+	r := provenance.Row{Created: row.created, Xmin: d.baseXID + uint32(row.order)}
 	if row.kind == publishedRow {
 		r.Finished = row.finished
 	}
@@ -93,29 +93,29 @@ func (d *duty) explainAbsence(row entry) Doubt {
 	if row.kind == pendingRow {
 		doubt = d.explainPending(row, t, traces)
 	}
-	if isFinal := row.kind == publishedRow || t.Keeps || t.LeftOut; doubt != BeforeRelay && isFinal && !d.accepted.At.IsZero() && t.clock.Compare(traces, d.accepted) != facts.After {
+	if isFinal := row.kind == publishedRow || t.Keeps || t.LeftOut; doubt != BeforeRelay && isFinal && !d.accepted.At.IsZero() && t.clock.Compare(traces, d.accepted) != provenance.After {
 		return Accepted
 	}
 	return doubt
 }
 
-func (d *duty) explainDone(row entry, t *tableDuty, traces facts.Row) Doubt {
+func (d *duty) explainDone(row entry, t *tableDuty, traces provenance.Row) Doubt {
 	insertedAsDone := row.finished == row.created && row.created%1e6 != 0
 	wasLeftOut := t.LeftOut && row.created != 0 && row.created < t.Since.At.UnixMicro() // and somebody has marked it since
 	switch {
-	case insertedAsDone, t.clock.Compare(traces, t.Began) == facts.Before:
+	case insertedAsDone, t.clock.Compare(traces, t.Began) == provenance.Before:
 		return BeforeRelay
-	case row.has(isForeign | isAttached), wasLeftOut, t.clock.Compare(traces, t.Since) != facts.After:
+	case row.has(isForeign | isAttached), wasLeftOut, t.clock.Compare(traces, t.Since) != provenance.After:
 		return Uncertain
 	}
 	return ""
 }
 
-func (d *duty) explainPending(row entry, t *tableDuty, traces facts.Row) Doubt {
+func (d *duty) explainPending(row entry, t *tableDuty, traces provenance.Row) Doubt {
 	switch {
-	case !t.LeftOut || t.followsRows || t.clock.Compare(traces, t.Since) == facts.After:
+	case !t.LeftOut || t.followsRows || t.clock.Compare(traces, t.Since) == provenance.After:
 		return ""
-	case t.clock.Compare(traces, t.Began) != facts.Before:
+	case t.clock.Compare(traces, t.Began) != provenance.Before:
 		return Uncertain
 	case d.hasEarlierRun && row.order > d.oldestMatched: // it fell between two slots
 		return ""
@@ -126,6 +126,6 @@ func (d *duty) explainPending(row entry, t *tableDuty, traces facts.Row) Doubt {
 // mayStayPending reports whether a pending row was left out, or is from a time when the relay kept its rows.
 func (d *duty) mayStayPending(row entry) bool {
 	t, traces := d.tableOf(row.id), d.traces(row)
-	wasKept := !t.KeptUntil.At.IsZero() && !t.followsRows && t.clock.CompareWrite(traces, t.KeptUntil) != facts.After && t.clock.Compare(traces, t.KeptUntil) != facts.After
+	wasKept := !t.KeptUntil.At.IsZero() && !t.followsRows && t.clock.CompareWrite(traces, t.KeptUntil) != provenance.After && t.clock.Compare(traces, t.KeptUntil) != provenance.After
 	return wasKept || d.explainAbsence(row) != ""
 }

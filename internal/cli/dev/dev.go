@@ -12,9 +12,9 @@ import (
 	"log/slog"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/wait"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"

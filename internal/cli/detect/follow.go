@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"slices"
 
-	"outbox-relay/internal/quote"
+	"outbox-relay/internal/base/quote"
 )
 
 const (

@@ -18,8 +18,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/facts"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
 )
@@ -99,7 +99,7 @@ func (r *run) readCheckpoint(ctx context.Context) error {
 }
 
 func (r *run) readFacts(ctx context.Context) error {
-	record, err := facts.Read(ctx, r.Conn, r.Table)
+	record, err := provenance.Read(ctx, r.Conn, r.Table)
 	if err != nil {
 		return err
 	}
@@ -118,7 +118,7 @@ func (r *run) findStart(ctx context.Context) (err error) {
 		return fmt.Errorf("nothing to verify: stream %s does not exist: if it was deleted, run `outbox-relay adopt --stream-lost`", r.Stream.Name)
 	}
 	if r.messages.next = max(r.before.State.FirstSeq, 1); err == nil && !r.From.IsZero() {
-		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-facts.MaxSkew)) // the column may be in any time zone
+		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-provenance.MaxSkew)) // the column may be in any time zone
 	}
 	r.result.Began.Sequence, r.rows.allowsTTL = r.before.State.LastSeq, r.before.Config.AllowMsgTTL
 	if r.before.Config.MaxMsgsPerSubject > 0 && r.From.IsZero() {
@@ -214,7 +214,7 @@ func (r *run) reportJudged(messagesInFlight int64) {
 		report.Judged -= report.NotJudged[doubt]
 	}
 	for _, table := range r.Table.All() {
-		if !r.messages.duty.tables[facts.Prefix(table)].hasFacts {
+		if !r.messages.duty.tables[provenance.Prefix(table)].hasFacts {
 			report.Notes = append(report.Notes, "Nothing records when the relay took over table "+table.String()+", so a row without a message is missing only if the stream has its gap. "+
 				"Run `outbox-relay migrate` and restart the relay, which records that from then on.")
 			return

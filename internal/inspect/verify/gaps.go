@@ -5,7 +5,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/facts"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 )
 
@@ -22,7 +22,7 @@ type gaps struct {
 	info       jetstream.StreamInfo
 	intactFrom uint64
 	begin      uint64 // the first sequence that the relay can have used in this stream
-	losses     []facts.Loss
+	losses     []provenance.Loss
 }
 
 // hole is a run of absent sequences.
@@ -66,7 +66,7 @@ func (g *gaps) noteMessage(m *streamview.Message) {
 }
 
 // settle takes the stream's state from after the last read. tookOver is the last message before the relay's first.
-func (g *gaps) settle(info jetstream.StreamInfo, record *facts.Record, tookOver uint64) {
+func (g *gaps) settle(info jetstream.StreamInfo, record *provenance.Record, tookOver uint64) {
 	g.info, g.begin = info, max(streamview.FirstSequence(info.Config), tookOver+1)
 	g.intactFrom = max(info.State.FirstSeq, g.lastExplainedHole()+1)
 	g.holes = slices.DeleteFunc(g.holes, func(h hole) bool { return h.last < g.intactFrom })

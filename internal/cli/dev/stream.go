@@ -12,10 +12,10 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/devname"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/devname"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/quote"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/relay"
 	"outbox-relay/replication"

@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"strings"
 
-	"outbox-relay/internal/devname"
+	"outbox-relay/internal/base/devname"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/quote"
 )
 
 // checkAllowed refuses what `run` has used, and asks before dev first works on rows or messages that are not its own. It changes
