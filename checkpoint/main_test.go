@@ -3,7 +3,7 @@ package checkpoint_test
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

@@ -16,8 +16,8 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

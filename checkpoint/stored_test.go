@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // A child table's rows have the same addresses as the outbox's.

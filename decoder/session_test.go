@@ -18,7 +18,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"

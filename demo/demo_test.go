@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

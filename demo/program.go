@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 // program is a process with its log.

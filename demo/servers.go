@@ -17,8 +17,8 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv/gotool"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 const stream = "EVENTS"
@@ -110,13 +110,13 @@ var workspace = []string{"GOWORK=off"}
 // build builds the relay, and examples/orders, which is in a module of its own.
 func (s *servers) build(ctx context.Context, out *printer) error {
 	out.step("building", "the relay and examples/orders: a shop, its inventory and its email")
-	root, err := gotool.Run(ctx, ".", workspace, "list", "-f", "{{.Dir}}", "outbox-relay")
+	root, err := machine.RunGo(ctx, ".", workspace, "list", "-f", "{{.Dir}}", "outbox-relay")
 	if err != nil {
 		return fmt.Errorf("find the repository (run the demo in it): %w", err)
 	}
 	examples := filepath.Join(root, "examples")
-	_, relay := gotool.Run(ctx, root, workspace, "build", "-buildvcs=false", "-o", s.path("outbox-relay"), ".")
-	_, orders := gotool.Run(ctx, examples, workspace, "build", "-buildvcs=false", "-o", s.path("orders"), "./orders")
+	_, relay := machine.RunGo(ctx, root, workspace, "build", "-buildvcs=false", "-o", s.path("outbox-relay"), ".")
+	_, orders := machine.RunGo(ctx, examples, workspace, "build", "-buildvcs=false", "-o", s.path("orders"), "./orders")
 	if err := errors.Join(relay, orders); err != nil {
 		return err
 	}

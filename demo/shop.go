@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 var products = []string{"espresso cup", "tea pot", "coffee mill"}

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	. "outbox-relay/migrations" // testenv imports it
 )
 

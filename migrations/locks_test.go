@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	. "outbox-relay/migrations" // testenv imports it
 )
 

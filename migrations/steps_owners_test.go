@@ -3,7 +3,7 @@ package migrations_test
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	. "outbox-relay/migrations" // testenv imports it
 )
 

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	. "outbox-relay/migrations" // testenv imports it
 )
 

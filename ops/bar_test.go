@@ -13,7 +13,7 @@ import (
 
 	"github.com/creack/pty"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // screen is a program whose errors and progress go to a real terminal, or to a

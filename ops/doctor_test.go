@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/ops"
 	"outbox-relay/relay"

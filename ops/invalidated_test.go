@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // A slot that Postgres has invalidated is not ok, and the advice is about the setting by

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
 	"outbox-relay/sink"

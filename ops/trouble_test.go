@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 
 	"github.com/jackc/pgx/v5"
 )

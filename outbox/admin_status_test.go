@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"

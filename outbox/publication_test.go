@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )

@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/replication"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 // lasting lists the error codes that waiting can't fix, from one to another of each pair. That they come at
@@ -22,7 +22,7 @@ var lasting = [][2]jetstream.ErrorCode{
 
 // Each error code of the server is judged: may it pass, or not? A new one is put into one of the two lists.
 func TestCodes(t *testing.T) {
-	dir, err := gotool.Run(t.Context(), "", nil, "list", "-m", "-f", "{{.Dir}}", "github.com/nats-io/nats-server/v2")
+	dir, err := machine.RunGo(t.Context(), "", nil, "list", "-m", "-f", "{{.Dir}}", "github.com/nats-io/nats-server/v2")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // connectTo is the relay's own connection, closed by Cleanup.

@@ -16,8 +16,8 @@ import (
 
 	"outbox-relay/decoder"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"

@@ -11,8 +11,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 // BenchmarkFastIngest publishes to a stream with three replicas, each message after the one before it: with an answer for each, as
@@ -35,7 +35,7 @@ func BenchmarkFastIngest(b *testing.B) {
 			defer js.DeleteStream(b.Context(), config.Name)
 			cpu := func() (sum time.Duration) {
 				for _, node := range nodes {
-					used, err := proc.CPU(node.Pid())
+					used, err := machine.ProcessCPU(node.Pid())
 					if err != nil {
 						b.Fatal(err)
 					}

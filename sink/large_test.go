@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )

@@ -16,7 +16,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox/event"
 )
 

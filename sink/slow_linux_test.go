@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )

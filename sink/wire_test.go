@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // listen serves each connection to the URL that it returns, by its number.

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 var link = regexp.MustCompile(`(?:href|src)="/([^"#?]*)`)

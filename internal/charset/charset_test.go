@@ -12,7 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/charset"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 var update = flag.Bool("update", false, "write tables.go from what Postgres converts")

@@ -3,10 +3,10 @@ package cli
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv/cleanenv"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 func TestMain(m *testing.M) {
-	cleanenv.Clear()
+	machine.ClearRelayEnv()
 	m.Run()
 }

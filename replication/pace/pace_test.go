@@ -11,7 +11,7 @@ import (
 	"testing/iotest"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // The pace is a matter of load only: bytes in a window, not the size of a read.

@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // What is not taken although it comes, and what stays unacknowledged, is starved of

@@ -7,7 +7,7 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

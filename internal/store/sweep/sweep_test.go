@@ -10,7 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

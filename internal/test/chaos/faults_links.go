@@ -4,7 +4,7 @@ import (
 	"sync"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // linkFault is a fault of the network between the relay that works and one side.

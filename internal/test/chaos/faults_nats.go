@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func clustered(p plan) bool { return p.nodes > 1 }

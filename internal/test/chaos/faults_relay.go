@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 var relayFaults = []fault{

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	pg "outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // The faults after which the relay publishes rows from the table.

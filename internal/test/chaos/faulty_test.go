@@ -5,7 +5,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // A relay that breaks the promise in one way, once, is caught at exactly that;

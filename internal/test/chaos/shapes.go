@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	pg "outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // shape is an application's own outbox table, which the relay uses as it is.

@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // recovery is how long the relay may take to publish again after a fault: far

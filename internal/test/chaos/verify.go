@@ -5,7 +5,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/inspect/verify"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // requireVerifyAgrees runs `outbox-relay verify` after the relays have stopped. It must find no more than the checker,

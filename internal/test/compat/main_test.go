@@ -10,7 +10,7 @@ package compat
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }

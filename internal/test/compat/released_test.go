@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 var record = flag.Bool("record", false, "write the lists in testdata from the releases' binaries")

@@ -15,11 +15,11 @@ import (
 	"syscall"
 	"testing"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/conda"
-	"outbox-relay/internal/testenv/gotool"
-	"outbox-relay/internal/testenv/pgserver"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/cache"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 // variable is set only in the namespaces. It names the folder of the downloads and of the engine.
@@ -62,7 +62,7 @@ func download(ctx context.Context, folder string, logf logFunc) error {
 	if err != nil {
 		return err
 	}
-	compose, err := conda.Installed(ctx, logf, "docker-compose=2.40.1") // Debian has no package of it
+	compose, err := cache.CondaPackages(ctx, logf, "docker-compose=2.40.1") // Debian has no package of it
 	if err != nil {
 		return err
 	}
@@ -75,14 +75,14 @@ func download(ctx context.Context, folder string, logf logFunc) error {
 
 // downloadModules gets the modules of the image and of the examples, and builds nats-server.
 func downloadModules(ctx context.Context, folder string) error {
-	settings, err := gotool.Run(ctx, project, nil, "env", "GOMODCACHE", "GOPROXY")
+	settings, err := machine.RunGo(ctx, project, nil, "env", "GOMODCACHE", "GOPROXY")
 	if err != nil {
 		return err
 	}
 	cached, proxies, _ := strings.Cut(settings, "\n")
 	image := []string{"GOFLAGS=-modcacherw", "GOMODCACHE=" + folder + "/modules", "GOPROXY=file://" + cached + "/cache/download," + proxies}
-	_, err = gotool.Run(ctx, project, image, "mod", "download")
-	_, examplesErr := gotool.Run(ctx, project+"/examples", nil, "mod", "download")
-	_, natsErr := gotool.Run(ctx, project, []string{"CGO_ENABLED=0"}, "build", "-o", folder, "github.com/nats-io/nats-server/v2")
+	_, err = machine.RunGo(ctx, project, image, "mod", "download")
+	_, examplesErr := machine.RunGo(ctx, project+"/examples", nil, "mod", "download")
+	_, natsErr := machine.RunGo(ctx, project, []string{"CGO_ENABLED=0"}, "build", "-o", folder, "github.com/nats-io/nats-server/v2")
 	return errors.Join(err, examplesErr, natsErr)
 }

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 const textbookTable = `create table box (id serial primary key, n int, meta jsonb, payload varchar(100) default '{}', state varchar(10) default 'New', sent timestamp)`

@@ -11,7 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // guest is a bundle whose table, box, is used as it is. The relay has only the privileges that migrate grants.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // listed is the publication's column list, as migrate makes it.

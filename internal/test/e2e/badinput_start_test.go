@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats-server/v2/server"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 // requireEnd waits until the relay ends by itself with that exit code, having

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/ops"
 )
 

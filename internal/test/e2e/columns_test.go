@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // setupByInit creates the tables, and configures the relay with what init --yes proposes. It returns init's report.

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 
 	"github.com/jackc/pglogrepl"
 )

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // No text of a row makes a reason or the list of failures long, and the ids stay whole.

@@ -14,8 +14,8 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 // laptop is a database on which dev runs with the owner's role, and without a slot or stream of its own in the variables.

@@ -6,7 +6,7 @@ import (
 	"github.com/jackc/pgerrcode"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // setupLean is setup for a parallel test of the last tier that runs on one version of Postgres.

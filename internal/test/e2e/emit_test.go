@@ -8,7 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // Events without a row are published in the order of commits, among those of rows, each once, also across a crash; and

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestEveryCommandReadsAnEnvFile(t *testing.T) {

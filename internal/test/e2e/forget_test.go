@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // forgetful is a broker whose power is cut: what it had acknowledged and not

@@ -3,7 +3,7 @@ package e2e
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // No limit explains the hole that a deleted test message leaves, so it stands for no event.

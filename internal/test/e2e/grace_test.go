@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // hung is a relay whose servers have stopped answering, with an event under way.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // A slot that is lost again and again under load, with the relay killed before

@@ -3,7 +3,7 @@ package e2e
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // What is published goes when it is old, what failed is published when the

@@ -8,7 +8,7 @@ import (
 
 	"github.com/creack/pty"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // runInit runs init with only the URL of Postgres.

@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // The duplicate window is so short that it can't help.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // startCapped starts a relay with the memory settings of deploy/.

@@ -11,7 +11,7 @@ import (
 
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // lifeShape is a table with the columns id and payload. done marks a row as its poller does.

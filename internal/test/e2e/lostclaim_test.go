@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // eventGate is a link to NATS that delays single events. It keeps the order of a connection's bytes, and delivers them

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // serveMetrics has the relays of the bundle export their metrics from now on.

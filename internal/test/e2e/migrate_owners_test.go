@@ -3,7 +3,7 @@ package e2e
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // trap is the body of a function that fails whoever calls it.

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox"
 )
 

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // requireSaid runs each of the commands, and requires that it fails with these words.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // Row level security hides rows from the relay's role: it would take them for deleted. The

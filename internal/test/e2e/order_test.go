@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // numbered is an outbox of an application's own, whose ids are of that type.

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // BenchmarkAfterAnOutage measures how soon what has piled up flows when NATS is back, by

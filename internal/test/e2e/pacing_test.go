@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // watchRecords returns a function that says how often the relay has written its checkpoint since this call.

@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // An outbox that is partitioned by time: its backlog and what comes from several

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // requirePassed checks that status and wait report passed rows in these words, and that the remedy publishes them.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // runForTerminal runs a command of the relay, and returns its output, which must not steer a terminal.

@@ -18,9 +18,9 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 // patroniLimit bounds each step of Patroni, which starts and restarts servers.

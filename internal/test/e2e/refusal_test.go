@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // trying lets the relay try again at once what Postgres has refused.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // reject inserts n events that no message can carry, and waits until they failed.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // valuesByType has a type in each line, and then values of it.

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/inspect/verify"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/ops"
 )
 

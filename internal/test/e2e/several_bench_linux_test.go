@@ -9,8 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/migrations"
 )
 
@@ -47,7 +47,7 @@ func BenchmarkTables(b *testing.B) {
 				if tables > 1 {
 					spread += s.recording(into[:100])
 				}
-				resident, err := proc.Resident.Of(r.Pid())
+				resident, err := machine.Resident.Of(r.Pid())
 				s.must(err)
 				memory += resident
 			}
@@ -65,7 +65,7 @@ func BenchmarkTables(b *testing.B) {
 func (b *bundle) recording(into []string) time.Duration {
 	const transactions = 200
 	cpu := func() time.Duration {
-		used, err := proc.CPU(b.count(`select pid from pg_stat_activity where application_name = 'outbox-relay recorder' and datname = current_database()`))
+		used, err := machine.ProcessCPU(b.count(`select pid from pg_stat_activity where application_name = 'outbox-relay recorder' and datname = current_database()`))
 		b.must(err)
 		return used
 	}

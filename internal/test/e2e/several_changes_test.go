@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // ownTenants is an outbox of the application's own tables, public.ob, t_a.ob and t_b.ob, which survive renames.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // tenants is an outbox of several tables: public.events, and one in the schema of each tenant, whose names need quotes.

@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestUnverifiedEventsAreKept(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // A slot can't be made before every open transaction has ended: the relay says

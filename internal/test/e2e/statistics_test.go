@@ -3,7 +3,7 @@ package e2e
 import (
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // An outbox that was analyzed while it was empty, as one whose rows are deleted often

@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // secured sets the server's certificate and whose it trusts, and who has to come

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 func TestSubjectIsAColumn(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // oracle is an independent slot of test_decoding: what was committed, in commit

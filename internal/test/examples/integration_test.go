@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // The parallel tests of examples/integration pass, and leave no slot, database or stream.

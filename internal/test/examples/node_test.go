@@ -9,8 +9,8 @@ import (
 	"path/filepath"
 	"testing"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/cache"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/cache"
 )
 
 // node compiles a TypeScript example, which checks its types, and returns the command that runs a file of it.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 const stuck = 75 * time.Second // more than two missed heartbeats of a pull request, and than every delay of the first deliveries

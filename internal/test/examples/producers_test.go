@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/conda"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/cache"
 )
 
 // patience is the limit of every wait.
@@ -56,7 +56,7 @@ func TestORMs(t *testing.T) {
 // python returns an interpreter with the libraries that the tests use.
 func (s *shop) python() string {
 	s.Helper()
-	prefix, err := conda.Installed(s.Context(), s.Logf, "python=3.13", "sqlalchemy=2", "psycopg=3", "alembic=1")
+	prefix, err := cache.CondaPackages(s.Context(), s.Logf, "python=3.13", "sqlalchemy=2", "psycopg=3", "alembic=1")
 	s.must(err)
 	return filepath.Join(prefix, "bin", "python")
 }

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // Each tool brings the database to its model. It sees no difference after migrate, and can widen a column while the relay runs.

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 // everything turns all on.
@@ -128,7 +128,7 @@ func (c *cluster) render(values string) map[string]object {
 // monitoringKinds installs the kinds of the Prometheus operator.
 func (c *cluster) monitoringKinds() {
 	c.Helper()
-	source, err := gotool.Run(c.Context(), c.dir, nil, "mod", "download", "-json", "github.com/prometheus-operator/prometheus-operator@v0.94.0")
+	source, err := machine.RunGo(c.Context(), c.dir, nil, "mod", "download", "-json", "github.com/prometheus-operator/prometheus-operator@v0.94.0")
 	c.must(err)
 	var module struct{ Dir string }
 	c.must(json.Unmarshal([]byte(source), &module))

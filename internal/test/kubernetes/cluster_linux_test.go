@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/conda"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/cache"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 const project = "../../.."
@@ -45,7 +45,7 @@ func startCluster(t testing.TB) *cluster {
 	c := &cluster{TB: t, dir: t.TempDir(), http: &http.Client{
 		Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}}
 	t.Cleanup(c.http.CloseIdleConnections)
-	installed, err := conda.Installed(t.Context(), t.Logf, "kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "etcd=3.4.16", "kubernetes-helm=4.2.0")
+	installed, err := cache.CondaPackages(t.Context(), t.Logf, "kubernetes-server=1.34.3", "kubernetes-client=1.34.3", "etcd=3.4.16", "kubernetes-helm=4.2.0")
 	c.must(err)
 	c.bin = filepath.Join(installed, "bin")
 

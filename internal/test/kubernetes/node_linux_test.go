@@ -11,9 +11,9 @@ import (
 	"syscall"
 	"time"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
 // node runs the pods of a cluster as a kubelet would, but as processes of this machine: with the variables and files that the

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 const dashboard = "../../../deploy/grafana/outbox-relay.json"

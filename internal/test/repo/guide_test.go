@@ -13,9 +13,9 @@ import (
 	"testing"
 	"time"
 
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/gotool"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 // The commands of the getting-started guide, as the page has them, print what
@@ -70,7 +70,7 @@ var guideBuild = []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath -buildvcs=false", 
 func startShell(t *testing.T) *guideShell {
 	t.Helper()
 	testenv.Program(t, "psql")
-	if _, err := gotool.Run(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
+	if _, err := machine.RunGo(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
 		t.Fatal(err)
 	}
 	for _, program := range []string{"outbox-relay", "consumer"} {

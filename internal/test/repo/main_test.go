@@ -6,7 +6,7 @@ import (
 	"os"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // TestMain runs the tests in the repository's root, to which all their paths are relative.

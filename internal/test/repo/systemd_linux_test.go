@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // unit is the systemd unit with a program that is there, and systemd-analyze.

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // In every history each event is in the stream once, in order unless it was said that it isn't; nothing is

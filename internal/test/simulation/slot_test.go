@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/decoder"
-	"outbox-relay/internal/testenv"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/outbox/event"
 	"outbox-relay/replication"
 )

@@ -6,7 +6,7 @@ import (
 	"runtime"
 	"time"
 
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -155,7 +155,7 @@ func (w Workload) rate(took time.Duration) float64 { return float64(w.Events) / 
 
 // report is the plan's, without figures yet.
 func (p plan) report() Report {
-	r := Report{NATS: natsVersion, Go: runtime.Version(), CPUs: runtime.NumCPU(), Load: proc.Load()}
+	r := Report{NATS: natsVersion, Go: runtime.Version(), CPUs: runtime.NumCPU(), Load: machine.Load()}
 	for _, w := range p.workloads {
 		r.Throughput = append(r.Throughput, Throughput{Workload: w})
 	}

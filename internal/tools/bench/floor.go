@@ -19,7 +19,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

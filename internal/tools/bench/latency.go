@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -94,8 +94,8 @@ func (s *servers) idle(ctx context.Context, b *broker, length time.Duration) (id
 
 // used is what a process has used up to now: its CPU in hundredths of a second.
 func used(pid int) (Idle, error) {
-	cpu, err := proc.CPU(pid)
-	wakeUps, wakeErr := proc.WakeUps(pid)
+	cpu, err := machine.ProcessCPU(pid)
+	wakeUps, wakeErr := machine.ProcessWakeUps(pid)
 	return Idle{CPU: 100 * cpu.Seconds(), WakeUps: float64(wakeUps)}, errors.Join(err, wakeErr)
 }
 

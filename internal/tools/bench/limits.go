@@ -16,8 +16,8 @@ import (
 	"github.com/jackc/pglogrepl"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/testenv/discard"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv/discard"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"

@@ -12,7 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -96,7 +96,7 @@ func (p publisher) backends(ctx context.Context) ([]int, error) {
 
 func sumCPU(pids []int) (sum time.Duration, err error) {
 	for _, pid := range pids {
-		used, err := proc.CPU(pid)
+		used, err := machine.ProcessCPU(pid)
 		if err != nil {
 			return 0, err
 		}

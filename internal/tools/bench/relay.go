@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/pgserver/child"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -153,10 +153,10 @@ func (r *relay) usage(ctx context.Context, d *measure.Database, b *broker) (u us
 	}
 	var errs [5]error
 	u.at = time.Now()
-	u.relay, errs[0] = proc.CPU(r.Pid())
+	u.relay, errs[0] = machine.ProcessCPU(r.Pid())
 	u.nats, errs[1] = b.cpu()
-	u.walsender, errs[2] = proc.CPU(walsender)
-	u.relayMemory, errs[3] = proc.Peak.Of(r.Pid())
-	u.natsMemory, errs[4] = proc.Resident.Of(b.nodes[0].Pid())
+	u.walsender, errs[2] = machine.ProcessCPU(walsender)
+	u.relayMemory, errs[3] = machine.Peak.Of(r.Pid())
+	u.natsMemory, errs[4] = machine.Resident.Of(b.nodes[0].Pid())
 	return u, errors.Join(errs[:]...)
 }

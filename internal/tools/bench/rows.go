@@ -13,7 +13,7 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/sweep"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -148,7 +148,7 @@ func (p publisher) measureScheduleCosts(ctx context.Context) (run scheduleCosts,
 		}
 		err := r.awaitCheckpoint(ctx, p.db, `stream_sequence >= 2`)
 		if err == nil {
-			run.memory, err = proc.Peak.Of(r.Pid())
+			run.memory, err = machine.Peak.Of(r.Pid())
 		}
 		return err
 	})

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -29,7 +29,7 @@ func scale(ctx context.Context, args []string, out io.Writer) error {
 	}
 	s, err := newServers(ctx, false)
 	if err == nil {
-		fmt.Fprintf(out, "Postgres %d, NATS %s, load average %s\n\n", s.outboxes.Postgres.Version(), natsVersion, proc.Load())
+		fmt.Fprintf(out, "Postgres %d, NATS %s, load average %s\n\n", s.outboxes.Postgres.Version(), natsVersion, machine.Load())
 		err = scales[args[0]](ctx, s, args[1:], out)
 	}
 	return errors.Join(err, s.close())

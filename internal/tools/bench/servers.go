@@ -16,10 +16,9 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/testenv/gotool"
-	"outbox-relay/internal/testenv/natsnode"
-	"outbox-relay/internal/testenv/netns"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/natsnode"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -31,7 +30,7 @@ const loopback = "127.0.0.1"
 type servers struct {
 	dir      string
 	outboxes *measure.Server
-	network  *netns.Network // where the relays of remote workloads run; nil: there are none
+	network  *machine.Network // where the relays of remote workloads run; nil: there are none
 }
 
 // newServers starts Postgres. With a network, it also listens to a host of its own there.
@@ -42,13 +41,13 @@ func newServers(ctx context.Context, network bool) (*servers, error) {
 		return s, err
 	}
 	for program, pkg := range map[string]string{"relay": "outbox-relay", "nats-server": "github.com/nats-io/nats-server/v2"} {
-		if _, err := gotool.Run(ctx, "", []string{"CGO_ENABLED=0"}, "build", "-o", s.path(program), pkg); err != nil {
+		if _, err := machine.RunGo(ctx, "", []string{"CGO_ENABLED=0"}, "build", "-o", s.path(program), pkg); err != nil {
 			return s, err
 		}
 	}
 	settings := map[string]string{"shared_buffers": "256MB"}
 	if network {
-		if s.network, err = netns.New(6 << 20); err != nil {
+		if s.network, err = machine.NewNetwork(6 << 20); err != nil {
 			return s, err
 		}
 		settings["listen_addresses"] = loopback + "," + s.network.Host
@@ -79,11 +78,11 @@ type broker struct {
 	program, dir string
 	nc           *nats.Conn
 	js           jetstream.JetStream
-	remote       *netns.Network // where its relays run; nil: here
+	remote       *machine.Network // where its relays run; nil: here
 }
 
 // startBroker starts n servers with an empty store, on files. remote is where their relays run; nil: here.
-func (s *servers) startBroker(ctx context.Context, n int, remote *netns.Network) (*broker, error) {
+func (s *servers) startBroker(ctx context.Context, n int, remote *machine.Network) (*broker, error) {
 	b := &broker{program: s.path("nats-server"), dir: s.path("nats"), remote: remote}
 	if err := b.start(ctx, n); err != nil {
 		return nil, errors.Join(err, b.close())

@@ -12,8 +12,8 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/testenv/discard"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv/discard"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/pgserver/child"
+	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

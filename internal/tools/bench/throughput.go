@@ -8,7 +8,7 @@ import (
 	"os/exec"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/netns"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -35,7 +35,7 @@ func (s *servers) throughput(ctx context.Context, p plan, r *Report, progress io
 
 // round lets everybody read the same backlog, and publishes one without Postgres.
 func (s *servers) round(ctx context.Context, w Workload, number int) (r Round, err error) {
-	var remote *netns.Network
+	var remote *machine.Network
 	if w.Remote {
 		remote = s.network
 	}

@@ -15,7 +15,7 @@ import (
 	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -38,7 +38,7 @@ func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) 
 		}
 		began := time.Now()
 		err := p.drain(ctx, *events, func(r *relay) error {
-			cpu, err := proc.CPU(r.Pid())
+			cpu, err := machine.ProcessCPU(r.Pid())
 			_, _ = fmt.Fprintf(out, "relay: %.2f s, %.2f s of CPU\n", time.Since(began).Seconds(), cpu.Seconds())
 			return err
 		})

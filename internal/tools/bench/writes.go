@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -94,13 +94,13 @@ func measureWrites(ctx context.Context, d *measure.Database, from string, perTur
 // repeatStatement returns the CPU time that the backend has used for n executions.
 func repeatStatement(ctx context.Context, d *measure.Database, statement string, n int) (time.Duration, error) {
 	backend := int(d.SQL.PgConn().PID())
-	before, err := proc.CPU(backend)
+	before, err := machine.ProcessCPU(backend)
 	for i := 0; i < n && err == nil; i++ {
 		_, err = d.SQL.Exec(ctx, statement, numberedPayload(int64(i)))
 	}
 	if err != nil {
 		return 0, err
 	}
-	after, err := proc.CPU(backend)
+	after, err := machine.ProcessCPU(backend)
 	return after - before, err
 }

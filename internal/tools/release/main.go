@@ -17,7 +17,7 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/testenv/gotool"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 const sbomTool = "github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0"
@@ -146,7 +146,7 @@ func (r *release) materials(ctx context.Context, binary, path string) error {
 }
 
 func (r *release) gotool(ctx context.Context, env []string, args ...string) error {
-	_, err := gotool.Run(ctx, r.source, append(env, "GOFLAGS=", "GOTOOLCHAIN="+r.toolchain), args...)
+	_, err := machine.RunGo(ctx, r.source, append(env, "GOFLAGS=", "GOTOOLCHAIN="+r.toolchain), args...)
 	return err
 }
 

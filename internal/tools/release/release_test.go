@@ -17,7 +17,7 @@ import (
 	"strings"
 	"testing"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 )
 
 // host is the only platform that the tests build for: the others differ in what

@@ -7,7 +7,7 @@ import (
 
 // snapshot is a copy of the database's disk.
 type snapshot struct {
-	postgres postgres
+	postgres database
 	tables   fromTable
 }
 

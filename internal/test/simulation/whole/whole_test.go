@@ -13,7 +13,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/testenv"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 )
 

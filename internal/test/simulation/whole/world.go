@@ -53,7 +53,7 @@ type world struct {
 	story []string       // what has happened
 	rare  map[string]int // how often each message was logged
 
-	postgres postgres
+	postgres database
 	stream   stream
 
 	committed int    // events, with those that a restore has lost
@@ -75,8 +75,8 @@ func (w *world) between(least, most time.Duration) time.Duration {
 	return least + time.Duration(w.Int64N(int64(most-least)))
 }
 
-// postgres is a database with an outbox.
-type postgres struct {
+// database is a database with an outbox.
+type database struct {
 	wal        pglogrepl.LSN // where it ends
 	rows       []row         // in commit order
 	notes      []note        // in commit order
@@ -116,7 +116,7 @@ func (r row) own() (table int, id string) {
 }
 
 // row returns the row with the id; nil: there is none.
-func (p *postgres) row(id string) *row {
+func (p *database) row(id string) *row {
 	id = originalName(id)
 	for i := range p.rows {
 		if p.rows[i].id == id {
@@ -169,7 +169,7 @@ func (r row) isCarriedBy(m message) bool {
 }
 
 // outcome writes the status of a row that has the version, which is in its stored form.
-func (p *postgres) outcome(id, status, version string) {
+func (p *database) outcome(id, status, version string) {
 	if r := p.row(id); r != nil && r.status != emitted && r.status != cancelled && r.status != deleted && r.hasVersion(version) {
 		r.status = status
 	}

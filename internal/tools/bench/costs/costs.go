@@ -29,7 +29,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/proc"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
@@ -136,4 +136,6 @@ func (m *meter) read(ctx context.Context) (wal float64, cpu time.Duration, err e
 }
 
 // backendCPU is the time that the connection's backend has run.
-func backendCPU(conn *pgx.Conn) (time.Duration, error) { return proc.CPU(int(conn.PgConn().PID())) }
+func backendCPU(conn *pgx.Conn) (time.Duration, error) {
+	return machine.ProcessCPU(int(conn.PgConn().PID()))
+}

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"io"
 
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

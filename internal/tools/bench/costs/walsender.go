@@ -7,7 +7,7 @@ import (
 	"io"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/discard"
+	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/tools/bench/measure"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/testenv/pgserver"
+	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/migrations"
 )
 

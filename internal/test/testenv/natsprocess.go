@@ -1,0 +1,169 @@
+package testenv
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"outbox-relay/internal/test/testenv/cache"
+	"outbox-relay/internal/test/testenv/machine"
+	"outbox-relay/internal/test/testenv/natsnode"
+)
+
+const natsServer = "github.com/nats-io/nats-server/v2"
+
+// NATSBinary is the path of a nats-server of that version (v2.12.0), installed
+// once into the cache; of the version in go.mod where version is empty.
+func NATSBinary(tb testing.TB, version string) string {
+	tb.Helper()
+	if version == "" {
+		return Binary(tb, natsServer)
+	}
+	return filepath.Join(install(tb, "nats-server", natsServer, version), "nats-server")
+}
+
+// NATSCommand is the folder of the command `nats`, installed once into the cache, which takes a minute or two.
+func NATSCommand(tb testing.TB) string {
+	tb.Helper()
+	return install(tb, "nats", "github.com/nats-io/natscli/nats", "v0.5.1")
+}
+
+// install returns the folder of a Go program of that version.
+func install(tb testing.TB, name, pkg, version string) string {
+	tb.Helper()
+	Full(tb)
+	dir, err := cache.Folder(tb.Context(), name+"-"+version, func(work, _ string) (string, error) {
+		_, err := machine.RunGo(tb.Context(), "", []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath", "GOBIN=" + work}, "install", pkg+"@"+version)
+		return work, err
+	})
+	if err != nil {
+		tb.Fatalf("install %s %s: %v", name, version, err)
+	}
+	return dir
+}
+
+// NATSProcess is a nats-server with JetStream as a child process, with ports and
+// a store that outlive it. Its methods are for one goroutine, that of the test.
+type NATSProcess struct {
+	Disk    *Disk // of its store; nil: it has none of its own
+	tb      testing.TB
+	binary  string
+	node    natsnode.Node
+	config  string   // path of its configuration file
+	names   string   // what that begins with: a reload does not know the arguments
+	process *Process // the one that runs, or ran last
+}
+
+// NATSProcesses starts n servers of that binary; more than one form a cluster
+// that tells its clients of no other addresses than they know. It does not wait
+// for JetStream. Cleanup kills them, and shows their logs if the test failed.
+func NATSProcesses(tb testing.TB, binary string, n int) []*NATSProcess {
+	tb.Helper()
+	return startNATS(tb, binary, n, "", func(string) *Disk { return nil })
+}
+
+// NATSOnDisks is NATSProcesses with the store of each server on a disk of its own.
+func NATSOnDisks(tb testing.TB, binary string, n int) []*NATSProcess {
+	tb.Helper()
+	return startNATS(tb, binary, n, "", func(store string) *Disk { return NewDisk(tb, store) })
+}
+
+// StoreDir stands for a server's own folder in its configuration.
+const StoreDir = "STORE_DIR"
+
+// ConfiguredNATS is NATSProcesses with that text in the servers' configuration
+// files. Each has its name as a tag: node1, node2 and so on.
+func ConfiguredNATS(tb testing.TB, binary string, n int, config string) []*NATSProcess {
+	tb.Helper()
+	return startNATS(tb, binary, n, config, func(string) *Disk { return nil })
+}
+
+func startNATS(tb testing.TB, binary string, n int, config string, disk func(store string) *Disk) []*NATSProcess {
+	tb.Helper()
+	plan, err := natsnode.Plan(tb.TempDir(), "127.0.0.1", n)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	var nodes []*NATSProcess
+	for i, one := range plan {
+		node := &NATSProcess{Disk: disk(one.Store), tb: tb, binary: binary, node: one, config: one.Store + ".conf",
+			names: fmt.Sprintf("server_name: node%[1]d\nserver_tags: [node%[1]d]\njetstream: {store_dir: %[2]q}\n", i+1, one.Store)}
+		if n > 1 {
+			node.names += "cluster: {name: nodes}\n"
+		}
+		// The file has the store: older servers lose an argument for JetStream when they load it again.
+		node.node.Args = slices.DeleteFunc(append(one.Args, "-c", node.config), func(arg string) bool { return arg == "-sd" || arg == one.Store })
+		node.Configure(config)
+		node.process = StartBinary(tb, binary, nil, node.node.Args...)
+		nodes = append(nodes, node)
+	}
+	for _, node := range nodes {
+		awaitListening(tb, node.Addr())
+	}
+	return nodes
+}
+
+// Addr is where clients connect, host:port, the same after a restart.
+func (n *NATSProcess) Addr() string { return fmt.Sprintf("127.0.0.1:%d", n.node.Port) }
+
+// URL is Addr as a URL.
+func (n *NATSProcess) URL() string { return n.node.URL() }
+
+// Start starts the server again on the same store, if it does not run, and
+// returns when it accepts connections.
+func (n *NATSProcess) Start() {
+	n.tb.Helper()
+	if !n.Running() {
+		n.process = StartBinary(n.tb, n.binary, nil, n.node.Args...)
+		awaitListening(n.tb, n.Addr())
+	}
+}
+
+// Configure writes the server's configuration file, which its next start reads.
+func (n *NATSProcess) Configure(config string) {
+	n.tb.Helper()
+	if err := os.WriteFile(n.config, []byte(n.names+strings.ReplaceAll(config, StoreDir, n.node.Store)), 0o600); err != nil {
+		n.tb.Fatal(err)
+	}
+}
+
+// Reload is Configure for the server that runs. It returns when that has loaded
+// the file.
+func (n *NATSProcess) Reload(config string) {
+	n.tb.Helper()
+	loaded := func() int { return strings.Count(n.process.Logs(), "Reloaded server configuration") }
+	before := loaded()
+	n.Configure(config)
+	n.process.Signal(syscall.SIGHUP)
+	Eventually(n.tb, "a server to load its configuration", func() bool {
+		if strings.Contains(n.process.Logs(), "Failed to reload") {
+			n.tb.Fatal("a server refuses its configuration")
+		}
+		return loaded() > before
+	})
+}
+
+// awaitListening waits until a server accepts connections.
+func awaitListening(tb testing.TB, address string) {
+	tb.Helper()
+	Eventually(tb, "a server at "+address, func() bool {
+		conn, err := net.Dial("tcp", address)
+		if err == nil {
+			conn.Close()
+		}
+		return err == nil
+	})
+}
+
+// Pid, Running, Kill, Terminate, Freeze and Thaw are those of the server's process.
+func (n *NATSProcess) Pid() int      { return n.process.Pid() }
+func (n *NATSProcess) Running() bool { return n.process.Running() }
+func (n *NATSProcess) Kill()         { n.process.Kill() }
+func (n *NATSProcess) Terminate()    { n.process.Terminate() }
+func (n *NATSProcess) Freeze()       { n.process.Freeze() }
+func (n *NATSProcess) Thaw()         { n.process.Thaw() }

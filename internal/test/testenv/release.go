@@ -1,0 +1,81 @@
+package testenv
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"outbox-relay/internal/test/testenv/cache"
+	"outbox-relay/internal/test/testenv/machine"
+)
+
+// Release is an earlier release that this checkout must stay compatible with.
+type Release struct {
+	Commit string
+	Schema int // the number of its last migration
+}
+
+// Releases lists the releases, oldest first.
+var Releases = []Release{{Commit: "86ddae5", Schema: 3}, {Commit: "5f09a50", Schema: 11}, {Commit: "003d8c0", Schema: 12}}
+
+// ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
+// cached across runs, and must not be changed. It places the test in the last tier.
+func ReleaseSource(tb testing.TB, revision string) string {
+	tb.Helper()
+	git, tar := Program(tb, "git"), Program(tb, "tar")
+	root, err := moduleRoot()
+	if err != nil {
+		tb.Fatal(err)
+	}
+	out, err := exec.CommandContext(tb.Context(), git, "-C", root, "rev-parse", "--verify", revision+"^{commit}").CombinedOutput()
+	if err != nil {
+		tb.Fatalf("find release %s: %v: this test needs a clone with the whole history\n%s", revision, err, out)
+	}
+	commit := strings.TrimSpace(string(out))
+	folder, err := cache.Folder(tb.Context(), "release-"+commit, func(work, _ string) (string, error) {
+		archive := filepath.Join(work, "source.tar")
+		if err := cache.Run(tb.Logf, exec.CommandContext(tb.Context(), git, "-C", root, "archive", "-o", archive, commit)); err != nil {
+			return "", err
+		}
+		if err := cache.Run(tb.Logf, exec.CommandContext(tb.Context(), tar, "-xf", archive, "-C", work)); err != nil {
+			return "", err
+		}
+		return work, os.Remove(archive)
+	})
+	if err != nil {
+		tb.Fatalf("extract release %s: %v", revision, err)
+	}
+	return folder
+}
+
+// ReleaseBinary builds the relay of a commit or tag, and returns its path. The binary is cached across
+// runs. It places the test in the last tier.
+func ReleaseBinary(tb testing.TB, revision string) string {
+	tb.Helper()
+	const name = "outbox-relay"
+	source := ReleaseSource(tb, revision)
+	folder, err := cache.Folder(tb.Context(), filepath.Base(source)+"-bin", func(work, _ string) (string, error) {
+		_, err := machine.RunGo(tb.Context(), source, []string{"CGO_ENABLED=0"}, "build", "-buildvcs=false", "-o", filepath.Join(work, name), ".")
+		return work, err
+	})
+	if err != nil {
+		tb.Fatalf("build release %s: %v", revision, err)
+	}
+	return filepath.Join(folder, name)
+}
+
+// DowngradeToSchema2 is SQL that takes from a migrated public.events the tables, columns and functions that
+// schema 2 lacks.
+const DowngradeToSchema2 = `
+	drop table outbox_relay_batches, outbox_relay_backlog, outbox_relay_secret, outbox_relay_skipped, outbox_relay_changes, outbox_relay_readers, outbox_relay_deferred;
+	drop function outbox_relay_rotate_secret, outbox_relay_emit_deferred;
+	drop function outbox_retry, outbox_retry_all, outbox_relay_ask, outbox_relay_check_partition_key, outbox_relay_add_partitions,
+		outbox_relay_drop_partitions, outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb);
+	drop index events_failed_at_index;
+	alter table outbox_relay_history replica identity default;
+	alter table outbox_relay_leftovers drop refused, drop refused_at;
+	alter table outbox_relay_checkpoints drop backfilled, drop backlog_end, drop others_subject, drop constraint outbox_relay_checkpoints_phase_check,
+		add constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'streaming'));
+	delete from events_migrations where version_id > 2`
