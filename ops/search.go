@@ -45,11 +45,3 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	}
 	return answer, nil
 }
-
-// hidesContent reports whether a request has no token. A wrong one is an error.
-func (s *Server) hidesContent(r *http.Request) (bool, error) {
-	if r.Header.Get("Authorization") == "" {
-		return true, nil
-	}
-	return false, s.authorize(r)
-}

@@ -4,9 +4,10 @@
 // What it prints for machines (the JSON of status and doctor, the names of checks, exit codes) is stable.
 // No command and no page shows a secret, and nothing here holds the relay up.
 //
-// The server is in server.go. Its answers are in health.go (probes), page.go (the page and its figures,
-// with history.go and journal.go for what happened before, both kept by recent.go), parked.go (failed
-// events, the only part that can change something), latest.go, search.go and consumers_watch.go. tracing.go exports spans.
+// The server is in server.go, and access.go decides who may ask it. Its answers are in health.go (probes),
+// page.go (the page and its figures, with history.go and journal.go for what happened before, both kept by
+// recent.go), parked.go, latest.go, search.go and *_watch.go. Only parked_retry.go changes something.
+// tracing.go exports spans.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
 // and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is
@@ -24,8 +25,6 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
-	"net/netip"
-	"strings"
 	"sync"
 	"time"
 
@@ -132,57 +131,4 @@ func (s *Server) pageRoutes() http.Handler {
 		mux.HandleFunc("GET /debug/pprof/trace", pprof.Trace)
 	}
 	return mux
-}
-
-// ownHost refuses requests whose Host may be the name of another site. Such a site can point its name at
-// this address after its page was loaded (DNS rebinding), and the browser then lets that page read what is
-// served here. addr is OUTBOX_HTTP_ADDR.
-func ownHost(addr string, next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isOwnHost(r.Host, addr) {
-			refuse(w, refusal(http.StatusMisdirectedRequest, "the status page does not answer to the name %q: open it with an IP address, "+
-				"a name without a dot, or the name in OUTBOX_HTTP_ADDR; a proxy in front of it has to send Host: localhost", r.Host))
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
-}
-
-// isOwnHost reports whether host is an IP address, a name without a dot, or the name in addr. No site has
-// an address for its name, nobody can have a name without a dot in the public DNS, and the name in addr is
-// configured.
-func isOwnHost(host, addr string) bool {
-	name := hostname(host)
-	_, err := netip.ParseAddr(name)
-	return err == nil || !strings.Contains(name, ".") || strings.EqualFold(name, hostname(addr))
-}
-
-// hostname returns the host of host or host:port, an IPv6 address without its brackets.
-func hostname(hostport string) string {
-	if host, _, err := net.SplitHostPort(hostport); err == nil {
-		return host
-	}
-	return strings.Trim(hostport, "[]")
-}
-
-// contentPolicy is the Content-Security-Policy of every answer. The page may load its own files and ask its
-// own server, and nothing else. Text from the database, such as an event's type, can become neither code
-// nor markup.
-const contentPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; " +
-	"base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
-
-// guarded gives every answer the headers that keep a browser from doing more with it than showing it:
-// guessing another type, showing it in a frame of another site, or storing it.
-func guarded(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		h := w.Header()
-		h.Set("Content-Security-Policy", contentPolicy)
-		h.Set("X-Content-Type-Options", "nosniff")
-		h.Set("X-Frame-Options", "DENY")
-		h.Set("Referrer-Policy", "no-referrer")
-		h.Set("Cross-Origin-Opener-Policy", "same-origin")
-		h.Set("Cross-Origin-Resource-Policy", "same-origin")
-		h.Set("Cache-Control", "no-store")
-		next.ServeHTTP(w, r)
-	})
 }

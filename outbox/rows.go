@@ -2,14 +2,18 @@ package outbox
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/outbox/event"
 )
 
@@ -164,4 +168,59 @@ func (t Table) stateColumns() string {
 func (t Table) WithMaxBytes(size int) Table {
 	t.Columns.MaxBytes = size
 	return t
+}
+
+// ErrNoRow says that the event's row is gone.
+var ErrNoRow = errors.New("the row is gone")
+
+// Fill reads the named columns of the event's row. It is for an event that was written to WAL before these
+// columns were added to the publication, so that its Relation message did not list them. The values are in
+// new memory. ErrNoRow: the application has deleted the row.
+func (t Table) Fill(ctx context.Context, conn *pgx.Conn, e *event.Event, names []string) error {
+	part := t.Parts([]string{string(e.ID)})[0]
+	m, row := part.Table.Mapping(), &event.Event{}
+	bound := binding.New(m.Columns, row)
+	isMissing := func(name string) bool { return slices.Contains(names, name) }
+	lacksMember := slices.ContainsFunc(m.Columns.PayloadColumns, isMissing)
+	var list []string
+	var dest []any
+	for _, field := range bound.Fields {
+		if isMissing(field.Name) || lacksMember && field.Usual == binding.Member {
+			list, dest = append(list, m.Value(field)), append(dest, field.Value)
+		}
+	}
+	switch err := conn.QueryRow(ctx, `select `+strings.Join(list, ", ")+` from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(part.IDs...)).Scan(dest...); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return ErrNoRow
+	case err != nil:
+		return fmt.Errorf("read %s of event %s: %w", strings.Join(names, ", "), quote.Cut(string(e.ID)), err)
+	}
+	bound.Finish()
+	read := m.Columns.Fields(row)
+	for i, field := range m.Columns.Fields(e) {
+		if isMissing(field.Name) || lacksMember && field.Usual == "payload" {
+			*field.Value = *read[i].Value
+		}
+	}
+	return nil
+}
+
+// HasPending reports whether a row is pending.
+func (t Table) HasPending(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	return t.has(ctx, conn, " = 'pending'")
+}
+
+// HasOutcome reports whether a row says that its event was published or has failed.
+func (t Table) HasOutcome(ctx context.Context, conn *pgx.Conn) (bool, error) {
+	return t.has(ctx, conn, " <> 'pending'")
+}
+
+func (t Table) has(ctx context.Context, conn *pgx.Conn, comparison string) (found bool, err error) {
+	for _, m := range t.All() {
+		err := conn.QueryRow(ctx, `select exists (select from `+m.String()+` e where `+m.Mapping().State()+comparison+`)`).Scan(&found)
+		if err != nil || found {
+			return found, fault.Wrap(err, "look for rows of %s", m)
+		}
+	}
+	return false, nil
 }
