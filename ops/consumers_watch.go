@@ -3,12 +3,11 @@ package ops
 import (
 	"context"
 	"net/http"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/base/wait"
+	"outbox-relay/relay"
 )
 
 // Pauses between two lists of the consumers.
@@ -17,50 +16,29 @@ const (
 	deniedPause    = time.Hour // the NATS server logs each denial
 )
 
-// consumerWatch keeps the list of consumers for the page and the metrics. A reader gets the last list at once, and
-// causes the next one: nobody waits for NATS, and NATS is asked only while somebody looks. Safe for concurrent use.
+// consumerWatch keeps the list of consumers for the page and the metrics. Neither waits for NATS.
 type consumerWatch struct {
-	admin  Admin
-	wanted chan struct{}
-	latest atomic.Pointer[ConsumersStatus] // nil before the first list
+	stream string
+	list   *cache[*ConsumersStatus]
 }
 
-func newConsumerWatch(admin Admin) *consumerWatch {
-	return &consumerWatch{admin: admin, wanted: make(chan struct{}, 1)}
-}
-
-// run lists the consumers until ctx ends. It doesn't compete for a connection with a relay that has none.
-func (w *consumerWatch) run(ctx context.Context, isConnected func() bool) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-w.wanted:
+func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
+	read := func(ctx context.Context) (*ConsumersStatus, time.Duration) {
+		if !r.Status().NATS { // don't compete with the relay for a connection
+			return &ConsumersStatus{Error: new("the relay is not connected to NATS")}, 0
 		}
-		if !isConnected() {
-			w.latest.Store(&ConsumersStatus{Error: new("the relay is not connected to NATS")})
-			continue
-		}
-		list, pause := w.admin.readConsumers(ctx, false), consumersPause
+		list := admin.readConsumers(ctx, false)
 		if list.denied {
 			*list.Error += "; the relay tries again within an hour, or at its next start"
-			pause = deniedPause
+			return &list, deniedPause
 		}
-		w.latest.Store(&list)
-		_ = wait.For(ctx, pause) // the loop ends with ctx
+		return &list, consumersPause
 	}
-}
-
-func (w *consumerWatch) get() *ConsumersStatus {
-	select {
-	case w.wanted <- struct{}{}:
-	default:
-	}
-	return w.latest.Load()
+	return &consumerWatch{stream: admin.Sink.Stream.Name, list: newCache(read)}
 }
 
 func (s *Server) listConsumers(http.ResponseWriter, *http.Request) (any, error) {
-	return s.consumers.get(), nil
+	return s.consumers.list.peek(), nil
 }
 
 func describeConsumerMetric(name, help string) *prometheus.Desc {
@@ -84,7 +62,7 @@ func (w *consumerWatch) Describe(descriptions chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (w *consumerWatch) Collect(metrics chan<- prometheus.Metric) {
-	list := w.get()
+	list := w.list.peek()
 	if list == nil {
 		return
 	}
@@ -93,7 +71,7 @@ func (w *consumerWatch) Collect(metrics chan<- prometheus.Metric) {
 			continue
 		}
 		set := func(d *prometheus.Desc, value float64) {
-			if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, w.admin.Sink.Stream.Name, c.Name); err == nil { // a name may not be UTF-8
+			if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, w.stream, c.Name); err == nil { // a name may not be UTF-8
 				metrics <- m
 			}
 		}

@@ -41,23 +41,17 @@ func newHistory() *recent[point] {
 
 // observe adds a point to the history each second until ctx ends.
 func observe(ctx context.Context, r *relay.Relay, history *recent[point]) {
-	tick := time.NewTicker(historyStep)
-	defer tick.Stop()
 	before, since := r.Status(), int64(0)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			now := r.Status()
-			p := between(before, now)
-			if troubled(now) {
-				p.Since = cmp.Or(since, p.At)
-			}
-			history.add(func(int64) point { return p })
-			before, since = now, p.Since
+	schedule{first: historyStep, then: historyStep}.run(ctx, func(context.Context) time.Duration {
+		now := r.Status()
+		p := between(before, now)
+		if troubled(now) {
+			p.Since = cmp.Or(since, p.At)
 		}
-	}
+		history.add(func(int64) point { return p })
+		before, since = now, p.Since
+		return 0
+	})
 }
 
 // between returns what happened between two states of the relay.

@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"outbox-relay/internal/inspect/locate"
@@ -21,33 +20,25 @@ const (
 	latestPayload = 200         // bytes that are shown
 )
 
-// latest lists the newest events. It reads them from the stream, and only when somebody looks, so publishing does nothing
-// for it. Safe for concurrent use.
+// latest is the list of the newest events. It comes from the stream, so publishing does nothing for it.
 type latest struct {
-	admin Admin
-
-	mu       sync.Mutex // held while NATS is asked, so that those who come meanwhile share the answer
-	asked    time.Time
 	created  time.Time             // of the stream
 	last     uint64                // the stream's last sequence
 	messages []*streamview.Message // oldest first
-	err      error
+	err      error                 // why the list is out of date
 }
 
-// get returns the messages, and the stream's last sequence.
-func (l *latest) get(ctx context.Context) ([]*streamview.Message, uint64, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if time.Since(l.asked) >= latestFresh {
+func newLatestCache(admin Admin) *cache[latest] {
+	var l latest
+	return newCache(func(ctx context.Context) (latest, time.Duration) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), streamTimeout) // others wait for this answer, too
 		defer cancel()
-		l.err = l.admin.useStream(ctx, func(stream *streamview.Stream) error { return l.readNew(ctx, stream.Keeping(latestPayload)) })
-		l.asked = time.Now()
-	}
-	return slices.Clone(l.messages), l.last, l.err
+		l.err = admin.useStream(ctx, func(stream *streamview.Stream) error { return l.readNew(ctx, stream.Keeping(latestPayload)) })
+		return l, latestFresh
+	})
 }
 
-// readNew adds the messages that have come since the last look.
+// readNew adds the messages that have come since the last look. It only appends, so earlier copies of l stay valid.
 func (l *latest) readNew(ctx context.Context, stream *streamview.Stream) error {
 	info, err := stream.Info(ctx)
 	if err != nil {
@@ -93,9 +84,9 @@ func (s *Server) listLatest(_ http.ResponseWriter, r *http.Request) (any, error)
 	if now := s.Relay.Status(); !now.NATS && now.State != relay.Standby { // don't compete with it for a connection
 		return nil, refusal(http.StatusServiceUnavailable, "the relay is not connected to NATS")
 	}
-	messages, last, err := s.latest.get(r.Context())
-	answer := latestAnswer{Events: []latestEvent{}, Last: last, Hidden: hidden}
-	for _, m := range slices.Backward(messages) {
+	list := s.latest.get(r.Context())
+	answer := latestAnswer{Events: []latestEvent{}, Last: list.last, Hidden: hidden}
+	for _, m := range slices.Backward(list.messages) {
 		e := latestEvent{ID: m.EventID(), Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC()}
 		if hidden {
 			e.Subject = locate.HideSubject(s.Admin.Sink.Message, m.Subject, m.Header.Get("ce-subject"))
@@ -104,5 +95,5 @@ func (s *Server) listLatest(_ http.ResponseWriter, r *http.Request) (any, error)
 		}
 		answer.Events = append(answer.Events, e)
 	}
-	return answer, err
+	return answer, list.err
 }

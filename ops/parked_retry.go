@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -16,27 +15,23 @@ const (
 	retryRows = 1000     // ids: as many as the function outbox_retry puts into one message
 )
 
-// retry sets these rows back to pending, or all that the relay has parked, and returns how many they are.
-func (p *parked) retry(ctx context.Context, ids []string, all bool) (retried int64, err error) {
+// retryParked sets these rows back to pending, or all that the relay has parked, and returns how many they are.
+func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried int64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, parkedLimit)
 	defer cancel()
-	admin := p.admin
-	err = admin.use(ctx, nil, func(conn *pgx.Conn) error {
+	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if all {
-			retried, err = admin.Table.RetryAll(ctx, conn)
+			retried, err = a.Table.RetryAll(ctx, conn)
 			return err
 		}
-		ids, err := admin.resolveIDs(ctx, conn, ids...)
+		ids, err := a.resolveIDs(ctx, conn, ids...)
 		if err != nil {
 			return err
 		}
-		n, err := admin.Table.Retry(ctx, conn, ids)
+		n, err := a.Table.Retry(ctx, conn, ids)
 		retried = int64(n)
 		return err
 	})
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.asked = time.Time{} // the list is out of date
 	return retried, err
 }
 
@@ -55,7 +50,8 @@ func (s *Server) retry(w http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	retried, err := s.parked.retry(r.Context(), request.IDs, request.All)
+	retried, err := s.Admin.retryParked(r.Context(), request.IDs, request.All)
+	s.parked.invalidate()
 	if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@
 // The server is in server.go, and access.go decides who may ask it. Its answers are in health.go (probes),
 // page.go (the page and its figures, with history.go and journal.go for what happened before, both kept by
 // recent.go), parked.go, latest.go, search.go and *_watch.go. Only parked_retry.go changes something.
-// tracing.go exports spans.
+// cache.go limits how often they ask the servers, and tracing.go exports spans.
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
 // and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is
@@ -53,9 +53,9 @@ type Server struct {
 	Serving
 	about   about          // made once: it does not change while the process runs
 	history *recent[point] // one point per second, whether somebody looks or not
-	parked  parked         // the list of failed events, shared by all who look
 
-	latest    latest
+	parked    *cache[parkedList]
+	latest    *cache[latest]
 	consumers *consumerWatch
 	scheduled *scheduledWatch
 	searching sync.Mutex // held during a search
@@ -63,8 +63,9 @@ type Server struct {
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
-	return &Server{Serving: what, about: what.about(), history: newHistory(), parked: parked{admin: what.Admin}, latest: latest{admin: what.Admin},
-		consumers: newConsumerWatch(what.Admin), scheduled: newScheduledWatch(what.Admin)}
+	return &Server{Serving: what, about: what.about(), history: newHistory(),
+		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
+		consumers: newConsumerWatch(what.Admin, what.Relay), scheduled: newScheduledWatch(what.Admin)}
 }
 
 // Run serves on the listener until ctx ends. It returns when all requests have been answered, or after 2 s,
@@ -90,8 +91,8 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	observing, end := context.WithCancel(ctx)
 	var observer sync.WaitGroup
 	observer.Go(func() { observe(observing, s.Relay, s.history) })
-	observer.Go(func() { s.consumers.run(observing, func() bool { return s.Relay.Status().NATS }) })
-	observer.Go(func() { s.scheduled.run(observing) })
+	observer.Go(func() { s.consumers.list.run(observing) })
+	observer.Go(func() { s.scheduled.count.run(observing) })
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

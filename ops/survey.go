@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
@@ -15,10 +14,8 @@ import (
 const (
 	firstSurveyAfter = 10 * time.Second
 	surveyInterval   = 30 * time.Second
-	// A survey that was asked for comes sooner, but not before minSurveyPause. After one that was costly, the pause is
-	// restShare times its duration.
+	// A survey that was asked for comes sooner, but not before minSurveyPause.
 	minSurveyPause = 3 * time.Second
-	restShare      = 20
 	surveyPages    = 1000 // that the search for passed rows may read
 )
 
@@ -26,28 +23,20 @@ const (
 // its metrics and its page also show the problems that the relay doesn't meet by itself. A survey has its own short
 // connections, and never makes the relay unready.
 func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
-	s := surveyor{admin: a, relay: r}
-	for pause := firstSurveyAfter; ; pause = surveyInterval {
-		select {
-		case <-ctx.Done():
-			return
-		case <-r.Board().SurveyWanted():
-		case <-time.After(pause):
-		}
+	s := surveyor{admin: a, relay: r, consumers: newCache(a.surveyConsumers)}
+	when := schedule{wanted: r.Board().SurveyWanted(), first: firstSurveyAfter, then: surveyInterval}
+	when.run(ctx, func(ctx context.Context) time.Duration {
 		began := time.Now()
 		s.survey(ctx)
-		if wait.For(ctx, max(minSurveyPause, min(restShare*time.Since(began), 10*time.Minute))) != nil {
-			return
-		}
-	}
+		return restAfter(began, minSurveyPause)
+	})
 }
 
 // surveyor has the state that lasts from one survey to the next.
 type surveyor struct {
-	admin    Admin
-	relay    *relay.Relay
-	denial   *ConsumersStatus // the last list, if NATS has denied it
-	deniedAt time.Time
+	admin     Admin
+	relay     *relay.Relay
+	consumers *cache[*ConsumersStatus]
 }
 
 // survey makes one survey if the relay is streaming. A standby leaves it to the relay that holds the slot, and a
@@ -67,7 +56,7 @@ func (s *surveyor) survey(ctx context.Context) {
 			return err
 		}
 		if before.NATS {
-			in.status.Consumers = s.readConsumers(ctx)
+			in.status.Consumers = s.consumers.get(ctx)
 		}
 		found = in.run(ctx, isSurveyed)
 		return nil
@@ -93,14 +82,11 @@ func (s *surveyor) survey(ctx context.Context) {
 	board.Replace(problem.NotChecked, byKind[problem.NotChecked])
 }
 
-// readConsumers doesn't repeat a request that NATS has denied lately, since the server logs each denial.
-func (s *surveyor) readConsumers(ctx context.Context) *ConsumersStatus {
-	if s.denial != nil && time.Since(s.deniedAt) < deniedPause {
-		return s.denial
+// surveyConsumers lists the consumers for one survey. Only a denial stays valid, since the server logs each one.
+func (a Admin) surveyConsumers(ctx context.Context) (*ConsumersStatus, time.Duration) {
+	list := a.readConsumers(ctx, true)
+	if list.denied {
+		return &list, deniedPause
 	}
-	list := s.admin.readConsumers(ctx, true)
-	if s.denial = nil; list.denied {
-		s.denial, s.deniedAt = &list, time.Now()
-	}
-	return &list
+	return &list, 0
 }
