@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 )
 
 // What a census reads at most: the rows with the newest ids, pages for the rows before them, and rows that
@@ -86,11 +87,7 @@ func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Cen
 				min(created_at) filter (where status = 'pending') as oldest,
 				min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
 			from newest
-		), size as (
-			select coalesce(sum(pages), 0) as pages, coalesce(max(pages), 0)::bigint as longest
-			from `+tree("pg_catalog.to_regclass($1)")+` t, -- a partitioned one has no pages
-				lateral (select pg_catalog.pg_relation_size(t.relid) / pg_catalog.current_setting('block_size')::bigint) as s(pages)
-		), every as materialized (
+		), size as `+postgres.TableSize("pg_catalog.to_regclass($1)")+`, every as materialized (
 			select greatest(1, ceil(pages / $3::bigint))::bigint as step, longest, random() as start from size
 			where (select rows from counted) = $2
 		), older as (

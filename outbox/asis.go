@@ -39,7 +39,7 @@ func readColumnFacts(ctx context.Context, conn *pgx.Conn, tables []Table, layout
 				and d.objsubid = a.attnum and d.refclassid = d.classid and d.refobjid = c.oid and d.deptype = 'i' offset 0)),
 			max(case when declared.base in ('varchar'::regtype, 'bpchar'::regtype) then greatest(declared.modifier - 4, 0) else 0 end),
 			array(select enumlabel::text from pg_catalog.pg_enum where enumtypid = declared.base order by enumsortorder)
-		from `+given+`, lateral `+tree("given.oid")+` t, `+class+`,
+		from `+given+`, lateral `+postgres.TableTree("given.oid")+` t, `+class+`,
 			lateral (select * from pg_catalog.pg_attribute where attrelid = c.oid and attnum > 0 and not attisdropped offset 0) a, lateral `+postgres.TypeOfColumn+` declared,
 			lateral (select bool_or(i.indisprimary and i.indnkeyatts = 1) as is_primary from pg_catalog.pg_index i
 				where i.indrelid = c.oid and i.indkey[0] = a.attnum and i.indisvalid and i.indpred is null and i.indcollation[0] = a.attcollation

@@ -136,7 +136,7 @@ func (b *Backlog) lock(ctx context.Context, table Table) error {
 	if _, err := b.conn.Exec(ctx, `lock table `+table.String()+` in access share mode`); err != nil {
 		return err
 	}
-	rewritten, err := postgres.Value[bool](ctx, b.conn, `select exists (select from `+tree("pg_catalog.to_regclass($1)")+` t, `+class+`
+	rewritten, err := postgres.Value[bool](ctx, b.conn, `select exists (select from `+postgres.TableTree("pg_catalog.to_regclass($1)")+` t, `+class+`
 		where c.relkind = 'r' and c.relfilenode <> pg_catalog.pg_relation_filenode(c.oid))`, table.String())
 	if err == nil && rewritten {
 		err = ErrRewritten

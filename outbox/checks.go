@@ -101,7 +101,7 @@ func (t Table) CheckRules(ctx context.Context, conn *pgx.Conn) error {
 func (t Table) CheckSubscriptions(ctx context.Context, conn *pgx.Conn) error {
 	var table, subscription string
 	err := conn.QueryRow(ctx, `select given.name, s.subname from pg_catalog.pg_subscription_rel r join pg_catalog.pg_subscription s on s.oid = r.srsubid, `+given+`
-		where s.subenabled and r.srrelid in `+tree("given.oid")+`
+		where s.subenabled and r.srrelid in `+postgres.TableTree("given.oid")+`
 		order by given.number, 2 limit 1`, names(t.All())).Scan(&table, &subscription)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):

@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 )
 
 // CheckIdentity asks Postgres to plan what the relay does to rows, of the table and of its own tables;
@@ -38,7 +39,7 @@ func (t Table) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
 }
 
 // family selects the table $1 and its partitions.
-var family = tree("pg_catalog.to_regclass($1)")
+var family = postgres.TableTree("pg_catalog.to_regclass($1)")
 
 // identityFault explains the refusal, and asks the catalog for the statements that end it: a replica
 // identity for each table or partition that has none, or the whole table for publications that have only

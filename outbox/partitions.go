@@ -34,7 +34,7 @@ func (t Table) Partitions(ctx context.Context, conn *pgx.Conn) ([]Partition, err
 			exists (select from pg_catalog.pg_partition_ancestors(c.oid) a join pg_catalog.pg_inherits i on i.inhrelid = a.relid
 				join pg_catalog.pg_replication_slots s on s.slot_name = $2
 				where pg_catalog.age(i.xmin) <= pg_catalog.age(s.catalog_xmin))
-		from `+tree("pg_catalog.to_regclass($1)")+` t, `+class+` join pg_catalog.pg_namespace n on n.oid = c.relnamespace
+		from `+postgres.TableTree("pg_catalog.to_regclass($1)")+` t, `+class+` join pg_catalog.pg_namespace n on n.oid = c.relnamespace
 		where c.relkind <> 'p' and c.relispartition`, t.String(), t.Slot)
 	partitions, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (Partition, error) {
 		p := Partition{Root: t}

@@ -191,7 +191,7 @@ func readPublication(ctx context.Context, conn *pgx.Conn, tables []Table) (facts
 			r.oid is not null, r.prqual is not null, r.prattrs is not null,
 			array(select a.attname from pg_catalog.pg_attribute a where a.attrelid = r.prrelid and a.attnum > 0
 				and not a.attisdropped and (r.prattrs is null or a.attnum = any (r.prattrs::int2[]))),
-			array(select c.oid::pg_catalog.regclass::text from `+tree("given.oid")+` t, `+class+` where c.relkind <> 'p' and c.relpersistence <> 'p' order by 1)
+			array(select c.oid::pg_catalog.regclass::text from `+postgres.TableTree("given.oid")+` t, `+class+` where c.relkind <> 'p' and c.relpersistence <> 'p' order by 1)
 		from pg_catalog.pg_publication p cross join `+given+`
 		left join lateral (select * from pg_catalog.pg_publication_rel r where r.prpubid = p.oid and r.prrelid = given.oid offset 0) r
 			on (pg_catalog.to_jsonb(r) ->> 'prexcept') is distinct from 'true' -- of 19: a table that it leaves out

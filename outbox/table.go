@@ -123,14 +123,6 @@ const given = `(select name, number, (select c.oid from pg_catalog.pg_class c wh
 		and c.relnamespace = (select n.oid from pg_catalog.pg_namespace n where n.nspname = part[1]::name)) as oid
 	from unnest($1::text[]) with ordinality as g(name, number), pg_catalog.parse_ident(name) as part offset 0) as given`
 
-// tree returns a subquery for the oids (relid) of a table and all its partitions. It locks none of them, as
-// pg_partition_tree does: whoever rewrites a partition has it locked for as long as that takes.
-func tree(root string) string {
-	return `(with recursive tree(relid) as (select ` + root + `::oid
-			union all select i.inhrelid from tree t join pg_catalog.pg_inherits i on i.inhparent = t.relid)
-			select relid from tree)`
-}
-
 // names are those of the tables, quoted for SQL, as given takes them.
 func names(tables []Table) (quoted []string) {
 	for _, t := range tables {

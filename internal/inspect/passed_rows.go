@@ -113,8 +113,7 @@ func (rows *pendingRows) list(ctx context.Context, conn *pgx.Conn, condition str
 		}
 		condition = rows.sweep.IsPending() + " is not true and " + t.Mapping().IsDue()
 	}
-	pages, err := postgres.Value[int](ctx, conn, `select (coalesce(sum(pg_catalog.pg_relation_size(relid)), pg_catalog.pg_relation_size($1::text::regclass))
-		/ pg_catalog.current_setting('block_size')::int)::bigint from pg_catalog.pg_partition_tree($1::text::regclass)`, t.String())
+	pages, err := postgres.Value[int](ctx, conn, `select pages::bigint from `+postgres.TableSize("$1::text::regclass")+` size`, t.String())
 	if err != nil {
 		return fault.Wrap(err, "read the size of %s", t)
 	}

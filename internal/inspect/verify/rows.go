@@ -45,9 +45,7 @@ func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
 	}
 	page, step := int64(0), int64(16)
 	for range 2 { // the second round reads the pages that were added during the first
-		var pages int64
-		err := r.Conn.QueryRow(ctx, `select coalesce(max(pg_catalog.pg_relation_size(relid)), 0) / pg_catalog.current_setting('block_size')::int
-			from (select relid from pg_catalog.pg_partition_tree($1::text::pg_catalog.regclass) union select $1::text::pg_catalog.regclass) as tree`, table.String()).Scan(&pages)
+		pages, err := postgres.Value[int64](ctx, r.Conn, `select longest from `+postgres.TableSize("$1::text::pg_catalog.regclass")+` size`, table.String())
 		for err == nil && page < pages {
 			began, end := time.Now(), min(page+step, pages)
 			if err = r.readPages(ctx, table, page, end, `'published', 'pending'`); outbox.Unprintable(err) { // the relay will park that row

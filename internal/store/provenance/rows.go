@@ -49,7 +49,7 @@ func ReadClock(ctx context.Context, conn *pgx.Conn, t outbox.Table, now Moment) 
 	if isLocal && t.Columns.Zone == nil { // nobody has named the zone
 		c.skew = MaxSkew.Microseconds()
 	}
-	c.rewrites, err = postgres.Value[[]uint32](ctx, conn, `with recursive tree(relid) as (select $1::oid union all select inhrelid from tree join pg_catalog.pg_inherits on inhparent = relid)
+	c.rewrites, err = postgres.Value[[]uint32](ctx, conn, `with tree as `+postgres.TableTree("$1")+`
 		select array(select xmin from pg_catalog.pg_class where oid = any (array(select relid from tree))
 			union select xmin from pg_catalog.pg_attribute where attrelid = any (array(select relid from tree))
 			union select xmin from pg_catalog.pg_index where indrelid = any (array(select relid from tree)))`, t.Layout.OID)
