@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/ops"
 	"outbox-relay/relay"
 )
@@ -48,6 +49,7 @@ func (s *served) post(body string, headers ...string) (status int, text string) 
 // Only the token, in the one header that no browser sends by itself, lets
 // anybody change anything; what is let in is judged before Postgres is asked.
 func TestWhoMayRetry(t *testing.T) {
+	t.Parallel()
 	s := serve(t, relay.Config{Postgres: func() (string, error) { return "", errors.New("there is no Postgres") }}, withToken)
 	const one, bearer = `{"ids": ["a"]}`, "Authorization: Bearer " + token
 	for _, c := range []struct {
@@ -127,6 +129,7 @@ func TestTokenIsRotated(t *testing.T) {
 // A site whose name leads to the relay's address (DNS rebinding) makes browsers take the
 // relay for a part of that site. Such a name is refused; probes and Prometheus may use any.
 func TestPageRefusesNamesOfOthers(t *testing.T) {
+	t.Parallel()
 	s := serve(t, relay.Config{Postgres: func() (string, error) { return "", errors.New("there is no Postgres") }}, withToken, func(what *ops.Serving) {
 		what.Admin.HTTP = "relay.example.com:8080"
 		what.Debug = true
@@ -182,6 +185,7 @@ func TestPageRefusesNamesOfOthers(t *testing.T) {
 
 // Every answer tells browsers to keep it to themselves.
 func TestSecurityHeaders(t *testing.T) {
+	t.Parallel()
 	s := serve(t, relay.Config{})
 	for _, path := range []string{"/", "/page.js", "/page.css", "/icon.svg", "/api/status", "/metrics", "/healthz", "/nothing"} {
 		response, err := http.Get("http://" + s.addr + path)
@@ -212,6 +216,7 @@ func TestSecurityHeaders(t *testing.T) {
 
 // Profiles are served only if they are enabled.
 func TestDebugIsOffUnlessAskedFor(t *testing.T) {
+	t.Parallel()
 	off, on := serve(t, relay.Config{}), serve(t, relay.Config{}, func(what *ops.Serving) { what.Debug = true })
 	for _, path := range []string{"/debug/pprof/", "/debug/pprof/goroutine", "/debug/pprof/symbol"} {
 		if status, _ := off.get(path); status != http.StatusNotFound {
@@ -251,4 +256,21 @@ func TestJournal(t *testing.T) {
 	if _, body := s.get("/api/status?log=32"); strings.Contains(body, "broken") {
 		t.Errorf("what was seen comes again: %s", body)
 	}
+}
+
+// A NATS that doesn't answer in time costs the list of the latest events one answer, which has the reason.
+func TestLatestEventsWhileNATSIsSilent(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	e := newEnds(t)
+	proxy := testenv.NewProxy(t, strings.TrimPrefix(e.nats, "nats://"))
+	s := serve(t, e.config(), func(s *ops.Serving) { s.Admin.Sink.Servers = []string{"nats://" + proxy.Addr()} })
+	s.run()
+	s.await("/readyz", 200, "streaming")
+	proxy.Stall(true)
+	if status, body := s.get("/api/latest"); status != 503 || !strings.Contains(body, "connect to NATS") {
+		t.Errorf("the answer is %d %s", status, body)
+	}
+	proxy.Stall(false)
+	s.await("/api/latest", 200, "last_sequence")
 }

@@ -198,6 +198,7 @@ const hostile = `event_<img src="https://elsewhere.example/x" onerror="document.
 func TestPage(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	s := serve(t, e.config(), withToken)
 	s.run()
@@ -217,6 +218,9 @@ func TestPage(t *testing.T) {
 	b.scheme("light", "reduce")
 	b.open("http://" + s.addr + "/")
 	b.await("the page to know the relay", `document.body.dataset.state === "well" && document.querySelectorAll("#parked li").length === 3`)
+	// The browser reports only the status of a failed request. The page shows the reason, until the next one succeeds.
+	eval[any](b, `new MutationObserver(([{target}]) => { if (/^Not listed/.test(target.textContent)) throw new Error(target.textContent); })
+		.observe(document.querySelector("#latest-note"), {childList: true})`)
 
 	b.step("numbers move", func(t *testing.T) {
 		before := eval[string](b, `document.querySelector("#stream-value").textContent`)
@@ -349,6 +353,7 @@ func count(t *testing.T, e *ends, sql string, args ...any) (n int) {
 // A page without a token only shows, and says what would change that.
 func TestPageIsReadOnlyWithoutToken(t *testing.T) {
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	s := serve(t, e.config())
 	s.run()

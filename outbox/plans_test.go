@@ -323,7 +323,11 @@ func TestManyOtherTables(t *testing.T) {
 			} {
 				p.must(ask())
 				root, text := p.plan(p.sent.sql, p.sent.args)
-				if steps := root.steps(); steps > float64(250+12*partitions) {
+				limit := float64(200 + 12*partitions)
+				if name == "layout" { // It returns a row for each column, and follows that column's domains.
+					limit = 16 * root.Rows
+				}
+				if steps := root.steps(); steps > limit {
 					t.Errorf("%s: %.0f steps, and the table has %d partitions\n%s", name, steps, partitions, text)
 				}
 			}

@@ -52,7 +52,7 @@ func TestTransactionOfAMillionEvents(t *testing.T) {
 	}
 	peak := b.peakMemory(r)
 	t.Logf("the relay took at most %d MiB", peak>>20)
-	if peak > 128<<20 { // half the limit of deploy/
+	if peak > 100<<20 { // a second session can need more, since it matches the stream: see the log
 		t.Fatalf("the relay took %d MiB", peak>>20)
 	}
 	requireLeaves(t, r)

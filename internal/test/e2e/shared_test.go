@@ -1,8 +1,10 @@
 package e2e
 
 import (
+	"encoding/json"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -10,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/ops"
 )
 
 const sharedWarning = "the stream has a subject for other publishers"
@@ -58,8 +61,9 @@ func TestExclusiveStream(t *testing.T) {
 	b := setup(t)
 	b.createSharedStream(jetstream.LimitsPolicy)
 	b.saying(b.with(), "OUTBOX_STREAM_EXCLUSIVE=true", "doctor")
-	b.saying(b.with("STREAM_EXCLUSIVE=true"), "stream, stream_kind, stream_subjects,", "doctor") // among those that pass
-	r := b.streaming("STREAM_EXCLUSIVE=true")
+	b.env["OUTBOX_STREAM_EXCLUSIVE"] = "true"
+	b.requirePassedCheck("stream_subjects", "events.>, audit.>")
+	r := b.streaming()
 	b.requireStatus("published", b.insert(3))
 	if strings.Contains(r.Logs(), sharedWarning) {
 		t.Error("the relay treats an exclusive stream as shared")
@@ -112,5 +116,16 @@ func TestConsumedNeighbourIsNoEvent(t *testing.T) {
 	b.requireStatus("published", unsent)
 	if diff := firstDifference(b.own(), unsent); diff != "" {
 		t.Fatal(diff)
+	}
+}
+
+// requirePassedCheck requires that doctor passes a check, and reports these words for it.
+func (b *bundle) requirePassedCheck(name, words string) {
+	b.Helper()
+	var diagnosis ops.Diagnosis
+	b.must(json.NewDecoder(strings.NewReader(b.output("doctor", "--json"))).Decode(&diagnosis))
+	isPassed := func(c ops.Check) bool { return c.Name == name && c.State == "ok" && strings.Contains(c.Found, words) }
+	if !slices.ContainsFunc(diagnosis.Checks, isPassed) {
+		b.Errorf("doctor doesn't pass %s with %q: %+v", name, words, diagnosis.Checks)
 	}
 }
