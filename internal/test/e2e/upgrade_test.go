@@ -168,7 +168,7 @@ func TestUpgradeFromReleases(t *testing.T) {
 func TestRollBackAfterFollowingRows(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	u, old := useRelease(t, testenv.Releases[len(testenv.Releases)-1])
+	u, old := useRelease(t, testenv.Release{Commit: "003d8c0", Schema: 12}) // the last one that can't follow rows
 	requireLeaves(t, old)
 	requireEnd(t, u.startMigrate(), 0)
 	r := u.b.streaming(noWindow, "FOLLOW=rows")

@@ -18,7 +18,12 @@ type Release struct {
 }
 
 // Releases lists the releases, oldest first.
-var Releases = []Release{{Commit: "86ddae5", Schema: 3}, {Commit: "5f09a50", Schema: 11}, {Commit: "003d8c0", Schema: 12}}
+var Releases = []Release{
+	{Commit: "86ddae5", Schema: 3},
+	{Commit: "5f09a50", Schema: 11},
+	{Commit: "003d8c0", Schema: 12},
+	{Commit: "a577305", Schema: 13},
+}
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
 // cached across runs, and must not be changed. It places the test in the last tier.
