@@ -619,7 +619,7 @@ func TestDropLeavesWhatIsShared(t *testing.T) {
 // relay; what a role may not, it is told.
 func TestCommandsLeastPrivilege(t *testing.T) {
 	t.Parallel()
-	d := setupOn(t, testenv.OwnPostgres(t, nil))
+	d := setupOn(t, testenv.SeasonedPostgres(t, nil))
 	testenv.GrantRoles(t, d.url, "OUTBOX_RETRY_ATTEMPTS")
 	address := testenv.AsRelay(t, d.url)
 	d.admin.Postgres = func() (string, error) { return address, nil }

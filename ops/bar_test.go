@@ -116,6 +116,7 @@ func forms(t *testing.T, run func(t *testing.T, terminal bool)) {
 
 func TestMigrateShowsProgress(t *testing.T) {
 	testenv.OneVersion(t)
+	t.Parallel()
 	forms(t, func(t *testing.T, terminal bool) {
 		e := &ends{postgres: testenv.InhabitedDatabase(t, testenv.Postgres(t)), nats: "nats://127.0.0.1:1", slot: "outbox_relay"}
 		s := e.watch(t, terminal, "migrate")
@@ -130,6 +131,7 @@ func TestMigrateShowsProgress(t *testing.T) {
 func TestRunShowsBackfillAndDraining(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	forms(t, func(t *testing.T, terminal bool) {
 		e := newEnds(t)
 		e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', '{}' from generate_series(1, 20000)`)
@@ -156,6 +158,7 @@ func TestRunShowsBackfillAndDraining(t *testing.T) {
 func TestReplayShowsProgress(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	served := serve(t, e.config())
 	served.run()

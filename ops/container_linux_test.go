@@ -78,6 +78,7 @@ func (c *contained) requireContained(r *testenv.Relay) {
 
 func TestRunsInAContainer(t *testing.T) {
 	testenv.OneVersion(t)
+	t.Parallel()
 	url := testenv.SeasonedDatabase(t, testenv.Postgres(t))
 	testenv.GrantRoles(t, url)
 	c := contain(t, map[string]string{

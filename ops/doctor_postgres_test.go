@@ -272,7 +272,7 @@ func (d *desk) requireTLS() {
 func TestDoctorNamesEachRight(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	d := setupOn(t, testenv.OwnPostgres(t, nil))
+	d := setupOn(t, testenv.SeasonedPostgres(t, nil))
 	const role = testenv.RelayName
 	all := []string{"OUTBOX_AFTER_PUBLISH", "OUTBOX_RETENTION", "OUTBOX_RETRY_ATTEMPTS"}
 	testenv.GrantRoles(t, d.url, all...)

@@ -27,6 +27,7 @@ func (s *served) tick(config relay.Config) {
 // A recorder that Postgres does not answer is a stall: everything else looks
 // well. With nothing to do nothing is stalled, and when the answer comes it is over.
 func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
+	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
 	config.StallAfter = time.Second
@@ -70,6 +71,7 @@ func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
 func TestOutagesAreNoStall(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	nats := testenv.NewProxy(t, strings.TrimPrefix(e.nats, "nats://"))
 	e.nats = "nats://" + nats.Addr()
@@ -104,6 +106,7 @@ func TestOutagesAreNoStall(t *testing.T) {
 func TestEventsThatAwaitTheirCommitAreNoStall(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	server := e.sql.Config()
 	postgres := testenv.NewProxy(t, net.JoinHostPort(server.Host, strconv.Itoa(int(server.Port))))
@@ -131,6 +134,7 @@ func TestEventsThatAwaitTheirCommitAreNoStall(t *testing.T) {
 
 // A standby does its part, and waits for as long as it takes.
 func TestStandbyIsWellAndReady(t *testing.T) {
+	t.Parallel()
 	e := newEnds(t)
 	first := serve(t, e.config())
 	first.run()

@@ -12,7 +12,7 @@ import (
 func TestSlotIsInvalidated(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	d := setupOn(t, testenv.OwnPostgres(t, map[string]string{"min_wal_size": "32MB", "max_wal_size": "32MB"}))
+	d := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"min_wal_size": "32MB", "max_wal_size": "32MB"}))
 	r := d.relay()
 	if code := r.Terminate(); code != 0 {
 		t.Fatalf("exit code %d", code)

@@ -17,6 +17,7 @@ import (
 func TestPageFindsEventsAndConsumers(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	s := serve(t, e.config(), withToken)
 	s.run()
@@ -71,6 +72,7 @@ func TestPageFindsEventsAndConsumers(t *testing.T) {
 func TestPageOpensOnLatestEvents(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
 	configure := config.Sink

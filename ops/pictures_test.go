@@ -27,6 +27,7 @@ import (
 func TestPageTellsWhatIsWrong(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	e := newEndsOn(t, testenv.OwnPostgres(t, map[string]string{"max_slot_wal_keep_size": "1GB"}))
 	standby := serve(t, e.config(), withToken)
 	server := e.sql.Config()

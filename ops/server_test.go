@@ -214,6 +214,7 @@ func (s *served) requireState(want string) {
 // A relay that waits is well and not ready; one that halted is neither, and
 // says so to who asks for containers.
 func TestHealth(t *testing.T) {
+	t.Parallel()
 	fault := errors.New("a fault that no waiting fixes")
 	s := serve(t, relay.Config{Postgres: func() (string, error) { return "", fault }})
 	s.require("/healthz", http.StatusOK, "ok")
@@ -249,6 +250,7 @@ func TestHealth(t *testing.T) {
 // Ready means that events flow; the server outlives the relay, so that its end
 // can be seen.
 func TestReady(t *testing.T) {
+	t.Parallel()
 	s := serve(t, newEnds(t).config())
 	stop := s.run()
 	s.await("/readyz", http.StatusOK, "streaming")
@@ -261,6 +263,7 @@ func TestReady(t *testing.T) {
 }
 
 func TestHealthcheckFaults(t *testing.T) {
+	t.Parallel()
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -279,6 +282,7 @@ func TestHealthcheckFaults(t *testing.T) {
 
 // An address to listen on everywhere is asked on this machine.
 func TestHealthcheckOfAnyAddress(t *testing.T) {
+	t.Parallel()
 	s := serve(t, relay.Config{})
 	_, port, err := net.SplitHostPort(s.addr)
 	if err != nil {

@@ -29,7 +29,7 @@ func editSink(c *relay.Config, edit func(*sink.Config)) {
 func TestStandbyThatCouldNotTakeOver(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	e := newEndsOn(t, testenv.OwnPostgres(t, nil))
+	e := newEndsOn(t, testenv.SeasonedPostgres(t, nil))
 	first := serve(t, e.config())
 	first.run()
 	first.await("/readyz", http.StatusOK, "streaming")
@@ -78,7 +78,7 @@ func TestStandbyLooksAgain(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	e := newEndsOn(t, testenv.OwnPostgres(t, map[string]string{"max_wal_senders": "3"}))
+	e := newEndsOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_wal_senders": "3"}))
 	first := serve(t, e.config())
 	stop := first.run()
 	first.await("/readyz", http.StatusOK, "streaming")

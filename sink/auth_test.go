@@ -46,6 +46,7 @@ func nkey(t *testing.T) (seed, public string) {
 // Each way to authenticate works, a wrong secret is fatal at once, and a secret
 // that is rotated while the relay runs is taken at the next connection, or by the next client.
 func TestAuth(t *testing.T) {
+	t.Parallel()
 	seed, public := nkey(t)
 	nextSeed, nextPublic := nkey(t)
 	wrongSeed, _ := nkey(t)
@@ -113,6 +114,7 @@ func requireRefused(t *testing.T, config Config) {
 }
 
 func TestFaultySeed(t *testing.T) {
+	t.Parallel()
 	gone := errors.New("the file is gone")
 	for _, get := range []func() (string, error){
 		func() (string, error) { return "SUnot a seed", nil },

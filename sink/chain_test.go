@@ -60,6 +60,7 @@ func runChain(t testing.TB, c *Client, earlier window.InTransit, listener Listen
 // A session that ends by a fault of Postgres leaves publishes that were not written yet. They are
 // answered before it ends, so that its successor neither writes them nor waits for them.
 func TestNothingIsLeftToTheNextChain(t *testing.T) {
+	t.Parallel()
 	// On a busy machine an answer can come too late.
 	testenv.Eventually(t, "a chain that ends with its event stored", func() bool {
 		server := testenv.NATS(t, testenv.NATSOptions{})
@@ -78,6 +79,7 @@ func TestNothingIsLeftToTheNextChain(t *testing.T) {
 }
 
 func TestUnansweredCopiesMayLand(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, chainConfig(openGates(t, server.URL(), 0).url, 1))
 	client.AllLanded()
@@ -95,6 +97,7 @@ func TestUnansweredCopiesMayLand(t *testing.T) {
 // consumed at once: what is gone then was the event, which is not to be sent
 // again. Of an event that no earlier chain can have sent it was somebody else's.
 func TestLateCopiesThatAreGone(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		earlier window.InTransit
 		want    uint64 // the stream's last sequence
@@ -148,6 +151,7 @@ func TestLateCopiesThatAreGone(t *testing.T) {
 // The acks of one server come on one subject, but for events that are sent alone, as
 // the first is; those of several on one for each event.
 func TestSubjectsOfAcks(t *testing.T) {
+	t.Parallel()
 	const events = 200
 	binary := testenv.NATSBinary(t, "")
 	single, cluster := testenv.NATSProcesses(t, binary, 1)[0], testenv.NATSProcesses(t, binary, 3)[0]
@@ -239,6 +243,7 @@ func (s *settled) Rejected(_ context.Context, index uint64, _ *event.Event, _ st
 // What the stream refuses for good is left behind, and nothing else is: the answers
 // name no event at first.
 func TestTheRefusedEventIsFound(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, chainConfig(server.URL(), 1))
 	outcomes := &settled{}
@@ -294,6 +299,7 @@ func TestTheRefusedEventIsFound(t *testing.T) {
 // A stream that is changed under a running chain into one that keeps nothing, and
 // acknowledges all the same, ends it.
 func TestStreamMadeUnfit(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, chainConfig(server.URL(), 1))
 	stream, err := client.OpenStream(t.Context(), client.config.Stream)
@@ -327,6 +333,7 @@ func TestStreamMadeUnfit(t *testing.T) {
 // A stream of the same name in another JetStream domain takes the same messages, by way
 // of a leaf node. Its answers are not the stream's.
 func TestAnswersOfAnotherDomain(t *testing.T) {
+	t.Parallel()
 	port := testenv.FreePort(t)
 	hub := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		o.ServerName, o.JetStreamDomain = "hub", "hub"

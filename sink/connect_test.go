@@ -45,6 +45,7 @@ func (l *lines) has(text string) bool {
 
 // A stop ends the wait for NATS at once.
 func TestConnectStops(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	server.Stop()
 	log := &lines{}
@@ -64,6 +65,7 @@ func TestConnectStops(t *testing.T) {
 
 // A relay that starts before NATS waits for it.
 func TestConnectWaits(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	server.Stop()
 	log := &lines{}

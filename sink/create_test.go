@@ -118,6 +118,7 @@ func requireRefusal(t *testing.T, err error, want string) {
 
 // An account can have limits for each number of replicas, and none for the others.
 func TestCreateWithoutTier(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t, jwt.OperatorLimits{JetStreamTieredLimits: jwt.JetStreamTieredLimits{"R3": {DiskStorage: -1, Streams: -1, Consumer: -1}}})
 	client := connectTo(t, Config{Servers: []string{o.serve().URL()}, Auth: Auth{Creds: o.creds("relay.creds")}})
 	want := owner

@@ -16,6 +16,7 @@ import (
 
 // A server of the domain checks a request's subject without the domain, and a leaf node checks it with the domain.
 func TestPermissionsInDomain(t *testing.T) {
+	t.Parallel()
 	port := testenv.FreePort(t)
 	hub := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", port

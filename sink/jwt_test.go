@@ -57,6 +57,7 @@ func (o *operator) creds(name string, edits ...func(*jwt.UserClaims)) (path stri
 // With JWTs, the server knows operator and account only; the relay brings its
 // user's. Who is of another operator, or expired, or has no file is refused.
 func TestCredentialsFile(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t, unlimited)
 	nats := o.serve()
 	config := Config{Servers: []string{nats.URL()}, InboxPrefix: "_INBOX_outbox"}
@@ -91,6 +92,7 @@ func TestCredentialsFile(t *testing.T) {
 }
 
 func TestFaultyCredentialsFile(t *testing.T) {
+	t.Parallel()
 	o := newOperator(t, unlimited)
 	whole, err := os.ReadFile(o.creds("relay.creds"))
 	o.must(err)

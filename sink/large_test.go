@@ -24,6 +24,7 @@ func (r refusals) Rejected(_ context.Context, _ uint64, _ *event.Event, reason s
 // The server takes messages of 64 MiB, and its file store none of 32 MiB: it says so with the code of a full
 // stream.
 func TestMessageTooLargeForAFile(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{MaxPayload: 64 << 20})
 	refused := refusals{reasons: make(chan string, 1)}
 	chain, stop := runChain(t, connectTo(t, chainConfig(server.URL(), 1)), window.InTransit{}, refused)

@@ -25,6 +25,7 @@ import (
 // refusals, and all messages are gone: the stream is a work queue with a quick worker.
 // Nobody else publishes, so the answers that come tell all.
 func TestLateCopiesOnAWorkQueue(t *testing.T) {
+	t.Parallel()
 	const events = 61
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	stream := startWorker(t, admin(t, server))
@@ -84,6 +85,7 @@ func hearNow(chain *Chain) {
 // Then all of the first copies land, and the messages of those that the next session has not read yet
 // are consumed: they are no messages of others.
 func TestLateCopiesOfAnEarlierSession(t *testing.T) {
+	t.Parallel()
 	const events = 9
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	gates := openGates(t, server.URL(), 1, 0)
@@ -131,6 +133,7 @@ func TestLateCopiesOfAnEarlierSession(t *testing.T) {
 // the event would be stored twice.
 func TestLateCopiesBehindMessagesOfOthers(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	const events = 5
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	js := admin(t, server)
@@ -346,6 +349,7 @@ func (g *gate) count() int {
 // Events are acknowledged between the stream's answer about its end and its use. The stream has forgotten
 // nothing.
 func TestAcksDuringALook(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	chain, stop := runChain(t, connectTo(t, chainConfig(server.URL(), 1)), window.InTransit{}, indifferent{})
 	publish := func(from, to uint64) {

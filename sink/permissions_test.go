@@ -16,6 +16,7 @@ import (
 // Who has the permissions of deploy/nats/others.conf consumes events, and can
 // neither make one, nor take one away, nor answer the relay in the server's place.
 func TestOthersOnlyConsume(t *testing.T) {
+	t.Parallel()
 	broker := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		o.Users = []*server.User{testenv.RelayUser(t), testenv.OtherUser(t)}
 	}})
@@ -55,6 +56,7 @@ func TestOthersOnlyConsume(t *testing.T) {
 
 // Each service has the permissions for a stream of its own, and none for another's.
 func TestServicesKeepApart(t *testing.T) {
+	t.Parallel()
 	services := []string{"orders", "billing"}
 	broker := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		for _, name := range services {
@@ -86,6 +88,7 @@ func TestServicesKeepApart(t *testing.T) {
 
 // The relay's user may not ask which stream has its subjects. It is found all the same, and nothing is denied.
 func TestSubjectsAreTaken(t *testing.T) {
+	t.Parallel()
 	broker := testenv.NATS(t, testenv.NATSOptions{})
 	if _, err := admin(t, broker).CreateStream(t.Context(), jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"events.>"}}); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 )
 
 func TestSharedSubject(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct{ patterns, subjects, want string }{
 		{"events.*.*", "events.*.*", ""},
 		{"events.*.*", "events.>", ""},
@@ -37,6 +38,7 @@ func TestSharedSubject(t *testing.T) {
 }
 
 func TestChainFollowsEditedSubjects(t *testing.T) {
+	t.Parallel()
 	client := connectTo(t, chainConfig(testenv.NATS(t, testenv.NATSOptions{}).URL(), 1))
 	stream, err := client.OpenStream(t.Context(), client.config.Stream)
 	requireNoError(t, err)

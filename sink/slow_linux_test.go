@@ -58,6 +58,7 @@ func remote(t *testing.T, secure bool, lines string) (*testenv.Network, *testenv
 // connection is lost, and nothing is sent twice.
 func TestSlowLink(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for name, secure := range map[string]bool{"plain": false, "TLS": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -135,6 +136,7 @@ func TestLargeAnswerOnASlowLink(t *testing.T) {
 // which nothing moves.
 func TestDeadConnection(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *testenv.Network, *testenv.Process) (resume func()){
 		"frozen server": func(_ *testing.T, _ *testenv.Network, s *testenv.Process) func() { s.Freeze(); return s.Thaw },
 		"cut link": func(t *testing.T, n *testenv.Network, _ *testenv.Process) func() {

@@ -25,6 +25,7 @@ func admin(t *testing.T, server *testenv.NATSServer) jetstream.JetStream {
 // Streams that cannot keep the promise are refused by name, with the reason; the
 // server makes each of them, so each can be met.
 func TestRefusedStreams(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	js := admin(t, server)
 	if _, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "ORIGIN", Subjects: []string{"origin.>"}}); err != nil {
@@ -87,6 +88,7 @@ func TestRefusedStreams(t *testing.T) {
 
 // A wildcard covers only what it matches whatever comes.
 func TestCovered(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		pattern, subject string
 		want             bool
@@ -130,6 +132,7 @@ func create(t *testing.T, js jetstream.JetStream, config jetstream.StreamConfig)
 }
 
 func TestMissingStream(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, Config{Servers: []string{server.URL()}})
 	_, err := client.OpenStream(t.Context(), owner)
@@ -160,6 +163,7 @@ func TestMissingStream(t *testing.T) {
 // A server without JetStream will not have it by waiting; one that does not
 // answer for now may.
 func TestJetStreamNotEnabled(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{NoJetStream: true})
 	client := connectTo(t, Config{Servers: []string{server.URL()}})
 	_, err := client.OpenStream(t.Context(), owner)
@@ -175,6 +179,7 @@ func TestJetStreamNotEnabled(t *testing.T) {
 // tail lists sequence by sequence what the leader has; a purged run at the start
 // only as far as it can matter.
 func TestTail(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, Config{Servers: []string{server.URL()}, Stream: owner})
 	js := client.js
@@ -235,6 +240,7 @@ func TestTail(t *testing.T) {
 // The server crashes between the two questions, and forgets what it had acknowledged. What isn't there any more must not
 // count as gone: it would be taken for events that were stored and consumed.
 func TestTailIsForgottenMeanwhile(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, Config{Servers: []string{server.URL()}, Stream: owner})
 	create(t, client.js, jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, Storage: jetstream.FileStorage})
@@ -254,6 +260,7 @@ func TestTailIsForgottenMeanwhile(t *testing.T) {
 // Others have published for long to the stream, on a subject of their own. The tail has our messages, and of
 // theirs one for each run, with the number.
 func TestTailBesideOthers(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	client := connectTo(t, Config{Servers: []string{server.URL()}, Stream: owner})
 	create(t, client.js, jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*", "audit.>"}, Storage: jetstream.FileStorage})

@@ -14,6 +14,7 @@ import (
 
 // A long tail is the same whether or not direct gets help to read it.
 func TestLongTail(t *testing.T) {
+	t.Parallel()
 	const events = 1000
 	newest := func(t *testing.T) string { return testenv.NATS(t, testenv.NATSOptions{}).URL() }
 	for name, c := range map[string]struct {

@@ -27,6 +27,7 @@ func connect(t *testing.T, url string, trust sink.TLS) (*sink.Client, error) {
 }
 
 func TestTLS(t *testing.T) {
+	t.Parallel()
 	a := testenv.NewAuthority(t)
 	certificate := a.Issue("server")
 	a.Issue("client")
@@ -87,12 +88,14 @@ func secured(t *testing.T, certificate tls.Certificate, clients *testenv.Authori
 
 // A connection that was to be secure never falls back to a plain one.
 func TestTLSRefusesAPlainServer(t *testing.T) {
+	t.Parallel()
 	plain := testenv.NATS(t, testenv.NATSOptions{}).URL()
 	requireRefusal(t, strings.Replace(plain, "nats://", "tls://", 1), sink.TLS{}, nats.ErrSecureConnWanted.Error(), "OUTBOX_NATS_URL")
 	requireRefusal(t, plain, sink.TLS{CA: testenv.NewAuthority(t).Path("ca.pem")}, nats.ErrSecureConnWanted.Error(), "OUTBOX_NATS_CA")
 }
 
 func TestTLSFaultsNameTheVariable(t *testing.T) {
+	t.Parallel()
 	a, stranger := testenv.NewAuthority(t), testenv.NewAuthority(t)
 	ca := sink.TLS{CA: a.Path("ca.pem")}
 	url := secured(t, a.Issue("server"), nil)
@@ -107,6 +110,7 @@ func TestTLSFaultsNameTheVariable(t *testing.T) {
 
 // What the server does not trust of us it refuses, and that is told.
 func TestClientCertificateIsRefused(t *testing.T) {
+	t.Parallel()
 	a, stranger := testenv.NewAuthority(t), testenv.NewAuthority(t)
 	url := secured(t, a.Issue("server"), a)
 	stranger.Issue("client")

@@ -83,6 +83,7 @@ func (l slowLog) Handle(_ context.Context, r slog.Record) error {
 // The library's handlers run late: here, that a second connection was made is reported when it is lost
 // again, and a third one waits for the server's answer to CONNECT. Nothing may be published on that one yet.
 func TestNothingIsPublishedBeforeConnect(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	lose, third, answer := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	var connecting sync.Once
@@ -126,6 +127,7 @@ func TestNothingIsPublishedBeforeConnect(t *testing.T) {
 
 // A server that never comes to the end of its INFO costs no memory.
 func TestEndlessInfo(t *testing.T) {
+	t.Parallel()
 	var sent atomic.Int64
 	ended := make(chan struct{})
 	var once sync.Once
@@ -153,6 +155,7 @@ func TestEndlessInfo(t *testing.T) {
 
 // Close ends an attempt to connect to a server that takes for ever to say its INFO.
 func TestCloseWhileConnecting(t *testing.T) {
+	t.Parallel()
 	server := testenv.NATS(t, testenv.NATSOptions{})
 	lose, second := make(chan struct{}), make(chan struct{})
 	url := listen(t, func(n int, client net.Conn) {

@@ -18,6 +18,7 @@ import (
 func TestBackfillInFlatMemory(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	events := testenv.Number(t, "BACKLOG", 100_000)
 	mode := os.Getenv("AFTER_PUBLISH")
 	if mode == "" {
@@ -68,6 +69,7 @@ func TestBackfillInFlatMemory(t *testing.T) {
 func TestBackfillOfLargeRowsInFlatMemory(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	b := setup(t)
 	const events = 2000
 	b.exec(`insert into events (aggregate_type, event_type, payload) select 'order', 'large', to_jsonb(repeat('x', 150000)) from generate_series(1, $1)`, events)
@@ -87,6 +89,7 @@ func TestBackfillOfLargeRowsInFlatMemory(t *testing.T) {
 func TestRetryOfLargeRowsInFlatMemory(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
 	const events, size = 1000, 300_000

@@ -137,10 +137,11 @@ func (b *bundle) countBarred(table string) int {
 // some that only WAL has.
 func TestBackfillKilledAtEachStep(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 			o := b.oracle()
 			start := func() *testenv.Relay {
 				return b.start(noWindow, "AFTER_PUBLISH="+mode)

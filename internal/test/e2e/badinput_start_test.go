@@ -443,7 +443,7 @@ func TestSlotIsLost(t *testing.T) {
 		for _, mode := range []string{"mark", "delete", "keep"} {
 			t.Run(how+" "+mode, func(t *testing.T) {
 				t.Parallel()
-				b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
+				b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
 				after := "AFTER_PUBLISH=" + mode
 				r := b.streaming(after)
 				ids := b.insert(3)

@@ -113,7 +113,7 @@ func TestWaitForEverything(t *testing.T) {
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {
 			t.Parallel()
-			b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 			after := "AFTER_PUBLISH=" + mode
 			ids := b.insert(5000)
 			waiting := testenv.StartRelay(t, b.with(after), "wait")

@@ -37,7 +37,7 @@ func TestWhatWasRightBeforeIsWaitedFor(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	file := filepath.Join(t.TempDir(), "url")
 	url := testenv.AsRelay(b, b.url)
 	b.must(os.WriteFile(file, []byte(url), 0o600))

@@ -295,7 +295,7 @@ func TestRestore(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{
+	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{
 		"archive_mode": "on", "archive_command": "cp %p " + archive + "/%f", "archive_timeout": "1h",
 	}), testenv.NATSOptions{})
 	r := b.streaming()

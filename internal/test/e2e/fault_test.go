@@ -81,7 +81,7 @@ func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
 func TestDeleteModeSurvivesImmediateStop(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"fsync": "on"}), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"fsync": "on"}), testenv.NATSOptions{})
 	b.streaming(noWindow, "AFTER_PUBLISH=delete")
 	var ids []string
 	for range 3 {
@@ -502,7 +502,7 @@ func TestIdleRelayLetsAnIdleDatabaseRest(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.streaming()
 	b.requireStatus("published", b.insert(1))
 	writes := func() int {
@@ -558,7 +558,7 @@ func TestFastShutdownOfPostgres(t *testing.T) {
 	for _, state := range []string{"idle", "under load", "NATS down"} {
 		t.Run(state, func(t *testing.T) {
 			t.Parallel()
-			b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 			b.streaming()
 			ids := b.insert(10)
 			b.requireStatus("published", ids)
@@ -659,7 +659,7 @@ func TestOutcomesAreRefused(t *testing.T) {
 func TestRecordThatIsOnlyLocal(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter database ` + pgx.Identifier{b.database()}.Sanitize() + ` set client_min_messages = error`)
 	r := b.streaming()
 	ids := b.insert(1)

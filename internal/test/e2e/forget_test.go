@@ -39,6 +39,7 @@ func (f *forgetful) cutPower() {
 // and by one that starts.
 func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for _, name := range []string{"mark inserts", "delete inserts", "keep inserts", "mark rows", "delete rows"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -180,7 +180,7 @@ func TestSlotAheadAndMessagesConsumed(t *testing.T) {
 func TestCrashTakesBackWhatTheSlotPassedOver(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	r := b.streaming(noWindow)
 	ids := b.insert(10)
 	b.requireStatus("published", ids)
@@ -248,7 +248,7 @@ func TestLateCopyWhileHealing(t *testing.T) {
 func TestTwoRelaysHeal(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
 	r := b.streaming()
 	ids := b.insert(3)
 	b.requireStatus("published", ids)
@@ -273,6 +273,7 @@ func TestTwoRelaysHeal(t *testing.T) {
 // this out dies before it has another list. The next one doesn't continue with the old one, which lacks those events.
 func TestPassedOverWhileABackfillHasItsList(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for what, pass := range map[string]func(b *bundle) []string{
 		"publication": func(b *bundle) []string {
 			b.exec(`alter publication outbox_relay drop table events`)

@@ -11,7 +11,7 @@ import (
 func TestHousekeepingBesidePublishing(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`delete from events`) // which would be old enough, and is removed first
 	requireLeaves(t, b.streaming())
 	b.limitMessages(2000)
@@ -47,6 +47,7 @@ func TestHousekeepingBesidePublishing(t *testing.T) {
 
 // Nothing is opened where nothing is switched on.
 func TestNoHousekeeping(t *testing.T) {
+	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
 	b.requireStatus("published", b.insert(1))

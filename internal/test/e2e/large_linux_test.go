@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"os"
 	"strings"
 	"testing"
 
@@ -14,12 +13,12 @@ func (b *bundle) startCapped(changes ...string) *testenv.Relay {
 	return b.streaming(changes...)
 }
 
-// requirePeakBelow checks the highest resident memory, at which a container is killed. The race detector multiplies it.
+// requirePeakBelow checks the highest resident memory, at which a container is killed.
 func (b *bundle) requirePeakBelow(r *testenv.Relay, mebibytes int) {
 	b.Helper()
 	peak := b.peakMemory(r) >> 20
 	b.Logf("the relay took at most %d MiB", peak)
-	if peak >= mebibytes && os.Getenv("RELAY_RACE") != "1" {
+	if peak >= mebibytes {
 		b.Errorf("the relay took %d MiB, want less than %d", peak, mebibytes)
 	}
 }

@@ -46,7 +46,7 @@ func TestRowLevelSecurity(t *testing.T) {
 func TestRowLevelSecurityBypassed(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter table events enable row level security; alter table events force row level security; alter role relay bypassrls`)
 	ids := b.insert(10)
 	b.streaming()

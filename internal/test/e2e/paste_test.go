@@ -40,6 +40,7 @@ func (b *bundle) pasteCommand(output, name string) {
 func TestPrintedCommandsCanBePasted(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
+	t.Parallel()
 	for name, c := range map[string]struct{ table, id string }{
 		"additional table": {"public.second", "7"},
 		"flag":             {"public.first", "--gone"},

@@ -48,7 +48,7 @@ func TestLeastPrivilege(t *testing.T) {
 func TestRightIsMissing(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	requireLeaves(t, b.streaming())
 	for _, c := range []struct{ name, revoke, grant, says string }{
 		{"replication", `alter role relay noreplication`, `alter role relay replication`, `ALTER ROLE "relay" REPLICATION (Amazon RDS: GRANT rds_replication TO "relay")`},
@@ -70,6 +70,7 @@ func TestRightIsMissing(t *testing.T) {
 
 // The application's role inserts events and learns their ids; that is all.
 func TestWriterOnlyInserts(t *testing.T) {
+	t.Parallel()
 	b := setup(t)
 	name := pgx.Identifier{b.slot()}.Sanitize()
 	b.exec(`create role ` + name + ` login in role outbox_writer`)
@@ -194,7 +195,7 @@ func TestPermissionComesBack(t *testing.T) {
 // migrate can grant the rights of roles that exist: with them a relay runs, and an application inserts.
 func TestMigrateGrants(t *testing.T) {
 	t.Parallel()
-	b := setupEmpty(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupEmpty(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	migrate := func(code int, want string) {
 		c := testenv.StartRelay(t, b.with(), "migrate", "--grant-relay", "shop_relay", "--grant-writer", "Shop")
 		if got := c.Wait(time.Minute); got != code || !strings.Contains(c.Logs(), want) {

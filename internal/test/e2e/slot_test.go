@@ -16,7 +16,7 @@ import (
 func TestSlotWaitsForAnOpenTransaction(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	application := b.connect()
 	tx, err := application.Begin(t.Context())
 	b.must(err)
@@ -41,7 +41,7 @@ func TestSlotWaitsForAnOpenTransaction(t *testing.T) {
 func TestTableIsAlteredWhileTheSlotIsCreated(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	ids := b.insert(3)
 	tx, err := b.connect().Begin(t.Context())
 	b.must(err)
@@ -72,7 +72,7 @@ func TestTableIsAlteredWhileTheSlotIsCreated(t *testing.T) {
 func TestSlotWaitsForAPreparedTransaction(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, map[string]string{"max_prepared_transactions": "1"}), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_prepared_transactions": "1"}), testenv.NATSOptions{})
 	b.exec(`begin`)
 	ids := b.insert(1)
 	b.exec(`prepare transaction 'it''s forgotten'`)
@@ -89,7 +89,7 @@ func TestSlotWaitsForAPreparedTransaction(t *testing.T) {
 func TestSlotIsBeingCreatedByAnother(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	application := b.connect()
 	tx, err := application.Begin(t.Context())
 	b.must(err)
@@ -126,7 +126,7 @@ func TestSlotIsUsedBetweenTwoReadings(t *testing.T) {
 	} {
 		t.Run(says, func(t *testing.T) {
 			t.Parallel()
-			b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 			requireLeaves(t, b.streaming())
 			b.exec(`update outbox_relay_checkpoints set phase = 'creating', commit_lsn = '0/0', ordinal = 0, confirmed_lsn = '0/0'`)
 			ids := b.insert(2)

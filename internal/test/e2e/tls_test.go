@@ -52,7 +52,7 @@ func (b *bundle) requireSecure(address string) {
 func TestPostgresByTLS(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	a, stranger := testenv.NewAuthority(t), testenv.NewAuthority(t)
 	for _, name := range []string{"server", "relay", "somebody"} {
 		a.Issue(name)
@@ -117,7 +117,7 @@ func TestChannelBinding(t *testing.T) {
 func TestReadOnlyServerByTLSIsWaitedFor(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	a := testenv.NewAuthority(t)
 	a.Issue("server")
 	b.secured(a, "server", "hostssl all relay 127.0.0.1/32 trust")

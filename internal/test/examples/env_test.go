@@ -6,7 +6,6 @@ import (
 	"context"
 	"io/fs"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -158,14 +157,8 @@ func (s *shop) awaitAnswered(consumer string, n uint64) {
 // build builds a program of the examples and returns its path.
 func build(t testing.TB, program string) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), program)
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-o", path, "./"+program)
-	cmd.Dir, cmd.Env = folder, append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("go build: %v\n%s", err, out)
-	}
 	readSources(t)
-	return path
+	return testenv.ExampleBinary(t, program)
 }
 
 // readSources reads all that the build depends on, so that go test knows that a

@@ -27,6 +27,7 @@ func forward(ctx context.Context, js jetstream.JetStream, msg jetstream.Msg, sub
 // An event as it comes is refused by another stream. The function that docs/consuming.md shows forwards it,
 // also when the consumer gets it twice.
 func TestForwardedEvents(t *testing.T) {
+	t.Parallel()
 	s := setupNoStream(t)
 	_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "PARTNER", Subjects: []string{"partner.>"}})
 	s.must(err)

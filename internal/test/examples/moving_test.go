@@ -78,6 +78,7 @@ func (s *shop) messages(name string, n int) []jetstream.Msg {
 
 // The trigger in docs/switching.md turns each change into an event.
 func TestComingFromWALListener(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	sql := switchingSQL(t, "From wal-listener")
 	s.exec(`create table users (id int primary key, name text)`)
@@ -228,6 +229,7 @@ func (s *shop) initialize(given ...string) map[string]string {
 
 // The steps of docs/switching.md lead from a poller to the relay and back, in the poller's stream and under load.
 func TestSwitchingFromAPollerAndBack(t *testing.T) {
+	t.Parallel()
 	s := setupWithoutOutbox(t)
 	s.exec(`create table outbox (id bigint generated always as identity primary key, topic text not null, key text, payload jsonb not null, processed_at timestamptz);
 		create index on outbox (id) where processed_at is null`)

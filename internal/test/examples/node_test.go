@@ -69,6 +69,7 @@ func install(ctx context.Context, dir string, manifest []byte, logf func(string,
 // one that it can never read.
 func TestNodeConsumer(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	s := setup(t)
 	email := s.node("node", "email")
 	consumer := testenv.StartBinary(s, email.Path, map[string]string{"DATABASE_URL": s.url, "NATS_URL": s.nats.URL()}, email.Args[1:]...)

@@ -29,6 +29,7 @@ func (s *shop) requireEffects(consumer string) {
 
 // An event that the stream has twice has one effect.
 func TestEventThatComesTwice(t *testing.T) {
+	t.Parallel()
 	for _, service := range []string{"inventory", "email"} {
 		t.Run(service, func(t *testing.T) {
 			s := setup(t)
@@ -47,6 +48,7 @@ func TestEventThatComesTwice(t *testing.T) {
 
 // A row that is published again with other content has another effect.
 func TestEachVersionIsHandledOnce(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	s.publishVersions("event_1", order)
 	s.start("email", "again=true")
@@ -57,6 +59,7 @@ func TestEachVersionIsHandledOnce(t *testing.T) {
 
 // Neither minimal headers nor examples/consumer next to it cost the service an event.
 func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	s.publishMinimal("event_1", order)
 	printer := testenv.StartBinary(t, build(t, "consumer"), map[string]string{"NATS_URL": s.nats.URL()})
@@ -86,6 +89,7 @@ func (s *shop) hold(table string, publish func()) (release func()) {
 // that the ack cannot be sent.
 func TestDeathBetweenCommitAndAck(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for service, table := range map[string]string{"inventory": "shelf", "email": "mails"} {
 		t.Run(service, func(t *testing.T) {
 			s := setup(t)
@@ -109,6 +113,7 @@ func TestDeathBetweenCommitAndAck(t *testing.T) {
 // the work.
 func TestDeathBeforeCommit(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	s := setup(t)
 	first := s.start("inventory", "msg=consuming")
 	release := s.hold("shelf", func() { s.publish("event_1", "event_1", order) })
@@ -122,6 +127,7 @@ func TestDeathBeforeCommit(t *testing.T) {
 
 // SIGTERM lets a consumer finish what it has begun, with its ack.
 func TestConsumerStopsInOrder(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	consumer := s.start("inventory", "msg=consuming")
 	release := s.hold("shelf", func() { s.publish("event_1", "event_1", order) })
@@ -136,6 +142,7 @@ func TestConsumerStopsInOrder(t *testing.T) {
 
 // An error that passes lets the event come again later, before those behind it.
 func TestErrorThatPasses(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	consumer := s.start("inventory", "msg=consuming")
 	s.publish("event_0", "event_0", `{"order": 2, "customer": "Ben", "product": "pot", "quantity": 1}`)
@@ -159,6 +166,7 @@ func (s *shop) requireEffectsInOrder(events ...string) {
 // An event that can never be handled is told of, and holds nobody up.
 func TestMalformedEvent(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for name, message := range map[string][2]string{
 		"not an order": {"event_0", `{"order": "first"}`},
 		"no customer":  {"event_0", `{"order": 2, "product": "cup", "quantity": 1}`},
@@ -179,6 +187,7 @@ func TestMalformedEvent(t *testing.T) {
 
 // Order, event and reservation are there together or not at all.
 func TestShop(t *testing.T) {
+	t.Parallel()
 	s := setup(t)
 	service := s.start("shop", "msg=serving")
 	address := regexp.MustCompile(`address=(\S+)`).FindStringSubmatch(service.Logs())[1]

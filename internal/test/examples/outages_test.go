@@ -115,6 +115,7 @@ func TestGoStreamMadeAgain(t *testing.T) {
 // A connection that passes nothing any more is given up, and the event handled by a new one.
 func TestDatabaseFailsOverSilently(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for _, language := range []string{"go", "node"} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()

@@ -25,6 +25,7 @@ const patience = time.Minute
 // outbox_writer.
 func TestORMs(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for name, command := range map[string]func(s *shop) *exec.Cmd{
 		"gorm":    func(s *shop) *exec.Cmd { return exec.Command(build(s, "gorm")) },
 		"typeorm": func(s *shop) *exec.Cmd { return s.node("typeorm", "place") },
@@ -83,6 +84,7 @@ func (s *shop) asWriter() string {
 
 // The README's transaction does what it shows.
 func TestReadmeTransaction(t *testing.T) {
+	t.Parallel()
 	readme, err := os.ReadFile(filepath.Join("..", "..", "..", "README.md"))
 	if err != nil {
 		t.Fatal(err)

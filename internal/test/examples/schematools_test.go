@@ -14,6 +14,7 @@ import (
 // Each tool brings the database to its model. It sees no difference after migrate, and can widen a column while the relay runs.
 func TestSchemaToolsStayQuiet(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	const models = "testdata/schematools"
 	dir := filepath.Dir(nodeModules(t, models))
 	if err := os.CopyFS(dir, os.DirFS(models)); err != nil {

@@ -50,6 +50,7 @@ func layouts(t *testing.T) map[string]layout {
 // The layouts of docs/streams.md work as the page has them, on the oldest and the newest server, with ids that collide.
 func TestStreamLayouts(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	pages := layouts(t)
 	for _, version := range []string{testenv.OldestNATS, ""} {
 		binary := testenv.NATSBinary(t, version)

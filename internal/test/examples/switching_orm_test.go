@@ -13,6 +13,7 @@ import (
 // marking, and the stream has each row once, as it was committed.
 func TestSwitchingFromAPollerUnderAnORM(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	const marked, unmarked, waiting, streamed = 50, 20, 30, 200
 	s := setupWithoutOutbox(t)
 	s.exec(`create table outbox (id bigint generated always as identity primary key, topic text not null, payload jsonb not null, processed_at timestamptz);

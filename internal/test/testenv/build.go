@@ -20,31 +20,45 @@ type builds struct {
 	dir string // empty: none yet
 }
 
-// RelayBinary builds the relay, once per test binary, and returns its path. It
-// is there until Main ends. With RELAY_RACE=1 in the environment it has the race
-// detector, and ends with code 66 on the first race.
-func RelayBinary(tb testing.TB) string {
-	tb.Helper()
-	return Binary(tb, relay)
+// program says how a binary is built.
+type program struct {
+	module string // its module's folder, relative to the project's root
+	pkg    string // an import path, or relative to the module
+	race   bool
 }
 
-const relay = "." // the relay's package
-
-func raceDetector() bool { return os.Getenv("RELAY_RACE") == "1" }
+// RelayBinary builds the relay, once per test binary, and returns its path. It is there until Main ends.
+// With RELAY_RACE=1 in the environment it has the race detector, and ends with code 66 on the first race;
+// see OneVersion for the exception.
+func RelayBinary(tb testing.TB) string {
+	tb.Helper()
+	return program{pkg: ".", race: hasRaceDetector(tb)}.require(tb)
+}
 
 // Binary is the path of package pkg's program; pkg is an import path, or relative
 // to the module's root.
 func Binary(tb testing.TB, pkg string) string {
 	tb.Helper()
+	return program{pkg: pkg}.require(tb)
+}
+
+// ExampleBinary is the path of the program in a folder of examples.
+func ExampleBinary(tb testing.TB, folder string) string {
+	tb.Helper()
+	return program{module: "examples", pkg: "./" + folder}.require(tb)
+}
+
+func (p program) require(tb testing.TB) string {
+	tb.Helper()
 	NotShort(tb)
-	path, err := built.get(pkg)
+	path, err := built.get(p)
 	if err != nil {
-		tb.Fatalf("build %s: %v", pkg, err)
+		tb.Fatalf("build %s: %v", p.pkg, err)
 	}
 	return path
 }
 
-func (b *builds) get(pkg string) (string, error) {
+func (b *builds) get(p program) (string, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.dir == "" {
@@ -54,11 +68,14 @@ func (b *builds) get(pkg string) (string, error) {
 		}
 		b.dir = dir
 	}
-	path := filepath.Join(b.dir, "outbox-relay-"+url.PathEscape(pkg))
+	path := filepath.Join(b.dir, "outbox-relay-"+url.PathEscape(p.module+p.pkg))
+	if p.race {
+		path += "race"
+	}
 	if _, err := os.Stat(path); err == nil {
 		return path, nil
 	}
-	return path, build(pkg, path)
+	return path, p.build(path)
 }
 
 func (b *builds) remove() error {
@@ -67,16 +84,16 @@ func (b *builds) remove() error {
 	return os.RemoveAll(b.dir)
 }
 
-func build(pkg, output string) error {
+func (p program) build(output string) error {
 	root, err := moduleRoot()
 	if err != nil {
 		return err
 	}
-	args, cgo := []string{"build", "-o", output}, "0"
-	if pkg == relay && raceDetector() {
+	args, cgo := []string{"build", "-buildvcs=false", "-o", output}, "0"
+	if p.race {
 		args, cgo = append(args, "-race"), "1"
 	}
-	_, err = machine.RunGo(context.Background(), root, []string{"CGO_ENABLED=" + cgo}, append(args, pkg)...)
+	_, err = machine.RunGo(context.Background(), filepath.Join(root, p.module), []string{"GOWORK=off", "CGO_ENABLED=" + cgo}, append(args, p.pkg)...)
 	return err
 }
 

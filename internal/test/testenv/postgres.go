@@ -21,26 +21,45 @@ import (
 // startTimeout leaves time for a download.
 const startTimeout = 5 * time.Minute
 
-// shared starts the cluster that the test binary shares, for the first test that asks for it.
+// lazyCluster is made for the first test that asks for it, and lasts until Main ends.
+type lazyCluster struct {
+	once    sync.Once
+	cluster *pgserver.Cluster
+	err     error
+}
+
 var (
-	shared = sync.OnceValues(func() (*pgserver.Cluster, error) {
+	shared lazyCluster // runs, and has the databases of many tests
+	seed   lazyCluster // is stopped, and only copied
+)
+
+// get starts the cluster, and lets prepare work on it before anybody else gets it. prepare may be nil.
+func (l *lazyCluster) get(prepare func(context.Context, *pgserver.Cluster) error) (*pgserver.Cluster, error) {
+	l.once.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 		defer cancel()
-		c, err := pgserver.Start(ctx, pgserver.Options{Logf: logToStderr})
-		if err == nil {
-			closeShared = c.Close
+		l.cluster, l.err = pgserver.Start(ctx, pgserver.Options{Logf: logToStderr, InMemory: true})
+		if l.err == nil && prepare != nil {
+			l.err = prepare(ctx, l.cluster)
 		}
-		return c, err
 	})
-	closeShared = func() error { return nil }
-)
+	return l.cluster, l.err
+}
+
+// close must come after the last test.
+func (l *lazyCluster) close() error {
+	if l.cluster == nil {
+		return nil
+	}
+	return l.cluster.Close()
+}
 
 // Postgres returns the cluster that the test binary shares. A test that stops
 // it has to start it again.
 func Postgres(tb testing.TB) *pgserver.Cluster {
 	tb.Helper()
 	NotShort(tb)
-	c, err := shared()
+	c, err := shared.get(nil)
 	if err != nil {
 		tb.Fatalf("start Postgres: %v", err)
 	}
@@ -60,6 +79,24 @@ func OwnPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 	return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) {
 		return pgserver.Start(ctx, pgserver.Options{Settings: settings, Logf: logToStderr})
 	})
+}
+
+// SeasonedPostgres is OwnPostgres for a test that takes a seasoned or inhabited database. It copies a cluster that has
+// their templates, which saves seconds. All copies have one system identifier, and need wal_level=logical.
+func SeasonedPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
+	tb.Helper()
+	NotShort(tb)
+	original, err := seed.get(func(ctx context.Context, c *pgserver.Cluster) error {
+		return errors.Join(makeTemplates(tb, c), c.Stop(ctx, pgserver.Fast))
+	})
+	if err != nil {
+		tb.Fatalf("make the seasoned cluster: %v", err)
+	}
+	c := CopyPostgres(tb, original, "", settings)
+	if err := c.Restart(tb.Context()); err != nil {
+		tb.Fatal(err)
+	}
+	return c
 }
 
 // OwnPostgresSince is OwnPostgres of at least that major version.

@@ -63,14 +63,11 @@ func StartBinary(tb testing.TB, binary string, env map[string]string, args ...st
 }
 
 func relayEnv(env map[string]string) []string {
-	var list []string
+	list := []string{"GORACE=halt_on_error=1 atexit_sleep_ms=0"}
 	for _, name := range []string{"PATH", "HOME", "TMPDIR"} {
 		if value, ok := os.LookupEnv(name); ok {
 			list = append(list, name+"="+value)
 		}
-	}
-	if raceDetector() {
-		list = append(list, "GORACE=halt_on_error=1 atexit_sleep_ms=0")
 	}
 	for name, value := range env {
 		list = append(list, name+"="+value)

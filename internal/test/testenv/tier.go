@@ -3,6 +3,8 @@ package testenv
 import (
 	"os"
 	"os/exec"
+	"path"
+	"sync"
 	"testing"
 )
 
@@ -32,13 +34,27 @@ func Full(tb testing.TB) {
 	}
 }
 
-// OneVersion declares that the test's outcome doesn't depend on the version of Postgres. It skips the
-// test in the runs of `make test-versions`, which repeat the suite on additional versions.
+// oneVersionTests has the names of the tests that have called OneVersion.
+var oneVersionTests sync.Map
+
+// OneVersion exempts a test from the costly ways to run it. `make test-versions` skips it, and its relays
+// never have the race detector, so it can measure their memory and give them much work.
 func OneVersion(tb testing.TB) {
 	tb.Helper()
+	oneVersionTests.Store(tb.Name(), true)
 	if os.Getenv("POSTGRES_ADDITIONAL") == "1" {
 		tb.Skip("one version of Postgres is enough")
 	}
+}
+
+// hasRaceDetector reports whether the relays of a test are built with the race detector.
+func hasRaceDetector(tb testing.TB) bool {
+	for name := tb.Name(); name != "."; name = path.Dir(name) {
+		if _, exempt := oneVersionTests.Load(name); exempt {
+			return false
+		}
+	}
+	return os.Getenv("RELAY_RACE") == "1"
 }
 
 // Program places the test in the last tier, and returns the path of a program of the host. It fails

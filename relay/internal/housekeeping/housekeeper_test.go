@@ -299,7 +299,7 @@ func TestHousekeeperLosesItsConnection(t *testing.T) {
 // What does not pass is said once, and tried again.
 func TestHousekeeperIsRefused(t *testing.T) {
 	t.Parallel()
-	h := newHouseOn(t, testenv.OwnPostgres(t, nil), Config{Retention: time.Hour, Retries: outbox.Retries{Attempts: 1, Backoff: time.Second}}, "")
+	h := newHouseOn(t, testenv.SeasonedPostgres(t, nil), Config{Retention: time.Hour, Retries: outbox.Retries{Attempts: 1, Backoff: time.Second}}, "")
 	h.published("2 h", h.insert(1)...)
 	h.beWeak()
 	for range 3 {
@@ -344,7 +344,7 @@ const partitioned = `create table events (id text not null, version int not null
 // do. The relay owns none of it.
 func TestOldPartitionsAreDropped(t *testing.T) {
 	t.Parallel()
-	h := newHouseOn(t, testenv.OwnPostgres(t, nil), Config{Retention: time.Hour}, partitioned)
+	h := newHouseOn(t, testenv.SeasonedPostgres(t, nil), Config{Retention: time.Hour}, partitioned)
 	h.exec(`alter table events disable trigger on_events_create`)
 	h.exec(`insert into events (id, aggregate_type, event_type, payload, status, created_at, published_at)
 		select i, 'order', 'created', '{}', case i when 2 then 'failed' else 'published' end,
@@ -572,7 +572,7 @@ func TestRetriesBesideALockedRow(t *testing.T) {
 // One table whose rows the role may not remove doesn't end the retention of the others.
 func TestRetentionOfOneTableIsRefused(t *testing.T) {
 	t.Parallel()
-	h := newHouseOn(t, testenv.OwnPostgres(t, nil), Config{Retention: time.Hour}, "")
+	h := newHouseOn(t, testenv.SeasonedPostgres(t, nil), Config{Retention: time.Hour}, "")
 	h.keepAlso("tenant_1", "tenant_2")
 	h.exec(`alter table events disable trigger on_events_create`)
 	h.beWeak()

@@ -16,8 +16,7 @@ const dirPrefix = "outbox-relay-postgres-"
 
 // newDir makes a cluster's folder, and locks it for as long as we live. Folders
 // whose process is gone without having closed its cluster are removed.
-func newDir(ctx context.Context) (string, *os.File, error) {
-	root := tempRoot()
+func newDir(ctx context.Context, root string) (string, *os.File, error) {
 	gate, err := machine.AwaitLock(ctx, root) // so that nobody sees a folder not yet locked
 	if err != nil {
 		return "", nil, err
@@ -44,6 +43,17 @@ func removeAbandoned(root string) {
 			lock.Close()
 		}
 	}
+}
+
+// chooseRoot returns the folder in which the cluster gets its own. Creating and dropping databases takes
+// far less CPU in memory than on a disk.
+func (o Options) chooseRoot() string {
+	const memory, plenty = "/dev/shm", 12 << 30
+	var space syscall.Statfs_t
+	if o.InMemory && syscall.Statfs(memory, &space) == nil && space.Bavail*uint64(space.Bsize) >= plenty {
+		return memory
+	}
+	return tempRoot()
 }
 
 // tempRoot is the folder for temporary files that the server's user can enter.

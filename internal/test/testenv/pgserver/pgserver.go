@@ -31,6 +31,7 @@ type Options struct {
 	Settings map[string]string // for postgresql.conf, over the defaults; values unquoted
 	Password string            // of the user postgres, for scram-sha-256; empty: trust
 	Logf     logFunc           // gets progress lines; nil: discarded
+	InMemory bool              // keep the files of the cluster and its copies in memory, if the machine has plenty
 }
 
 type logFunc = func(format string, args ...any)
@@ -47,6 +48,7 @@ func (o Options) logf() logFunc {
 // stopping at the same time is for the caller to order.
 type Cluster struct {
 	installation Installation
+	root         string // the parent of dir
 	dir          string
 	port         int
 	password     string
@@ -70,7 +72,7 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := create(ctx, &Cluster{installation: found, password: o.Password, user: user}, (*Cluster).initdb, o.settings())
+	c, err := create(ctx, &Cluster{installation: found, root: o.chooseRoot(), password: o.Password, user: user}, (*Cluster).initdb, o.settings())
 	if err != nil {
 		return nil, err
 	}
@@ -97,12 +99,12 @@ func (c *Cluster) Copy(ctx context.Context, signal string, settings map[string]s
 		path := filepath.Join(twin.data(), signal)
 		return errors.Join(os.WriteFile(path, nil, 0o600), give(path, c.user))
 	}
-	return create(ctx, &Cluster{installation: c.installation, password: c.password, user: c.user}, fill, settings)
+	return create(ctx, &Cluster{installation: c.installation, root: c.root, password: c.password, user: c.user}, fill, settings)
 }
 
 // create gives the cluster a folder with its data, and a port.
 func create(ctx context.Context, c *Cluster, fill func(*Cluster, context.Context) error, settings map[string]string) (_ *Cluster, err error) {
-	if c.dir, c.lock, err = newDir(ctx); err != nil {
+	if c.dir, c.lock, err = newDir(ctx, c.root); err != nil {
 		return nil, fmt.Errorf("make the cluster's folder: %w", err)
 	}
 	if err = give(c.dir, c.user); err == nil {
