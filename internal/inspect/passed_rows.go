@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/internal/store/tableset"
@@ -55,7 +56,7 @@ type pendingRows struct {
 // FindPassedRows describes the tables with passed rows. It reads about maxPages pages, and the newest rows of larger tables. The
 // rows must show their outcomes, and a relay must be running. backfills says that it leaves no rows out on purpose.
 func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, maxPages int, backfills bool) (found []*fault.Error, err error) {
-	isNewer, err := readLeftOut(ctx, conn, tables)
+	isNewer, err := provenance.ReadLeftOut(ctx, conn, tables)
 	if err != nil || isNewer == "" && !backfills { // any pending row may be left out
 		return nil, err
 	}

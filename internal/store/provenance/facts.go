@@ -2,6 +2,7 @@
 // under which names, and for the stream which messages were lost. verify reads the facts, so that it needn't infer them.
 //
 // facts.go has the values, store.go keeps them in the checkpoint's row, and rows.go places a row among them.
+// leftout.go records which pending rows the relay has left out on purpose.
 package provenance
 
 import (

@@ -3,6 +3,8 @@
 package compat
 
 import (
+	"go/types"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -56,4 +58,49 @@ func loadExportedAPI(t *testing.T, dir string) *apidiff.Module {
 		module.Packages = append(module.Packages, p.Types)
 	}
 	return module
+}
+
+// An internal package whose type is in an exported signature can never move, since apidiff compares paths.
+func TestExportedAPINamesFewInternalPackages(t *testing.T) {
+	testenv.Full(t)
+	want := []string{"charset", "fault", "mapping", "problem", "rowversion", "streamview"}
+	named := map[string]bool{}
+	notePackage := func(p *types.Package) string {
+		if strings.HasPrefix(p.Path(), "outbox-relay/") && strings.Contains(p.Path(), "/internal/") {
+			named[strings.TrimPrefix(p.Path(), "outbox-relay/internal/")] = true
+		}
+		return ""
+	}
+	for _, p := range loadExportedAPI(t, "../../..").Packages {
+		for _, name := range p.Scope().Names() {
+			for _, exposed := range listExposedTypes(p.Scope().Lookup(name)) {
+				_ = types.TypeString(exposed, notePackage) // it visits the package of each type that it prints
+			}
+		}
+	}
+	if got := slices.Sorted(maps.Keys(named)); !slices.Equal(got, want) {
+		t.Errorf("exported signatures name the internal packages %v, want only %v", got, want)
+	}
+}
+
+// listExposedTypes returns the type of an exported object, and those of an exported type's exported fields and methods.
+func listExposedTypes(object types.Object) []types.Type {
+	if !object.Exported() {
+		return nil
+	}
+	exposed := []types.Type{types.Unalias(object.Type())}
+	if _, isType := object.(*types.TypeName); !isType {
+		return exposed
+	}
+	for method := range types.NewMethodSet(types.NewPointer(object.Type())).Methods() {
+		exposed = append(exposed, listExposedTypes(method.Obj())...)
+	}
+	record, isStruct := object.Type().Underlying().(*types.Struct)
+	if !isStruct {
+		return append(exposed, object.Type().Underlying())
+	}
+	for field := range record.Fields() {
+		exposed = append(exposed, listExposedTypes(field)...)
+	}
+	return exposed
 }

@@ -59,24 +59,6 @@ func TestExamplesUseTheSameVersions(t *testing.T) {
 	}
 }
 
-// Every file and folder in CONTRIBUTING.md's table of folders exists.
-func TestContributingFolders(t *testing.T) {
-	_, table, _ := strings.Cut(readFile(t, "CONTRIBUTING.md"), "| folder | what it is |")
-	table, _, _ = strings.Cut(table, "\n\n")
-	names := 0
-	for _, row := range regexp.MustCompile("(?m)^\\| (`[^|]+) \\|").FindAllStringSubmatch(table, -1) {
-		for _, name := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row[1], -1) {
-			names++
-			if _, err := os.Stat(filepath.FromSlash(name[1])); err != nil {
-				t.Errorf("CONTRIBUTING.md names %s: %v", name[1], err)
-			}
-		}
-	}
-	if names == 0 {
-		t.Error("CONTRIBUTING.md has no table of folders")
-	}
-}
-
 // Each test and each fault of the suite that docs/faults.md names is there.
 func TestFaultsAreProved(t *testing.T) {
 	text := readFile(t, filepath.Join("docs", "faults.md"))

@@ -17,8 +17,8 @@ import (
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
 var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion"}
 
-// mayImport says what each package may import of ours, besides the helpers in internal; see
-// docs/internals.md.
+// mayImport says which exported packages each package of the core may import; see docs/internals.md.
+// The layers decide about internal packages.
 var mayImport = map[string][]string{
 	"outbox/event":       {},
 	"replication":        {"replication/pace"},
@@ -73,6 +73,7 @@ func TestPartsImportOneWay(t *testing.T) {
 
 // Data goes one way round, and so do imports. What decides stays pure, by what it can reach.
 func TestStructure(t *testing.T) {
+	checkLayers(t)
 	for folder, allowed := range mayImport {
 		for _, path := range importsOf(t, folder) {
 			ours, isOurs := strings.CutPrefix(path, "outbox-relay/")

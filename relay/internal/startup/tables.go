@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/telemetry"
@@ -31,7 +30,7 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	if e.Config.Backfill {
 		return nil
 	}
-	err := inspect.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
+	err := provenance.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}

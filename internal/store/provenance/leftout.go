@@ -1,4 +1,4 @@
-package inspect
+package provenance
 
 import (
 	"context"
@@ -26,12 +26,9 @@ func NoteLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table, hasNe
 	return fault.Wrap(err, "record that pending rows are left out")
 }
 
-// maxXIDAge is how old the record may be. A row has only 32 bits of its transaction's id, which wrap around.
-const maxXIDAge = 1 << 30
-
-// readLeftOut returns a condition for the rows e that were written since that record. It is empty if there is no
+// ReadLeftOut returns a condition for the rows e that were written since that record. It is empty if there is no
 // record that can be used.
-func readLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNewer string, err error) {
+func ReadLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNewer string, err error) {
 	xid, err := postgres.Value[*uint32](ctx, conn, `select (select xid % (1::bigint << 32)
 		from `+tables.Kept("outbox_relay_checkpoints")+` c, cast(pg_catalog.to_jsonb(c) ->> 'left_out_xid' as bigint) xid
 		where slot = $1 and pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, maxXIDAge)
