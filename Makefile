@@ -5,10 +5,13 @@ GO ?= go
 # then the tests, the programs that they start, and lint compile it once.
 export CGO_ENABLED = 0
 export GOFLAGS := -trimpath $(GOFLAGS)
+# The checks spend much of their time in compiler and linker. These are faster with more memory, and without DWARF.
+test test-all lint: export GOGC ?= 300
+test test-all: export GOFLAGS := -ldflags=-w $(GOFLAGS)
 VERSIONS ?= 15 16 17 18
 
 # The packages whose tests run the product's goroutines in their own process. The pure packages have no
-# goroutines, and the other suites start the binary: see test-versions.
+# goroutines, and the other suites start the binary: see RELAY_RACE.
 RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
 
 # The packages that speak SQL or the replication protocol themselves, and all that depend on the version of Postgres.
@@ -18,34 +21,51 @@ INTEGRATION = $(E2E) ./ops ./relay/... ./internal/test/simulation $(PROTOCOL)
 # This suite takes longest, so it starts first.
 E2E = ./internal/test/e2e
 
-# Go caches test results without knowing the sources of the programs that a test builds, hence -count=1.
-FULL = $(GO) test -vet=off -count=1 -tags full -timeout 60m
+# The files whose tests test-all repeats on the newest Postgres: those of slots, publications, failover and migrate.
+VERSIONED = $(addsuffix _test.go,$(addprefix $(E2E)/,slot heal badinput_publication neighbours partitioned names failover synchronous \
+	migrate migrate_owners migrate_print) ./ops/doctor_postgres ./ops/invalidated ./internal/test/simulation/slot)
+
+# .ci/run replaces this command with one that reports times.
+GOTEST = $(GO) test
+# Go caches test results without knowing the sources of the programs that a test builds, hence -count=1. lint runs vet.
+TEST = $(GOTEST) -vet=off -count=1 -timeout 60m
+FULL = $(TEST) -tags full
 
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-all test-full test-race test-containers test-upgrade test-versions chaos simulate simulate-core simulate-whole \
-	simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
+.PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions chaos \
+	simulate simulate-short simulate-core simulate-whole simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
 ## compiled first, not by several tests at once
 test:
 	$(GO) build ./...
-	$(GO) test -count=1 -timeout 30m $(E2E) ./...
+	$(TEST) $(E2E) ./...
 
-## test-all: every test, as root and after .ci/install: all on the oldest Postgres, the integration
-## tests on the newest, and the protocol's on those between
+## test-all: every test, as root and after .ci/install: all on the oldest Postgres, VERSIONED on the newest,
+## and PROTOCOL on each. The stages share one queue, with the longest first
 test-all:
 	$(GO) build -tags full ./...
-	POSTGRES_VERSION=15 $(MAKE) -j 2 --no-print-directory test-full test-race
-	$(MAKE) -j 2 --no-print-directory --output-sync test-version-18 test-containers
-	$(MAKE) -j 2 --no-print-directory --output-sync test-versions VERSIONS="16 17" INTEGRATION="$(PROTOCOL)"
+	CGO_ENABLED=1 $(GO) build -race -o /dev/null .
+	POSTGRES_VERSION=15 $(MAKE) -j 3 --keep-going --no-print-directory --output-sync \
+		test-e2e test-rest test-race test-containers test-newest test-protocol-18 test-protocol-17 test-protocol-16
 
-test-full:
-	@$(FULL) $(E2E) $(filter-out $(shell $(GO) list ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
+test-e2e:
+	RELAY_RACE=1 $(FULL) $(E2E)
 
 test-race:
-	CGO_ENABLED=1 $(FULL) -race $(RACE)
+	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -race $(RACE)
+
+test-rest:
+	@$(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
+
+test-newest: $(VERSIONED)
+	@POSTGRES_VERSION=18 POSTGRES_ADDITIONAL=1 $(FULL) $(sort $(dir $(VERSIONED))) \
+		-run "^($$(sed -n 's/^func \(Test[[:alnum:]]*\).*/\1/p' $^ | paste -s -d '|' -))$$"
+
+test-protocol-%:
+	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 $(FULL) $(PROTOCOL)
 
 ## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
 ## engine of its own, which root must start
@@ -57,7 +77,7 @@ test-upgrade:
 	@test -n "$(FROM)" || { echo "set FROM to a commit or tag"; exit 2; }
 	UPGRADE_FROM=$(FROM) $(FULL) -v -run '^TestReleasesByTurns$$' $(E2E)
 
-## test-versions: the integration tests on each supported version of Postgres, except those that call
+## test-versions: the whole matrix: the integration tests on each supported version of Postgres, except those that call
 ## testenv.OneVersion, with the race detector in the relays that they start
 test-versions: $(addprefix test-version-,$(VERSIONS))
 
@@ -93,6 +113,10 @@ simulate: export GOMEMLIMIT ?= 3GiB
 simulate:
 	$(MAKE) -j 2 --no-print-directory simulate-core simulate-whole
 
+## simulate-short: a part of that, which ends within ten minutes
+simulate-short:
+	$(MAKE) --no-print-directory simulate SIMULATE=100000 SIMULATE_WHOLE=5000
+
 simulate-core:
 	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation
 
@@ -115,10 +139,11 @@ counts:
 mutants:
 	$(GO) run ./internal/test/simulation/mutants $(MUTANTS)
 
-## lint: go vet for Linux and macOS, and golangci-lint on new code, tests included
+## lint: go vet for Linux and macOS, and golangci-lint on new code, tests included. Nothing runs the code
+## for macOS, so it is compiled in the quickest way
 lint:
 	GOOS=linux $(GO) vet ./...
-	GOOS=darwin $(GO) vet ./...
+	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
 	golangci-lint run ./...
 	cd examples && $(GO) vet ./... && golangci-lint run ./...
 
