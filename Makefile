@@ -15,7 +15,7 @@ VERSIONS ?= 15 16 17 18
 RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
 
 # The packages that speak SQL or the replication protocol themselves, and all that depend on the version of Postgres.
-PROTOCOL = ./checkpoint ./decoder ./migrations ./outbox ./replication
+PROTOCOL = ./checkpoint ./decoder ./internal/postgres/dsn ./migrations ./outbox ./replication
 INTEGRATION = $(E2E) ./ops ./relay/... ./internal/test/simulation $(PROTOCOL)
 
 # This suite takes longest, so it starts first.
