@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -270,12 +271,15 @@ func TestTailBesideOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	// Each of our messages waits behind thousands of theirs, which can take longer than the library's default of 5 s.
+	filling, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
 	last := 0
 	for _, theirs := range []int{tailBlock + 10, 1, 2 * tailBlock} {
 		for range theirs {
 			must(client.nc.Publish("audit.login", nil))
 		}
-		_, err := client.js.Publish(t.Context(), "events.x.y", nil, jetstream.WithMsgID(fmt.Sprint("e", theirs)))
+		_, err := client.js.Publish(filling, "events.x.y", nil, jetstream.WithMsgID(fmt.Sprint("e", theirs)))
 		must(err)
 		last += theirs + 1
 	}
