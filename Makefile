@@ -48,7 +48,7 @@ test:
 test-all:
 	$(GO) build -tags full ./...
 	CGO_ENABLED=1 $(GO) build -race -o /dev/null .
-	POSTGRES_VERSION=15 $(MAKE) -j 3 --keep-going --no-print-directory --output-sync \
+	POSTGRES_VERSION=15 $(MAKE) -j 2 --keep-going --no-print-directory --output-sync \
 		test-e2e test-rest test-race test-containers test-newest test-protocol-18 test-protocol-17 test-protocol-16
 
 test-e2e:
