@@ -77,19 +77,21 @@ func checkLayers(t *testing.T) {
 // Only the packages that docs/internals.md names have statements that change rows. Such a statement is in lower case,
 // unlike one that is printed for people, and the table's name is put into it.
 func TestOnlyOwnersWrite(t *testing.T) {
-	want := []string{"checkpoint", "internal/cli/dev", "internal/mapping", "internal/store/provenance", "internal/store/rowread",
+	owners := []string{"checkpoint", "internal/cli/dev", "internal/mapping", "internal/store/provenance", "internal/store/rowread",
 		"internal/store/skipped", "internal/store/tableset", "migrations", "outbox"}
-	write := regexp.MustCompile("\\b(insert into|update|delete from) ([`\"{%]|outbox_relay_)")
-	var writers []string
+	write := regexp.MustCompile("\\b(insert into|update|delete from|truncate) ([`\"{%]|\\S*outbox_relay_)")
 	for _, folder := range listPackages(t, "-deps", ".") {
-		each(t, folder, func(_ string, n ast.Node) {
+		var writes []string
+		each(t, folder, func(at string, n ast.Node) {
 			if text, ok := n.(*ast.BasicLit); ok && write.MatchString(text.Value) {
-				writers = append(writers, folder)
+				writes = append(writes, at)
 			}
 		})
-	}
-	slices.Sort(writers)
-	if writers = slices.Compact(writers); !slices.Equal(writers, want) {
-		t.Errorf("these packages write tables: %v, want %v", writers, want)
+		switch isOwner := slices.Contains(owners, folder); {
+		case isOwner && len(writes) == 0:
+			t.Errorf("%s writes no table: take it off this list and that of docs/internals.md", folder)
+		case !isOwner && len(writes) > 0:
+			t.Errorf("%s owns no table, and writes one at %v: see docs/internals.md", folder, writes)
+		}
 	}
 }

@@ -37,8 +37,8 @@ func Full(tb testing.TB) {
 // oneVersionTests has the names of the tests that have called OneVersion.
 var oneVersionTests sync.Map
 
-// OneVersion exempts a test from the costly ways to run it. `make test-versions` skips it, and its relays
-// never have the race detector, so it can measure their memory and give them much work.
+// OneVersion exempts a test from the costly ways to run it. The runs on additional versions of Postgres skip it.
+// Its relays never have the race detector, so it can measure their memory and give them much work.
 func OneVersion(tb testing.TB) {
 	tb.Helper()
 	oneVersionTests.Store(tb.Name(), true)
