@@ -135,13 +135,25 @@ func TestRunShowsBackfillAndDraining(t *testing.T) {
 	forms(t, func(t *testing.T, terminal bool) {
 		e := newEnds(t)
 		e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', '{}' from generate_series(1, 20000)`)
-		nats := testenv.NewProxy(t, strings.TrimPrefix(e.nats, "nats://"))
-		e.nats = "nats://" + nats.Addr()
 		s := e.watch(t, terminal)
 		s.await(t, "msg=streaming")
 		if !strings.Contains(s.text(), "publishing the pending rows of the table") {
 			t.Error("nothing of the backfill")
 		}
+		if err := s.Process.Signal(syscall.SIGTERM); err != nil {
+			t.Fatal(err)
+		}
+		s.end(t, terminal, "publishing the pending rows of the table")
+
+		// A busy machine can interrupt the backfill, too. The log of a second relay has only the interruption that follows.
+		nats := testenv.NewProxy(t, strings.TrimPrefix(e.nats, "nats://"))
+		e.nats = "nats://" + nats.Addr()
+		s = e.watch(t, terminal)
+		s.await(t, "msg=streaming")
+		e.exec(t, `insert into events (aggregate_type, event_type, payload) values ('order', 'paid', '{}')`)
+		testenv.Eventually(t, "the second relay to publish", func() bool {
+			return count(t, e, `select count(*) from events where event_type = 'paid' and status = 'pending'`) == 0
+		})
 		nats.Stall(true)
 		e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', '{}' from generate_series(1, 10)`)
 		s.await(t, "publishing is interrupted")

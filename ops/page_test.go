@@ -219,7 +219,8 @@ func TestPage(t *testing.T) {
 	b.open("http://" + s.addr + "/")
 	b.await("the page to know the relay", `document.body.dataset.state === "well" && document.querySelectorAll("#parked li").length === 3`)
 	// The browser reports only the status of a failed request. The page shows the reason, until the next one succeeds.
-	eval[any](b, `new MutationObserver(([{target}]) => { if (/^Not listed/.test(target.textContent)) throw new Error(target.textContent); })
+	// A list that is requested while retryByKeyboard has entered its wrong token is rightly refused.
+	eval[any](b, `new MutationObserver(([{target}]) => { if (/^Not listed: (?!this is not the token)/.test(target.textContent)) throw new Error(target.textContent); })
 		.observe(document.querySelector("#latest-note"), {childList: true})`)
 
 	b.step("numbers move", func(t *testing.T) {
