@@ -9,6 +9,7 @@ import (
 	"context"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -85,5 +86,6 @@ func (c *Client) parseDirect(stream string, reply *nats.Msg) (m window.Message, 
 	if badSequence != nil || badTime != nil || subject == "" || added(jetstream.StreamHeader) != stream || added("Nats-Num-Pending") == "" {
 		return m, false
 	}
-	return c.describeMessage(sequence, subject, storedAt, reply.Header.Get, reply.Data), true
+	copyHeader := func(name string) string { return strings.Clone(reply.Header.Get(name)) } // a value would keep all headers alive
+	return c.describeMessage(sequence, strings.Clone(subject), storedAt, copyHeader, reply.Data), true
 }

@@ -107,6 +107,7 @@ func (s *RowScanner) Scan(r pgx.CollectableRow) (*Row, error) {
 // of the ids, so one that was skipped has no row.
 func (s *RowScanner) ScanFirst(rows pgx.Rows, ids []string, bytes int, take func(id string, row *Row)) (n, size int, err error) {
 	defer rows.Close()
+	defer s.binding.Release() // each table has a scanner
 	for size < bytes && rows.Next() {
 		row, err := s.Scan(rows)
 		if err != nil {

@@ -77,6 +77,14 @@ func (b *Binding) Finish() {
 	}
 }
 
+// Release drops the last row's values, which keep the buffer alive that they were read from.
+func (b *Binding) Release() {
+	for _, field := range b.Fields {
+		*field.Value = nil
+	}
+	b.rawCreatedAt, b.rawDueAt, b.payload, b.event.Payload = nil, nil, nil, nil
+}
+
 // IsVersioned reports whether a field's value is part of a row's version.
 func IsVersioned(f event.Field) bool {
 	return f.Usual != "id" && f.Usual != "status" && f.Usual != "published_at"

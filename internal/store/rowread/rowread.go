@@ -19,7 +19,8 @@ type Page struct {
 	Rows     map[string]*outbox.Row // by id; an id that is missing has no row
 	Answered int                    // how many of the ids, from the front, it answers
 	// Snapshot was taken before the rows were read. So they show all that it sees, and a missing row is gone if it sees the insert.
-	Snapshot outbox.Snapshot
+	// It is allocated by itself, so that keeping it doesn't keep the rows.
+	Snapshot *outbox.Snapshot
 	Now      time.Time // by Postgres's clock
 	// Unreadable says that this one of several tables can't be read at present. Only Answered is set then.
 	Unreadable bool
@@ -78,7 +79,7 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes i
 	for i, id := range ids {
 		own[i] = strings.TrimPrefix(id, r.table.Naming.Prefix)
 	}
-	page := &Page{Rows: make(map[string]*outbox.Row, len(ids))}
+	page := &Page{Rows: make(map[string]*outbox.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
 	take := func(id string, row *outbox.Row) {
 		if known := r.table.Naming.Name(id); known != id {
 			id, row.Event.ID = known, []byte(known)
@@ -124,7 +125,7 @@ func (r *Reader) queueFacts(batch *pgx.Batch, ids []string, page *Page) {
 	batch.Queue(r.facts, r.table.Slot).QueryRow(func(row pgx.Row) (err error) {
 		var snapshot string
 		if err = row.Scan(&snapshot, &page.Now, &r.hasRecords); err == nil {
-			page.Snapshot, err = outbox.ParseSnapshot(snapshot)
+			*page.Snapshot, err = outbox.ParseSnapshot(snapshot)
 		}
 		return err
 	})

@@ -1,0 +1,43 @@
+package e2e
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// Without a backlog, memory doesn't grow with the payloads that were published, whether they come from one table or from many.
+func TestPublishedPayloadsAreNotKept(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	const steps, stepBytes = 120, 900 << 10
+	for name, c := range map[string]struct {
+		variables    string
+		tables, rows int
+	}{
+		"mark":        {"FOLLOW=rows;" + timedMarker, 1, 50},
+		"many tables": {"FOLLOW=rows;AFTER_PUBLISH=delete;TABLE=box,box_*;PAYLOAD_COLUMNS=id,payload", steps, 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testenv.OneVersion(t)
+			create, tables := timedBox, []string{"box"}
+			for i := 1; i < c.tables; i++ {
+				tables = append(tables, fmt.Sprint("box_", i))
+				create += "; create table " + tables[i] + " (like box including all)"
+			}
+			g := setupGuest(t, create, strings.Split(c.variables, ";")...)
+			g.migrate()
+			r := g.startCapped()
+			for step := range steps {
+				sent := (step + 1) * c.rows
+				g.exec(`insert into `+tables[step%c.tables]+` (id, payload) select i, repeat('x', $3) from generate_series($1::int, $2) i`,
+					sent-c.rows+1, sent, stepBytes/c.rows)
+				testenv.Eventually(t, "the messages", func() bool { return g.last() == uint64(sent) })
+			}
+			g.requirePeakBelow(r, 100)
+		})
+	}
+}
