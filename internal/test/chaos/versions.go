@@ -98,11 +98,13 @@ func splitEdited(h history) (history, map[string]*editedRow) {
 	return rest, edited
 }
 
-// committedVersions returns the last version of each transaction.
+// committedVersions returns the last version of each transaction. If the row was deleted, it also returns an insert that
+// was due, which the relay sends if it finds no row.
 func committedVersions(written []version) (committed []version) {
+	keepsInsert := written[0].isEvent() && slices.ContainsFunc(written, func(v version) bool { return v.State == deleted })
 	for i, v := range written {
 		if i+1 < len(written) {
-			if written[i+1].end == v.end {
+			if written[i+1].end == v.end && (i > 0 || !keepsInsert) {
 				continue
 			}
 			v.replaced = written[i+1].Written

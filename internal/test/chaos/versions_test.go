@@ -55,6 +55,7 @@ func TestCheckEditedRows(t *testing.T) {
 		{"postponed, and sent at the old time", []version{schedule(100, 5000), schedule(200, never)}, []message{swept(5000, "a")}, "pending", count(notDue, 1)},
 		{"postponed after the send, and marked", []version{inserted, schedule(200, never)}, []message{sent(101, "a")}, "published", count(wrongRow, 1)},
 		{"brought forward, and not sent", []version{schedule(100, never), schedule(200, 300)}, nil, "pending", count(lost, 1)},
+		{"deleted, and sent as inserted", []version{inserted, schedule(100, never), write(200, deleted, "a")}, []message{sent(300, "a")}, deleted, findings{}},
 		{"deleted while scheduled", []version{schedule(100, 5000), write(200, deleted, "a")}, nil, deleted, findings{}},
 		{"deleted while scheduled, and sent", []version{schedule(100, 5000), write(200, deleted, "a")}, []message{swept(5000, "a")}, deleted, count(notDue, 1)},
 	} {

@@ -100,7 +100,7 @@ func TestRowIsPublishedAsCommitted(t *testing.T) {
 		r := f.streaming()
 		f.run(`insert into {} (id) values (1); update {} set payload = 'filled' where id = 1`)
 		f.run(`begin; savepoint orm; insert into {} (id) values (2); release orm; update {} set payload = 'saved' where id = 2;
-			insert into {} (id, payload) values (3, 'deleted'); delete from {} where id = 3; commit`)
+			insert into {} (id, payload, due) values (3, 'deleted', now() + '1 day'); delete from {} where id = 3; commit`)
 		f.run(`insert into {} (id, payload) values (4, 'postponed'); update {} set due = now() + '1 day' where id = 4`)
 		f.run(`insert into {} (id, payload) values (5, 'first'); delete from {} where id = 5; insert into {} (id, payload) values (5, 'replaced')`)
 		f.run(`insert into {} (id, payload) values (6, 'plain')`)
@@ -114,8 +114,7 @@ func TestRowIsPublishedAsCommitted(t *testing.T) {
 		if len(versions) != len(messages) || versions[""] {
 			f.Errorf("the messages have the versions %v", versions)
 		}
-		f.awaitNotSent("gone", 1)
-		f.awaitNotSent("scheduled", 1)
+		f.awaitNotSent("scheduled", 2)
 		if said := warnings(r); len(said) > 0 {
 			f.Errorf("the relay warns: %q", said)
 		}
@@ -135,16 +134,27 @@ func TestCancelledAndDeletedRows(t *testing.T) {
 	f.awaitNotSent("done", 1)
 }
 
+// Most due columns are a poller's next attempt, so a cleanup during an outage cancels only the rows that were scheduled.
+func TestCleanupCancelsOnlyScheduledRows(t *testing.T) {
+	eachFollowedShape(t, func(f followed) {
+		requireLeaves(f, f.streaming())
+		f.run(`insert into {} (id, payload, due) values (1, 'always', null), (2, 'now', now()), (3, 'scheduled', now() + '1 day')`)
+		f.run(`delete from {}`)
+		f.streaming().WaitLog("rows were deleted before they were read")
+		requireEnds(f, f.requirePayloads("always", "now"), "-L")
+	})
+}
+
 func TestLastRowThatIsSentEndsItsTransaction(t *testing.T) {
 	eachFollowedShape(t, func(f followed) {
 		f.streaming()
 		f.run(`insert into {} (id, payload, due) values (1, 'before scheduled', null), (2, '', now() + '1 day')`)
-		f.run(`insert into {} (id, payload) values (3, 'before deleted'), (4, ''); delete from {} where id = 4`)
+		f.run(`insert into {} (id, payload) values (3, 'before deleted'), (4, 'deleted'); delete from {} where id = 4`)
 		f.run(`insert into {} (id) values (5); delete from {} where id = 5; insert into {} (id, payload) values (5, 'replaced')`)
 		// The slot is silent in the middle of this transaction, while the walsender passes the other table's rows.
 		f.run(`create table other (n int); insert into {} (id, payload) values (6, 'first'), (7, 'before postponed'), (8, '');
 			insert into other select generate_series(1, 50000); update {} set due = now() + '1 day' where id = 8`)
-		requireEnds(f, f.requirePayloads("before scheduled", "before deleted", "replaced", "first", "before postponed"), "LLL-L")
+		requireEnds(f, f.requirePayloads("before scheduled", "before deleted", "deleted", "replaced", "first", "before postponed"), "L-LL-L")
 	})
 }
 

@@ -26,8 +26,6 @@ type follower struct {
 	sent      *sentRows
 	changes   changes
 
-	hasDueTime      bool           // a deletion cancels an event
-	deletes         bool           // the relay deletes published rows
 	duplicateWindow time.Duration  // for how long the stream refuses a row's id; 0: it doesn't
 	recordedBefore  event.Position // see startup.Point
 
@@ -254,9 +252,7 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 		return telemetry.Unreadable, nil
 	case wasSent && last.read != nil && last.read.Visible(e.XID): // it was read for an earlier insert with this id
 		return telemetry.Done, nil
-	case row == nil && f.hasDueTime && (!isRepeat || !f.deletes):
-		return telemetry.Gone, nil
-	case row == nil:
+	case row == nil: // it was due at its insert, so its deletion may be a cleanup
 		return "", nil
 	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
 		return telemetry.Done, nil

@@ -76,8 +76,8 @@ func New(c Config) *Pipeline {
 	p.chain = c.NewChain(p)
 	var rows *follower
 	if columns.FollowsRows {
-		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &sentRows{}, hasDueTime: columns.DueAt != "",
-			deletes: c.Tables.Mode == outbox.Delete, duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
+		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &sentRows{},
+			duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
 			changes: changes{rows: c.CommittedRows, earlier: c.Earlier, stored: c.Changes}}
 	}
 	backfill := c.Checkpoint.Phase == record.Backfilling

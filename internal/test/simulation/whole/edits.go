@@ -114,6 +114,9 @@ func (r row) hasVersion(stored string) bool {
 
 // judgeEditedRow compares the messages of a row with what was committed. It returns what is wrong; empty: nothing.
 func (w *world) judgeEditedRow(r row) string {
+	if r.status == deleted && !slices.Contains(r.offers, r.inserted) { // it may be sent as it was inserted
+		r.offers = append(slices.Clip(r.offers), r.inserted)
+	}
 	sent, hasFinal := 0, false
 	for i, m := range w.stream.messages {
 		if id, _ := sweep.RowID(originalName(m.id)); m.foreign || id != r.id {
