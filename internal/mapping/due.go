@@ -15,16 +15,33 @@ func (t Table) DueTime() string {
 	case t.isInteger("due_at"):
 		return "pg_catalog.to_timestamp(" + column + " / case when " + column + " > 0 then coalesce(" + t.unitsPerSecond("due_at") + ", 1e9) end)"
 	case t.typeOf("due_at") == Timestamp:
-		return t.inZone(column)
+		return t.firstInZone(column)
 	case t.typeOf("due_at") == "date":
-		return t.inZone(column + "::timestamp")
+		return t.firstInZone(column + "::timestamp")
 	default:
 		return column
 	}
 }
 
-// DueRanges returns conditions of which one holds if the row is due now. An index on the due column serves each. In the hour before clocks
-// go back, one also holds for some rows that aren't due: see IsLocalTimeDue.
+// clockChange is longer than any zone sets its clocks back.
+const clockChange = "interval '3 hours'"
+
+// inEarlierZone is inZone with the offset that the zone had before a recent change of its clocks.
+func (t Table) inEarlierZone(time string) string {
+	return "(" + t.inZone("("+time+" - "+clockChange+")") + " + " + clockChange + ")"
+}
+
+// firstInZone converts a timestamp by the rule of pgtime.ToFirstUTC. Postgres itself takes a time that the clocks show twice for the second.
+func (t Table) firstInZone(wall string) string {
+	if t.Columns.Zone == nil {
+		return t.inZone(wall)
+	}
+	first := t.inEarlierZone(wall)
+	return "case when " + t.inZone(first) + " = " + wall + " then " + first + " else " + t.inZone(wall) + " end"
+}
+
+// DueRanges returns conditions of which one holds if the row is due now. An index on the due column serves each. Just after the clocks
+// have changed, one also holds for some rows that aren't due: see IsLocalTimeDue.
 func (t Table) DueRanges() []string {
 	if !t.Has("due_at") {
 		return []string{"true"}
@@ -35,7 +52,7 @@ func (t Table) DueRanges() []string {
 	case "timestamp with time zone":
 		return append(ranges, column+" <= now()")
 	case Timestamp, "date":
-		return append(ranges, column+" <= "+t.inZone("now()"))
+		return append(ranges, column+" <= greatest("+t.inZone("now()")+", "+t.inEarlierZone("now()")+")")
 	}
 	const now = "floor(extract(epoch from now()) * %s)::bigint"
 	ranges = append(ranges, fmt.Sprintf("%s <= "+now, column, "1"))
@@ -53,9 +70,9 @@ func (t Table) IsDue() string {
 	return "((" + strings.Join(t.DueRanges(), " or ") + ") and " + t.IsLocalTimeDue() + ")"
 }
 
-// IsLocalTimeDue returns the condition that completes DueRanges: a time that the clocks show twice is due at the second time.
+// IsLocalTimeDue returns the condition that completes DueRanges.
 func (t Table) IsLocalTimeDue() string {
-	if !t.isLocal("due_at") {
+	if kind := t.typeOf("due_at"); t.Columns.Zone == nil || kind != Timestamp && kind != "date" {
 		return "true"
 	}
 	return "(" + t.DueTime() + " <= now()) is not false"

@@ -19,6 +19,9 @@ type Columns struct {
 	HeaderColumns []HeaderColumn
 	// Zone is that of the columns of type timestamp; nil: UTC.
 	Zone *time.Location
+	// DueAtSecond makes an insert due at the second time, if the clocks show its due time twice. It is set only to match the
+	// messages of a release with that rule.
+	DueAtSecond bool
 	// Payload is the type of the payload, as format_type has it: Layout says it.
 	// Empty: jsonb.
 	Payload string

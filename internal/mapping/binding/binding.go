@@ -56,7 +56,11 @@ const keptMemory = 1 << 20
 func (b *Binding) Finish() {
 	e := b.event
 	b.rawCreatedAt, b.rawDueAt = e.CreatedAt, e.DueAt
-	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), pgtime.ToUTC(pgtime.ToTimestamp(e.DueAt), b.columns.Zone)
+	convertDueTime := pgtime.ToFirstUTC
+	if b.columns.DueAtSecond {
+		convertDueTime = pgtime.ToUTC
+	}
+	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), convertDueTime(pgtime.ToTimestamp(e.DueAt), b.columns.Zone)
 	if !b.columns.AsIs {
 		return
 	}

@@ -36,7 +36,14 @@ func ToTimestamp(text []byte) []byte {
 
 // ToUTC returns a timestamp without time zone as Postgres prints that time in UTC. Any other text, and any text if zone is nil, is
 // returned as it is.
-func ToUTC(text []byte, zone *time.Location) []byte {
+func ToUTC(text []byte, zone *time.Location) []byte { return convertToUTC(text, zone, offsetOf) }
+
+// ToFirstUTC is ToUTC, but takes a time that the clocks show twice for the first one.
+func ToFirstUTC(text []byte, zone *time.Location) []byte {
+	return convertToUTC(text, zone, firstOffsetOf)
+}
+
+func convertToUTC(text []byte, zone *time.Location, findOffset func(time.Time, *time.Location) time.Duration) []byte {
 	if zone == nil || !isTimestamp(text) {
 		return text
 	}
@@ -44,7 +51,7 @@ func ToUTC(text []byte, zone *time.Location) []byte {
 	if err != nil {
 		return text
 	}
-	return wall.Add(-offsetOf(wall, zone)).AppendFormat(nil, printed)
+	return wall.Add(-findOffset(wall, zone)).AppendFormat(nil, printed)
 }
 
 // printed is the layout of a timestamptz.
@@ -54,14 +61,23 @@ const printed = "2006-01-02 15:04:05.999999-07"
 //
 // Source: https://www.postgresql.org/docs/current/datetime-invalid-input.html
 func offsetOf(wall time.Time, zone *time.Location) time.Duration {
-	offsetAt := func(at time.Time) time.Duration {
-		_, seconds := at.In(zone).Zone()
-		return time.Duration(seconds) * time.Second
-	}
-	if after := offsetAt(wall.Add(24 * time.Hour)); offsetAt(wall.Add(-after)) == after {
+	if after := offsetAt(wall.Add(24*time.Hour), zone); offsetAt(wall.Add(-after), zone) == after {
 		return after
 	}
-	return offsetAt(wall.Add(-24 * time.Hour))
+	return offsetAt(wall.Add(-24*time.Hour), zone)
+}
+
+// firstOffsetOf is offsetOf, but takes the earlier time where the clocks show it twice.
+func firstOffsetOf(wall time.Time, zone *time.Location) time.Duration {
+	if before := offsetAt(wall.Add(-24*time.Hour), zone); offsetAt(wall.Add(-before), zone) == before {
+		return before
+	}
+	return offsetOf(wall, zone)
+}
+
+func offsetAt(at time.Time, zone *time.Location) time.Duration {
+	_, seconds := at.In(zone).Zone()
+	return time.Duration(seconds) * time.Second
 }
 
 var (

@@ -18,12 +18,14 @@ type follows struct {
 	Rows  bool   `json:"rows"`
 	DueAt string `json:"due_at,omitempty"`
 	Zone  string `json:"zone,omitempty"` // of the due time; empty: UTC
+	// DueAtFirst says that a time which the zone's clocks show twice is due at the first. The release a577305 takes the second.
+	DueAtFirst bool `json:"due_at_first,omitempty"`
 }
 
 func followsOf(t outbox.Table) follows {
 	f := follows{Rows: t.Columns.FollowsRows, DueAt: t.Columns.DueAt}
 	if f.DueAt != "" && t.Columns.Zone != nil {
-		f.Zone = pgtime.ZoneName(t.Columns.Zone)
+		f.Zone, f.DueAtFirst = pgtime.ZoneName(t.Columns.Zone), !t.Columns.DueAtSecond
 	}
 	return f
 }
@@ -33,7 +35,7 @@ func (s *Set) keepRecordedFollows() {
 	if was := s.recorded; was.unrecorded && was.follows != followsOf(s.first) {
 		s.first.Columns.FollowsRows, s.first.Columns.DueAt = was.follows.Rows, was.follows.DueAt
 		if zone, err := pgtime.LoadZone(was.follows.Zone); err == nil && was.follows.DueAt != "" {
-			s.first.Columns.Zone = zone
+			s.first.Columns.Zone, s.first.Columns.DueAtSecond = zone, !was.follows.DueAtFirst
 		}
 		s.Table, s.Members[0].Table, s.Interim = s.first, s.first, true
 	}
