@@ -76,19 +76,20 @@ func FindUnindexed(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]
 		strings.Join(names, ", "), late), Remedy: "run as the owner of the table:", SQL: strings.Join(statements, "; ")}}, err
 }
 
-// timeSweep returns the duration of one sweep. It gives up after maxTrial.
+// timeSweep returns how long Postgres works for one sweep. It gives up after maxTrial.
 func timeSweep(ctx context.Context, conn *pgx.Conn, queries []Query) (took time.Duration, err error) {
-	settings := outbox.LookupSettings()
+	began, settings := time.Now(), outbox.LookupSettings()
 	settings["statement_timeout"] = maxTrial.String()
 	err = withSettings(ctx, conn, settings, func() (err error) {
-		for i, began := 0, time.Now(); i < len(queries) && err == nil && took < maxTrial; i++ {
-			_, err = queries[i].Find(ctx, conn, 1)
-			took = time.Since(began)
+		for i := 0; i < len(queries) && err == nil && took < maxTrial; i++ {
+			var work time.Duration
+			_, work, err = queries[i].Find(ctx, conn, 1)
+			took += work
 		}
 		return err
 	})
-	if postgres.HasCode(err, pgerrcode.QueryCanceled) && took >= maxTrial {
-		return took, nil
+	if postgres.HasCode(err, pgerrcode.QueryCanceled) && time.Since(began) >= maxTrial {
+		return maxTrial, nil
 	}
 	return took, err
 }

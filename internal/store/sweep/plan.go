@@ -2,85 +2,91 @@ package sweep
 
 import (
 	"context"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
-// readMarkers returns the rule of mapping.Table.Marker as conditions that an index can serve. Each begins with its column of
-// the row e. usual has only the condition for the value that the application writes; nil: that is not known, or there is no other.
-func readMarkers(ctx context.Context, conn *pgx.Conn, t outbox.Table) (complete, usual []string, err error) {
-	m, marker := t.Mapping(), "status"
-	switch {
-	case !t.Columns.AsIs:
-		return []string{"e.status = 'pending'"}, nil, nil
-	case !m.HasMarker():
-		return []string{"true"}, nil, nil
-	case !m.Has("status"):
-		marker = "published_at"
-	}
-	var notNull bool
-	var placeholder *string // the column's default, if that is a literal
-	var cast string         // a domain over an enum has no operators
-	err = conn.QueryRow(ctx, `select not_null, literal, case when domains <> '{}' and exists (select from pg_catalog.pg_enum where enumtypid = base) then '::' || base::regtype else '' end
-		from pg_catalog.pg_attribute a, lateral `+postgres.TypeOfColumn+` declared where attrelid = $1::text::regclass and attname = $2`,
-		t.String(), t.Columns.Name(marker)).Scan(&notNull, &placeholder, &cast)
-	column := "e." + t.Column(marker) + cast
-	switch {
-	case marker == "status":
-		var values []string
-		for _, value := range t.Columns.Statuses.Pending {
-			values = append(values, postgres.Literal(value))
-		}
-		complete = []string{column + " IN (" + strings.Join(values, ", ") + ")"}
-		usual = slices.Clone(complete)
-	case slices.Contains(mapping.IntegerTypes, m.Types[t.Columns.Name(marker)]):
-		complete = []string{column + " <= 0"}
-	default:
-		complete = []string{column + " < '1971-01-01 00:00+00'", column + " >= '9999-01-01 00:00+00'"}
-	}
-	if !notNull {
-		complete = slices.Insert(complete, 0, column+" IS NULL")
-	}
-	switch {
-	case marker == "status":
-	case placeholder != nil:
-		usual = []string{column + " = " + *placeholder}
-	case !notNull:
-		usual = complete[:1]
-	}
-	return complete, usual, err
-}
-
-// planNode is a node of EXPLAIN (FORMAT JSON).
+// planNode is a node of EXPLAIN (VERBOSE, FORMAT JSON).
 type planNode struct {
-	Type   string `json:"Node Type"`
-	Filter string
-	Plans  []planNode
+	Type          string `json:"Node Type"`
+	Schema, Alias string
+	Index         string `json:"Index Name"`
+	Condition     string `json:"Index Cond"`
+	Filter        string
+	Plans         []planNode
 }
 
-// hasNode reports whether the test holds for the node or for one below it.
-func (n planNode) hasNode(test func(planNode) bool) bool {
-	return test(n) || slices.ContainsFunc(n.Plans, func(below planNode) bool { return below.hasNode(test) })
+// listScans returns the scans among the node and those below it.
+func (n planNode) listScans() (scans []planNode) {
+	if strings.HasSuffix(n.Type, "Scan") {
+		scans = append(scans, n)
+	}
+	for _, below := range n.Plans {
+		scans = append(scans, below.listScans()...)
+	}
+	return scans
 }
 
-// explain asks the planner whether indexes find the rows with these markers, and whether they also leave out the rows that
+// readsOnlyMatches reports whether the scan's conditions limit the part of its index that it reads. They do so for the first
+// keys, up to the range of due times. A condition on any later key is tested on each entry, like a filter. Names are as quote_ident prints them.
+//
+// Source: https://www.postgresql.org/docs/15/indexes-multicolumn.html
+func (n planNode) readsOnlyMatches(keys []string, due string) bool {
+	hasCondition := func(key string) bool {
+		return regexp.MustCompile(regexp.QuoteMeta(n.Alias+"."+key) + `[ )]`).MatchString(n.Condition)
+	}
+	last := slices.IndexFunc(keys, func(key string) bool { return key == due || !hasCondition(key) })
+	return last < 0 || !slices.ContainsFunc(keys[last+1:], hasCondition)
+}
+
+// isServed asks the planner whether a query of the table reads only the rows and index entries that it returns.
+func isServed(ctx context.Context, conn *pgx.Conn, t outbox.Table, query string) (bool, error) {
+	plans, _, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, "explain (verbose, format json) "+query)
+	if err != nil {
+		return false, err
+	}
+	served := true
+	var batch pgx.Batch
+	for _, scan := range plans[0].Plan.listScans() {
+		if scan.Filter != "" || strings.HasPrefix(scan.Type, "Bitmap") { // the planner takes a bitmap only as a last resort, as for BRIN
+			return false, nil
+		}
+		if scan.Condition == "" {
+			continue
+		}
+		batch.Queue(selectIndexKeys, scan.Schema, scan.Index, t.Columns.DueAt).QueryRow(func(row pgx.Row) error {
+			var keys []string
+			var due string
+			err := row.Scan(&keys, &due)
+			served = served && scan.readsOnlyMatches(keys, due)
+			return err
+		})
+	}
+	if batch.Len() > 0 {
+		err = conn.SendBatch(ctx, &batch).Close()
+	}
+	return served && err == nil, err
+}
+
+// selectIndexKeys returns the keys of the index $2 in the schema $1, and the name $3 in the same form.
+const selectIndexKeys = `select array(select pg_catalog.pg_get_indexdef(c.oid, key, false)
+	from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = c.relnamespace join pg_catalog.pg_index i on i.indexrelid = c.oid,
+		pg_catalog.generate_series(1, i.indnkeyatts) key
+	where n.nspname = $1 and c.relname = $2 order by key), pg_catalog.quote_ident($3)`
+
+// explain reports whether indexes find the rows with these markers, and whether they also leave out the rows that
 // aren't due. Without a marker, all rows are pending, so that no scan reads a row in vain.
 func explain(ctx context.Context, conn *pgx.Conn, t outbox.Table, markers []string) (findsPending, findsDue bool, err error) {
-	m := t.Mapping()
-	isServed := func(query string) (bool, error) {
-		plans, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, "explain (format json) "+query)
-		return err == nil && !plans[0].Plan.hasNode(func(n planNode) bool { return n.Filter != "" && strings.HasSuffix(n.Type, "Scan") }), err
-	}
-	if findsDue, err = isServed(selectDue(t, markers, m.ID(), "true", firstByDueTime(t, "1000"))); findsDue || err != nil {
+	id := t.Mapping().ID()
+	if findsDue, err = isServed(ctx, conn, t, selectDue(t, markers, id, "true", firstByDueTime(t, "1000"))); findsDue || err != nil {
 		return findsDue, findsDue, err
 	}
 	t.Columns.DueAt = ""
-	findsPending, err = isServed(selectDue(t, markers, m.ID(), "true", ""))
+	findsPending, err = isServed(ctx, conn, t, selectDue(t, markers, id, "true", ""))
 	return findsPending, false, err
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -72,17 +73,22 @@ func firstByDueTime(t outbox.Table, limit string) string {
 
 // queryWithoutSorts returns a query's only value, by a plan that takes its order from an index wherever it can. If statistics say
 // that no row is pending, the planner would otherwise as soon take a poller's index, which also has the scheduled rows.
-func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, sql string, args ...any) (value T, err error) {
+//
+// work is the time from the query's beginning to its end by Postgres's clock, so it has no round trip.
+func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, sql string, args ...any) (value T, work time.Duration, err error) {
+	var began, ended time.Time
 	var batch pgx.Batch // it is one transaction
-	batch.Queue(`select pg_catalog.set_config('enable_sort', 'off', true)`)
+	const readClock = `select pg_catalog.clock_timestamp() as sweep_clock`
+	batch.Queue(readClock + ` from pg_catalog.set_config('enable_sort', 'off', true)`).QueryRow(func(row pgx.Row) error { return row.Scan(&began) })
 	batch.Queue(sql, args...).QueryRow(func(row pgx.Row) error { return row.Scan(&value) })
+	batch.Queue(readClock).QueryRow(func(row pgx.Row) error { return row.Scan(&ended) })
 	err = conn.SendBatch(ctx, &batch).Close()
-	return value, err
+	return value, max(0, ended.Sub(began)), err
 }
 
 // Find lists the first rows that are pending and due, and that are not parked and have no outcome waiting. They are ordered by
-// due time, and then as in a backfill. The ids are those that the relay knows.
-func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
+// due time, and then as in a backfill. The ids are those that the relay knows. The duration is how long Postgres has worked.
+func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, time.Duration, error) {
 	t, m := q.Table, q.Table.Mapping()
 	isFree := m.IsLocalTimeDue() + ` and ` + m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
 		where l.slot = $1 and l.id = (` + t.Known(m.ID()) + `) collate "default" and l.waiting offset 0)`
@@ -93,16 +99,16 @@ func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, e
 	}
 	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
 	// that one which doesn't convert fails no statement.
-	ids, err := queryWithoutSorts[[][]byte](ctx, conn, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
+	ids, work, err := queryWithoutSorts[[][]byte](ctx, conn, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
 		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
 	if err != nil {
-		return nil, fmt.Errorf("look for pending rows of %s: %w", t, err)
+		return nil, 0, fmt.Errorf("look for pending rows of %s: %w", t, err)
 	}
 	known := make([]string, len(ids))
 	for i, id := range ids {
 		known[i] = t.Naming.Name(t.Columns.Charset.Text(string(id)))
 	}
-	return known, nil
+	return known, work, nil
 }
 
 // CreateIndex returns the statement for an index that serves the sweep.

@@ -93,7 +93,7 @@ func (b box) prepare(isIndexed bool) Query {
 
 func (b box) requireFound(q Query, limit int, want string) {
 	b.Helper()
-	ids, err := q.Find(b.Context(), b.conn, limit)
+	ids, _, err := q.Find(b.Context(), b.conn, limit)
 	if b.must(err); strings.Join(ids, " ") != want {
 		b.Errorf("the sweep finds %v, want %s", ids, want)
 	}
@@ -110,7 +110,7 @@ func (b box) countBlocks(q Query) int {
 	b.exec(`begin`)
 	defer b.exec(`rollback`)
 	before := count()
-	_, err := q.Find(b.Context(), b.conn, 100)
+	_, _, err := q.Find(b.Context(), b.conn, 100)
 	b.must(err)
 	return count() - before
 }
@@ -200,6 +200,48 @@ func TestIndexOfAPoller(t *testing.T) {
 		if blocks := b.countBlocks(b.prepare(true)); blocks > 10 {
 			t.Errorf("with the marker %s, a sweep visits %d blocks", m.column, blocks)
 		}
+	}
+}
+
+// Postgres can apply a condition to any column of an index, but only its first columns limit the part that it reads.
+func TestIndexThatIsReadWhole(t *testing.T) {
+	t.Parallel()
+	conn := connect(t)
+	for _, c := range []struct {
+		marker, due, index string
+		serves             bool
+	}{
+		{"text", "always", "(payload, m)", false},
+		{"text", "always", "(lower(payload), m)", false},
+		{"text", "always", "using brin (m)", false},
+		{"text", "always", "(m, payload)", true},
+		{"enum", "always", "(id, m)", false},
+		{"timestamptz", "always", "(id, m)", false},
+		{"boolean", "timestamptz", "(due, m)", false},
+		{"boolean", "timestamptz", "(m, id, due)", false},
+		{"boolean", "timestamptz", "(m, due)", true},
+		{"boolean", "timestamptz", "(due, m) where not m", true},
+		{"boolean", "timestamptz", "(id, due) where not m", false},
+		{"none", "timestamptz", "(id, due)", false},
+	} {
+		t.Run(c.marker+" "+c.index, func(t *testing.T) {
+			m, due := markers[c.marker], dueTimes[c.due]
+			b := createBox(t, conn, m, due, c.marker == "enum")
+			b.exec(`create index on box ` + c.index)
+			if q := b.prepare(c.serves); !c.serves {
+				b.exec(q.CreateIndex())
+				b.prepare(true)
+			}
+			if m.published != "" {
+				b.insert(10_000, m.published, due.past)
+			}
+			if due.future != "" {
+				b.insert(10_000, m.pending, due.future)
+			}
+			if blocks := b.countBlocks(b.prepare(true)); blocks > 20 {
+				t.Errorf("a sweep visits %d blocks", blocks)
+			}
+		})
 	}
 }
 

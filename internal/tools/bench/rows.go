@@ -178,7 +178,7 @@ func timeEmptySweep(ctx context.Context, d *measure.Database) (time.Duration, er
 	times := make([]time.Duration, 200)
 	for i := range times {
 		began := time.Now()
-		ids, err := query.Find(ctx, conn, pollBatch)
+		ids, _, err := query.Find(ctx, conn, pollBatch)
 		if err != nil {
 			return 0, err
 		}

@@ -52,7 +52,7 @@ type sweptTable struct {
 	query   sweep.Query
 	planned time.Time        // when the query was prepared
 	next    time.Time        // when the next sweep is due
-	took    [3]time.Duration // the latest sweeps with few rows
+	took    [3]time.Duration // Postgres's work for the latest sweeps with few rows
 }
 
 // cost returns the duration of a sweep. One slow sweep can be the machine's fault, so the quickest counts.
@@ -145,10 +145,9 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 		}
 		t.query, t.planned = query, time.Now()
 	}
-	began := time.Now()
-	ids, err := t.query.Find(ctx, conn, limit)
+	ids, work, err := t.query.Find(ctx, conn, limit)
 	if err == nil && len(ids) < min(limit, fewRows) {
-		t.took = [3]time.Duration{t.took[1], t.took[2], time.Since(began)}
+		t.took = [3]time.Duration{t.took[1], t.took[2], work}
 	} else {
 		t.took = [3]time.Duration{}
 	}
