@@ -37,6 +37,7 @@ var elsewhere = map[string]string{
 	"outbox_relay_rows_scheduled":              "TestScheduledRows",
 	"outbox_relay_events_swept_total":          "TestScheduledRows",
 	"outbox_relay_rows_not_sent_total":         "TestCancelledRowsAreNoFindings",
+	"outbox_relay_rows_sent_again_total":       "TestRowsThatAreSentAgainAreReported",
 	"outbox_relay_stalled":                     "TestRestartThatDoesNotHelpIsNotRepeated",
 }
 

@@ -323,7 +323,7 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	} else {
 		p.tracker.SetVersion(index, e.RowVersion)
 	}
-	f.sent.add(string(e.ID), sentRow{index, e.RowVersion.Digest, page.Now, page.Snapshot}, recorded)
+	f.sent.add(string(e.ID), sentRow{index: index, digest: e.RowVersion.Digest, readAt: page.Now, read: page.Snapshot}, recorded)
 	if f.changes.isDoubtful(was, row) {
 		p.doubts.Store(index, true)
 	}

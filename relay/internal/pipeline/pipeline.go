@@ -76,7 +76,7 @@ func New(c Config) *Pipeline {
 	p.chain = c.NewChain(p)
 	var rows *follower
 	if columns.FollowsRows {
-		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &sentRows{},
+		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent,
 			duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
 			changes: changes{rows: c.CommittedRows, earlier: c.Earlier, stored: c.Changes}}
 	}

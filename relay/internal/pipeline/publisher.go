@@ -39,6 +39,7 @@ type publisher struct {
 	trace         Tracer
 	halt          bool // stop before an event that can't be published, instead of parking it
 	followsRows   bool
+	sent          sentRows // the follower adds to it
 	takesOver     bool     // see startup.Point
 	doubts        sync.Map // has the indexes of the events for which changes.isDoubtful holds
 
@@ -236,6 +237,7 @@ func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reas
 		p.report.Log.Warn("event can't be replayed", "id", string(e.ID), "run", e.Run, "reason", reason)
 		return nil
 	}
+	p.sent.markRejected(string(e.ID), index)
 	if p.leavesToSweep(e, reason) {
 		p.report.Metrics.NotSent[telemetry.Reused].Inc()
 		p.tracker.Skip(index)

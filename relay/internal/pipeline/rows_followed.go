@@ -99,6 +99,9 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	if err := f.changes.write(p.ctx, recorded); err != nil {
 		return err
 	}
+	if last, wasSent := f.sent.find(id); wasSent && !last.isRejected && e.Swept {
+		t.report.RowSentAgain(id, last.digest != e.RowVersion.Digest)
+	}
 	return f.sendRow(announced, row, page, recorded)
 }
 

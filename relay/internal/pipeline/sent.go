@@ -18,10 +18,11 @@ type sentRows struct {
 
 // sentRow is the latest message of a row.
 type sentRow struct {
-	index  uint64 // in the tracker
-	digest rowversion.Digest
-	readAt time.Time        // by Postgres's clock; zero: an earlier session has sent it
-	read   *outbox.Snapshot // that the reading saw; nil: it isn't known
+	index      uint64 // in the tracker
+	digest     rowversion.Digest
+	readAt     time.Time        // by Postgres's clock; zero: an earlier session has sent it
+	read       *outbox.Snapshot // that the reading saw; nil: it isn't known
+	isRejected bool             // the stream hasn't stored it
 }
 
 // sentGeneration is how many rows are remembered at least.
@@ -51,4 +52,16 @@ func (s *sentRows) find(id string) (sentRow, bool) {
 func (s *sentRows) hasSince(id string, index uint64) bool {
 	row, found := s.find(id)
 	return found && row.index >= index
+}
+
+// markRejected notes that the stream won't store the message with this index.
+func (s *sentRows) markRejected(id string, index uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, generation := range []map[string]sentRow{s.newer, s.older} {
+		if row, found := generation[id]; found && row.index == index {
+			row.isRejected = true
+			generation[id] = row
+		}
+	}
 }

@@ -34,6 +34,7 @@ type Metrics struct {
 	RowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
 	Skipped                       map[skipped.Reason]prometheus.Counter
 	NotSent                       map[NotSent]prometheus.Counter
+	sentAgain                     map[resendReason]prometheus.Counter
 	TablesUnpublished             prometheus.Gauge // those that match OUTBOX_TABLE and aren't in the publication
 	TablesFailing                 prometheus.Gauge // those of several tables that can't be used
 	Stream                        streamMetrics
@@ -52,6 +53,11 @@ const (
 	Reused     NotSent = "reused"     // the stream's duplicate window has its id, so it needs the sweep's
 	Unreadable NotSent = "unreadable" // its table can't be read
 )
+
+// resendReason says how a row that is sent again compares with its last message.
+type resendReason string
+
+const sameContent, changedContent resendReason = "same", "changed"
 
 // streamMetrics count the differences between slot and stream.
 type streamMetrics struct {
@@ -76,6 +82,8 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	m.Skipped = newByReason(registry, skipped.Reasons, "skipped_total", "Rows and messages that were neither published nor parked.")
 	m.NotSent = newByReason(registry, []NotSent{Scheduled, Done, Cancelled, Gone, Reused, Unreadable}, "rows_not_sent_total",
 		"Rows that were inserted or found, and not sent then because of their state (OUTBOX_FOLLOW=rows).")
+	m.sentAgain = newByReason(registry, []resendReason{sameContent, changedContent}, "rows_sent_again_total",
+		"Rows that were sent lately and were pending again, with the same or with changed content (OUTBOX_FOLLOW=rows).")
 	gauge := func(name, help string) prometheus.Gauge {
 		g := prometheus.NewGauge(prometheus.GaugeOpts{Namespace: Namespace, Name: name, Help: help})
 		registry.MustRegister(g)

@@ -3,6 +3,7 @@ package telemetry
 
 import (
 	"log/slog"
+	"sync"
 
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/problem"
@@ -22,11 +23,14 @@ type Reporter struct {
 	IgnoredInserts      *repeat.Cause // inserted rows are no events
 	Skips               *repeat.Cause // events of a table or partition are skipped
 	Resends             *repeat.Cause // changed rows are published again after a crash
+
+	// An application can make rows pending again on purpose, so a process logs only the first of each kind.
+	sameRow, changedRow *sync.Once
 }
 
 // NewReporter returns a reporter with an empty board.
 func NewReporter(log *slog.Logger, metrics *Metrics) Reporter {
-	return Reporter{Log: log, Metrics: metrics, Board: problem.NewBoard(log),
+	return Reporter{Log: log, Metrics: metrics, Board: problem.NewBoard(log), sameRow: new(sync.Once), changedRow: new(sync.Once),
 		SlotNotices: repeat.New(log), HousekeepingNotices: repeat.New(log), IgnoredInserts: repeat.New(log), Skips: repeat.New(log), Resends: repeat.New(log)}
 }
 
@@ -45,4 +49,17 @@ func (r Reporter) OtherMessages(seen window.Others) {
 // RowsRefused reports that Postgres refuses to change rows.
 func (r Reporter) RowsRefused(err error) {
 	r.Board.Raise(problem.MarksRefused, "", "error", errclass.Summarize(err))
+}
+
+// RowSentAgain reports a row that has a message already, and is pending again.
+func (r Reporter) RowSentAgain(id string, hasChanged bool) {
+	const remedy = "if that isn't intended, the likely cause is an ORM that saves the whole entity again, with its old marker: " +
+		"update only changed columns, or make the marker read-only there; outbox_relay_rows_sent_again_total counts all such rows"
+	if hasChanged {
+		r.Metrics.sentAgain[changedContent].Inc()
+		r.changedRow.Do(func() { r.Log.Info("a row is sent again with changed content", "id", id, "remedy", remedy) })
+		return
+	}
+	r.Metrics.sentAgain[sameContent].Inc()
+	r.sameRow.Do(func() { r.Log.Warn("a row is sent again with the same content", "id", id, "remedy", remedy) })
 }
