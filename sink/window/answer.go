@@ -175,9 +175,21 @@ func (w *Window) take(en *entry, a Ack) {
 	case a.permanent():
 		en.refusal = fmt.Sprintf("the stream refuses it: %s (JetStream error %d)", a.Text, a.Code)
 	case reason == Duplicate:
-		en.elsewhere = a.Sequence
+		if en.elsewhere = a.Sequence; a.Duplicate && a.Sequence <= w.accounted {
+			err = w.describeReusedID(en)
+		}
 	}
 	w.Break(reason, err)
+}
+
+// describeReusedID describes an event whose id an older message has. Leaving it out shifts the events after it, so the copies of
+// an earlier session get their time first.
+func (w *Window) describeReusedID(en *entry) error {
+	err := fmt.Errorf("row %s reuses the id of message %d within the duplicate window", en.event.ID, en.elsewhere)
+	if left := w.origin.InTransit.Until.Sub(w.heard); left > 0 && w.sentEarlier(en.index, en.event.Position.Commit) {
+		return fmt.Errorf("%w: waiting %s for messages of earlier sessions", err, left.Round(time.Second))
+	}
+	return err
 }
 
 // answerShared takes an answer that came on the shared subject. A good answer belongs to the event that was
@@ -236,10 +248,10 @@ func (w *Window) complaint(a Ack, sequence uint64) (Reason, error) {
 		return OutOfOrder, fmt.Errorf("the stream refuses a message: %s (JetStream error %d), although it had reached %d: if this lasts, restart the NATS server", a.Text, a.Code, w.accounted)
 	case a.Code != 0:
 		return a.reason(), &refusedError{code: a.Code, text: a.Text}
-	case a.Sequence != sequence:
-		return Duplicate, fmt.Errorf("a message is stored at sequence %d, where it was not expected", a.Sequence)
 	case a.Duplicate:
 		return Duplicate, fmt.Errorf("message %d already has the event's id: comparing them", a.Sequence)
+	case a.Sequence != sequence:
+		return Duplicate, fmt.Errorf("a message is stored at sequence %d, where it was not expected", a.Sequence)
 	}
 	return "", nil
 }

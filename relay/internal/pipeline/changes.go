@@ -46,7 +46,12 @@ func (c *changes) isAsSent(o origin, row *outbox.Row) bool {
 
 // isDoubtful reports whether a late message of an earlier session can have another version of the row.
 func (c *changes) isDoubtful(o origin, row *outbox.Row) bool {
-	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End && !c.isAsSent(o, row)
+	return c.mayBeInTransit(o) && !c.isAsSent(o, row)
+}
+
+// mayBeInTransit reports whether an earlier session may have sent the event.
+func (c *changes) mayBeInTransit(o origin) bool {
+	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End
 }
 
 // add notes a row that may be sent, unless a later session would know its version anyway.

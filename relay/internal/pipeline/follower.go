@@ -33,6 +33,8 @@ type follower struct {
 	memory []byte // of the page's events; its length is the part in use
 	hasher rowversion.Hasher
 
+	hasNamedPause bool // see reportNotSent
+
 	awaitsCommit atomic.Bool // the page waits for the rest of a transaction; other goroutines read it
 }
 
@@ -221,7 +223,7 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	case err != nil:
 		return err
 	case reason != "":
-		f.report.Metrics.NotSent[reason].Inc()
+		f.reportNotSent(was, r.insert.id, reason)
 		return p.skipEvent(r.insert.index, e.Position.Commit)
 	}
 	if e.Last, err = f.endsTransaction(r.insert, later, recorded); err != nil {
@@ -236,6 +238,16 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	committed := &row.Event
 	committed.Position, committed.XID, committed.Commit, committed.Last = e.Position, e.XID, e.Commit, e.Last
 	return f.sendRow(was, row, r.page, recorded)
+}
+
+// reportNotSent counts a row that is left out. It names the first one that an earlier session may have sent, since the chain
+// then waits for that session's messages.
+func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent) {
+	f.report.Metrics.NotSent[reason].Inc()
+	if !f.hasNamedPause && f.changes.mayBeInTransit(was) {
+		f.hasNamedPause = true
+		f.report.Log.Info("skipping a row that an earlier session may have sent: publishing can pause for up to 30s", "id", id, "reason", string(reason))
+	}
 }
 
 // judgeInsert returns why nothing is sent for an insert; empty: its row is sent, or the insert if the row is nil.

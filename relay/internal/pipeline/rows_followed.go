@@ -84,7 +84,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 		return nil
 	}
 	if reason := judgeRow(row, page); reason != "" {
-		t.report.Metrics.NotSent[reason].Inc()
+		f.reportNotSent(announced, id, reason)
 		return p.skipEvent(index, p.position.Commit)
 	}
 	e := &row.Event
