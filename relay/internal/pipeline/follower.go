@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -156,6 +157,8 @@ func (f *follower) flushAllBut(kept int) error {
 type reading struct {
 	insert *insert
 	page   *rowread.Page
+	// isSendable says that the insert before it has judged it already, and that it is to be sent.
+	isSendable bool
 }
 
 // row returns nil if the row is gone, or the event has none.
@@ -203,7 +206,7 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 		if taken[table]++; page == nil || taken[table] > page.Answered || !page.Unreadable && !page.Snapshot.Visible(in.event.XID) {
 			break
 		}
-		readings = append(readings, reading{in, page})
+		readings = append(readings, reading{insert: in, page: page})
 	}
 	return readings, nil
 }
@@ -252,10 +255,11 @@ func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent
 
 // judgeInsert returns why nothing is sent for an insert; empty: its row is sent, or the insert if the row is nil.
 func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
-	e, row := &r.insert.event, r.row()
-	if e.Emitted {
+	e := &r.insert.event
+	if e.Emitted || r.isSendable {
 		return "", nil
 	}
+	row := r.row()
 	last, wasSent := f.sent.find(r.insert.id)
 	// A stream that has forgotten messages needs them again, although the relay has marked or deleted their rows.
 	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
@@ -276,15 +280,15 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 		}
 		return telemetry.Reused, nil
 	}
-	reason := judgeRow(row, r.page)
+	reason := judgeRow(row, r.page, e.DueAt)
 	if reason == "" && wasSent && r.page.Now.Sub(last.readAt) < f.duplicateWindow {
 		return telemetry.Reused, nil
 	}
 	return reason, nil
 }
 
-// judgeRow returns why a row is no event at present; empty: it is one.
-func judgeRow(row *outbox.Row, page *rowread.Page) telemetry.NotSent {
+// judgeRow returns why a row is no event at present; empty: it is one. knownDue is a due time that has come, and needs no parsing.
+func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
 	switch {
 	case page.Unreadable:
 		return telemetry.Unreadable
@@ -294,7 +298,7 @@ func judgeRow(row *outbox.Row, page *rowread.Page) telemetry.NotSent {
 		return telemetry.Done
 	case !row.Pending():
 		return telemetry.Cancelled
-	case !decoding.IsDue(&row.Event, page.Now):
+	case !bytes.Equal(row.Event.DueAt, knownDue) && !decoding.IsDue(&row.Event, page.Now):
 		return telemetry.Scheduled
 	}
 	return ""
@@ -307,6 +311,7 @@ func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint6
 		next := later[i]
 		if isSameRow := next.insert.id == sent.id && next.row() != nil && !sent.event.Emitted; !isSameRow {
 			if reason, err := f.judgeInsert(next, recorded); reason == "" || err != nil {
+				later[i].isSendable = i == 0 && err == nil // only this send comes in between, and it changes no other row's verdict
 				return false, err
 			}
 		}

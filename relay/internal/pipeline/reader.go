@@ -93,7 +93,7 @@ func (r *reader) handleDecoded(kind decoder.Kind, err error) error {
 	case err != nil:
 		return err
 	case kind == decoder.Insert:
-		return r.handleInsert(&r.decoder.Event)
+		return r.handleInsert(&r.decoder.Event, !isNoEvent)
 	case kind == decoder.Request:
 		return r.handleRequest(r.decoder.Event.Position, r.decoder.Event.XID, r.decoder.Request)
 	case kind == decoder.Commit:
@@ -222,12 +222,12 @@ func (r *reader) handleRequest(end event.Position, xid uint32, request event.Req
 }
 
 // handleInsert takes a row that was inserted, unless it is done already or is no event.
-func (r *reader) handleInsert(e *event.Event) error {
+func (r *reader) handleInsert(e *event.Event, isEvent bool) error {
 	if err := r.publishFirstWork(); err != nil || e.Position.Compare(r.done) <= 0 {
 		return err
 	}
 	switch {
-	case decoding.IsEvent(e):
+	case isEvent:
 		r.held.hold(e, r.decoder.Missing, r.decoder.Defect)
 		r.held.event.RowVersion = r.versionOf(e)
 	case decoding.IsPending(e):

@@ -83,7 +83,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 		p.markFound(index, m.sequence, aggregateTypeOf(row))
 		return nil
 	}
-	if reason := judgeRow(row, page); reason != "" {
+	if reason := judgeRow(row, page, nil); reason != "" {
 		f.reportNotSent(announced, id, reason)
 		return p.skipEvent(index, p.position.Commit)
 	}
