@@ -13,7 +13,7 @@ import (
 )
 
 // eventChecks are the names of the checks for events that would be published never, twice or late.
-var eventChecks = []string{"statuses", "skipped", "marker", "ids", "old_rows", "payloads", "time_zone", "backups", "other_publisher", "sweep"}
+var eventChecks = []string{"statuses", "skipped", "marker", "ids", "unique_keys", "old_rows", "payloads", "time_zone", "backups", "other_publisher", "sweep"}
 
 // checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
 func (e *examination) checkEvents(ctx context.Context) {
@@ -46,6 +46,7 @@ func (e *examination) checkEvents(ctx context.Context) {
 	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
 	check("marker", stateFault, findInEach(inspect.CheckMarkerValues), "no type or constraint refuses the values that the relay writes")
 	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
+	check("unique_keys", stateWarning, findInEach(inspect.CheckUniqueKeys), "none lets a pending row absorb a later change")
 	if e.mayStopBeforeFirstSweep(ctx, tables) {
 		check("old_rows", stateWarning, findUnsweptRows, "none stops the next start")
 	} else {

@@ -20,6 +20,7 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/detect"
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
@@ -78,6 +79,9 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	}
 	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
 		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
+	}
+	if err == nil && proposal.AsIs {
+		err = warnOfUniqueKeys(ctx, conn, cfg.Relay.Table, &report)
 	}
 	for _, warning := range proposal.Warnings {
 		fmt.Fprintf(&report, "\nWarning: %s.\n", quote.Line(warning))
@@ -212,6 +216,20 @@ func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table,
 	if err == nil && !query.Indexed {
 		fmt.Fprintf(report, "\nWarning: no index finds the rows that are pending and due. In a large table, rows that fall due or are pending again "+
 			"are published late. Create one:\n\n    %s;\n", quote.Statement(query.CreateIndex()))
+	}
+	return err
+}
+
+// warnOfUniqueKeys names the keys through which a pending row can absorb a later change.
+func warnOfUniqueKeys(ctx context.Context, conn *pgx.Conn, configured outbox.Table, report *strings.Builder) error {
+	tables, err := configured.ToMigrate(ctx, conn)
+	for _, table := range tables {
+		err := inspect.CheckUniqueKeys(ctx, conn, table)
+		if warning, ok := errors.AsType[*fault.Error](err); ok {
+			fmt.Fprintf(report, "\nWarning: %s.\n    %s\n", quote.Line(warning.What), quote.Line(warning.Remedy))
+		} else if err != nil {
+			return err
+		}
 	}
 	return err
 }
