@@ -203,13 +203,15 @@ func (p *publisher) raiseBarrier(index uint64, commit pglogrepl.LSN) error {
 	return p.chain.PassedOver(p.ctx, index, commit)
 }
 
-// awaitBarrier waits until the last event that was not sent is recorded. It flushes first: the events
-// published before it must not wait for that.
+// awaitBarrier waits until the last event that was not sent is recorded. It waits for the acks of the events before it first,
+// so that one round of the recorder takes them all, with no pause before it.
 func (p *publisher) awaitBarrier() error {
 	if !p.barrier.up {
 		return nil
 	}
-	p.chain.Flush()
+	if err := p.chain.Drain(p.ctx); err != nil {
+		return err
+	}
 	p.journal.Hurry()
 	if err := p.tracker.WaitRecorded(p.ctx, p.barrier.index); err != nil {
 		return err
