@@ -2,13 +2,11 @@ package checkpoint
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
@@ -125,7 +123,7 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 		return r, err
 	}
 	s.notReplicated, s.version = false, ""
-	s.version, err = s.runAll(ctx, steps)
+	s.version, err = s.runAll(ctx, s.beginBatch(len(o.Items)), steps)
 	for _, q := range steps {
 		r.add(q.recorded)
 		if err == nil {
@@ -174,7 +172,7 @@ func (s *Store) Record(ctx context.Context, o Outcomes) (r Recorded, err error) 
 		return r, err
 	}
 	s.notReplicated = false
-	version, err := s.runAll(ctx, steps)
+	version, err := s.runAll(ctx, &pgx.Batch{}, steps)
 	if err == nil && version == "" {
 		err = ErrSuperseded
 	}
@@ -272,100 +270,6 @@ const hold = `,
 			select id, 'published' as outcome, null as reason, null as event, version, n from unnest(@sent::text[], @sent_versions::text[]) with ordinality as p(id, version, n)
 			union all select id, 'failed', reason, event, version, 0 from unnest(@bad::text[], @reasons::text[], @events::text[], @bad_versions::text[]) as f(id, reason, event, version)) as h
 		order by id, n desc on conflict (slot, id) {on conflict})`
-
-// statement is a statement that is put together. It begins with the expression "advanced".
-type statement struct {
-	store   *Store
-	text    string        // of WITH
-	results string        // of SELECT, each behind a comma
-	args    pgx.NamedArgs // of both
-	dest    []any         // where the results go
-	rows    string        // the table whose rows it writes, if the relay has several: see TableError
-
-	recorded       Recorded // what it did with outcomes, once it has run
-	markedByOthers int      // see Store.TakeMarkedByOthers
-	changed        []string // see Store.TakeChanged
-	xid            uint32   // see Store.HasWritten; 0: it wasn't asked for
-}
-
-// begin starts a statement with the expression "advanced", under our epoch.
-func (s *Store) begin(text string, args pgx.NamedArgs) *statement {
-	args["slot"], args["epoch"] = s.table.Slot, s.epoch
-	return &statement{store: s, text: s.sql(text), args: args}
-}
-
-// run runs the statement, and returns the version of the checkpoint's row; empty: "advanced" had no row, so
-// nothing was done.
-func (q *statement) run(ctx context.Context) (version string, err error) {
-	return q.read(q.store.conn.QueryRow(ctx, q.sql(), q.args))
-}
-
-// read takes the results from their row.
-func (q *statement) read(row pgx.Row) (version string, err error) {
-	err = row.Scan(append([]any{&version}, q.dest...)...)
-	if err != nil && q.rows != "" {
-		err = &TableError{q.rows, err}
-	}
-	return version, err
-}
-
-// runAll runs the statements in one transaction, which Postgres begins with the first of them and commits behind the last: all
-// are sent together. It returns the version of the first.
-func (s *Store) runAll(ctx context.Context, all []*statement) (version string, err error) {
-	if len(all) == 1 {
-		return all[0].run(ctx)
-	}
-	batch := &pgx.Batch{}
-	for i, q := range all {
-		batch.Queue(q.sql(), q.args).QueryRow(func(row pgx.Row) error {
-			of, err := q.read(row)
-			if i == 0 {
-				version = of
-			}
-			return err
-		})
-	}
-	if err := s.conn.SendBatch(ctx, batch).Close(); err != nil {
-		return "", s.attribute(ctx, all, err)
-	}
-	return version, nil
-}
-
-// attribute adds the table to an error with which Postgres refused to prepare one of the statements. All are prepared before any
-// runs, so the error doesn't say which one it was.
-func (s *Store) attribute(ctx context.Context, all []*statement, err error) error {
-	var pgErr *pgconn.PgError
-	var known *TableError
-	if !errors.As(err, &pgErr) || errors.As(err, &known) {
-		return err
-	}
-	for _, q := range all {
-		sql, _, rewriting := q.args.RewriteQuery(ctx, s.conn, q.sql(), nil)
-		if rewriting != nil {
-			return err
-		}
-		if _, refused := s.conn.PgConn().Prepare(ctx, "", sql, nil); refused != nil {
-			return &TableError{q.rows, err}
-		}
-	}
-	return err
-}
-
-func (q *statement) sql() string {
-	return q.text + `
-	select coalesce((select ctid::text from advanced), '')` + q.results
-}
-
-// runClaimed runs a statement that doesn't move the checkpoint. If another relay has claimed it, the error
-// is ErrSuperseded.
-func (q *statement) runClaimed(ctx context.Context) error {
-	q.store.notReplicated = false
-	version, err := q.run(ctx)
-	if err == nil && version == "" {
-		err = ErrSuperseded
-	}
-	return q.store.explain("use", q.store.durable(err))
-}
 
 // record adds the outcomes to the statement, and returns it with those for further tables.
 func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, err error) {

@@ -56,6 +56,8 @@ type Store struct {
 	// somebody holds a snapshot for long, Postgres removes no old version of the row, and a search by the
 	// slot's name reads all of them.
 	version string
+	// plans limits the age of the generic plans that an advance uses.
+	plans postgres.PlanExpiry
 	// notReplicated says that the commit of the present statement has stopped waiting for its standby. The
 	// connection's handler for notices sets it.
 	notReplicated bool

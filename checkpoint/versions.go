@@ -76,7 +76,7 @@ func (q *statement) addComparison(table outbox.Table, ids, versions []string) {
 }
 
 // maxChanged bounds the ids that TakeChanged returns, and maxWrites the transactions that HasWritten knows.
-const maxChanged, maxWrites = 100, 4096
+const maxChanged, maxWrites = 100, 1 << 14
 
 // noteWrites keeps the results of a statement that are about versions.
 func (s *Store) noteWrites(q *statement) {

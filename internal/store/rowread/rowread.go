@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 )
@@ -39,6 +40,7 @@ type Reader struct {
 	table   outbox.Table
 	mapping mapping.Table
 	scanner *mapping.RowScanner
+	plans   *postgres.PlanExpiry // of the connection
 
 	// The statements. Those for rows are empty if they depend on the ids. plainRows doesn't look for recorded failures.
 	facts, leftovers, rows, plainRows string
@@ -51,10 +53,10 @@ type Reader struct {
 // Limits of Reader.step.
 const firstStep, lastStep = 16, 1 << 16
 
-// NewReader returns the reader of one table.
-func NewReader(table outbox.Table) *Reader {
+// NewReader returns the reader of one table. The readers of a connection share plans.
+func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
 	m, waiting := table.Mapping(), table.Kept("outbox_relay_leftovers")+" where slot = $1 and waiting"
-	r := &Reader{table: table, mapping: m, scanner: mapping.NewRowScanner(m), step: firstStep,
+	r := &Reader{table: table, mapping: m, scanner: mapping.NewRowScanner(m), plans: plans, step: firstStep,
 		facts:     `select pg_catalog.pg_current_snapshot()::text as before_rows, pg_catalog.clock_timestamp(), exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
 		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
 	if !table.ByTime {
@@ -87,6 +89,7 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes i
 		page.Rows[id] = row
 	}
 	var batch pgx.Batch
+	r.plans.QueueDiscard(&batch, time.Now())
 	r.queueFacts(&batch, ids, page)
 	query, hadRecords := r.plainRows, r.hasRecords
 	if hadRecords {

@@ -28,6 +28,7 @@ type CommittedRows struct {
 	tables   outbox.Table
 	epoch    int64     // of the session's claim
 	conn     *pgx.Conn // nil: not connected
+	plans    postgres.PlanExpiry
 	readers  map[tableKey]*rowread.Reader
 	paused   map[string]time.Time // until when tables count as unreadable, by the prefix of their ids
 }
@@ -132,7 +133,7 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids [
 func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 	key := tableKey{table.Layout.OID, table.Naming.Prefix, table.Columns.MaxBytes}
 	if c.readers[key] == nil {
-		c.readers[key] = rowread.NewReader(table)
+		c.readers[key] = rowread.NewReader(table, &c.plans)
 	}
 	return c.readers[key]
 }

@@ -30,8 +30,11 @@ const (
 
 // pacing decides when the next round begins. It is pure.
 type pacing struct {
-	last time.Time // when the last round ended
-	// paidUntil advances by restPause with each round for few outcomes. It may be spareRounds ahead of the present.
+	// marksSoon says that few outcomes wait only for gatherPause. If the relay follows rows, the application's writes to a row
+	// that is sent and still pending decide which events there are.
+	marksSoon bool
+	last      time.Time // when the last round ended
+	// paidUntil advances by restPause with each round for few outcomes. It is at most spareRounds ahead of the present.
 	paidUntil time.Time
 }
 
@@ -43,6 +46,9 @@ func (p *pacing) nextRound(w work) time.Time {
 	case dueWork:
 		return p.last.Add(gatherPause)
 	case fewOutcomes:
+		if p.marksSoon {
+			return p.last.Add(gatherPause)
+		}
 		return latest(p.last.Add(gatherPause), p.nextSpare())
 	}
 	return p.last.Add(checkEvery)
@@ -53,7 +59,7 @@ func (p *pacing) nextSpare() time.Time { return p.paidUntil.Add(-(spareRounds - 
 
 // begin notes the start of a round.
 func (p *pacing) begin(w work, now time.Time) {
-	if w == fewOutcomes {
+	if w == fewOutcomes && !now.Before(p.nextSpare()) {
 		p.paidUntil = latest(p.paidUntil, now).Add(restPause)
 	}
 }

@@ -28,3 +28,18 @@ func TestPacingOfSteadyFlow(t *testing.T) {
 		t.Errorf("many outcomes wait for %s", pause)
 	}
 }
+
+func TestFollowedRowsAreMarkedSoon(t *testing.T) {
+	p := pacing{marksSoon: true, last: time.Unix(1, 0)}
+	for round := range 1000 {
+		next := p.nextRound(fewOutcomes)
+		if pause := next.Sub(p.last); pause != 50*time.Millisecond {
+			t.Fatalf("round %d comes after %s", round, pause)
+		}
+		p.begin(fewOutcomes, next)
+		p.last = next
+	}
+	if busy := p.nextSpare().Sub(p.last); busy <= 0 || busy > restPause {
+		t.Errorf("the flow counts as steady for %s after its end", busy)
+	}
+}

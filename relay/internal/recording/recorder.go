@@ -142,6 +142,7 @@ func New(c Config) *Recorder {
 		rows:        newRowWriter(c.DB, c.Report),
 		marks:       newOtherMarks(c.Report, c.Earlier),
 		changed:     changedRows{},
+		pacing:      pacing{marksSoon: c.DB.Table.Columns.FollowsRows},
 		skips:       newSkipLog(c.Report),
 		deferred:    deferredEvents{report: c.Report, due: map[uint32]dueTable{}, added: make(chan struct{}, 1)},
 		publication: publication{fingerprint: c.Checkpoint.Publication}, urgent: make(chan struct{}, 1),
