@@ -142,12 +142,10 @@ func (f *follower) flushAllBut(kept int) error {
 			f.page = f.page[1:]
 		}
 	}
-	if kept > 0 {
-		f.awaitsCommit.Store(true)
-		return nil
+	if f.page = slices.Delete(all, 0, len(all)-kept); kept == 0 {
+		f.memory = f.memory[:0]
 	}
-	clear(all)
-	f.page, f.memory = all[:0], f.memory[:0]
+	f.awaitsCommit.Store(kept > 0)
 	return nil
 }
 
