@@ -80,7 +80,7 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
 		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
 	}
-	if err == nil && proposal.AsIs {
+	if err == nil {
 		err = warnOfUniqueKeys(ctx, conn, cfg.Relay.Table, &report)
 	}
 	for _, warning := range proposal.Warnings {

@@ -25,6 +25,7 @@ type uniqueKey struct {
 type keyColumn struct {
 	Name        string
 	IsGenerated bool // its default is a new value for each row
+	IsConstant  bool // its default is a literal, as for the version of a schema
 	IsReference bool // it is the only column of a foreign key
 }
 
@@ -32,6 +33,7 @@ type keyColumn struct {
 const selectUniqueKeys = `select i.indexrelid::regclass::text, keys, coalesce(pg_get_expr(indpred, indrelid), ''),
 		(select jsonb_agg(jsonb_build_object('Name', attname,
 				'IsGenerated', attidentity <> '' or attgenerated = '' and pg_get_expr(adbin, adrelid) ~* '(nextval|uuid|ulid|random|clock_timestamp)\w*\(',
+				'IsConstant', pg_get_expr(adbin, adrelid) !~ '\(',
 				'IsReference', exists (select from pg_constraint where conrelid = attrelid and contype = 'f' and conkey = array[attnum])))
 			from pg_attribute left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
 			where attrelid = indrelid and (attnum = any (indkey[0:indnkeyatts - 1]) or indexprs::text like '%:varattno ' || attnum || ' %'))
@@ -43,10 +45,10 @@ const selectUniqueKeys = `select i.indexrelid::regclass::text, keys, coalesce(pg
 // Patterns for names in lower case and without underscores.
 var (
 	// eventIDNames identify one event, or its place among those of its aggregate.
-	eventIDNames = regexp.MustCompile(`^((outbox|domain|integration|cloud|nats)?(event|evt|message|msg|outbox|notification|envelope|record|entry|` +
-		`publication|public|external|unique|ce)?(id|uuid|guid|uid|ulid|identifier)|.*(version|revision|sequence|seq|position|offset)(number|num|no|nr|id)?)$`)
-	// idempotencyNames identify one event only in a key that outlasts its publication.
-	idempotencyNames = regexp.MustCompile(`idempoten|dedup`)
+	eventIDNames = regexp.MustCompile(`^((outbox|domain|integration|cloud|nats)?(event|evt|message|msg|outbox|envelope|ce)?(id|uuid|guid|ulid|identifier)|` +
+		`(aggregate|agg|entity|stream|global)?(version|revision|(event)?(sequence|seq|position|offset))(number|num|no|nr)?)$`)
+	// likelyIDNames can also identify an entity. They count only as the relay's id, or in a key that outlasts the row's publication.
+	likelyIDNames = regexp.MustCompile(`idempoten|dedup|(event|message)id$|^(eventversion|(record|entry|external|public|publication|unique|notification|u)id)$`)
 )
 
 // CheckUniqueKeys describes the keys through which a row that is sent, and not marked yet, can absorb a later change: the application's
@@ -71,8 +73,8 @@ func CheckUniqueKeys(ctx context.Context, conn *pgx.Conn, t outbox.Table) error 
 		remedy += "; or let ON CONFLICT DO UPDATE set the row to pending and change its message, as with a version in the payload"
 	}
 	return &fault.Error{What: fmt.Sprintf("a pending row of %s can absorb a later change through the unique key %s: "+
-		"a row stays pending for a moment after it is sent, and an insert that conflicts with it then can get no event", t, strings.Join(names, ", or ")),
-		Remedy: "unless each event has a new value there, " + remedy}
+		"a row stays pending for a moment after it is sent, so ON CONFLICT can drop the next event", t, strings.Join(names, ", or ")),
+		Remedy: remedy + ". A key that differs for each event needs no change"}
 }
 
 // identifiesEvent reports whether a later event has another value in this column of the key.
@@ -81,10 +83,10 @@ func (k uniqueKey) identifiesEvent(c keyColumn, t outbox.Table) bool {
 	switch {
 	case c.IsGenerated, c.Name == t.Columns.Name("created_at"), c.Name == t.Columns.Name("order"):
 		return true
-	case c.IsReference, c.Name == t.Columns.Name("aggregate_id"), strings.Contains(name, "schema"):
+	case c.IsReference, c.IsConstant, c.Name == t.Columns.Name("aggregate_id"):
 		return false
 	}
-	return eventIDNames.MatchString(name) || idempotencyNames.MatchString(name) && !k.endsWithPublication(t)
+	return eventIDNames.MatchString(name) || likelyIDNames.MatchString(name) && (c.Name == t.Columns.Name("id") || !k.endsWithPublication(t))
 }
 
 // endsWithPublication reports whether a row leaves the key when it is published.

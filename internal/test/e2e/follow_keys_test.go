@@ -17,6 +17,9 @@ func TestKeysThatAbsorbChangesAreNamed(t *testing.T) {
 		"absorbs_included":   `(kind) include (id)`,
 		"absorbs_dedup":      `(dedup_key) where sent is null`,
 		"absorbs_reference":  `(message_id)`,
+		"absorbs_record":     `(kind, record_id) where sent is null`,
+		"absorbs_conversion": `(conversion_id)`,
+		"absorbs_constant":   `(aggregate_id, version)`,
 		"spares_serial":      `(aggregate_id, n) where sent is null`,
 		"spares_own_id":      `("EventId")`,
 		"spares_own_folded":  `(lower("EventId")) where sent is null`,
@@ -25,7 +28,8 @@ func TestKeysThatAbsorbChangesAreNamed(t *testing.T) {
 		"spares_dedup":       `(dedup_key) where dedup_key is not null`,
 	}
 	create := `create table messages (id int primary key); create table box (id uuid primary key, n serial, "EventId" text, token uuid default gen_random_uuid(),
-		aggregate_id text, aggregate_version int, kind text, dedup_key text, message_id int references messages, payload text, sent timestamptz)`
+		aggregate_id text, aggregate_version int, kind text, dedup_key text, message_id int references messages, payload text, sent timestamptz,
+		record_id text, conversion_id text, version int default 1)`
 	for name, key := range keys {
 		create += "; create unique index " + name + " on box " + key
 	}
@@ -53,4 +57,13 @@ func TestPrimaryKeyThatAbsorbsChangesIsNamed(t *testing.T) {
 	requireWords(t, g.findCheck("unique_keys").Found, "box_pkey", "product_id")
 	g.exec(`alter table box alter product_id add generated always as identity`)
 	g.requirePassedCheck("unique_keys", "")
+}
+
+func TestInitNamesKeyOfBuiltInTable(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.migrate()
+	b.exec(`create unique index one_per_aggregate on events (aggregate_id) where status = 'pending'`)
+	requireWords(t, b.runToEnd(0, "init", "--yes"), "one_per_aggregate")
 }
