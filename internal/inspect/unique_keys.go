@@ -25,7 +25,7 @@ type uniqueKey struct {
 type keyColumn struct {
 	Name        string
 	IsGenerated bool // its default is a new value for each row
-	IsConstant  bool // its default is a literal, as for the version of a schema
+	IsConstant  bool // its default is a number, as for the version of a schema
 	IsReference bool // it is the only column of a foreign key
 }
 
@@ -33,7 +33,7 @@ type keyColumn struct {
 const selectUniqueKeys = `select i.indexrelid::regclass::text, keys, coalesce(pg_get_expr(indpred, indrelid), ''),
 		(select jsonb_agg(jsonb_build_object('Name', attname,
 				'IsGenerated', attidentity <> '' or attgenerated = '' and pg_get_expr(adbin, adrelid) ~* '(nextval|uuid|ulid|random|clock_timestamp)\w*\(',
-				'IsConstant', pg_get_expr(adbin, adrelid) !~ '\(',
+				'IsConstant', pg_get_expr(adbin, adrelid) ~ '^[0-9]+$',
 				'IsReference', exists (select from pg_constraint where conrelid = attrelid and contype = 'f' and conkey = array[attnum])))
 			from pg_attribute left join pg_attrdef on (adrelid, adnum) = (attrelid, attnum)
 			where attrelid = indrelid and (attnum = any (indkey[0:indnkeyatts - 1]) or indexprs::text like '%:varattno ' || attnum || ' %'))

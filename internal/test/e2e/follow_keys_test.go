@@ -27,7 +27,8 @@ func TestKeysThatAbsorbChangesAreNamed(t *testing.T) {
 		"spares_version":     `(aggregate_id, aggregate_version)`,
 		"spares_dedup":       `(dedup_key) where dedup_key is not null`,
 	}
-	create := `create table messages (id int primary key); create table box (id uuid primary key, n serial, "EventId" text, token uuid default gen_random_uuid(),
+	create := `create table messages (id int primary key); create table box (id uuid primary key, n serial, "EventId" text default '',
+		token uuid default gen_random_uuid(),
 		aggregate_id text, aggregate_version int, kind text, dedup_key text, message_id int references messages, payload text, sent timestamptz,
 		record_id text, conversion_id text, version int default 1)`
 	for name, key := range keys {
