@@ -53,6 +53,7 @@ type sweptTable struct {
 	planned time.Time        // when the query was prepared
 	next    time.Time        // when the next sweep is due
 	took    [3]time.Duration // Postgres's work for the latest sweeps with few rows
+	trips   [3]time.Duration // the rest of the latest sweeps' time, which is their round trip
 }
 
 // cost returns the duration of a sweep. One slow sweep can be the machine's fault, so the quickest counts.
@@ -145,7 +146,11 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 		}
 		t.query, t.planned = query, time.Now()
 	}
+	began := time.Now()
 	ids, work, err := t.query.Find(ctx, conn, limit)
+	if err == nil {
+		t.trips = [3]time.Duration{t.trips[1], t.trips[2], time.Since(began) - work}
+	}
 	if err == nil && len(ids) < min(limit, fewRows) {
 		t.took = [3]time.Duration{t.took[1], t.took[2], work}
 	} else {
@@ -158,10 +163,17 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 // tables share one budget, and the slow ones another.
 func (s *Sweeper) scheduleTables(swept time.Time) {
 	costs := map[bool]time.Duration{}
+	var trips time.Duration
 	for _, t := range s.tables {
 		costs[t.cost() > slowSweep] += t.cost()
+		trips += slices.Min(t.trips[:])
 	}
 	var late []string
+	if trips > lateSweep {
+		late = append(late, "")
+		s.conns.Report.Board.Raise(problem.SweepLate, "", "duration", trips.Round(time.Second),
+			"remedy", "each table takes a round trip: run the relay closer to Postgres")
+	}
 	for _, t := range s.tables {
 		pause := sweepShare * costs[t.cost() > slowSweep]
 		if t.next.Equal(swept) {
