@@ -74,7 +74,7 @@ func CheckUniqueKeys(ctx context.Context, conn *pgx.Conn, t outbox.Table) error 
 	}
 	return &fault.Error{What: fmt.Sprintf("a pending row of %s can absorb a later change through the unique key %s: "+
 		"a row stays pending for a moment after it is sent, so ON CONFLICT can drop the next event", t, strings.Join(names, ", or ")),
-		Remedy: remedy + ". A key that differs for each event needs no change"}
+		Remedy: "keep a key that differs for each event, or is meant to drop repeats. Otherwise " + remedy}
 }
 
 // identifiesEvent reports whether a later event has another value in this column of the key.

@@ -54,7 +54,7 @@ func (r Reporter) RowsRefused(err error) {
 // RowSentAgain reports a row that has a message already, and is pending again.
 func (r Reporter) RowSentAgain(id string, hasChanged bool) {
 	const remedy = "if that isn't intended, the likely cause is an ORM that saves the whole entity again, with its old marker: " +
-		"update only changed columns, or make the marker read-only there; outbox_relay_rows_sent_again_total counts all such rows"
+		"let it update only changed columns; outbox_relay_rows_sent_again_total counts such rows"
 	if hasChanged {
 		r.Metrics.sentAgain[changedContent].Inc()
 		r.changedRow.Do(func() { r.Log.Info("a row is sent again with changed content", "id", id, "remedy", remedy) })
