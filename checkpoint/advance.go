@@ -149,7 +149,7 @@ func (s *Store) advancing(ctx context.Context, a Advance, o Outcomes) ([]*statem
 	case a.Batch.Rows > 0 && a.Batch.Source == record.Backfill:
 		batch = `, backfilled = backfilled + @rows::int`
 	case a.Batch.Rows > 0 && a.Batch.Last:
-		batch = `, format = case phase when 'streaming' then 1 else 2 end`
+		batch = `, format = ` + s.chooseFormat(`case phase when 'streaming' then 1 else 2 end`)
 	}
 	q := s.begin(strings.NewReplacer("{version}", version, "{batch}", batch).Replace(advance), pgx.NamedArgs{
 		"version": s.version, "commit": a.Position.Commit.String(), "ordinal": a.Position.Ordinal, "sequence": a.Sequence,

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
@@ -78,6 +79,19 @@ func (s *Store) IsParked(ctx context.Context, e *event.Event) (bool, error) {
 		}
 	}
 	return s.Failed(ctx, string(e.ID))
+}
+
+// IsParkedByHand is IsParked for failures that Park has recorded.
+func (s *Store) IsParkedByHand(ctx context.Context, e *event.Event) (bool, error) {
+	part, byHand := s.table.Parts([]string{string(e.ID)})[0], fault.ParkedByHand
+	m := part.Table.Mapping()
+	found, err := postgres.Value[bool](ctx, s.conn, `select exists (select from `+m.Name+` e where `+m.IsAmong("$1")+` and `+byHand.Matches(m.LastReason())+`)`+
+		s.sql(` or exists (select from {leftovers} where slot = $2 and id = $3 and event is null and `+byHand.Matches("reason")+`)`),
+		m.Argument(part.IDs...), s.table.Slot, string(e.ID))
+	if !found {
+		return false, fault.Wrap(err, "read the status of event %s", e.ID)
+	}
+	return s.IsParked(ctx, e)
 }
 
 // Landed writes that these failed events are stored after all, and returns the ids of those whose rows or leftovers said that

@@ -12,12 +12,13 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
 
-// Format is the newest format of the checkpoint's row that this release knows. It refuses a newer one
+// Format is the newest format of the checkpoint's row for a stream of the relay's own. A release refuses a newer one
 // rather than guess what it means.
 //
 // A row has the oldest format that can express what it says, so that an older release can take over after a
@@ -52,6 +53,8 @@ type Store struct {
 	claimed string
 	// claimedPosition is the checkpoint's position when we claimed. Events up to it come again only if the relay goes back.
 	claimedPosition event.Position
+	// stream is the checkpoint's, for chooseFormat.
+	stream string
 	// version is the row's ctid after the last advance; empty: not known. It finds the row at once. While
 	// somebody holds a snapshot for long, Postgres removes no old version of the row, and a search by the
 	// slot's name reads all of them.
@@ -103,10 +106,10 @@ func (s *Store) row(ctx context.Context, text string, args ...any) pgx.Row {
 // Create writes the checkpoint of a slot that doesn't exist yet, and deletes what an earlier slot of that
 // name has left. If there is a checkpoint already, it does nothing.
 func (s *Store) Create(ctx context.Context, c record.Checkpoint) error {
-	s.notReplicated, s.version = false, ""
+	s.notReplicated, s.version, s.stream = false, "", c.Stream
 	_, err := s.conn.Exec(ctx, s.sql(`with created as (insert into {checkpoints} (slot, format, phase, system_identifier, timeline,
 			commit_lsn, ordinal, confirmed_lsn, stream, stream_created_at, stream_sequence, unrecorded_bound, publication_state)
-		values (@slot, 1, 'creating', @system, @timeline, '0/0', 0, '0/0', @stream, @created, @sequence, 0, nullif(@publication, ''))
+		values (@slot, `+s.chooseFormat("1")+`, 'creating', @system, @timeline, '0/0', 0, '0/0', @stream, @created, @sequence, 0, nullif(@publication, ''))
 		on conflict (slot) do nothing returning slot),
 		batch as (delete from {batches} b using created where b.slot = created.slot)
 		delete from {history} h using created where h.slot = created.slot`),
@@ -137,7 +140,7 @@ func (s *Store) read(ctx context.Context) (record.Checkpoint, error) {
 func (s *Store) Claim(ctx context.Context) (record.Checkpoint, error) {
 	s.notReplicated, s.version, s.hasNoRecords = false, "", false
 	c, epoch, err := scan(s.row(ctx, `update {checkpoints} set epoch = epoch + 1 where slot = $1 returning epoch, `+columns, s.table.Slot))
-	s.epoch, s.claimed, s.claimedPosition = epoch, c.Publication, c.Position
+	s.epoch, s.claimed, s.claimedPosition, s.stream = epoch, c.Publication, c.Position, c.Stream
 	if err == nil {
 		err = known(c)
 	}
@@ -163,7 +166,7 @@ func (s *Store) Claimed(ctx context.Context) error {
 // Renew writes a fresh checkpoint for a new slot: that of a lost one, or of another cluster, means nothing
 // there. The stream continues behind the same sequence.
 func (s *Store) Renew(ctx context.Context, c record.Checkpoint) error {
-	return s.change(ctx, "renew", `phase = @phase, format = 1, system_identifier = @system, timeline = @timeline,
+	return s.change(ctx, "renew", `phase = @phase, format = `+s.chooseFormat("1")+`, system_identifier = @system, timeline = @timeline,
 			commit_lsn = @commit::pg_lsn, ordinal = @ordinal, confirmed_lsn = @confirmed::pg_lsn,
 			stream_sequence = @sequence, message_id = nullif(@message::text, ''), unrecorded_bound = @bound,
 			foreign_seen = foreign_seen or @foreign, publication_state = nullif(@publication::text, ''),
@@ -179,8 +182,8 @@ func (s *Store) Renew(ctx context.Context, c record.Checkpoint) error {
 // the publication looks like, and how many events may from now on be stored without being recorded. It must
 // return before anything is sent.
 func (s *Store) Begin(ctx context.Context, c record.Checkpoint) error {
-	return s.change(ctx, "begin", `phase = @phase, format = case when @phase = 'backfilling' or exists (select from {batches} b
-				where b.slot = @slot and b.done < cardinality(b.ids)) then 2 else 1 end,
+	return s.change(ctx, "begin", `phase = @phase, format = `+s.chooseFormat(`case when @phase = 'backfilling' or exists (select from {batches} b
+				where b.slot = @slot and b.done < cardinality(b.ids)) then 2 else 1 end`)+`,
 			timeline = @timeline, commit_lsn = @commit::pg_lsn, ordinal = @ordinal, confirmed_lsn = @confirmed::pg_lsn,
 			unrecorded_bound = @bound, foreign_seen = foreign_seen or @foreign, others_subject = nullif(@others::text, ''),
 			publication_state = case when publication_state is not distinct from nullif(@claimed::text, '') then @publication else publication_state end,
@@ -192,7 +195,7 @@ func (s *Store) Begin(ctx context.Context, c record.Checkpoint) error {
 
 // Backfilled records that the backfill is complete, and deletes its list.
 func (s *Store) Backfilled(ctx context.Context) error {
-	return s.change(ctx, "end the backfill of the", `phase = 'streaming', format = 1, backlog_end = null, updated_at = now()`,
+	return s.change(ctx, "end the backfill of the", `phase = 'streaming', format = `+s.chooseFormat("1")+`, backlog_end = null, updated_at = now()`,
 		`, batch as (delete from {batches} b using changed where b.slot = changed.slot),
 		listed as (delete from {backlog} b using changed where b.slot = changed.slot)`, pgx.NamedArgs{})
 }
@@ -324,7 +327,7 @@ func scan(row pgx.Row) (c record.Checkpoint, epoch int64, err error) {
 // known refuses a checkpoint that a newer release may have written.
 func known(c record.Checkpoint) error {
 	switch {
-	case c.Format < 1 || c.Format > Format:
+	case (c.Format < 1 || c.Format > Format) && (c.Format != anyStreamFormat || c.Stream != route.AnyStream):
 		return fmt.Errorf("its format is %d, but this release supports 1 to %d: run the release that wrote it, or a newer one", c.Format, Format)
 	case c.Phase != record.Creating && c.Phase != record.Backfilling && c.Phase != record.Streaming:
 		return fmt.Errorf("its phase is %q, which this release does not know", c.Phase)

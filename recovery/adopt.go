@@ -5,6 +5,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 )
 
@@ -18,7 +19,9 @@ type Move struct {
 // moved compares the checkpoint with the server and the configuration. Decide refuses what differs, and Adopt
 // is there to change it.
 func (f Facts) moved() Move {
-	return Move{Rows: f.Checkpoint.SystemID != f.Server.SystemID, Stream: f.Checkpoint.Stream != f.Outbox.Stream}
+	was, now := f.Checkpoint.Stream, f.Outbox.Stream
+	isOwn := was != route.AnyStream && now != route.AnyStream // a start changes the mode by itself
+	return Move{Rows: f.Checkpoint.SystemID != f.Server.SystemID, Stream: isOwn && was != now}
 }
 
 // Adopt returns what has moved, if the outbox can continue in the configured stream. All facts must be

@@ -11,7 +11,7 @@ import (
 
 // sessionProblems are the kinds that only a running session can observe.
 var sessionProblems = []*problem.Kind{problem.RecordingRefused, problem.Invisible, problem.StandbySlotBehind, problem.Unrecorded, problem.Stalled,
-	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate}
+	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate, problem.EventWaits}
 
 // Board returns the present problems of the relay. It is meant for package ops, which shows them. Safe for concurrent use.
 func (r *Relay) Board() *problem.Board {
@@ -95,7 +95,7 @@ func (s *session) slowRecord() Trouble {
 
 // interruption says why nothing is stored at present; empty: it is.
 func (s *session) interruption() string {
-	if since, why := s.chain.Interrupted(); why != nil {
+	if since, why := s.sender.Interrupted(); why != nil {
 		return fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", why, rough(time.Since(since)))
 	}
 	return ""

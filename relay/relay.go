@@ -208,7 +208,9 @@ func (r *Relay) runSession(ctx context.Context) error {
 		last := Status{}
 		s.describe(&last)
 		r.lastSession.Store(&last)
-		r.past.Trial = s.chain.Trial()
+		if chain, isChain := s.sender.(*sink.Chain); isChain {
+			r.past.Trial = chain.Trial()
+		}
 		recorder := s.recorder.State()
 		r.past.Replicated, r.past.LastSent = recorder.Replicated, max(r.past.LastSent, recorder.LastCommit)
 		r.hasRecorded.Store(r.recorded())

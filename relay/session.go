@@ -13,6 +13,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
@@ -30,7 +31,7 @@ import (
 // session is one run of the pipeline, from its start to whatever ends it. Nothing of it outlives it: the
 // next session starts from the checkpoint.
 //
-// Data goes one way round. The replication session hands each message to the pipeline, whose chain sends the
+// Data goes one way round. The replication session hands each message to the pipeline, whose sender sends the
 // events. Their outcomes go through the tracker to the recorder, which writes them together with the checkpoint
 // and then confirms the LSN to the slot.
 type session struct {
@@ -41,8 +42,8 @@ type session struct {
 	confirmed pglogrepl.LSN        // the slot's confirmed LSN when reading began
 
 	decoder   *decoder.Decoder   // the pipeline's, which the session reads only after the reading has ended
-	pipeline  *pipeline.Pipeline // runs in the goroutine of run; chain, recorder and jobs have their own
-	chain     *sink.Chain
+	pipeline  *pipeline.Pipeline // runs in the goroutine of run; sender, recorder and jobs have their own
+	sender    sink.Sender
 	tracker   *checkpoint.Tracker
 	recorder  *recording.Recorder
 	recording telemetry.Activity // the recorder's present use of its connection
@@ -74,7 +75,7 @@ func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotS
 	s.connectPipeline(from)
 	s.keeper = housekeeping.NewHousekeeper(housekeeping.Config{Endpoints: conns.Config, Report: s.report, Tables: conns.DB.Tables.Usable().All(),
 		Retention: config.Housekeeping.Retention, Retries: config.Housekeeping.Retries,
-		Limits: s.chain, RecorderIdle: s.recorder.IdleLock(), IsStreaming: func() bool { return s.state.Load() == Streaming }})
+		Limits: s.sender, RecorderIdle: s.recorder.IdleLock(), IsStreaming: func() bool { return s.state.Load() == Streaming }})
 	s.jobs = slices.Concat(s.keeper.Jobs(), housekeeping.NewTableWatch(s.recorder, s.report, slotStats).Jobs(), []housekeeping.Job{
 		{Step: s.recorder.WriteLeftovers},
 		{Step: s.recorder.NoteOtherMarks},
@@ -88,13 +89,16 @@ func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotS
 	return s
 }
 
-// connectPipeline creates the pipeline and its chain.
+// connectPipeline creates the pipeline and its sender.
 func (s *session) connectPipeline(from startup.Point) {
 	db, stream, config := s.conns.DB, s.conns.Stream, s.config.Sink(s.conns.System)
 	config.Message.Columns = db.Table.Columns
 	s.limits = window.Limits{Messages: config.MaxInflight, Bytes: config.MaxBytes}
 	origin := sink.Origin{Stream: stream, Message: config.Message, Foreign: from.Checkpoint.Foreign, Others: from.Checkpoint.Others,
 		Newcomer: from.Newcomer, Trial: from.Trial, InTransit: from.Earlier, Shifted: from.Found.Shifted(), LookEvery: streamLookEvery}
+	if stream.Name == route.AnyStream { // events are sent again whatever a restored checkpoint says, and no late copy matters
+		origin.InTransit.Events, from.Earlier = MaxUnrecorded, window.InTransit{}
+	}
 	s.rows = recording.NewCommittedRows(s.recorder, s.conns)
 	duplicateWindow := stream.DuplicateWindow()
 	if config.Message.IDHeader == "Outbox-Id" {
@@ -103,11 +107,12 @@ func (s *session) connectPipeline(from startup.Point) {
 	s.pipeline = pipeline.New(pipeline.Config{
 		Journal: s.recorder, StreamJournal: s.recorder, Rows: recording.NewRows(s.recorder, s.conns.Config.Backfill), CommittedRows: s.rows,
 		BacklogList: recording.NewBacklogList(s.recorder), Catalog: recording.NewCatalog(s.recorder),
-		Tracer:  &tracing{tracer: s.config.Tracer, onDone: s.config.OnDone, message: config.Message, stream: stream.Name},
+		Tracer:  &tracing{tracer: s.config.Tracer, onDone: s.config.OnDone, message: config.Message},
 		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
-		NewChain: func(listener sink.Listener) *sink.Chain {
-			s.chain = s.conns.Client.NewChain(origin, listener)
-			return s.chain
+		Message: config.Message,
+		NewSender: func(listener pipeline.Listener) pipeline.Sender {
+			s.sender = s.conns.Client.NewSender(origin, listener)
+			return s.sender
 		},
 		OnStreaming: func(after event.Position) {
 			s.state.Store(Streaming)
@@ -134,7 +139,7 @@ func (s *session) run(ctx context.Context) error {
 	defer s.rows.Close()
 	defer context.AfterFunc(work, func() { stop(nil) })() // a part that fails ends the reading
 
-	group.Go(func() error { return s.chain.Run(work) })
+	group.Go(func() error { return s.sender.Run(work) })
 	group.Go(func() error { return s.recorder.Run(work, stop) })
 	group.Go(func() error {
 		defer s.keeper.Close()
@@ -188,7 +193,7 @@ func (s *session) endState() State {
 func (s *session) drainAtStop(work context.Context) {
 	log := s.report.Log
 	s.state.Store(Stopping)
-	events, _ := s.chain.InFlight()
+	events, _ := s.sender.InFlight()
 	log.Info("stopping", "events", events)
 	switch err := s.drain(work); {
 	case err != nil:
@@ -206,7 +211,7 @@ func (s *session) drain(work context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(work, grace/4*3, fmt.Errorf("three quarters of OUTBOX_SHUTDOWN_GRACE (%s) have passed", grace))
 	defer cancel()
 	defer s.showDraining(ctx)()
-	drained := s.chain.Drain(ctx)
+	drained := s.sender.Drain(ctx)
 	if err := s.recorder.Flush(ctx, drained == nil && s.pipeline.HasPassedFound()); err != nil {
 		return err
 	}

@@ -8,9 +8,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -120,7 +121,11 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 		return err
 	}
 	owner := e.conns.Config.Sink(e.conns.System).Stream
-	known := f.Checkpoint != nil && f.Checkpoint.Phase == record.Streaming
+	if owner.Name == route.AnyStream {
+		_, err := client.View().NewLookup().ListNames(ctx, cmp.Or(owner.Subjects, streamview.AnySubject))
+		return err
+	}
+	known := endpoints.NeedsStream(f.Checkpoint)
 	described, err := client.Describe(ctx, owner)
 	switch {
 	case errors.Is(err, sink.ErrNoStream) && create && !known:

@@ -154,9 +154,9 @@ func toLatencies(histogram *dto.Histogram) (all []Latency, sumSeconds float64) {
 
 // describe adds the session's figures.
 func (s *session) describe(to *Status) {
-	chain, recorder := s.chain, s.recorder.State()
-	to.InFlight = InFlight{EventsLimit: s.limits.Messages, BytesLimit: s.limits.Bytes, Oldest: chain.Oldest()}
-	to.InFlight.Events, to.InFlight.Bytes = chain.InFlight()
+	sender, recorder := s.sender, s.recorder.State()
+	to.InFlight = InFlight{EventsLimit: s.limits.Messages, BytesLimit: s.limits.Bytes, Oldest: sender.Oldest()}
+	to.InFlight.Events, to.InFlight.Bytes = sender.InFlight()
 	to.Others = s.pipeline.Others()
 	to.Unrecorded = s.tracker.Len()
 	to.RowsWaiting = recorder.RowsWaiting

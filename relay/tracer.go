@@ -35,13 +35,12 @@ type tracing struct {
 	tracer  Tracer     // nil: none
 	onDone  func(Done) // nil: none
 	message sink.MessageConfig
-	stream  string
 }
 
 // Done implements pipeline.Tracer. It passes every event to onDone, and one that is traced to the tracer.
-func (t *tracing) Done(e *event.Event, sequence uint64, sent, at time.Time, reason string) {
+func (t *tracing) Done(e *event.Event, stream string, sequence uint64, sent, at time.Time, reason string) {
 	describe := func(e *event.Event) Done {
-		return Done{Event: e, Subject: sink.Subject(t.message, e), Stream: t.stream, Sequence: sequence, Reason: reason, Sent: sent, At: at}
+		return Done{Event: e, Subject: sink.Subject(t.message, e), Stream: stream, Sequence: sequence, Reason: reason, Sent: sent, At: at}
 	}
 	if t.onDone != nil {
 		t.onDone(describe(e))

@@ -12,7 +12,7 @@ func TestNoTracerCostsNothing(t *testing.T) {
 	p := &tracing{}
 	e := &event.Event{Headers: []byte(`{"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}`)}
 	now := time.Now()
-	if n := testing.AllocsPerRun(1000, func() { p.Done(e, 1, now, now, "") }); n != 0 {
+	if n := testing.AllocsPerRun(1000, func() { p.Done(e, "EVENTS", 1, now, now, "") }); n != 0 {
 		t.Errorf("%v allocations", n)
 	}
 }
@@ -28,11 +28,11 @@ func TestNoTraceparentCostsNothing(t *testing.T) {
 	p := &tracing{tracer: &told}
 	e := &event.Event{Headers: []byte(`{"tracestate": "x"}`)}
 	now := time.Now()
-	if n := testing.AllocsPerRun(1000, func() { p.Done(e, 1, now, now, "") }); n != 0 || told != 0 {
+	if n := testing.AllocsPerRun(1000, func() { p.Done(e, "EVENTS", 1, now, now, "") }); n != 0 || told != 0 {
 		t.Errorf("%v allocations, %d told", n, told)
 	}
 	e.Headers = []byte(`{"traceparent": "x"}`)
-	if p.Done(e, 1, now, now, ""); told != 1 {
+	if p.Done(e, "EVENTS", 1, now, now, ""); told != 1 {
 		t.Errorf("%d told, want 1", told)
 	}
 }
@@ -42,6 +42,6 @@ func BenchmarkTraceOff(b *testing.B) {
 	e := &event.Event{Headers: []byte(`{"traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}`)}
 	b.ReportAllocs()
 	for b.Loop() {
-		p.Done(e, 1, time.Time{}, time.Time{}, "")
+		p.Done(e, "EVENTS", 1, time.Time{}, time.Time{}, "")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/problem"
+	"outbox-relay/sink"
 )
 
 // waitingAfter is how long events may wait for their transaction to be visible before that counts as
@@ -49,9 +50,9 @@ type sample struct {
 // sample reads the counters, each by itself: they needn't fit exactly.
 func (s *session) sample() sample {
 	recorder := s.recorder.State()
-	at := sample{done: s.chain.Done(), rounds: recorder.Answers}
+	at := sample{done: s.sender.Done(), rounds: recorder.Answers}
 	at.read, at.recorded = s.tracker.Progress()
-	at.waits = s.interruption() != "" || s.chain.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
+	at.waits = s.interruption() != "" || s.sender.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
 	return at
 }
 
@@ -74,10 +75,10 @@ func (s *session) observe(context.Context) (time.Duration, error) {
 	} else {
 		board.Clear(problem.Invisible, "")
 	}
-	if subject := s.chain.SharedSubject(); subject == "" {
+	if chain, isChain := s.sender.(*sink.Chain); !isChain || chain.SharedSubject() == "" {
 		board.Clear(problem.StreamShared, "")
 	} else if !board.Has(problem.StreamShared) { // a setting needs no reminder each minute
-		board.Raise(problem.StreamShared, "", "stream", s.conns.Stream.Name, "subject", subject)
+		board.Raise(problem.StreamShared, "", "stream", s.conns.Stream.Name, "subject", chain.SharedSubject())
 	}
 	s.guard.WakeIfRecorderBlocked()
 	return min(time.Second, w.limit/4), nil

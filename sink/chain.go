@@ -131,16 +131,11 @@ func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 // it runs. Any other error is final: ErrStream, ErrClosed, window.ErrForgotten, window.ErrUnmatched, a
 // *window.AmbiguousError, or what the Listener returned.
 func (ch *Chain) Run(ctx context.Context) error {
-	acks, err := ch.client.nc.Subscribe(ch.inbox+">", ch.answer)
+	detach, err := ch.client.attach(ch.inbox, ch)
 	if err != nil {
-		return fmt.Errorf("subscribe to acks: %w", err)
+		return err
 	}
-	defer func() { _ = acks.Unsubscribe() }()
-	if err := acks.SetPendingLimits(-1, -1); err != nil {
-		return fmt.Errorf("subscribe to acks: %w", err)
-	}
-	ch.client.chain.Store(ch)
-	defer ch.client.chain.CompareAndSwap(ch, nil)
+	defer detach()
 	defer ch.end()
 	ch.start(ch.client.nc.FlushTimeout(requestTimeout))
 	tick, look := time.NewTicker(time.Second), time.NewTicker(ch.every)
@@ -294,7 +289,7 @@ func (ch *Chain) publish(ctx context.Context, index uint64, e *event.Event, size
 // held.
 func (ch *Chain) send(ctx context.Context, c window.Copy) error {
 	ch.reply = appendReply(ch.reply[:0], ch.inbox, c.Reply)
-	return ch.client.wire.publish(ctx, ch.builder, ch.reply, c.Sequence-1)
+	return ch.client.wire.publish(ctx, func(dst []byte) []byte { return ch.builder.appendPublish(dst, ch.reply, c.Sequence-1) })
 }
 
 // Flush writes to the connection what was published. Before that, publishes gather to be written together.
@@ -480,19 +475,7 @@ func (ch *Chain) room(ctx context.Context, size int) (now time.Time, err error) 
 
 // wait blocks until done holds or ctx ends. ch.mu is held.
 func (ch *Chain) wait(ctx context.Context, done func() bool) error {
-	stop := context.AfterFunc(ctx, func() {
-		ch.mu.Lock()
-		defer ch.mu.Unlock()
-		ch.changed.Broadcast()
-	})
-	defer stop()
-	for !done() {
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		ch.changed.Wait()
-	}
-	return nil
+	return awaitChange(ctx, &ch.changed, done)
 }
 
 // lockSending takes the sending token. The caller gives it back by receiving from ch.sending.

@@ -9,6 +9,8 @@
 //     library have to say, socket.go knows what arrives, and patience.go gives requests their time.
 //   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, ack.go reads answers,
 //     and message.go writes messages.
+//   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go for lookups and anywaits.go for events that
+//     fail. Package keyed decides for them.
 //   - Stream: stream.go creates, checks and reads it, and resume.go matches its end with the events of a
 //     start. examine.go and usage.go answer the questions of doctor and the status page.
 package sink
@@ -33,6 +35,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/repeat"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/sink/window"
@@ -75,7 +78,7 @@ type Client struct {
 	js     jetstream.JetStream // JetStream over nc
 	api    string              // prefix of the subjects of the JetStream API, with the domain
 
-	chain      atomic.Pointer[Chain]                  // the one that runs; nil: none does
+	sender     atomic.Pointer[receiver]               // the one that runs; nil: none does
 	reconnects atomic.Uint64                          // since Connect
 	counted    atomic.Uint64                          // see Counted
 	unreadable atomic.Uint64                          // see Unreadable
@@ -145,7 +148,7 @@ func (c *Client) Landing() time.Time { return *c.landing.Load() }
 // MayLand says that copies of an ended chain, of this process or of another, may have been under way at that time.
 func (c *Client) MayLand(at time.Time) {
 	until := at.Add(window.TransitWait)
-	if c.config.Development {
+	if c.config.Development || c.config.Stream.Name == route.AnyStream {
 		until = at
 	}
 	for known := c.landing.Load(); known == nil || known.Before(until); known = c.landing.Load() {
@@ -184,8 +187,8 @@ func (c *Client) options() []nats.Option {
 				err = fmt.Errorf("%w: an event was on its way for %s: if the link is slow, raise ping_interval in the server's configuration", err, late.Round(time.Second))
 			}
 			c.causes.away.Again("connection to NATS lost", "error", err)
-			if chain := c.chain.Load(); chain != nil {
-				chain.fail(fmt.Errorf("connection to NATS lost: %w", err))
+			if sender := c.sender.Load(); sender != nil {
+				(*sender).fail(fmt.Errorf("connection to NATS lost: %w", err))
 			}
 		}),
 		nats.ReconnectHandler(func(nc *nats.Conn) {
@@ -194,15 +197,15 @@ func (c *Client) options() []nats.Option {
 			c.reported.Store(nil)
 			c.causes.reported.Forget()
 			c.causes.away.Over("connected to NATS again", "server", c.describeServer(nc))
-			if chain := c.chain.Load(); chain != nil {
-				chain.reconnected()
+			if sender := c.sender.Load(); sender != nil {
+				(*sender).reconnected()
 			}
 		}),
 		nats.ClosedHandler(func(nc *nats.Conn) {
 			err := fmt.Errorf("%w: %w", ErrClosed, cmp.Or(nc.LastError(), nats.ErrConnectionClosed))
 			c.closed.Store(&err)
-			if chain := c.chain.Load(); chain != nil {
-				chain.fail(err)
+			if sender := c.sender.Load(); sender != nil {
+				(*sender).fail(err)
 			}
 		}),
 		nats.ErrorHandler(c.asyncError),

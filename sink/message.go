@@ -86,13 +86,15 @@ type builder struct {
 	subject  []byte                     // of the message
 	headers  []byte                     // header lines of the message, without the expected sequence, which is known later
 
+	firstHeader int // the most bytes of the header that each copy gets: see publication
+
 	declared   declaredType // by the row's headers
 	unreadable string       // one of them that some clients can't read, with the reason; empty: there is none
 }
 
 func newBuilder(config MessageConfig) *builder {
 	config.IDHeader = cmp.Or(config.IDHeader, natsID)
-	b := &builder{config: config, known: map[event.TableName][]byte{}}
+	b := &builder{config: config, firstHeader: len(sequenceName) + longest, known: map[event.TableName][]byte{}}
 	for _, token := range config.Subject {
 		value := config.Columns.Find(&b.event, token.Column) // nil for a literal
 		switch several := config.Columns.Several(); {
@@ -236,22 +238,33 @@ const (
 // answers on reply.
 func (b *builder) appendPublish(dst, reply []byte, sequence uint64) []byte {
 	var text [longest]byte
-	digits := strconv.AppendUint(text[:0], sequence, 10)
-	headers := len(headerLine) + len(sequenceName) + len(digits) + len("\r\n") + len(b.headers) + len("\r\n")
+	return publication{b.subject, reply, sequenceName, strconv.AppendUint(text[:0], sequence, 10), b.headers, b.event.Payload}.appendTo(dst)
+}
+
+// publication is one copy of a message. Its first header, which can differ between copies, stands apart.
+type publication struct {
+	subject, reply               []byte
+	firstName                    string // with its colon and space
+	firstValue, headers, payload []byte
+}
+
+func (p publication) appendTo(dst []byte) []byte {
+	headers := len(headerLine) + len(p.firstName) + len(p.firstValue) + len("\r\n") + len(p.headers) + len("\r\n")
 	dst = append(dst, "HPUB "...)
-	dst = append(dst, b.subject...)
+	dst = append(dst, p.subject...)
 	dst = append(dst, ' ')
-	dst = append(dst, reply...)
+	dst = append(dst, p.reply...)
 	dst = append(dst, ' ')
 	dst = strconv.AppendInt(dst, int64(headers), 10)
 	dst = append(dst, ' ')
-	dst = strconv.AppendInt(dst, int64(headers+len(b.event.Payload)), 10)
-	dst = append(dst, "\r\n"+headerLine+sequenceName...)
-	dst = append(dst, digits...)
+	dst = strconv.AppendInt(dst, int64(headers+len(p.payload)), 10)
+	dst = append(dst, "\r\n"+headerLine...)
+	dst = append(dst, p.firstName...)
+	dst = append(dst, p.firstValue...)
 	dst = append(dst, "\r\n"...)
-	dst = append(dst, b.headers...)
+	dst = append(dst, p.headers...)
 	dst = append(dst, "\r\n"...)
-	dst = append(dst, b.event.Payload...)
+	dst = append(dst, p.payload...)
 	return append(dst, "\r\n"...)
 }
 
@@ -369,12 +382,21 @@ func (b *builder) time() {
 // checkSize refuses a message that the server or the stream wouldn't accept. It counts the longest possible
 // sequence, so that an event which fits once still fits when it is sent again at a higher one.
 func (b *builder) checkSize(limit int) error {
-	size := len(headerLine) + len(sequenceName) + longest + len("\r\n") + len(b.headers) + len("\r\n")
+	size := b.headerSize()
 	if size > maxHeaders {
 		return rejected("the headers have %d bytes: NATS accepts at most %d", size, maxHeaders)
 	}
 	if size += len(b.event.Payload); size > limit {
-		return rejected("the message has %d bytes: the server or the stream accepts at most %d (max_payload, max_msg_size)", size, limit)
+		return rejectSize(size, limit)
 	}
 	return nil
+}
+
+// headerSize returns how many bytes the headers of any copy have at most.
+func (b *builder) headerSize() int {
+	return len(headerLine) + b.firstHeader + len("\r\n") + len(b.headers) + len("\r\n")
+}
+
+func rejectSize(size, limit int) error {
+	return rejected("the message has %d bytes: the server or the stream accepts at most %d (max_payload, max_msg_size)", size, limit)
 }

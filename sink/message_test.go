@@ -152,7 +152,7 @@ func (e *echo) send(config MessageConfig, event *event.Event) *nats.Msg {
 		e.Fatal(err)
 	}
 	const reply, sequence = "_INBOX_outbox.x.1.2", 1234567
-	if err := e.client.wire.publish(e.Context(), b, []byte(reply), sequence); err != nil {
+	if err := e.client.wire.publish(e.Context(), func(dst []byte) []byte { return b.appendPublish(dst, []byte(reply), sequence) }); err != nil {
 		e.Fatal(err)
 	}
 	e.client.wire.flush()

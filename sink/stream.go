@@ -14,6 +14,7 @@ import (
 
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
@@ -90,6 +91,9 @@ var (
 // creates the stream if it is missing and owner.Create is set. An ErrStream needs a change of the
 // configuration; any other error may pass, and OpenStream itself doesn't wait for that.
 func (c *Client) OpenStream(ctx context.Context, owner StreamConfig) (Stream, error) {
+	if owner.Name == route.AnyStream {
+		return Stream{Name: owner.Name}, nil
+	}
 	info, err := c.info(ctx, owner.Name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		if !owner.Create {
@@ -195,7 +199,7 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: "change or replace it, or choose another OUTBOX_STREAM",
 			Shell: edited(config.Name, edit)}
 	}
-	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return covered(pattern, config.Subjects) }); len(missing) > 0 {
+	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return route.MatchesAny(config.Subjects, pattern) }); len(missing) > 0 {
 		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
 			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM",
 			Shell:  quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
@@ -259,33 +263,6 @@ func unfit(config jetstream.StreamConfig) (edit string, err error) {
 		return "", errors.New("persists asynchronously: it acknowledges messages before they are written to disk")
 	}
 	return "", nil
-}
-
-// covered reports whether one of the subjects matches everything that pattern matches. Two subjects that
-// only do so together don't count.
-func covered(pattern string, subjects []string) bool {
-	want := strings.Split(pattern, ".")
-	for _, subject := range subjects {
-		if covers(strings.Split(subject, "."), want) {
-			return true
-		}
-	}
-	return false
-}
-
-// covers reports whether the subject, split at its dots, matches everything that want matches.
-func covers(subject, want []string) bool {
-	for i, token := range subject {
-		switch {
-		case token == ">":
-			return len(want) > i
-		case i >= len(want) || want[i] == ">":
-			return false
-		case token != "*" && token != want[i]:
-			return false
-		}
-	}
-	return len(subject) == len(want)
 }
 
 // requestTimeout bounds each request to JetStream's API: see patient.

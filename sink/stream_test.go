@@ -11,6 +11,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/sink/window"
 )
@@ -98,7 +99,7 @@ func TestCovered(t *testing.T) {
 		{"events.*.>", "events.*.>", true}, {"events.*.>", "events.>", true}, {"events.*.>", "events.*.*", false}, {"events.*.>", "events.*.*.>", false},
 		{"events.>", "events.*", false}, {"events.a.b", "events.*.>", true},
 	} {
-		if got := covered(c.pattern, []string{c.subject}); got != c.want {
+		if got := route.MatchesAny([]string{c.subject}, c.pattern); got != c.want {
 			t.Errorf("%s covers %s: %t", c.subject, c.pattern, got)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox/event"
 )
 
@@ -127,7 +128,7 @@ func (b *builder) checkVerbatim(subject string) error {
 	case slices.ContainsFunc(reservedPrefixes, func(prefix string) bool { return strings.HasPrefix(subject, prefix) }),
 		strings.HasPrefix(subject+".", b.config.inbox+"."):
 		problem = "NATS uses it for its own services or for replies"
-	case len(b.accepted) > 0 && !covered(subject, b.accepted):
+	case len(b.accepted) > 0 && !route.MatchesAny(b.accepted, subject):
 		problem = "the stream has only the subjects " + strings.Join(b.accepted, ", ")
 	default:
 		return nil

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/sink/window"
@@ -200,9 +201,9 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 // use, is another publisher's, even if its id is that of an event. One with it may be from before a change
 // of OUTBOX_SUBJECT.
 func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.Time, header func(name string) string, payload []byte) window.Message {
-	m := window.Message{Sequence: sequence, ID: cmp.Or(header(natsID), header(outboxID)), Payload: window.DigestOf(payload)}
+	m := window.Message{Sequence: sequence, ID: cmp.Or(header(outboxID), header(natsID)), Payload: window.DigestOf(payload)}
 	position := header("Outbox-Position")
-	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !covered(subject, ours.patterns()) {
+	if ours := c.config.Stream; position == "" && ours.Subjects != "" && !route.MatchesAny(ours.patterns(), subject) {
 		m.Other = subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)

@@ -211,14 +211,14 @@ func (w *wire) disconnected() (late time.Duration) {
 	return 0
 }
 
-// publish adds a message to those that the next flush writes. It must follow sequence in the stream. While
+// publish adds a message to those that the next flush writes. While
 // the link takes no more, publish waits, until ctx ends at the latest: the message is written all the same.
-func (w *wire) publish(ctx context.Context, b *builder, reply []byte, sequence uint64) error {
+func (w *wire) publish(ctx context.Context, appendMessage func([]byte) []byte) error {
 	c := w.live.Load()
 	if c == nil {
 		return nats.ErrDisconnected
 	}
-	return c.publish(ctx, b, reply, sequence)
+	return c.publish(ctx, appendMessage)
 }
 
 // flush has the publishes written that wait for it. What waited on a lost connection is lost with it, and

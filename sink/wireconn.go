@@ -143,10 +143,10 @@ func (c *wireConn) SetWriteDeadline(time.Time) error { return nil }
 
 // publish appends a message to those that wait. If they have gathered to writeSize, it waits until the writer has taken
 // them, or ctx ends: otherwise they could gather to a buffer that is too large to be kept.
-func (c *wireConn) publish(ctx context.Context, b *builder, reply []byte, sequence uint64) error {
+func (c *wireConn) publish(ctx context.Context, appendMessage func([]byte) []byte) error {
 	c.mu.Lock()
 	before := len(c.out)
-	c.out = b.appendPublish(c.out, reply, sequence)
+	c.out = appendMessage(c.out)
 	c.transit.handed += uint64(len(c.out) - before)
 	full := len(c.out) >= writeSize
 	if full {

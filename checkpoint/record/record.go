@@ -30,8 +30,8 @@ type Checkpoint struct {
 	Timeline      int32          // on which Position and Confirmed are
 	Position      event.Position // every event up to it is stored or parked
 	Confirmed     pglogrepl.LSN  // the highest LSN that was ever confirmed to the slot; written before it is confirmed
-	Stream        string         // its name
-	StreamCreated time.Time      // in microseconds, as Postgres stores it
+	Stream        string         // its name; "*" with OUTBOX_STREAM_MODE=any
+	StreamCreated time.Time      // in microseconds, as Postgres stores it; for "*", when the last backfill began
 	Sequence      uint64         // the stream's sequence at exactly Position
 	MessageID     string         // of the message at Sequence; empty: it isn't known, or isn't ours
 	Bound         int            // how many events may be stored and not recorded; 0: the relay stopped cleanly

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -105,6 +106,9 @@ func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, p 
 	admin, table := newAdmin(cfg, p.std), cfg.Relay.Table
 	log.Info("outbox-relay", "version", build.Version, "table", postgres.Name(table.Schema, table.Name), "slot", table.Slot,
 		"stream", admin.Sink.Stream.Name, "after_publish", string(table.Mode))
+	if len(cfg.Ignored) > 0 {
+		log.Info("OUTBOX_STREAM_MODE=any ignores these variables", "variables", strings.Join(cfg.Ignored, ", "))
+	}
 	surveying, endSurveys := context.WithCancel(ctx)
 	var surveys sync.WaitGroup
 	surveys.Go(func() { admin.Survey(surveying, r) })

@@ -25,6 +25,7 @@ import (
 	"github.com/kelseyhightower/envconfig"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay"
@@ -43,6 +44,8 @@ type Config struct {
 	Relay relay.Config
 	// Subject is the template of the messages' subjects, as it was given.
 	Subject string
+	// Ignored names the variables that are set, and that OUTBOX_STREAM_MODE=any doesn't use.
+	Ignored []string
 	// HTTP says what the process serves besides relaying.
 	HTTP HTTP
 	// Log says how much is logged, and how.
@@ -111,7 +114,10 @@ func (e *environment) config(f *faults) Config {
 		r.Table.Columns.First = event.TableName{Schema: r.Table.Schema, Table: r.Table.Name}
 	}
 	to := e.nats(f)
-	to.Stream = e.stream(f)
+	isAny, ignored := e.readStreamMode(f)
+	if to.Stream, c.Ignored = e.stream(f), ignored; isAny {
+		to.Stream.Name = route.AnyStream
+	}
 	// The subject may use the usual names of columns or the table's own, so those are read before it.
 	subject := read(f, e.Subject, parseSubject)
 	r.Table.Columns.Extra = subject.extra(r.Table.Columns)

@@ -117,8 +117,11 @@ var (
 		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})
 )
 
-// These make the events of one table wait.
+// These make some events wait, such as those of one table.
 var (
+	EventWaits = declare(Kind{Name: "event_waits", Effect: DelaysTable, DescribedByAttr: true,
+		Message: "an event waits for its stream, and so do the later ones of its aggregate", Ended: "no more events wait for their stream",
+		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or pass the event with `outbox-relay park ID`"})
 	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
 		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
 		Remedy: "outbox-relay migrate"})

@@ -22,7 +22,7 @@ const (
 	BlocksAll Effect = "blocks_all"
 	// Loses leaves some events unpublished until an operator acts.
 	Loses Effect = "loses"
-	// DelaysTable makes the events of one table wait. They are published once the cause is fixed.
+	// DelaysTable makes the events of one table or subject wait. They are published once the cause is fixed.
 	DelaysTable Effect = "delays_table"
 	// Notice holds up no event.
 	Notice Effect = "notice"

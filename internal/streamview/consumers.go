@@ -10,6 +10,8 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/base/route"
+
 	"github.com/nats-io/nats.go/jetstream"
 )
 
@@ -19,6 +21,7 @@ const maxConsumerPages = 8
 // Consumer is the state of a durable consumer.
 type Consumer struct {
 	Name           string     `json:"name"`
+	Stream         string     `json:"stream"`
 	Pending        uint64     `json:"pending"`        // messages that were not delivered yet
 	Unacknowledged int        `json:"unacknowledged"` // messages that were delivered, and wait for their ack
 	Redelivered    int        `json:"redelivered"`    // unacknowledged messages that were delivered more than once
@@ -33,6 +36,24 @@ type Consumer struct {
 
 // Consumers lists the durable consumers, missing ones first and then the largest backlog. complete is false if there may be more.
 func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bool, err error) {
+	all, complete, err := s.listConsumers(ctx)
+	// A named consumer that never expires is durable, too.
+	durable = slices.DeleteFunc(all, func(c Consumer) bool {
+		return !c.Missing && c.info.Config.Durable == "" && c.info.Config.InactiveThreshold != 0
+	})
+	SortConsumers(durable)
+	return durable, complete, err
+}
+
+// SortConsumers puts missing consumers first, and then those with the largest backlog.
+func SortConsumers(consumers []Consumer) {
+	slices.SortStableFunc(consumers, func(a, b Consumer) int {
+		return cmp.Or(cmp.Compare(b.rank(), a.rank()), strings.Compare(a.Name, b.Name))
+	})
+}
+
+// listConsumers also lists ephemeral consumers.
+func (s *Stream) listConsumers(ctx context.Context) (all []Consumer, complete bool, err error) {
 	offset, byName := 0, map[string]bool{}
 	for range maxConsumerPages {
 		var page struct {
@@ -45,7 +66,7 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 		}
 		for _, name := range page.Missing {
 			if !byName[name] {
-				durable = append(durable, Consumer{Name: name, Missing: true})
+				all = append(all, Consumer{Name: name, Stream: s.Name, Missing: true})
 			}
 			byName[name] = true
 		}
@@ -53,9 +74,8 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 			if info.Name == "" { // the server's placeholder for a missing one
 				continue
 			}
-			// A named consumer that never expires is durable, too. Pages overlap if a consumer is created meanwhile.
-			if !byName[info.Name] && (info.Config.Durable != "" || info.Config.InactiveThreshold == 0) {
-				durable = append(durable, newConsumer(info))
+			if !byName[info.Name] { // pages overlap if a consumer is created meanwhile
+				all = append(all, newConsumer(info))
 			}
 			byName[info.Name] = true
 		}
@@ -64,10 +84,7 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 			break
 		}
 	}
-	slices.SortFunc(durable, func(a, b Consumer) int {
-		return cmp.Or(cmp.Compare(b.rank(), a.rank()), strings.Compare(a.Name, b.Name))
-	})
-	return durable, complete, nil
+	return all, complete, nil
 }
 
 func newConsumer(info *jetstream.ConsumerInfo) Consumer {
@@ -75,7 +92,7 @@ func newConsumer(info *jetstream.ConsumerInfo) Consumer {
 	if acked := info.AckFloor.Last; acked != nil && (last == nil || acked.After(*last)) {
 		last = acked
 	}
-	return Consumer{Name: info.Name, Pending: info.NumPending, Unacknowledged: info.NumAckPending, Redelivered: info.NumRedelivered,
+	return Consumer{Name: info.Name, Stream: info.Stream, Pending: info.NumPending, Unacknowledged: info.NumAckPending, Redelivered: info.NumRedelivered,
 		AckFloor: info.AckFloor.Stream, LastActivity: last, info: info}
 }
 
@@ -95,7 +112,7 @@ func (c Consumer) MarshalJSON() ([]byte, error) {
 	if !c.Missing {
 		return json.Marshal(plain(c))
 	}
-	return json.Marshal(map[string]any{"name": c.Name, "missing": true,
+	return json.Marshal(map[string]any{"name": c.Name, "stream": c.Stream, "missing": true,
 		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil})
 }
 
@@ -111,15 +128,7 @@ func (c Consumer) filters() []string {
 }
 
 // Accepts reports whether the consumer's filters match the subject.
-func (c Consumer) Accepts(subject string) bool {
-	return slices.ContainsFunc(c.filters(), func(filter string) bool {
-		want, got := strings.Split(filter, "."), strings.Split(subject, ".")
-		if n := len(want) - 1; want[n] == ">" && len(got) > n {
-			want, got = want[:n], got[:n]
-		}
-		return slices.EqualFunc(want, got, func(w, g string) bool { return w == "*" || w == g })
-	})
-}
+func (c Consumer) Accepts(subject string) bool { return route.MatchesAny(c.filters(), subject) }
 
 // Delivery says how far one consumer is with one message.
 type Delivery struct {

@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"outbox-relay/internal/base/route"
 )
 
 // Ack is a stream's answer to a publish. If Code is 0, the message is in the stream at Sequence, from this
@@ -17,15 +19,6 @@ type Ack struct {
 	Code      int    // JetStream's error code; 0: no error
 	Text      string // of the error
 }
-
-// Codes that say that the stream can't store this message.
-// Source: nats-server, server/errors.json.
-const (
-	codeMessageTooLarge = 10054
-	codeHeadersTooLarge = 10097
-	codeInvalidTTL      = 10165
-	codeStoreFailed     = 10077 // for a reason that the text names
-)
 
 // Codes that say that the message doesn't follow the one that it must follow. A replicated stream uses the
 // second one.
@@ -64,14 +57,6 @@ func (a *Ack) lastSequence() (last uint64, isNamed bool) {
 type streamEnd struct {
 	last  uint64
 	heard time.Time // zero: no refusal has named one
-}
-
-// permanent reports whether the error says that the stream can't store the message.
-//
-// A file takes no message of 32 MiB, whatever max_payload is. Versions before 2.11 misspell that.
-func (a *Ack) permanent() bool {
-	return a.Code == codeMessageTooLarge || a.Code == codeHeadersTooLarge || a.Code == codeInvalidTTL ||
-		a.Code == codeStoreFailed && (strings.HasSuffix(a.Text, "message too large") || strings.HasSuffix(a.Text, "message to large"))
 }
 
 // shared is a run of copies whose answers all come on one subject, which costs the server less than a
@@ -172,7 +157,7 @@ func (w *Window) take(en *entry, a Ack) {
 		return
 	}
 	switch {
-	case a.permanent():
+	case route.IsFinalRefusal(a.Code, a.Text):
 		en.refusal = fmt.Sprintf("the stream refuses it: %s (JetStream error %d)", a.Text, a.Code)
 	case reason == Duplicate:
 		if en.elsewhere = a.Sequence; a.Duplicate && a.Sequence <= w.accounted {

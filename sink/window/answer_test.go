@@ -3,14 +3,16 @@ package window
 import (
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/base/route"
 )
 
 func TestPermanentRejections(t *testing.T) {
-	if a := (Ack{Code: 10077, Text: "message too large"}); !a.permanent() {
+	if a := (Ack{Code: 10077, Text: "message too large"}); !route.IsFinalRefusal(a.Code, a.Text) {
 		t.Error("a message that no file takes is not refused for good")
 	}
 	for code, want := range map[int]bool{10054: true, 10097: true, 10165: true, 10071: false, 10077: false, 10060: false, 10008: false, 0: false} {
-		if a := (Ack{Code: code}); a.permanent() != want {
+		if a := (Ack{Code: code}); route.IsFinalRefusal(a.Code, a.Text) != want {
 			t.Errorf("code %d: permanent %v", code, !want)
 		}
 	}

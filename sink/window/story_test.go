@@ -213,7 +213,7 @@ func (s *story) refuse(d *datadriven.TestData) error {
 	case d.HasArg("wrong"):
 		a.Code, a.Text = codeWrongLastSequence, "wrong last sequence"
 	case d.HasArg("large"):
-		a.Code, a.Text = codeMessageTooLarge, "message size exceeds maximum allowed"
+		a.Code, a.Text = 10054, "message size exceeds maximum allowed"
 	default:
 		a.Code, a.Text = 10077, "maximum messages exceeded"
 	}

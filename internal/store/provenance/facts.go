@@ -23,6 +23,8 @@ type Facts struct {
 	Losses   []Loss  `json:"losses,omitempty"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
+	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
+	Streams []string `json:"streams,omitempty"`
 }
 
 // Moment is one point in Postgres and in the stream.

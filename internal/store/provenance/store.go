@@ -90,3 +90,31 @@ func (r *Record) Accept(ctx context.Context, until Moment) error {
 	}
 	return r.store(ctx, Facts{Accepted: until})
 }
+
+// maxStreams bounds Facts.Streams, which is part of the checkpoint's row.
+const maxStreams = 100
+
+// NoteStreams records that these streams have acknowledged events.
+func (r *Record) NoteStreams(ctx context.Context, names []string) error {
+	known := len(r.Streams)
+	for _, name := range names {
+		if !slices.Contains(r.Streams, name) && r.tables.Columns.Charset.CanStore([]byte(name)) {
+			r.Streams = append(r.Streams, name)
+		}
+	}
+	if len(r.Streams) == known || !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{Streams: r.Streams[max(0, len(r.Streams)-maxStreams):]})
+}
+
+// NoteOtherStreams records that the rows up to the next start may have gone to any stream, so that verify doesn't miss their messages.
+func (r *Record) NoteOtherStreams(ctx context.Context) error {
+	for i := range r.Tables {
+		r.Tables[i].Away = true
+	}
+	if !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{Tables: r.Tables})
+}

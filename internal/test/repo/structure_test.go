@@ -15,7 +15,8 @@ import (
 )
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
-var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion"}
+var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion",
+	"internal/base/route", "sink/internal/keyed"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
 // The layers decide about internal packages.
@@ -30,7 +31,7 @@ var mayImport = map[string][]string{
 	"recovery":           {"checkpoint/record"},
 	"outbox":             {"outbox/event"},
 	"checkpoint":         {"outbox/event", "checkpoint/record", "checkpoint/tracker", "outbox"},
-	"sink":               {"outbox/event", "sink/window"},
+	"sink":               {"outbox/event", "sink/window", "sink/internal/keyed"},
 	"migrations":         {},
 }
 
@@ -84,7 +85,7 @@ func TestStructure(t *testing.T) {
 	}
 	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/pgtime"}
 	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "regexp",
-		"slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
+		"hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
 		for _, path := range importsOf(t, folder) {
 			ours, isOurs := strings.CutPrefix(path, "outbox-relay/")

@@ -13,6 +13,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -191,10 +192,18 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 // the wrong server, and an operator has to decide.
 func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
 	config := c.Config.Sink(c.System).Stream
-	known := cp != nil && cp.Phase == record.Streaming
+	known := NeedsStream(cp)
 	config.Create = config.Create && !known
 	c.Stream, err = c.Client.OpenStream(ctx, config)
+	if cp != nil && config.Name == route.AnyStream {
+		c.Stream.Created = cp.StreamCreated
+	}
 	return c.ExplainStream(err, known)
+}
+
+// NeedsStream reports whether the checkpoint, which may be nil, says that events are in the relay's own stream.
+func NeedsStream(cp *record.Checkpoint) bool {
+	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
 }
 
 // ExplainStream adds the remedy if the error says that the stream doesn't exist. known says that the

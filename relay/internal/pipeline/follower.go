@@ -121,7 +121,7 @@ func (f *follower) flushAllBut(kept int) error {
 		if err := context.Cause(f.publisher.ctx); err != nil { // the end of a session reads on, and must send nothing
 			return err
 		}
-		f.publisher.chain.Flush() // published events don't wait for Postgres
+		f.publisher.sender.Flush() // published events don't wait for Postgres
 		_, recorded := f.publisher.tracker.Progress()
 		readings, err := f.readRows(f.page[:len(f.page)-kept])
 		if err != nil {
@@ -191,7 +191,7 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 				awaited = in.event.XID
 			}
 			var err error
-			if page, err = f.rows.Read(f.publisher.ctx, idsByTable[table], awaited, f.publisher.chain.LargestEvent(), room); err != nil {
+			if page, err = f.rows.Read(f.publisher.ctx, idsByTable[table], awaited, f.publisher.sender.LargestEvent(), room); err != nil {
 				return nil, err
 			}
 			for _, row := range page.Rows {

@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
@@ -20,6 +22,18 @@ func (p *publisher) Stored(s window.Stored) {
 		p.reportResend(string(e.ID))
 	}
 	p.tracker.Stored(s.Index, s.Sequence, s.Divides && p.found.allowsCheckpointAt(s.Index))
+	p.reportStored(p.stream, s)
+}
+
+// StoredIn is Stored for a stream that the relay doesn't own. The checkpoint has no sequence then.
+func (p *publisher) StoredIn(stream string, s window.Stored) {
+	p.streamJournal.NoteStream(stream)
+	p.reportStored(stream, s)
+	p.tracker.Stored(s.Index, 0, true)
+}
+
+func (p *publisher) reportStored(stream string, s window.Stored) {
+	e := s.Event
 	var source record.Source
 	if e.Commit.IsZero() { // it came from the table: nothing else is under way then
 		source = p.source
@@ -28,7 +42,7 @@ func (p *publisher) Stored(s window.Stored) {
 		p.report.Metrics.CountAlreadyStored(e.AggregateType, source)
 		return
 	}
-	p.trace.Done(e, s.Sequence, s.Sent, s.Answered, "")
+	p.trace.Done(e, stream, s.Sequence, s.Sent, s.Answered, "")
 	p.report.Metrics.CountStored(s, source)
 }
 
@@ -88,3 +102,29 @@ func (p *publisher) Claimed(ctx context.Context, read func(context.Context) erro
 
 // Resync implements sink.Listener.
 func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }
+
+// Waiting raises or clears the problem of an event that no stream stores at present.
+func (p *publisher) Waiting(why *fault.Error) {
+	if why == nil {
+		p.report.Board.Clear(problem.EventWaits, "")
+		return
+	}
+	p.report.Board.Raise(problem.EventWaits, "", "reason", why.What, "remedy", why.Remedy)
+}
+
+// IsParked reports whether an operator has parked an event that waits. A replay is meant to publish its row even then.
+func (p *publisher) IsParked(ctx context.Context, e *event.Event) (bool, error) {
+	if e.Run != "" && !e.Swept {
+		return false, nil
+	}
+	return p.rows.IsParkedByHand(ctx, e)
+}
+
+// RecentSubjects returns the subjects of some recent and pending rows.
+func (p *publisher) RecentSubjects(ctx context.Context) (subjects []string, _ error) {
+	samples, err := p.rows.SampleSubjects(ctx, p.message)
+	for _, sample := range samples {
+		subjects = append(subjects, sample.Subject)
+	}
+	return subjects, err
+}

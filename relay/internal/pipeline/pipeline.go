@@ -35,9 +35,10 @@ type Config struct {
 	Tracker       *checkpoint.Tracker
 	Decoder       *decoder.Decoder
 	Report        telemetry.Reporter
-	NewBar        telemetry.NewBar                // nil: the log shows the progress of a backfill
-	NewChain      func(sink.Listener) *sink.Chain // called once, by New; the caller runs the chain
-	OnStreaming   func(after event.Position)      // called once, when events are published as they come
+	NewBar        telemetry.NewBar      // nil: the log shows the progress of a backfill
+	NewSender     func(Listener) Sender // called once, by New; the caller runs the sender
+	Message       sink.MessageConfig
+	OnStreaming   func(after event.Position) // called once, when events are published as they come
 
 	Tables  outbox.Table   // stands for the tables that can be used
 	Signers []outbox.Table // the tables whose requests and emitted events are taken from the slot
@@ -70,10 +71,11 @@ type Pipeline struct {
 func New(c Config) *Pipeline {
 	columns := c.Tables.Columns
 	p := &publisher{tracker: c.Tracker, journal: c.Journal, streamJournal: c.StreamJournal, rows: c.Rows, report: c.Report, trace: c.Tracer,
+		stream: c.Checkpoint.Stream, message: c.Message,
 		halt: c.Halt, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
 		found: foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
 	p.others.Store(&c.Checkpoint.Others)
-	p.chain = c.NewChain(p)
+	p.sender = c.NewSender(p)
 	var rows *follower
 	if columns.FollowsRows {
 		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent,

@@ -15,7 +15,22 @@ import (
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
+	"outbox-relay/sink"
 )
+
+// Sender takes events to JetStream, and reports their outcomes to a Listener. sink.Chain has the contracts of its methods.
+type Sender interface {
+	Publish(ctx context.Context, index uint64, e *event.Event) error
+	PassedOver(ctx context.Context, index uint64, commit pglogrepl.LSN) error
+	Flush()
+	Drain(context.Context) error
+	Fits(*event.Event) error
+	Refresh(context.Context) error
+	LargestEvent() int
+}
+
+// Listener is the side of the pipeline that sink.Client.NewSender needs.
+type Listener = *publisher
 
 // The pipeline runs no statement itself. It uses these interfaces, which must be safe for concurrent use. If ctx ends
 // during a call, the call may still take effect.
@@ -36,7 +51,7 @@ type Journal interface {
 	ResumeBatch(context.Context, record.TableBatch) error
 }
 
-// StreamJournal records the other publishers of the stream.
+// StreamJournal records the streams and their other publishers.
 type StreamJournal interface {
 	// NoteForeign records that the stream has foreign messages.
 	NoteForeign(context.Context) error
@@ -44,6 +59,8 @@ type StreamJournal interface {
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records the subject of their own on which others publish; empty: they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
+	// NoteStream has it recorded that a stream has acknowledged an event. It doesn't wait for that.
+	NoteStream(name string)
 	// WhileClaimed runs read, and then returns an error if another session has claimed the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }
@@ -63,6 +80,10 @@ type Rows interface {
 	Fill(ctx context.Context, e *event.Event, columns []string) error
 	// HasFailed reports whether an event is recorded as failed.
 	HasFailed(ctx context.Context, e *event.Event) (bool, error)
+	// IsParkedByHand reports whether an operator has recorded that.
+	IsParkedByHand(ctx context.Context, e *event.Event) (bool, error)
+	// SampleSubjects returns the subjects of some recent and pending rows.
+	SampleSubjects(context.Context, sink.MessageConfig) ([]rowread.SubjectSample, error)
 	// FailsAlone reports whether an error concerns only one of several tables.
 	FailsAlone(error) bool
 }
@@ -109,5 +130,5 @@ type Catalog interface {
 
 // Tracer gets each event that was sent and stored, or parked for a reason. It must not block or keep the event.
 type Tracer interface {
-	Done(e *event.Event, sequence uint64, sent, at time.Time, reason string)
+	Done(e *event.Event, stream string, sequence uint64, sent, at time.Time, reason string)
 }

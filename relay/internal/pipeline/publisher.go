@@ -30,14 +30,16 @@ import (
 // sink.Listener.
 type publisher struct {
 	ctx           context.Context     // of the reading, set by Pipeline.Read: when it ends, every wait returns
-	chain         *sink.Chain         // sends the events, and reports their outcomes
+	sender        Sender              // sends the events, and reports their outcomes
 	tracker       *checkpoint.Tracker // holds every event until its outcome is recorded
 	journal       Journal
 	streamJournal StreamJournal
 	rows          Rows
 	report        telemetry.Reporter
 	trace         Tracer
-	halt          bool // stop before an event that can't be published, instead of parking it
+	halt          bool   // stop before an event that can't be published, instead of parking it
+	stream        string // for the tracer
+	message       sink.MessageConfig
 	followsRows   bool
 	sent          sentRows // the follower adds to it
 	takesOver     bool     // see startup.Point
@@ -127,7 +129,7 @@ func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect
 	if len(names) == 0 {
 		return "", nil
 	}
-	p.chain.Flush()
+	p.sender.Flush()
 	err = p.rows.Fill(p.ctx, e, names)
 	switch {
 	case errclass.Of(err).Is(errclass.Unprintable):
@@ -144,13 +146,13 @@ func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect
 func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 	var err error
 	if p.barrier.up {
-		err = p.chain.Fits(e)
+		err = p.sender.Fits(e)
 	}
 	if err == nil {
 		if err := p.awaitBarrier(); err != nil {
 			return err
 		}
-		err = p.chain.Publish(p.ctx, index, e)
+		err = p.sender.Publish(p.ctx, index, e)
 	}
 	if err == nil {
 		return nil // before errors.As, whose target would be allocated for every event
@@ -200,7 +202,7 @@ func (p *publisher) skipRequest(end event.Position, xid uint32) error {
 // raiseBarrier raises the barrier after an event that is not sent, and returns when its outcome may be recorded.
 func (p *publisher) raiseBarrier(index uint64, commit pglogrepl.LSN) error {
 	p.barrier.index, p.barrier.up = index, true
-	return p.chain.PassedOver(p.ctx, index, commit)
+	return p.sender.PassedOver(p.ctx, index, commit)
 }
 
 // awaitBarrier waits until the last event that was not sent is recorded. It waits for the acks of the events before it first,
@@ -209,7 +211,7 @@ func (p *publisher) awaitBarrier() error {
 	if !p.barrier.up {
 		return nil
 	}
-	if err := p.chain.Drain(p.ctx); err != nil {
+	if err := p.sender.Drain(p.ctx); err != nil {
 		return err
 	}
 	p.journal.Hurry()
@@ -222,7 +224,7 @@ func (p *publisher) awaitBarrier() error {
 
 // drain waits until every event that was added has its outcome and that is recorded.
 func (p *publisher) drain() error {
-	if err := p.chain.Drain(p.ctx); err != nil {
+	if err := p.sender.Drain(p.ctx); err != nil {
 		return err
 	}
 	p.journal.Hurry()
@@ -263,7 +265,7 @@ func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reas
 	p.tracker.Park(index, whole)
 	p.report.Metrics.CountParked(e)
 	p.report.Board.AskForSurvey()
-	p.trace.Done(e, 0, time.Time{}, time.Now(), reason)
+	p.trace.Done(e, p.stream, 0, time.Time{}, time.Now(), reason)
 	p.report.Log.Warn("event parked: it can't be published as it is", "id", string(e.ID), "reason", reason, "position", e.Position.String())
 	return nil
 }

@@ -34,7 +34,7 @@ func (j eagerJournal) Hurry() {
 
 type noTracer struct{}
 
-func (noTracer) Done(*event.Event, uint64, time.Time, time.Time, string) {}
+func (noTracer) Done(*event.Event, string, uint64, time.Time, time.Time, string) {}
 
 // A round that begins before the acks have come is in vain, and the recorder pauses before the next one.
 func TestSkippedEventTakesOneRound(t *testing.T) {
@@ -61,7 +61,7 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	p := &publisher{ctx: ctx, tracker: tracker, journal: eagerJournal{t: t, tracker: tracker}, trace: noTracer{}, found: foundEvents{overtaken: -1},
 		report: telemetry.NewReporter(log, telemetry.NewMetrics(prometheus.NewRegistry()))}
 	chain := client.NewChain(sink.Origin{Stream: stream, Message: config.Message, LookEvery: time.Hour}, p)
-	p.chain = chain
+	p.sender = chain
 	ended := make(chan error)
 	go func() { ended <- chain.Run(ctx) }()
 	defer func() { cancel(); <-ended }()

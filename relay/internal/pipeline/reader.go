@@ -148,7 +148,7 @@ func (r *reader) Idle() {
 			r.stop(r.failed)
 		}
 	}
-	r.publisher.chain.Flush()
+	r.publisher.sender.Flush()
 }
 
 // flushPage publishes the events that wait for their rows.

@@ -19,7 +19,7 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	if err != nil {
 		return fmt.Errorf("read the message at %s: %w", start, err)
 	}
-	kind, err := r.decoder.DecodeLarge(message, r.publisher.chain.LargestEvent())
+	kind, err := r.decoder.DecodeLarge(message, r.publisher.sender.LargestEvent())
 	if err == nil {
 		err = r.handleUndecoded(kind, head)
 	}

@@ -74,7 +74,7 @@ func (r *reader) handleNotice(n notice) error {
 
 // markDeferred has the events emitted that the open transaction has deferred.
 func (r *reader) markDeferred(table outbox.Table) error {
-	r.publisher.chain.Flush()
+	r.publisher.sender.Flush()
 	return r.catalog.MarkDeferred(r.publisher.ctx, r.decoder.Event.XID, table)
 }
 

@@ -48,7 +48,7 @@ func (r *reader) refreshSecrets() error {
 	if read := r.secrets.readAfter; read != nil && read.Visible(xid) {
 		return nil
 	}
-	r.publisher.chain.Flush()
+	r.publisher.sender.Flush()
 	proofs, before, err := r.catalog.Secrets(r.publisher.ctx, xid, r.secrets.tables)
 	if err != nil {
 		return err

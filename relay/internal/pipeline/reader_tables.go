@@ -31,7 +31,7 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	if err := r.flushPage(); err != nil {
 		return err
 	}
-	r.publisher.chain.Flush()
+	r.publisher.sender.Flush()
 	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.XID, other, inWAL)
 	if err != nil {
 		return err

@@ -67,7 +67,7 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if len(batch.IDs) == 0 {
 		return p.skipRequest(end, xid)
 	}
-	if err := p.chain.Refresh(p.ctx); err != nil { // an event that was too large may fit now
+	if err := p.sender.Refresh(p.ctx); err != nil { // an event that was too large may fit now
 		return err
 	}
 	if err := t.journal.BeginBatch(p.ctx, batch); err != nil {
@@ -133,7 +133,7 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 		}
 		decoding.CollectGarbageFor(parked)
 	}
-	t.publisher.chain.Flush() // published events don't wait for Postgres
+	t.publisher.sender.Flush() // published events don't wait for Postgres
 	if t.follower != nil && b.Source != record.Replay {
 		return t.publishFollowedPage(b, place)
 	}
@@ -148,7 +148,7 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 // An id without a row, or whose event is known to be stored, is missing in the map.
 func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) {
 	isReplay := t.publisher.source == record.Replay
-	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.chain.LargestEvent(), isReplay)
+	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
 	switch {
 	case isReplay && t.rows.FailsAlone(err):
 		t.ignoreRequest(err, t.publisher.position)

@@ -41,7 +41,7 @@ const (
 // Recorder writes outcomes to Postgres together with the checkpoint, and confirms LSNs to the slot. It runs
 // in its own goroutine, so that publishing never waits for a commit. It owns the SQL connection of the
 // session and lends it to the other parts. Its fields belong to that goroutine, or to whoever has borrowed
-// the connection, except urgent, awaitedEvents, mark, foreignUntil, skips and shared.
+// the connection, except urgent, awaitedEvents, mark, foreignUntil, skips, streams and shared.
 type Recorder struct {
 	conn      connection // lent by do
 	report    telemetry.Reporter
@@ -69,6 +69,8 @@ type Recorder struct {
 	changed changedRows
 	// skips has the rows and messages that were skipped. Other goroutines add to it.
 	skips *skipLog
+	// streams has the streams that have acknowledged events. The sender adds to it.
+	streams streamNames
 	// deferred drains the table in which outbox_emit keeps events.
 	deferred     deferredEvents
 	publication  publication
@@ -291,6 +293,9 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
 	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
+		return false, err
+	}
+	if err := r.streams.write(ctx, db); err != nil {
 		return false, err
 	}
 	isDue := len(batch.Items) > 0 || batch.Last != nil || r.isMarkUnrecorded(pglogrepl.LSN(r.mark.Load()), batch.Safe) || r.isWorthConfirming(batch)

@@ -7,10 +7,12 @@ import (
 
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/sink"
 )
 
 // pageBytes is how much one statement reads of rows, so that large payloads don't add up.
@@ -128,4 +130,18 @@ func (t Rows) Fill(ctx context.Context, e *event.Event, columns []string) error 
 // HasFailed reports whether an event is recorded as failed.
 func (t Rows) HasFailed(ctx context.Context, e *event.Event) (bool, error) {
 	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) { return db.Store.IsParked(ctx, e) })
+}
+
+// IsParkedByHand reports whether an operator has parked an event.
+func (t Rows) IsParkedByHand(ctx context.Context, e *event.Event) (bool, error) {
+	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
+		return db.Store.IsParkedByHand(ctx, e)
+	})
+}
+
+// SampleSubjects returns the subjects of some recent and pending rows.
+func (t Rows) SampleSubjects(ctx context.Context, message sink.MessageConfig) ([]rowread.SubjectSample, error) {
+	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) ([]rowread.SubjectSample, error) {
+		return rowread.SampleSubjects(ctx, db.SQL, db.Tables.Usable(), message)
+	})
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/outbox"
@@ -41,7 +42,9 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	}
 	e, sinkOf := a.conns, a.conns.Config.Sink
 	a.owner = sinkOf(e.System).Stream
-	if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
+	if usesAnyStream(e) {
+		a.Stream.Stream.Name, idsKept = route.AnyStream, true // no message shows the old ids
+	} else if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
 		return err
 	}
 	if err := a.Stream.Faults.Kind; err != nil {
@@ -150,11 +153,14 @@ func (a *Adoption) steps() (all []change) {
 	if a.Move.Owner {
 		add(a.own, "write into stream %s that it belongs to slot %s of this cluster, which stops the other relay", stream.Name, slot)
 	}
-	if a.Move.Owner || a.Move.Rows {
+	hasStream := !usesAnyStream(a.conns)
+	if hasStream && (a.Move.Owner || a.Move.Rows) {
 		add(a.awaitSilence, "wait until no event has been published for %s", a.Silence)
 	}
-	if a.Move.Rows {
+	if hasStream && a.Move.Rows {
 		add(a.recordRows, "mark rows as published if their events are among the %d messages after the checkpoint", stream.Last-min(stream.Last, checkpoint.Sequence))
+	}
+	if a.Move.Rows {
 		if a.Facts.Slot == nil {
 			add(a.createSlot, "create slot %s", slot)
 		}
@@ -180,6 +186,9 @@ func (a *Adoption) Steps() (all []string) {
 // Adopt does it, and calls begin before each step.
 func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
 	if _, err := a.conns.DB.Store.Claim(ctx); err != nil {
+		return err
+	}
+	if err := switchMode(ctx, a.conns, a.Facts.Checkpoint); err != nil {
 		return err
 	}
 	for _, s := range a.steps() {

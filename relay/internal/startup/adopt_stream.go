@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -13,6 +14,10 @@ import (
 // AdoptLostStream carries out relay.AdoptLostStream, which describes it.
 func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []string) (bool, error)) error {
 	e := a.conns
+	if usesAnyStream(e) {
+		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
+			Remedy: "create the stream again, and publish the lost events with `outbox-relay replay`"}
+	}
 	if err := a.connect(ctx); err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
@@ -53,6 +54,9 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 			return f, err
 		}
 	}
+	if f.Checkpoint != nil && !slot.Active { // a relay that runs may still stop cleanly
+		return f, checkMode(e, *f.Checkpoint)
+	}
 	return f, nil
 }
 
@@ -93,6 +97,10 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 		return err
 	}
 	if f.Checkpoint == nil {
+		return nil
+	}
+	if cp := f.Checkpoint; cp.Stream == route.AnyStream || usesAnyStream(e) { // no stream can contradict the checkpoint
+		f.Stream = &recovery.Stream{Created: cp.StreamCreated, Last: cp.Sequence, Gone: true}
 		return nil
 	}
 	if err := awaitSequence(ctx, e, f.Checkpoint); err != nil {

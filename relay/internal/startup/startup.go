@@ -306,6 +306,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 			return err
 		}
 	}
+	o.beginAnyStream()
 	// A relay that has gone back has more events in the stream after the checkpoint, or on their way there.
 	cp.Timeline, cp.Bound, cp.StreamCreated = e.System.Timeline, max(cp.Bound, UnrecordedBound), e.Stream.Created
 	if cp.Publication == "" || o.plan.Missed != "" { // accepted as it is, or the rows that it skipped are published now
@@ -372,6 +373,9 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 func (o *opening) claim(ctx context.Context) error {
 	store := o.conns.DB.Store
 	cp, err := store.Claim(ctx)
+	if err == nil {
+		err = switchMode(ctx, o.conns, &cp)
+	}
 	if err != nil {
 		return err
 	}

@@ -1,0 +1,71 @@
+// Package route decides whether a stream takes and keeps the messages of a subject. It is pure.
+package route
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
+)
+
+// AnyStream is the stream's name with OUTBOX_STREAM_MODE=any, in the configuration and in the checkpoint. No real stream can have it.
+// To a start, it is a stream that is always empty, so there is nothing to match and no late copy to wait for.
+const AnyStream = "*"
+
+// SetAny is the remedy for a stream that the relay can't have to itself.
+const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and keeps the order of each aggregate (see docs/streams.md)"
+
+// ErrNoStream says that no stream has a subject.
+var ErrNoStream = &fault.Error{What: "no stream has the subject",
+	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, or add the subject to the stream that its consumers read"}
+
+// Stream has the settings of a stream that decide what becomes of a message. It isn't changed once it is read.
+type Stream struct {
+	Name       string
+	Subjects   []string
+	Transform  Transform
+	NoAck      bool
+	AllowsTTL  bool
+	MaxMsgSize int // in bytes; below 1: it has no limit of its own
+	// NeedsInterest says that the stream acknowledges and drops a message that matches none of Filters, which are those of its consumers.
+	NeedsInterest bool
+	Filters       []string
+}
+
+// Has reports whether the subject is among the stream's.
+func (s *Stream) Has(subject string) bool { return MatchesAny(s.Subjects, subject) }
+
+// Check returns why a message on the subject must not be sent to the stream at present, or nil.
+func (s *Stream) Check(subject string) error {
+	switch {
+	case s.NoAck:
+		return &fault.Error{What: fmt.Sprintf("stream %s has no_ack, so the relay would never know what is stored", s.Name),
+			Remedy: "remove that setting: `" + quote.StreamCommand("edit", s.Name, "--force --ack") + "`"}
+	case s.NeedsInterest && !MatchesAny(s.Filters, s.Transform.Apply(subject)):
+		return &fault.Error{What: fmt.Sprintf("stream %s has interest retention and no consumer for the subject, so it would drop the message", s.Name),
+			Remedy: "start the service that consumes it, or create its consumer"}
+	}
+	return nil
+}
+
+// MatchesAny reports whether one of the patterns matches the subject. If the subject has wildcards, that pattern must match all that they do.
+func MatchesAny(patterns []string, subject string) bool {
+	return slices.ContainsFunc(patterns, func(pattern string) bool { return matches(pattern, subject) })
+}
+
+func matches(pattern, subject string) bool {
+	for pattern != ">" {
+		want, patternRest, patternContinues := strings.Cut(pattern, ".")
+		got, subjectRest, subjectContinues := strings.Cut(subject, ".")
+		switch {
+		case got == ">", want != "*" && want != got, patternContinues != subjectContinues:
+			return false
+		case !patternContinues:
+			return true
+		}
+		pattern, subject = patternRest, subjectRest
+	}
+	return true
+}

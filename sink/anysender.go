@@ -1,0 +1,268 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nuid"
+	"golang.org/x/sync/errgroup"
+
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/outbox/event"
+	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/sink/window"
+)
+
+// anySender is the Sender for streams that the relay doesn't own. Package keyed decides, and four loops do the I/O, so that none waits for
+// another: they send copies, look up streams, park events, and watch the time. No I/O happens while mu is held.
+type anySender struct {
+	client   *Client
+	listener senderListener
+	message  MessageConfig
+	inbox    string // as in Chain
+
+	// These belong to the goroutine that publishes.
+	builder  *builder
+	ids      keyed.IDMaker
+	gathered int // bytes that were published since sendCopies was last woken for them
+
+	maxPayload atomic.Int64 // the server's, as of the last lookup or Refresh
+	surveyedAt time.Time    // belongs to lookUpStreams
+	others     othersCheck  // belongs to parkOldest
+
+	mu        sync.Mutex // guards the fields below
+	changed   sync.Cond  // an event has its outcome
+	window    *keyed.Window
+	judged    *keyed.Message // the failing oldest event for which parkOldest was woken; nil: there is none
+	isAwaited bool           // the publisher waits for room or for a drain, so no event overtakes any more
+	failingAt time.Time      // since when the connection or the oldest event fails; zero: neither does
+
+	// Each of these wakes a loop, and has room for one.
+	copiesDue, lookupsDue, parkingDue, watchDue chan struct{}
+}
+
+// messageIDName begins the first header of each copy.
+const messageIDName = natsID + ": "
+
+func (c *Client) newAnySender(from Origin, listener senderListener) *anySender {
+	owner := c.config.Stream
+	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
+	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
+		ids:       keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created, FollowsRows: from.Message.Columns.FollowsRows},
+		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit),
+		copiesDue: make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
+	s.builder, s.changed.L = s.newBuilder(), &s.mu
+	s.maxPayload.Store(int64(c.maxPayload()))
+	return s
+}
+
+// newBuilder leaves it to the stream to refuse a TTL. A server before 2.11 would ignore it instead.
+func (s *anySender) newBuilder() *builder {
+	b := newBuilder(s.message)
+	b.firstHeader, b.expires = len(messageIDName)+keyed.MaxIDLength, !strings.HasPrefix(s.client.nc.ConnectedServerVersion(), "2.10.")
+	return b
+}
+
+// Run ends with ctx, ErrClosed or an error of the listener. A lookup precedes the first copy, so the server has the subscription by then.
+func (s *anySender) Run(ctx context.Context) error {
+	detach, err := s.client.attach(s.inbox, s)
+	if err != nil {
+		return err
+	}
+	defer detach()
+	loops, ctx := errgroup.WithContext(ctx)
+	loops.Go(func() error { return runWhenWoken(ctx, s.copiesDue, s.sendCopies) })
+	loops.Go(func() error { return runWhenWoken(ctx, s.lookupsDue, s.lookUpStreams) })
+	loops.Go(func() error { return runWhenWoken(ctx, s.parkingDue, s.parkOldest) })
+	loops.Go(func() error { return s.watch(ctx) })
+	return loops.Wait()
+}
+
+func runWhenWoken(ctx context.Context, woken <-chan struct{}, step func(context.Context) error) error {
+	for {
+		select {
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		case <-woken:
+			if err := step(ctx); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// do uses the window, and wakes those who have work then.
+func (s *anySender) do(use func(*keyed.Window)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	use(s.window)
+	hasCopies, hasQuestions := s.window.HasWork()
+	if hasCopies {
+		wake(s.copiesDue)
+	}
+	if hasQuestions {
+		wake(s.lookupsDue)
+	}
+	if m, cause := s.window.Oldest(); cause != nil && (m != s.judged || s.window.IsOldestRefused()) {
+		s.judged = m
+		wake(s.parkingDue)
+	} else if cause == nil {
+		s.judged = nil
+	}
+	s.changed.Broadcast()
+}
+
+// Publish asks for the server's limit again before it rejects an event for its size. A stream's limits show in its answer.
+func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) error {
+	b := s.builder
+	err := b.build(e, int(s.maxPayload.Load()))
+	if err != nil && int64(b.headerSize()+len(e.Payload)) > s.maxPayload.Load() {
+		if err = s.Refresh(ctx); err == nil {
+			err = b.build(e, int(s.maxPayload.Load()))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if b.unreadable != "" {
+		s.client.reportUnreadable(e.ID, b.unreadable)
+	}
+	m := keyed.Message{Index: index, ID: s.ids.MakeID(e), Subject: string(b.subject), Size: b.headerSize() + len(e.Payload)}
+	m.Headers = append(make([]byte, 0, len(b.headers)+e.Size()), b.headers...)
+	e.CopyTo(&m.Event, m.Headers[len(m.Headers):])
+	if s.gathered += m.Size; s.gathered >= writeSize {
+		s.gathered = 0
+		defer s.Flush()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if err = s.await(ctx, func() bool { return s.window.Admit(&m) }); err == nil {
+		s.window.Push(&m)
+	}
+	return err
+}
+
+// await blocks the publisher until isDone holds. s.mu is held.
+func (s *anySender) await(ctx context.Context, isDone func() bool) error {
+	if isDone() {
+		return nil
+	}
+	wake(s.copiesDue)
+	s.isAwaited = true
+	defer func() { s.isAwaited = false }()
+	return awaitChange(ctx, &s.changed, isDone)
+}
+
+// sendCopies sends every copy that is due.
+func (s *anySender) sendCopies(ctx context.Context) error {
+	defer s.client.wire.flush()
+	var subject, reply, id []byte
+	for ctx.Err() == nil {
+		var c keyed.Copy
+		var found bool
+		if s.do(func(w *keyed.Window) { c, found = w.NextCopy(time.Now()) }); !found {
+			break
+		}
+		m := c.Message
+		if limit := s.maxPayload.Load(); int64(m.Size) > limit { // another server has taken over, and would close the connection
+			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
+			continue
+		}
+		subject, reply, id = append(subject[:0], m.Subject...), appendReply(reply[:0], s.inbox, c.Reply), m.ID.Append(id[:0], c.Suffix)
+		if err := s.client.wire.publish(ctx, publication{subject, reply, messageIDName, id, m.Headers, m.Event.Payload}.appendTo); err != nil {
+			s.fail(err)
+		}
+	}
+	return nil
+}
+
+func (s *anySender) answer(msg *nats.Msg) {
+	to, isOurs := parseReply(s.inbox, msg.Subject)
+	now := time.Now()
+	switch a, err := parseAck(msg.Data); {
+	case !isOurs:
+	case isNoResponders(msg):
+		s.do(func(w *keyed.Window) { w.NoResponders(to, now) })
+		wake(s.watchDue)
+	case len(a.Stream) == 0, err != nil && !errors.Is(err, errNoSequence):
+		s.client.reportSubscriber(msg.Data)
+	default:
+		s.do(func(w *keyed.Window) { s.reportStored(w.Answer(to, a, now), now) })
+		if a.Sequence == 0 {
+			wake(s.watchDue)
+		}
+	}
+}
+
+// reportStored does nothing for the zero value. s.mu is held.
+func (s *anySender) reportStored(stored keyed.Stored, now time.Time) {
+	m := stored.Message
+	if m == nil {
+		return
+	}
+	s.listener.StoredIn(stored.Stream, window.Stored{Index: m.Index, Event: &m.Event, Sequence: stored.Sequence, Sent: stored.Sent, Answered: now})
+}
+
+func (s *anySender) fail(err error) {
+	s.do(func(w *keyed.Window) { w.Disconnect(err, time.Now()) })
+	wake(s.watchDue)
+}
+
+func (s *anySender) reconnected() { wake(s.watchDue) }
+
+func (s *anySender) Flush() { s.do(func(*keyed.Window) {}) }
+
+func (s *anySender) Drain(ctx context.Context) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.await(ctx, func() bool { events, _ := s.window.Len(); return events == 0 })
+}
+
+// PassedOver has nothing to wait for, since no event depends on another's sequence.
+func (s *anySender) PassedOver(context.Context, uint64, pglogrepl.LSN) error { return nil }
+
+// Refresh waits for the connection.
+func (s *anySender) Refresh(ctx context.Context) error {
+	if err := wait.Until(ctx, keyed.RetryPause, func() (bool, error) { return s.client.Connected(), nil }); err != nil {
+		return err
+	}
+	s.client.askMaxPayload(ctx)
+	s.maxPayload.Store(int64(s.client.maxPayload()))
+	return nil
+}
+
+func (s *anySender) LargestEvent() int { return max(event.MaxKept, s.client.maxPayload()) }
+
+func (s *anySender) InFlight() (events, bytes int) {
+	s.do(func(w *keyed.Window) { events, bytes = w.Len() })
+	return events, bytes
+}
+
+func (s *anySender) Done() (events uint64) {
+	s.do(func(w *keyed.Window) { events = w.Done() })
+	return events
+}
+
+func (s *anySender) Oldest() time.Time {
+	if m, _ := s.readOldest(); m != nil {
+		return m.Event.Commit
+	}
+	return time.Time{}
+}
+
+func (s *anySender) readOldest() (m *keyed.Message, cause error) {
+	s.do(func(w *keyed.Window) { m, cause = w.Oldest() })
+	return m, cause
+}
+
+// Underway also holds while the oldest event fails: that has a problem of its own, and a restart wouldn't help.
+func (s *anySender) Underway() bool {
+	_, cause := s.readOldest()
+	return cause != nil || time.Since(s.client.wire.arrived()) > slowAfter
+}

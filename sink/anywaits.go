@@ -1,0 +1,138 @@
+package sink
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/nats-io/nats.go"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
+	"outbox-relay/sink/internal/keyed"
+	"outbox-relay/sink/window"
+)
+
+// watch finds overdue answers, wakes the loops that retry, and reports failures. It looks once per second while nothing fails.
+func (s *anySender) watch(ctx context.Context) error {
+	var parkingWoken time.Time
+	for !s.client.Closed() {
+		now, arrived, pause := time.Now(), s.client.wire.arrived(), time.Second
+		s.do(func(w *keyed.Window) { w.Tick(now, arrived) })
+		wake(s.lookupsDue)
+		isFailing := s.reportFailure(now)
+		if isFailing {
+			pause = 0
+		}
+		if isFailing && now.Sub(parkingWoken) >= time.Second { // each look costs a query
+			parkingWoken = now
+			wake(s.parkingDue)
+		}
+		select {
+		case <-ctx.Done():
+		case <-s.watchDue:
+		case <-time.After(pause):
+		}
+		if err := wait.For(ctx, keyed.RetryPause); err != nil {
+			return err
+		}
+	}
+	return *s.client.closed.Load()
+}
+
+// reportAfter is how long events may fail before that is a problem. The first cause is often only a symptom, which the lookup explains.
+const reportAfter = 500 * time.Millisecond
+
+// reportFailure begins, continues or ends the report of a failure, and returns whether there is one.
+func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	why, reason, blocksAll := s.describeFailure()
+	switch {
+	case why == nil:
+		if !s.failingAt.IsZero() || s.client.denied.Load() == nil { // a denial comes some seconds before its event fails
+			s.client.denied.Store(nil)
+			s.client.publishes()
+		}
+		s.failingAt = time.Time{}
+		s.listener.Waiting(nil)
+	case s.failingAt.IsZero():
+		s.failingAt = now
+		s.listener.Resync(reason)
+	case now.Sub(s.failingAt) < reportAfter:
+	case blocksAll:
+		s.client.causes.publishing.Again("publishing is interrupted", "error", why)
+	default:
+		s.listener.Waiting(why)
+	}
+	return why != nil
+}
+
+// describeFailure returns why the connection or the oldest event fails; nil: neither does. s.mu is held.
+func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, blocksAll bool) {
+	if !s.client.Connected() {
+		return fault.Of(s.client.explain(nats.ErrDisconnected)), window.Disconnected, true
+	}
+	m, cause := s.window.Oldest()
+	if cause == nil || s.window.IsOldestRefused() {
+		return nil, "", false
+	}
+	if errors.Is(cause, keyed.ErrSilence) {
+		cause = s.client.explain(cause)
+	}
+	if reason = window.Unanswered; errors.As(cause, new(*keyed.RefusedError)) {
+		reason = window.Refused
+	}
+	f, id := fault.Of(cause), string(m.Event.ID)
+	// Backquotes mark the command, so the event's own text must not contain any.
+	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Cut(m.Subject), f.What), "`", `\x60`)
+	remedy := cmp.Or(f.Remedy, "fix the cause, which `outbox-relay doctor` looks for") + ": the relay keeps trying"
+	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
+		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
+	}
+	return &fault.Error{What: what, Remedy: remedy}, reason, s.isAwaited
+}
+
+func (s *anySender) Interrupted() (since time.Time, why error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if failure, _, blocksAll := s.describeFailure(); blocksAll && !s.failingAt.IsZero() && time.Since(s.failingAt) >= reportAfter {
+		return s.failingAt, failure
+	}
+	return time.Time{}, nil
+}
+
+// parkOldest parks the oldest event if its stream refuses it, if it has lacked one for too long, or if an operator has parked it.
+func (s *anySender) parkOldest(ctx context.Context) error {
+	m, cause := s.readOldest()
+	if cause == nil {
+		return nil
+	}
+	if errors.Is(cause, route.ErrNoStream) {
+		othersHaveStream := s.othersHaveStream(ctx)
+		s.do(func(w *keyed.Window) { w.JudgeMissingStream(othersHaveStream, time.Now()) })
+	}
+	// A table that can't be read now is asked again within a second. If the connection has failed, the recorder ends the session.
+	isParked, _ := s.listener.IsParked(ctx, &m.Event)
+	var isRefused bool
+	s.do(func(w *keyed.Window) {
+		if isParked && !w.IsOldestRefused() {
+			w.Refuse(m, errors.New(fault.ParkedByHand.Reason("")))
+		}
+		m, cause = w.Oldest()
+		isRefused = w.IsOldestRefused()
+	})
+	if !isRefused {
+		return nil
+	}
+	if err := s.listener.Rejected(ctx, m.Index, &m.Event, cause.Error()); err != nil {
+		return err
+	}
+	s.do((*keyed.Window).DropOldest)
+	return nil
+}

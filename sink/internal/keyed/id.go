@@ -1,0 +1,64 @@
+package keyed
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"strconv"
+	"time"
+
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/outbox/event"
+)
+
+// ID is a message's Nats-Msg-Id. JetStream answers "duplicate" by the id alone, so two messages may share one only if they are the same
+// event with the same content. The row's id would not do: other services use it too, it can be given again, and its row can change.
+//
+// A later release must compute the same ids, or an upgrade after a crash repeats events.
+type ID [16]byte
+
+// MaxIDLength is the most that ID.Append appends.
+const MaxIDLength = 36 + len(":18446744073709551615")
+
+// Append appends the id in the form of a UUID, and the suffix unless it is 0.
+func (id ID) Append(dst []byte, suffix uint64) []byte {
+	for _, group := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10]} {
+		dst = append(hex.AppendEncode(dst, group), '-')
+	}
+	if dst = hex.AppendEncode(dst, id[10:]); suffix == 0 {
+		return dst
+	}
+	return strconv.AppendUint(append(dst, ':'), suffix, 10)
+}
+
+// IDMaker makes the ids of one outbox. Not safe for concurrent use.
+type IDMaker struct {
+	Origin      string    // names the outbox, and is the same after a failover
+	Backfill    time.Time // when the present backfill began; it takes the place of the commit LSN that its rows lack
+	FollowsRows bool      // otherwise only some events have a RowVersion, and not the same ones after a crash
+
+	hasher rowversion.Hasher
+	place  []byte
+}
+
+// MakeID returns the same id for an event in every session.
+func (m *IDMaker) MakeID(e *event.Event) ID {
+	commit := uint64(e.Position.Commit)
+	if commit == 0 {
+		commit = uint64(m.Backfill.UnixMicro())
+	}
+	m.place = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(m.place[:0], commit), e.Position.Number())
+	if m.FollowsRows {
+		m.place = append(m.place, e.RowVersion.Digest[:]...)
+	}
+	m.place = append(append(append(m.place, m.Origin...), 0), e.Run...)
+	for _, value := range [...][]byte{m.place, e.ID, e.Version, e.AggregateType, e.AggregateID, e.EventType, e.Headers, e.CreatedAt} {
+		m.hasher.Add(value)
+	}
+	for _, value := range e.Extra {
+		m.hasher.Add(value)
+	}
+	m.hasher.Add(e.Payload) // last, since only a payload can contain the byte that ends a value
+	id := ID(m.hasher.Sum())
+	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // version 8 and the variant of RFC 9562, for consumers that parse it
+	return id
+}
