@@ -40,11 +40,12 @@ type Admin struct {
 	Out         io.Writer              // results
 	Err         io.Writer              // progress, and questions
 
-	unpublished  []string     // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
-	inspects     bool         // the command reports a missing one of several tables, and continues with the others
-	missingTable *fault.Error // that table; nil: there is none
-	withoutNATS  bool         // status leaves NATS alone
-	onlyReads    bool         // the command needs no privilege to ask for rows
+	streams      *cache[ourStreams] // see listStreams; nil: each use finds them again
+	unpublished  []string           // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
+	inspects     bool               // the command reports a missing one of several tables, and continues with the others
+	missingTable *fault.Error       // that table; nil: there is none
+	withoutNATS  bool               // status leaves NATS alone
+	onlyReads    bool               // the command needs no privilege to ask for rows
 }
 
 // leavesRowsOut reports whether the relay leaves pending rows from before its slot alone. A sweep leaves out none.

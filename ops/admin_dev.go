@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/devname"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/replication"
@@ -27,7 +28,9 @@ func (a *Admin) followDev(ctx context.Context, conn *pgx.Conn) {
 	}
 	a.Table.Slot, a.Sink.Stream.Slot = slot, slot
 	stream, err := postgres.Value[string](ctx, conn, `select stream from `+a.Table.Kept(postgres.CheckpointsTable)+` where slot = $1`, slot)
-	if err == nil && stream != a.Sink.Stream.Name {
+	if stream == route.AnyStream {
+		a.Sink.Stream.Name = stream
+	} else if err == nil && stream != a.Sink.Stream.Name {
 		a.Sink = config.WithDevStream(a.Sink, database)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
 )
@@ -39,11 +40,15 @@ func (a Adopt) Run(ctx context.Context) error {
 	found.Silence = a.Wait
 	tell := func(format string, args ...any) { printLine(a.Out, format, args...) }
 	cp, server, stream := found.Facts.Checkpoint, found.Facts.Server, found.Stream
-	tell("checkpoint: from Postgres cluster %s, at sequence %d of stream %s", cp.SystemID, cp.Sequence, cp.Stream)
+	if cp.Stream == route.AnyStream {
+		tell("checkpoint: from Postgres cluster %s, for any stream: nothing stops the other relay, and what it has published since the copy repeats", cp.SystemID)
+	} else {
+		tell("checkpoint: from Postgres cluster %s, at sequence %d of stream %s", cp.SystemID, cp.Sequence, cp.Stream)
+	}
 	tell("this cluster: %s", server.SystemID)
 	if system, slot := stream.Owner(); slot != "" {
 		tell("stream %s: belongs to the relay with slot %s of Postgres cluster %s, last sequence %d", stream.Stream.Name, slot, system, stream.Stream.Last)
-	} else {
+	} else if stream.Stream.Name != route.AnyStream {
 		tell("stream %s: not created by a relay, last sequence %d", stream.Stream.Name, stream.Stream.Last)
 	}
 	if found.Move == (recovery.Move{}) {

@@ -16,9 +16,10 @@ const (
 	printedConsumers = 10
 )
 
-// ConsumersStatus lists the stream's durable consumers.
+// ConsumersStatus lists the durable consumers of our streams.
 type ConsumersStatus struct {
-	Durable []streamview.Consumer `json:"durable"` // at most 100, the largest backlog first
+	Durable []streamview.Consumer `json:"durable"`           // at most 100, the largest backlog first
+	Streams []string              `json:"streams,omitempty"` // whose consumers these are, with OUTBOX_STREAM_MODE=any
 	Count   int                   `json:"count"`
 	Exact   bool                  `json:"exact"` // false: count is a lower bound
 	Error   *string               `json:"error"` // why they can't be listed; null: they were
@@ -28,20 +29,32 @@ type ConsumersStatus struct {
 
 // readConsumers lists the consumers. findStuck also reads the next message of each that has made no progress lately.
 func (a Admin) readConsumers(ctx context.Context, findStuck bool) ConsumersStatus {
-	s := ConsumersStatus{Durable: []streamview.Consumer{}}
-	err := a.useStream(ctx, func(stream *streamview.Stream) error {
+	s := ConsumersStatus{Durable: []streamview.Consumer{}, Exact: true}
+	err := a.useEachStream(ctx, func(stream *streamview.Stream) error {
 		all, complete, err := stream.Consumers(ctx)
-		s.Count, s.Exact = len(all), complete
-		s.Durable = append(s.Durable, all[:min(len(all), listedConsumers)]...)
-		for i := 0; findStuck && err == nil && i < len(s.Durable); i++ {
-			s.Durable[i].Stuck, err = stream.FindStuck(ctx, s.Durable[i])
+		s.Count, s.Exact, all = s.Count+len(all), s.Exact && complete, all[:min(len(all), listedConsumers)]
+		for i := 0; findStuck && err == nil && i < len(all); i++ {
+			all[i].Stuck, err = stream.FindStuck(ctx, all[i])
+		}
+		if s.Durable = append(s.Durable, all...); a.usesAnyStream() {
+			s.Streams = append(s.Streams, stream.Name)
 		}
 		return err
 	})
+	streamview.SortConsumers(s.Durable)
+	s.Durable, s.Exact = s.Durable[:min(len(s.Durable), listedConsumers)], s.Exact && err == nil
 	if err != nil {
 		s.Error, s.denied = new(err.Error()), errors.Is(err, streamview.ErrDenied)
 	}
 	return s
+}
+
+// qualifyName adds the stream to a consumer's name if there are several.
+func (s *ConsumersStatus) qualifyName(c streamview.Consumer) streamview.Consumer {
+	if len(s.Streams) > 1 {
+		c.Name += " of stream " + c.Stream
+	}
+	return c
 }
 
 func (s *Status) consumersText(r *report) {
@@ -57,7 +70,7 @@ func (s *Status) consumersText(r *report) {
 		r.line("consumers", "%s%d durable", atLeast(list.Exact), list.Count)
 	}
 	for _, c := range list.Durable[:min(len(list.Durable), printedConsumers)] {
-		if c.Missing {
+		if c = list.qualifyName(c); c.Missing {
 			r.line("", "%s: missing, its servers are down", c.Name)
 			continue
 		}
@@ -74,7 +87,7 @@ func inConsumers(describe func(streamview.Consumer) *fault.Error) func(context.C
 	return func(_ context.Context, in *inspection) (found []*fault.Error, _ error) {
 		if list := in.status.Consumers; list != nil {
 			for _, c := range list.Durable {
-				found = append(found, listOf(describe(c))...)
+				found = append(found, listOf(describe(list.qualifyName(c)))...)
 			}
 		}
 		return found, nil

@@ -18,8 +18,7 @@ const (
 
 // consumerWatch keeps the list of consumers for the page and the metrics. Neither waits for NATS.
 type consumerWatch struct {
-	stream string
-	list   *cache[*ConsumersStatus]
+	list *cache[*ConsumersStatus]
 }
 
 func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
@@ -34,7 +33,7 @@ func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
 		}
 		return &list, consumersPause
 	}
-	return &consumerWatch{stream: admin.Sink.Stream.Name, list: newCache(read)}
+	return &consumerWatch{list: newCache(read)}
 }
 
 func (s *Server) listConsumers(http.ResponseWriter, *http.Request) (any, error) {
@@ -71,7 +70,7 @@ func (w *consumerWatch) Collect(metrics chan<- prometheus.Metric) {
 			continue
 		}
 		set := func(d *prometheus.Desc, value float64) {
-			if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, w.stream, c.Name); err == nil { // a name may not be UTF-8
+			if m, err := prometheus.NewConstMetric(d, prometheus.GaugeValue, value, c.Stream, c.Name); err == nil { // a name may not be UTF-8
 				metrics <- m
 			}
 		}

@@ -15,6 +15,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
@@ -38,7 +39,11 @@ func (e *examination) nats(ctx context.Context) {
 		return
 	}
 	e.checkNATSServer()
-	e.checkAccount(ctx)
+	if e.newAdmin().usesAnyStream() {
+		e.checkOurStreams(ctx)
+		return
+	}
+	e.checkAccount(ctx, e.Config.Sink(e.system).Stream.Replicas)
 	if !e.checkStream(ctx) {
 		e.skip("no stream to check", streamChecks...)
 		return
@@ -46,6 +51,8 @@ func (e *examination) nats(ctx context.Context) {
 	e.checkStreamFaults(ctx)
 	e.checkRepublish(ctx)
 	e.checkStreamLimits()
+	e.checkDurability()
+	e.ok("duplicate_window", "%s: exactly-once doesn't depend on it", e.stream.Config.Duplicates)
 	e.checkPermissions(ctx)
 	e.checkStreamCheckpoint(ctx)
 }
@@ -79,13 +86,12 @@ func (e *examination) checkNATSServer() {
 
 // checkAccount compares what the account uses with its limits. The relay itself need not know them, and its
 // user may not be allowed to ask: then the check is skipped.
-func (e *examination) checkAccount(ctx context.Context) {
+func (e *examination) checkAccount(ctx context.Context, replicas int) {
 	info, err := e.client.Account(ctx)
 	if err != nil {
 		e.skip("the account's limits can't be read: "+err.Error(), "account")
 		return
 	}
-	replicas := e.Config.Sink(e.system).Stream.Replicas
 	tier, ok := sink.Tier(info, replicas)
 	if !ok {
 		e.skip(fmt.Sprintf("the account has no limits for streams with %d replicas", replicas), "account")
@@ -147,7 +153,7 @@ func (e *examination) checkStream(ctx context.Context) bool {
 // streams reports whether the checkpoint says that this relay's events are in the stream.
 func (e *examination) streams() bool {
 	cp := e.checkpoint()
-	return cp != nil && cp.Phase == record.Streaming
+	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
 }
 
 // checkpoint returns the checkpoint; nil: there is none, or it could not be read.
@@ -269,6 +275,9 @@ func (e *examination) checkStreamLimits() {
 	switch {
 	case c.Retention == jetstream.WorkQueuePolicy:
 		e.ok("stream_retention", "workqueue: messages are deleted once they are consumed")
+	case c.Retention == jetstream.InterestPolicy:
+		e.warn("stream_retention", &fault.Error{What: "interest: a consumer that is deleted, or created later, loses the events that it hasn't read",
+			Remedy: "use durable consumers without inactive_threshold, and create all of them before the first event"})
 	case c.MaxAge > 0:
 		e.ok("stream_retention", "limits: messages are deleted after %s", c.MaxAge)
 	default:
@@ -289,8 +298,6 @@ func (e *examination) checkStreamLimits() {
 		e.ok("stream_limits", "no limit on messages or bytes")
 	}
 	e.checkMessageSize()
-	e.checkDurability()
-	e.ok("duplicate_window", "%s: exactly-once doesn't depend on it", c.Duplicates)
 }
 
 // bounds names the limits that the stream has.
@@ -325,6 +332,9 @@ func (e *examination) checkDurability() {
 	replicas := e.stream.Config.Replicas
 	const unseen = "clients can't see the server's sync_interval (2 minutes by default)"
 	switch {
+	case e.stream.Config.Storage == jetstream.MemoryStorage, e.stream.Config.PersistMode == jetstream.AsyncPersistMode:
+		e.warn("stream_durability", &fault.Error{What: "it acknowledges messages that are only in memory: a restart or crash of its servers loses them",
+			Remedy: "use file storage with the default persist_mode; or keep the rows, and run `outbox-relay replay` after such a loss"})
 	case replicas > 1:
 		e.ok("stream_durability", "%d replicas", replicas)
 	case e.Config.ConfirmDelay > 0:
@@ -332,6 +342,9 @@ func (e *examination) checkDurability() {
 	default:
 		f := &fault.Error{What: "1 replica: a power cut at the NATS server can lose messages that it has acknowledged but not synced; " + unseen,
 			Remedy: "set sync_interval: always on the server, or make OUTBOX_CONFIRM_DELAY longer than sync_interval, or use more replicas"}
+		if e.newAdmin().usesAnyStream() {
+			f.Remedy = "set sync_interval: always on the server, or use more replicas"
+		}
 		if e.client.Server().Cluster != "" {
 			f.Shell = quote.StreamCommand("edit", e.stream.Stream.Name, "--force --replicas=3")
 		}

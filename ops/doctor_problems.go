@@ -13,8 +13,8 @@ func (e *examination) checkProblems(ctx context.Context) {
 	if e.sql == nil || !e.table || e.server.Recovery {
 		return // the checks of Postgres have said why
 	}
-	admin := Admin{Postgres: e.Config.Postgres, Table: e.Config.Table, Sink: e.Config.Sink(e.system), HTTP: e.HTTP,
-		StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill, withoutNATS: e.stream == nil || e.stream.Faults.First() != nil}
+	admin := e.newAdmin()
+	admin.withoutNATS = e.stream == nil || e.stream.Faults.First() != nil
 	status, err := admin.read(ctx, func(f finder) bool { return f.kind.Check == "" || f.kind.Effect == problem.BlocksAll })
 	if err != nil {
 		e.skip(err.Error(), "problems")
@@ -37,4 +37,8 @@ func (e *examination) checkProblems(ctx context.Context) {
 			e.warn(k.Name, joinFaults(faults))
 		}
 	}
+}
+
+func (e *examination) newAdmin() Admin {
+	return Admin{Postgres: e.Config.Postgres, Table: e.Config.Table, Sink: e.Config.Sink(e.system), HTTP: e.HTTP, StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill}
 }

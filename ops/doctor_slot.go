@@ -175,7 +175,7 @@ func (e *examination) checkCheckpoint(ctx context.Context) {
 		e.warn("checkpoint", &fault.Error{What: "messages of other publishers were seen in the stream, which limits recovery after an outage",
 			Remedy: "allow only the relay's user to publish on its subjects"})
 	default:
-		e.ok("checkpoint", "%s, at %s/%d, sequence %d of stream %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), cp.Sequence, cp.Stream)
+		e.ok("checkpoint", "%s, at %s/%d, %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), describePlace(cp.Stream, fmt.Sprint(cp.Sequence)))
 	}
 	// Until the slot is created, no checkpoint depends on the publication.
 	if cp == nil || cp.Phase == record.Creating {

@@ -6,6 +6,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/relay"
@@ -85,6 +86,8 @@ func (s *Status) findStandstill() *fault.Error {
 
 func (s *Status) findStreamMismatch() *fault.Error {
 	switch c := s.Checkpoint; {
+	case c != nil && c.Stream == route.AnyStream && s.Stream.Name != c.Stream && s.Stream.Name != "":
+		return &fault.Error{What: "the last relay has run with OUTBOX_STREAM_MODE=any, and this command has own", Remedy: "run this command with the relay's variables"}
 	case c == nil || s.Stream.LastSequence == nil:
 	case c.Stream != s.Stream.Name:
 		return &fault.Error{What: "the checkpoint belongs to stream " + c.Stream + ", not " + s.Stream.Name, Remedy: "correct OUTBOX_STREAM"}

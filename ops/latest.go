@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"slices"
 	"strings"
@@ -29,12 +30,23 @@ type latest struct {
 }
 
 func newLatestCache(admin Admin) *cache[latest] {
-	var l latest
+	byStream := map[string]latest{}
 	return newCache(func(ctx context.Context) (latest, time.Duration) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), streamTimeout) // others wait for this answer, too
 		defer cancel()
-		l.err = admin.useStream(ctx, func(stream *streamview.Stream) error { return l.readNew(ctx, stream.Keeping(latestPayload)) })
-		return l, latestFresh
+		var all latest
+		all.err = admin.useEachStream(ctx, func(stream *streamview.Stream) error {
+			l := byStream[stream.Name]
+			err := l.readNew(ctx, stream.Keeping(latestPayload))
+			byStream[stream.Name], all.last, all.messages = l, max(all.last, l.last), append(all.messages, l.messages...)
+			return err
+		})
+		slices.SortStableFunc(all.messages, func(a, b *streamview.Message) int { return a.Stored.Compare(b.Stored) })
+		all.messages = all.messages[max(0, len(all.messages)-latestListed):]
+		if errors.Is(all.err, streamview.ErrDenied) { // the NATS server logs each denial
+			return all, time.Minute
+		}
+		return all, latestFresh
 	})
 }
 
@@ -49,7 +61,7 @@ func (l *latest) readNew(ctx context.Context, stream *streamview.Stream) error {
 		l.created, l.last, l.messages = info.Created, 0, nil
 	}
 	err = stream.Scan(ctx, info.Config, max(l.last, last-min(last, latestScanned))+1, last, func(m *streamview.Message) error {
-		if _, isEvent := m.Position(); isEvent {
+		if _, isEvent := m.Position(); isEvent && stream.IsSought(m) {
 			l.messages = append(l.messages[max(0, len(l.messages)+1-latestListed):], m)
 		}
 		l.last = m.Sequence
@@ -64,7 +76,7 @@ func (l *latest) readNew(ctx context.Context, stream *streamview.Stream) error {
 // latestAnswer is the answer of /api/latest.
 type latestAnswer struct {
 	Events []latestEvent `json:"events"`        // newest first
-	Last   uint64        `json:"last_sequence"` // of the stream
+	Last   uint64        `json:"last_sequence"` // of the stream; the highest, if there are several
 	Hidden bool          `json:"hidden"`        // as in searchAnswer
 }
 

@@ -39,7 +39,7 @@ var errNoRoom = errors.New("nothing was replayed")
 
 // checkRoomForReplay is checkRoom for a command that also works without NATS.
 func (a Admin) checkRoomForReplay(ctx context.Context, n int64, force bool) error {
-	err := a.useStream(ctx, func(stream *streamview.Stream) error {
+	err := a.useEachStream(ctx, func(stream *streamview.Stream) error {
 		_, err := a.checkRoom(ctx, stream, n, force)
 		return err
 	})

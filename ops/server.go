@@ -63,6 +63,7 @@ type Server struct {
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
+	what.Admin.streams = newCache(what.Admin.connectAndFindStreams)
 	return &Server{Serving: what, about: what.about(), history: newHistory(),
 		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
 		consumers: newConsumerWatch(what.Admin, what.Relay), scheduled: newScheduledWatch(what.Admin)}

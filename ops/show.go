@@ -51,7 +51,7 @@ func (a Admin) locate(ctx context.Context, s Show) (result *locate.Result, err e
 	if err != nil {
 		return nil, err
 	}
-	if err := a.useStream(ctx, func(stream *streamview.Stream) error { return result.AddMessages(ctx, stream) }); err != nil {
+	if err := a.useEachStream(ctx, func(stream *streamview.Stream) error { return result.AddMessages(ctx, stream) }); err != nil {
 		result.Notes = append(result.Notes, "The stream could not be searched: "+err.Error())
 	}
 	return result, nil
@@ -113,7 +113,7 @@ func describeEvent(e *locate.Event) (f facts) {
 	}
 	if m == nil {
 		if row.State != "parked" && row.State != "scheduled" {
-			f.add("message", "not located: it may be in flight, consumed, expired, or outside the searched range; `outbox-relay verify` says whether it is missing")
+			f.add("message", "not located: it may be in flight, consumed, expired, or outside the searched range; in a stream of the relay's own, `outbox-relay verify` says whether it is missing")
 		}
 		return f
 	}

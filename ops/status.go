@@ -2,6 +2,7 @@ package ops
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"outbox-relay/checkpoint"
@@ -41,9 +42,15 @@ func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, 
 		var reported []problem.Problem
 		in.status.Relay, reported = a.askRelay(ctx)
 		_, in.blocked = problem.FirstBlocking(reported)
+		reportsWaiting := slices.ContainsFunc(reported, func(p problem.Problem) bool { return p.Kind == problem.EventWaits })
 		if !a.withoutNATS {
-			if in.status.Stream = a.readStream(ctx); in.status.Stream.Error == nil {
-				in.status.Consumers = new(a.readConsumers(ctx, true))
+			withStreams := in.admin.withStreams(in.conn)
+			waiting := withStreams.readStreams(ctx, in.status)
+			if !reportsWaiting {
+				reported = append(reported, waiting...)
+			}
+			if in.blocked = in.blocked || reportsWaiting || len(waiting) > 0; in.status.Stream.Error == nil {
+				in.status.Consumers = new(withStreams.readConsumers(ctx, true))
 			}
 			in.blocked = in.blocked || in.status.Stream.Error != nil
 		}

@@ -12,14 +12,15 @@ import (
 // Null means that something does not exist or is not known. Times are RFC 3339 in UTC, by Postgres's clock;
 // LSNs are in Postgres's notation.
 type Status struct {
-	At           time.Time          `json:"at"`            // when Postgres was asked
-	Table        string             `json:"table"`         // schema.table, unquoted
-	AfterPublish string             `json:"after_publish"` // mark, delete or keep
-	Relay        *RelayStatus       `json:"relay"`         // the relay that serves on OUTBOX_HTTP_ADDR; null: none does, or it is another slot's
-	Slot         *SlotStatus        `json:"slot"`          // null: it does not exist
-	Checkpoint   *CheckpointStatus  `json:"checkpoint"`    // null: it does not exist
-	Stream       StreamStatus       `json:"stream"`
-	Consumers    *ConsumersStatus   `json:"consumers"` // null: the stream could not be read
+	At           time.Time          `json:"at"`               // when Postgres was asked
+	Table        string             `json:"table"`            // schema.table, unquoted
+	AfterPublish string             `json:"after_publish"`    // mark, delete or keep
+	Relay        *RelayStatus       `json:"relay"`            // the relay that serves on OUTBOX_HTTP_ADDR; null: none does, or it is another slot's
+	Slot         *SlotStatus        `json:"slot"`             // null: it does not exist
+	Checkpoint   *CheckpointStatus  `json:"checkpoint"`       // null: it does not exist
+	Stream       StreamStatus       `json:"stream"`           // with OUTBOX_STREAM_MODE=any, it has the name "*" and no figures
+	Streams      []StreamStatus     `json:"streams,omitzero"` // only with any: those that have acknowledged events, or have the subject of a recent row
+	Consumers    *ConsumersStatus   `json:"consumers"`        // null: the stream could not be read
 	Rows         RowsStatus         `json:"rows"`
 	Failures     []outbox.FailedRow `json:"failures"` // the newest, at most 5
 	Leftovers    LeftoversStatus    `json:"leftovers"`
@@ -58,7 +59,7 @@ type SlotStatus struct {
 
 // CheckpointStatus is the relay's checkpoint, its row in outbox_relay_checkpoints.
 type CheckpointStatus struct {
-	Format         int       `json:"format"`          // of the row: 2 while a batch is under way
+	Format         int       `json:"format"`          // of the row: 2 while a batch is under way; 3 with OUTBOX_STREAM_MODE=any
 	Phase          string    `json:"phase"`           // creating, backfilling or streaming
 	CommitLSN      string    `json:"commit_lsn"`      // with ordinal, the position up to which every event has an outcome
 	Ordinal        int64     `json:"ordinal"`         // the event's number within its transaction

@@ -6,17 +6,42 @@ import (
 	"fmt"
 	"log/slog"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
 	"outbox-relay/sink"
 )
 
+// readStreams adds our streams to the status. Where other streams can continue, it returns why some events wait.
+func (a Admin) readStreams(ctx context.Context, s *Status) (waiting []problem.Problem) {
+	if !a.usesAnyStream() {
+		s.Stream = a.readStream(ctx, a.Sink.Stream)
+		return nil
+	}
+	ours := a.listStreams(ctx)
+	if s.Stream, s.Streams = (StreamStatus{Name: route.AnyStream}), []StreamStatus{}; ours.err != nil {
+		s.Stream.Error = new(ours.err.Error())
+	}
+	faults := listOf(ours.findObstacle(true))
+	for _, name := range ours.names {
+		stream := a.readStream(ctx, sink.StreamConfig{Name: name})
+		if s.Streams, faults = append(s.Streams, stream), append(faults, listOf(stream.fault)...); stream.Error != nil {
+			faults = append(faults, &fault.Error{What: *stream.Error, Remedy: "run `outbox-relay doctor`; the events of this stream wait in the slot"})
+		}
+	}
+	for _, f := range faults {
+		waiting = append(waiting, problem.FromFault(problem.EventWaits, f))
+	}
+	return waiting
+}
+
 // readStream asks the stream's leader, for a few seconds at most. That NATS does not answer is a part of
 // the result.
-func (a Admin) readStream(ctx context.Context) StreamStatus {
-	s := StreamStatus{Name: a.Sink.Stream.Name}
+func (a Admin) readStream(ctx context.Context, stream sink.StreamConfig) StreamStatus {
+	s := StreamStatus{Name: stream.Name}
 	limited, cancel := context.WithTimeout(ctx, streamTimeout)
 	defer cancel()
-	usage, err := a.usage(limited)
+	usage, err := a.usage(limited, stream)
 	if err != nil {
 		s.Error = new(err.Error())
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -34,11 +59,11 @@ func (a Admin) readStream(ctx context.Context) StreamStatus {
 }
 
 // usage connects to NATS for one question. It logs nothing: an error is shown in the status.
-func (a Admin) usage(ctx context.Context) (sink.Usage, error) {
+func (a Admin) usage(ctx context.Context, stream sink.StreamConfig) (sink.Usage, error) {
 	client, err := sink.Connect(ctx, a.Sink, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return sink.Usage{}, err
 	}
 	defer client.Close()
-	return client.Usage(ctx, a.Sink.Stream)
+	return client.Usage(ctx, stream)
 }

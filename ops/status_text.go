@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.
@@ -130,7 +131,7 @@ func (s *Status) checkpointText(r *report) {
 		r.line("checkpoint", "none")
 		return
 	}
-	r.line("checkpoint", "%s, at %s/%d, sequence %s of stream %s", c.Phase, c.CommitLSN, c.Ordinal, grouped(c.StreamSequence), c.Stream)
+	r.line("checkpoint", "%s, at %s/%d, %s", c.Phase, c.CommitLSN, c.Ordinal, describePlace(c.Stream, grouped(c.StreamSequence)))
 	r.line("", "confirmed %s, format %d, written %s ago", c.ConfirmedLSN, c.Format, seconds(c.AgeSeconds))
 	if c.ForeignSeen {
 		r.line("", "messages of other publishers were seen in the stream")
@@ -138,12 +139,31 @@ func (s *Status) checkpointText(r *report) {
 }
 
 func (s *Status) streamText(r *report) {
-	if s.Stream.Error != nil {
-		r.line("stream", "%s: %s", s.Stream.Name, *s.Stream.Error)
-		return
+	streams := s.Streams
+	if len(streams) == 0 {
+		streams = []StreamStatus{s.Stream}
 	}
-	r.line("stream", "%s: last sequence %s, %s messages, %s", s.Stream.Name, grouped(int64(*s.Stream.LastSequence)),
-		grouped(int64(*s.Stream.Messages)), size(int64(*s.Stream.Bytes)))
+	for _, stream := range streams {
+		switch {
+		case stream.Error != nil:
+			r.line("stream", "%s: %s", stream.Name, *stream.Error)
+		case stream.LastSequence == nil:
+			r.line("stream", noStreamYet)
+		default:
+			r.line("stream", "%s: last sequence %s, %s messages, %s", stream.Name, grouped(int64(*stream.LastSequence)),
+				grouped(int64(*stream.Messages)), size(int64(*stream.Bytes)))
+		}
+	}
+}
+
+const noStreamYet = "none has acknowledged an event, or has the subject of a recent row"
+
+// describePlace says where a checkpoint is in its stream.
+func describePlace(stream, sequence string) string {
+	if stream == route.AnyStream {
+		return "for any stream"
+	}
+	return "sequence " + sequence + " of stream " + stream
 }
 
 // rowsText shows the numbers of rows. Estimates are rounded, and marked as such.

@@ -46,12 +46,13 @@ func (s *surveyor) survey(ctx context.Context) {
 	if before.State != relay.Streaming {
 		return
 	}
+	isBlocked := before.Trouble.Why != "" || s.relay.Board().Has(problem.EventWaits)
 	isSurveyed := func(f finder) bool { return !f.firstHand }
 	var found []problem.Problem
 	settings := outbox.CensusSettings()
 	settings["application_name"] = "outbox-relay survey"
 	err := s.admin.inspect(ctx, settings, func(in *inspection) error {
-		in.maxPages, in.blocked = surveyPages, before.Trouble.Why != ""
+		in.maxPages, in.blocked = surveyPages, isBlocked
 		if err := in.status.noteUncounted(ctx, in.admin, in.admin.listFailures(ctx, in.conn, in.status)); err != nil {
 			return err
 		}
@@ -69,7 +70,7 @@ func (s *surveyor) survey(ctx context.Context) {
 		board.Replace(problem.NotChecked, []problem.Problem{problem.FromFault(problem.NotChecked, &fault.Error{What: "the survey failed: " + err.Error()})})
 		return
 	}
-	byKind, unchecked := map[*problem.Kind][]problem.Problem{}, map[string]bool{problem.RowsPassed.Name: before.Trouble.Why != ""}
+	byKind, unchecked := map[*problem.Kind][]problem.Problem{}, map[string]bool{problem.RowsPassed.Name: isBlocked}
 	for _, p := range found {
 		byKind[p.Kind] = append(byKind[p.Kind], p)
 		unchecked[p.Subject] = unchecked[p.Subject] || p.Kind == problem.NotChecked

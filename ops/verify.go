@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
@@ -60,6 +60,10 @@ func (v Verify) check(table outbox.Table) error {
 
 // Verify compares the rows with the stream, and prints a report. Findings are an error, unless it repairs them all.
 func (a Admin) Verify(ctx context.Context, v Verify) error {
+	if a.usesAnyStream() {
+		return &fault.Error{What: "verify doesn't work with OUTBOX_STREAM_MODE=any: it checks that one stream has each event exactly once and in commit order, " +
+			"which only own promises", Remedy: "`outbox-relay show ID` finds an event's message, and `outbox-relay replay` publishes events again"}
+	}
 	if err := v.check(a.Table); err != nil {
 		return err
 	}
@@ -74,18 +78,6 @@ func (a Admin) Verify(ctx context.Context, v Verify) error {
 			return a.verifyOnce(ctx, conn, stream, v)
 		})
 	})
-}
-
-// useStream lends a reader of the stream to do, on a connection of its own that logs nothing.
-func (a Admin) useStream(ctx context.Context, do func(*streamview.Stream) error) error {
-	connecting, cancel := context.WithTimeout(ctx, 2*streamTimeout)
-	defer cancel()
-	client, err := sink.Connect(connecting, a.Sink, slog.New(slog.DiscardHandler))
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	return do(client.View())
 }
 
 func (a Admin) verifyOnce(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) error {

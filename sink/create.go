@@ -230,8 +230,8 @@ func (c *Client) holder(ctx context.Context, owner StreamConfig) string {
 	return ""
 }
 
-// Takers returns the names of the streams that take messages on subjects which the pattern matches. The relay
-// itself doesn't need the permission for this request.
+// Takers returns the names of the streams that take messages on subjects which the pattern matches. A relay
+// with a stream of its own doesn't need the permission for this request.
 func (c *Client) Takers(ctx context.Context, pattern string) ([]string, error) {
 	var answer struct{ Streams []string }
 	err := c.call(ctx, "STREAM.NAMES", fmt.Sprintf(`{"subject":%q}`, pattern), &answer)

@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 )
 
@@ -33,6 +34,9 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 		return Usage{}, err
 	}
 	faults := streamFaults(info.Config, owner)
+	if c.config.Stream.Name == route.AnyStream && !info.Config.Sealed {
+		faults = StreamFaults{}
+	}
 	usage := Usage{Last: info.State.LastSeq, Messages: info.State.Msgs, Bytes: info.State.Bytes, SharedSubject: owner.sharedSubject(info.Config.Subjects),
 		Fault: cmp.Or(faults.Kind, faults.Subjects, full(info.Config, info.State))}
 	if usage.Fault != nil {

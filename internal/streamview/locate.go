@@ -125,7 +125,7 @@ func (q *search) inspect(m *Message) error {
 	if q.hasPresentVersion() && time.Now().After(q.deadline) {
 		return errSearchOver
 	}
-	if m.EventID() != q.clues.ID {
+	if m.EventID() != q.clues.ID || !q.stream.IsSought(m) {
 		return nil
 	}
 	if created := m.Created(); !created.IsZero() && !q.clues.Created.IsZero() && !created.Equal(q.clues.Created) && m.digest != q.clues.PayloadHash {
@@ -204,7 +204,7 @@ func (q *search) guessEnd(context.Context) (uint64, error) { return q.info.State
 func (s *Stream) LocateAggregate(ctx context.Context, info jetstream.StreamInfo, aggregateID string, limit int, deadline time.Time) (found []*Message, err error) {
 	q := search{stream: s, info: info}
 	err = q.scanAround(ctx, info.State.LastSeq, farRadius, stopAt(deadline, func(m *Message) error {
-		if id, _ := url.PathUnescape(m.Header.Get("ce-subject")); id == aggregateID {
+		if id, _ := url.PathUnescape(m.Header.Get("ce-subject")); id == aggregateID && s.IsSought(m) {
 			found = append(found[max(0, len(found)+1-limit):], m)
 		}
 		return nil

@@ -28,7 +28,12 @@ func (m *Message) Run() string { return m.Header.Get("Outbox-Replay") }
 // HasVersion reports whether the relay that sent the message followed rows. The row can then have several messages.
 func (m *Message) HasVersion() bool { return m.Header.Get("Outbox-Version") != "" }
 
-func (m *Message) id() string { return cmp.Or(m.Header.Get("Nats-Msg-Id"), m.Header.Get("Outbox-Id")) }
+func (m *Message) id() string { return cmp.Or(m.Header.Get("Outbox-Id"), m.Header.Get("Nats-Msg-Id")) }
+
+// IsForAnyStream reports whether a relay has sent the message with OUTBOX_STREAM_MODE=any, which allows repeats and overtaking.
+func (m *Message) IsForAnyStream() bool {
+	return m.Header.Get("Outbox-Id") != "" && m.Header.Get("Nats-Msg-Id") != ""
+}
 
 var sweepSuffix = regexp.MustCompile(`:(sweep-[0-9a-z]+)$`)
 

@@ -166,6 +166,9 @@ const troubles = {
   housekeeping: ["recorder", "Recording delayed"],
   unrecorded: ["recorder", "Recording too slow"],
 };
+// With OUTBOX_STREAM_MODE=any, the list of consumers names the streams.
+let ourStreams = [];
+
 const noNATS = ["stream", "NATS unreachable", "Check that NATS is running and that the relay can connect to it. Publishing then resumes by itself, and no event is lost."];
 const noPostgres = ["slot", "Postgres unavailable", "Check that Postgres is running and accepts the relay's role. The relay then resumes by itself."];
 
@@ -275,7 +278,7 @@ function announce(text) {
 function showPipeline(s) {
   $("version").textContent = s.version;
   $("table").textContent = s.table;
-  $("stream-name").textContent = s.stream;
+  $("stream-name").textContent = s.stream === "*" ? ourStreams.join(", ") || "any stream" : s.stream;
   $("slot-value").textContent = s.wal_held === null ? "–" : size(s.wal_held);
   $("slot-note").textContent = s.wal_held === null ? "not known" : `of WAL held, ${s.wal_status}${s.wal_safe === null ? "" : `\nsafe for another ${size(s.wal_safe)}`}`;
   $("window-value").textContent = count(s.in_flight);
@@ -429,10 +432,11 @@ function build(name, className, ...children) {
 }
 
 function buildConsumer(c) {
-  if (c.missing) return build("li", "", build("p", "what", build("strong", "", c.name), " missing, its servers are down"));
+  const name = ourStreams.length > 1 ? `${c.name} of stream ${c.stream}` : c.name;
+  if (c.missing) return build("li", "", build("p", "what", build("strong", "", name), " missing, its servers are down"));
   const idle = Math.max(1, Math.round((Date.now() - new Date(c.last_activity)) / 1000));
   return build("li", "",
-    build("p", "what", build("strong", "", c.name), c.last_activity ? ` active ${span(idle)} ago` : " no activity known"),
+    build("p", "what", build("strong", "", name), c.last_activity ? ` active ${span(idle)} ago` : " no activity known"),
     build("p", "reason", `${count(c.pending)} pending, ${count(c.unacknowledged)} unacknowledged, ${count(c.redelivered)} redelivered`));
 }
 
@@ -440,6 +444,7 @@ const shownConsumers = 20;
 
 function showConsumers(list) {
   if (!list) return;
+  ourStreams = list.streams ?? [];
   const shown = (list.durable ?? []).slice(0, shownConsumers);
   $("consumers").replaceChildren(...shown.map(buildConsumer));
   let note = list.count === 0 ? "The stream has no durable consumer." : "";

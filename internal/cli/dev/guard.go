@@ -36,6 +36,9 @@ func (s *supervisor) checkAllowed(ctx context.Context) (streamState, error) {
 	if found.foreign > 0 {
 		facts = append(facts, fmt.Sprintf("stream %s has had messages that are not from dev (%d)", s.stream.config.Stream.Name, found.foreign))
 	}
+	if len(found.usedByOthers) > 0 && s.approved == "" { // later, they can be dev's own events from a replaced Postgres
+		facts = append(facts, "another relay has published to stream "+strings.Join(found.usedByOthers, ", "))
+	}
 	if len(facts) > 0 {
 		if err := s.Confirm(ctx, s.db.describeServer()+": "+strings.Join(facts, "; ")); err != nil {
 			return found, refusedError{err}

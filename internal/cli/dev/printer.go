@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/relay"
@@ -142,7 +143,12 @@ func (p *Printer) printEvent(d relay.Done) {
 }
 
 func (p *Printer) printReady(db *database, stream sink.StreamConfig, page string, leavesOldRows bool) {
-	message := "table " + postgres.Name(db.table.Schema, db.table.Name) + " of database " + db.name + " goes to stream " + stream.Name
+	message := "table " + postgres.Name(db.table.Schema, db.table.Name) + " of database " + db.name + " goes to "
+	if stream.Name == route.AnyStream {
+		message += "the application's streams"
+	} else {
+		message += "stream " + stream.Name
+	}
 	if stream.Subjects != "" {
 		message += " on " + stream.Subjects
 	}

@@ -1,6 +1,7 @@
 package dev
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
@@ -68,16 +70,20 @@ func (s *stream) view() *streamview.Stream { return s.client.View().Named(s.conf
 // streamState is what dev finds in a stream.
 type streamState struct {
 	exists        bool
-	holder        string // the slot of the dev that has used it last; empty: none has
-	isTaken       bool   // this dev owns it, or did before Postgres was replaced
-	foreign       uint64 // messages that it has had from others, and that the user hasn't agreed to
-	outbox, table string // of devOutboxKey and devTableKey
+	holder        string   // the slot of the dev that has used it last; empty: none has
+	isTaken       bool     // this dev owns it, or did before Postgres was replaced
+	foreign       uint64   // messages that it has had from others, and that the user hasn't agreed to
+	usedByOthers  []string // with OUTBOX_STREAM_MODE=any, the streams whose last event is another relay's
+	outbox, table string   // of devOutboxKey and devTableKey
 }
 
 // choose sets the stream: the database's own if dev has used that, or if the default one belongs to the dev of another database.
 func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (streamState, error) {
 	configured := s.configure(replication.System{ID: db.system, Database: db.name})
 	configured.Stream.Slot = db.table.Slot
+	if s.config = configured; s.isAny() {
+		return s.inspectAny(ctx)
+	}
 	own := config.WithDevStream(configured, db.name)
 	if !isNamed {
 		s.config = own
@@ -95,6 +101,28 @@ func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (stream
 		return s.inspect(ctx, db)
 	case s.taken.Name != "":
 		return found, refusedError{explainOtherDev(configured.Stream.Name)}
+	}
+	return found, nil
+}
+
+// isAny reports whether the streams are the application's. Dev then creates, changes and watches none.
+func (s *stream) isAny() bool { return s.config.Stream.Name == route.AnyStream }
+
+// inspectAny looks for signs of production in the streams that can get events.
+func (s *stream) inspectAny(ctx context.Context) (streamState, error) {
+	found := streamState{isTaken: true}
+	names, err := s.client.Takers(ctx, cmp.Or(s.config.Stream.Subjects, streamview.AnySubject))
+	if err != nil {
+		return found, absentError{err}
+	}
+	for _, name := range names {
+		described, err := s.client.Describe(ctx, sink.StreamConfig{Name: name})
+		if err != nil {
+			continue // it may get none of the events
+		}
+		if m, _ := s.client.LastWithOrigin(ctx, described.Stream); m != nil && m.Origin != s.config.Stream.Origin() {
+			found.usedByOthers = append(found.usedByOthers, name)
+		}
 	}
 	return found, nil
 }
@@ -174,7 +202,7 @@ func (s *stream) take(ctx context.Context, found streamState) (sink.Stream, erro
 		s.taken = c // so that it is released even if the relay can't use it
 	}
 	taken, err := s.client.OpenStream(ctx, c)
-	if err == nil {
+	if err == nil && !s.isAny() {
 		s.taken = c
 	}
 	return taken, err
@@ -182,11 +210,17 @@ func (s *stream) take(ctx context.Context, found streamState) (sink.Stream, erro
 
 // noteUse records which table dev publishes.
 func (s *stream) noteUse(ctx context.Context, outbox, table string) error {
+	if s.isAny() {
+		return nil
+	}
 	return s.view().Update(ctx, map[string]string{devOutboxKey: outbox, devTableKey: table}, nil)
 }
 
 // isLost reports whether the stream is gone, or has another owner. While NATS doesn't answer, the relay reports that.
 func (s *stream) isLost(ctx context.Context) bool {
+	if s.isAny() {
+		return false
+	}
 	info, err := s.view().Info(ctx)
 	return errors.Is(err, jetstream.ErrStreamNotFound) || err == nil && !s.owns(info)
 }
@@ -213,6 +247,9 @@ func (s *stream) release(ctx context.Context) {
 
 // findLastBefore returns the sequence of the last message whose transaction commits before an LSN, and at least after.
 func (s *stream) findLastBefore(ctx context.Context, after uint64, lsn pglogrepl.LSN) (uint64, error) {
+	if s.isAny() {
+		return after, nil
+	}
 	info, err := s.view().Info(ctx)
 	if err != nil {
 		return 0, err

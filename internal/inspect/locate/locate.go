@@ -78,7 +78,7 @@ func formatContent(content []byte) string {
 	return string(shown) + ellipsis
 }
 
-// AddMessages looks for the messages of the rows or, if no row was found, for messages alone.
+// AddMessages looks for the messages of the rows or, if no row was found, for messages alone. It can be called for one stream after another.
 func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) error {
 	info, err := stream.Info(ctx)
 	if err != nil {
@@ -102,14 +102,14 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 
 // locate returns events with their messages, which can be nil. It adds the events of messages without a row to the result.
 func (r *Result) locate(ctx context.Context, stream *streamview.Stream, info jetstream.StreamInfo, deadline time.Time) ([]*Event, []*streamview.Message, error) {
-	if len(r.Events) == 0 {
+	if known := len(r.Events); known == 0 || r.Events[0].Row == nil {
 		found, err := r.locateWithoutRow(ctx, stream, info, deadline)
 		for _, m := range found {
 			r.Events = append(r.Events, &Event{ID: m.EventID()})
 		}
-		return r.Events, found, err
+		return r.Events[known:], found, err
 	}
-	sought := slices.DeleteFunc(slices.Clone(r.Events), func(e *Event) bool { return e.Row.State == "parked" })
+	sought := slices.DeleteFunc(slices.Clone(r.Events), func(e *Event) bool { return e.Row.State == "parked" || e.Message != nil })
 	clues := make([]streamview.Clues, len(sought))
 	for i, e := range sought {
 		clues[i] = e.clues
@@ -120,7 +120,7 @@ func (r *Result) locate(ctx context.Context, stream *streamview.Stream, info jet
 
 func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream, info jetstream.StreamInfo, deadline time.Time) ([]*streamview.Message, error) {
 	if r.aggregateID != "" {
-		r.Notes = append(r.Notes, "No row of this aggregate was found, so only messages near the stream's end were searched.")
+		r.Notes = slices.Compact(append(r.Notes, "No row of this aggregate was found, so only messages near the stream's end were searched."))
 		return stream.LocateAggregate(ctx, info, r.aggregateID, maxEvents, deadline)
 	}
 	for _, reading := range r.readings {

@@ -75,7 +75,7 @@ func (r *messageReader) visit(m *streamview.Message) error {
 	r.next++
 	r.gaps.noteMessage(m)
 	position, isRelayed := m.Position()
-	if !isRelayed || e.id == "" {
+	if !isRelayed || e.id == "" || m.IsForAnyStream() {
 		return r.noteForeign(e, m.Stored)
 	}
 	e.id = r.namer.Name(e.id, m.Sequence)

@@ -92,7 +92,7 @@ func (r *run) readCheckpoint(ctx context.Context) error {
 	case errors.Is(err, pgx.ErrNoRows):
 		return fmt.Errorf("nothing to verify: slot %s has no checkpoint: start the relay, or correct OUTBOX_SLOT", r.Table.Slot)
 	case err == nil && stream != r.Stream.Name:
-		return fmt.Errorf("nothing to verify: the checkpoint belongs to stream %s: correct OUTBOX_STREAM", stream)
+		return fmt.Errorf("nothing to verify: the checkpoint belongs to stream %s: correct OUTBOX_STREAM or OUTBOX_STREAM_MODE", stream)
 	}
 	r.messages.origin = r.Origin(system)
 	return fault.Wrap(err, "read the checkpoint of slot %s", r.Table.Slot)
