@@ -2,11 +2,15 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"io"
 	"log/slog"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
 )
@@ -95,4 +99,29 @@ func (a Adopt) runAfterLoss(ctx context.Context) error {
 		printLine(a.Out, "Done. Start the relay, and run `outbox-relay verify --repair` to publish the lost events again.")
 	}
 	return err
+}
+
+// ForgetPublishers records that the publishers which the relay has met in its stream are gone. The relay may be running.
+func (a Admin) ForgetPublishers(ctx context.Context, dryRun, yes bool) error {
+	return a.use(ctx, nil, func(conn *pgx.Conn) error {
+		facts, err := provenance.Read(ctx, conn, a.Table)
+		switch {
+		case errors.Is(err, pgx.ErrNoRows), err == nil && !facts.HasRegularPublisher():
+			printLine(a.Out, "Slot %s remembers no other publisher: nothing to do.", a.Table.Slot)
+			return nil
+		case err != nil:
+			return err
+		}
+		printLine(a.Out, "To do: forget the other publishers. If one still publishes to a work queue, a crash of the relay can then lose events.")
+		if !dryRun && !yes {
+			err = a.confirm(ctx, "Does only the relay publish to the stream from now on?")
+		}
+		if dryRun || err != nil {
+			return err
+		}
+		if err = facts.ForgetPublisher(ctx); err == nil {
+			printLine(a.Out, "Done. It takes effect 32 events after the relay's next start.")
+		}
+		return err
+	})
 }

@@ -234,7 +234,7 @@ func (e *examination) checkUnownedStream(ctx context.Context) {
 		e.ok("stream_owner", "its metadata names no relay; its last event is this relay's")
 	case e.checkpoint() != nil || e.judge("stream_owner", e.CheckStreamUnused(ctx, e.stream.Stream)):
 		e.warn("stream_owner", &fault.Error{What: fmt.Sprintf("the stream's last event, message %d, is from another outbox", last.Sequence),
-			Remedy: "if that outbox is still in use, give each outbox its own stream: see docs/streams.md"})
+			Remedy: "if that outbox is still in use, give each outbox its own stream; or, on both relays, " + route.SetAny})
 	}
 }
 
@@ -264,7 +264,7 @@ func (e *examination) checkRepublish(ctx context.Context) {
 		who = "any stream that captures these subjects (the user may not list streams)"
 	}
 	e.warn("stream_republish", &fault.Error{What: fmt.Sprintf("to %s: %s silently loses events, since a copy has the header Nats-Expected-Last-Sequence", republish.Destination, who),
-		Remedy: fmt.Sprintf("remove the subjects from it, and add %s as a source instead: then JetStream removes that header", e.stream.Stream.Name)})
+		Remedy: fmt.Sprintf("remove the subjects from it, and add %s as a source instead: then JetStream removes that header; or %s", e.stream.Stream.Name, route.SetAny)})
 }
 
 // checkStreamLimits reports what happens to messages after they were stored: when they are removed, and

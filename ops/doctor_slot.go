@@ -7,6 +7,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/recovery"
@@ -173,7 +174,7 @@ func (e *examination) checkCheckpoint(ctx context.Context) {
 		e.ok("checkpoint", "none: no relay has run yet; the first run creates it and the slot")
 	case cp.Foreign:
 		e.warn("checkpoint", &fault.Error{What: "messages of other publishers were seen in the stream, which limits recovery after an outage",
-			Remedy: "allow only the relay's user to publish on its subjects"})
+			Remedy: "allow only the relay's user to publish on its subjects; or " + route.SetAny})
 	default:
 		e.ok("checkpoint", "%s, at %s/%d, %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), describePlace(cp.Stream, fmt.Sprint(cp.Sequence)))
 	}

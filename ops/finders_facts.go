@@ -104,7 +104,8 @@ func (s *Status) findForeignMessages() *fault.Error {
 		return nil
 	}
 	return &fault.Error{What: "other clients have published on the relay's subjects, or a restore has lost events that the stream has",
-		Remedy: "allow only the relay's user to publish there; this ends after 32 events without such a message"}
+		Remedy: "allow only the relay's user to publish there; or " + route.SetAny + ". After one stray message, this ends after 32 events; " +
+			"a publisher that came back is remembered until you stop it, and run `outbox-relay adopt --forget-publishers`"}
 }
 
 func (s *Status) findOtherPublishers() *fault.Error {

@@ -84,11 +84,12 @@ type Chain struct {
 
 // limit is how large a message may be: the least of what server and stream take.
 type limit struct {
-	bytes int
-	asked time.Time // when both were last asked; zero: they weren't
+	bytes    int
+	asked    time.Time     // when it was last asked for; zero: it wasn't
+	askedFor pglogrepl.LSN // the commit of the event for which askLimit has last asked
 }
 
-// limitValid is for how long a limit is not asked for again, where many events exceed it.
+// limitValid is for how long a limit is not asked for again, where many events of one transaction exceed it.
 const limitValid = time.Second
 
 // Origin is where a chain begins.
@@ -258,7 +259,11 @@ func (ch *Chain) Publish(ctx context.Context, index uint64, e *event.Event) erro
 // in the window, and a resync sends it again.
 func (ch *Chain) publish(ctx context.Context, index uint64, e *event.Event, size int, now time.Time) (sent bool, err error) {
 	err = ch.builder.build(e, ch.limit.bytes)
-	if err != nil && ch.askLimit(ctx) {
+	if err != nil {
+		if err := ch.askLimit(ctx, e); err != nil {
+			ch.fail(err)
+			return false, context.Cause(ctx)
+		}
 		err = ch.builder.build(e, ch.limit.bytes)
 	}
 	if err != nil {
@@ -361,16 +366,18 @@ func (ch *Chain) Refresh(ctx context.Context) error {
 		return err
 	}
 	defer func() { <-ch.sending }()
-	return ch.refresh(ctx)
+	return ch.refresh(ctx, true)
 }
 
-// refresh is Refresh for the holder of the sending token.
-func (ch *Chain) refresh(ctx context.Context) error {
+// refresh is Refresh for the holder of the sending token. Asking the server, too, costs a connection.
+func (ch *Chain) refresh(ctx context.Context, asksServer bool) error {
 	stream, err := ch.look(ctx)
 	if err != nil {
 		return err
 	}
-	ch.client.askMaxPayload(ctx)
+	if asksServer {
+		ch.client.askMaxPayload(ctx)
+	}
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	ch.limit.asked = time.Now()
@@ -378,10 +385,18 @@ func (ch *Chain) refresh(ctx context.Context) error {
 	return nil
 }
 
-// askLimit asks how large a message may be. That must be known before an event is left behind because none can
-// carry it. It returns false if it was asked a moment ago, or can't be asked. The sending token is held.
-func (ch *Chain) askLimit(ctx context.Context) bool {
-	return time.Since(ch.limit.asked) > limitValid && ch.refresh(ctx) == nil
+// askLimit reads the settings by which an event is about to be parked, unless they were read for its transaction a moment ago. Older ones
+// could lack a subject that was added for this very event. The sending token is held.
+func (ch *Chain) askLimit(ctx context.Context, e *event.Event) error {
+	isRecent := time.Since(ch.limit.asked) <= limitValid
+	if isRecent && e.Position.Commit == ch.limit.askedFor {
+		return nil
+	}
+	err := ch.refresh(ctx, !isRecent || e.Size()+maxHeaders > ch.client.maxPayload())
+	if err == nil {
+		ch.limit.askedFor = e.Position.Commit
+	}
+	return err
 }
 
 // lookAround reads what the stream accepts now, and whether others publish to it on subjects of their own

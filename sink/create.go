@@ -12,6 +12,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
 )
@@ -78,7 +79,7 @@ func (c StreamConfig) checkSubjectsGiven() error {
 		return nil
 	}
 	return fmt.Errorf("%w: %w", ErrStream, &fault.Error{What: fmt.Sprintf("stream %s does not exist, and OUTBOX_SUBJECT doesn't say which subjects it needs", c.Name),
-		Remedy: "set OUTBOX_STREAM_SUBJECTS, such as 'orders.>,billing.>'; or set OUTBOX_STREAM to the stream that has the rows' subjects"})
+		Remedy: "set OUTBOX_STREAM_SUBJECTS, such as 'orders.>,billing.>'; or set OUTBOX_STREAM to the stream that has the rows' subjects; or " + route.SetAny})
 }
 
 // explainCreate adds to a refusal what helps against it. If waiting can't, it is an ErrStream.
@@ -95,7 +96,7 @@ func (c *Client) explainCreate(ctx context.Context, refusal *jetstream.APIError,
 func remedyCreate(code jetstream.ErrorCode, owner StreamConfig) string {
 	switch code {
 	case codeSubjectOverlap:
-		return "set " + owner.Own + "; or set OUTBOX_STREAM to the stream that has these subjects, if no other relay publishes there"
+		return "set " + owner.Own + "; or set OUTBOX_STREAM to the stream that has these subjects, if no other relay publishes there; or " + route.SetAny
 	case codeMaxBytesRequired:
 		return "the account requires a limit for each stream: set OUTBOX_STREAM_MAX_BYTES, such as 10GiB"
 	case codeMaxStreamBytes:

@@ -3,6 +3,7 @@ package sink
 import (
 	"context"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/sink/window"
 )
 
@@ -53,7 +54,7 @@ func (c *Client) Counted() uint64 { return c.counted.Load() }
 // reportOvertaken logs that events are not in order: the second one, among others, has overtaken the first.
 func (c *Client) reportOvertaken(stream, id, by string) {
 	c.log.Error("events stored out of order: a message of another publisher took a place in the stream",
-		"stream", stream, "id", id, "overtaken_by", by, "remedy", "allow only the relay's user to publish on its subjects")
+		"stream", stream, "id", id, "overtaken_by", by, "remedy", "allow only the relay's user to publish on its subjects; or "+route.SetAny)
 }
 
 // Tail reads at most limit messages behind the sequence after. Sequences whose message is gone count, too.

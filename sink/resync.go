@@ -230,6 +230,9 @@ func (ch *Chain) match(ctx context.Context, stream Stream, acknowledged uint64, 
 		return false, err
 	}
 	ch.mu.Lock()
+	if l, knows := ch.listener.(senderListener); knows && l.HasRegularPublisher() {
+		ch.window.ExpectForeign()
+	}
 	_, before := ch.window.State()
 	v, err := ch.window.Match(stream.window(), tail)
 	_, why := ch.window.State()
@@ -357,7 +360,9 @@ func (ch *Chain) buildNext(ctx context.Context, from uint64) (number uint64, c w
 	}
 	number, c, fits := ch.placeNext(from, false)
 	if !fits {
-		ch.askLimit(ctx)
+		if time.Since(ch.limit.asked) > limitValid {
+			_ = ch.refresh(ctx, true) // the resync has just read the stream, so only the server's limit can be old
+		}
 		number, c, _ = ch.placeNext(from, true)
 	}
 	return number, c

@@ -36,6 +36,8 @@ type Sender interface {
 // senderListener adds the methods for streams that the relay doesn't own. Of Listener, these need only Rejected and Resync.
 type senderListener interface {
 	Listener
+	// HasRegularPublisher, which is for the chain, reports whether another publisher has come back after it was first seen.
+	HasRegularPublisher() bool
 	// StoredIn takes the place of Stored. It is called in the order of each aggregate only.
 	StoredIn(stream string, s window.Stored)
 	// Waiting says why the oldest event isn't stored, while others may overtake it; nil: that is over.

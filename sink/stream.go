@@ -196,12 +196,17 @@ func (f StreamFaults) First() error { return cmp.Or(f.Kind, f.Owner, f.Subjects)
 
 func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFaults) {
 	if edit, err := unfit(config); err != nil {
-		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: "change or replace it, or choose another OUTBOX_STREAM",
-			Shell: edited(config.Name, edit)}
+		remedy := "change or replace it, or choose another OUTBOX_STREAM"
+		if takesEvents := config.Mirror == nil && !config.AllowMsgCounter && !config.NoAck && !config.Sealed; takesEvents {
+			remedy += "; or, to use it as it is, " + route.SetAny
+		} else {
+			remedy += "; OUTBOX_STREAM_MODE=any can't publish to it either"
+		}
+		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: remedy, Shell: edited(config.Name, edit)}
 	}
 	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return route.MatchesAny(config.Subjects, pattern) }); len(missing) > 0 {
 		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
-			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM",
+			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM; or, if other streams have it, " + route.SetAny,
 			Shell:  quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
@@ -217,11 +222,11 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 	case devname.IsSlot(slot):
 		return "that is `outbox-relay dev`: stop it (if it was killed, start and stop it); or set " + c.Own
 	case system == c.SystemID:
-		return "set " + c.Own
+		return "set " + c.Own + "; or, on both relays, " + route.SetAny
 	}
-	return fmt.Sprintf("if that relay is in use, set %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
+	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
 		"otherwise delete the stream with its messages and consumers (%s), or keep them and hand the stream to this relay: %s",
-		c.Own, quote.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
+		c.Own, route.SetAny, quote.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
 }
 
 // edited returns a command for a change that `nats stream edit` has no flag for. edit is a jq expression on

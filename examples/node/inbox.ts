@@ -9,6 +9,7 @@ export class Malformed extends Error {}
 
 /** What handle gets. T is the type of the payload. */
 export interface Event<T> {
+  source: string // names the outbox, since those that share a stream can have the same ids
   id: string // the row's, the same each time the event comes
   version: string // differs for each content of a row that is reused; empty with OUTBOX_FOLLOW=inserts
   type: string // empty with OUTBOX_HEADERS=minimal
@@ -60,7 +61,8 @@ async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
   const id = eventId(header)
   try {
     if (!id) throw new Malformed('it has no id')
-    const event = { id, version: header('Outbox-Version'), type: header('ce-type'), data: parse<T>(msg), traceparent: header('traceparent') }
+    const source = header('ce-source') || header('Outbox-Origin-Id')
+    const event = { source, id, version: header('Outbox-Version'), type: header('ce-type'), data: parse<T>(msg), traceparent: header('traceparent') }
     const again = await once(inbox, event)
     console.log('handled', id, again ? 'again' : '')
     await msg.ackAck()
@@ -77,7 +79,7 @@ async function take<T>(inbox: Inbox<T>, msg: JsMsg): Promise<void> {
 
 // eventId returns the id of a message's event, which a replay keeps; empty if the message has none.
 function eventId(header: (name: string) => string): string {
-  const messageId = header('Nats-Msg-Id') || header('Outbox-Id') // all there is with OUTBOX_HEADERS=minimal
+  const messageId = header('Outbox-Id') || header('Nats-Msg-Id') // all there is with OUTBOX_HEADERS=minimal
   const run = header('Outbox-Replay')
   if (header('ce-id')) return header('ce-id')
   if (run) return messageId.slice(0, -`:${run}`.length)
@@ -97,7 +99,8 @@ async function once<T>(inbox: Inbox<T>, event: Event<T>): Promise<boolean> {
   const tx = await inbox.db.connect()
   try {
     await tx.query('begin')
-    const kept = await tx.query('insert into inbox (consumer, event_id, version) values ($1, $2, $3) on conflict do nothing', [inbox.name, event.id, event.version])
+    const kept = await tx.query('insert into inbox (consumer, source, event_id, version) values ($1, $2, $3, $4) on conflict do nothing',
+      [inbox.name, event.source, event.id, event.version])
     if (kept.rowCount) await inbox.handle(tx, event)
     const end = await tx.query('commit')
     if (end.command !== 'COMMIT') throw new Error('rolled back: handle went on after an error of Postgres')

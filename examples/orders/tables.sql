@@ -17,10 +17,11 @@ create table orders (
 -- effect. The inbox must be in the database of the effects, not in that of the shop.
 create table inbox (
     consumer   text not null,
+    source     text not null default '', -- the header ce-source: two outboxes can have the same ids
     event_id   text not null,
     version    text not null default '', -- the header Outbox-Version, if the message has it
     handled_at timestamptz not null default now(),
-    primary key (consumer, event_id, version)
+    primary key (consumer, source, event_id, version)
 );
 
 -- The warehouse's.

@@ -14,7 +14,7 @@ const goneFlag = "gone"
 func newParkCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "park ID [REASON]",
-		Short: "pass the event at which the relay has halted",
+		Short: "pass the event at which the relay halts or waits",
 		Long:  "It marks the event as failed.",
 		// Every word after the id except --gone belongs to the reason, even if it begins with a hyphen.
 		DisableFlagParsing: true,

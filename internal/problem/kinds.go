@@ -3,6 +3,7 @@ package problem
 import (
 	"log/slog"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/postgres"
 )
 
@@ -161,14 +162,14 @@ var (
 		Remedy: "managed services set it when the disk is full: let the relay catch up, free space, and turn it off"})
 	ForeignMessages = declare(Kind{Name: "foreign_messages", Effect: Notice, Lapses: true, Check: "checkpoint",
 		Message: "stream contains messages from other publishers", Ended: "no more messages from other publishers",
-		Remedy: "allow only the relay's user to publish on its subjects"})
+		Remedy: "allow only the relay's user to publish on its subjects; or " + route.SetAny})
 	OtherPublishers = declare(Kind{Name: "other_publishers", Effect: Notice, Lapses: true, Check: "stream_subjects",
 		Message: "other clients publish to the stream: sending events one at a time to keep their order", Ended: "no more messages from other publishers",
-		Remedy: "give the outbox a stream of its own, and add it as a source to the one that consumers read: see docs/streams.md"})
+		Remedy: route.SetAny + "; or give the outbox a stream of its own"})
 	StreamShared = declare(Kind{Name: "stream_shared", Effect: Notice, Check: "stream_subjects",
 		Message: "the stream has a subject for other publishers: sending events one at a time to keep their order, which is much slower",
 		Ended:   "the stream is no longer shared: sending events at full speed",
-		Remedy:  "give the outbox a stream of its own (see docs/streams.md); or, if only the relay publishes to this one, set OUTBOX_STREAM_EXCLUSIVE=true"})
+		Remedy:  route.SetAny + "; or give the outbox a stream of its own; or, if only the relay publishes to this one, set OUTBOX_STREAM_EXCLUSIVE=true"})
 	OtherMarks = declare(Kind{Name: "other_marks", Effect: Notice, Lapses: true, Check: "other_publisher",
 		Message: "somebody else marks rows that the relay publishes", Ended: "no more rows marked by somebody else",
 		Remedy: "stop the poller that still reads the table: consumers may get these events twice"})

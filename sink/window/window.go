@@ -212,6 +212,9 @@ func (w *Window) Configure(s Stream) {
 	w.origin.Stream.Shared = s.Shared
 }
 
+// ExpectForeign says that gone messages can be foreign, even if the last foreign one has lapsed.
+func (w *Window) ExpectForeign() { w.origin.Foreign = true }
+
 // Len returns how many events, and bytes of them, have no outcome yet.
 func (w *Window) Len() (events, bytes int) { return w.queue.len(), w.queue.bytes }
 

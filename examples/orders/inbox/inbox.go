@@ -35,6 +35,7 @@ var ErrMalformed = errors.New("malformed event")
 
 // Event is what Do gets.
 type Event struct {
+	Source  string          // names the outbox, since those that share a stream can have the same ids
 	ID      string          // the row's, the same each time the event comes
 	Version string          // differs for each content of a row that is reused; empty with OUTBOX_FOLLOW=inserts
 	Type    string          // empty with OUTBOX_HEADERS=minimal
@@ -50,7 +51,7 @@ func EventID(header nats.Header) string {
 	if id := header.Get("ce-id"); id != "" {
 		return id
 	}
-	id := cmp.Or(header.Get("Nats-Msg-Id"), header.Get("Outbox-Id")) // with OUTBOX_HEADERS=minimal
+	id := cmp.Or(header.Get("Outbox-Id"), header.Get("Nats-Msg-Id")) // with OUTBOX_HEADERS=minimal
 	if run := header.Get("Outbox-Replay"); run != "" {
 		return strings.TrimSuffix(id, ":"+run)
 	}
@@ -117,6 +118,7 @@ func (c *Consumer) take(ctx context.Context, msg jetstream.Msg) {
 	defer cancel()
 	header := msg.Headers()
 	event := Event{ID: EventID(header), Version: header.Get("Outbox-Version"), Type: header.Get("ce-type"), Data: msg.Data(), Header: header}
+	event.Source = cmp.Or(header.Get("ce-source"), header.Get("Outbox-Origin-Id"))
 	log := slog.With("consumer", c.Name, "event", event.ID)
 	again, err := c.once(ctx, event)
 	switch {
@@ -143,7 +145,8 @@ func (c *Consumer) once(ctx context.Context, e Event) (again bool, err error) {
 		return false, fmt.Errorf("%w: it has no id", ErrMalformed)
 	}
 	err = pgx.BeginFunc(ctx, c.DB, func(tx pgx.Tx) error {
-		kept, err := tx.Exec(ctx, `insert into inbox (consumer, event_id, version) values ($1, $2, $3) on conflict do nothing`, c.Name, e.ID, e.Version)
+		kept, err := tx.Exec(ctx, `insert into inbox (consumer, source, event_id, version) values ($1, $2, $3, $4) on conflict do nothing`,
+			c.Name, e.Source, e.ID, e.Version)
 		if err != nil {
 			return err
 		}

@@ -25,6 +25,8 @@ type Facts struct {
 	Accepted Moment `json:"accepted,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
 	Streams []string `json:"streams,omitempty"`
+	// Publisher is about other publishers in a stream of the relay's own; nil: none was ever seen.
+	Publisher *Publisher `json:"publisher,omitempty"`
 }
 
 // Moment is one point in Postgres and in the stream.

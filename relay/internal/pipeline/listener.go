@@ -14,7 +14,7 @@ import (
 // Stored implements sink.Listener: the stream has the event.
 func (p *publisher) Stored(s window.Stored) {
 	e := s.Event
-	if s.EndsForeign {
+	if p.lastStored.Store(s.Sequence); s.EndsForeign && !p.HasRegularPublisher() {
 		p.streamJournal.ForgetForeignAt(s.Sequence)
 	}
 	if s.Inferred && p.isDoubtful(s.Index) {
@@ -64,18 +64,39 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // Foreign implements sink.Listener. It records in the checkpoint that foreign messages were seen, before
 // the chain sends anything after them.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	err := p.streamJournal.NoteForeign(ctx)
-	if err == nil { // otherwise they may be a successor's
-		p.report.ForeignMessages(messages)
+	if err := p.streamJournal.NoteForeign(ctx); err != nil { // they may be a successor's
+		return err
 	}
-	return err
+	p.report.ForeignMessages(messages)
+	return p.notePublisher(ctx)
 }
+
+// notePublisher finds out whether another publisher has come back.
+func (p *publisher) notePublisher(ctx context.Context) error {
+	if p.HasRegularPublisher() {
+		return nil
+	}
+	hasReturned, err := p.streamJournal.NotePublisher(ctx, p.lastStored.Load())
+	if !hasReturned {
+		return err
+	}
+	p.hasRegularPublisher.Store(true)
+	return p.streamJournal.NoteForeign(ctx)
+}
+
+// HasRegularPublisher tells the chain that a message which is gone can be another publisher's, however long ago one was seen.
+func (p *publisher) HasRegularPublisher() bool { return p.hasRegularPublisher.Load() }
 
 // Others implements sink.Listener. It records in the checkpoint, and reports, that others begin or cease to
 // publish to the stream on subjects of their own.
 func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	if seen.Messages > 0 {
 		p.report.OtherMessages(seen)
+	}
+	if seen.Messages > 0 && p.isWorkQueue { // their next message may be consumed before its subject is seen
+		if err := p.notePublisher(ctx); err != nil {
+			return err
+		}
 	}
 	if (seen.Subject == "") == (*p.others.Load() == "") {
 		return nil

@@ -53,11 +53,13 @@ type Config struct {
 	Found     window.Found
 	Unmatched map[string]window.Message
 
-	Earlier         window.InTransit // the events that earlier sessions may have sent
-	RecordedBefore  event.Position   // see startup.Point
-	TakesOver       bool             // see startup.Point
-	Changes         rowread.Changes  // see startup.Point
-	DuplicateWindow time.Duration    // for how long the stream refuses the id of a row; 0: it doesn't
+	Earlier             window.InTransit // the events that earlier sessions may have sent
+	RecordedBefore      event.Position   // see startup.Point
+	Stream              sink.Stream      // as it was matched
+	HasRegularPublisher bool             // see startup.Point
+	TakesOver           bool             // see startup.Point
+	Changes             rowread.Changes  // see startup.Point
+	DuplicateWindow     time.Duration    // for how long the stream refuses the id of a row; 0: it doesn't
 }
 
 // Pipeline is the way of a session's events to the stream. One goroutine calls Read, and Finish after it. The other
@@ -71,9 +73,11 @@ type Pipeline struct {
 func New(c Config) *Pipeline {
 	columns := c.Tables.Columns
 	p := &publisher{tracker: c.Tracker, journal: c.Journal, streamJournal: c.StreamJournal, rows: c.Rows, report: c.Report, trace: c.Tracer,
-		stream: c.Checkpoint.Stream, message: c.Message,
+		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message,
 		halt: c.Halt, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
 		found: foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
+	p.lastStored.Store(c.Stream.Last)
+	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)
 	p.sender = c.NewSender(p)
 	var rows *follower

@@ -55,7 +55,9 @@ type Journal interface {
 type StreamJournal interface {
 	// NoteForeign records that the stream has foreign messages.
 	NoteForeign(context.Context) error
-	// ForgetForeignAt clears that record once the checkpoint has reached the sequence.
+	// NotePublisher records that another publisher has followed the event at a sequence, and reports whether it has come back.
+	NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error)
+	// ForgetForeignAt clears the record of NoteForeign once the checkpoint has reached the sequence.
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records the subject of their own on which others publish; empty: they have stopped.
 	NoteOthers(ctx context.Context, subject string) error

@@ -63,6 +63,11 @@ type publisher struct {
 	// others is the subject on which others publish to the stream lately, as the checkpoint has it; empty:
 	// they don't. The chain sets it.
 	others atomic.Pointer[string]
+	// lastStored is the sequence of the last event, or the stream's end at the start.
+	lastStored atomic.Uint64
+	// hasRegularPublisher says that another publisher has come back, so foreign messages no longer lapse.
+	hasRegularPublisher atomic.Bool
+	isWorkQueue         bool
 }
 
 // barrier is an event that was parked or skipped. Nothing after it is sent before its outcome is recorded.
@@ -72,6 +77,8 @@ type barrier struct {
 	index uint64 // of the event in the tracker
 	up    bool   // its outcome may not be recorded yet
 	bytes int    // of the events skipped since the barrier was last down: the tracker holds parked ones whole
+	// judged is the commit of the event that Publish has rejected, after reading the stream's settings; nil: the barrier is up for another reason.
+	judged *pglogrepl.LSN
 }
 
 // barrierBytes is how much may be skipped without waiting until that is recorded.
@@ -146,13 +153,15 @@ func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect
 func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 	var err error
 	if p.barrier.up {
-		err = p.sender.Fits(e)
+		err = p.rejectEarly(e)
 	}
 	if err == nil {
 		if err := p.awaitBarrier(); err != nil {
 			return err
 		}
-		err = p.sender.Publish(p.ctx, index, e)
+		if err = p.sender.Publish(p.ctx, index, e); err != nil {
+			p.barrier.judged = new(e.Position.Commit)
+		}
 	}
 	if err == nil {
 		return nil // before errors.As, whose target would be allocated for every event
@@ -162,6 +171,15 @@ func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 		return err
 	}
 	return p.rejectEvent(index, e, rejection.Reason)
+}
+
+// rejectEarly returns why no message can carry an event, if that doesn't rest on settings which were read before the event arrived.
+func (p *publisher) rejectEarly(e *event.Event) error {
+	err := p.sender.Fits(e)
+	if judged := p.barrier.judged; err != nil && (judged == nil || *judged != e.Position.Commit) {
+		_, err = sink.Preview(p.message, e)
+	}
+	return err
 }
 
 // rejectEvent parks an event that can't be published, or returns a *Halt.

@@ -6,6 +6,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/relay/internal/endpoints"
 )
@@ -44,7 +45,19 @@ func (r *Recorder) NoteForeign(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
-// ForgetForeignAt clears that record once the checkpoint has reached a sequence.
+// NotePublisher records that another publisher has followed the event at a sequence, and reports whether it has come back.
+func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
+	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
+		facts, err := provenance.Read(ctx, db.SQL, db.Table)
+		if err != nil {
+			return false, err
+		}
+		err = facts.NotePublisher(ctx, after, after)
+		return facts.HasRegularPublisher(), err
+	})
+}
+
+// ForgetForeignAt clears the record of NoteForeign once the checkpoint has reached a sequence.
 func (r *Recorder) ForgetForeignAt(sequence uint64) { r.foreignUntil.Store(sequence) }
 
 // NoteOthers records the subject on which others publish to the stream.

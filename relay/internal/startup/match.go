@@ -11,7 +11,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
@@ -30,7 +32,11 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if unfinished > 0 {
 		bound = min(bound, unfinished)
 	}
-	var err error
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return err
+	}
+	cp.Foreign = cp.Foreign || facts.HasRegularPublisher()
 	// A message that is gone can be another publisher's if one was seen, or if the stream has a subject for one.
 	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""
 	from.Found, err = e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers, bound, func(tail []window.Message) (window.Events, error) {
@@ -73,7 +79,19 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		e.Report.OtherMessages(others)
 		cp.Others = others.Subject
 	}
+	if err == nil && o.hasFoundPublisher() {
+		err = facts.NotePublisher(ctx, cp.Sequence, e.Stream.Last)
+	}
+	from.HasRegularPublisher = facts.HasRegularPublisher()
+	cp.Foreign = cp.Foreign || from.HasRegularPublisher
 	return o.explainAmbiguous(ctx, err)
+}
+
+// hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains.
+func (o *opening) hasFoundPublisher() bool {
+	found := o.from.Found
+	return found.Lost > 0 && o.plan.Left == 0 || found.Others.Messages > 0 && o.conns.Stream.RemovesConsumed ||
+		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !o.isFromTwin(m) })
 }
 
 // markUndone marks the messages whose transactions a failover has undone: they committed on an earlier timeline, after
@@ -246,6 +264,7 @@ func (o *opening) explainAmbiguous(ctx context.Context, err error) error {
 	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, foreign_seen = false, unrecorded_bound = 0 WHERE slot = '%s'",
 		e.Outbox().Checkpoints, e.Stream.Last, e.DB.Table.Slot)
 	return &fault.Error{What: err.Error(), Cause: err, SQL: sql,
-		Remedy: fmt.Sprintf("find out which events after %s were delivered; then, to continue after message %d and publish every event after the checkpoint again, %s",
-			o.from.Checkpoint.Position, e.Stream.Last, sql)}
+		Remedy: "if others publish to the stream, " + route.SetAny + ": that sends these events again. Otherwise " +
+			fmt.Sprintf("find out which events after %s were delivered; then, to continue after message %d and publish every event after the checkpoint again, %s",
+				o.from.Checkpoint.Position, e.Stream.Last, sql)}
 }

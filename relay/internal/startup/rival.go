@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/relay/internal/endpoints"
@@ -39,11 +40,12 @@ func CheckStreamUnused(ctx context.Context, e *endpoints.Conns, stream sink.Stre
 	retired := last.StoredAt.Add(retiredAfter + time.Second)
 	if time.Now().After(retired) {
 		e.Report.Log.Warn("the stream's last event is from another outbox: taking the stream over", "stream", stream.Name, "sequence", last.Sequence,
-			"remedy", "if that outbox is still in use, give each outbox its own stream")
+			"remedy", "if that outbox is still in use, give each outbox its own stream; or, on both relays, "+route.SetAny)
 		return nil
 	}
 	return &fault.Error{What: describeRival(stream, *last),
-		Remedy: fmt.Sprintf("set %s; or, if that outbox is retired, start again after %s", config.Own, retired.UTC().Format(time.RFC3339))}
+		Remedy: fmt.Sprintf("set %s; or, on both relays, %s; or, if that outbox is retired, start again after %s",
+			config.Own, route.SetAny, retired.UTC().Format(time.RFC3339))}
 }
 
 func describeRival(stream sink.Stream, m window.Message) string {
@@ -88,7 +90,8 @@ func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
 	}
 	move := update(fmt.Sprintf("stream = %s, stream_sequence = 0, phase = 'creating'", quote.Literal(config.OwnName)))
 	return &fault.Error{What: describeRival(e.Stream, m), SQL: move,
-		Remedy: fmt.Sprintf("set %s, and %s; or, if that outbox is retired, %s", config.Own, move, update(fmt.Sprint("stream_sequence = ", e.Stream.Last)))}
+		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and %s; or, if that outbox is retired, %s",
+			route.SetAny, config.Own, move, update(fmt.Sprint("stream_sequence = ", e.Stream.Last)))}
 }
 
 // arrivals follows the messages that a twin adds to the stream during a start.

@@ -34,14 +34,15 @@ const UnrecordedBound = 1 << 16
 
 // Point is where a session begins: everything that the parts of a session need to know of earlier ones.
 type Point struct {
-	WAL        *replication.Session      // reads from the slot, after the checkpoint
-	Confirmed  pglogrepl.LSN             // the slot's confirmed LSN when reading began
-	Checkpoint record.Checkpoint         // as claimed by this session
-	Batch      record.TableBatch         // to be finished first; found is then about the rest of this batch
-	Found      window.Found              // which of the next events the stream already has
-	Unmatched  map[string]window.Message // after a failover or restore, the messages that belong to none of these, by id
-	Earlier    window.InTransit          // which of the next events earlier sessions may have sent
-	Newcomer   bool                      // see window.Origin
+	WAL                 *replication.Session      // reads from the slot, after the checkpoint
+	Confirmed           pglogrepl.LSN             // the slot's confirmed LSN when reading began
+	Checkpoint          record.Checkpoint         // as claimed by this session
+	Batch               record.TableBatch         // to be finished first; found is then about the rest of this batch
+	Found               window.Found              // which of the next events the stream already has
+	Unmatched           map[string]window.Message // after a failover or restore, the messages that belong to none of these, by id
+	Earlier             window.InTransit          // which of the next events earlier sessions may have sent
+	Newcomer            bool                      // see window.Origin
+	HasRegularPublisher bool                      // see provenance.Publisher
 	// RecordedBefore is the position up to which events have had an outcome before, if the relay has gone back since.
 	RecordedBefore event.Position
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
