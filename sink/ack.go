@@ -18,7 +18,7 @@ import (
 const replyRoom = 160
 
 // errNoSequence comes with the rest of an answer that has neither an error nor a sequence.
-var errNoSequence = errors.New("no sequence")
+var errNoSequence = errors.New("parse the answer to a publish: no sequence")
 
 // parseAck reads the answer to a publish. The server builds the plain form by hand, and almost every answer
 // has it, so it is read in place. Everything else goes through encoding/json. The bytes in the result may
@@ -48,7 +48,7 @@ func parseAck(data []byte) (window.Ack, error) {
 			return window.Ack{}, fmt.Errorf("parse the answer to a publish: an error without a code: %s", data)
 		}
 	case a.Sequence == 0:
-		return a, fmt.Errorf("parse the answer to a publish: %w: %.200s", errNoSequence, data)
+		return a, fmt.Errorf("%w: %.200s", errNoSequence, data)
 	}
 	return a, nil
 }

@@ -108,13 +108,17 @@ func TestChaos(t *testing.T) {
 	r.servers = servers{cluster: testenv.OwnPostgres(t, nil), natsBinary: testenv.NATSBinary(t, r.nats), disks: r.fillsDisks(t)}
 	random := rand.New(rand.NewPCG(r.seed, 0))
 	plans := slices.DeleteFunc(allPlans(random), func(p plan) bool { return !r.plan.MatchString(p.String()) })
-	var beside sync.WaitGroup // this season has its own servers, and mostly waits
+	var beside sync.WaitGroup // these seasons have their own servers, and mostly wait
 	defer beside.Wait()
-	if r.plan.MatchString(serialSeasonName) {
-		beside.Go(func() { t.Run(serialSeasonName, r.serialSeason) })
-		if len(plans) == 0 {
-			return
+	hasBeside := false
+	for name, season := range map[string]func(*testing.T){serialSeasonName: r.serialSeason, anySeasonName: r.anySeasons} {
+		if r.plan.MatchString(name) {
+			hasBeside = true
+			beside.Go(func() { t.Run(name, season) })
 		}
+	}
+	if hasBeside && len(plans) == 0 {
+		return
 	}
 	if len(plans) == 0 {
 		t.Fatalf("CHAOS_PLAN is %q: no season's description matches that", r.plan)

@@ -338,13 +338,20 @@ var boardCases = []boardCase{
 		b.insert(1)
 		return scene{bundle: b, relay: r}
 	}},
+	{kinds: kinds{problem.EventWaits}, wait: waitHolds, cause: func(t *testing.T) scene {
+		b := setupServed(t)
+		b.useAnyStream(jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
+		r := b.streaming()
+		b.insert(1)
+		return scene{b, r, func(string) { b.consume(1) }}
+	}},
 	{kinds: kinds{problem.StreamShared}, cause: func(t *testing.T) scene {
 		b := setupServed(t)
 		b.createSharedStream(jetstream.LimitsPolicy)
 		r := b.streaming()
 		return scene{b, r, func(remedy string) {
 			requireLeaves(t, r)
-			name, value, _ := strings.Cut(remedy[strings.Index(remedy, "OUTBOX_"):], "=")
+			name, value, _ := strings.Cut(remedy[strings.LastIndex(remedy, "OUTBOX_"):], "=")
 			b.env[name] = value
 			b.streaming()
 		}}

@@ -260,7 +260,7 @@ func (b *bundle) messages() []message {
 				return nil
 			}
 			if err == nil {
-				all[seq] = message{raw, cmp.Or(raw.Header.Get("Nats-Msg-Id"), raw.Header.Get("Outbox-Id"))}
+				all[seq] = message{raw, cmp.Or(raw.Header.Get("Outbox-Id"), raw.Header.Get("Nats-Msg-Id"))}
 			}
 			return err
 		})

@@ -41,3 +41,16 @@ func TestPublishedPayloadsAreNotKept(t *testing.T) {
 		})
 	}
 }
+
+// 200 MiB of other aggregates' events pass one that waits for its stream.
+func TestAnyStreamKeepsNoEventThatHasOvertaken(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	b := setupAny(t, orderStream)
+	r := b.startCapped("MAX_INFLIGHT_BYTES=8MiB")
+	b.insertOf("bill")
+	b.exec(`insert into events (aggregate_type, aggregate_id, event_type, payload)
+		select 'order', n % 50, 'created', to_jsonb(repeat('x', 256 << 10)) from generate_series(1, 800) n`)
+	testenv.Eventually(t, "the other events", func() bool { return b.last() == 800 })
+	b.requirePeakBelow(r, 100)
+}

@@ -59,3 +59,41 @@ func TestForeignMessageLapses(t *testing.T) {
 		t.Errorf("%v events are counted as inferred, want 3", n)
 	}
 }
+
+// The consumed messages of a publisher that has come back never count as events, until an operator says that it is gone.
+func TestReturningPublisherIsRemembered(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	b.workQueue()
+	requireLeaves(t, b.streaming())
+	foreignSeen := func() bool { return b.count(`select count(*) from outbox_relay_checkpoints where foreign_seen`) == 1 }
+	publishTwice := func() *testenv.Relay {
+		r := b.streaming()
+		for range 2 {
+			b.publish(nil)
+			b.consume(1)
+			b.requireStatus("published", b.insert(1))
+			b.requireStatus("published", b.insert(40))
+			b.consume(41)
+		}
+		return r
+	}
+	if requireLeaves(t, publishTwice()); !foreignSeen() {
+		t.Fatal("the publisher is forgotten")
+	}
+	b.runToEnd(0, "adopt", "--forget-publishers", "--yes")
+	if b.consume(len(b.pastRun(40))); foreignSeen() {
+		t.Fatal("the publisher is still remembered")
+	}
+
+	publishTwice().Kill()
+	b.publish(nil)
+	b.consume(1)
+	ids := b.insert(2)
+	requireEnd(t, b.start(), 1, "are gone", "OUTBOX_STREAM_MODE=any")
+	b.streaming("STREAM_MODE=any")
+	b.requireStatus("published", ids)
+	b.requireStream(ids)
+}

@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"fmt"
 	"regexp"
 	"slices"
 	"strings"
@@ -67,27 +66,6 @@ func TestExclusiveStream(t *testing.T) {
 	b.requireStatus("published", b.insert(3))
 	if strings.Contains(r.Logs(), sharedWarning) {
 		t.Error("the relay treats an exclusive stream as shared")
-	}
-}
-
-// BenchmarkSharedStream measures a backlog on a stream that has a subject for other publishers, who stay silent.
-func BenchmarkSharedStream(b *testing.B) {
-	const events = 20_000
-	for _, exclusive := range []bool{false, true} {
-		b.Run(fmt.Sprint("exclusive=", exclusive), func(b *testing.B) {
-			s := setup(b)
-			s.createSharedStream(jetstream.LimitsPolicy)
-			s.streaming(fmt.Sprint("STREAM_EXCLUSIVE=", exclusive), "LOG_LEVEL=info")
-			want := uint64(0)
-			for b.Loop() {
-				b.StopTimer()
-				s.insert(events)
-				want += events
-				b.StartTimer()
-				testenv.Eventually(b, "the backlog in the stream", func() bool { return s.last() == want })
-			}
-			b.ReportMetric(float64(want)/b.Elapsed().Seconds(), "events/s")
-		})
 	}
 }
 

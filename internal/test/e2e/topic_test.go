@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -71,4 +73,21 @@ func TestHeadersAsApplicationsWriteThem(t *testing.T) {
 	if want := `[] [] [] [] [12345678901234567890] [true] [{"b":[1,"c d"]}]`; strings.Join(got, " ") != want {
 		t.Errorf("the header's values are %s, want %s", got, want)
 	}
+}
+
+// Each event follows a parked one, and comes right after the stream has got its subject.
+func TestNoEventIsParkedOnOlderSettings(t *testing.T) {
+	g := setupTextbook(t, `; alter table box add topic text`, "SUBJECT={topic>}")
+	config := jetstream.StreamConfig{Subjects: []string{"orders"}}
+	g.declareStream(config)
+	g.migrate()
+	r := g.streaming()
+	for i, topic := range []string{"bills", "mails", "refunds"} {
+		g.exec(`insert into box (topic) values ($1)`, topic)
+		testenv.Eventually(t, "the parking", func() bool { return strings.Count(r.Logs(), "event parked") > i })
+		config.Subjects = append(config.Subjects, topic)
+		g.declareStream(config)
+		g.exec(`insert into box (topic) values ($1)`, topic)
+	}
+	g.requireIDs("2 4 6")
 }

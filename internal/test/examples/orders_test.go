@@ -1,6 +1,7 @@
 package examples
 
 import (
+	"fmt"
 	"io"
 	"net/http"
 	"regexp"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -228,4 +230,18 @@ func TestShop(t *testing.T) {
 	if code := service.Terminate(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
+}
+
+// Two outboxes with OUTBOX_STREAM_MODE=any and minimal headers have the same id, and one repeats its event.
+func TestInboxWithAnyStream(t *testing.T) {
+	t.Parallel()
+	s := setup(t)
+	for i, origin := range []string{"shop", "bank", "shop"} {
+		_, err := s.js.PublishMsg(t.Context(), &nats.Msg{Subject: "events.order.placed", Data: []byte(order),
+			Header: nats.Header{"Nats-Msg-Id": {fmt.Sprint("digest-", i)}, "Outbox-Id": {"1"}, "Outbox-Origin-Id": {origin}}})
+		s.must(err)
+	}
+	s.start("email", "again=true")
+	s.awaitAnswered("email", 3)
+	s.require(2, `select count(*) from inbox where event_id = '1'`)
 }

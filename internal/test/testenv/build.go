@@ -3,9 +3,11 @@ package testenv
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -36,10 +38,34 @@ func RelayBinary(tb testing.TB) string {
 }
 
 // Binary is the path of package pkg's program; pkg is an import path, or relative
-// to the module's root.
+// to the module's root. An absolute path is that of a program which is built already.
 func Binary(tb testing.TB, pkg string) string {
 	tb.Helper()
+	if filepath.IsAbs(pkg) {
+		return pkg
+	}
 	return program{pkg: pkg}.require(tb)
+}
+
+// MutantBinary builds a relay in which a text of one file is replaced, and returns its path.
+func MutantBinary(tb testing.TB, file, text, replacement string) string {
+	tb.Helper()
+	root, err := moduleRoot()
+	source, unread := os.ReadFile(filepath.Join(root, file))
+	if err := errors.Join(err, unread); err != nil || strings.Count(string(source), text) != 1 {
+		tb.Fatalf("%s doesn't have %q once: %v", file, text, err)
+	}
+	dir := tb.TempDir()
+	mutant, overlay, binary := filepath.Join(dir, "mutant.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "outbox-relay")
+	err = errors.Join(os.WriteFile(mutant, []byte(strings.Replace(string(source), text, replacement, 1)), 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, file, mutant), 0o600))
+	if err == nil {
+		_, err = machine.RunGo(tb.Context(), root, []string{"GOWORK=off", "CGO_ENABLED=0"}, "build", "-buildvcs=false", "-overlay", overlay, "-o", binary, ".")
+	}
+	if err != nil {
+		tb.Fatalf("build a mutant of %s: %v", file, err)
+	}
+	return binary
 }
 
 // ExampleBinary is the path of the program in a folder of examples.

@@ -27,6 +27,8 @@ var comparisons = []comparison{
 	{"rows at a steady rate", followedLatencyColumns, (*servers).compareFollowedLatency},
 	{"rows that are scheduled", scheduledColumns, (*servers).compareScheduled},
 	{"rows that fall due", fallingDueColumns, (*servers).compareFallingDue},
+	{"stream modes on a backlog", modeBacklogColumns, (*servers).compareModesOnBacklogs},
+	{"stream modes at a steady rate", modeLatencyColumns, (*servers).compareModesAtSteadyRate},
 }
 
 // runComparisons adds the tables of the plan's comparisons to the report.

@@ -1,0 +1,177 @@
+package keyed
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
+	"outbox-relay/outbox/event"
+	"outbox-relay/sink/window"
+)
+
+var rewrite = flag.Bool("rewrite", false, "write what happens into the stories")
+
+// story plays the owner of a window, and NATS's answers to its lookups. A line of a file in testdata is one of these steps, and lines
+// that begin with > say what follows from it. An event is named by its aggregate and a number, and - stands for no aggregate id.
+//
+//	limit MESSAGES                         begin with so small a window
+//	crashed EVENTS                         begin after a session that may have sent so many events
+//	stream NAME SUBJECT [interest FILTER…] create or replace a stream
+//	delete NAME                            delete a stream
+//	survey                                 read the known streams again
+//	publish SUBJECT EVENT…                 push events
+//	ack|duplicate EVENT[/COPY] STREAM SEQ  answer the latest copy, or that one
+//	refuse EVENT[/COPY] STREAM CODE
+//	nobody EVENT                           no responders
+//	disconnect
+//	wait DURATION
+type story struct {
+	window  *Window
+	now     time.Time
+	streams map[string]*route.Stream
+	replies map[string]window.Reply // of each event's latest copy
+	pushed  uint64
+	waiting string // the last report of the oldest event
+	output  []string
+}
+
+func TestStories(t *testing.T) {
+	files, _ := filepath.Glob("testdata/*.txt")
+	if len(files) == 0 {
+		t.Fatal("there are no stories")
+	}
+	for _, file := range files {
+		t.Run(filepath.Base(file), func(t *testing.T) {
+			want, err := os.ReadFile(file)
+			s := &story{window: New(roomy, window.InTransit{}), now: time.Unix(1e9, 0), streams: map[string]*route.Stream{}, replies: map[string]window.Reply{}}
+			var got bytes.Buffer
+			for line := range strings.Lines(string(want)) {
+				if line[0] == '>' {
+					continue
+				}
+				if got.WriteString(line); line[0] != '#' && line[0] != '\n' {
+					s.output = nil
+					s.play(t, strings.Fields(line))
+					if s.carryOut(); s.output != nil {
+						fmt.Fprintln(&got, ">", strings.Join(s.output, "; "))
+					}
+				}
+			}
+			if *rewrite && err == nil {
+				want, err = got.Bytes(), os.WriteFile(file, got.Bytes(), 0o644)
+			}
+			if err != nil || got.String() != string(want) {
+				t.Errorf("the story goes otherwise (%v):\n%s", err, &got)
+			}
+		})
+	}
+}
+
+var roomy = window.Limits{Messages: 100, Bytes: 1 << 20}
+
+func (s *story) note(format string, args ...any) {
+	s.output = append(s.output, fmt.Sprintf(format, args...))
+}
+
+func (s *story) play(t *testing.T, words []string) {
+	number, _ := strconv.Atoi(words[len(words)-1])
+	switch words[0] {
+	case "limit":
+		s.window = New(window.Limits{Messages: number, Bytes: roomy.Bytes}, window.InTransit{})
+	case "crashed":
+		s.window = New(roomy, window.InTransit{Events: number, End: 1})
+	case "stream":
+		s.streams[words[1]] = &route.Stream{Name: words[1], Subjects: words[2:3], NeedsInterest: len(words) > 3, Filters: words[min(4, len(words)):]}
+	case "delete":
+		delete(s.streams, words[1])
+	case "survey":
+		for _, known := range s.window.Streams() {
+			s.window.UpdateStream(s.streams[known.Name])
+		}
+	case "publish":
+		for _, name := range words[2:] {
+			m := &Message{Index: s.pushed, Subject: words[1], Event: event.Event{ID: []byte(name), AggregateID: []byte(strings.Trim(name[:1], "-"))}}
+			if !s.window.Admit(m) {
+				s.note("no room for %s", name)
+				return
+			}
+			s.pushed++
+			s.window.Push(m)
+		}
+	case "ack", "duplicate":
+		s.answer(words[1], window.Ack{Stream: []byte(words[2]), Sequence: uint64(number), Duplicate: words[0] == "duplicate"})
+	case "refuse":
+		s.answer(words[1], window.Ack{Stream: []byte(words[2]), Code: number, Text: "no"})
+	case "nobody":
+		s.window.NoResponders(s.replies[words[1]], s.now)
+	case "disconnect":
+		s.window.Disconnect(errors.New("disconnected"), s.now)
+	case "wait":
+		for left, _ := time.ParseDuration(words[1]); left > 0; left -= RetryPause {
+			s.now = s.now.Add(RetryPause)
+			s.window.Tick(s.now, s.now)
+			s.carryOut()
+		}
+	default:
+		t.Fatalf("unknown step %v", words)
+	}
+}
+
+func (s *story) answer(name string, ack window.Ack) {
+	name, round, isEarlier := strings.Cut(name, "/")
+	to := s.replies[name]
+	if isEarlier {
+		to.Round, _ = strconv.ParseUint(round, 10, 64)
+	}
+	s.noteStored(s.window.Answer(to, ack, s.now))
+}
+
+func (s *story) noteStored(stored Stored) {
+	if stored.Message != nil {
+		s.note("stored %s", stored.Message.Event.ID)
+	}
+}
+
+func (s *story) lookUp(q Question) (*route.Stream, error) {
+	for _, stream := range s.streams {
+		if stream.Name == q.Stream || q.Stream == "" && stream.Has(q.Subject) {
+			return stream, nil
+		}
+	}
+	return nil, route.ErrNoStream
+}
+
+// carryOut does what the sender's loops do, until they have no work left.
+func (s *story) carryOut() {
+	w := s.window
+	for hasCopies, hasQuestions := true, true; hasCopies || hasQuestions; hasCopies, hasQuestions = w.HasWork() {
+		for _, q := range w.ListQuestions(s.now) {
+			stream, err := s.lookUp(q)
+			s.noteStored(w.Resolve(q, stream, err, s.now))
+		}
+		for c, found := w.NextCopy(s.now); found; c, found = w.NextCopy(s.now) {
+			s.replies[string(c.Message.Event.ID)] = c.Reply
+			s.note("send %s%s", c.Message.Event.ID, c.Message.ID.Append(nil, c.Suffix)[36:])
+		}
+		for w.JudgeMissingStream(len(s.streams) > 0, s.now); w.IsOldestRefused(); w.JudgeMissingStream(len(s.streams) > 0, s.now) {
+			m, _ := w.Oldest()
+			s.note("park %s", m.Event.ID)
+			w.DropOldest()
+		}
+	}
+	if m, cause := w.Oldest(); cause != nil {
+		if waiting := fmt.Sprintf("%s waits: %s", m.Event.ID, fault.Of(cause).What); waiting != s.waiting {
+			s.waiting = waiting
+			s.note("%s", waiting)
+		}
+	}
+}
