@@ -87,7 +87,8 @@ test-version-%:
 ## chaos: the promise under faults, half of the seasons on seasoned databases.
 ## The first CHAOS_SEED repeats a run, CHAOS_RATE sets rows per second in each half, CHAOS_NATS_VERSION
 ## (v2.12.0) another nats-server, POSTGRES_VERSION another Postgres, CHAOS_ONLY the
-## kinds of faults whose name matches. For root, who may mount disks that can be full
+## kinds of faults whose name matches, CHAOS_PLAN='any stream' only that mode's seasons.
+## For root, who may mount disks that can be full
 chaos: export CHAOS_SEED ?= $(NEW_SEED)
 chaos: export CHAOS_EVENTS ?= 1000000
 chaos: export CHAOS_FAULTS ?= 300

@@ -2,6 +2,7 @@ package ops
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"outbox-relay/internal/base/quote"
@@ -50,6 +51,9 @@ func (d Diagnosis) writeNames(b *strings.Builder, state, group string) {
 		reason := ""
 		if state == stateSkipped {
 			reason = "not checked: " + c.Found + ": "
+		}
+		if slices.Contains(names[reason], c.Name) { // of another stream
+			continue
 		}
 		if names[reason] = append(names[reason], c.Name); len(names[reason]) == 1 {
 			reasons = append(reasons, reason)

@@ -120,7 +120,7 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 		if err := a.tellMissing(ctx, conn, r); err != nil || total == 0 {
 			return err
 		}
-		if err := a.checkRoomForReplay(ctx, total, r.Force || r.DryRun); err != nil || r.DryRun {
+		if err := a.checkRoomForReplay(ctx, conn, r.Selection, total, r.Force || r.DryRun); err != nil || r.DryRun {
 			return err
 		}
 		if !r.Yes {

@@ -4,10 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/outbox"
+	"outbox-relay/sink"
 )
 
 // checkRoom refuses to publish so many rows again if that would push unread messages out of the stream. With force it only warns.
@@ -38,9 +46,16 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 var errNoRoom = errors.New("nothing was replayed")
 
 // checkRoomForReplay is checkRoom for a command that also works without NATS.
-func (a Admin) checkRoomForReplay(ctx context.Context, n int64, force bool) error {
-	err := a.useEachStream(ctx, func(stream *streamview.Stream) error {
-		_, err := a.checkRoom(ctx, stream, n, force)
+func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen outbox.Selection, n int64, force bool) error {
+	err := a.useStream(ctx, func(view *streamview.Stream) (err error) {
+		byStream := map[string]int64{view.Name: n}
+		if a.usesAnyStream() {
+			byStream, err = a.countByStream(ctx, conn, view.NewLookup(), chosen, force)
+		}
+		for _, name := range slices.Sorted(maps.Keys(byStream)) {
+			_, refused := a.checkRoom(ctx, view.Named(name), byStream[name], force)
+			err = errors.Join(err, refused)
+		}
 		return err
 	})
 	if err != nil && !errors.Is(err, errNoRoom) {
@@ -48,4 +63,36 @@ func (a Admin) checkRoomForReplay(ctx context.Context, n int64, force bool) erro
 		return nil
 	}
 	return err
+}
+
+// countByStream counts the chosen rows by their streams. It refuses rows that would wait, since all new events wait for a replay. With
+// force it only warns.
+func (a Admin) countByStream(ctx context.Context, conn *pgx.Conn, lookup *streamview.Lookup, chosen outbox.Selection, force bool) (map[string]int64, error) {
+	byStream := map[string]int64{}
+	var harm string
+	err := rowread.VisitChosenSubjects(ctx, conn, a.Table, chosen, a.Sink.Message, func(sample rowread.SubjectSample) error {
+		stream, obstacle := lookup.FindStream(ctx, sample.Subject)
+		if obstacle != nil && !errors.Is(obstacle, route.ErrNoStream) {
+			return obstacle
+		}
+		if obstacle == nil {
+			if obstacle = stream.Check(sample.Subject); obstacle == nil && byStream[stream.Name] == 0 {
+				usage, _ := a.usage(ctx, sink.StreamConfig{Name: stream.Name}) // checkRoom reports a stream that can't be read
+				obstacle = usage.Fault
+			}
+			byStream[stream.Name] += sample.Rows
+		}
+		if obstacle != nil && harm == "" {
+			harm = fmt.Sprintf("all new events would wait for the replayed ones on %s: %s", quote.Cut(sample.Subject), obstacle)
+		}
+		return nil
+	})
+	switch {
+	case harm == "":
+	case force:
+		printLine(a.Err, "Warning: %s.", harm)
+	default:
+		return nil, fmt.Errorf("%w: %s; or choose other rows", errNoRoom, harm)
+	}
+	return byStream, err
 }

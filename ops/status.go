@@ -42,14 +42,11 @@ func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, 
 		var reported []problem.Problem
 		in.status.Relay, reported = a.askRelay(ctx)
 		_, in.blocked = problem.FirstBlocking(reported)
-		reportsWaiting := slices.ContainsFunc(reported, func(p problem.Problem) bool { return p.Kind == problem.EventWaits })
 		if !a.withoutNATS {
 			withStreams := in.admin.withStreams(in.conn)
-			waiting := withStreams.readStreams(ctx, in.status)
-			if !reportsWaiting {
-				reported = append(reported, waiting...)
-			}
-			if in.blocked = in.blocked || reportsWaiting || len(waiting) > 0; in.status.Stream.Error == nil {
+			reported = append(reported, withStreams.readStreams(ctx, in.status)...)
+			in.blocked = in.blocked || slices.ContainsFunc(reported, func(p problem.Problem) bool { return p.Kind == problem.EventWaits })
+			if in.status.Stream.Error == nil {
 				in.status.Consumers = new(withStreams.readConsumers(ctx, true))
 			}
 			in.blocked = in.blocked || in.status.Stream.Error != nil

@@ -66,6 +66,9 @@ func (s Selection) whereEvenIfNotDue(t Table) (condition string, args pgx.NamedA
 	return strings.Join(parts, " and "), args
 }
 
+// ChosenCondition returns the condition for the chosen rows e, with its arguments.
+func (t Table) ChosenCondition(s Selection) (string, pgx.NamedArgs) { return s.where(t) }
+
 // replayOrder returns the list for ORDER BY, with a direction after each item.
 func (t Table) replayOrder(direction string) string {
 	if t.Columns.Order == "" {

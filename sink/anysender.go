@@ -37,10 +37,10 @@ type anySender struct {
 	others     othersCheck  // belongs to parkOldest
 
 	mu        sync.Mutex // guards the fields below
-	changed   sync.Cond  // an event has its outcome
+	changed   sync.Cond  // awaited holds
 	window    *keyed.Window
 	judged    *keyed.Message // the failing oldest event for which parkOldest was woken; nil: there is none
-	isAwaited bool           // the publisher waits for room or for a drain, so no event overtakes any more
+	awaited   func() bool    // the room or the drain that the publisher waits for, so that no event overtakes any more; nil: it doesn't wait
 	failingAt time.Time      // since when the connection or the oldest event fails; zero: neither does
 
 	// Each of these wakes a loop, and has room for one.
@@ -115,7 +115,9 @@ func (s *anySender) do(use func(*keyed.Window)) {
 	} else if cause == nil {
 		s.judged = nil
 	}
-	s.changed.Broadcast()
+	if s.awaited != nil && s.awaited() {
+		s.changed.Broadcast()
+	}
 }
 
 // Publish asks for the server's limit again before it rejects an event for its size. A stream's limits show in its answer.
@@ -142,20 +144,20 @@ func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) e
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err = s.await(ctx, func() bool { return s.window.Admit(&m) }); err == nil {
-		s.window.Push(&m)
+	if size := m.CountBytes(); !s.window.Admit(size) {
+		if err := s.await(ctx, func() bool { return s.window.Admit(size) }); err != nil {
+			return err
+		}
 	}
-	return err
+	s.window.Push(&m)
+	return nil
 }
 
 // await blocks the publisher until isDone holds. s.mu is held.
 func (s *anySender) await(ctx context.Context, isDone func() bool) error {
-	if isDone() {
-		return nil
-	}
 	wake(s.copiesDue)
-	s.isAwaited = true
-	defer func() { s.isAwaited = false }()
+	s.awaited = isDone
+	defer func() { s.awaited = nil }()
 	return awaitChange(ctx, &s.changed, isDone)
 }
 

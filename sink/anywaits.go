@@ -85,17 +85,18 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if errors.Is(cause, keyed.ErrSilence) {
 		cause = s.client.explain(cause)
 	}
-	if reason = window.Unanswered; errors.As(cause, new(*keyed.RefusedError)) {
-		reason = window.Refused
+	reason, remedy := window.Unanswered, "check that the stream's servers are running, and that the relay's user has its permissions"
+	if errors.As(cause, new(*keyed.RefusedError)) {
+		reason, remedy = window.Refused, "if the stream or its account is full, raise the limit or let the consumers catch up"
 	}
 	f, id := fault.Of(cause), string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Cut(m.Subject), f.What), "`", `\x60`)
-	remedy := cmp.Or(f.Remedy, "fix the cause, which `outbox-relay doctor` looks for") + ": the relay keeps trying"
+	remedy = cmp.Or(f.Remedy, remedy) + ": the relay keeps trying"
 	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
 		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
 	}
-	return &fault.Error{What: what, Remedy: remedy}, reason, s.isAwaited
+	return &fault.Error{What: what, Remedy: remedy}, reason, s.awaited != nil
 }
 
 func (s *anySender) Interrupted() (since time.Time, why error) {

@@ -24,6 +24,9 @@ func (s *survey) chooseSubject(context.Context) error {
 			s.use(c, "subject", "OUTBOX_SUBJECT names it")
 		}
 	}
+	if s.chooseValue("OUTBOX_STREAM_MODE", guess{}) == "any" { // which ignores the other variables of the stream
+		return nil
+	}
 	var subjects guess
 	if strings.HasPrefix(subject, "{") && s.user.Given(streamVariable) == "" {
 		subjects.question = "Which subjects does the stream have, such as orders.>,billing.>? A row with another subject is parked."

@@ -22,6 +22,7 @@ type SubjectSample struct {
 	Subject   string
 	ID        string // of one such row, as the relay knows it; a pending one if there is any
 	IsPending bool
+	Rows      int64 // among those that were read
 }
 
 // Bounds of a sample of one table, so that its cost doesn't grow with the table.
@@ -30,32 +31,63 @@ const sampledRows, sampledPages, sampledSubjects = 2000, 64, 200
 // SampleSubjects returns the subjects of the rows with the highest and the lowest ids, and of those on the table's last pages, where new rows
 // with random ids are. Of the lowest ids, only pending rows count. A table that can't be read adds to the error, and the others are still read.
 func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, message sink.MessageConfig) (samples []SubjectSample, err error) {
-	message.Columns = tables.Columns
 	for _, t := range tables.All() {
-		var e event.Event
-		var sample SubjectSample
-		values, dest := []string{"true"}, []any{&sample.ID, &sample.IsPending, nil}
-		for _, field := range binding.New(t.Columns, &e).Fields {
-			if slices.ContainsFunc(message.Subject, func(token sink.Token) bool { return t.Columns.Find(&e, token.Column) == field.Value }) {
-				values, dest = append(values, "left("+t.Mapping().Value(field)+", 4096)"), append(dest, field.Value)
-			}
-		}
-		rows, _ := conn.Query(ctx, selectSubjects(t, values), pgx.QueryExecModeDescribeExec)
-		_, unread := pgx.ForEachRow(rows, dest, func() error {
-			sample.ID = t.Naming.Name(sample.ID)
-			e.ID = []byte(sample.ID)
-			if sample.Subject = sink.Subject(message, &e); sample.Subject != "" {
-				samples = append(samples, sample)
-			}
+		r := newSubjectReader(t, message)
+		rows, _ := conn.Query(ctx, selectSample(t, r.values), pgx.QueryExecModeDescribeExec)
+		err = cmp.Or(err, r.visitRows(rows, func(sample SubjectSample) error {
+			samples = append(samples, sample)
 			return nil
-		})
-		err = cmp.Or(err, fault.Wrap(unread, "read the subjects of %s", t))
+		}))
 	}
 	return samples, err
 }
 
-// selectSubjects returns the statement that has an id, whether its row is pending, and the values, for each distinct list of values.
-func selectSubjects(t outbox.Table, values []string) string {
+// VisitChosenSubjects visits all subjects of the rows that a replay has chosen. None counts as pending.
+func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message sink.MessageConfig, visit func(SubjectSample) error) error {
+	r, m := newSubjectReader(t, message), t.Mapping()
+	values := strings.Join(r.values, ", ")
+	condition, args := t.ChosenCondition(chosen)
+	rows, _ := conn.Query(ctx, `select min(`+m.ID()+`), false, count(*), `+values+` from `+m.Name+` e where `+condition+` group by `+values, args)
+	return r.visitRows(rows, visit)
+}
+
+// subjectReader makes subjects from only the columns that the template names.
+type subjectReader struct {
+	table   outbox.Table
+	message sink.MessageConfig
+	values  []string // the SQL of these columns, after a constant that keeps the list from being empty
+	dest    []any    // for a sample's id, state and count, and the values
+	sample  SubjectSample
+	event   event.Event
+}
+
+func newSubjectReader(t outbox.Table, message sink.MessageConfig) *subjectReader {
+	message.Columns = t.Columns
+	r := &subjectReader{table: t, message: message, values: []string{"null::text"}}
+	r.dest = []any{&r.sample.ID, &r.sample.IsPending, &r.sample.Rows, nil}
+	for _, field := range binding.New(t.Columns, &r.event).Fields {
+		if slices.ContainsFunc(message.Subject, func(token sink.Token) bool { return t.Columns.Find(&r.event, token.Column) == field.Value }) {
+			r.values, r.dest = append(r.values, "left("+t.Mapping().Value(field)+", 4096)"), append(r.dest, field.Value)
+		}
+	}
+	return r
+}
+
+// visitRows leaves out the rows that can have no subject.
+func (r *subjectReader) visitRows(rows pgx.Rows, visit func(SubjectSample) error) error {
+	_, err := pgx.ForEachRow(rows, r.dest, func() error {
+		r.sample.ID = r.table.Naming.Name(r.sample.ID)
+		r.event.ID = []byte(r.sample.ID)
+		if r.sample.Subject = sink.Subject(r.message, &r.event); r.sample.Subject == "" {
+			return nil
+		}
+		return visit(r.sample)
+	})
+	return fault.Wrap(err, "check the subjects of %s", r.table)
+}
+
+// selectSample returns the statement of SampleSubjects for one table.
+func selectSample(t outbox.Table, values []string) string {
 	m, names := t.Mapping(), make([]string, len(values))
 	for i := range names {
 		names[i] = fmt.Sprint("value_", i)
@@ -71,6 +103,6 @@ func selectSubjects(t outbox.Table, values []string) string {
 		sample += fmt.Sprintf(` union all %s where e.ctid >= (select pg_catalog.format('(%%s,0)', greatest(longest - %d, 0))::tid from %s as size)`,
 			rows, sampledPages, postgres.TableSize("pg_catalog.to_regclass("+postgres.Literal(t.String())+")"))
 	}
-	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), %s
+	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), count(*), %s
 		from (%s) as sample (id, is_pending, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`, strings.Join(names, ", "), sample, sampledSubjects)
 }

@@ -300,3 +300,39 @@ func TestDevWithAnyStream(t *testing.T) {
 		t.Errorf("the stream has changed: %+v", now)
 	}
 }
+
+func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
+	testenv.Full(t)
+	small := billStream
+	small.MaxMsgs = 1
+	b := setupAny(t, orderStream, small)
+	b.streaming()
+	order, bill := b.insertOf("order")[0], b.insertOf("bill")[0]
+	b.requireStatus("published", []string{order, bill})
+	b.runToEnd(0, "replay", "--id", order, "--yes")
+	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "out of stream BILLS")
+	small.Discard = jetstream.DiscardNew
+	b.declareStream(small)
+	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "all new events would wait", "BILLS is full")
+	b.insertOf("bill")
+	requireWords(t, b.runToEnd(0, "status"), "BILLS is full")
+	b.must(b.js.DeleteStream(t.Context(), "BILLS"))
+	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "events.bill.created: no stream has the subject")
+}
+
+// Before the first start, one new row among random ids has no stream.
+func TestAnyStreamIsFoundByTheRows(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	g := setupGuest(t, `create table box (id uuid primary key default gen_random_uuid(), topic text, payload text default '{}', sent timestamptz)`,
+		"COLUMN_PUBLISHED_AT=sent", "SUBJECT={topic>}")
+	g.useAnyStream(orderStream, billStream)
+	requireEnd(t, testenv.StartRelay(t, g.with(g.asOwner()), "init", "--yes"), 0, "OUTBOX_STREAM_MODE=any")
+	g.migrate()
+	g.exec(`insert into box (topic, sent) select 'events.order.paid', now() from generate_series(1, 5000);
+		insert into box (id, topic) values ('80000000-0000-4000-8000-000000000000', 'mails.sent')`)
+	output := g.runToEnd(1, "doctor")
+	if requireWords(t, output, "events on mails.sent", "EVENTS: "); strings.Contains(output, "BILLS") {
+		t.Errorf("doctor shows a stream that isn't ours: %s", output)
+	}
+}

@@ -100,7 +100,7 @@ func (s *story) play(t *testing.T, words []string) {
 	case "publish":
 		for _, name := range words[2:] {
 			m := &Message{Index: s.pushed, Subject: words[1], Event: event.Event{ID: []byte(name), AggregateID: []byte(strings.Trim(name[:1], "-"))}}
-			if !s.window.Admit(m) {
+			if !s.window.Admit(m.CountBytes()) {
 				s.note("no room for %s", name)
 				return
 			}

@@ -24,8 +24,8 @@ type Message struct {
 	Size    int // of the whole message, in bytes
 }
 
-// countBytes returns how much memory the message holds.
-func (m *Message) countBytes() int { return m.Event.Size() + len(m.Subject) + len(m.Headers) }
+// CountBytes returns how much memory the message holds.
+func (m *Message) CountBytes() int { return m.Event.Size() + len(m.Subject) + len(m.Headers) }
 
 type state uint8
 
@@ -84,21 +84,21 @@ func New(limits window.Limits, earlier window.InTransit) *Window {
 		routes: routes{aliases: map[string]string{}, missing: map[string]absence{}}}
 }
 
-// Admit reports whether the message may be pushed. Events that have overtaken the oldest one still count as messages, since
+// Admit reports whether a message of so many bytes may be pushed. Events that have overtaken the oldest one still count as messages, since
 // they can't be recorded before it.
-func (w *Window) Admit(m *Message) bool {
+func (w *Window) Admit(size int) bool {
 	limit := w.limits
 	if w.isFull {
 		limit.Messages, limit.Bytes = limit.Messages-limit.Messages/4, limit.Bytes-limit.Bytes/4
 	}
-	w.isFull = w.open > 0 && (len(w.entries) >= limit.Messages || w.bytes+m.countBytes() > limit.Bytes)
+	w.isFull = w.open > 0 && (len(w.entries) >= limit.Messages || w.bytes+size > limit.Bytes)
 	return !w.isFull
 }
 
 // Push adds the next event. The window keeps the message's bytes.
 func (w *Window) Push(m *Message) {
 	en := &entry{message: *m, number: w.head + uint64(len(w.entries)), key: keyOf(&m.Event)}
-	w.entries, w.open, w.bytes = append(w.entries, en), w.open+1, w.bytes+m.countBytes()
+	w.entries, w.open, w.bytes = append(w.entries, en), w.open+1, w.bytes+m.CountBytes()
 	if previous := w.lastOfKey[en.key]; previous != nil {
 		previous.next = en
 	} else {
@@ -148,7 +148,7 @@ func (en *entry) retryLater(cause error, now time.Time) {
 // finish removes an event that has its outcome, and lets the next one of its key go.
 func (w *Window) finish(en *entry) {
 	en.state, w.entries[en.number-w.head] = finished, nil
-	w.open, w.bytes = w.open-1, w.bytes-en.message.countBytes()
+	w.open, w.bytes = w.open-1, w.bytes-en.message.CountBytes()
 	for len(w.entries) > 0 && w.entries[0] == nil {
 		w.entries, w.head = w.entries[1:], w.head+1
 	}
@@ -205,7 +205,7 @@ func (w *Window) Oldest() (m *Message, cause error) {
 	return &w.entries[0].message, w.entries[0].cause
 }
 
-// Refuse says that an event is to be parked, unless it has its outcome by now. It must be the oldest event, or that of a Copy.
+// Refuse says that an event is to be parked, unless it has its outcome by now.
 func (w *Window) Refuse(m *Message, reason error) {
 	for _, en := range w.entries {
 		if en != nil && &en.message == m {
