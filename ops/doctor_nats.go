@@ -264,7 +264,8 @@ func (e *examination) checkRepublish(ctx context.Context) {
 		who = "any stream that captures these subjects (the user may not list streams)"
 	}
 	e.warn("stream_republish", &fault.Error{What: fmt.Sprintf("to %s: %s silently loses events, since a copy has the header Nats-Expected-Last-Sequence", republish.Destination, who),
-		Remedy: fmt.Sprintf("remove the subjects from it, and add %s as a source instead: then JetStream removes that header; or %s", e.stream.Stream.Name, route.SetAny)})
+		Remedy: fmt.Sprintf("remove the subjects from it, and add %s as a source instead: then JetStream removes that header; or %s",
+			e.stream.Stream.Name, route.SetAny)})
 }
 
 // checkStreamLimits reports what happens to messages after they were stored: when they are removed, and

@@ -40,5 +40,6 @@ func (e *examination) checkProblems(ctx context.Context) {
 }
 
 func (e *examination) newAdmin() Admin {
-	return Admin{Postgres: e.Config.Postgres, Table: e.Config.Table, Sink: e.Config.Sink(e.system), HTTP: e.HTTP, StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill}
+	return Admin{Postgres: e.Config.Postgres, Table: e.Config.Table, Sink: e.Config.Sink(e.system), HTTP: e.HTTP,
+		StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill}
 }

@@ -113,7 +113,8 @@ func describeEvent(e *locate.Event) (f facts) {
 	}
 	if m == nil {
 		if row.State != "parked" && row.State != "scheduled" {
-			f.add("message", "not located: it may be waiting, in flight, consumed, expired, or outside the searched range; in a stream of the relay's own, `outbox-relay verify` says whether it is missing")
+			f.add("message", "not located: it may be waiting, in flight, consumed, expired, or outside the searched range; "+
+				"in a stream of the relay's own, `outbox-relay verify` says whether it is missing")
 		}
 		return f
 	}

@@ -19,7 +19,8 @@ const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and 
 
 // ErrNoStream says that no stream has a subject.
 var ErrNoStream = &fault.Error{What: "no stream has the subject",
-	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, or add the subject to the stream that its consumers read"}
+	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, " +
+		"or add the subject to the stream that its consumers read"}
 
 // Stream has the settings of a stream that decide what becomes of a message. It isn't changed once it is read.
 type Stream struct {

@@ -43,7 +43,8 @@ func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, me
 }
 
 // VisitChosenSubjects visits all subjects of the rows that a replay has chosen. None counts as pending.
-func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message sink.MessageConfig, visit func(SubjectSample) error) error {
+func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message sink.MessageConfig,
+	visit func(SubjectSample) error) error {
 	r, m := newSubjectReader(t, message), t.Mapping()
 	values := strings.Join(r.values, ", ")
 	condition, args := t.ChosenCondition(chosen)
@@ -104,5 +105,6 @@ func selectSample(t outbox.Table, values []string) string {
 			rows, sampledPages, postgres.TableSize("pg_catalog.to_regclass("+postgres.Literal(t.String())+")"))
 	}
 	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), count(*), %s
-		from (%s) as sample (id, is_pending, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`, strings.Join(names, ", "), sample, sampledSubjects)
+		from (%s) as sample (id, is_pending, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`,
+		strings.Join(names, ", "), sample, sampledSubjects)
 }

@@ -123,7 +123,8 @@ func addressOf(cluster *pgserver.Cluster) string { return fmt.Sprint("127.0.0.1:
 
 func (s *anySeason) declareStream(subject string) {
 	s.jetStream("declare the stream", func(ctx context.Context) error {
-		_, err := s.nats.js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: streamName, Subjects: []string{subject, besides}, Replicas: s.nodes, Duplicates: time.Hour})
+		_, err := s.nats.js.CreateOrUpdateStream(ctx, jetstream.StreamConfig{Name: streamName, Subjects: []string{subject, besides},
+			Replicas: s.nodes, Duplicates: time.Hour})
 		return err
 	})
 }

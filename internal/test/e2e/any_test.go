@@ -50,7 +50,8 @@ var (
 
 // insertOf inserts an event of an aggregate that is named after its type.
 func (b *bundle) insertOf(aggregate string) []string {
-	return []string{b.text(`insert into events (aggregate_type, aggregate_id, event_type, payload) values ($1::text, $1::text, 'created', '{}') returning id`, aggregate)}
+	return []string{b.text(`insert into events (aggregate_type, aggregate_id, event_type, payload)
+		values ($1::text, $1::text, 'created', '{}') returning id`, aggregate)}
 }
 
 // crashAfter kills the relay once the stream has n more events, which it hasn't recorded.
@@ -335,4 +336,25 @@ func TestAnyStreamIsFoundByTheRows(t *testing.T) {
 	if requireWords(t, output, "events on mails.sent", "EVENTS: "); strings.Contains(output, "BILLS") {
 		t.Errorf("doctor shows a stream that isn't ours: %s", output)
 	}
+}
+
+// With replicas, nats-server 2.10 keeps the id of a message that it has refused, and then answers "duplicate".
+func TestAnyStreamTakesNoDuplicateWithoutASequence(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	b := setupAny(t)
+	node := testenv.NATSProcesses(t, testenv.NATSBinary(t, "v2.10.27"), 3)[0]
+	b.dialProcess(node)
+	testenv.Eventually(t, "the stream", func() bool {
+		_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, Replicas: 3,
+			Retention: jetstream.WorkQueuePolicy, MaxMsgs: 1, Discard: jetstream.DiscardNew, Duplicates: 5 * time.Second})
+		return err == nil
+	})
+	r := b.streaming("NATS_URL=" + node.URL())
+	ids := b.insert(2)
+	r.WaitLog("has the message's id and not the message")
+	b.requireStatus("pending", ids[1:])
+	b.consume(1)
+	b.requireStatus("published", ids)
+	b.requireStream(ids[1:])
 }
