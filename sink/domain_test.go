@@ -35,7 +35,7 @@ func TestPermissionsInDomain(t *testing.T) {
 			stream, err := relay.OpenStream(t.Context(), config)
 			return err == nil && cmp.Or(relay.TryPublish(t.Context(), config), relay.TryRead(t.Context(), stream)) == nil
 		})
-		if err := relay.TryInfo(t.Context(), "OTHER"); !errors.As(err, new(*DeniedError)) {
+		if err := relay.TryRead(t.Context(), Stream{Name: "OTHER"}); !errors.As(err, new(*DeniedError)) {
 			t.Errorf("the denial is not recognized: %v", err)
 		}
 		requireStreamProtected(t, broker)

@@ -126,9 +126,10 @@ func TestPermissionIsMissing(t *testing.T) {
 		o.NoAuthUser = "anybody"
 	}})
 	publish, subscribe := user.Permissions.Publish, user.Permissions.Subscribe
-	// Publishing doesn't need the optional ones.
+	// Publishing to its own stream needs neither the optional ones nor those for any stream.
 	publish.Allow = slices.DeleteFunc(publish.Allow, func(subject string) bool {
-		return strings.Contains(subject, ".CONSUMER.") || strings.Contains(subject, ".DIRECT.")
+		return strings.Contains(subject, ".CONSUMER.") || strings.Contains(subject, ".DIRECT.") ||
+			strings.HasSuffix(subject, ".NAMES") || strings.HasSuffix(subject, ".INFO.*")
 	})
 	if len(publish.Allow) != 4 || len(subscribe.Allow) != 1 {
 		t.Fatalf("%d and %d permissions", len(publish.Allow), len(subscribe.Allow))

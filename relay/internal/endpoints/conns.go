@@ -228,8 +228,7 @@ func ExplainOwner(err error) error {
 		return err
 	}
 	return &fault.Error{What: fault.Of(err).What, Cause: err,
-		Remedy: "to continue in this stream from this cluster, stop the other relay and run `outbox-relay adopt` here; or, if that is another outbox, " + route.SetAny,
-		Shell:  "outbox-relay adopt"}
+		Remedy: "to continue in this stream from this cluster, stop the other relay and run `outbox-relay adopt` here", Shell: "outbox-relay adopt"}
 }
 
 // Outbox returns the part of the configuration that package recovery needs.
