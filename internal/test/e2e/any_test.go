@@ -191,6 +191,9 @@ func TestAnyStreamRetriesWhatItsStreamRefused(t *testing.T) {
 	b.requireFailed(huge, "max_payload")
 	r.WaitLog("maximum messages exceeded")
 	b.declareStream(jetstream.StreamConfig{})
+	b.requireStatus("published", small)
+	requireLeaves(t, r) // a session that has found the row too large leaves it alone for ten minutes
+	b.streaming("RETRY_ATTEMPTS=1", "RETRY_BACKOFF=1s")
 	b.requireStream(append(small, large))
 }
 
