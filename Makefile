@@ -54,8 +54,9 @@ test-all:
 test-e2e:
 	RELAY_RACE=1 $(FULL) $(E2E)
 
+# NATS runs inside these test processes, with the race detector. With more tests at once, next to test-e2e, it and doctor miss their timeouts.
 test-race:
-	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -race $(RACE)
+	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -parallel 4 -race $(RACE)
 
 test-rest:
 	@$(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
