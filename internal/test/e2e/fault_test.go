@@ -502,7 +502,8 @@ func TestIdleRelayLetsAnIdleDatabaseRest(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
+	// Autovacuum would write megabytes of WAL in the new databases, which the relay must confirm with a varying number of checkpoints.
+	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"autovacuum": "off"}), testenv.NATSOptions{})
 	b.streaming()
 	b.requireStatus("published", b.insert(1))
 	writes := func() int {
