@@ -99,13 +99,26 @@ func startNATS(tb testing.TB, binary string, n int, config string, disk func(sto
 		// The file has the store: older servers lose an argument for JetStream when they load it again.
 		node.node.Args = slices.DeleteFunc(append(one.Args, "-c", node.config), func(arg string) bool { return arg == "-sd" || arg == one.Store })
 		node.Configure(config)
-		node.process = StartBinary(tb, binary, nil, node.node.Args...)
+		node.launch()
 		nodes = append(nodes, node)
 	}
 	for _, node := range nodes {
 		awaitListening(tb, node.Addr())
 	}
 	return nodes
+}
+
+// launch starts the process. A node of a 2.10 cluster gets one thread: with more, the goroutine that sends Raft's messages can read
+// the system account before it is stored. That node then never votes, and with two such nodes no leader is elected.
+//
+// Source: nats-server 2.10.27, setSystemAccount in server/server.go and internalLoop in server/sendq.go.
+func (n *NATSProcess) launch() {
+	n.tb.Helper()
+	env := map[string]string{}
+	if strings.Contains(n.binary, "v2.10.") && slices.Contains(n.node.Args, "--cluster") {
+		env["GOMAXPROCS"] = "1"
+	}
+	n.process = StartBinary(n.tb, n.binary, env, n.node.Args...)
 }
 
 // Addr is where clients connect, host:port, the same after a restart.
@@ -119,7 +132,7 @@ func (n *NATSProcess) URL() string { return n.node.URL() }
 func (n *NATSProcess) Start() {
 	n.tb.Helper()
 	if !n.Running() {
-		n.process = StartBinary(n.tb, n.binary, nil, n.node.Args...)
+		n.launch()
 		awaitListening(n.tb, n.Addr())
 	}
 }
