@@ -18,6 +18,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -128,9 +129,9 @@ func (a Admin) check(ctx context.Context, conn *pgx.Conn) error {
 	case recovery:
 		return errRecovery
 	case !table:
-		return a.Table.Absent(ctx, conn)
+		return cmp.Or(provenance.CheckForgottenVariables(ctx, conn, a.Table), a.Table.Absent(ctx, conn))
 	}
-	return cmp.Or(a.Table.CheckOwnTables(ctx, conn), a.Table.CheckRowSecurity(ctx, conn))
+	return cmp.Or(provenance.CheckForgottenVariables(ctx, conn, a.Table), a.Table.CheckOwnTables(ctx, conn), a.Table.CheckRowSecurity(ctx, conn))
 }
 
 // hangUp closes the connection, also when the command's context has ended.

@@ -63,7 +63,8 @@ type Diagnosis struct {
 // examination is one run of the doctor. Each check can use what earlier ones have found. What could not be
 // found out is nil or the zero value, and the checks that depend on it are skipped.
 type examination struct {
-	zone string // with which the database begins a session; empty: it is not known
+	zone           string // with which the database begins a session; empty: it is not known
+	lacksVariables bool   // the database's relay has another table than the default one, which is configured
 	Doctor
 	*relay.Examination
 	group  string  // that of the checks that are being added

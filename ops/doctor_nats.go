@@ -26,7 +26,7 @@ import (
 var (
 	natsChecks   = []string{"server_version", "tls", "account", "stream"}
 	streamChecks = []string{"stream_kind", "stream_subjects", "stream_owner", "stream_republish", "stream_retention", "stream_limits", "stream_message_size",
-		"stream_durability", "duplicate_window", "may_publish", "may_read", "stream_checkpoint"}
+		"stream_durability", "duplicate_window", "may_read", "stream_checkpoint", "row_subjects", "may_publish"}
 )
 
 // natsPatience is how long connecting may take, so that a wrong address is reported soon.
@@ -38,6 +38,10 @@ func (e *examination) nats(ctx context.Context) {
 		e.skip("no connection to NATS", slices.Concat(natsChecks, streamChecks)...)
 		return
 	}
+	if e.lacksVariables {
+		e.skip(withoutVariables, slices.Concat(natsChecks, streamChecks)...)
+		return
+	}
 	e.checkNATSServer()
 	if e.newAdmin().usesAnyStream() {
 		e.checkOurStreams(ctx)
@@ -45,7 +49,7 @@ func (e *examination) nats(ctx context.Context) {
 	}
 	e.checkAccount(ctx, e.Config.Sink(e.system).Stream.Replicas)
 	if !e.checkStream(ctx) {
-		e.skip("no stream to check", streamChecks...)
+		e.checkFutureStream(ctx)
 		return
 	}
 	e.checkStreamFaults(ctx)
@@ -55,6 +59,18 @@ func (e *examination) nats(ctx context.Context) {
 	e.ok("duplicate_window", "%s: exactly-once doesn't depend on it", e.stream.Config.Duplicates)
 	e.checkPermissions(ctx)
 	e.checkStreamCheckpoint(ctx)
+}
+
+// checkFutureStream checks the rows against the stream that the first run creates, if checkStream has just found that it can.
+func (e *examination) checkFutureStream(ctx context.Context) {
+	if e.checks[len(e.checks)-1].State != stateOK {
+		e.skip("no stream to check", streamChecks...)
+		return
+	}
+	e.skip("no stream to check", streamChecks[:slices.Index(streamChecks, "row_subjects")]...)
+	ours := e.sampleOwnSubjects(ctx)
+	e.checkRowSubjects("row_subjects", ours)
+	e.checkMayPublish(ctx, route.AnyStream, ours.samples)
 }
 
 // connectNATS connects as the relay does, and reports whether that worked.
@@ -185,7 +201,7 @@ func (e *examination) grantNATS(err error) *fault.Error {
 
 // publishedSubjects returns the patterns of the subjects that the relay publishes on.
 func (e *examination) publishedSubjects() []string {
-	if given := e.Config.Sink(e.system).Stream.Subjects; given != "" {
+	if given := e.Config.Sink(e.system).Stream.Subjects; given != "" || e.stream == nil {
 		return strings.Fields(given)
 	}
 	return slices.Clone(e.stream.Config.Subjects)
@@ -356,13 +372,12 @@ func (e *examination) checkDurability() {
 // checkPermissions tries what the relay does: it publishes a message that the stream must refuse, so that
 // nothing is stored, and reads one.
 func (e *examination) checkPermissions(ctx context.Context) {
-	owner := e.Config.Sink(e.system).Stream
 	if e.stream.Faults.Kind != nil || e.stream.Faults.Subjects != nil {
-		e.skip("the stream can't take the relay's messages", "may_publish")
-	} else if err := e.client.TryPublish(ctx, owner); err != nil {
-		e.add("may_publish", stateFault, e.grantNATS(err))
+		e.skip("the stream can't take the relay's messages", "row_subjects", "may_publish")
 	} else {
-		e.ok("may_publish", "on %s, and receive the answer: test message rejected, as expected", strings.Join(e.publishedSubjects(), ", "))
+		ours := e.sampleOwnSubjects(ctx)
+		e.checkRowSubjects("row_subjects", ours)
+		e.checkMayPublish(ctx, e.stream.Stream.Name, ours.samples)
 	}
 	if err := e.client.TryRead(ctx, e.stream.Stream); err != nil {
 		e.add("may_read", stateFault, e.grantNATS(err))

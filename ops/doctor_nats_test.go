@@ -110,7 +110,9 @@ func TestDoctorOfStreams(t *testing.T) {
 		{func(c *jetstream.StreamConfig) { c.NoAck = true }, "stream_kind", "fault", file, []string{"no_ack"}},
 		{func(c *jetstream.StreamConfig) { c.Sealed = true }, "stream_kind", "fault", "", []string{"is sealed"}},
 		{func(c *jetstream.StreamConfig) { c.PersistMode = jetstream.AsyncPersistMode }, "stream_kind", "fault", "", []string{"asynchronously"}},
-		{func(c *jetstream.StreamConfig) { c.Subjects = []string{"orders.>"} }, "stream_subjects", "fault", "nats stream edit EVENTS --force --subjects='orders.>,events.*.*'", []string{"do not cover events.*.*"}},
+		{func(c *jetstream.StreamConfig) {
+			c.Subjects, c.Description = []string{"orders.>"}, "events of a Postgres outbox, published by outbox-relay"
+		}, "stream_subjects", "fault", "nats stream edit EVENTS --force --subjects='orders.>,events.*.*'", []string{"do not cover events.*.*"}},
 		{func(c *jetstream.StreamConfig) { c.Subjects = []string{"events.>", "audit.>"} }, "stream_subjects", "warning", "",
 			[]string{"audit.>", "one at a time", "OUTBOX_STREAM_EXCLUSIVE=true"}},
 		{func(c *jetstream.StreamConfig) {

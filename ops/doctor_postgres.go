@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -21,11 +22,18 @@ import (
 var postgresChecks = []string{"server_version", "primary", "wal_level", "encoding", "read_only", "pooler", "tls", "replication", "replication_slots", "wal_senders",
 	"slot_limits", "standbys", "synchronous", "privileges"}
 
+const withoutVariables = "the relay's variables seem to be missing"
+
 // postgres makes the checks of Postgres, from the connection to the slot. The first thing that prevents
 // others skips those.
 func (e *examination) postgres(ctx context.Context) {
 	if !e.connectPostgres(ctx) {
 		e.skip("no connection to Postgres", slices.Concat(postgresChecks, tableChecks, eventChecks, slotChecks)...)
+		return
+	}
+	if !e.judge("table", provenance.CheckForgottenVariables(ctx, e.sql, e.Config.Table)) {
+		e.skip(withoutVariables, slices.Concat(postgresChecks, tableChecks[1:], eventChecks, slotChecks)...)
+		e.lacksVariables = true
 		return
 	}
 	e.checkServer()

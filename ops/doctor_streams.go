@@ -30,14 +30,8 @@ func (e *examination) checkOurStreams(ctx context.Context) {
 	} else {
 		e.ok("stream", "%s", strings.Join(ours.names, ", "))
 	}
-	switch pending, recent := ours.findObstacle(true), ours.findObstacle(false); {
-	case pending != nil:
-		e.add("stream_subjects", stateFault, pending)
-	case recent != nil:
-		e.warn("stream_subjects", recent)
-	default:
-		e.ok("stream_subjects", "no recent or pending row lacks a stream")
-	}
+	e.checkRowSubjects("stream_subjects", ours)
+	e.checkMayPublish(ctx, route.AnyStream, ours.samples)
 	for _, name := range ours.names {
 		first := len(e.checks)
 		e.checkSharedStream(ctx, name)

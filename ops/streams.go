@@ -34,8 +34,9 @@ type ourStreams struct {
 // routedSample is a subject of the rows, with what becomes of its messages.
 type routedSample struct {
 	rowread.SubjectSample
-	stream   string // empty: none has the subject
-	obstacle error  // why its events would wait; nil: they wouldn't
+	stream   string   // empty: none has the subject
+	patterns []string // the subjects of that stream
+	obstacle error    // why its events would wait; nil: they wouldn't
 }
 
 func (a Admin) usesAnyStream() bool { return a.Sink.Stream.Name == route.AnyStream }
@@ -108,7 +109,7 @@ func (o *ourStreams) addSample(ctx context.Context, lookup *streamview.Lookup, s
 	stream, err := lookup.FindStream(ctx, sample.Subject)
 	routed := routedSample{SubjectSample: sample, obstacle: err}
 	if stream != nil {
-		routed.stream, routed.obstacle = stream.Name, cmp.Or(err, stream.Check(sample.Subject))
+		routed.stream, routed.patterns, routed.obstacle = stream.Name, stream.Subjects, cmp.Or(err, stream.Check(sample.Subject))
 		o.names = append(o.names, stream.Name)
 	}
 	o.samples = append(o.samples, routed)

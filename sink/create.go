@@ -17,13 +17,16 @@ import (
 	"outbox-relay/internal/streamview"
 )
 
+// ownDescription marks a stream that a relay has created.
+const ownDescription = "events of a Postgres outbox, published by outbox-relay"
+
 // stream returns the configuration with which the relay creates its stream. A stream with a limit of bytes
 // refuses what is too much, for which the relay waits: the other choice is to drop the oldest events,
 // whether they were consumed or not.
 func (c StreamConfig) stream() jetstream.StreamConfig {
 	config := jetstream.StreamConfig{
 		Name:        c.Name,
-		Description: "events of a Postgres outbox, published by outbox-relay",
+		Description: ownDescription,
 		Subjects:    c.patterns(),
 		Retention:   jetstream.LimitsPolicy,
 		Storage:     jetstream.FileStorage,
@@ -224,7 +227,11 @@ func (c *Client) overlaps(ctx context.Context, owner StreamConfig) bool {
 func (c *Client) holder(ctx context.Context, owner StreamConfig) string {
 	for _, pattern := range owner.patterns() {
 		var answer struct{ Stream string }
-		if reply, err := c.ask(ctx, probe(owner.Name, pattern)); err == nil && json.Unmarshal(reply.Data, &answer) == nil {
+		if route.IsLiteral(pattern) { // its subscribers would take the message for an event
+			if takers, _ := c.Takers(ctx, pattern); len(takers) > 0 {
+				return takers[0]
+			}
+		} else if reply, err := c.ask(ctx, probe(owner.Name, pattern)); err == nil && json.Unmarshal(reply.Data, &answer) == nil {
 			return answer.Stream
 		}
 	}

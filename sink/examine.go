@@ -6,11 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 )
 
@@ -177,7 +179,8 @@ func probe(stream, pattern string) *nats.Msg {
 
 // TryPublish checks whether the relay may publish to the stream, and gets its answers. It sends a message
 // that the stream must refuse, because it expects an impossible last sequence, so nothing is stored. nil
-// says that the stream has refused it for that reason.
+// says that the stream has refused it for that reason. For the stream "*", nil says only that the server allows the message.
+// A pattern without a wildcard is left out, since its subscribers would take the message for an event.
 func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
 	patterns := owner.patterns()
 	if len(patterns) == 0 {
@@ -187,7 +190,7 @@ func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
 		}
 		patterns = info.Config.Subjects
 	}
-	for _, pattern := range patterns {
+	for _, pattern := range slices.DeleteFunc(slices.Clone(patterns), route.IsLiteral) {
 		if err := c.sendProbe(ctx, probe(owner.Name, pattern)); err != nil {
 			return err
 		}
@@ -198,6 +201,15 @@ func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
 // sendProbe returns nil if the stream refuses the probe for its sequence.
 func (c *Client) sendProbe(ctx context.Context, message *nats.Msg) error {
 	subject := message.Subject
+	if message.Header.Get("Nats-Expected-Stream") == route.AnyStream { // perhaps nobody answers
+		ctx, cancel := c.patient(ctx, false)
+		defer cancel()
+		replies, err := c.sendRequest(ctx, message)
+		if err != nil {
+			return err
+		}
+		return replies.Unsubscribe()
+	}
 	reply, err := c.ask(ctx, message)
 	if err != nil {
 		return err

@@ -2,7 +2,8 @@ package sink
 
 import (
 	"slices"
-	"strings"
+
+	"outbox-relay/internal/base/route"
 )
 
 // sharedSubject returns the first of a stream's subjects that overlaps none of the relay's patterns. Such a subject can
@@ -14,25 +15,11 @@ func (c StreamConfig) sharedSubject(subjects []string) string {
 		return ""
 	}
 	for _, subject := range subjects {
-		if !slices.ContainsFunc(patterns, func(pattern string) bool { return overlaps(pattern, subject) }) {
+		if !slices.ContainsFunc(patterns, func(pattern string) bool { return route.Overlaps(pattern, subject) }) {
 			return subject
 		}
 	}
 	return ""
-}
-
-// overlaps reports whether some subject matches both patterns.
-func overlaps(a, b string) bool {
-	first, second := strings.Split(a, "."), strings.Split(b, ".")
-	for i := range min(len(first), len(second)) {
-		switch x, y := first[i], second[i]; {
-		case x == ">" || y == ">":
-			return true
-		case x != y && x != "*" && y != "*":
-			return false
-		}
-	}
-	return len(first) == len(second)
 }
 
 // SharedSubject returns Stream.SharedSubject as the chain last read it: at its start, at each resync, and once per

@@ -205,13 +205,24 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: remedy, Shell: edited(config.Name, edit)}
 	}
 	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return route.MatchesAny(config.Subjects, pattern) }); len(missing) > 0 {
-		f.Subjects = &fault.Error{What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
-			Remedy: "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM; or, if other streams have it, " + route.SetAny,
-			Shell:  quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))}
+		f.Subjects = describeMissingSubjects(config, missing)
 	}
 	if system, slot := config.Metadata[metaSystem], config.Metadata[metaSlot]; slot != "" && (slot != owner.Slot || system != owner.SystemID) {
 		f.Owner = &fault.Error{What: fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s): one stream has one relay", config.Name, slot, system),
 			Remedy: owner.remedyOwner(system, slot), Cause: ErrOwner}
+	}
+	return f
+}
+
+// describeMissingSubjects advises adding them only to a stream that a relay has created. The consumers of a poller's stream would get nothing.
+func describeMissingSubjects(config jetstream.StreamConfig, missing []string) *fault.Error {
+	f := &fault.Error{
+		What: fmt.Sprintf("stream %s has subjects %s, which do not cover %s", config.Name, strings.Join(config.Subjects, ", "), strings.Join(missing, ", ")),
+		Remedy: "check OUTBOX_STREAM, and set OUTBOX_SUBJECT to the subjects that the consumers expect, which `outbox-relay init` finds; " +
+			"or, if both are right and each row's subject has a stream, " + route.SetAny}
+	if config.Description == ownDescription {
+		f.Remedy = "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM; or, if other streams have it, " + route.SetAny
+		f.Shell = quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))
 	}
 	return f
 }

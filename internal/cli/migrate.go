@@ -5,14 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres/dsn"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
@@ -75,6 +78,13 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		return relay.ExplainConnect(err)
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
+	switch err := provenance.CheckForgottenVariables(ctx, conn, cfg.Relay.Table); {
+	case err == nil, os.Getenv("OUTBOX_TABLE") != "":
+	case errors.Is(err, provenance.ErrSameSlot):
+		return err
+	default:
+		log.Warn("installing an additional outbox", "reason", fault.Of(err).What, "remedy", fault.Of(err).Remedy)
+	}
 	tables, err := cfg.Relay.Table.ToMigrate(ctx, conn)
 	if err != nil {
 		return err
@@ -99,6 +109,10 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		return err
 	}
 	keepDumpsWorking(ctx, conn, tables[0], log)
+	if schema := tables[0].OwnSchema; schema != "" {
+		log.Info("exclude the relay's schema from your schema tool, which may drop it",
+			"remedy", "exclude "+schema+" with MikroORM's ignoreSchema, or Alembic's include_name; see docs/migrating.md")
+	}
 	return nil
 }
 

@@ -70,3 +70,33 @@ func matches(pattern, subject string) bool {
 	}
 	return true
 }
+
+// Overlaps reports whether some subject matches both patterns.
+func Overlaps(a, b string) bool {
+	first, second := strings.Split(a, "."), strings.Split(b, ".")
+	for i := range min(len(first), len(second)) {
+		switch x, y := first[i], second[i]; {
+		case x == ">" || y == ">":
+			return true
+		case x != y && x != "*" && y != "*":
+			return false
+		}
+	}
+	return len(first) == len(second)
+}
+
+// IsLiteral reports whether a pattern has no wildcard.
+func IsLiteral(pattern string) bool { return !strings.ContainsAny(pattern, "*>") }
+
+// ShapeOf puts a wildcard in place of the subject's last token that every list of patterns leaves open. It returns the subject itself if
+// there is no such token. An empty list leaves all open.
+func ShapeOf(subject string, lists ...[]string) string {
+	tokens := strings.Split(subject, ".")
+	for i := len(tokens) - 1; i > 0; i-- {
+		shape := strings.Join(slices.Concat(tokens[:i], []string{"*"}, tokens[i+1:]), ".")
+		if !slices.ContainsFunc(lists, func(patterns []string) bool { return len(patterns) > 0 && !MatchesAny(patterns, shape) }) {
+			return shape
+		}
+	}
+	return subject
+}

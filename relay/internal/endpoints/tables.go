@@ -1,12 +1,14 @@
 package endpoints
 
 import (
+	"cmp"
 	"context"
 	"errors"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 )
 
@@ -15,7 +17,7 @@ func (c *Conns) LoadTables(ctx context.Context) error {
 	db := c.DB
 	tables, err := tableset.Load(ctx, db.SQL, c.Config.Table)
 	if err != nil {
-		return err
+		return cmp.Or(provenance.CheckForgottenVariables(ctx, db.SQL, c.Config.Table), err)
 	}
 	db.Tables, db.Table = tables, tables.Table
 	db.Store = checkpoint.NewStore(db.SQL, db.Table)
