@@ -9,9 +9,9 @@ import (
 	"io"
 	"maps"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
-	"text/tabwriter"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
@@ -20,15 +20,10 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/detect"
 	"outbox-relay/internal/config"
-	"outbox-relay/internal/fault"
-	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/internal/store/sweep"
-	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
-	"outbox-relay/sink"
 )
 
 func newInitCommand(std streams) *cobra.Command {
@@ -36,7 +31,7 @@ func newInitCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "init",
 		Short: "find your outbox table, and print the variables for it",
-		Long:  "It only reads.",
+		Long:  "It only reads. With OUTBOX_NATS_URL, it finds the variables that give your poller's messages.",
 		Args:  rejectArguments,
 		// It changes nothing, so a signal may end the process, even in the middle of a question.
 		RunE: func(cmd *cobra.Command, _ []string) error { return proposeConfig(cmd.Context(), user, std) },
@@ -63,19 +58,27 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		_, err := io.WriteString(std.err, report.String())
 		return cmp.Or(err, joinQuestions(proposal.Open))
 	}
-	var file, report strings.Builder
 	for _, s := range proposal.Settings {
+		if err := os.Setenv(s.Variable, s.Value); err != nil {
+			return fmt.Errorf("%s: %w", s.Variable, err)
+		}
+	}
+	cfg, err := loadConfig(false)
+	var file, report strings.Builder
+	for _, s := range addGivenVariables(proposal.Settings, cfg.Ignored) {
 		value, err := quote.EnvValue(s.Value)
-		if err = cmp.Or(err, os.Setenv(s.Variable, s.Value)); err != nil {
+		if err != nil {
 			return fmt.Errorf("%s: %w", s.Variable, err)
 		}
 		fmt.Fprintf(&file, "%s=%s\n", s.Variable, value)
 		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
 	}
+	if len(cfg.Ignored) > 0 {
+		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))
+	}
 	writeColumns(&report, proposal.Columns)
-	cfg, err := loadConfig(false)
 	if err == nil && proposal.AsIs {
-		err = describeFirstRun(ctx, conn, cfg, proposal.Backlog, &report)
+		err = describeFirstRun(ctx, conn, cfg, proposal, &report)
 	}
 	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
 		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
@@ -83,13 +86,26 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if err == nil {
 		err = warnOfUniqueKeys(ctx, conn, cfg.Relay.Table, &report)
 	}
-	for _, warning := range proposal.Warnings {
-		fmt.Fprintf(&report, "\nWarning: %s.\n", quote.Line(warning))
-	}
+	writeWarnings(&report, proposal.Warnings)
 	if _, unwritten := io.WriteString(std.err, report.String()); err != nil || unwritten != nil {
 		return cmp.Or(err, unwritten)
 	}
 	return std.printResult(file.String())
+}
+
+// localVariables matches the URLs, credentials and address, which differ between the users of one file.
+var localVariables = regexp.MustCompile(`_(URL|USER|PASSWORD|TOKEN|NKEY|CREDS|CERT|KEY|ADDR)(_FILE)?$`)
+
+// addGivenVariables adds the user's other variables to the proposed ones.
+func addGivenVariables(settings []detect.Setting, ignored []string) []detect.Setting {
+	for _, v := range config.Variables() {
+		value := strings.TrimSpace(os.Getenv(v.Name))
+		isProposed := slices.ContainsFunc(settings, func(s detect.Setting) bool { return s.Variable == v.Name })
+		if value != "" && !isProposed && !localVariables.MatchString(v.Name) && !slices.Contains(ignored, v.Name) {
+			settings = append(settings, detect.Setting{Variable: v.Name, Value: value, Reason: "as you set it"})
+		}
+	}
+	return settings
 }
 
 // connectReadOnly connects with the URL alone: the other variables are incomplete until init has proposed the rest.
@@ -116,19 +132,6 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 	return conn, nil
 }
 
-// writeColumns writes a line for each column of the table.
-func writeColumns(report *strings.Builder, columns []detect.Use) {
-	if len(columns) == 0 {
-		return
-	}
-	table := tabwriter.NewWriter(report, 0, 0, 2, ' ', 0)
-	_, _ = fmt.Fprint(table, "\nCOLUMN\tROLE\tWHY\n") // a strings.Builder takes everything
-	for _, c := range columns {
-		_, _ = fmt.Fprintf(table, "%s\t%s\t%s\n", quote.Line(c.Column), quote.Line(c.Role), quote.Line(c.Reason))
-	}
-	_ = table.Flush()
-}
-
 // joinQuestions returns an error with a line for each question.
 func joinQuestions(open []detect.Question) error {
 	var lines []error
@@ -140,98 +143,6 @@ func joinQuestions(open []detect.Question) error {
 		lines = append(lines, errors.New(quote.Line("init needs a decision. "+q.Text+" "+remedy)))
 	}
 	return errors.Join(lines...)
-}
-
-// sampleTables returns the sample of the first table, with the pending rows of all.
-func sampleTables(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (first outbox.Sample, err error) {
-	tables, err := configured.ToMigrate(ctx, conn)
-	if err != nil {
-		return first, err
-	}
-	var pending int64
-	for _, table := range slices.Backward(tables) {
-		if err := checkTable(ctx, conn, table); err != nil {
-			return first, err
-		}
-		if first, err = table.Sample(ctx, conn); err != nil {
-			return first, err
-		}
-		pending += first.Pending
-	}
-	first.Pending = pending
-	return first, nil
-}
-
-// checkTable makes the checks of migrate and doctor that Sample leaves out, and that would end a switch.
-func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
-	table.OwnSchema = "" // it may not exist yet
-	layout, err := table.ReadLayout(ctx, conn)
-	if err != nil {
-		return err
-	}
-	return cmp.Or(inspect.CheckLargeObjects(ctx, conn, table.As(layout)), inspect.CheckMarkerValues(ctx, conn, table.As(layout)))
-}
-
-// describeFirstRun reports how many rows the first run would publish, and shows one row as its message.
-func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, backlog []string, report *strings.Builder) error {
-	sample, err := sampleTables(ctx, conn, cfg.Relay.Table)
-	if err != nil {
-		return err
-	}
-	if !cfg.Relay.Backfill && (!cfg.Relay.Table.Columns.FollowsRows || !cfg.Relay.PublishPending) {
-		sample.Pending, backlog = 0, nil
-	}
-	if backlog != nil {
-		report.WriteString("\n")
-	}
-	for _, line := range backlog {
-		fmt.Fprintln(report, quote.Line(line))
-	}
-	fmt.Fprintf(report, "\nRows that the first run would publish at once: %d\n", sample.Pending)
-	if sample.Event == nil {
-		report.WriteString("The table has no row to show as a message.\n")
-		return nil
-	}
-	message := cfg.Relay.Sink(replication.System{Database: conn.Config().Database, Timeline: 1}).Message
-	message.Columns = sample.Columns
-	text, rejection := sink.Preview(message, sample.Event)
-	if rejection != nil {
-		text = "It would be parked: " + rejection.Error()
-	}
-	fmt.Fprintf(report, "\nRow %s as a message:\n\n", quote.Line(string(sample.Event.ID)))
-	for line := range strings.SplitSeq(fmt.Sprintf("%.2000s", text), "\n") {
-		fmt.Fprintf(report, "    %s\n", quote.Line(line))
-	}
-	return nil
-}
-
-// warnOfMissingIndex prints the index that the sweep of the first table needs, if it has none.
-func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table, report *strings.Builder) error {
-	table.OwnSchema = "" // it may not exist yet
-	layout, err := table.ReadLayout(ctx, conn)
-	if err != nil {
-		return err
-	}
-	query, err := sweep.Inspect(ctx, conn, table.As(layout))
-	if err == nil && !query.Indexed {
-		fmt.Fprintf(report, "\nWarning: no index finds the rows that are pending and due. In a large table, rows that fall due or are pending again "+
-			"are published late. Create one:\n\n    %s;\n", quote.Statement(query.CreateIndex()))
-	}
-	return err
-}
-
-// warnOfUniqueKeys names the keys through which a pending row can absorb a later change.
-func warnOfUniqueKeys(ctx context.Context, conn *pgx.Conn, configured outbox.Table, report *strings.Builder) error {
-	tables, err := configured.ToMigrate(ctx, conn)
-	for _, table := range tables {
-		err := inspect.CheckUniqueKeys(ctx, conn, table)
-		if warning, ok := errors.AsType[*fault.Error](err); ok {
-			fmt.Fprintf(report, "\nWarning: %s.\n    %s\n", quote.Line(warning.What), quote.Line(warning.Remedy))
-		} else if err != nil {
-			return err
-		}
-	}
-	return err
 }
 
 // initUser answers the questions of package detect from flags, variables and the terminal.
@@ -255,6 +166,9 @@ func (u *initUser) Ask(q detect.Question) string {
 		return q.Safe
 	}
 	prompt := q.Variable
+	if q.Choices != nil {
+		prompt += " (" + strings.Join(q.Choices, " or ") + ")"
+	}
 	if q.Safe != "" {
 		prompt += " [" + q.Safe + "]"
 	}

@@ -9,6 +9,9 @@ import (
 	"strings"
 	"unicode"
 
+	"outbox-relay/sink"
+
+	"github.com/kelseyhightower/envconfig"
 	"github.com/nats-io/nkeys"
 )
 
@@ -136,4 +139,14 @@ func isName(s, without string) bool {
 	return s != "" && !strings.ContainsAny(s, without) && !strings.ContainsFunc(s, func(r rune) bool {
 		return unicode.IsSpace(r) || !unicode.IsPrint(r)
 	})
+}
+
+// LoadNATS reads how to reach NATS, and no other variable.
+func LoadNATS() (sink.Config, error) {
+	var env environment
+	err := envconfig.Process(prefix, &env)
+	env.name()
+	found := faults{err}
+	c := env.nats(&found)
+	return c, errors.Join(found...)
 }

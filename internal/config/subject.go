@@ -38,6 +38,12 @@ func parseSubject(s string) (subject, error) {
 	return tokens, nil
 }
 
+// ParseSubject returns the tokens of a template, and the pattern that matches all its subjects.
+func ParseSubject(template string) (tokens []sink.Token, pattern string, err error) {
+	parsed, err := parseSubject(template)
+	return parsed, parsed.wildcard(), err
+}
+
 // parseToken reads one token: a literal, {column} or {column>}. Errors are to be read after the token's number.
 func parseToken(s string) (sink.Token, error) {
 	if s == "" {

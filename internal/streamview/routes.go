@@ -85,11 +85,17 @@ func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 	case err != nil, !found.NeedsInterest:
 		return found, err
 	}
+	found.Filters, err = s.ListFilters(ctx)
+	return found, err
+}
+
+// ListFilters returns the filters of all consumers whose servers are running.
+func (s *Stream) ListFilters(ctx context.Context) (filters []string, err error) {
 	consumers, _, err := s.listConsumers(ctx)
 	for _, consumer := range consumers {
 		if !consumer.Missing {
-			found.Filters = append(found.Filters, consumer.filters()...)
+			filters = append(filters, consumer.filters()...)
 		}
 	}
-	return found, err
+	return filters, err
 }

@@ -4,6 +4,7 @@ package streamview
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -118,7 +119,7 @@ func (s *Stream) getMessage(ctx context.Context, request map[string]any) (*Messa
 	case errors.Is(err, jetstream.ErrMsgNotFound):
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("read message %d of stream %s: %w", request["seq"], s.Name, err)
+		return nil, fmt.Errorf("read message %v of stream %s: %w", cmp.Or(request["seq"], "by subject"), s.Name, err)
 	}
 	m := answer.Message
 	header, _ := nats.DecodeHeadersMsg(m.Hdrs) // a message without readable headers is another publisher's

@@ -13,6 +13,8 @@ import (
 
 const (
 	aggregateTypeVariable = "OUTBOX_COLUMN_AGGREGATE_TYPE"
+	aggregateIDVariable   = "OUTBOX_COLUMN_AGGREGATE_ID"
+	headerObjectVariable  = "OUTBOX_COLUMN_HEADERS"
 	eventTypeVariable     = "OUTBOX_COLUMN_EVENT_TYPE"
 	createdVariable       = "OUTBOX_COLUMN_CREATED_AT"
 	payloadVariable       = "OUTBOX_COLUMN_PAYLOAD"
@@ -25,9 +27,9 @@ func (s *survey) chooseAttributes(context.Context) error {
 		find     func([]*column) []*column
 	}{
 		{aggregateTypeVariable, named(aggregateTypeNames, kindText, kindEnum)},
-		{"OUTBOX_COLUMN_AGGREGATE_ID", named(aggregateIDNames, kindText, kindUUID, kindInteger)},
+		{aggregateIDVariable, named(aggregateIDNames, kindText, kindUUID, kindInteger)},
 		{eventTypeVariable, findEventType},
-		{"OUTBOX_COLUMN_HEADERS", findHeaders},
+		{headerObjectVariable, findHeaders},
 		{createdVariable, findCreationTime},
 	} {
 		var g guess
@@ -37,6 +39,9 @@ func (s *survey) chooseAttributes(context.Context) error {
 		if _, err := s.chooseColumn(role.variable, g); err != nil {
 			return err
 		}
+	}
+	if c := s.columnOf(headerObjectVariable); c != nil && c.checkSamples(event.Columns{}) != nil {
+		s.warn("rows are parked for their value of %s: %s", c.SQL, c.checkSamples(event.Columns{}))
 	}
 	return nil
 }
@@ -89,9 +94,15 @@ func (c *column) isBookkeeping() bool {
 // choosePayload names the payload's column, or else the columns of which the relay makes a JSON object.
 func (s *survey) choosePayload(context.Context) error {
 	const listVariable = "OUTBOX_PAYLOAD_COLUMNS"
+	candidates := payloadCandidates(s.unused())
+	g, envelope := onlyOne(candidates, "is the payload", "its name or content"), s.learnEnvelope(candidates)
+	if bodies := s.learnPayload(); len(bodies) > 0 {
+		g = guess{value: bodies[0].SQL, reason: "it is the body of the poller's messages"}
+	} else if len(envelope) > 0 {
+		g = guess{}
+	}
 	if s.user.Given(listVariable) == "" {
-		candidates := payloadCandidates(s.unused())
-		payload, err := s.chooseColumn(payloadVariable, onlyOne(candidates, "is the payload", "its name or content"))
+		payload, err := s.chooseColumn(payloadVariable, g)
 		if err != nil || payload != nil || s.isOpen(payloadVariable) {
 			return err
 		}
@@ -99,11 +110,15 @@ func (s *survey) choosePayload(context.Context) error {
 	members := filter(s.table.Columns, func(c *column) bool {
 		return s.roles[c] != statusVariable && s.roles[c] != publishedAtVariable && !c.isBookkeeping()
 	})
-	list := s.chooseValue(listVariable, guess{value: strings.Join(columnNames(members), ","), reason: "no column is the payload, so it is a JSON object of these"})
+	g = guess{value: strings.Join(columnNames(members), ","), reason: "no column is the payload, so it is a JSON object of these"}
+	if len(envelope) > 0 {
+		g = guess{value: envelope.String(), reason: "the poller's body is a JSON object of these columns"}
+	}
+	list := s.chooseValue(listVariable, g)
 	named, _ := config.ParseColumnList(list) // init reports a fault when it loads the configuration
 	for _, member := range named {
 		if c := s.table.findColumn(postgres.Quote(member.Column)); c != nil {
-			s.use(c, "payload member", "no column is the payload")
+			s.use(c, "payload member", "the body has it as "+member.Name)
 		}
 	}
 	return nil

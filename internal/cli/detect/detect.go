@@ -1,5 +1,6 @@
 // Package detect finds an application's outbox table, and proposes the variables with which the relay uses it as it
-// is. It infers from names, types, defaults, constraints, indexes and values, and only reads.
+// is. It infers from names, types, defaults, constraints, indexes and values, and only reads. If NATS has a poller's messages, it pairs
+// them with their rows, and proposes the variables that give the same messages.
 //
 // A guess is safe if the table allows no other reading. Every other decision is a Question.
 package detect
@@ -11,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox/event"
 
 	"github.com/jackc/pgx/v5"
@@ -30,14 +32,18 @@ type Proposal struct {
 	Columns  []Use      // one for each column of such a table
 	Backlog  []string   // sentences about its rows that are pending and due
 	Open     []Question // that got no answer; the settings are incomplete if there is one
+
+	pairs []*message // the poller's messages whose rows were found
+	id    *column
 }
 
 // Question is a decision that the table doesn't settle. Its answer is the value of Variable.
 type Question struct {
 	Variable string
 	Text     string
-	Safe     string // an answer that does no harm; empty if there is none
-	Optional bool   // Safe is the answer also where nobody has accepted it
+	Choices  []string // the possible answers; nil: they can't be listed
+	Safe     string   // an answer that does no harm; empty if there is none
+	Optional bool     // Safe is the answer also where nobody has accepted it
 }
 
 // None is the answer that no column has a role.
@@ -61,6 +67,13 @@ type survey struct {
 	statuses event.Statuses
 	zone     *time.Location // of its timestamps; nil: UTC
 	proposal Proposal
+	slot     string
+	relays   []provenance.Relay // that have a checkpoint for this slot
+
+	streams       []*stream
+	natsErr       error      // why streams or their messages may be missing
+	rows          []row      // the recent ones, if there are streams
+	pairs, copies []*message // see pairUp
 }
 
 // Propose returns the configuration for the database's outbox. Without one, it offers the built-in table. The connection
@@ -76,24 +89,29 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.proposal.AsIs = true
 	s.set("OUTBOX_TABLE_LAYOUT", "as-is", "migrate changes nothing in the table")
+	if strings.EqualFold(user.Given("OUTBOX_TABLE_LAYOUT"), "managed") {
+		s.warn("these variables are for OUTBOX_TABLE_LAYOUT=as-is, and you have set managed: unset it, since the environment overrides a file")
+	}
 	s.reserveGivenColumns()
-	for _, step := range []func(context.Context) error{s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads, s.chooseAttributes, s.choosePayload,
-		s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.describeBacklog} {
+	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
+		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}
 	}
 	s.warnOfMisreadRows()
 	s.listUses()
+	s.proposal.pairs, s.proposal.id = slices.Concat(s.copies, s.pairs), s.columnOf(idVariable)
 	return s.proposal, nil
 }
 
 // guess is a value with its reason, or else a question.
 type guess struct {
 	value, reason string
-	question      string    // if it is set, value is only the safe answer
-	optional      bool      // see Question
-	candidates    []*column // that the question is about
+	question      string                    // if it is set, value is only the safe answer
+	optional      bool                      // see Question
+	candidates    []*column                 // that the question is about
+	check         func(answer string) error // refuses a typo; may be nil
 }
 
 // decide settles a variable: the user's own value comes first, then the guess, then the answer to its question. Without an answer the
@@ -106,7 +124,7 @@ func (s *survey) decide(variable string, g guess) guess {
 		return g
 	}
 	question := Question{Variable: variable, Text: g.question, Safe: g.value, Optional: g.optional}
-	switch answer := s.user.Ask(question); answer {
+	switch answer := s.ask(question, g.check); answer {
 	case "":
 		s.proposal.Open = append(s.proposal.Open, question)
 		for _, c := range g.candidates {
@@ -135,10 +153,11 @@ func (s *survey) chooseValue(variable string, g guess) string {
 
 // chooseColumn decides and sets a variable that names a column. It returns nil if no column has that role.
 func (s *survey) chooseColumn(variable string, g guess) (*column, error) {
-	switch g = s.decide(variable, g); g.value {
-	case "":
+	g.check = s.checkColumnAnswer
+	switch g = s.decide(variable, g); {
+	case g.value == "":
 		return nil, nil
-	case None:
+	case noneAnswers.has(g.value):
 		s.set(variable, "", g.reason)
 		return nil, nil
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/postgres/pgtime"
 )
 
 const (
@@ -71,12 +72,18 @@ func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) 
 	followsRows = s.chooseValue(followVariable, g) == "rows"
 	byName := dueNames.best(filter(s.unused(), (*column).mayBeDue), kindTime, kindInteger, kindDate)
 	others := filter(s.unused(), func(c *column) bool { return c.lead != level && !dueNames.has(c.Name) })
-	g = guessDue(byName, others)
+	leftover := filter(s.unused(), func(c *column) bool {
+		isTime := !c.is(kindInteger) || !counterNames.has(c.Name) && !versionNames.has(c.Name) && len(filter(c.samples, pgtime.IsSet)) > 0
+		return isTime && c.mayBeDue() && !dueNames.has(c.Name) && !givenUpNames.has(c.Name)
+	})
+	if g = guessDue(byName, append(filter(leftover, func(c *column) bool { return c.lead == level }), others...)); !followsRows {
+		g = guess{}
+	}
 	for _, c := range slices.Concat(byName, others) {
 		settings := fmt.Sprintf("%s=rows %s=%s", followVariable, dueVariable, quote.Shell(c.SQL))
 		switch {
 		case !followsRows:
-			if g = (guess{}); !canFollowRows {
+			if !canFollowRows {
 				settings = afterVariable + "=delete " + settings
 			}
 			s.warn("%s looks like a due time, and the relay publishes each row at its commit, even if that time is in the future. To respect it, set %s", c.SQL, settings)
@@ -85,11 +92,16 @@ func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) 
 		}
 		s.uses[c] = Use{Role: notSent, Reason: "is it a due time? To respect it: " + settings}
 	}
-	_, err = s.chooseColumn(dueVariable, g)
+	due, err := s.chooseColumn(dueVariable, g)
+	leftover = filter(leftover, func(c *column) bool { return c != due && (followsRows || c.lead == level) })
+	if len(leftover) > 0 && s.user.Given(dueVariable) == "" {
+		s.warn("the relay doesn't wait for the time in %s. If that is a due time, name it in %s, which needs %s=rows",
+			listColumns(leftover), dueVariable, followVariable)
+	}
 	return followsRows, err
 }
 
-// guessDue takes the column with the name of a due time, and asks about other times that lie ahead. Leaving out one that
+// guessDue takes the column with the name of a due time, and asks about other times. Leaving out one that
 // lies ahead of the present isn't safe.
 func guessDue(byName, others []*column) guess {
 	const role = "has the time before which a row must not be published"

@@ -21,15 +21,16 @@ const headersVariable = "OUTBOX_HEADER_COLUMNS"
 
 // class is a kind of column that consumers need next to the payload.
 type class struct {
-	names   vocabulary
-	meaning string
+	names  vocabulary
+	reason string // why it becomes a header
 }
 
-var traceClass, metadataClass = &class{traceNames, "a trace"}, &class{metadataNames, "metadata"}
+var traceClass, metadataClass = &class{traceNames, "it links the event to a trace"}, &class{metadataNames, "it holds the event's metadata"}
 
-var classes = []*class{traceClass, {tenantNames, "a tenant"}, {correlationNames, "a correlation id"}, {contentTypeNames, "the payload's type"},
-	{versionNames, "a version"}, {slices.Concat(routingNames, listenerNames, topicNames), "routing"}, metadataClass,
-	{slices.Concat(idNames, aggregateIDNames, aggregateTypeNames, eventTypeNames[:2]), "an id or a type of the event"}}
+var classes = []*class{traceClass, {tenantNames, "it names the event's tenant"}, {correlationNames, "it relates the event to a request or to other events"},
+	{contentTypeNames, "it names the payload's format"}, {versionNames, "it holds a version, which consumers may need"},
+	{slices.Concat(routingNames, listenerNames, topicNames), "it says where the event comes from or is to go"}, metadataClass,
+	{slices.Concat(idNames, aggregateIDNames, aggregateTypeNames, eventTypeNames[:2]), "it holds an id or a type of the event"}}
 
 // Source: https://www.w3.org/TR/trace-context/#traceparent-header
 const traceparent = `[[:xdigit:]]{2}-[[:xdigit:]]{32}-[[:xdigit:]]{16}-[[:xdigit:]]{2}`
@@ -56,21 +57,24 @@ func (s *survey) chooseHeaders(context.Context) error {
 		s.takeGivenHeaders(given)
 		return nil
 	}
-	var list headerList
+	list := s.learnHeaders()
+	for _, h := range list {
+		s.use(h.column, describeHeader(h.name), "the poller sends it in the same way")
+	}
 	var others []*column
 	for _, c := range s.unused() {
 		switch class := classOf(c); {
-		case s.uses[c].Role != "" && !s.isUsed(c):
+		case list.has(c), s.uses[c].Role != "" && !s.isUsed(c):
 		case class != nil && c.Type != "xml" && !c.isBookkeeping() && !progressNames.has(c.Name):
-			s.addHeader(&list, c, "it has "+class.meaning)
+			s.addHeader(&list, c, class.reason)
 		case !s.isUsed(c) && !s.dismiss(c):
 			others = append(others, c)
 		}
 	}
 	var declined []*column
 	for _, c := range others {
-		answer := s.user.Ask(Question{Variable: headersVariable, Text: "Shall " + c.SQL + " be sent as a header: yes or no?", Safe: "no", Optional: true})
-		if yesValues.has(answer) {
+		answer := s.ask(Question{Variable: headersVariable, Text: "Shall " + c.SQL + " be sent as a header: yes or no?", Safe: "no", Optional: true}, nil)
+		if answer == "yes" {
 			s.addHeader(&list, c, "as you answered")
 		} else {
 			declined = append(declined, c)
@@ -128,6 +132,7 @@ func (s *survey) dismiss(c *column) bool {
 func (s *survey) addHeader(list *headerList, c *column, reason string) {
 	name := list.chooseName(c)
 	if name == header.Members && c.checkAsHeader(name) != nil {
+		s.warn("consumers get %s whole, as one header, since its members as headers would get rows parked: %s", c.SQL, c.checkAsHeader(name))
 		name = plainName(c)
 	}
 	if err := c.checkAsHeader(name); err != nil {
@@ -143,17 +148,21 @@ func (s *survey) addHeader(list *headerList, c *column, reason string) {
 
 func describeHeader(name string) string {
 	if name == header.Members {
-		return "headers"
+		return "a header for each member"
 	}
-	return "header " + name
+	return "a header named " + name
 }
 
-// headerList is the value of OUTBOX_HEADER_COLUMNS.
+// headerList is the value of OUTBOX_HEADER_COLUMNS or OUTBOX_PAYLOAD_COLUMNS.
 type headerList []listedHeader
 
 type listedHeader struct {
 	column *column
 	name   string
+}
+
+func (l headerList) has(c *column) bool {
+	return slices.ContainsFunc(l, func(h listedHeader) bool { return h.column == c })
 }
 
 func (l headerList) String() string {
@@ -186,7 +195,7 @@ func (l headerList) chooseName(c *column) string {
 		class == traceClass && (c.is(kindJSON, kindBytes) || c.holdsJSON() || metadataNames.has(c.Name) && c.is(kindText)):
 		return header.Members
 	}
-	if name == "" || slices.ContainsFunc(l, func(h listedHeader) bool { return h.name == name }) {
+	if name == "" || slices.ContainsFunc(l, func(h listedHeader) bool { return strings.EqualFold(h.name, name) }) {
 		return plainName(c)
 	}
 	return name

@@ -14,7 +14,11 @@ const (
 
 // chooseID names the id, and a sequence that gives the order if the id doesn't.
 func (s *survey) chooseID(context.Context) error {
-	id, err := s.chooseColumn(idVariable, guessID(s.table.Columns))
+	ofID := guessID(s.table.Columns)
+	if sent := s.learnID(); len(sent) > 0 {
+		ofID = guess{value: sent[0].SQL, reason: "the poller sends it as Nats-Msg-Id"}
+	}
+	id, err := s.chooseColumn(idVariable, ofID)
 	switch {
 	case err != nil || s.isOpen(idVariable):
 		return err

@@ -13,6 +13,7 @@ import (
 const (
 	statusVariable      = "OUTBOX_COLUMN_STATUS"
 	publishedAtVariable = "OUTBOX_COLUMN_PUBLISHED_AT"
+	pendingVariable     = "OUTBOX_STATUS_PENDING"
 	publishedVariable   = "OUTBOX_STATUS_PUBLISHED"
 	failedVariable      = "OUTBOX_STATUS_FAILED"
 	ignoredVariable     = "OUTBOX_STATUS_IGNORED"
@@ -22,14 +23,14 @@ const (
 func (s *survey) chooseMarker(ctx context.Context) error {
 	statusGuess := onlyOne(statusCandidates(s.unused()), "shows that a row is published", "its name and type")
 	hasStatus := statusGuess.value != "" || statusGuess.question != "" || s.user.Given(statusVariable) != ""
-	publishedAt, err := s.chooseColumn(publishedAtVariable, s.guessPublishedAt(hasStatus))
+	publishedAt, err := s.chooseMarkerColumn(publishedAtVariable, s.guessPublishedAt(hasStatus))
 	if err != nil {
 		return err
 	}
 	if unexplained := filter(s.unused(), (*column).mayBeStatus); !hasStatus && publishedAt == nil && !s.isOpen(publishedAtVariable) && len(unexplained) > 0 {
 		statusGuess = askColumn(unexplained, "shows that a row is published")
 	}
-	status, err := s.chooseColumn(statusVariable, statusGuess)
+	status, err := s.chooseMarkerColumn(statusVariable, statusGuess)
 	if err != nil || status == nil {
 		return err
 	}
@@ -39,6 +40,23 @@ func (s *survey) chooseMarker(ctx context.Context) error {
 	}
 	s.chooseStates(status, withDeclared(tallies, status))
 	return nil
+}
+
+// chooseMarkerColumn asks nothing if the relay deletes rows, which needs no marker.
+func (s *survey) chooseMarkerColumn(variable string, g guess) (*column, error) {
+	if g.question != "" && s.user.Given(afterVariable) == "delete" && s.user.Given(variable) == "" {
+		s.warn("the relay publishes and deletes a row whatever it has in %s. If that marks published rows, name it in %s", listColumns(g.candidates), variable)
+		g = guess{}
+	}
+	return s.chooseColumn(variable, g)
+}
+
+// dropStatus takes back the choice of a status column, which the user says is no marker.
+func (s *survey) dropStatus(status *column) {
+	delete(s.roles, status)
+	delete(s.uses, status)
+	s.proposal.Settings = filter(s.proposal.Settings, func(setting Setting) bool { return setting.Variable != statusVariable })
+	s.set(statusVariable, "", status.SQL+" is no marker, as you answered")
 }
 
 func statusCandidates(columns []*column) []*column {
@@ -175,9 +193,12 @@ func classify(c *column, t tally) state {
 
 // chooseStates sorts the values of the status. The relay writes the first value of each list.
 func (s *survey) chooseStates(status *column, tallies []tally) {
-	byState := map[state][]tally{}
+	byState, learned := map[state][]tally{}, s.learnStates(status, tallies)
 	for _, t := range tallies {
 		meaning := classify(status, t)
+		if meaning == unknown && t.Timed == 0 {
+			meaning = learned[t.Value]
+		}
 		byState[meaning] = append(byState[meaning], t)
 	}
 	// A value without a known meaning may be the one that the application inserts.
@@ -191,13 +212,17 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 		unsure                  bool
 		chosen                  *[]string
 	}{
-		{"OUTBOX_STATUS_PENDING", "is still to be published", "", byState[pending], unexplained || len(byState[pending]) == 0, &s.statuses.Pending},
+		{pendingVariable, "is still to be published", " If this column is no marker, answer none, or set " + statusVariable + "=none.",
+			byState[pending], unexplained || len(byState[pending]) == 0, &s.statuses.Pending},
 		{publishedVariable, "is published", " If your poller deletes such rows, answer none, or set " + afterVariable + "=delete.",
 			byState[published], marks && len(byState[published]) != 1, &s.statuses.Published},
 		{failedVariable, "has failed", "", byState[failed], false, &s.statuses.Failed},
 		{ignoredVariable, "is no event", "", byState[ignored], false, &s.statuses.Ignored},
 	} {
-		g := guess{reason: "such a row " + list.meaning + ", by the column's values, default and constraints"}
+		g := guess{reason: "such a row " + list.meaning + ", by the column's values, default and constraints", check: newStatusCheck(status, tallies)}
+		if len(list.values) > 0 && learned[list.values[0].Value] != unknown {
+			g.reason = "such a row " + list.meaning + ", as the poller's messages show"
+		}
 		if list.unsure {
 			g.question = fmt.Sprintf("Which values of %s say that a row %s? The table has %s.%s", status.SQL, list.meaning, describeTallies(tallies), list.hint)
 		} else {
@@ -205,7 +230,13 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 				return !slices.Contains(listed, t.Value) && (list.chosen == &s.statuses.Pending || !slices.Contains(given, t.Value))
 			}))
 		}
-		if g = s.decide(list.variable, g); g.value != "" && (g.value != None || list.chosen == &s.statuses.Pending) {
+		g = s.decide(list.variable, g)
+		if list.variable == pendingVariable && s.user.Given(pendingVariable) == "" && noneAnswers.has(g.value) &&
+			!slices.Contains(splitValues(joinValues(tallies)), g.value) {
+			s.dropStatus(status)
+			return
+		}
+		if g.value != "" && (g.value != None || list.chosen == &s.statuses.Pending) {
 			s.set(list.variable, g.value, g.reason)
 			*list.chosen = splitValues(g.value)
 			listed = append(listed, *list.chosen...)
@@ -214,7 +245,7 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 	isLeftAlone := func(t tally) bool {
 		return t.Rows > 0 && (!slices.Contains(listed, t.Value) || classify(status, t) == failed)
 	}
-	if rest := filter(tallies, isLeftAlone); len(rest) > 0 && !s.isOpen("OUTBOX_STATUS_PENDING", publishedVariable) {
+	if rest := filter(tallies, isLeftAlone); len(rest) > 0 && !s.isOpen(pendingVariable, publishedVariable) {
 		s.warn("the relay doesn't publish the rows whose %s is %s. Let the poller finish them, set them back before the first start, or list values that are no events in %s",
 			status.SQL, describeTallies(rest), ignoredVariable)
 	}
@@ -252,11 +283,12 @@ func describeTallies(tallies []tally) string {
 
 // warnOfMisreadRows names the columns by which a poller may judge rows differently than the marker does.
 func (s *survey) warnOfMisreadRows() {
-	if at := s.columnOf(publishedAtVariable); at != nil && s.columnOf(statusVariable) == nil && len(at.samples) > 0 && at.countUnset() == 0 {
+	if at := s.columnOf(publishedAtVariable); at != nil && s.columnOf(statusVariable) == nil && len(s.pairs) == 0 && len(at.samples) > 0 && at.countUnset() == 0 {
 		s.warn("each sampled row has a time in %s. If the application sets it at insert, no row is ever published: then set %s=%s", at.SQL, publishedAtVariable, None)
 	}
 	for _, c := range givenUpNames.best(s.unused(), kindTime, kindBoolean) {
-		s.warn("the relay ignores %s, so it also publishes the rows that your poller has given up. Mark or delete them before the first start", c.SQL)
+		s.warn("the relay ignores %s, so it also publishes rows that are cancelled or given up, after the first start too. "+
+			"Mark or delete the present ones, and let the application do so whenever it cancels a row", c.SQL)
 	}
 	for _, c := range holdNames.best(s.unused(), kindTime) {
 		s.warn("the relay takes %s for a poller's lease, and doesn't wait for it. If the application sets it to delay a row, name it in %s", c.SQL, dueVariable)

@@ -19,9 +19,11 @@ func words(patterns ...string) (v vocabulary) {
 
 var separators = strings.NewReplacer("_", "", "-", "", " ", "")
 
+func simplifyName(name string) string { return separators.Replace(strings.ToLower(name)) }
+
 // rank returns the index of the first pattern that matches the name; -1 if none does.
 func (v vocabulary) rank(name string) int {
-	name = separators.Replace(strings.ToLower(name))
+	name = simplifyName(name)
 	return slices.IndexFunc(v, func(pattern *regexp.Regexp) bool { return pattern.MatchString(name) })
 }
 

@@ -6,40 +6,116 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/route"
 )
 
 // templateColumn matches the names that a subject's template can have, and templateToken a column in a template.
 var templateColumn, templateToken = regexp.MustCompile(`^[\w-]+$`), regexp.MustCompile(`\{([^}>]+)`)
 
-const (
-	streamVariable   = "OUTBOX_STREAM"
-	subjectsVariable = "OUTBOX_STREAM_SUBJECTS"
-)
+const subjectVariable = "OUTBOX_SUBJECT"
 
-func (s *survey) chooseSubject(context.Context) error {
-	subject := s.chooseValue("OUTBOX_SUBJECT", s.guessSubject())
-	for _, token := range templateToken.FindAllStringSubmatch(subject, -1) {
-		if c := s.table.findColumn(token[1]); c != nil && s.roles[c] == "" {
-			s.roles[c] = "OUTBOX_SUBJECT"
-			s.use(c, "subject", "OUTBOX_SUBJECT names it")
+// chooseSubject takes the poller's subjects if NATS shows them. Otherwise it invents some, and says so.
+func (s *survey) chooseSubject(ctx context.Context) (err error) {
+	g := s.learnSubject()
+	isLearned := g.value != ""
+	if !isLearned {
+		g = s.guessSubject(ctx)
+	}
+	template := s.chooseValue(subjectVariable, g)
+	isInvented := !isLearned && template == g.value && s.user.Given(subjectVariable) == "" && !strings.HasPrefix(template, "{")
+	columns, rows := s.listTemplateColumns(template), []row{nil}
+	for _, c := range columns {
+		if s.roles[c] == "" {
+			s.roles[c] = subjectVariable
+			s.use(c, "subject", subjectVariable+" names it")
+		}
+		if c.Nullable && s.hasRow(ctx, c.SQL+" is null") {
+			s.warn("%s is NULL in some rows. In %s they get the token =, or are parked if that is the whole subject", c.SQL, template)
 		}
 	}
-	if s.chooseValue("OUTBOX_STREAM_MODE", guess{}) == "any" { // which ignores the other variables of the stream
-		return nil
+	if len(columns) > 0 && !isInvented {
+		rows, err = s.table.readRows(ctx, s.conn, columns, "select distinct "+listAsText(columns)+" from "+s.table.SQL)
 	}
-	var subjects guess
-	if strings.HasPrefix(subject, "{") && s.user.Given(streamVariable) == "" {
-		subjects.question = "Which subjects does the stream have, such as orders.>,billing.>? A row with another subject is parked."
+	var subjects []string
+	if !isInvented {
+		subjects = s.renderSubjects(template, append(rows, s.rows...)...)
 	}
-	s.chooseValue(subjectsVariable, subjects)
-	s.chooseValue(streamVariable, guess{})
-	return nil
+	s.warnOfUnprovenSubjects(isInvented)
+	s.warnOfUnexpectedSubjects(template, subjects)
+	s.chooseStreams(template, subjects)
+	return err
+}
+
+func listAsText(columns []*column) string {
+	return strings.Join(columnNames(columns), "::text, ") + "::text"
+}
+
+func (s *survey) learnSubject() (g guess) {
+	switch {
+	case s.user.Given(subjectVariable) != "":
+	case len(s.pairs) > 0:
+		g = guess{value: s.learnTemplate(), reason: fmt.Sprintf("it gives the subject of each message that was paired with its row (%d)", len(s.pairs))}
+	default:
+		g = guess{value: s.matchTemplate(), reason: "with it, the rows have subjects that the streams or their consumers name"}
+	}
+	if g.value == "" || s.user.Given(subjectsVariable) != "" && !strings.HasPrefix(g.value, "{") { // that variable needs a subject that is a column
+		return guess{}
+	}
+	if g.value = s.fitLastToken(g.value); strings.HasSuffix(g.value, ">}") {
+		g.reason += "; " + restExplained
+	}
+	return g
+}
+
+const restExplained = "{column>} is the column's value with its dots"
+
+// warnOfUnprovenSubjects says what init doesn't know without pairs, or without a template for them.
+func (s *survey) warnOfUnprovenSubjects(isInvented bool) {
+	why := "no recent message could be paired with a row"
+	switch {
+	case len(s.pairs) > 0:
+		why = fmt.Sprintf("no template gives all the poller's subjects, such as %s in stream %s", s.pairs[0].Subject, s.pairs[0].stream.Config.Name)
+	case s.user.Given(natsVariable) == "":
+		why = natsVariable + " isn't set, so init can't look for a poller's messages"
+	case len(s.streams) > 0:
+		why += " (streams: " + quote.Cut(listStreams(s.streams)) + ")"
+	}
+	switch {
+	case isInvented:
+		s.warn("the subjects are init's own invention, and existing consumers will get nothing: %s. If you have consumers, set %s and %s; see docs/switching.md",
+			why, subjectVariable, streamVariable)
+	case len(s.pairs) == 0:
+		s.warn("%s. If you have consumers, check that they expect this subject, body and headers", why)
+	}
+}
+
+// warnOfUnexpectedSubjects names subjects of the rows that are escaped, or that no stream or no consumer has.
+func (s *survey) warnOfUnexpectedSubjects(template string, subjects []string) {
+	warnOf := func(isUnexpected func(subject string, st *stream) bool, text string) {
+		if found := filter(subjects, func(subject string) bool { return isUnexpected(subject, s.findStream(subject)) }); len(found) > 0 {
+			s.warn("%s gives subjects such as %s, %s", template, quote.Cut(strings.Join(found, ", ")), text)
+		}
+	}
+	warnOf(func(subject string, _ *stream) bool { return strings.Contains(subject, "=2E") },
+		"which no consumer's filter expects: a dot in a token becomes =2E. As the last token, "+restExplained)
+	warnOf(func(_ string, st *stream) bool { return st == nil && s.natsErr == nil && len(s.streams) > 0 },
+		"which are in none of the streams "+quote.Cut(listStreams(s.streams))+", so existing consumers won't get them")
+	for _, one := range s.streams {
+		warnOf(func(subject string, st *stream) bool {
+			return st == one && len(s.pairs) == 0 && len(st.filters) > 0 && !route.MatchesAny(st.filters, st.transform(subject))
+		}, "which match no consumer's filter in stream "+one.Config.Name)
+	}
 }
 
 // guessSubject uses a topic column. Verbatim subjects are safe only if the user names the stream or its subjects:
 // the table doesn't show which topics are still to come.
-func (s *survey) guessSubject() guess {
-	topics := filter(topicNames.best(s.unused(), kindText, kindEnum), func(c *column) bool { return c.nulls == 0 && templateColumn.MatchString(c.Name) })
+func (s *survey) guessSubject(ctx context.Context) guess {
+	topics := filter(topicNames.best(s.unused(), kindText, kindEnum), func(c *column) bool {
+		isOptional := c.Nullable && (len(c.samples) == 0 && s.columnOf(eventTypeVariable) != nil || s.hasRow(ctx, c.SQL+" is null"))
+		return !isOptional && templateColumn.MatchString(c.Name)
+	})
 	if len(topics) == 0 {
 		return s.guessTypeSubject()
 	}
@@ -47,9 +123,10 @@ func (s *survey) guessSubject() guess {
 	if s.user.Given(subjectsVariable) != "" {
 		return guess{value: verbatim, reason: "the column is the subject, so consumers keep theirs"}
 	}
-	return guess{value: "events." + verbatim, candidates: topics[:1],
-		reason:   fmt.Sprintf("the stream takes any topic; to keep your consumers' subjects, set '%s' and %s", verbatim, subjectsVariable),
-		question: fmt.Sprintf("Which subject: %s keeps the subjects that consumers know, and events.%[1]s gives the relay its own?", verbatim)}
+	return guess{value: "events." + verbatim, candidates: topics[:1], check: s.checkTemplate,
+		reason: fmt.Sprintf("the stream takes any topic; to keep your consumers' subjects, set '%s' and %s. %s", verbatim, subjectsVariable, restExplained),
+		question: fmt.Sprintf("Which subject? %s is the value of the column %s with its dots, so consumers keep the subjects that they know. "+
+			"events.%[1]s gives the relay its own.", verbatim, topics[0].SQL)}
 }
 
 // guessTypeSubject is the default subject, but keeps the dots of an event type. A stream that the user names may take no more

@@ -1,12 +1,15 @@
 package detect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strings"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/store/provenance"
 )
 
 // TableVariable names the outbox table.
@@ -28,8 +31,14 @@ func (s *survey) chooseTable(ctx context.Context) error {
 	if len(findTables(tables, builtIn)) > 0 {
 		builtIn = "public.outbox_events"
 	}
-	g := s.decide(TableVariable, guessTable(candidates, builtIn))
-	if g.value == "" {
+	g := guessTable(candidates, builtIn)
+	g.check = func(answer string) error {
+		if first, _, _ := strings.Cut(answer, ","); answer != builtIn && len(findTables(tables, answer))+len(findTables(tables, first)) == 0 {
+			return fmt.Errorf("the database has no table %s", first)
+		}
+		return nil
+	}
+	if g = s.decide(TableVariable, g); g.value == "" {
 		return nil
 	}
 	first, others, several := g.value, "", false
@@ -153,4 +162,17 @@ func listTables(tables []*table) string {
 		names = append(names, fmt.Sprintf("%d more", len(tables)-most))
 	}
 	return strings.Join(names, ", ")
+}
+
+// chooseSlot avoids the default name if another database has it, since the relay would find that only after the poller has stopped.
+// A checkpoint for that name shows a copy of a database, whose relay must not start as a new one.
+func (s *survey) chooseSlot(ctx context.Context) error {
+	const usual = "outbox_relay"
+	relays, g := provenance.ListRelays(ctx, s.conn), guess{reason: "another database of this cluster has the slot " + usual}
+	err := s.conn.QueryRow(ctx, `select coalesce(min(left(regexp_replace(lower(current_database()), '[^a-z0-9]', '_', 'g'), 50) || '_relay'), '')
+		from pg_replication_slots where slot_name = $1 and database <> current_database() and not $2`,
+		usual, slices.ContainsFunc(relays, func(r provenance.Relay) bool { return r.Slot == usual })).Scan(&g.value)
+	s.slot = cmp.Or(s.chooseValue("OUTBOX_SLOT", g), usual)
+	s.relays = filter(relays, func(r provenance.Relay) bool { return r.Slot == s.slot })
+	return fault.Wrap(err, "list the slots")
 }

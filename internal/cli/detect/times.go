@@ -22,6 +22,10 @@ func (s *survey) chooseZone(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	g.check = func(answer string) error {
+		_, err := pgtime.LoadZone(answer)
+		return err
+	}
 	name := s.chooseValue(zoneVariable, g)
 	if s.zone, err = pgtime.LoadZone(name); err != nil {
 		return fmt.Errorf("%s is %q: %w", zoneVariable, name, err)

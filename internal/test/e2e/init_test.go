@@ -26,7 +26,7 @@ func (b *bundle) sourceFile(file string) {
 	out, err := exec.CommandContext(b.Context(), "sh", "-eac", file+"env").Output()
 	b.must(err)
 	for line := range strings.SplitSeq(string(out), "\n") {
-		if name, value, _ := strings.Cut(line, "="); strings.HasPrefix(name, "OUTBOX_") {
+		if name, value, _ := strings.Cut(line, "="); strings.HasPrefix(name, "OUTBOX_") && name != "OUTBOX_SLOT" {
 			b.env[name] = value
 		}
 	}

@@ -227,7 +227,8 @@ func (s *shop) initialize(given ...string) map[string]string {
 	return env
 }
 
-// The steps of docs/switching.md lead from a poller to the relay and back, in the poller's stream and under load.
+// The steps of docs/switching.md lead from a poller to the relay and back, in the poller's stream and under load. init gets only the two URLs,
+// and a consumer stays connected.
 func TestSwitchingFromAPollerAndBack(t *testing.T) {
 	t.Parallel()
 	s := setupWithoutOutbox(t)
@@ -235,7 +236,18 @@ func TestSwitchingFromAPollerAndBack(t *testing.T) {
 		create index on outbox (id) where processed_at is null`)
 	poller, end := s.startPoller(), s.startWriter()
 	poller.await(100)
-	env := s.initialize("OUTBOX_STREAM=ORDERS", "OUTBOX_SUBJECT={topic>}")
+	consumer, err := s.js.CreateConsumer(t.Context(), "ORDERS", jetstream.ConsumerConfig{Durable: "billing", FilterSubject: "orders.placed",
+		AckPolicy: jetstream.AckNonePolicy})
+	s.must(err)
+	var consumed atomic.Int64
+	consuming, err := consumer.Consume(func(msg jetstream.Msg) {
+		if id, want := msg.Headers().Get("Nats-Msg-Id"), consumed.Add(1); id != fmt.Sprint(want) || string(msg.Data()) != "{}" {
+			t.Errorf("the consumer's message %d is event %s with %s", want, id, msg.Data())
+		}
+	})
+	s.must(err)
+	defer consuming.Stop()
+	env := s.initialize("OUTBOX_NATS_URL=" + s.js.Conn().ConnectedUrl())
 	s.command(env, "migrate")
 	poller.await(50)
 
@@ -251,7 +263,9 @@ func TestSwitchingFromAPollerAndBack(t *testing.T) {
 	}
 	s.command(env, "drop", env["OUTBOX_SLOT"])
 	s.startPoller().await(100)
-	for i, msg := range s.messages("ORDERS", end()) {
+	written := end()
+	testenv.Eventually(t, "the consumer to get every event", func() bool { return consumed.Load() == int64(written) })
+	for i, msg := range s.messages("ORDERS", written) {
 		if id := msg.Headers().Get("Nats-Msg-Id"); id != fmt.Sprint(i+1) || msg.Subject() != "orders.placed" {
 			t.Fatalf("message %d is event %s on %s", i+1, id, msg.Subject())
 		}

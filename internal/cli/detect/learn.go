@@ -1,0 +1,135 @@
+package detect
+
+import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"outbox-relay/internal/mapping/header"
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/streamview"
+)
+
+// This file derives the id, the body, the headers and the marker's values from the pairs.
+
+// learnID returns the column that the poller sends as Nats-Msg-Id, by which the relay recognizes rows that are published and unmarked.
+func (s *survey) learnID() []*column {
+	return filter(s.table.idCandidates(), func(c *column) bool {
+		return c.Unique && !c.Nullable && s.explainsAll(func(m *message) bool { return m.row[c] == m.Header.Get("Nats-Msg-Id") })
+	})
+}
+
+// sendableColumns returns the columns that a message can be made of, those with a role first.
+func (s *survey) sendableColumns() []*column {
+	return filter(slices.Concat(filter(s.table.Columns, func(c *column) bool { return s.roles[c] != "" }), s.unused()), func(c *column) bool {
+		return s.roles[c] != statusVariable && s.roles[c] != publishedAtVariable && !bookkeepingNames.has(c.Name)
+	})
+}
+
+// findSource returns the column that has the value of a member or header in every pair; nil if there is none. valueOf returns
+// nothing for a value that is absent or null.
+func (s *survey) findSource(name string, taken headerList, valueOf func(*message) string) *column {
+	isEmpty := s.explainsAll(func(m *message) bool { return valueOf(m) == "" })
+	found := filter(s.sendableColumns(), func(c *column) bool {
+		return !taken.has(c) && (!isEmpty || c.isNamed(name)) && s.explainsAll(func(m *message) bool { return s.isSameValue(c, m.row[c], valueOf(m)) })
+	})
+	if found = prefer(found, func(c *column) bool { return c.isNamed(name) }); len(found) == 0 || name == "" || strings.ContainsAny(name, ",*\r\n") {
+		return nil
+	}
+	return found[0]
+}
+
+// isSameValue allows for another layout of JSON, and for a time with fewer digits.
+func (s *survey) isSameValue(c *column, stored, sent string) bool {
+	if c.is(kindTime) {
+		at, err := pgtime.Parse(string(pgtime.ToUTC([]byte(stored), s.zone)))
+		sentAt, unreadable := time.Parse(time.RFC3339Nano, sent)
+		if err == nil && unreadable == nil {
+			return at.Sub(sentAt).Abs() < time.Millisecond || at.Truncate(time.Second).Equal(sentAt)
+		}
+	}
+	return stored == sent || !c.is(kindInteger) && normalizeJSON(stored) == normalizeJSON(sent)
+}
+
+// learnPayload returns the columns that are the body in every pair.
+func (s *survey) learnPayload() []*column {
+	return filter(s.sendableColumns(), func(c *column) bool {
+		return c.is(kindJSON, kindText, kindBytes) && s.explainsAll(func(m *message) bool { return s.isSameValue(c, m.row[c], string(m.Payload)) })
+	})
+}
+
+// learnEnvelope returns the members of the body that columns explain. It returns none if they would leave out the table's payload.
+func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
+	var names []string
+	for _, m := range s.pairs {
+		names = slices.AppendSeq(names, maps.Keys(m.members))
+	}
+	for _, name := range distinct(names) {
+		c := s.findSource(name, members, func(m *message) string {
+			if value := m.members[name]; value != nil && string(value) != "null" {
+				return string(header.FormatJSON(value))
+			}
+			return ""
+		})
+		if c != nil {
+			members = append(members, listedHeader{c, name})
+		}
+	}
+	if len(payloads) > 0 && !slices.ContainsFunc(payloads, members.has) {
+		return nil
+	}
+	return members
+}
+
+// learnHeaders returns the columns that give the poller's headers, by their values or their members.
+func (s *survey) learnHeaders() (list headerList) {
+	var names []string
+	for _, m := range s.pairs {
+		names = slices.AppendSeq(names, maps.Keys(m.Header))
+	}
+	for _, name := range slices.CompactFunc(distinct(names), strings.EqualFold) {
+		holders := filter(s.sendableColumns(), func(c *column) bool {
+			return !payloadNames.has(c.Name) && s.roles[c] != payloadVariable && s.explainsAll(func(m *message) bool {
+				value := parseMembers([]byte(m.row[c]))[name]
+				return value == nil && m.Header[name] == nil || value != nil && string(header.FormatJSON(value)) == m.Header.Get(name)
+			}) && c.checkAsHeader(header.Members) == nil
+		})
+		switch c := s.findSource(name, list, func(m *message) string { return m.Header.Get(name) }); {
+		case header.IsReserved(name), !header.IsLegalName(name), slices.Contains(holders, s.columnOf(headerObjectVariable)), slices.ContainsFunc(holders, list.has):
+		case len(holders) > 0:
+			list = append(list, listedHeader{holders[0], header.Members})
+		case c != nil && c.checkAsHeader(name) == nil:
+			list = append(list, listedHeader{c, name})
+		}
+	}
+	return list
+}
+
+// markingTime is how long a running poller may take to mark a row that it has published.
+const markingTime = 5 * time.Second
+
+// learnStates returns the meanings that the pairs give to values of the status. The value of all paired rows is published. The only other
+// one is pending, if just the newest rows have it; but a number above the published one, or below zero, is more likely a failure.
+func (s *survey) learnStates(status *column, tallies []tally) map[string]state {
+	marked := prefer(s.pairs, func(m *message) bool { return time.Since(m.Stored) > markingTime })
+	sent := listValues(rowsOf(marked), status)
+	others := filter(tallies, func(t tally) bool { return !slices.Contains(sent, t.Value) })
+	if len(sent) != 1 || slices.Contains(splitValues(s.user.Given(pendingVariable)), sent[0]) ||
+		slices.ContainsFunc(others, func(t tally) bool { return classify(status, t) == published }) {
+		return nil
+	}
+	states := map[string]state{sent[0]: published}
+	if len(others) != 1 {
+		return states
+	}
+	other, newestSent := others[0].Value, slices.IndexFunc(s.rows, func(r row) bool { return r[status] == sent[0] })
+	switch {
+	case s.table.insertOrder() == "ctid":
+	case slices.Contains(listValues(s.rows[newestSent:], status), other):
+		return nil // those may be the published rows, and the paired ones still unmarked
+	case !status.is(kindInteger) || !strings.HasPrefix(other, "-") && streamview.CompareIDs(other, sent[0]) < 0:
+		states[other] = pending
+	}
+	return states
+}
