@@ -100,7 +100,7 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 		writeMessage(report, "Row "+c.ID+" as the poller's message in stream "+c.Stream, c.Poller)
 		writeMessage(report, "The same row as the relay's message", c.Relay)
 		if writeWarnings(report, c.Warnings); len(c.Warnings) == 0 {
-			fmt.Fprintf(report, "\nThe relay keeps the poller's subject, body and headers. Rows compared: %d\n", len(previews))
+			fmt.Fprintf(report, "\nThe relay keeps the poller's subject, body and headers in the rows that were compared (%d).\n", len(previews))
 		}
 	} else {
 		writeMessage(report, "Row "+string(sample.Event.ID)+" as a message", previewEvent(message, sample.Event))

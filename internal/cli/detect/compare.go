@@ -74,6 +74,10 @@ func (m *message) listDifferences(ours *nats.Msg, preview string) (found []diffe
 	if m.stream.transform(ours.Subject) != m.Subject || !m.stream.has(ours.Subject) {
 		found = append(found, difference{"the relay sends such a row on another subject, ", ours.Subject})
 	}
+	const laterHeaders = 150 // bytes that a preview lacks, at most
+	if size, limit := len(preview)+laterHeaders, m.stream.Stream.MaxMsgSize; size > m.stream.maxPayload || limit > 0 && size > limit {
+		found = append(found, difference{kind: "with the relay's headers, such a row can exceed max_payload or max_msg_size, and is then parked"})
+	}
 	if normalizeJSON(ours.Data) != normalizeJSON(m.Payload) {
 		found = append(found, m.compareMembers(parseMembers(ours.Data))...)
 	}

@@ -26,8 +26,9 @@ const (
 // stream is what NATS has shown of a stream.
 type stream struct {
 	sink.Description
-	filters  []string // of its consumers
-	messages []*message
+	filters    []string // of its consumers
+	messages   []*message
+	maxPayload int // of the server
 }
 
 func (st *stream) has(subject string) bool { return route.MatchesAny(st.Config.Subjects, subject) }
@@ -84,7 +85,7 @@ func (s *survey) readStreams(ctx context.Context, owner sink.StreamConfig) error
 	var reading errgroup.Group
 	view := client.View()
 	for _, name := range slices.Sorted(slices.Values(names)) {
-		st, owner := new(stream), owner
+		st, owner := &stream{maxPayload: int(client.Server().MaxPayload)}, owner
 		s.streams, owner.Name = append(s.streams, st), name
 		reading.Go(func() (err error) {
 			if st.Description, err = client.Describe(ctx, owner); err != nil {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"maps"
+	"regexp"
 	"slices"
 
 	"outbox-relay/internal/mapping/header"
@@ -21,9 +22,12 @@ type message struct {
 	hasKnownPayload bool
 }
 
-// isOriginal is false for a relay's message, and for a copy that JetStream has made.
+var deadLetters = regexp.MustCompile(`(?i)(^|[._-])(dlq|dead[._-]?letters?)($|[._-])`)
+
+// isOriginal is false for a relay's message, for a copy that JetStream has made, and for a dead letter.
 func (m *message) isOriginal() bool {
-	return m.Header.Get("Outbox-Position")+m.Header.Get("Nats-Stream-Source")+m.Header.Get("Nats-Stream") == ""
+	return m.Header.Get("Outbox-Position")+m.Header.Get("Nats-Stream-Source")+m.Header.Get("Nats-Stream") == "" &&
+		!deadLetters.MatchString(m.stream.Config.Name+"."+m.Subject)
 }
 
 func parseMembers(body []byte) (members map[string]json.RawMessage) {
@@ -75,7 +79,7 @@ func (m *message) listPayloads() []string {
 // Weights of the evidence that a message was made of a row. A pair needs strong evidence, or two weak ones.
 const weak, strong = 1, 2
 
-// pairUp gives messages their rows. pairs has the best message of each row, the oldest first, and copies the rows' other messages.
+// pairUp gives messages their rows. pairs has the best message of each row, the oldest first, and copies those that are as good.
 func pairUp(messages []*message, rows []row, ids, payloads []*column) (pairs, copies []*message) {
 	index := newRowIndex(messages, rows, ids, payloads)
 	weights, rowOf := map[*message]int{}, map[*message]int{}
@@ -87,12 +91,13 @@ func pairUp(messages []*message, rows []row, ids, payloads []*column) (pairs, co
 		}
 	}
 	byAge := func(a, b *message) int { return a.Stored.Compare(b.Stored) }
-	isTaken := map[int]bool{}
+	best := map[int]int{} // the weight of each row's pair
 	for _, m := range slices.SortedFunc(maps.Keys(weights), func(a, b *message) int { return cmp.Or(weights[b]-weights[a], byAge(a, b)) }) {
-		if isTaken[rowOf[m]] {
+		switch best[rowOf[m]] {
+		case 0:
+			pairs, best[rowOf[m]] = append(pairs, m), weights[m]
+		case weights[m]:
 			copies = append(copies, m)
-		} else {
-			pairs, isTaken[rowOf[m]] = append(pairs, m), true
 		}
 	}
 	slices.SortFunc(pairs, byAge)
@@ -146,7 +151,7 @@ func (x rowIndex) weigh(m *message) map[int]int {
 	for c, byID := range x.byID {
 		for _, id := range m.listIDs(c, x.byPayload[normalizeJSON(m.Payload)] == nil) {
 			if found := byID[id]; len(found) == 1 {
-				if ofID[found[0]] = max(ofID[found[0]], weak); len(id) >= shortestID || m.countColumns(x.rows[found[0]]) >= 3 {
+				if ofID[found[0]] = max(ofID[found[0]], weak); len(id) >= shortestID && m.mayHaveContent(x.rows[found[0]]) || m.countColumns(x.rows[found[0]]) >= 3 {
 					ofID[found[0]] = strong
 				}
 			}
@@ -156,6 +161,21 @@ func (x rowIndex) weigh(m *message) map[int]int {
 		weights[i] += weight
 	}
 	return weights
+}
+
+// mayHaveContent is false for a JSON body that shares no value or member's name with the row: a consumer can reuse an event's id.
+func (m *message) mayHaveContent(r row) bool {
+	for _, value := range r {
+		if bytes.Contains(m.Payload, []byte(`"`+value+`"`)) {
+			return true
+		}
+		for name := range parseMembers([]byte(value)) {
+			if bytes.Contains(m.Payload, []byte(`"`+name+`"`)) {
+				return true
+			}
+		}
+	}
+	return m.members == nil || m.hasKnownPayload
 }
 
 // countColumns returns how many of the row's columns the body has, by name and value.

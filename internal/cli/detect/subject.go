@@ -3,6 +3,7 @@ package detect
 import (
 	"context"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -19,7 +20,7 @@ const subjectVariable = "OUTBOX_SUBJECT"
 // chooseSubject takes the poller's subjects if NATS shows them. Otherwise it invents some, and says so.
 func (s *survey) chooseSubject(ctx context.Context) (err error) {
 	g := s.learnSubject()
-	isLearned := g.value != ""
+	isLearned := g.value != "" || g.question != ""
 	if !isLearned {
 		g = s.guessSubject(ctx)
 	}
@@ -43,6 +44,9 @@ func (s *survey) chooseSubject(ctx context.Context) (err error) {
 		subjects = s.renderSubjects(template, append(rows, s.rows...)...)
 	}
 	s.warnOfUnprovenSubjects(isInvented)
+	if len(s.pairs) > 0 && !isInvented {
+		s.warnOfUnpairedRows(template)
+	}
 	s.warnOfUnexpectedSubjects(template, subjects)
 	s.chooseStreams(template, subjects)
 	return err
@@ -57,6 +61,10 @@ func (s *survey) learnSubject() (g guess) {
 	case s.user.Given(subjectVariable) != "":
 	case len(s.pairs) > 0:
 		g = guess{value: s.learnTemplate(), reason: fmt.Sprintf("it gives the subject of each message that was paired with its row (%d)", len(s.pairs))}
+		if other := s.findRivalTemplate(); other != "" && g.value != "" {
+			return guess{check: s.checkTemplate, question: fmt.Sprintf("Which subject does the poller use? A few messages in stream %s fit %s, "+
+				"and a stream that removes consumed messages fits %s. %s.", s.pairs[0].stream.Config.Name, g.value, other, restExplained)}
+		}
 	default:
 		g = guess{value: s.matchTemplate(), reason: "with it, the rows have subjects that the streams or their consumers name"}
 	}
@@ -88,6 +96,21 @@ func (s *survey) warnOfUnprovenSubjects(isInvented bool) {
 			why, subjectVariable, streamVariable)
 	case len(s.pairs) == 0:
 		s.warn("%s. If you have consumers, check that they expect this subject, body and headers", why)
+	}
+}
+
+// warnOfUnpairedRows names the kinds of rows for which the poller may have another rule than the pairs show.
+func (s *survey) warnOfUnpairedRows(template string) {
+	kinds := s.indexByRouting()
+	for _, m := range s.pairs {
+		delete(kinds, m.row.join(s.routingColumns()))
+	}
+	if subjects := s.renderSubjects(template, slices.Collect(maps.Values(kinds))...); len(subjects) > 0 {
+		s.warn("init found no message of the poller for some kinds of rows, which the relay sends on %s. Check that the poller treats them like the others",
+			quote.Cut(strings.Join(subjects, ", ")))
+	}
+	if strings.Contains(s.user.Given(TableVariable), ",") {
+		s.warn("init compares only the messages of %s. Run it for each other table with --table: one relay has one subject for all", s.table.SQL)
 	}
 }
 

@@ -172,6 +172,16 @@ func (s *survey) matchTemplate() (best string) {
 	return best
 }
 
+// findRivalTemplate returns a template for a stream without pairs, if so few rows have one that these may be copies or coincidences.
+func (s *survey) findRivalTemplate() string {
+	template := s.matchTemplate()
+	streams := filter(s.streams, func(st *stream) bool { return slices.ContainsFunc(s.renderSubjects(template, s.rows...), st.has) })
+	if len(s.pairs) > 2 || len(streams) == 0 || !streams[0].Stream.RemovesConsumed || slices.Contains(streams, s.pairs[0].stream) {
+		return ""
+	}
+	return template
+}
+
 // indexByRouting returns one recent row for each combination of the routing columns.
 func (s *survey) indexByRouting() map[string]row {
 	rows, columns := map[string]row{}, s.routingColumns()

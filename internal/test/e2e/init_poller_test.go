@@ -46,6 +46,7 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		sql, sent, filter string
 		streams           []jetstream.StreamConfig // nil: SHOP with shop.>
 		given             []string
+		code              int
 		want, never       string // parts of the output, with | between them
 	}{
 		"prefix and type": {sent: plain, want: "SUBJECT='shop.{event_type>}'|OUTBOX_STREAM=SHOP|" + same, never: "STREAM_MODE|" + invented},
@@ -69,6 +70,15 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		"key-value bucket":         {sent: plain, streams: []jetstream.StreamConfig{{Name: "KV_a", Subjects: []string{"shop.>"}}}, want: invented, never: "KV_a"},
 		"computed subject": {sent: `select 'shop.paid', payload::text, null::json from box where id = 1`,
 			want: invented + "|consumers of shop.paid in stream SHOP will notice"},
+		"dead letters":        {sent: `select 'shop.dlq.' || event_type, payload::text, null::json from box`, want: invented},
+		"type without a pair": {sent: plain + " where id = 2", want: "for some kinds of rows, which the relay sends on shop.bill.paid"},
+		"second table":        {sql: `create table other (like box including all)`, sent: plain, given: []string{"TABLE=box,other"}, want: "only the messages of public.box"},
+		"size limit":          {sent: plain, streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.>"}, MaxMsgSize: 200}}, want: "max_msg_size"},
+		"id that a consumer reuses": {sql: `alter table box add event_id uuid not null unique default gen_random_uuid()`, want: invented, never: "hush",
+			sent: `select 'shop.mail', '{"token": "hush"}', json_build_object('Nats-Msg-Id', event_id) from box`},
+		"stray pair next to a work queue": {sent: `select 'ping', payload::text, null::json from box where id = 1`, filter: "shop.order.*",
+			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "A", Subjects: []string{"ping"}}},
+			code:    1, want: "Which subject does the poller use?|shop.{event_type>}"},
 		"given subject": {sent: plain, given: []string{"SUBJECT=shop.{event_type}"}, want: "shop.order=2Eplaced|another subject"},
 		"NULL in the subject": {sql: `insert into box (event_type) values ('a')`,
 			sent: `select 'shop.' || tenant, payload::text, null::json from box where id < 5`, want: "tenant is NULL in some rows"},
@@ -96,7 +106,7 @@ func TestInitLearnsFromPoller(t *testing.T) {
 				g.publishAsPoller(c.sent)
 			}
 			traffic := g.subscribeTo(">")
-			said := g.expect(0, "", "init --yes", append(c.given, g.asOwner())...)
+			said := g.expect(c.code, "", "init --yes", append(c.given, g.asOwner())...)
 			requireWords(t, said, strings.Split(c.want, "|")...)
 			for never := range strings.SplitSeq(c.never, "|") {
 				if never != "" && strings.Contains(said, never) {
