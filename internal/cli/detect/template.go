@@ -105,6 +105,8 @@ var lastWord, columnToken = regexp.MustCompile(`([A-Z]?[a-z]+|[A-Z]+)(?:Event|[.
 func (s *survey) checkLiterals(template string) bool {
 	used, literals := s.listTemplateColumns(template), simplifyName(columnToken.ReplaceAllString(template, ""))
 	hasType := slices.ContainsFunc(s.routingColumns(), func(c *column) bool { return slices.Contains(used, c) && s.roles[c] != aggregateTypeVariable })
+	id := s.pairs[0].Header.Get("Nats-Msg-Id") // one pair with a foreign id and a constant subject has only its payload in common with the row
+	isStray := len(s.pairs) == 1 && len(used) == 0 && id != "" && !strings.Contains(id, s.pairs[0].row[s.columnOf(idVariable)])
 	var doubtful []*column
 	for _, c := range s.routingColumns() {
 		paired := listValues(rowsOf(s.pairs), c)
@@ -112,7 +114,7 @@ func (s *survey) checkLiterals(template string) bool {
 		isSimilar := word != nil && strings.Contains(literals, strings.ToLower(word[1]))
 		switch {
 		case slices.Contains(used, c), len(paired) > 1, literals == "":
-		case isSimilar && len(listValues(s.rows, c)) > 1:
+		case (isSimilar || isStray) && len(listValues(s.rows, c)) > 1:
 			return false
 		case isSimilar, !hasType:
 			doubtful = append(doubtful, c)

@@ -79,6 +79,7 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		"stray pair next to a work queue": {sent: `select 'ping', payload::text, null::json from box where id = 1`, filter: "shop.order.*",
 			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "A", Subjects: []string{"ping"}}},
 			code:    1, want: "Which subject does the poller use?|shop.{event_type>}"},
+		"stray pair":    {sent: `select 'shop.ping', payload::text, '{"Nats-Msg-Id": "x"}'::json from box where id = 1`, want: invented},
 		"given subject": {sent: plain, given: []string{"SUBJECT=shop.{event_type}"}, want: "shop.order=2Eplaced|another subject"},
 		"NULL in the subject": {sql: `insert into box (event_type) values ('a')`,
 			sent: `select 'shop.' || tenant, payload::text, null::json from box where id < 5`, want: "tenant is NULL in some rows"},
