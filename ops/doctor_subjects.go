@@ -87,12 +87,13 @@ func (e *examination) checkMayPublish(ctx context.Context, stream string, sample
 			return
 		}
 	}
-	switch literal := slices.IndexFunc(shapes, route.IsLiteral); {
-	case len(shapes) == 0:
-		e.skip("no row shows the subjects", "may_publish")
-	case literal >= 0:
-		e.skip("not tried on "+quote.Cut(shapes[literal])+", whose subscribers would take a test message for an event", "may_publish")
-	default:
-		e.ok("may_publish", "on %s: test message rejected, as expected", quote.Cut(strings.Join(shapes, ", ")))
+	tried, untried := slices.DeleteFunc(slices.Clone(shapes), route.IsLiteral), ""
+	if i := slices.IndexFunc(shapes, route.IsLiteral); i >= 0 {
+		untried = "not tried on " + quote.Cut(shapes[i]) + ", whose subscribers would take a test message for an event"
 	}
+	if len(tried) == 0 {
+		e.skip(cmp.Or(untried, "no row shows the subjects"), "may_publish")
+		return
+	}
+	e.ok("may_publish", "on %s; %s", quote.Cut(strings.Join(tried, ", ")), cmp.Or(untried, "test message rejected, as expected"))
 }
