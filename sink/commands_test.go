@@ -16,7 +16,7 @@ func TestCommandsKeepNamesAsText(t *testing.T) {
 	for _, name := range []string{"it's$(false);", "-x"} {
 		subjects := []string{name + ".a", name + ".b"}
 		testenv.Shell(t, broker.URL(), StreamConfig{Name: name, Subjects: subjects[0], Replicas: 1}.Command())
-		faults := streamFaults(jetstream.StreamConfig{Name: name, Subjects: subjects[:1]}, StreamConfig{Subjects: subjects[1]})
+		faults := streamFaults(jetstream.StreamConfig{Name: name, Subjects: subjects[:1], Description: ownDescription}, StreamConfig{Subjects: subjects[1]})
 		testenv.Shell(t, broker.URL(), fault.Of(faults.Subjects).Shell)
 		testenv.Shell(t, broker.URL(), edited(name, `.description = "edited"`))
 		stream, err := admin(t, broker).Stream(t.Context(), name)
