@@ -198,7 +198,7 @@ const hostile = `event_<img src="https://elsewhere.example/x" onerror="document.
 func TestPage(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
-	t.Parallel()
+	// It isn't parallel: its NATS runs in this process under load, and next to other tests' servers it misses the page's timeout.
 	e := newEnds(t)
 	s := serve(t, e.config(), withToken)
 	s.run()
