@@ -23,14 +23,16 @@ func TestPublishedPayloadsAreNotKept(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			testenv.OneVersion(t)
-			create, tables := timedBox, []string{"box"}
-			for i := 1; i < c.tables; i++ {
-				tables = append(tables, fmt.Sprint("box_", i))
-				create += "; create table " + tables[i] + " (like box including all)"
-			}
-			g := setupGuest(t, create, strings.Split(c.variables, ";")...)
+			g := setupGuest(t, timedBox, strings.Split(c.variables, ";")...)
 			g.migrate()
-			r := g.startCapped()
+			tables := []string{"box"}
+			for i := 1; i < c.tables; i++ { // migrate would take most of the test's time for these
+				tables = append(tables, fmt.Sprint("box_", i))
+				g.exec(fmt.Sprintf(`create table %s (like box including all); grant select, update, delete on %[1]s to %s;
+					alter publication outbox_relay add table %[1]s`, tables[i], g.role))
+			}
+			g.env["GOMEMLIMIT"] = "48MiB" // the peak then shows what is kept, and not when garbage is collected
+			r := g.streaming()
 			for step := range steps {
 				sent := (step + 1) * c.rows
 				g.exec(`insert into `+tables[step%c.tables]+` (id, payload) select i, repeat('x', $3) from generate_series($1::int, $2) i`,

@@ -31,7 +31,12 @@ func (b *bundle) requirePassed(what string, owner ...string) {
 func (b *bundle) requireNothingWrong() {
 	b.Helper()
 	b.runToEnd(0, "wait")
-	if said := b.runToEnd(0, "status"); !strings.HasSuffix(said, "Nothing is wrong.\n") {
+	var said string
+	testenv.Eventually(b, "a sweep on time", func() bool { // a busy machine makes some sweeps slow, and a bad plan makes all slow
+		said = b.runToEnd(0, "status")
+		return !strings.Contains(said, "the sweep is slow")
+	})
+	if !strings.HasSuffix(said, "Nothing is wrong.\n") {
 		b.Errorf("status says:\n%s", said)
 	}
 }
