@@ -48,10 +48,10 @@ var isShippedULID = "(" + isOneOf("prosrc", ulidBodySince18, ulidBodyBefore18) +
 	"6c37aa3bf477e80fa5c1b90ab919ffb183bbbbcb994288b312bc3ee12e25e33a", "bebc5a5e21556cc22877d120b02a096f8499835863090b0cc95a44bafa66aae8") + ")"
 
 // applicationGivesIDs recognizes a migrated outbox whose trigger was dropped on purpose: it has ids that the
-// trigger's function doesn't make. Those sort before or after all of ours, so the id's index finds them.
+// trigger's function doesn't make. Those sort before or after all of ours, so the id's index finds them. Hidden rows may have such ids.
 var applicationGivesIDs = `(to_regprocedure({'retry'} || '(text[])') is not null
     and exists (select from pg_proc where oid = ` + triggerFunctionOID + ` and ` + isShippedTriggerFunction + `)
-    and (select not (starts_with(min(id::text), 'event_') and starts_with(max(id::text), 'event_')) from {table}) is true)`
+    and (select row_security_active({outbox}) or not (starts_with(min(id::text), 'event_') and starts_with(max(id::text), 'event_')) from {table}) is true)`
 
 // brokenTriggers is a FROM clause with our triggers on an application's table that lacks columns which they
 // set, so that every insert fails. Releases up to schema 11 left such a trigger behind when they failed.

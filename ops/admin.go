@@ -64,6 +64,10 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 	if err != nil {
 		return nil, err
 	}
+	if err := a.Table.CheckRowSecurity(ctx, conn); err != nil {
+		hangUp(conn)
+		return nil, explain(err)
+	}
 	a.followDev(ctx, conn)
 	a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
 	if missing, ok := errors.AsType[*fault.Error](err); ok && a.inspects {
@@ -131,7 +135,7 @@ func (a Admin) check(ctx context.Context, conn *pgx.Conn) error {
 	case !table:
 		return cmp.Or(provenance.CheckForgottenVariables(ctx, conn, a.Table), a.Table.Absent(ctx, conn))
 	}
-	return cmp.Or(provenance.CheckForgottenVariables(ctx, conn, a.Table), a.Table.CheckOwnTables(ctx, conn), a.Table.CheckRowSecurity(ctx, conn))
+	return cmp.Or(provenance.CheckForgottenVariables(ctx, conn, a.Table), a.Table.CheckOwnTables(ctx, conn))
 }
 
 // hangUp closes the connection, also when the command's context has ended.

@@ -55,6 +55,9 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	if err := a.mayDrop(slot, database, there, force); err != nil {
 		return err
 	}
+	if slot != nil {
+		printLine(a.Out, "Dropping the slot gives up %s of unread WAL: rows in it stay unpublished, and its events without a row are lost.", size(slot.Lag()))
+	}
 	dropped, err := store.Drop(ctx, there, slot != nil)
 	if isDenied(err) {
 		return a.explainDropDenied(ctx, conn, err, dropped.Publication, slot != nil)
@@ -73,7 +76,8 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 	slot := a.Table.Slot
 	switch {
 	case s != nil && s.Active:
-		return fmt.Errorf("slot %s is in use, by process %d of Postgres: stop every relay first, since a standby would take over; if the process does not end, SELECT pg_terminate_backend(%d)", slot, s.Reader.PID, s.Reader.PID)
+		return fmt.Errorf("slot %s is in use, by process %d of Postgres: a relay is running, so check OUTBOX_POSTGRES_URL; "+
+			"to remove it, stop every relay first, since a standby would take over", slot, s.Reader.PID)
 	// Slots of all databases of a cluster share their names.
 	case s != nil && (s.Plugin != "pgoutput" || s.Database != database):
 		return fmt.Errorf("slot %s does not belong to a relay of this database: it is not dropped", slot)

@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
+	"outbox-relay/replication"
 )
 
 // Adopt lets an outbox that was moved continue in its stream: see relay.Adoption.
@@ -29,12 +30,17 @@ type Adopt struct {
 	Yes     bool // do not ask
 	// StreamLost says that the stream was deleted, or restored from an older backup.
 	StreamLost bool
+	// Override names another decision of relay.Override; empty: there is none.
+	Override string
 }
 
 // Run looks at both ends, says what it will do, asks, and does it. It can be stopped and repeated at any time.
 func (a Adopt) Run(ctx context.Context) error {
 	if a.StreamLost {
-		return a.runAfterLoss(ctx)
+		a.Override = "stream-lost"
+	}
+	if a.Override != "" {
+		return a.runOverride(ctx)
 	}
 	found, err := relay.PrepareAdoption(ctx, a.Config, a.IDsKept, a.Log)
 	if err != nil {
@@ -78,12 +84,19 @@ func (a Adopt) Run(ctx context.Context) error {
 	return nil
 }
 
-// runAfterLoss is Run for StreamLost.
-func (a Adopt) runAfterLoss(ctx context.Context) error {
+func (a Adopt) runOverride(ctx context.Context) error {
+	needless, question := "No such fault stops the relay", "Are the URLs and variables those of the relay, and do you accept this?"
+	next := "then run `outbox-relay verify`: it finds missing events, and says how to publish them"
+	if a.Override == "stream-lost" {
+		needless, question = "The stream reaches the checkpoint", "Is this the right NATS, and are the messages lost for good?"
+		next = "run `outbox-relay verify --repair` to publish the lost events again"
+	} else if a.Config.Sink(replication.System{}).Stream.Name == route.AnyStream {
+		next = "publish missed rows with `outbox-relay replay`"
+	}
 	approved := false
-	err := relay.AdoptLostStream(ctx, a.Config, a.Log, func(steps []string) (_ bool, err error) {
+	err := relay.Override(ctx, a.Config, a.Log, a.Override, func(steps []string) (_ bool, err error) {
 		if len(steps) == 0 {
-			printLine(a.Out, "The stream reaches the checkpoint: nothing to do.")
+			printLine(a.Out, "%s: nothing to do.", needless)
 			return false, nil
 		}
 		printLine(a.Out, "To do:")
@@ -91,12 +104,12 @@ func (a Adopt) runAfterLoss(ctx context.Context) error {
 			printLine(a.Out, "- %s", step)
 		}
 		if approved = !a.DryRun; approved && !a.Yes {
-			err = Admin{In: a.In, Err: a.Err}.confirm(ctx, "Is this the right NATS, and are the messages lost for good?")
+			err = Admin{In: a.In, Err: a.Err}.confirm(ctx, question)
 		}
 		return approved, err
 	})
 	if approved && err == nil {
-		printLine(a.Out, "Done. Start the relay, and run `outbox-relay verify --repair` to publish the lost events again.")
+		printLine(a.Out, "Done. Start the relay, and %s.", next)
 	}
 	return err
 }

@@ -288,7 +288,6 @@ func (e *examination) checkRepublish(ctx context.Context) {
 // what a full stream does.
 func (e *examination) checkStreamLimits() {
 	c := e.stream.Config
-	name := e.stream.Stream.Name
 	switch {
 	case c.Retention == jetstream.WorkQueuePolicy:
 		e.ok("stream_retention", "workqueue: messages are deleted once they are consumed")
@@ -304,11 +303,10 @@ func (e *examination) checkStreamLimits() {
 	switch {
 	case bounded && c.Discard == jetstream.DiscardOld:
 		e.warn("stream_limits", &fault.Error{What: fmt.Sprintf("%s, discard old: when the stream is full, the oldest events are deleted, consumed or not", bounds(c)),
-			Remedy: "let the stream refuse new events instead, so that the relay waits; or remove the limits",
-			Shell:  quote.StreamCommand("edit", name, "--force --discard=new")})
+			Remedy: "raise or remove the limits; or, if every publisher can wait as the relay does, let the stream refuse new events instead (discard new)"})
 	case (c.MaxMsgs > 0 || c.MaxBytes > 0) && c.Retention == jetstream.LimitsPolicy && c.MaxAge == 0:
 		e.warn("stream_limits", &fault.Error{What: fmt.Sprintf("%s, discard new, and no age limit: once the stream is full, the relay waits until you make room", bounds(c)),
-			Remedy: "set an age limit that keeps the stream from filling up", Shell: quote.StreamCommand("edit", name, "--force --max-age=7d")})
+			Remedy: "watch its size; or set an age limit that is longer than any consumer's outage, since it also deletes unread events"})
 	case bounded:
 		e.ok("stream_limits", "%s, discard new: when the stream is full, the relay waits", bounds(c))
 	default:

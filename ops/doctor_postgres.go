@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
@@ -158,10 +159,22 @@ func (e *examination) checkReplication(ctx context.Context) {
 	switch {
 	case postgres.HasCode(err, pgerrcode.TooManyConnections): // also where no walsender is free
 		e.full(ctx, err)
-	case e.judge("replication", err):
+	case err != nil:
+		e.judge("replication", e.withholdGrant(ctx, err))
+	default:
 		e.system = system
 		e.ok("replication", "a replication connection was opened: cluster %s, timeline %d", system.ID, system.Timeline)
 	}
+}
+
+// withholdGrant takes the statement out of a fault about privileges if the role may be the application's.
+func (e *examination) withholdGrant(ctx context.Context, err error) error {
+	f := fault.Of(err)
+	if f.SQL == "" || !postgres.IsApplicationRole(ctx, e.sql, e.Config.Table.String(), e.Config.Table.Publication) {
+		return err
+	}
+	return &fault.Error{What: f.What, Cause: f.Cause, Remedy: "this seems to be a role of the application: connect as one with REPLICATION " +
+		"that only the relay uses, and grant it access with `outbox-relay migrate --grant-relay ROLE`"}
 }
 
 // full reports that no walsender is free. That is a fault if the relay still needs one, and a warning if it
@@ -205,7 +218,7 @@ func (e *examination) checkSlotRoom(ctx context.Context, room outbox.Room) {
 	case !e.judge("replication_slots", err):
 	case slot == nil && room.Slots >= room.MaxSlots:
 		e.add("replication_slots", stateFault, &fault.Error{What: found + ": none is left for " + e.Config.Table.Slot,
-			Remedy: "drop an unused one, or raise the limit and restart Postgres",
+			Remedy: "raise the limit and restart Postgres; a slot without a reader may still be needed",
 			SQL:    fmt.Sprintf("ALTER SYSTEM SET max_replication_slots = %d", room.MaxSlots+5)})
 	default:
 		e.ok("replication_slots", "%s", found)
@@ -221,7 +234,7 @@ func (e *examination) checkLimits(room outbox.Room) {
 	switch {
 	case keep && (bounded || idle):
 		e.warn("slot_limits", &fault.Error{What: fmt.Sprintf("max_slot_wal_keep_size is %s, idle_replication_slot_timeout is %s: Postgres may invalidate the slot, and with OUTBOX_AFTER_PUBLISH=keep it isn't known which events it lost",
-			room.KeepSize, room.IdleTimeout), Remedy: "monitor the slot, or set OUTBOX_AFTER_PUBLISH=mark"})
+			room.KeepSize, room.IdleTimeout), Remedy: "monitor the slot, or remove these limits"})
 	case idle:
 		loosen, sql := loosened("idle_timeout")
 		e.warn("slot_limits", &fault.Error{What: fmt.Sprintf("idle_replication_slot_timeout is %s: Postgres invalidates a slot that no relay has read from for longer", room.IdleTimeout),
@@ -230,8 +243,8 @@ func (e *examination) checkLimits(room outbox.Room) {
 		e.ok("slot_limits", "max_slot_wal_keep_size is %s", room.KeepSize)
 	default:
 		e.warn("slot_limits", &fault.Error{What: "max_slot_wal_keep_size is -1: while no relay runs, its slot holds WAL until the disk is full",
-			Remedy: "set it below the free disk space: if the slot is lost, the relay recreates it and publishes the missed events from the table",
-			SQL:    "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf()"})
+			Remedy: "watch the disk, or set it below the free disk space and above what any slot holds. A slot that exceeds it is lost: the relay then " +
+				"publishes the missed events from the table, except those without a row (docs/operating.md#wal-and-disk)"})
 	}
 }
 
@@ -241,7 +254,7 @@ func (e *examination) checkStandbys(room outbox.Room) {
 	switch {
 	case len(room.Away) > 0:
 		e.add("standbys", stateFault, &fault.Error{What: "synchronized_standby_slots names " + strings.Join(room.Away, ", ") + ", which no standby uses: no event is sent until one does",
-			Remedy: "start the standby, or remove its slot from the list", SQL: "ALTER SYSTEM SET synchronized_standby_slots = ''; SELECT pg_reload_conf()"})
+			Remedy: problem.StandbySlotBehind.Remedy})
 	case room.Synchronized != "":
 		e.ok("standbys", "synchronized_standby_slots is %s", room.Synchronized)
 	// synchronized_standby_slots exists from 17 on.

@@ -32,8 +32,8 @@ func (e *examination) checkPrivileges(ctx context.Context) bool {
 		e.ok("privileges", "all %d that this configuration needs", count)
 		return true
 	}
-	e.add("privileges", stateFault, &fault.Error{What: "the role lacks: " + strings.Join(rights(missing), "; "),
-		Remedy: "run as the owner of the table:", SQL: strings.Join(missing, "; ")})
+	e.judge("privileges", e.withholdGrant(ctx, &fault.Error{What: "the role lacks: " + strings.Join(rights(missing), "; "),
+		Remedy: "run as the owner of the table:", SQL: strings.Join(missing, "; ")}))
 	closed, err := postgres.Value[bool](ctx, e.sql, `select exists (select from pg_catalog.pg_namespace
 		where nspname in ($1, $2) and not has_schema_privilege(oid, 'USAGE'))`, e.Config.Table.Schema, e.Config.Table.OwnSchema)
 	return err != nil || !closed // the checks of the table report an error of the connection

@@ -29,8 +29,7 @@ func (t Table) CheckChildren(ctx context.Context, conn *pgx.Conn) error {
 		return fmt.Errorf("look for tables that inherit from %s: %w", t, err)
 	}
 	return &fault.Error{What: fmt.Sprintf("table %s inherits from %s: what is inserted there is not published", child, table),
-		Remedy: "partition the table instead (PARTITION BY), or, if no events are inserted there, ALTER TABLE " + child + " NO INHERIT " + table,
-		SQL:    "ALTER TABLE " + child + " NO INHERIT " + table}
+		Remedy: "check OUTBOX_TABLE; partition the table instead (PARTITION BY), or, if no events are inserted there, end the inheritance (NO INHERIT)"}
 }
 
 // CheckPartitionKey refuses a table whose partition key has a column that the relay updates: the update
@@ -67,9 +66,14 @@ func (t Table) CheckRowSecurity(ctx context.Context, conn *pgx.Conn) error {
 	case len(filtered) == 0:
 		return nil
 	}
-	sql := "ALTER ROLE " + postgres.Quote(user) + " BYPASSRLS"
-	return &fault.Error{What: fmt.Sprintf("row level security of %s hides rows from role %s", strings.Join(filtered, ", "), user),
-		Remedy: "the relay has to see every row: as a superuser, " + sql, SQL: sql}
+	f := &fault.Error{What: fmt.Sprintf("row level security of %s hides rows from role %s", strings.Join(filtered, ", "), user),
+		Remedy: "connect as a role with BYPASSRLS that only the relay uses, and grant it access with `outbox-relay migrate --grant-relay ROLE`; " +
+			"never give that attribute to a role of the application, which would then see every tenant's rows"}
+	if !postgres.IsApplicationRole(ctx, conn, t.String(), t.Publication) {
+		f.SQL = "ALTER ROLE " + postgres.Quote(user) + " BYPASSRLS"
+		f.Remedy = "the relay has to see every row: if only the relay uses this role, as a superuser, " + f.SQL
+	}
+	return f
 }
 
 // CheckRules refuses a table with a rule for what the relay does to its rows: outcomes are written by
@@ -91,9 +95,8 @@ func (t Table) CheckRules(ctx context.Context, conn *pgx.Conn) error {
 	case err != nil:
 		return fmt.Errorf("look for rules of %s: %w", t, err)
 	}
-	sql := fmt.Sprintf("DROP RULE %s ON %s", postgres.Quote(rule), table)
 	return &fault.Error{What: fmt.Sprintf("table %s has rule %s for %s, which prevents recording outcomes", table, postgres.Quote(rule), event),
-		Remedy: "do what the rule does in a trigger, and " + sql, SQL: sql}
+		Remedy: "check OUTBOX_TABLE and OUTBOX_AFTER_PUBLISH; if they are right, replace the rule with a trigger that does the same"}
 }
 
 // CheckSubscriptions refuses a table, or a partition, into which a subscription inserts rows: they would come
@@ -109,7 +112,6 @@ func (t Table) CheckSubscriptions(ctx context.Context, conn *pgx.Conn) error {
 	case err != nil:
 		return fmt.Errorf("look for subscriptions of %s: %w", t, err)
 	}
-	sql := fmt.Sprintf("ALTER SUBSCRIPTION %s DISABLE", postgres.Quote(subscription))
 	return &fault.Error{What: fmt.Sprintf("subscription %s inserts rows into table %s: the relay would publish events that another database's relay publishes", postgres.Quote(subscription), table),
-		Remedy: "once nobody writes to the other database any more, " + sql, SQL: sql}
+		Remedy: "check OUTBOX_POSTGRES_URL; if the outbox moves here, disable the subscription once nobody writes to the other database, and it has caught up"}
 }

@@ -42,8 +42,7 @@ func (t Table) CheckIdentity(ctx context.Context, conn *pgx.Conn) error {
 var family = postgres.TableTree("pg_catalog.to_regclass($1)")
 
 // identityFault explains the refusal, and asks the catalog for the statements that end it: a replica
-// identity for each table or partition that has none, or the whole table for publications that have only
-// some of its columns or rows.
+// identity for each table or partition that has none.
 func (t Table) identityFault(ctx context.Context, conn *pgx.Conn, refused *pgconn.PgError) error {
 	f := &fault.Error{What: "no outcome can be recorded, since Postgres refuses it: " + refused.Message, Cause: refused,
 		Remedy: "another publication publishes updates or deletes of the table: give the table a replica identity"}
@@ -57,12 +56,9 @@ func (t Table) identityFault(ctx context.Context, conn *pgx.Conn, refused *pgcon
 				and case c.relreplident when 'd' then i.indisprimary else i.indisreplident end) end)`
 	if refused.Code != pgerrcode.ObjectNotInPrerequisiteState {
 		f.What += ": " + refused.Detail
-		f.Remedy = "another publication publishes updates or deletes of the table, but not all of its columns or rows: let that publication publish all"
-		ask = `select array(select format('ALTER PUBLICATION %1$I DROP TABLE %2$s; ALTER PUBLICATION %1$I ADD TABLE %2$s', p.pubname, r.prrelid::regclass)
-			from pg_catalog.pg_publication_rel r join pg_catalog.pg_publication p on p.oid = r.prpubid and (p.pubupdate or p.pubdelete)
-			where (r.prattrs is not null or r.prqual is not null)
-				and r.prrelid in (select relid from ` + family + ` l)
-			order by p.pubname)`
+		f.Remedy = "another publication publishes updates or deletes of the table, but not all of its columns or rows: ask its owner to publish " +
+			"only inserts, or to list and filter by the columns of the replica identity"
+		return f
 	}
 	var statements []string
 	if err := conn.QueryRow(ctx, ask, t.String()).Scan(&statements); err != nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 )
@@ -158,8 +159,9 @@ func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 		return f
 	}
 	if p.filter {
-		sql := fmt.Sprintf("ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[3]s", t.publication(), t, t.listing(p))
-		f.Filter = t.publicationFault("has a row filter on "+t.String(), "events that the filter leaves out would be skipped: remove it: "+sql, sql)
+		sql := fmt.Sprintf("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[3]s; COMMIT", t.publication(), t, t.listing(p))
+		f.Filter = t.publicationFault("has a row filter on "+t.String(), "events that the filter leaves out would be skipped: check OUTBOX_PUBLICATION; "+
+			"if only the relay uses it, and consumers may see all rows, remove it: "+quote.Statement(sql), "")
 	}
 	if len(p.unlogged) > 0 {
 		sql := "ALTER TABLE " + strings.Join(p.unlogged, " SET LOGGED; ALTER TABLE ") + " SET LOGGED"
@@ -174,6 +176,9 @@ func (t Table) publication() string { return postgres.Quote(t.Publication) }
 
 // publicationFault is a fault that SQL fixes; sql is empty where there is no single statement for it.
 func (t Table) publicationFault(reason, remedy, sql string) error {
+	if sql != "" && !strings.HasPrefix(t.Publication, "outbox_relay") { // a wrong variable can name a subscriber's publication
+		remedy, sql = "check OUTBOX_PUBLICATION; if only the relay uses this one, "+strings.Replace(remedy, sql, quote.Statement(sql), 1), ""
+	}
 	return &fault.Error{What: "publication " + t.Publication + " " + reason, Remedy: remedy, SQL: sql}
 }
 

@@ -18,7 +18,7 @@ type Sample struct {
 }
 
 // Sample checks the first table as migrate does, and reads all its markers. A table that is used as it is needn't be
-// migrated. Sample uses a read-only transaction of its own, and leaves the session's settings as they were.
+// migrated. Sample uses a read-only transaction of its own, and leaves the session's settings as they were. Under row level security, the sample is empty.
 func (t Table) Sample(ctx context.Context, conn *pgx.Conn) (s Sample, err error) {
 	t = t.alone()
 	t.OwnSchema = "" // it may not exist yet
@@ -27,12 +27,12 @@ func (t Table) Sample(ctx context.Context, conn *pgx.Conn) (s Sample, err error)
 			return err
 		}
 		layout, err := t.ReadLayout(ctx, conn)
-		for _, check := range []func(context.Context, *pgx.Conn) error{t.CheckChildren, t.CheckRowSecurity, t.CheckRules, t.checkLogged} {
+		for _, check := range []func(context.Context, *pgx.Conn) error{t.CheckChildren, t.CheckRules, t.checkLogged} {
 			if err == nil {
 				err = check(ctx, conn)
 			}
 		}
-		if err == nil {
+		if err == nil && !postgres.HidesRows(ctx, conn, t.String()) {
 			s, err = t.As(layout).readSample(ctx, conn)
 		}
 		return err

@@ -86,13 +86,23 @@ func (t Table) String() string { return postgres.Quote(t.Schema, t.Name) }
 // returns the table as the catalog has it. The first fault is an error that says what to do. Row security of a further table is none:
 // what it refuses waits, and the other tables don't.
 func (t Table) Inspect(ctx context.Context, conn *pgx.Conn) (Table, error) {
+	inspected, err := t.InspectAsOwner(ctx, conn)
+	if err != nil {
+		return inspected, err
+	}
+	return inspected, inspected.All()[0].CheckRowSecurity(ctx, conn)
+}
+
+// InspectAsOwner is Inspect for a role that reads no rows, so that row security may apply to it.
+func (t Table) InspectAsOwner(ctx context.Context, conn *pgx.Conn) (Table, error) {
 	all := t.All()
 	layouts, err := readLayouts(ctx, conn, all)
 	if err != nil {
 		return t, err
 	}
 	inspected := t.as(layouts)
-	for _, check := range []func(context.Context, *pgx.Conn) error{inspected.CheckOwnTables, inspected.CheckChildren, inspected.CheckPartitionKey, inspected.All()[0].CheckRowSecurity, inspected.CheckRules} {
+	for _, check := range []func(context.Context, *pgx.Conn) error{inspected.CheckOwnTables, inspected.CheckChildren, inspected.CheckPartitionKey,
+		inspected.CheckRules} {
 		if err == nil {
 			err = check(ctx, conn)
 		}

@@ -4,7 +4,6 @@ import (
 	"fmt"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 )
@@ -42,9 +41,8 @@ func Adopt(f Facts, owned bool) (Move, error) {
 	}
 	switch {
 	case m.Stream && cp.Phase != record.Creating && (cp.MessageID == "" || f.Stream.Gone):
-		sql := fmt.Sprintf("UPDATE %s SET stream = %s, stream_created_at = '%s' WHERE slot = '%s'", f.Outbox.Checkpoints, quote.Literal(f.Outbox.Stream), f.Stream.Created.Format("2006-01-02 15:04:05.999999Z07:00"), f.Outbox.Slot)
 		return m, &fault.Error{What: fmt.Sprintf("stream %s no longer has message %d, which would show that it is stream %s", f.Outbox.Stream, cp.Sequence, cp.Stream),
-			Remedy: "if it is a copy with the same sequences, " + sql, SQL: sql}
+			Remedy: "check OUTBOX_STREAM; if this stream is a copy, pass --stream-end"}
 	case m.Rows && f.Outbox.Keep && (cp.Bound > 0 || f.Stream.Last != cp.Sequence):
 		return m, &fault.Error{What: fmt.Sprintf("with OUTBOX_AFTER_PUBLISH=keep the rows don't show what was published, and the copy was made before the other relay had stopped: the stream ends at sequence %d, and the checkpoint is at %d",
 			f.Stream.Last, cp.Sequence), Remedy: "stop the other relay, make the copy again, and adopt that"}

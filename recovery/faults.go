@@ -14,8 +14,9 @@ func (f Facts) checkCluster() error {
 	switch {
 	case f.moved().Rows:
 		return &fault.Error{
-			What:   fmt.Sprintf("the checkpoint was written by Postgres cluster %s and this is %s: the database was restored from a dump, upgraded or copied", cp.SystemID, server.SystemID),
-			Remedy: "to continue in the stream from this cluster: `outbox-relay adopt`", Shell: "outbox-relay adopt",
+			What: fmt.Sprintf("the checkpoint was written by Postgres cluster %s and this is %s: the database was restored from a dump, upgraded or copied", cp.SystemID, server.SystemID),
+			Remedy: "check OUTBOX_POSTGRES_URL, and keep a test copy away from the original's NATS; " +
+				"if this cluster replaces the other one, run `outbox-relay adopt`", Shell: "outbox-relay adopt",
 		}
 	case cp.Timeline > server.Timeline:
 		return &fault.Error{What: fmt.Sprintf("the checkpoint was written on timeline %d and this server is on %d: it is an old primary", cp.Timeline, server.Timeline),
@@ -28,7 +29,8 @@ func (f Facts) checkCluster() error {
 // nothing there.
 func (f Facts) checkTimeline() error {
 	if cp := f.Checkpoint; cp.Timeline != f.Server.Timeline && f.Server.Left == 0 {
-		return f.Outbox.RestartFault(fmt.Sprintf("the checkpoint was written on timeline %d: the timeline is not in the server's history", cp.Timeline), "", nil)
+		return f.Outbox.RestartFault(fmt.Sprintf("the checkpoint was written on timeline %d: the timeline is not in the server's history", cp.Timeline),
+			"connect to the server that wrote the checkpoint, or to its successor; if both are gone, ", nil)
 	}
 	return nil
 }
@@ -52,8 +54,9 @@ func (f Facts) checkStream() error {
 	if s == nil || cp.StreamCreated.Equal(s.Created) || s.Begin <= cp.Sequence && (f.Forgotten() == "" || f.older() != nil) {
 		return nil
 	}
-	return f.Outbox.RestartFault(fmt.Sprintf("stream %s was created at %s, but the checkpoint is for one created at %s with more messages of this relay: the stream was deleted and recreated",
-		cp.Stream, s.Created, cp.StreamCreated.UTC()), "run `outbox-relay adopt --stream-lost`, which keeps the slot; or, ", nil)
+	return &fault.Error{What: fmt.Sprintf("stream %s was created at %s, but the checkpoint is for one created at %s with more messages of this relay: "+
+		"the stream was deleted and recreated",
+		cp.Stream, s.Created, cp.StreamCreated.UTC()), Remedy: fault.StreamLostRemedy}
 }
 
 // checkLostSlot refuses to recreate a lost slot if the stream has lost messages, too: there is no slot left
@@ -68,17 +71,16 @@ func (f Facts) checkLostSlot() error {
 // noCheckpoint is the fault of a slot without a checkpoint: nobody knows which of its events were
 // published.
 func (f Facts) noCheckpoint() error {
-	sql := fmt.Sprintf("SELECT pg_drop_replication_slot('%s')", f.Outbox.Slot)
-	return &fault.Error{What: fmt.Sprintf("slot %s exists and has no checkpoint: it was not made by this relay, or its row in outbox_relay_checkpoints was deleted, so it isn't known which of its events were published", f.Outbox.Slot),
-		Remedy: "if nothing needs the slot, " + sql + " and start again: " + allPending, SQL: sql}
+	return f.Outbox.RestartFault(fmt.Sprintf("slot %s exists and has no checkpoint: it was not made by this relay, or its row in outbox_relay_checkpoints "+
+		"was deleted, so it isn't known which of its events were published", f.Outbox.Slot),
+		"check OUTBOX_TABLE and OUTBOX_SCHEMA, or choose another OUTBOX_SLOT; if nothing needs this slot, ", nil)
 }
 
 // forgot is the fault of a stream that has lost messages, if there is no older checkpoint to go back to.
 // The operator has to choose.
 func (f Facts) forgot(what string) error {
-	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, unrecorded_bound = 0 WHERE slot = '%s'", f.Outbox.Checkpoints, f.Stream.Last, f.Outbox.Slot)
-	return &fault.Error{What: what, SQL: sql, Remedy: "to continue after the stream's end, run `outbox-relay adopt --stream-lost`, or " + sql +
-		", and publish the lost events again from their rows: `outbox-relay verify --repair`. With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
+	return &fault.Error{What: what, Remedy: fault.StreamLostRemedy + ". Then `outbox-relay verify --repair` publishes the lost events again. " +
+		"With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
 }
 
 // Unmarked returns why the rows don't show what was published; empty: they do.
@@ -96,40 +98,32 @@ func (o Outbox) Unmarked() string {
 // publish events twice, or rows that were to be left alone.
 func (o Outbox) mayRecreate(why string) error {
 	if reason := o.Unmarked(); reason != "" {
-		return o.RestartFault(why+": events committed since then came through no slot; they are in the table with status 'pending', and "+reason, "", nil)
+		return o.RestartFault(why+": events committed since then came through no slot; they are in the table with status 'pending', and "+reason,
+			checkVariables+"set OUTBOX_BACKFILL=false, and ", nil)
 	}
 	return nil
 }
 
 // mayPublishMissed refuses to publish missed events from the table if the rows don't show what was
 // published.
-func (o Outbox) mayPublishMissed(why, remedy, sql string) error {
+func (o Outbox) mayPublishMissed(why string) error {
 	if reason := o.Unmarked(); reason != "" {
-		return &fault.Error{What: why + ". They are in the table with status 'pending', and " + reason, Remedy: remedy, SQL: sql}
+		return &fault.Error{What: why + ". They are in the table with status 'pending', and " + reason,
+			Remedy: checkVariables + "run `outbox-relay adopt --skip-missed`, which keeps the slot, and then replay the missed rows"}
 	}
 	return nil
 }
 
-// allPending says what it means to start without a checkpoint.
-const allPending = "this publishes every row that is pending then, even if the stream has it already (OUTBOX_BACKFILL=false leaves them unpublished)"
+// checkVariables begins a remedy whose fault can also come from a wrong URL or variable.
+const checkVariables = "check that OUTBOX_POSTGRES_URL and the other variables are the relay's; if they are, "
 
 // RestartFault returns a fault that only Restart fixes, or what remedy suggests before it. remedy ends
 // where the text of Restart continues.
 func (o Outbox) RestartFault(what, remedy string, cause error) error {
-	return &fault.Error{What: what, Remedy: remedy + o.Restart(), SQL: o.restartSQL(), Cause: cause}
+	return &fault.Error{What: what, Remedy: remedy + o.Restart(), Cause: cause}
 }
 
-// Restart returns the last remedy: to start again without slot and checkpoint.
+// Restart returns the last remedy: to start again with a new slot.
 func (o Outbox) Restart() string {
-	return fmt.Sprintf("to start over, SELECT pg_drop_replication_slot('%s'); %s: %s", o.Slot, o.forgetSQL(), allPending)
-}
-
-// restartSQL returns the statements for that. They also work if the slot is gone.
-func (o Outbox) restartSQL() string {
-	return fmt.Sprintf("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '%s'; %s", o.Slot, o.forgetSQL())
-}
-
-// forgetSQL returns the statement that deletes the checkpoint.
-func (o Outbox) forgetSQL() string {
-	return fmt.Sprintf("DELETE FROM %s WHERE slot = '%s'", o.Checkpoints, o.Slot)
+	return "run `outbox-relay adopt --start-over`, which says which events that loses or repeats, and asks"
 }

@@ -2,8 +2,8 @@
 // server, the publication and the stream), and one plan or one fault comes out.
 //
 // It is pure: it asks nobody and changes nothing. The relay gathers the facts and carries out the plan;
-// doctor and a standby ask the same question and only report the answer. A fault is a *fault.Error whose
-// remedy an operator can paste. recovery.go decides, and faults.go has the conditions under which a relay
+// doctor and a standby ask the same question and only report the answer. A fault is a *fault.Error with
+// a remedy. recovery.go decides, and faults.go has the conditions under which a relay
 // must not start.
 //
 // # What a start decides
@@ -170,7 +170,7 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 		}
 		plan.Missed = fmt.Sprintf("slot %s is confirmed up to %s, but this relay never confirmed more than %s: it was dropped and recreated, or advanced by hand, or copied to a standby that did not have all of its WAL (set synchronized_standby_slots): the events in between are missing from the slot",
 			f.Outbox.Slot, f.Slot.Confirmed, cp.Confirmed)
-		if err := f.Outbox.mayPublishMissed(plan.Missed, f.Outbox.Restart(), f.Outbox.restartSQL()); err != nil {
+		if err := f.Outbox.mayPublishMissed(plan.Missed); err != nil {
 			return Plan{}, err
 		}
 	}
@@ -206,9 +206,8 @@ func (f Facts) enterPhase(cp *record.Checkpoint, missed bool) error {
 			cp.Phase = record.Streaming
 		}
 	case cp.Phase == record.Backfilling && !f.Outbox.Backfill:
-		sql := fmt.Sprintf("UPDATE %s SET phase = 'streaming' WHERE slot = '%s'", f.Outbox.Checkpoints, f.Outbox.Slot)
 		return &fault.Error{What: "a backfill is not finished, and OUTBOX_BACKFILL is false",
-			Remedy: "set it to true, or, to leave its rows as they are, " + sql, SQL: sql}
+			Remedy: "set it to true, or, to leave its rows as they are, run `outbox-relay adopt --skip-missed`"}
 	case cp.Phase == record.Streaming && missed:
 		cp.Phase, cp.Backfilled = record.Backfilling, 0
 	}
@@ -235,8 +234,7 @@ func (f Facts) slotLost() string {
 // don't show which events, that is an error.
 func (o Outbox) PublicationChanged() (missed string, err error) {
 	missed = fmt.Sprintf("publication %s, or the membership of table %s in it, was changed or recreated: events inserted meanwhile may have been missed", o.Publication, o.Table)
-	sql := fmt.Sprintf("UPDATE %s SET publication_state = NULL WHERE slot = '%s'", o.Checkpoints, o.Slot)
-	return missed, o.mayPublishMissed(missed, "handle those rows, then accept the publication as it is: "+sql, sql)
+	return missed, o.mayPublishMissed(missed)
 }
 
 // Forgotten says which acknowledged messages the stream has lost; empty: none, or the stream isn't known.

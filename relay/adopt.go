@@ -2,6 +2,7 @@ package relay
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"time"
 
@@ -66,7 +67,21 @@ func (a *Adoption) Close() { a.adoption.Close() }
 // slot and the checkpoint's position stay, so no unpublished event is lost. approve gets the steps, none if the stream
 // has lost nothing, and says whether to take them. It can be repeated after an error.
 func AdoptLostStream(ctx context.Context, config Config, log *slog.Logger, approve func(steps []string) (bool, error)) error {
+	return Override(ctx, config, log, "stream-lost", approve)
+}
+
+var overrides = map[string]startup.Override{
+	"stream-lost": (*startup.Adoption).StreamLost, "stream-end": (*startup.Adoption).StreamEnd,
+	"skip-missed": (*startup.Adoption).SkipMissed, "start-over": (*startup.Adoption).StartOver,
+}
+
+// Override carries out an operator's decision where a start refuses. name is that of a flag of the command adopt: stream-lost, stream-end,
+// skip-missed or start-over. approve is as for AdoptLostStream.
+func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
+	if overrides[name] == nil {
+		return fmt.Errorf("adopt has no flag --%s", name)
+	}
 	a := newAdoption(config, log)
 	defer a.Close()
-	return a.AdoptLostStream(ctx, approve)
+	return a.Apply(ctx, overrides[name], approve)
 }

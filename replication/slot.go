@@ -121,11 +121,10 @@ func (s Slot) Check(database string) error {
 	const another = "choose another OUTBOX_SLOT"
 	own := notInName.ReplaceAllString(strings.ToLower(database), "_")
 	own = own[:min(len(own), 57)] + "_relay" // 63 bytes at most
-	sql := fmt.Sprintf("SELECT pg_drop_replication_slot('%s')", s.Name)
 	switch {
 	case s.Type != "logical" || s.Plugin != "pgoutput":
 		return &fault.Error{What: fmt.Sprintf("slot %s is a %s slot of plugin %q, and the relay needs pgoutput", s.Name, s.Type, s.Plugin),
-			Remedy: another + ", or remove it: " + sql, SQL: sql}
+			Remedy: another}
 	case s.Database != database:
 		return &fault.Error{What: fmt.Sprintf("slot %s belongs to database %q, not to %q", s.Name, s.Database, database),
 			Remedy: "a slot's name is unique in a Postgres cluster: set OUTBOX_SLOT=" + own}
@@ -133,7 +132,7 @@ func (s Slot) Check(database string) error {
 		return &fault.Error{What: fmt.Sprintf("slot %s is temporary", s.Name), Remedy: another}
 	case s.TwoPhase:
 		return &fault.Error{What: fmt.Sprintf("slot %s decodes prepared transactions before they commit (two_phase)", s.Name),
-			Remedy: another + ", or remove it: " + sql, SQL: sql}
+			Remedy: another}
 	}
 	return nil
 }

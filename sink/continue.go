@@ -20,7 +20,9 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 	}
 	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		shell := quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
+		// The administrator's shell may reach another NATS, where the stream still has its messages.
+		shell := quote.StreamCommand("info", owner.Name, "--json") + " | jq -e '.state.last_seq == 0' && " +
+			quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
 			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
 	}

@@ -99,7 +99,8 @@ func (c *Client) explainCreate(ctx context.Context, refusal *jetstream.APIError,
 func remedyCreate(code jetstream.ErrorCode, owner StreamConfig) string {
 	switch code {
 	case codeSubjectOverlap:
-		return "set " + owner.Own + "; or set OUTBOX_STREAM to the stream that has these subjects, if no other relay publishes there; or " + route.SetAny
+		return "if the consumers read that stream, set OUTBOX_STREAM to it, or, if others publish there too, " + route.SetAny +
+			"; for new consumers, set " + owner.Own
 	case codeMaxBytesRequired:
 		return "the account requires a limit for each stream: set OUTBOX_STREAM_MAX_BYTES, such as 10GiB"
 	case codeMaxStreamBytes:

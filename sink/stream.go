@@ -196,11 +196,11 @@ func (f StreamFaults) First() error { return cmp.Or(f.Kind, f.Owner, f.Subjects)
 
 func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFaults) {
 	if edit, err := unfit(config); err != nil {
-		remedy := "change or replace it, or choose another OUTBOX_STREAM"
+		remedy := "check OUTBOX_STREAM"
 		if takesEvents := config.Mirror == nil && !config.AllowMsgCounter && !config.NoAck && !config.Sealed; takesEvents {
-			remedy += "; or, to use it as it is, " + route.SetAny
+			remedy += "; to use the stream as it is, " + route.SetAny + "; or change it, if nobody depends on that setting"
 		} else {
-			remedy += "; OUTBOX_STREAM_MODE=any can't publish to it either"
+			remedy += ", and change the stream or choose another; OUTBOX_STREAM_MODE=any can't publish to it either"
 		}
 		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: remedy, Shell: edited(config.Name, edit)}
 	}
@@ -236,8 +236,8 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 		return "set " + c.Own + "; or, on both relays, " + route.SetAny
 	}
 	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
-		"otherwise delete the stream with its messages and consumers (%s), or keep them and hand the stream to this relay: %s",
-		c.Own, route.SetAny, quote.StreamCommand("rm", c.Name, "--force"), c.OwnCommand())
+		"otherwise hand the stream to this relay, with its messages and consumers: %s",
+		c.Own, route.SetAny, c.OwnCommand())
 }
 
 // edited returns a command for a change that `nats stream edit` has no flag for. edit is a jq expression on
@@ -252,15 +252,15 @@ func edited(stream, edit string) string {
 }
 
 // unfit says why no relay may use a stream of this configuration, and returns the jq expression that
-// corrects it; empty: that isn't possible in place.
+// corrects it; empty: that isn't possible in place, or could cost its consumers messages.
 func unfit(config jetstream.StreamConfig) (edit string, err error) {
 	switch {
 	case config.Mirror != nil:
 		return "", errors.New("is a mirror: nothing can be published to it")
 	case len(config.Sources) > 0:
-		return "del(.sources)", errors.New("has sources: their messages would break the order")
+		return "", errors.New("has sources: their messages would break the order")
 	case config.SubjectDeleteMarkerTTL > 0:
-		return "del(.subject_delete_marker_ttl)", errors.New("writes subject delete markers: they would come between the events")
+		return "", errors.New("writes subject delete markers: they would come between the events")
 	case config.AllowMsgCounter:
 		return "", errors.New("is a stream of counters: it takes no payload")
 	case config.AllowMsgSchedules:
@@ -270,7 +270,7 @@ func unfit(config jetstream.StreamConfig) (edit string, err error) {
 	case config.Storage == jetstream.MemoryStorage:
 		return "", errors.New("keeps its messages in memory: a restart of the server would lose them: use file storage")
 	case config.DiscardNewPerSubject:
-		return "del(.discard_new_per_subject)", errors.New("has discard_new_per_subject: a full subject would stop all others")
+		return "", errors.New("has discard_new_per_subject: a full subject would stop all others")
 	case config.NoAck:
 		return "del(.no_ack)", errors.New("has no_ack: the relay would never know what is stored")
 	case config.Sealed:

@@ -125,7 +125,7 @@ func adviseFreeing(c jetstream.StreamConfig) string {
 		return "have the consumers acknowledge their messages, and give each subject a consumer"
 	}
 	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
-		quote.StreamCommand("purge", c.Name, "--force --seq=N") + "`"
+		quote.StreamCommand("purge", c.Name, "--seq=N") + "`"
 	if c.MaxAge > 0 {
 		advice += fmt.Sprintf(", or wait until they are %s old", c.MaxAge)
 	}

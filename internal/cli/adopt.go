@@ -10,17 +10,33 @@ import (
 	"outbox-relay/ops"
 )
 
+// adoptDecisions are the flags of adopt that exclude each other.
+var adoptDecisions = []struct{ flag, usage string }{
+	{"stream-lost", "the stream was deleted, or has lost messages: continue without them"},
+	{"stream-end", "continue after the stream's last message; events can repeat"},
+	{"skip-missed", "continue without the rows that the slot has missed"},
+	{"start-over", "drop the slot, and begin with a new one; events can be lost"},
+	{"forget-publishers", "only record that nobody else publishes to the stream any more"},
+}
+
 func newAdoptCommand(std streams) *cobra.Command {
 	adopt := ops.Adopt{In: std.in, Out: std.out, Err: std.err}
-	var forgetsPublishers bool
 	cmd := &cobra.Command{
 		Use:   "adopt",
 		Short: "continue in the existing stream after a move",
-		Long:  "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.",
+		Long:  "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.\nIt says what it will do, and asks.",
 		Args:  rejectArguments,
-		RunE: func(*cobra.Command, []string) error {
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			for _, decision := range adoptDecisions {
+				switch isSet, _ := cmd.Flags().GetBool(decision.flag); {
+				case isSet && adopt.Override != "":
+					return newUsageError(cmd, "pass only one of --"+adopt.Override+" and --"+decision.flag)
+				case isSet:
+					adopt.Override = decision.flag
+				}
+			}
 			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
-				if forgetsPublishers {
+				if adopt.Override == "forget-publishers" {
 					return newAdmin(cfg, std).ForgetPublishers(ctx, adopt.DryRun, adopt.Yes)
 				}
 				adopt.Config, adopt.Log = cfg.Relay, newLogger(cfg.Log, std.err)
@@ -32,8 +48,9 @@ func newAdoptCommand(std streams) *cobra.Command {
 	flags.BoolVar(&adopt.DryRun, "dry-run", false, "only show what it finds and would do")
 	flags.DurationVar(&adopt.Wait, "wait", time.Minute, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
 	flags.BoolVar(&adopt.IDsKept, "ids-kept", false, "the restored rows have their old ids: don't check that")
-	flags.BoolVar(&adopt.StreamLost, "stream-lost", false, "the stream was deleted, or has lost messages: continue without them")
-	flags.BoolVar(&forgetsPublishers, "forget-publishers", false, "only record that nobody else publishes to the stream any more")
+	for _, decision := range adoptDecisions {
+		flags.Bool(decision.flag, false, decision.usage)
+	}
 	flags.BoolVar(&adopt.Yes, "yes", false, "do not ask")
 	return cmd
 }

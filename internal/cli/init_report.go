@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -75,7 +76,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message, next to the poller's if there is one.
 func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) error {
 	sample, err := sampleTables(ctx, conn, cfg.Relay.Table)
-	if err != nil {
+	if err != nil || postgres.HidesRows(ctx, conn, cfg.Relay.Table.String()) {
 		return err
 	}
 	backlog := proposal.Backlog
@@ -142,7 +143,7 @@ func writeMessage(report *strings.Builder, title, text string) {
 func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table, report *strings.Builder) error {
 	table.OwnSchema = "" // it may not exist yet
 	layout, err := table.ReadLayout(ctx, conn)
-	if err != nil {
+	if err != nil || postgres.HidesRows(ctx, conn, table.String()) {
 		return err
 	}
 	query, err := sweep.Inspect(ctx, conn, table.As(layout))

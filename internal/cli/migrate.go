@@ -133,7 +133,7 @@ func keepDumpsWorking(ctx context.Context, conn *pgx.Conn, table outbox.Table, l
 
 // checkAndGrant checks a migrated table as a start of the relay would, and grants the roles their privileges.
 func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, roles outbox.Roles, uses outbox.Uses) error {
-	inspected, err := table.Inspect(ctx, conn)
+	inspected, err := table.InspectAsOwner(ctx, conn)
 	if err != nil {
 		return err
 	}

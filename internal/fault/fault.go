@@ -10,7 +10,10 @@ import (
 	"outbox-relay/internal/base/quote"
 )
 
-// Error is a fault that somebody can fix.
+// Error is a fault that somebody can fix. Its remedy begins with the safe choice.
+//
+// People paste SQL and Shell unread, also if the real cause is a wrong URL, a forgotten variable, or a relay that runs elsewhere. Even then,
+// these must not lose or repeat an event, or lift a protection of the application's data. Such a step is a command that asks first.
 type Error struct {
 	What   string // what is wrong
 	Remedy string // what to do about it, in words
@@ -50,3 +53,12 @@ func Wrap(err error, format string, args ...any) error {
 	}
 	return fmt.Errorf("%s: %w", fmt.Sprintf(format, args...), err)
 }
+
+// Remedies that several packages give.
+const (
+	// StreamLostRemedy is for a stream that is missing, or lacks the checkpoint's message.
+	StreamLostRemedy = "check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM; if they are right, restore the stream, " +
+		"or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
+	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.
+	RemoveRelay = "remove the relay as in docs/operating.md#removing-the-relay"
+)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/outbox"
 )
@@ -70,6 +71,6 @@ func FindDumpRoles(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*faul
 		names, grants = append(names, r.Name), append(grants, r.Grants)
 	}
 	exclusion, sql := "--exclude-table='*.outbox_relay_*'", strings.Join(grants, "; ")
-	return []*fault.Error{{What: fmt.Sprintf("pg_dump fails for %s, which can read the application's tables but not the relay's", strings.Join(names, ", ")), SQL: sql,
-		Remedy: "if such a role makes backups, pass " + exclusion + "; or, if it may read the secret that signs events, " + sql}}, nil
+	return []*fault.Error{{What: fmt.Sprintf("pg_dump fails for %s, which can read the application's tables but not the relay's", strings.Join(names, ", ")),
+		Remedy: "if such a role makes backups, pass " + exclusion + "; or, if it may read the secret that signs events, " + quote.Statement(sql)}}, nil
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // CheckLargeObjects refuses a payload whose values are the numbers of large objects, as with JPA's @Lob. It reads a few rows, and
-// none in a database without large objects.
+// none in a database without large objects, or under row level security.
 func CheckLargeObjects(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
 	m := t.Mapping()
 	columns := slices.DeleteFunc(append([]string{t.Columns.Name("payload")}, t.Columns.PayloadColumns...), func(name string) bool {
@@ -22,7 +22,8 @@ func CheckLargeObjects(ctx context.Context, conn *pgx.Conn, t outbox.Table) erro
 	if len(columns) == 0 {
 		return nil
 	}
-	if exists, err := postgres.Value[bool](ctx, conn, `select exists (select from pg_catalog.pg_largeobject_metadata)`); !exists {
+	if exists, err := postgres.Value[bool](ctx, conn, `select exists (select from pg_catalog.pg_largeobject_metadata)
+		and not pg_catalog.row_security_active($1::text)`, m.Name); !exists {
 		return fault.Wrap(err, "look for large objects")
 	}
 	for _, name := range columns {

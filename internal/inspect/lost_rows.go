@@ -55,5 +55,5 @@ func describeLostRows(table outbox.Table, ids []string) *fault.Error {
 		What: fmt.Sprintf("parked rows of %s were deleted or marked as published, but their events were never published: %d, such as id %s",
 			table, len(ids), quote.Cut(ids[0])),
 		Remedy: "write these events again if you need them, and keep the cleanup away from parked rows (docs/operating.md#parked-rows-and-your-cleanup); " +
-			"to list them and end this report: " + quote.Statement(sql), SQL: sql}
+			"to list them and end this report: " + quote.Statement(sql)}
 }

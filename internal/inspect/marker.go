@@ -30,7 +30,6 @@ func CheckOldRows(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
 		f.Remedy += "correct their status, or OUTBOX_STATUS_PENDING"
 		return f
 	}
-	f.SQL = "UPDATE " + m.Name + " e SET status = 'published' WHERE " + doubtful
-	f.Remedy += quote.Statement(f.SQL)
+	f.Remedy += quote.Statement("UPDATE " + m.Name + " e SET status = 'published' WHERE " + doubtful)
 	return f
 }

@@ -62,10 +62,10 @@ var (
 		Remedy: endLockHolder})
 	Invisible = declare(Kind{Name: "invisible", Effect: BlocksAll, Reason: "invisible",
 		Message: "a committed transaction with events isn't visible yet: is a synchronous standby missing?", Ended: "committed transactions are visible again",
-		Remedy: "start the missing standby of Postgres, or remove it from synchronous_standby_names"})
+		Remedy: "start the missing standby of Postgres; if you remove it from synchronous_standby_names instead, a failover can lose commits"})
 	StandbySlotBehind = declare(Kind{Name: "standby_slot_behind", Effect: BlocksAll, Reason: "standby_slots",
 		Message: "a slot in synchronized_standby_slots doesn't advance: Postgres sends no event until it does", Ended: "the slots in synchronized_standby_slots advance again",
-		Remedy: "start the standby, or remove its slot from synchronized_standby_slots"})
+		Remedy: "start the standby; only if it will never be promoted, remove its slot from synchronized_standby_slots"})
 	Unrecorded = declare(Kind{Name: "unrecorded", Effect: BlocksAll, Reason: "unrecorded", DescribedByAttr: true, LogsFirstOnly: true,
 		Message: "too many events wait to be recorded", Ended: "recording keeps up again",
 		Remedy: "see in pg_stat_activity what slows down the application \"outbox-relay recorder\", such as a trigger on the outbox"})
@@ -112,7 +112,7 @@ var (
 		Remedy: "fix the cause, then `outbox-relay retry ID…` or `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "outbox_relay_leftovers has parked events without a row", Ended: "no more parked events without a row",
-		Remedy: "look at them, then delete them there"})
+		Remedy: "these are their only copies: publish them as in docs/operating.md#events-without-a-row, and delete only those that nobody needs"})
 	ParkedRowsLost = declare(Kind{Name: "parked_rows_lost", Effect: Loses,
 		Message: "rows of parked events were deleted or marked as published", Ended: "no more lost rows of parked events",
 		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})

@@ -11,7 +11,7 @@ type sign struct{ condition, description string }
 
 // describeBacklog says how old the rows are that are pending and due, and whether the poller seems to have given up on some.
 func (s *survey) describeBacklog(ctx context.Context) error {
-	if len(s.proposal.Open) > 0 {
+	if len(s.proposal.Open) > 0 || s.table.HidesRows {
 		return nil
 	}
 	m, signs := s.mapping(), s.signsOfGivingUp()

@@ -34,6 +34,7 @@ type table struct {
 	SQL          string // its qualified name, quoted where necessary
 	Related      bool   // a foreign key leads to or from it
 	Readable     bool
+	HidesRows    bool // row level security applies to the role
 	Columns      []*column
 	Generated    []string // the other columns, quoted where necessary
 }
@@ -63,7 +64,7 @@ type column struct {
 // Source of the type categories: https://www.postgresql.org/docs/current/catalog-pg-type.html
 const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.nspname, c.relname),
 	c.oid in (select unnest(array[conrelid, confrelid]) from pg_constraint where contype = 'f'),
-	has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select'),
+	has_schema_privilege(n.oid, 'usage') and has_table_privilege(c.oid, 'select'), row_security_active(c.oid),
 	(select json_agg(json_build_object(
 		'name', a.attname, 'sql', quote_ident(a.attname), 'type', format_type(t.oid, null), 'nullable', not declared.not_null,
 		'default', declared.default_value, 'literal', declared.literal is not null,
@@ -99,6 +100,14 @@ func readTables(ctx context.Context, conn *pgx.Conn) ([]*table, error) {
 	return tables, nil
 }
 
+// from returns the table as the rows e. It has none under row level security, whose policies can fail without the application's settings.
+func (t *table) from() string {
+	if t.HidesRows {
+		return "(select *, ctid from " + t.SQL + " where false) e"
+	}
+	return t.SQL + " e"
+}
+
 // Limits of a sample.
 const (
 	sampleRows       = 200
@@ -113,7 +122,7 @@ func (t *table) readSamples(ctx context.Context, conn *pgx.Conn) error {
 		list = append(list, fmt.Sprintf("left(%s::text, %d)", c.SQL, sampleCharacters))
 	}
 	var values []*string
-	rows, _ := conn.Query(ctx, fmt.Sprintf("select array[%s]::text[] from %s limit %d", strings.Join(list, ", "), t.SQL, sampleRows))
+	rows, _ := conn.Query(ctx, fmt.Sprintf("select array[%s]::text[] from %s limit %d", strings.Join(list, ", "), t.from(), sampleRows))
 	_, err := pgx.ForEachRow(rows, []any{&values}, func() error {
 		for i, c := range t.Columns {
 			if values[i] == nil {
@@ -143,7 +152,8 @@ func (t *table) countValues(ctx context.Context, conn *pgx.Conn, c, publishedAt 
 	if publishedAt != nil {
 		timed = "nullif(" + mapping.IsTimeSet(publishedAt.SQL, publishedAt.is(kindInteger)) + ", false)"
 	}
-	rows, _ := conn.Query(ctx, fmt.Sprintf("select %s::text, count(*), count(%s) from %s where %[1]s is not null group by 1 order by 2 desc, 1 limit 100", c.SQL, timed, t.SQL))
+	rows, _ := conn.Query(ctx, fmt.Sprintf("select %s::text, count(*), count(%s) from %s where %[1]s is not null group by 1 order by 2 desc, 1 limit 100",
+		c.SQL, timed, t.from()))
 	tallies, err := pgx.CollectRows(rows, pgx.RowToStructByPos[tally])
 	if err != nil {
 		return nil, fmt.Errorf("count the values of %s in %s: %w", c.SQL, t.SQL, err)

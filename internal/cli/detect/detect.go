@@ -92,6 +92,10 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	if strings.EqualFold(user.Given("OUTBOX_TABLE_LAYOUT"), "managed") {
 		s.warn("these variables are for OUTBOX_TABLE_LAYOUT=as-is, and you have set managed: unset it, since the environment overrides a file")
 	}
+	if s.table.HidesRows {
+		s.warn("row level security hides the rows of %s, so init has read none, and has not compared them with a poller's messages. The relay needs a role "+
+			"of its own with BYPASSRLS, which the application never uses. After `migrate --grant-relay`, run init again as that role", s.table.SQL)
+	}
 	s.reserveGivenColumns()
 	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
 		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.describeBacklog} {

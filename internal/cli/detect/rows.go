@@ -62,7 +62,7 @@ func (t *table) readRecentRows(ctx context.Context, conn *pgx.Conn, messages []*
 	}
 	seen := map[string]bool{}
 	for _, clause := range clauses {
-		rows, err := t.readRows(ctx, conn, t.Columns, "select * from "+t.SQL+" where $1::text[] is not null "+clause, ids)
+		rows, err := t.readRows(ctx, conn, t.Columns, "select * from "+t.from()+" where $1::text[] is not null "+clause, ids)
 		if err != nil {
 			return nil, err
 		}
@@ -95,7 +95,7 @@ func (c *column) mayBeID() bool {
 
 // hasRow reports whether any row meets the condition. It is for advice, so a statement that fails finds none.
 func (s *survey) hasRow(ctx context.Context, condition string) bool {
-	found, _ := postgres.Value[bool](ctx, s.conn, `select exists (select from `+s.table.SQL+` where `+condition+`)`)
+	found, _ := postgres.Value[bool](ctx, s.conn, `select exists (select from `+s.table.from()+` where `+condition+`)`)
 	return found
 }
 

@@ -37,7 +37,7 @@ func (s *survey) chooseSubject(ctx context.Context) (err error) {
 		}
 	}
 	if len(columns) > 0 && !isInvented {
-		rows, err = s.table.readRows(ctx, s.conn, columns, "select distinct "+listAsText(columns)+" from "+s.table.SQL)
+		rows, err = s.table.readRows(ctx, s.conn, columns, "select distinct "+listAsText(columns)+" from "+s.table.from())
 	}
 	var subjects []string
 	if !isInvented {

@@ -83,7 +83,8 @@ func (s *survey) readZoneOfRows(ctx context.Context, created []*column, zone *ti
 			when local_age < '-10 min' and utc_age >= '-10 min' then 'UTC' when utc_age < '-10 min' and local_age >= '-10 min' then $1::text
 			when local_age between '-10 min' and '10 min' then $1 when utc_age between '-10 min' and '10 min' then 'UTC' else '' end
 		from (select now() - (newest at time zone $1) as local_age, now() - (newest at time zone 'UTC') as utc_age
-			from (select max(%s) as newest from %s where %[1]s < now() + interval '1 day' and isfinite(%[1]s)) as rows) as ages`, created[0].SQL, s.table.SQL), pgtime.ZoneName(zone))
+			from (select max(%s) as newest from %s where %[1]s < now() + interval '1 day' and isfinite(%[1]s)) as rows) as ages`,
+		created[0].SQL, s.table.from()), pgtime.ZoneName(zone))
 	return shown, fault.Wrap(err, "read the times of %s in %s", created[0].SQL, s.table.SQL)
 }
 
@@ -104,8 +105,8 @@ func (s *survey) measureLeads(ctx context.Context) error {
 	}
 	for _, c := range filter(s.unused(), (*column).mayBeDue) {
 		err := s.conn.QueryRow(ctx, fmt.Sprintf(`select coalesce(max(case when at > greatest(now(), created) + interval '2 s' then %d when at > created + interval '5 s' then %d end), %d)
-			from (select %s as at, %s as created from %s e where %s = 'pending') as pending where at < '9999-01-01'`,
-			ahead, passed, level, s.timeOf(c), created, s.table.SQL, s.mapping().Marker())).Scan(&c.lead)
+			from (select %s as at, %s as created from %s where %s = 'pending') as pending where at < '9999-01-01'`,
+			ahead, passed, level, s.timeOf(c), created, s.table.from(), s.mapping().Marker())).Scan(&c.lead)
 		if err != nil {
 			return fmt.Errorf("read the times of %s in %s: %w", c.SQL, s.table.SQL, err)
 		}

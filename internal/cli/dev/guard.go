@@ -7,8 +7,9 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/internal/base/devname"
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 )
@@ -29,7 +30,7 @@ func (s *supervisor) checkAllowed(ctx context.Context) (streamState, error) {
 	}
 	var facts []string
 	if s.approved != s.db.key() && (found.outbox != s.db.key() || found.foreign > 0) {
-		if facts, err = s.db.describeRows(ctx); err != nil {
+		if facts, err = s.db.describeUse(ctx); err != nil {
 			return found, err
 		}
 	}
@@ -71,7 +72,7 @@ func (db *database) checkUnused(ctx context.Context) error {
 		return fault.Wrap(err, "read %s", postgres.CheckpointsTable)
 	}
 	return refusedError{&fault.Error{What: fmt.Sprintf("dev refuses %s: `outbox-relay run` has used it, with slot %s", db.describeServer(), slot),
-		Remedy: "use another database; or, if this one is not production, stop that relay and run `outbox-relay drop " + quote.Shell(slot) + "` with its variables"}}
+		Remedy: "use another database; or, if this one is not production, " + fault.RemoveRelay}}
 }
 
 // hasSlot reports whether the cluster has a slot, in any database.
@@ -87,8 +88,8 @@ func (db *database) describeServer() string {
 // maxCounted bounds the work on a table of production.
 const maxCounted = 1_000_000
 
-// describeRows counts the rows of each table that has some.
-func (db *database) describeRows(ctx context.Context) (facts []string, err error) {
+// describeUse lists the signs that the database is in use. An empty outbox proves nothing, since a poller may delete each row.
+func (db *database) describeUse(ctx context.Context) (facts []string, err error) {
 	tables, err := db.listTables(ctx)
 	if err == nil {
 		tables, err = postgres.Value[[]string](ctx, db.conn, `select array(select name from unnest($1::text[]) as name where pg_catalog.to_regclass(name) is not null)`, tables)
@@ -108,5 +109,46 @@ func (db *database) describeRows(ctx context.Context) (facts []string, err error
 			facts = append(facts, fmt.Sprintf("table %s has %d rows", table, rows))
 		}
 	}
-	return facts, nil
+	large, err := db.findLargeTable(ctx, tables)
+	if err != nil {
+		return nil, fmt.Errorf("look for large tables: %w", err)
+	}
+	if large != "" {
+		facts = append(facts, fmt.Sprintf("table %s has more than %d rows", large, largeTable))
+	}
+	// A walsender without a database serves a standby. Every role can read these columns.
+	readers, err := postgres.Value[[]string](ctx, db.conn, `select array(
+		select 'its server has a standby' from pg_catalog.pg_stat_replication join pg_catalog.pg_stat_activity a using (pid) where a.datid is null
+		union select 'its server has a standby' from pg_catalog.pg_replication_slots where slot_type = 'physical' and restart_lsn is not null
+		union select 'it has the replication slot ' || slot_name from pg_catalog.pg_replication_slots
+			where database = pg_catalog.current_database() and not starts_with(slot_name, $1) order by 1)`, devname.SlotPrefix)
+	return append(facts, readers...), fault.Wrap(err, "look for standbys and slots")
+}
+
+// largeTable is the number of rows above which a table is a sign of production.
+const largeTable = 100_000
+
+// findLargeTable returns such a table that is no outbox; empty: there is none. Statistics can be missing, or older than a reset of the database,
+// so they decide only where the role can't count. A row takes at least 28 bytes.
+func (db *database) findLargeTable(ctx context.Context, outboxes []string) (string, error) {
+	type candidate struct {
+		Name     string
+		CanCount bool
+		Rows     int64
+	}
+	rows, _ := db.conn.Query(ctx, `select root::regclass::text, bool_and(has_schema_privilege(relnamespace, 'USAGE'))
+			and has_table_privilege(root, 'SELECT') and not row_security_active(root), sum(greatest(reltuples, pg_stat_get_live_tuples(c.oid)))::bigint
+		from pg_catalog.pg_class c, coalesce(pg_partition_root(c.oid)::oid, c.oid) as root
+		where relkind = 'r' and relpersistence <> 't' and relnamespace <> 'pg_catalog'::regnamespace and root <> all ($1::text[]::regclass[])
+		group by root having sum(pg_relation_size(c.oid)) > 28 * $2 order by 3 desc`, outboxes, largeTable)
+	candidates, err := pgx.CollectRows(rows, pgx.RowToStructByPos[candidate])
+	for _, c := range candidates {
+		if c.CanCount {
+			c.Rows, err = postgres.Value[int64](ctx, db.conn, `select count(*) from (select from `+c.Name+` limit $1) as counted`, largeTable+1)
+		}
+		if err != nil || c.Rows > largeTable {
+			return c.Name, err
+		}
+	}
+	return "", err
 }

@@ -14,7 +14,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/devname"
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
@@ -186,8 +185,7 @@ func (s *stream) checkMessages(ctx context.Context, db *database, info jetstream
 func (s *stream) refuse(slot string) error {
 	name := s.config.Stream.Name
 	return refusedError{&fault.Error{What: fmt.Sprintf("dev refuses stream %s: `outbox-relay run` has used it", name),
-		Remedy: fmt.Sprintf("use another NATS server, or set %s; or, if this is not production, run `outbox-relay drop %s` in that relay's database, and delete the stream: %s",
-			s.config.Stream.Own, quote.Shell(slot), quote.StreamCommand("rm", name, "--force"))}}
+		Remedy: "use another NATS server, or set " + s.config.Stream.Own + "; or, if this is not production, " + fault.RemoveRelay + ", and delete the stream"}}
 }
 
 // take creates the stream, or makes dev its owner. Its messages and consumers stay.

@@ -65,7 +65,8 @@ func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table
 		f := &fault.Error{
 			What: fmt.Sprintf("this command has the default OUTBOX_TABLE, but the database has a relay's checkpoint for %s (slot %s)",
 				cmp.Or(relay.Table, "another table"), relay.Slot),
-			Remedy: "run it with that relay's variables, such as with --env-file; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION"}
+			Remedy: "check OUTBOX_POSTGRES_URL; if you mean that relay, run it with that relay's variables, such as with --env-file; " +
+				"for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION"}
 		switch {
 		case relay.Schema == t.Schema && cmp.Or(relay.Table, t.String()) == t.String():
 		case relay.Slot == t.Slot:

@@ -35,7 +35,7 @@ var Reasons = []Reason{Status, Signature, Request, Unsendable, Table, Partition}
 
 var explanations = map[Reason]struct{ subject, remedy string }{
 	Status:     {"rows that were inserted with an unknown status", "insert rows as 'pending' (or as in OUTBOX_STATUS_PENDING), and publish these as in docs/operating.md#skipped-events"},
-	Signature:  {"events of outbox_emit whose signature can't be checked", "review them as in docs/operating.md#skipped-events"},
+	Signature:  {"events of outbox_emit whose signature can't be checked", "publish or delete each one that has an id and a body as in docs/operating.md#skipped-events"},
 	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/operating.md#skipped-events"},
 	Table:      {"runs of events whose table was replaced or has left", "see the relay's log, and write these events again if you need them"},
 	Partition:  {"partitions that were attached with pending rows", "see docs/operating.md#attaching-a-partition"},
@@ -67,6 +67,9 @@ func (t Total) Describe(table, slot string) *fault.Error {
 		explanation.subject, explanation.remedy = "events for the reason "+string(t.Reason), "see the relay's log"
 	}
 	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, postgres.Literal(slot), postgres.Literal(string(t.Reason)))
+	if t.Reason == Signature { // a record with both can be the only copy of an event
+		sql += " AND (id IS NULL OR body IS NULL)"
+	}
 	return &fault.Error{What: fmt.Sprintf("the relay skipped %s: %d, such as %s", explanation.subject, t.Times, quote.Cut(t.Example)),
-		Remedy: explanation.remedy + "; then " + quote.Statement(sql), SQL: sql}
+		Remedy: explanation.remedy + "; then " + quote.Statement(sql)}
 }

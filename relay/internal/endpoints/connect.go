@@ -114,7 +114,7 @@ func ExplainConnect(err error) error {
 	case pgErr == nil:
 		f.Remedy = "check that Postgres is running and that OUTBOX_POSTGRES_URL is right"
 	case pgErr.Code == pgerrcode.InvalidCatalogName:
-		f.Remedy = "create the database, or correct OUTBOX_POSTGRES_URL"
+		f.Remedy = "correct OUTBOX_POSTGRES_URL, or create the database"
 	case class.Is(errclass.PermissionDenied):
 		f.Remedy, f.SQL = connectGrantHint(err, pgErr)
 	case pgErr.Code == pgerrcode.TooManyConnections:
@@ -137,5 +137,6 @@ func connectGrantHint(err error, refused *pgconn.PgError) (remedy, sql string) {
 		return "allow the role to connect: " + sql, sql
 	}
 	sql = "ALTER ROLE " + role + " REPLICATION"
-	return "give the role the right to replicate: " + sql + " (Amazon RDS: GRANT rds_replication TO " + role + ")", sql
+	return "connect as a role that only the relay uses, since it can then read all changes; give the role the right to replicate: " + sql +
+		" (Amazon RDS: GRANT rds_replication TO " + role + ")", sql
 }

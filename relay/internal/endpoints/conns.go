@@ -215,9 +215,9 @@ func (c *Conns) ExplainStream(err error, known bool) error {
 	case !errors.Is(err, sink.ErrNoStream):
 		return err
 	case known:
-		return c.Outbox().RestartFault(err.Error()+": the checkpoint refers to this stream, so it was deleted, or OUTBOX_NATS_URL or OUTBOX_NATS_DOMAIN is wrong", "restore it; or run `outbox-relay adopt --stream-lost`, which keeps the slot; or, ", err)
+		return &fault.Error{What: err.Error() + ": the checkpoint refers to this stream", Remedy: fault.StreamLostRemedy, Cause: err}
 	}
-	return &fault.Error{What: err.Error(), Remedy: "create it, or set OUTBOX_STREAM_CREATE=true", Cause: err,
+	return &fault.Error{What: err.Error(), Remedy: "check OUTBOX_NATS_URL and OUTBOX_STREAM; then create it, or set OUTBOX_STREAM_CREATE=true", Cause: err,
 		Shell: c.Config.Sink(c.System).Stream.Command()}
 }
 
@@ -228,7 +228,8 @@ func ExplainOwner(err error) error {
 		return err
 	}
 	return &fault.Error{What: fault.Of(err).What, Cause: err,
-		Remedy: "to continue in this stream from this cluster, stop the other relay and run `outbox-relay adopt` here", Shell: "outbox-relay adopt"}
+		Remedy: "check both URLs; if this cluster is to take over the stream, stop the other relay and run `outbox-relay adopt` here",
+		Shell:  "outbox-relay adopt"}
 }
 
 // Outbox returns the part of the configuration that package recovery needs.

@@ -176,8 +176,10 @@ func (a *Adoption) steps() (all []change) {
 }
 
 // Steps describes the steps of Adopt.
-func (a *Adoption) Steps() (all []string) {
-	for _, s := range a.steps() {
+func (a *Adoption) Steps() []string { return describeSteps(a.steps()) }
+
+func describeSteps(steps []change) (all []string) {
+	for _, s := range steps {
 		all = append(all, s.what)
 	}
 	return all

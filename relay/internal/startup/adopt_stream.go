@@ -11,44 +11,43 @@ import (
 	"outbox-relay/sink"
 )
 
-// AdoptLostStream carries out relay.AdoptLostStream, which describes it.
-func (a *Adoption) AdoptLostStream(ctx context.Context, approve func(steps []string) (bool, error)) error {
+// StreamLost is the override that relay.AdoptLostStream describes.
+func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, error) {
 	e := a.conns
 	if usesAnyStream(e) {
-		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
+		return nil, &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
 			Remedy: "create the stream again, and publish the lost events with `outbox-relay replay`"}
 	}
-	if err := a.connect(ctx); err != nil {
-		return err
+	if err := checkSameStream(f); err != nil {
+		return nil, err
 	}
-	found, err := a.readLoss(ctx)
-	if err != nil {
-		return err
+	_, err := e.Client.Describe(ctx, e.Config.Sink(e.System).Stream)
+	if err == nil {
+		err = AddStream(ctx, e, &f)
 	}
-	if approved, err := approve(describeLoss(found)); err != nil || !approved {
-		return err
+	if err != nil && !errors.Is(err, sink.ErrNoStream) {
+		return nil, err
 	}
-	if err := a.checkIdle(ctx); err != nil {
-		return err
+	ofStream, ofCheckpoint := describeLoss(f)
+	if ofStream == "" {
+		return nil, nil
 	}
-	switch claimed, err := e.DB.Store.Claim(ctx); {
-	case err != nil:
-		return err
-	case claimed.Sequence != found.Checkpoint.Sequence:
-		return errors.New("nothing was done: a relay has published meanwhile")
-	}
+	return []change{{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }}, {ofCheckpoint, a.continueAtEnd}}, nil
+}
+
+// continueStream records the loss, and opens or creates the stream.
+func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (err error) {
 	if err := a.recordLoss(ctx, found); err != nil {
 		return err
 	}
 	// Events that were stored and not recorded get their old sequences again, so a mirror has each once.
+	e := a.conns
 	stream := e.Config.Sink(e.System).Stream
 	stream.FirstSequence = found.Checkpoint.Sequence + 1
 	if e.Stream, err = e.Client.ContinueStream(ctx, stream); errors.Is(err, sink.ErrNoStream) {
 		return fmt.Errorf("%w: create it, and run this command again: %s", err, stream.Command())
-	} else if err != nil {
-		return err
 	}
-	return e.DB.Store.ContinueAfter(ctx, e.Stream.Last, e.Stream.Created)
+	return err
 }
 
 // recordLoss records for verify which messages are lost.
@@ -64,41 +63,23 @@ func (a *Adoption) recordLoss(ctx context.Context, found recovery.Facts) error {
 	return record.NoteLoss(ctx, kept)
 }
 
-// readLoss returns facts with a checkpoint. Their stream is nil if it doesn't exist.
-func (a *Adoption) readLoss(ctx context.Context) (recovery.Facts, error) {
-	e := a.conns
-	found, err := ReadFacts(ctx, e, new(Past))
-	if err != nil {
-		return found, err
-	}
-	if found.Checkpoint == nil || found.Checkpoint.Stream != found.Outbox.Stream {
-		return found, fmt.Errorf("nothing was done: slot %s has no checkpoint for stream %s: check OUTBOX_SLOT and OUTBOX_STREAM", found.Outbox.Slot, found.Outbox.Stream)
-	}
-	switch _, err := e.Client.Describe(ctx, e.Config.Sink(e.System).Stream); {
-	case errors.Is(err, sink.ErrNoStream):
-		return found, nil
-	case err != nil:
-		return found, err
-	}
-	err = AddStream(ctx, e, &found)
-	return found, err
-}
-
-func describeLoss(f recovery.Facts) (steps []string) {
+// describeLoss returns what becomes of the stream, which is nil if it doesn't exist, and of the checkpoint; empty: nothing is lost.
+func describeLoss(f recovery.Facts) (ofStream, ofCheckpoint string) {
+	const writeStream = "write the new stream into the checkpoint"
 	cp, s := f.Checkpoint, f.Stream
 	switch {
 	case s == nil:
-		return []string{fmt.Sprintf("create stream %s, which continues at sequence %d, from the OUTBOX_STREAM_* settings (if yours had others, as a work queue does, create it first)",
-			cp.Stream, cp.Sequence+1), "write the new stream into the checkpoint"}
+		return fmt.Sprintf("create stream %s, which continues at sequence %d, from the OUTBOX_STREAM_* settings "+
+			"(if yours had others, as a work queue does, create it first)", cp.Stream, cp.Sequence+1), writeStream
 	case f.Forgotten() == "" && (s.Begin <= cp.Sequence || s.Created.Equal(cp.StreamCreated)):
-		return nil
+		return "", ""
 	case s.Last == 0:
-		return []string{fmt.Sprintf("move the empty stream %s, so that it continues at sequence %d", cp.Stream, cp.Sequence+1), "write the new stream into the checkpoint"}
+		return fmt.Sprintf("move the empty stream %s, so that it continues at sequence %d", cp.Stream, cp.Sequence+1), writeStream
+	case s.Last < cp.Sequence:
+		ofStream = fmt.Sprintf("use sequences %d to %d again: mirrors and sources that have them skip the new messages, so recreate them; "+
+			"or delete the stream first, and this command creates one that continues the sequence", s.Last+1, cp.Sequence)
+	default:
+		ofStream = "keep the stream as it is"
 	}
-	steps = []string{fmt.Sprintf("move the checkpoint from sequence %d to %d, the end of stream %s", cp.Sequence, s.Last, cp.Stream)}
-	if s.Last < cp.Sequence {
-		steps = append(steps, fmt.Sprintf("use sequences %d to %d again: mirrors and sources that have them skip the new messages, so recreate them; "+
-			"or delete the stream first, and this command creates one that continues the sequence", s.Last+1, cp.Sequence))
-	}
-	return steps
+	return ofStream, fmt.Sprintf("move the checkpoint from sequence %d to %d, the end of stream %s", cp.Sequence, s.Last, cp.Stream)
 }

@@ -68,8 +68,8 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 			return nil
 		case len(ids) == 0:
 			sql := strings.Join(slices.Compact(statements), "; ")
-			return &fault.Error{What: fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows), SQL: sql,
-				Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; if they need no event, " + quote.Statement(sql)}
+			return &fault.Error{What: fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows),
+				Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; only if none of them is ever to be published, " + quote.Statement(sql)}
 		}
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err

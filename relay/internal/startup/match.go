@@ -261,10 +261,7 @@ func (o *opening) explainAmbiguous(ctx context.Context, err error) error {
 	if noted := e.DB.Store.NoteForeign(ctx); noted != nil {
 		return noted
 	}
-	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, foreign_seen = false, unrecorded_bound = 0 WHERE slot = '%s'",
-		e.Outbox().Checkpoints, e.Stream.Last, e.DB.Table.Slot)
-	return &fault.Error{What: err.Error(), Cause: err, SQL: sql,
-		Remedy: "if others publish to the stream, " + route.SetAny + ": that sends these events again. Otherwise " +
-			fmt.Sprintf("find out which events after %s were delivered; then, to continue after message %d and publish every event after the checkpoint again, %s",
-				o.from.Checkpoint.Position, e.Stream.Last, sql)}
+	return &fault.Error{What: err.Error(), Cause: err,
+		Remedy: "if others publish to the stream, " + route.SetAny + "; otherwise run `outbox-relay adopt --stream-end`. " +
+			fmt.Sprintf("Both lose nothing, and can repeat events after %s", o.from.Checkpoint.Position)}
 }

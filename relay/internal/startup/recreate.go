@@ -145,10 +145,9 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 // slot, nothing shows which one it was.
 func (o *opening) ambiguousTail(cp record.Checkpoint, sequence uint64) error {
 	e := o.conns
-	sql := fmt.Sprintf("UPDATE %s SET stream_sequence = %d, message_id = NULL, unrecorded_bound = 0 WHERE slot = '%s'", e.Outbox().Checkpoints, e.Stream.Last, e.DB.Table.Slot)
 	return &fault.Error{What: fmt.Sprintf("message %d of stream %s, after the checkpoint at %d, is gone, and so is the slot that it could be matched with: it isn't known which events are stored",
 		sequence, e.Stream.Name, cp.Sequence),
-		Remedy: "see which of the pending rows were delivered, and set their status to 'published'; then, to publish the other ones, " + sql, SQL: sql}
+		Remedy: "run `outbox-relay adopt --stream-end`: the relay then publishes all pending rows, so first mark those that you know were delivered"}
 }
 
 // recordUnmatched marks the rows of messages that belong to no event of the slot as published: they were

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
@@ -84,14 +83,9 @@ func (o *opening) isFromTwin(m window.Message) bool {
 
 // otherOutboxFault returns the choices of an outbox that has a slot and has published nothing. Both keep the slot.
 func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
-	config := e.Config.Sink(e.System).Stream
-	update := func(set string) string {
-		return fmt.Sprintf("UPDATE %s SET %s, unrecorded_bound = 0 WHERE slot = %s", e.Outbox().Checkpoints, set, quote.Literal(config.Slot))
-	}
-	move := update(fmt.Sprintf("stream = %s, stream_sequence = 0, phase = 'creating'", quote.Literal(config.OwnName)))
-	return &fault.Error{What: describeRival(e.Stream, m), SQL: move,
-		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and %s; or, if that outbox is retired, %s",
-			route.SetAny, config.Own, move, update(fmt.Sprint("stream_sequence = ", e.Stream.Last)))}
+	return &fault.Error{What: describeRival(e.Stream, m),
+		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and run `outbox-relay adopt --stream-end`; if that outbox is retired, only run that command",
+			route.SetAny, e.Config.Sink(e.System).Stream.Own)}
 }
 
 // arrivals follows the messages that a twin adds to the stream during a start.
@@ -113,7 +107,8 @@ func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 			return err
 		case twin != nil && allLanded:
 			return &fault.Error{What: fmt.Sprintf("another copy of this database still publishes to stream %s (message %d): this one is a clone, or the old primary is still running", e.Stream.Name, twin.Sequence),
-				Remedy: "on a clone, run `outbox-relay drop`, and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own + "; after a failover, stop the old primary and start the relay again"}
+				Remedy: "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay +
+					", and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own}
 		case asked.Sub(o.arrivals.latest) >= originalSilence:
 			return nil
 		}

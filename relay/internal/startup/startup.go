@@ -209,7 +209,8 @@ func (o *opening) reportPending(ctx context.Context) error {
 	}
 	pending, err := e.DB.Tables.Usable().HasPending(ctx, e.DB.SQL)
 	if pending {
-		e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(), "remedy", "OUTBOX_BACKFILL=true")
+		e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(),
+			"remedy", "if they need events, run `outbox-relay replay`: a later OUTBOX_BACKFILL=true doesn't publish them")
 	}
 	return err
 }
@@ -249,11 +250,11 @@ func reportOpenTransactions(ctx context.Context, e *endpoints.Conns) {
 		case gid != "":
 			e.Report.Board.Withdraw(problem.SlotAwaitsTransaction)
 			e.Report.Board.Raise(problem.SlotAwaitsPrepared, "", "slot", e.DB.Table.Slot, "gid", gid, "database", database, "since", since,
-				"remedy", fmt.Sprintf("in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s", gid))
+				"remedy", fmt.Sprintf("let its transaction manager finish it; if that is gone, in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s", gid))
 		default:
 			e.Report.Board.Withdraw(problem.SlotAwaitsPrepared)
 			e.Report.Board.Raise(problem.SlotAwaitsTransaction, "", "slot", e.DB.Table.Slot, "pid", pid, "since", since,
-				"remedy", fmt.Sprintf("end it, or SELECT pg_terminate_backend(%d)", pid))
+				"remedy", fmt.Sprintf("wait for it, or let the application end it; to roll back its work, SELECT pg_terminate_backend(%d)", pid))
 		}
 	}
 }

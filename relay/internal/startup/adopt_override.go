@@ -1,0 +1,170 @@
+package startup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/replication"
+)
+
+// Override is an operator's decision where a start refuses, because events could be lost or repeated. It returns the steps, which say so, and
+// changes nothing. The facts have no stream and no publication yet.
+type Override func(*Adoption, context.Context, recovery.Facts) ([]change, error)
+
+// Apply shows the steps of an override to approve, and takes them if it agrees. It can be repeated after an error.
+func (a *Adoption) Apply(ctx context.Context, override Override, approve func(steps []string) (bool, error)) error {
+	if err := a.connect(ctx); err != nil {
+		return err
+	}
+	found, err := ReadFacts(ctx, a.conns, new(Past))
+	if err != nil {
+		return err
+	}
+	steps, err := override(a, ctx, found)
+	if err != nil {
+		return err
+	}
+	if approved, err := approve(describeSteps(steps)); err != nil || !approved {
+		return err
+	}
+	if err := a.claimUnchanged(ctx, found.Checkpoint); err != nil {
+		return err
+	}
+	for _, step := range steps {
+		if err := step.do(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// claimUnchanged claims the checkpoint, which may be nil, unless a relay has run since it was read.
+func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) error {
+	if err := a.checkIdle(ctx); err != nil || read == nil {
+		return err
+	}
+	claimed, err := a.conns.DB.Store.Claim(ctx)
+	if err == nil && !claimed.UpdatedAt.Equal(read.UpdatedAt) {
+		return errors.New("nothing was done: a relay has published meanwhile")
+	}
+	return err
+}
+
+// SkipMissed is the override for rows that the slot doesn't deliver, where nothing shows which of them were published.
+func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, error) {
+	if err := AddPublication(ctx, a.conns, &f); err != nil {
+		return nil, err
+	}
+	_, refusal := recovery.Decide(f)
+	f.Outbox.Keep, f.Outbox.Backfill = false, true
+	plan, err := recovery.Decide(f)
+	if refusal == nil || err != nil || plan.Action != recovery.Resume { // missed rows are not what stops the relay
+		return nil, refusal
+	}
+	cp := plan.Checkpoint
+	cp.Phase, cp.Publication, cp.Confirmed = record.Streaming, f.Publication, max(cp.Confirmed, plan.Confirmed)
+	return []change{{"continue without the rows that the slot doesn't deliver: they stay unpublished until you replay them; the slot keeps its events",
+		func(ctx context.Context) error { return a.conns.DB.Store.Begin(ctx, cp) }}}, nil
+}
+
+// StartOver is the override for a slot that is lost or can't be read, or has no checkpoint.
+func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
+	e := a.conns
+	slot, err := replication.FindSlot(ctx, e.DB.SQL, f.Outbox.Slot)
+	if err != nil {
+		return nil, err
+	}
+	if slot != nil {
+		steps = append(steps, change{fmt.Sprintf("drop slot %s with %d bytes of unread WAL: its events of outbox_emit and of deleted rows are LOST FOR GOOD, "+
+			"and so is all that another program has yet to read from it", slot.Name, slot.Lag()), func(ctx context.Context) error {
+			_, err := e.DB.SQL.Exec(ctx, `select pg_catalog.pg_drop_replication_slot($1)`, slot.Name)
+			return fault.Wrap(err, "drop slot %s", slot.Name)
+		}})
+	}
+	if f.Checkpoint == nil && slot == nil {
+		return nil, nil
+	}
+	rows := "the rows that are pending then stay unpublished until you replay them, if OUTBOX_BACKFILL stays false"
+	switch {
+	case f.Outbox.Backfill && f.Outbox.Keep:
+		rows = "it publishes ALL ROWS AGAIN, unless you set OUTBOX_BACKFILL=false"
+	case f.Outbox.Backfill:
+		rows = "it publishes every pending row, even if the stream has it already"
+	}
+	if f.Checkpoint != nil {
+		if err := a.checkStreamKept(ctx, f); err != nil {
+			return nil, err
+		}
+	}
+	return append(steps, change{"let the next start create a new slot: " + rows, func(ctx context.Context) error {
+		if f.Checkpoint == nil {
+			return nil
+		}
+		return e.DB.Store.Renew(ctx, record.Checkpoint{Phase: record.Creating, SystemID: e.System.ID, Timeline: e.System.Timeline,
+			Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last})
+	}}), nil
+}
+
+// checkStreamKept opens the checkpoint's stream, and refuses another one, or one that has lost messages. Only StreamLost records that gap.
+func (a *Adoption) checkStreamKept(ctx context.Context, f recovery.Facts) error {
+	if err := checkSameStream(f); err != nil {
+		return err
+	}
+	if err := AddStream(ctx, a.conns, &f); err != nil || f.Forgotten() == "" {
+		return err
+	}
+	return &fault.Error{What: f.Forgotten(), Remedy: fault.StreamLostRemedy}
+}
+
+func checkSameStream(f recovery.Facts) error {
+	if f.Checkpoint != nil && f.Checkpoint.Stream == f.Outbox.Stream {
+		return nil
+	}
+	return fmt.Errorf("nothing was done: slot %s has no checkpoint for stream %s: check OUTBOX_SLOT, OUTBOX_STREAM and OUTBOX_STREAM_MODE",
+		f.Outbox.Slot, f.Outbox.Stream)
+}
+
+// StreamEnd is the override for a stream whose messages can't be matched with the checkpoint, or that has another name.
+func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
+	e, cp := a.conns, f.Checkpoint
+	if cp == nil || cp.Stream == route.AnyStream || usesAnyStream(e) { // a start matches nothing then
+		return nil, nil
+	}
+	if cp.Stream != f.Outbox.Stream {
+		steps = append(steps, change{fmt.Sprintf("leave stream %s, whose consumers get no more events, for stream %s, and create that if necessary",
+			cp.Stream, f.Outbox.Stream), a.leaveStream})
+	} else if err := a.checkStreamKept(ctx, f); err != nil || e.Stream.Last == cp.Sequence {
+		return nil, err
+	}
+	return append(steps, change{fmt.Sprintf("continue after the last message of stream %s: no event is lost, and those after %s that it has had already REPEAT",
+		f.Outbox.Stream, cp.Position), func(ctx context.Context) error {
+		return pgx.BeginFunc(ctx, e.DB.SQL, func(pgx.Tx) error {
+			return endpoints.InOrder(ctx, a.rename, a.continueAtEnd)
+		})
+	}}), nil
+}
+
+// leaveStream opens the configured stream, and records that verify needn't find the earlier events there.
+func (a *Adoption) leaveStream(ctx context.Context) error {
+	if err := a.conns.OpenStream(ctx, nil); err != nil {
+		return err
+	}
+	facts, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	return facts.NoteOtherStreams(ctx)
+}
+
+func (a *Adoption) continueAtEnd(ctx context.Context) error {
+	return a.conns.DB.Store.ContinueAfter(ctx, a.conns.Stream.Last, a.conns.Stream.Created)
+}
