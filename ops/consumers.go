@@ -27,14 +27,14 @@ type ConsumersStatus struct {
 	denied bool
 }
 
-// readConsumers lists the consumers. findStuck also reads the next message of each that has made no progress lately.
-func (a Admin) readConsumers(ctx context.Context, findStuck bool) ConsumersStatus {
+// readConsumers lists the consumers. With sightings, it also reads the next message of each that has made no progress lately.
+func (a Admin) readConsumers(ctx context.Context, sightings *streamview.Sightings) ConsumersStatus {
 	s := ConsumersStatus{Durable: []streamview.Consumer{}, Exact: true}
 	err := a.useEachStream(ctx, func(stream *streamview.Stream) error {
 		all, complete, err := stream.Consumers(ctx)
 		s.Count, s.Exact, all = s.Count+len(all), s.Exact && complete, all[:min(len(all), listedConsumers)]
-		for i := 0; findStuck && err == nil && i < len(all); i++ {
-			all[i].Stuck, err = stream.FindStuck(ctx, all[i])
+		for i := 0; sightings != nil && err == nil && i < len(all); i++ {
+			all[i].Stuck, err = stream.FindStuck(ctx, all[i], *sightings)
 		}
 		if s.Durable = append(s.Durable, all...); a.usesAnyStream() {
 			s.Streams = append(s.Streams, stream.Name)

@@ -26,7 +26,7 @@ func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
 		if !r.Status().NATS { // don't compete with the relay for a connection
 			return &ConsumersStatus{Error: new("the relay is not connected to NATS")}, 0
 		}
-		list := admin.readConsumers(ctx, false)
+		list := admin.readConsumers(ctx, nil)
 		if list.denied {
 			*list.Error += "; the relay tries again within an hour, or at its next start"
 			return &list, deniedPause

@@ -70,15 +70,15 @@ type examination struct {
 	group  string  // that of the checks that are being added
 	checks []Check // the result
 
-	sql     *pgx.Conn          // a read-only session; nil: no connection
-	server  relay.Server       // version, wal_level and whether it is a standby
-	system  replication.System // the cluster's identity; its ID is empty where no replication connection was possible
-	slot    *replication.Slot  // nil: it does not exist
-	facts   *recovery.Facts    // what a start of the relay would decide by
-	table   bool               // it exists, with its columns and what migrate makes
-	publish bool               // the publication has no fault
-	client  *sink.Client       // nil: no connection
-	stream  *sink.Description  // nil: it does not exist
+	sql        *pgx.Conn          // a read-only session; nil: no connection
+	server     relay.Server       // version, wal_level and whether it is a standby
+	system     replication.System // the cluster's identity; its ID is empty where no replication connection was possible
+	inspection *inspection        // for the finders, over sql; nil: their facts could not be read
+	facts      *recovery.Facts    // what a start of the relay would decide by
+	table      bool               // it exists, with its columns and what migrate makes
+	publish    bool               // the publication has no fault
+	client     *sink.Client       // nil: no connection
+	stream     *sink.Description  // nil: it does not exist
 }
 
 // patience is how long all checks of one end may take together.
@@ -150,7 +150,8 @@ func show(w io.Writer, found interface{ text() string }, asJSON bool) error {
 // add adds a check with this state. The fault carries its texts, also where nothing is wrong.
 func (e *examination) add(name, state string, f *fault.Error) {
 	found := strings.Join(strings.Fields(f.What), " ") // pgx reports several hosts on lines of their own
-	e.checks = append(e.checks, Check{Group: e.group, Name: name, State: state, Found: found, Remedy: f.PrintableRemedy(), SQL: quote.Statement(f.SQL), Shell: f.Shell})
+	remedy := strings.ReplaceAll(f.PrintableRemedy(), "run `outbox-relay doctor`", "see the other checks and the relay's log")
+	e.checks = append(e.checks, Check{Group: e.group, Name: name, State: state, Found: found, Remedy: remedy, SQL: quote.Statement(f.SQL), Shell: f.Shell})
 }
 
 // ok adds a check that found nothing wrong; found is a format.

@@ -15,7 +15,7 @@ import (
 // eventChecks are the names of the checks for events that would be published never, twice or late.
 var eventChecks = []string{"statuses", "skipped", "marker", "ids", "unique_keys", "old_rows", "payloads", "time_zone", "backups", "other_publisher", "sweep"}
 
-// checkEvents reports events that the relay doesn't publish. Skips are only a warning, since anybody who may connect can cause one.
+// checkEvents reports events that the relay doesn't publish.
 func (e *examination) checkEvents(ctx context.Context) {
 	tables, _, err := e.Config.Table.Join(ctx, e.sql)
 	if err == nil {
@@ -24,6 +24,14 @@ func (e *examination) checkEvents(ctx context.Context) {
 	if err != nil || !e.table {
 		e.skip("the table differs from what migrate creates", eventChecks...)
 		return
+	}
+	if e.inspection == nil {
+		e.skip("the relay's tables could not be read", "statuses", "skipped", "other_publisher")
+	} else {
+		e.inspection.admin.Table = tables
+		e.report(ctx, "statuses", "the newest rows have a known status")
+		e.report(ctx, "skipped", "the relay has recorded no skipped row or message")
+		e.report(ctx, "other_publisher", "the relay has lately found no row that somebody else had marked")
 	}
 	check := func(name, state string, find tableFinder, good string) {
 		switch found, err := find(ctx, e.sql, tables); {
@@ -38,12 +46,6 @@ func (e *examination) checkEvents(ctx context.Context) {
 	checkZone := func(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
 		return inspect.CheckZone(ctx, conn, t, e.zone)
 	}
-	severity := stateFault
-	if !e.Config.Backfill { // rows from before the slot are left alone on purpose
-		severity = stateWarning
-	}
-	check("statuses", severity, findUnknownStatuses, "the newest rows have a known status")
-	check("skipped", stateWarning, findSkips, "the relay has recorded no skipped row or message")
 	check("marker", stateFault, findInEach(inspect.CheckMarkerValues), "no type or constraint refuses the values that the relay writes")
 	check("ids", stateFault, findInEach(checkUniqueIDs), "none is known to repeat")
 	check("unique_keys", stateWarning, findInEach(inspect.CheckUniqueKeys), "none lets a pending row absorb a later change")
@@ -55,7 +57,6 @@ func (e *examination) checkEvents(ctx context.Context) {
 	check("payloads", stateFault, findInEach(inspect.CheckLargeObjects), "none refers to a large object")
 	check("time_zone", stateWarning, findInEach(checkZone), "no default writes the time of another zone than "+pgtime.ZoneName(tables.Columns.Zone))
 	check("backups", stateWarning, inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")
-	check("other_publisher", stateWarning, findOtherPublisher, "the relay has lately found no row that somebody else had marked")
 	if tables.Columns.FollowsRows {
 		check("sweep", stateWarning, sweep.FindUnindexed, "it reads only rows that are pending and due")
 	} else {

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -17,8 +18,8 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
 	"outbox-relay/recovery"
-	"outbox-relay/relay"
 	"outbox-relay/sink"
 )
 
@@ -211,7 +212,11 @@ func (e *examination) publishedSubjects() []string {
 func (e *examination) checkStreamFaults(ctx context.Context) {
 	faults, config := e.stream.Faults, e.stream.Config
 	e.check("stream_kind", faults.Kind, "%s storage, and no setting that adds other messages", strings.ToLower(config.Storage.String()))
-	e.checkStreamSubjects()
+	e.inspection = cmp.Or(e.inspection, &inspection{status: &Status{}}) // these finders need no Postgres
+	e.inspection.status.Stream.sharedSubject = e.stream.Stream.SharedSubject
+	if e.judge("stream_subjects", faults.Subjects) {
+		e.report(ctx, "stream_subjects", "%s", strings.Join(config.Subjects, ", "))
+	}
 	switch {
 	case e.system.ID == "":
 		e.skip("the owner can't be checked without Postgres", "stream_owner")
@@ -220,19 +225,6 @@ func (e *examination) checkStreamFaults(ctx context.Context) {
 		e.checkUnownedStream(ctx)
 	default:
 		e.ok("stream_owner", "created by this relay")
-	}
-}
-
-// checkStreamSubjects reports subjects that the stream lacks, and subjects of other publishers, which slow the relay down.
-func (e *examination) checkStreamSubjects() {
-	missing, shared := e.stream.Faults.Subjects, e.stream.Stream.SharedSubject
-	switch cp := e.checkpoint(); {
-	case missing == nil && cp != nil && cp.Others != "":
-		e.warn("stream_subjects", relay.OthersFault(cp.Others))
-	case missing == nil && shared != "":
-		e.warn("stream_subjects", describeShared(shared))
-	default:
-		e.check("stream_subjects", missing, "%s", strings.Join(e.stream.Config.Subjects, ", "))
 	}
 }
 
@@ -401,7 +393,8 @@ func (e *examination) checkStreamCheckpoint(ctx context.Context) {
 	if err == nil {
 		plan, err = recovery.Decide(*e.facts)
 	}
-	if e.judgeFixed("stream_checkpoint", plan.Forgotten, err) {
-		e.ok("stream_checkpoint", "the stream has, or had, the checkpoint's message")
+	if err == nil && plan.Forgotten != "" {
+		err = &fault.Error{What: plan.Forgotten, Remedy: problem.StreamMismatch.Remedy}
 	}
+	e.check("stream_checkpoint", err, "the stream has, or had, the checkpoint's message")
 }

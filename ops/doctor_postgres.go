@@ -52,8 +52,8 @@ func (e *examination) postgres(ctx context.Context) {
 		return
 	}
 	e.checkTable(ctx)
-	e.checkEvents(ctx)
 	e.checkSlots(ctx)
+	e.checkEvents(ctx)
 }
 
 // connectPostgres connects as the relay does, and reports whether that worked.

@@ -7,8 +7,38 @@ import (
 	"outbox-relay/internal/problem"
 )
 
-// checkProblems adds the problems that status reports and that no other check covers, each under the name of its
-// kind. Doctor judges the two servers, so a problem that only the running relay reports is a warning.
+// report adds a check from the finders whose kinds name it. good is a format for its text if they find nothing.
+func (e *examination) report(ctx context.Context, name, good string, args ...any) {
+	found := e.inspection.run(ctx, func(f finder) bool { return f.kind.Check == name })
+	if len(found) == 0 {
+		e.ok(name, good, args...)
+		return
+	}
+	e.addProblems(name, found[0].Kind, found)
+}
+
+// addProblems adds one check for those of the problems that have this kind. Whatever stops all events is a fault, except that no relay runs. So is
+// a problem that fails wait, unless anybody who may connect can cause it, or its rows may be left out on purpose.
+func (e *examination) addProblems(name string, k *problem.Kind, found []problem.Problem) {
+	var faults []*fault.Error
+	for _, p := range found {
+		if p.Kind == k {
+			faults = append(faults, p.Fault())
+		}
+	}
+	isExcused := k == problem.NoRelay || k == problem.Skipped || k == problem.UnknownStatuses && !e.Config.Backfill
+	switch {
+	case faults == nil:
+	case k == problem.NotChecked:
+		e.skip(joinFaults(faults).What, name)
+	case !isExcused && (k.Effect == problem.BlocksAll || k.EndsWait):
+		e.add(name, stateFault, joinFaults(faults))
+	default:
+		e.warn(name, joinFaults(faults))
+	}
+}
+
+// checkProblems adds the problems that status reports and that no other check covers, each under the name of its kind.
 func (e *examination) checkProblems(ctx context.Context) {
 	if e.sql == nil || !e.table || e.server.Recovery {
 		return // the checks of Postgres have said why
@@ -21,20 +51,10 @@ func (e *examination) checkProblems(ctx context.Context) {
 		return
 	}
 	for _, k := range problem.Kinds {
-		var faults []*fault.Error
-		for _, p := range status.found {
-			if p.Kind == k && k.Check == "" {
-				faults = append(faults, p.Fault())
-			}
-		}
-		switch {
-		case faults == nil:
-		case k == problem.NotChecked:
-			e.skip(joinFaults(faults).What, "problems")
-		case hasFinder(k) && (k.Effect == problem.BlocksAll || k.EndsWait):
-			e.add(k.Name, stateFault, joinFaults(faults))
-		default:
-			e.warn(k.Name, joinFaults(faults))
+		if k == problem.NotChecked {
+			e.addProblems("problems", k, status.found)
+		} else if k.Check == "" {
+			e.addProblems(k.Name, k, status.found)
 		}
 	}
 }

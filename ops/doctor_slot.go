@@ -3,13 +3,10 @@ package ops
 import (
 	"context"
 	"fmt"
-	"time"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/recovery"
 	"outbox-relay/replication"
 )
@@ -17,75 +14,38 @@ import (
 // slotChecks are the names of the checks of slot and checkpoint. The first four are about the slot.
 var slotChecks = []string{"slot", "slot_wal", "slot_reader", "slot_failover", "checkpoint", "publication_state"}
 
-// checkSlots reads the facts by which a start decides, and checks slot and checkpoint. A slot that does not
-// exist is no fault here: whether it should is judged with the checkpoint.
+// checkSlots reads the facts by which a start decides, and checks slot and checkpoint.
 func (e *examination) checkSlots(ctx context.Context) {
 	if !e.table {
 		e.skip("the table differs from what migrate creates", slotChecks...)
 		return
 	}
 	facts, err := e.Facts(ctx)
+	if err == nil {
+		e.inspection, err = e.newAdmin().newInspection(ctx, e.sql)
+	}
 	if !e.judge("slot", err) {
 		e.skip("slot and checkpoint could not be read", slotChecks[1:]...)
 		return
 	}
 	e.facts = &facts
-	e.slot, err = replication.FindSlot(ctx, e.sql, e.Config.Table.Slot)
-	switch {
-	case !e.judge("slot", err):
-	case e.slot == nil:
+	switch s := e.inspection.status; {
+	case s.awaitsFirstRun():
 		e.ok("slot", "%s does not exist", e.Config.Table.Slot)
-		e.skip("there is no slot", "slot_wal", "slot_reader", "slot_failover")
+		e.skip("there is no slot", slotChecks[1:4]...)
+	case s.slot == nil || s.slot.Lost() || s.slot.Check(s.database) != nil:
+		e.report(ctx, "slot", "")
+		e.skip("the slot can't be used", slotChecks[1:4]...)
+		if s.slot != nil && s.slot.Check(s.database) != nil { // nothing can be decided by another program's slot
+			e.facts = nil
+		}
 	default:
-		e.checkSlot(ctx)
+		e.report(ctx, "slot", "%s (%s), confirmed up to %s", s.slot.Name, s.slot.Plugin, s.slot.Confirmed)
+		e.report(ctx, "slot_wal", "%s", s.Slot.describeWAL())
+		e.report(ctx, "slot_reader", "a relay reads from it (walsender %d), %s behind", s.slot.Reader.PID, size(s.slot.Lag()))
+		e.checkFailover(s.slot)
 	}
 	e.checkCheckpoint(ctx)
-}
-
-// checkSlot checks the slot itself. Where it is not a relay's of this database, the facts are discarded,
-// since nothing can be decided by them.
-func (e *examination) checkSlot(ctx context.Context) {
-	database, err := postgres.Value[string](ctx, e.sql, `select pg_catalog.current_database()`) // the URL may not name it
-	if err == nil {
-		err = e.slot.Check(database)
-	}
-	if !e.judge("slot", err) {
-		e.facts = nil
-		e.skip("the slot doesn't belong to a relay of this database", "slot_wal", "slot_reader", "slot_failover")
-		return
-	}
-	if e.slot.Lost() {
-		e.warn("slot", &fault.Error{What: fmt.Sprintf("%s is invalidated: %s", e.slot.Name, replication.Why(e.slot.Invalidation)),
-			Remedy: "start the relay: it publishes the missed events from the table, or prints your options"})
-	} else {
-		e.ok("slot", "%s (%s), confirmed up to %s", e.slot.Name, e.slot.Plugin, e.slot.Confirmed)
-	}
-	e.checkSlotWAL()
-	e.checkReader()
-	e.checkFailover()
-}
-
-// checkSlotWAL checks whether the WAL that the slot needs exists, and will remain. It warns early: when
-// less may still be written until the slot is in danger (safe_wal_size) than the slot holds back already.
-func (e *examination) checkSlotWAL() {
-	s := e.slot
-	found := fmt.Sprintf("wal_status is %s, %s held", s.WALStatus, size(s.Held()))
-	if s.SafeWALSize != nil {
-		found += ", " + size(*s.SafeWALSize) + " left until the slot is in danger"
-	}
-	switch {
-	case s.WALStatus == "lost": // what that means for events is judged with the checkpoint
-		if s.Invalidation != "" {
-			found += " (invalidated: " + s.Invalidation + ")"
-		}
-		loosen, sql := loosened(s.Invalidation)
-		e.warn("slot_wal", &fault.Error{What: found, Remedy: "start the relay; then " + loosen, SQL: sql})
-	case s.WALStatus == "unreserved", s.SafeWALSize != nil && *s.SafeWALSize < s.Held():
-		e.warn("slot_wal", &fault.Error{What: found, Remedy: "let the relay catch up now, and raise max_slot_wal_keep_size",
-			SQL: "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf()"})
-	default:
-		e.ok("slot_wal", "%s", found)
-	}
 }
 
 // loosened returns the setting to change so that Postgres does not invalidate a slot again for that reason,
@@ -96,48 +56,16 @@ func loosened(invalidation string) (remedy, sql string) {
 	case "idle_timeout":
 		return "raise idle_replication_slot_timeout, or set it to 0", "ALTER SYSTEM SET idle_replication_slot_timeout = 0; SELECT pg_reload_conf()"
 	case "", "wal_removed":
-		return "raise max_slot_wal_keep_size", "ALTER SYSTEM SET max_slot_wal_keep_size = '50GB'; SELECT pg_reload_conf()"
+		return "raise max_slot_wal_keep_size", ""
 	}
 	return "see the log of Postgres", ""
 }
 
-// checkReader checks that a relay reads from the slot. If none has for long, the slot may belong to a relay
-// that is gone, and the remedy includes dropping it.
-func (e *examination) checkReader() {
-	s := e.slot
-	if s.Active {
-		e.ok("slot_reader", "a relay reads from it (walsender %d), %s behind", s.Reader.PID, size(s.Lag()))
-		return
-	}
-	found := "no relay reads from it"
-	if s.InactiveSince != nil {
-		found += ", inactive since " + s.InactiveSince.UTC().Format("2006-01-02 15:04:05") + " UTC"
-	}
-	f := &fault.Error{What: fmt.Sprintf("%s: Postgres keeps more and more WAL for it, %s so far", found, size(s.Held())), Remedy: "start a relay"}
-	if e.mayBeAbandoned() {
-		f.Remedy, f.Shell = "start a relay; if you removed it for good, drop the slot:", "outbox-relay drop "+e.Config.Table.Slot
-	}
-	e.warn("slot_reader", f)
-}
-
-// mayBeAbandoned applies the function of that name to the slot. A time that is not known does not speak
-// against it.
-func (e *examination) mayBeAbandoned() bool {
-	written, left := abandonedAfter, abandonedAfter
-	if e.facts.Checkpoint != nil {
-		written = time.Since(e.facts.Checkpoint.UpdatedAt)
-	}
-	if e.slot.InactiveSince != nil {
-		left = time.Since(*e.slot.InactiveSince)
-	}
-	return mayBeAbandoned(written, left)
-}
-
 // checkFailover checks whether standbys get a copy of the slot. Without one, a promotion loses the slot,
 // and the relay publishes what is pending from the table.
-func (e *examination) checkFailover() {
+func (e *examination) checkFailover(s *replication.Slot) {
 	c := e.sql.Config()
-	switch s := e.slot; {
+	switch {
 	case s.Failover == nil:
 		e.ok("slot_failover", "this version of Postgres can't fail over slots: after a promotion, pending events are published from the table")
 	case *s.Failover:
@@ -172,11 +100,8 @@ func (e *examination) checkCheckpoint(ctx context.Context) {
 	case !e.judgeFixed("checkpoint", plan.Missed, err):
 	case cp == nil:
 		e.ok("checkpoint", "none: no relay has run yet; the first run creates it and the slot")
-	case cp.Foreign:
-		e.warn("checkpoint", &fault.Error{What: "messages of other publishers were seen in the stream, which limits recovery after an outage",
-			Remedy: "allow only the relay's user to publish on its subjects; or " + route.SetAny})
 	default:
-		e.ok("checkpoint", "%s, at %s/%d, %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), describePlace(cp.Stream, fmt.Sprint(cp.Sequence)))
+		e.report(ctx, "checkpoint", "%s, at %s/%d, %s", cp.Phase, cp.Position.Commit, cp.Position.Number(), describePlace(cp.Stream, fmt.Sprint(cp.Sequence)))
 	}
 	// Until the slot is created, no checkpoint depends on the publication.
 	if cp == nil || cp.Phase == record.Creating {

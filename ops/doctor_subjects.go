@@ -22,12 +22,12 @@ import (
 // sampleOwnSubjects returns the subjects of pending and recent rows, with what becomes of them in the relay's own stream, which needn't exist yet.
 func (e *examination) sampleOwnSubjects(ctx context.Context) (ours ourStreams) {
 	if e.sql == nil || !e.table {
-		return ours
+		return ourStreams{err: &fault.Error{What: "see the checks of Postgres"}}
 	}
 	admin := e.newAdmin()
 	admin.onlyReads, admin.inspects = true, true
 	var samples []rowread.SubjectSample
-	_ = admin.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) { // other checks report a table that can't be read
+	ours.err = admin.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		samples, err = rowread.SampleSubjects(ctx, conn, admin.Table, admin.Sink.Message)
 		return err
 	})
@@ -53,6 +53,8 @@ func (e *examination) checkRowSubjects(name string, ours ourStreams) {
 		e.add(name, stateFault, pending)
 	case recent != nil:
 		e.warn(name, recent)
+	case ours.err != nil:
+		e.skip("the rows can't be read: "+fault.Of(ours.err).What, name)
 	default:
 		e.ok(name, "no recent or pending row lacks a stream")
 	}

@@ -74,7 +74,7 @@ func (e *examination) checkOthers(ctx context.Context) {
 		_, err = tableset.Check(ctx, e.sql, joined)
 	}
 	if err == nil && len(unpublished) > 0 {
-		err = &fault.Error{What: "not published: " + strings.Join(unpublished, ", "), Remedy: "their events stay pending: run migrate", Shell: "outbox-relay migrate"}
+		err = describeUnpublished(unpublished)
 	}
 	e.check("other_tables", err, "%d more are published", len(joined.All())-1)
 	e.checkOtherMigrations(ctx, joined.All()[1:])

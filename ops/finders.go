@@ -2,8 +2,10 @@ package ops
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -12,6 +14,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
@@ -31,8 +34,9 @@ type inspection struct {
 	configured outbox.Table // all tables
 	conn       *pgx.Conn
 	status     *Status
-	maxPages   int  // that the search for passed rows may read
-	blocked    bool // a problem stops all events
+	facts      *provenance.Record // empty without a checkpoint
+	maxPages   int                // that the search for passed rows may read
+	blocked    bool               // a problem stops all events
 }
 
 // finders has all finders. Status and doctor run them all, wait those whose kind ends it, and a relay those that it
@@ -43,6 +47,7 @@ var finders = []finder{
 	{problem.NotAdvancing, fromFacts((*Status).findStandstill), true},
 	{problem.StreamMismatch, fromFacts((*Status).findStreamMismatch), true},
 	{problem.StreamRefuses, fromFacts((*Status).findStreamFault), true},
+	{problem.StreamGap, findStreamGaps, false},
 	{problem.RowsPassed, findPassedRows, false},
 	{problem.Skipped, inTables(findSkips), false},
 	{problem.UnknownStatuses, inRows(findUnknownStatuses), false},
@@ -98,7 +103,13 @@ func (a Admin) newInspection(ctx context.Context, conn *pgx.Conn) (*inspection, 
 		return nil, err
 	}
 	s.take(slot, progress)
-	in := &inspection{admin: a, configured: a.Table, conn: conn, status: s, maxPages: commandPages}
+	in := &inspection{admin: a, configured: a.Table, conn: conn, status: s, facts: &provenance.Record{}, maxPages: commandPages}
+	if s.database, err = postgres.Value[string](ctx, conn, `select pg_catalog.current_database()`); err == nil && s.Checkpoint != nil {
+		in.facts, err = provenance.Read(ctx, conn, a.Table)
+	}
+	if err != nil {
+		return nil, err
+	}
 	s.failingTables, in.admin.Table, err = readTableProblems(ctx, conn, a.Table)
 	return in, err
 }
@@ -165,18 +176,38 @@ func notChecked(kind *problem.Kind, what, remedy string) problem.Problem {
 // findPassedRows needs a relay that advances, and rows that show their outcomes. If all events are stopped, another
 // finder has said so.
 func findPassedRows(ctx context.Context, in *inspection) ([]*fault.Error, error) {
-	if in.blocked || in.admin.Table.Mode == outbox.Keep || in.status.Rows.Error != nil {
+	if in.blocked || in.status.Checkpoint == nil || in.admin.Table.Mode == outbox.Keep || in.status.Rows.Error != nil {
 		return nil, nil
 	}
 	return inspect.FindPassedRows(ctx, in.conn, in.admin.Table, in.maxPages, !in.admin.leavesRowsOut())
 }
 
+func findStreamGaps(_ context.Context, in *inspection) (found []*fault.Error, _ error) {
+	for _, loss := range in.facts.OpenLosses() {
+		f := &fault.Error{What: fmt.Sprintf("the stream has lost messages %d to %d, as adopt found at %s UTC: their events are neither repaired nor accepted",
+			loss.First, loss.Last, loss.At.UTC().Format(time.DateTime))}
+		switch {
+		case in.admin.Table.Mode == outbox.Delete:
+			f.Remedy = "their rows are deleted: write these events again if you need them, and then run `outbox-relay verify --accept-gaps`"
+		case in.admin.usesAnyStream():
+			f.Remedy = "publish them again with `outbox-relay replay`, and then run `outbox-relay verify --accept-gaps`"
+		}
+		found = append(found, f)
+	}
+	return found, nil
+}
+
 func findUnpublishedTables(ctx context.Context, in *inspection) (found []*fault.Error, _ error) {
 	names, err := tableset.Unpublished(ctx, in.conn, in.configured)
 	if len(names) > 0 {
-		found = listOf(&fault.Error{What: "not published: " + strings.Join(names, ", "), Remedy: "their events stay pending: `outbox-relay migrate`", Shell: "outbox-relay migrate"})
+		found = listOf(describeUnpublished(names))
 	}
 	return found, err
+}
+
+func describeUnpublished(names []string) *fault.Error {
+	return &fault.Error{What: "not published: " + strings.Join(names, ", "), Remedy: "their events stay pending: `outbox-relay migrate`",
+		Shell: "outbox-relay migrate"}
 }
 
 func findMissingTable(_ context.Context, in *inspection) ([]*fault.Error, error) {

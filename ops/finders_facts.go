@@ -20,15 +20,15 @@ func (s *Status) findUnusableSlot() *fault.Error {
 	switch {
 	case s.Slot == nil && s.Checkpoint == nil:
 		return &fault.Error{What: "the slot does not exist: no relay has run yet", Remedy: "start a relay: `outbox-relay run` creates the slot"}
-	case s.Slot == nil && s.Checkpoint.Phase == string(record.Streaming):
+	case s.Slot == nil && !s.awaitsFirstRun():
 		return &fault.Error{What: "the slot is gone: events committed since then are only in the table", Remedy: "start the relay: it publishes them from the table, or prints your options"}
 	case s.Slot == nil:
 		return &fault.Error{What: "the slot is not created yet", Remedy: "creating it waits for open transactions: see the relay's log, or start the relay"}
-	case s.Slot.Plugin != "pgoutput":
-		return &fault.Error{What: "the slot's plugin is " + s.Slot.Plugin + ", not pgoutput: it doesn't belong to a relay", Remedy: "choose another OUTBOX_SLOT"}
+	case s.slot.Check(s.database) != nil:
+		return fault.Of(s.slot.Check(s.database))
 	case s.Slot.WALStatus == "lost":
-		loosen, _ := loosened(s.Slot.InvalidationReason)
-		return &fault.Error{What: "the slot is lost: " + replication.Why(s.Slot.InvalidationReason),
+		loosen, sql := loosened(s.Slot.InvalidationReason)
+		return &fault.Error{What: "the slot is lost: " + replication.Why(s.Slot.InvalidationReason), SQL: sql,
 			Remedy: loosen + ", and start the relay: it publishes the missed events from the table, or prints your options"}
 	case s.Checkpoint == nil:
 		return &fault.Error{What: "the slot has no checkpoint: it was not made by this relay, or the row was deleted", Remedy: "start the relay: it prints your options"}
@@ -36,15 +36,31 @@ func (s *Status) findUnusableSlot() *fault.Error {
 	return nil
 }
 
-func (s *Status) findSlotAtRisk() *fault.Error {
-	if s.Slot == nil || s.Slot.WALStatus != "unreserved" {
-		return nil
-	}
-	return &fault.Error{}
+// awaitsFirstRun reports whether the slot is missing only because no relay has created it yet.
+func (s *Status) awaitsFirstRun() bool {
+	return s.Slot == nil && (s.Checkpoint == nil || s.Checkpoint.Phase == string(record.Creating))
 }
 
-// findIdleSlot advises to drop the slot only if its relay may never come back. A time that is not known does not
-// speak against that.
+// findSlotAtRisk reports a slot that has used over half of its limit. Its statement at least doubles that limit.
+func (s *Status) findSlotAtRisk() *fault.Error {
+	if s.Slot == nil || s.Slot.SafeWALSize == nil || *s.Slot.SafeWALSize >= s.Slot.HeldBytes && s.Slot.WALStatus != "unreserved" {
+		return nil
+	}
+	megabytes := 2*(s.Slot.HeldBytes+max(0, *s.Slot.SafeWALSize))>>20 + 1
+	return &fault.Error{What: "the slot may be lost soon: " + s.Slot.describeWAL(),
+		SQL: fmt.Sprintf("ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf()", megabytes)}
+}
+
+func (s *SlotStatus) describeWAL() string {
+	safe := "no limit"
+	if s.SafeWALSize != nil {
+		safe = size(max(0, *s.SafeWALSize)) + " left until the slot is in danger"
+	}
+	return fmt.Sprintf("wal_status %s, holds %s of WAL, %s", s.WALStatus, size(s.HeldBytes), safe)
+}
+
+// findIdleSlot mentions removing the relay only if it has neither written its checkpoint nor held the slot for long: an idle relay
+// writes none. A time that is not known counts as long.
 func (s *Status) findIdleSlot() *fault.Error {
 	if s.Slot == nil || s.Slot.Active {
 		return nil
@@ -60,16 +76,10 @@ func (s *Status) findIdleSlot() *fault.Error {
 	switch {
 	case s.Relay != nil && s.Relay.State == string(relay.Halted):
 		f.Remedy = problem.Halted.Remedy
-	case mayBeAbandoned(written, left):
-		f.Remedy = "start a relay; if you removed it for good: `outbox-relay drop " + s.Slot.Name + "`"
+	case min(written, left) >= abandonedAfter:
+		f.Remedy = "start a relay; if it is retired for good, " + fault.RemoveRelay
 	}
 	return f
-}
-
-// mayBeAbandoned reports whether the slot's relay may never come back. written is how long ago it wrote its
-// checkpoint, left how long ago it left the slot. Both must be long: an idle relay writes no checkpoint.
-func mayBeAbandoned(written, left time.Duration) bool {
-	return min(written, left) >= abandonedAfter
 }
 
 // findStandstill reports rows that were inserted since the checkpoint last moved, and have waited for long while a
@@ -88,10 +98,12 @@ func (s *Status) findStreamMismatch() *fault.Error {
 	switch c := s.Checkpoint; {
 	case c != nil && c.Stream == route.AnyStream && s.Stream.Name != c.Stream && s.Stream.Name != "":
 		return &fault.Error{What: "the last relay has run with OUTBOX_STREAM_MODE=any, and this command has own", Remedy: "run this command with the relay's variables"}
-	case c == nil || s.Stream.LastSequence == nil:
+	case c == nil || s.Stream.LastSequence == nil && !s.Stream.isMissing:
 	case c.Stream != s.Stream.Name:
 		return &fault.Error{What: "the checkpoint belongs to stream " + c.Stream + ", not " + s.Stream.Name, Remedy: "correct OUTBOX_STREAM"}
-	case *s.Stream.LastSequence < uint64(c.StreamSequence):
+	case s.Stream.isMissing && c.Phase == string(record.Streaming):
+		return &fault.Error{What: *s.Stream.Error + ", and the checkpoint refers to it", Remedy: fault.StreamLostRemedy}
+	case !s.Stream.isMissing && *s.Stream.LastSequence < uint64(c.StreamSequence):
 		return &fault.Error{What: "the stream ends before the checkpoint: the broker has lost messages, or this is another stream"}
 	}
 	return nil
@@ -119,12 +131,8 @@ func (s *Status) findSharedStream() *fault.Error {
 	if s.Stream.sharedSubject == "" {
 		return nil
 	}
-	return describeShared(s.Stream.sharedSubject)
-}
-
-func describeShared(subject string) *fault.Error {
-	return &fault.Error{What: "the relay never publishes on " + subject + ", so it expects other publishers: events are sent one at a time to keep their order, which is much slower",
-		Remedy: problem.StreamShared.Remedy}
+	return &fault.Error{What: "the relay never publishes on " + s.Stream.sharedSubject +
+		", so it expects other publishers: events are sent one at a time to keep their order, which is much slower"}
 }
 
 func (s *Status) findParked() *fault.Error {
@@ -162,7 +170,7 @@ func (s *Status) findLockedRows() *fault.Error {
 
 // findUnreadFacts lists the facts that could not be read. The finders that need them find nothing.
 func (s *Status) findUnreadFacts() (unread []problem.Problem) {
-	if s.Stream.Error != nil {
+	if s.Stream.Error != nil && !s.Stream.isMissing { // the first run creates it, or findStreamMismatch reports it
 		unread = append(unread, notChecked(problem.StreamRefuses, "the stream could not be read: "+*s.Stream.Error, "run `outbox-relay doctor`; events committed meanwhile wait in the slot"))
 	}
 	if s.Rows.Error != nil {

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 )
 
@@ -16,7 +17,7 @@ const (
 )
 
 // Journal is a slog.Handler that keeps the last warnings and errors for the status page, and hands every
-// record on. It shows what the log shows, and so no secret. Safe for concurrent use.
+// record on. It shows what the log shows, and so no secret, but no row's values. Safe for concurrent use.
 type Journal struct {
 	next  slog.Handler   // the log itself
 	attrs string         // what WithAttrs has added, as text
@@ -73,7 +74,7 @@ func (j *Journal) keep(r slog.Record) {
 func written(group string, a slog.Attr) string {
 	value := a.Value.Resolve()
 	if value.Kind() != slog.KindGroup {
-		return "\n" + group + a.Key + ": " + value.String()
+		return "\n" + group + a.Key + ": " + quote.HideValues(value.String())
 	}
 	var text strings.Builder
 	for _, inner := range value.Group() {

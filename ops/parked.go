@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/inspect/locate"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/outbox"
 )
 
@@ -35,7 +35,7 @@ func (a Admin) readParked(ctx context.Context) (list parkedList, validFor time.D
 	list.err = a.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		list.Failed, list.Exact, list.Rows, err = a.Table.Failures(ctx, conn, parkedListed)
 		for i, row := range list.Rows {
-			list.Rows[i].Reason = locate.HideReason(row.Reason)
+			list.Rows[i].Reason = quote.HideValues(row.Reason)
 		}
 		return err
 	})

@@ -18,9 +18,12 @@ import (
 	"outbox-relay/sink"
 )
 
+// subjectVisitor visits the subjects of the rows that are to be published again.
+type subjectVisitor func(visit func(rowread.SubjectSample) error) error
+
 // checkRoom refuses to publish so many rows again if that would push unread messages out of the stream. With force it only warns.
 // It also says what a stream delivers again whose consumers remove its messages, and reports whether it is one.
-func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64, force bool) (isConsumed bool, err error) {
+func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64, subjects subjectVisitor, force bool) (isConsumed bool, err error) {
 	if n == 0 {
 		return false, nil
 	}
@@ -32,6 +35,19 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 		printLine(a.Err, "Stream %s is a work queue or keeps messages by interest: its consumers get up to %s again, also events that they have acknowledged.", stream.Name, rows(n))
 	}
 	unread, limit := stream.CountEvicted(ctx, info, uint64(n))
+	if unread == 0 && info.Config.MaxMsgsPerSubject > 0 && !info.Config.DiscardNewPerSubject {
+		added := map[string]uint64{}
+		err := subjects(func(sample rowread.SubjectSample) error {
+			if route.MatchesAny(info.Config.Subjects, sample.Subject) {
+				added[sample.Subject] += uint64(sample.Rows)
+			}
+			return nil
+		})
+		if err != nil {
+			return isConsumed, err
+		}
+		unread, limit = stream.CountEvictedBySubject(ctx, info, added), "max_msgs_per_subject"
+	}
 	if unread == 0 {
 		return isConsumed, nil
 	}
@@ -47,13 +63,16 @@ var errNoRoom = errors.New("nothing was replayed")
 
 // checkRoomForReplay is checkRoom for a command that also works without NATS.
 func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen outbox.Selection, n int64, force bool) error {
+	subjects := func(visit func(rowread.SubjectSample) error) error {
+		return rowread.VisitChosenSubjects(ctx, conn, a.Table, chosen, a.Sink.Message, visit)
+	}
 	err := a.useStream(ctx, func(view *streamview.Stream) (err error) {
 		byStream := map[string]int64{view.Name: n}
 		if a.usesAnyStream() {
-			byStream, err = a.countByStream(ctx, conn, view.NewLookup(), chosen, force)
+			byStream, err = a.countByStream(ctx, view.NewLookup(), subjects, force)
 		}
 		for _, name := range slices.Sorted(maps.Keys(byStream)) {
-			_, refused := a.checkRoom(ctx, view.Named(name), byStream[name], force)
+			_, refused := a.checkRoom(ctx, view.Named(name), byStream[name], subjects, force)
 			err = errors.Join(err, refused)
 		}
 		return err
@@ -67,10 +86,10 @@ func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen ou
 
 // countByStream counts the chosen rows by their streams. It refuses rows that would wait, since all new events wait for a replay. With
 // force it only warns.
-func (a Admin) countByStream(ctx context.Context, conn *pgx.Conn, lookup *streamview.Lookup, chosen outbox.Selection, force bool) (map[string]int64, error) {
+func (a Admin) countByStream(ctx context.Context, lookup *streamview.Lookup, subjects subjectVisitor, force bool) (map[string]int64, error) {
 	byStream := map[string]int64{}
 	var harm string
-	err := rowread.VisitChosenSubjects(ctx, conn, a.Table, chosen, a.Sink.Message, func(sample rowread.SubjectSample) error {
+	err := subjects(func(sample rowread.SubjectSample) error {
 		stream, obstacle := lookup.FindStream(ctx, sample.Subject)
 		if obstacle != nil && !errors.Is(obstacle, route.ErrNoStream) {
 			return obstacle

@@ -38,16 +38,15 @@ func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, 
 		if err := in.status.noteUncounted(ctx, in.admin, in.admin.count(ctx, in.conn, in.status)); err != nil {
 			return err
 		}
-		a.Sink, a.Table.Slot = in.admin.Sink, in.admin.Table.Slot // they may be those of dev
 		var reported []problem.Problem
-		in.status.Relay, reported = a.askRelay(ctx)
+		in.status.Relay, reported = in.askRelays(ctx)
 		_, in.blocked = problem.FirstBlocking(reported)
 		if !a.withoutNATS {
 			withStreams := in.admin.withStreams(in.conn)
 			reported = append(reported, withStreams.readStreams(ctx, in.status)...)
 			in.blocked = in.blocked || slices.ContainsFunc(reported, func(p problem.Problem) bool { return p.Kind == problem.EventWaits })
 			if in.status.Stream.Error == nil {
-				in.status.Consumers = new(withStreams.readConsumers(ctx, true))
+				in.status.Consumers = new(withStreams.readConsumers(ctx, in.newSightings()))
 			}
 			in.blocked = in.blocked || in.status.Stream.Error != nil
 		}
@@ -78,7 +77,7 @@ func toProblems(found []problem.Problem) []Problem {
 
 // take fills in what Postgres says of slot, checkpoint, batch and leftovers.
 func (s *Status) take(slot *replication.Slot, p checkpoint.Progress) {
-	s.At = p.At.UTC()
+	s.At, s.slot = p.At.UTC(), slot
 	s.Leftovers = LeftoversStatus{Waiting: p.Waiting, Refused: p.Refused, Kept: p.Kept}
 	if p.Refused > 0 {
 		s.Leftovers.Refusal = &p.Refusal

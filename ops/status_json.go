@@ -6,6 +6,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
+	"outbox-relay/replication"
 )
 
 // Status is what `status --json` prints. Names and meanings are stable; a later release may add members.
@@ -27,6 +28,8 @@ type Status struct {
 	Batch        *BatchStatus       `json:"batch"`    // the present or the last one; null: there was never any
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
 
+	slot          *replication.Slot // the source of Slot
+	database      string
 	failingTables []*fault.Error    // the problems that the relay has recorded for its tables
 	found         []problem.Problem // the source of Problems
 }
@@ -82,6 +85,7 @@ type StreamStatus struct {
 	Bytes         *uint64      `json:"bytes"`         // that these take
 	Fault         *string      `json:"fault"`         // why it can't take the relay's messages at present; null: it can
 	fault         *fault.Error // Fault with its remedy
+	isMissing     bool         // NATS has no such stream
 	sharedSubject string       // see sink.Stream
 }
 

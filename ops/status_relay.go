@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"outbox-relay/internal/problem"
+	"outbox-relay/relay"
 )
 
 // hasListener reports whether a program accepts connections on addr.
@@ -33,14 +34,25 @@ func (a Admin) askRelay(ctx context.Context) (state *RelayStatus, reported []pro
 	if at.Trouble != "" && !slices.ContainsFunc(at.Problems, func(p Problem) bool { return p.Effect == string(problem.BlocksAll) }) {
 		at.Problems = append(at.Problems, Problem{What: at.Trouble, Kind: problem.SessionFailed.Name, Remedy: "see its log for details; /readyz says when the problem is over"})
 	}
-	for _, p := range at.Problems {
-		kind := cmp.Or(problem.Named(p.Kind), &problem.Kind{Name: p.Kind, Effect: problem.Effect(p.Effect)})
-		if kind.Effect == problem.BlocksAll {
-			p.What = "the relay on this machine is " + at.State + ": " + p.What
-		}
-		if !hasFinder(kind) {
-			reported = append(reported, problem.Problem{Kind: kind, What: p.What, Remedy: p.Remedy})
+	reported = fromProblems(at.Problems)
+	for i, p := range reported {
+		if p.Kind.Effect == problem.BlocksAll && !isPublishing(relay.State(at.State)) {
+			reported[i].What = "the relay on this machine is " + at.State + ": " + p.What
 		}
 	}
 	return &RelayStatus{State: at.State, Trouble: at.Trouble}, reported
+}
+
+func isPublishing(state relay.State) bool {
+	return state == relay.Streaming || state == relay.Backfilling
+}
+
+// fromProblems returns those of a relay's problems that no finder finds.
+func fromProblems(listed []Problem) (found []problem.Problem) {
+	for _, p := range listed {
+		if kind := cmp.Or(problem.Named(p.Kind), &problem.Kind{Name: p.Kind, Effect: problem.Effect(p.Effect)}); !hasFinder(kind) {
+			found = append(found, problem.Problem{Kind: kind, What: p.What, Remedy: p.Remedy})
+		}
+	}
+	return found
 }

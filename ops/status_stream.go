@@ -43,7 +43,7 @@ func (a Admin) readStream(ctx context.Context, stream sink.StreamConfig) StreamS
 	defer cancel()
 	usage, err := a.usage(limited, stream)
 	if err != nil {
-		s.Error = new(err.Error())
+		s.Error, s.isMissing = new(err.Error()), errors.Is(err, sink.ErrNoStream)
 		if errors.Is(err, context.DeadlineExceeded) {
 			*s.Error = fmt.Sprintf("NATS does not answer within %s: check that it is running and that OUTBOX_NATS_URL is right", streamTimeout)
 		}

@@ -10,6 +10,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/problem"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.
@@ -61,13 +62,16 @@ func wrap(text string, width int) []string {
 }
 
 // text is the status for people: one paragraph for each part, and the problems at the end, where a terminal
-// leaves them in view.
+// leaves them in view. One that stops all events also comes first.
 func (s *Status) text() string {
 	var r report
+	if p, isBlocked := problem.FirstBlocking(s.found); isBlocked {
+		r.line("BLOCKED", "%s", p.What)
+	}
 	if s.Relay != nil {
 		r.line("relay", "%s, here", s.Relay.State)
 	} else if s.Slot != nil && s.Slot.Active {
-		r.line("relay", "not asked for its own problems: none answers on OUTBOX_HTTP_ADDR")
+		r.line("relay", "not asked for its warnings: none answers on OUTBOX_HTTP_ADDR")
 	}
 	s.slotText(&r)
 	s.lagText(&r)
@@ -94,11 +98,7 @@ func (s *Status) slotText(r *report) {
 		}
 	}
 	r.line("slot", "%s (%s): %s", s.Slot.Name, s.Slot.Plugin, use)
-	safe := "no limit"
-	if s.Slot.SafeWALSize != nil {
-		safe = size(*s.Slot.SafeWALSize) + " left until the slot is in danger"
-	}
-	r.line("", "wal_status %s, holds %s of WAL, %s", s.Slot.WALStatus, size(s.Slot.HeldBytes), safe)
+	r.line("", "%s", s.Slot.describeWAL())
 	r.line("", "restart %s, confirmed %s", s.Slot.RestartLSN, s.Slot.ConfirmedLSN)
 }
 

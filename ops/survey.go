@@ -2,10 +2,12 @@ package ops
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 )
@@ -21,9 +23,12 @@ const (
 
 // Survey runs the finders of status next to a relay until ctx ends, and puts their results on its board. So its log,
 // its metrics and its page also show the problems that the relay doesn't meet by itself. A survey has its own short
-// connections, and never makes the relay unready.
+// connections, and never makes the relay unready. Survey also records why events wait: see blockage.go.
 func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
-	s := surveyor{admin: a, relay: r, consumers: newCache(a.surveyConsumers)}
+	var sharing sync.WaitGroup
+	defer sharing.Wait()
+	sharing.Go(func() { a.shareBlockage(ctx, r) })
+	s := surveyor{admin: a, relay: r}
 	when := schedule{wanted: r.Board().SurveyWanted(), first: firstSurveyAfter, then: surveyInterval}
 	when.run(ctx, func(ctx context.Context) time.Duration {
 		began := time.Now()
@@ -36,7 +41,15 @@ func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
 type surveyor struct {
 	admin     Admin
 	relay     *relay.Relay
-	consumers *cache[*ConsumersStatus]
+	consumers ConsumersStatus // as they were last listed
+	listed    time.Time
+}
+
+// surveySettings lets no write of an observation wait for a standby.
+func surveySettings() map[string]string {
+	settings := outbox.CensusSettings()
+	settings["application_name"], settings["synchronous_commit"] = "outbox-relay survey", "local"
+	return settings
 }
 
 // survey makes one survey if the relay is streaming. A standby leaves it to the relay that holds the slot, and a
@@ -49,15 +62,13 @@ func (s *surveyor) survey(ctx context.Context) {
 	isBlocked := before.Trouble.Why != "" || s.relay.Board().Has(problem.EventWaits)
 	isSurveyed := func(f finder) bool { return !f.firstHand }
 	var found []problem.Problem
-	settings := outbox.CensusSettings()
-	settings["application_name"] = "outbox-relay survey"
-	err := s.admin.inspect(ctx, settings, func(in *inspection) error {
+	err := s.admin.inspect(ctx, surveySettings(), func(in *inspection) error {
 		in.maxPages, in.blocked = surveyPages, isBlocked
 		if err := in.status.noteUncounted(ctx, in.admin, in.admin.listFailures(ctx, in.conn, in.status)); err != nil {
 			return err
 		}
 		if before.NATS {
-			in.status.Consumers = s.consumers.get(ctx)
+			in.status.Consumers = s.listConsumers(ctx, in)
 		}
 		found = in.run(ctx, isSurveyed)
 		return nil
@@ -83,11 +94,17 @@ func (s *surveyor) survey(ctx context.Context) {
 	board.Replace(problem.NotChecked, byKind[problem.NotChecked])
 }
 
-// surveyConsumers lists the consumers for one survey. Only a denial stays valid, since the server logs each one.
-func (a Admin) surveyConsumers(ctx context.Context) (*ConsumersStatus, time.Duration) {
-	list := a.readConsumers(ctx, true)
-	if list.denied {
-		return &list, deniedPause
+// listConsumers also records where they were seen. It doesn't ask again soon after a denial, since the server logs each one.
+func (s *surveyor) listConsumers(ctx context.Context, in *inspection) *ConsumersStatus {
+	if !s.consumers.denied || time.Since(s.listed) >= deniedPause {
+		sightings := in.newSightings()
+		if s.consumers, s.listed = s.admin.readConsumers(ctx, sightings), time.Now(); s.consumers.Error == nil {
+			_ = in.facts.NoteSightings(ctx, sightings.Present) // the recorder reports a checkpoint that can't be written
+		}
 	}
-	return &list, 0
+	return &s.consumers
+}
+
+func (in *inspection) newSightings() *streamview.Sightings {
+	return &streamview.Sightings{Earlier: in.facts.Sightings, Present: map[string]time.Time{}}
 }

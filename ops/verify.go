@@ -60,7 +60,7 @@ func (v Verify) check(table outbox.Table) error {
 
 // Verify compares the rows with the stream, and prints a report. Findings are an error, unless it repairs them all.
 func (a Admin) Verify(ctx context.Context, v Verify) error {
-	if a.usesAnyStream() {
+	if a.usesAnyStream() && !v.AcceptGaps {
 		return &fault.Error{What: "verify doesn't work with OUTBOX_STREAM_MODE=any: it checks that one stream has each event exactly once and in commit order, " +
 			"which only own promises", Remedy: "`outbox-relay show ID` finds an event's message, and `outbox-relay replay` publishes events again"}
 	}
@@ -68,6 +68,9 @@ func (a Admin) Verify(ctx context.Context, v Verify) error {
 		return err
 	}
 	return a.use(ctx, verify.Settings(), func(conn *pgx.Conn) error {
+		if a.usesAnyStream() {
+			return a.acceptLosses(ctx, conn, v)
+		}
 		return a.useStream(ctx, func(stream *streamview.Stream) error {
 			switch {
 			case v.Repair:

@@ -4,13 +4,18 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/outbox"
 )
 
 // repair replays the rows that a check finds missing, and then reports a second check.
@@ -23,14 +28,15 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 	if !result.CaughtUp && !v.DryRun {
 		return errors.New("a repair needs a relay that has caught up: start it, run `outbox-relay wait`, and try again")
 	}
+	subjects := func(visit func(rowread.SubjectSample) error) error { return a.visitRepairs(ctx, conn, result, visit) }
 	if v.DryRun || result.Repairs == 0 {
 		a.describeRepair(result, v)
-		_, _ = a.checkRoom(ctx, stream, result.Repairs, true) // it prints a refusal as a warning
-		return a.printReport(&result.Report, v.JSON)
+		_, _ = a.checkRoom(ctx, stream, result.Repairs, subjects, true) // it prints a refusal as a warning
+		return a.endRepair(ctx, result, v)
 	}
-	printLine(a.Err, "%s", (*verifyReport)(&result.Report).describeCounts())
+	_, _ = io.WriteString(a.Err, (*verifyReport)(&result.Report).describeCounts())
 	a.describeRepair(result, v)
-	isConsumed, err := a.checkRoom(ctx, stream, result.Repairs, v.Force)
+	isConsumed, err := a.checkRoom(ctx, stream, result.Repairs, subjects, v.Force)
 	if err != nil {
 		return err
 	}
@@ -49,7 +55,51 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		}
 	}
 	v.Repair, v.All = false, false
-	return a.verifyOnce(ctx, conn, stream, v)
+	second, err := a.compare(ctx, conn, stream, v)
+	if err != nil {
+		return err
+	}
+	second.Close()
+	return a.endRepair(ctx, second, v)
+}
+
+// endRepair prints the last check. If that has covered all rows and misses no event, the stream's losses are no problem any more.
+func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) error {
+	switch report := &last.Report; {
+	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses()) == 0:
+	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
+		report.Notes = append(report.Notes, "status reports the stream's loss until `outbox-relay verify --repair` has checked all rows.")
+	default:
+		if err := last.Facts.NoteRepaired(ctx); err != nil {
+			return err
+		}
+	}
+	return a.printReport(&last.Report, v.JSON)
+}
+
+// visitRepairs visits the subjects of the rows to replay.
+func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result, visit func(rowread.SubjectSample) error) error {
+	ids, err := result.ListRepairs()
+	for some := range slices.Chunk(ids, replayRows) {
+		for _, part := range a.Table.Parts(some) {
+			if err := rowread.VisitChosenSubjects(ctx, conn, part.Table, outbox.Selection{IDs: part.IDs}, a.Sink.Message, visit); err != nil {
+				return err
+			}
+		}
+	}
+	return err
+}
+
+// acceptLosses is acceptGaps after a change to OUTBOX_STREAM_MODE=any, where nothing can be compared.
+func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error {
+	facts, err := provenance.Read(ctx, conn, a.Table)
+	if err == nil && !v.Yes {
+		err = a.confirm(ctx, "Accept for good that the stream has lost events?")
+	}
+	if err != nil {
+		return err
+	}
+	return facts.Accept(ctx, facts.Now)
 }
 
 // acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
@@ -61,7 +111,7 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	result.Close()
 	report := &result.Report
 	if report.Missing.Count+report.Gaps.Count == 0 {
-		return a.printReport(report, v.JSON)
+		return a.endRepair(ctx, result, v)
 	}
 	if err := show(a.Err, (*verifyReport)(report), false); err != nil {
 		return err

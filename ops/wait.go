@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
@@ -22,7 +23,7 @@ import (
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
 	err := a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
-		w := waiter{admin: a, conn: conn, relay: inspect.WatchRelay(conn, a.Table), told: time.Now()}
+		w := waiter{admin: a, conn: conn, relay: inspect.WatchRelay(conn, a.Table), told: time.Now(), printed: map[string]bool{}}
 		// Deferred events get their place in WAL first, so that they are before the mark.
 		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
 			if err := step(ctx); err != nil {
@@ -44,8 +45,9 @@ type waiter struct {
 	admin   Admin
 	conn    *pgx.Conn
 	relay   *inspect.RelayWatch
-	told    time.Time     // when it last printed why it waits
-	pending []pendingRows // rows that were pending at the start, and were not seen with an outcome since
+	told    time.Time       // when it last printed why it waits
+	printed map[string]bool // the reasons for that, without their figures
+	pending []pendingRows   // rows that were pending at the start, and were not seen with an outcome since
 }
 
 // poll waits for the relay until check is done. A check that reads the tables is repeated less and less often. Now and then poll
@@ -74,34 +76,38 @@ func (w *waiter) awaitDeferred(ctx context.Context) error {
 	})
 }
 
-// findProblems runs the finders that are wanted.
-func (w *waiter) findProblems(ctx context.Context, isWanted func(finder) bool) ([]problem.Problem, error) {
-	in, err := w.admin.newInspection(ctx, w.conn)
-	if err != nil {
-		return nil, err
+// figures matches the parts of a reason that change while its cause lasts.
+var figures = regexp.MustCompile(`\b[0-9][0-9.,hms]*`)
+
+// tellOnce prints a reason unless it has been printed with other figures.
+func (w *waiter) tellOnce(reason string) {
+	if key := figures.ReplaceAllString(reason, ""); reason != "" && !w.printed[key] {
+		w.printed[key] = true
+		printLine(w.admin.Err, "%s", reason)
 	}
-	return in.run(ctx, isWanted), nil
 }
 
 // tellWhy prints the problems that the command may be waiting for. It fails if a table with rows isn't published.
 func (w *waiter) tellWhy(ctx context.Context) error {
-	found, err := w.findProblems(ctx, func(f finder) bool { return f.kind.Effect == problem.DelaysTable || f.kind == problem.RowsLocked })
+	in, err := w.admin.newInspection(ctx, w.conn)
+	if err != nil {
+		return err
+	}
+	found := in.run(ctx, func(f finder) bool { return f.kind.Effect == problem.DelaysTable || f.kind == problem.RowsLocked })
 	if i := slices.IndexFunc(found, func(p problem.Problem) bool { return p.Kind == problem.TableUnpublished }); i >= 0 {
 		if hasRows, err := w.hasUnpublishedRows(ctx); hasRows || err != nil { // without its first table, no relay reads the mark
 			return cmp.Or(err, w.fail(found[i:i+1]))
 		}
 	}
-	_, reported := w.admin.askRelay(ctx)
+	_, reported := in.askRelays(ctx)
 	isHarmless := func(p problem.Problem) bool {
-		return p.Kind.Effect != problem.BlocksAll && p.Kind != problem.RowsUnreadable
+		return p.Kind.Effect != problem.BlocksAll && p.Kind != problem.RowsUnreadable && p.Kind != problem.EventWaits
 	}
 	for _, p := range append(slices.DeleteFunc(reported, isHarmless), found...) {
-		printLine(w.admin.Err, "waiting: %s", p.Fault())
+		w.tellOnce("waiting: " + p.Fault().Error())
 	}
-	if why := w.admin.explainWaiting(w.relay); why != "" {
-		printLine(w.admin.Err, "%s", why)
-	}
-	return err
+	w.tellOnce(w.admin.explainWaiting(w.relay))
+	return nil
 }
 
 // hasUnpublishedRows reports whether a table that isn't in the publication has rows. An empty one has no event that could wait.
@@ -120,9 +126,13 @@ func (w *waiter) findFailures(ctx context.Context) ([]problem.Problem, error) {
 	if err != nil {
 		return nil, err
 	}
-	return w.findProblems(ctx, func(f finder) bool {
+	in, err := w.admin.newInspection(ctx, w.conn)
+	if err != nil {
+		return nil, err
+	}
+	return in.run(ctx, func(f finder) bool {
 		return f.kind.EndsWait && (f.kind != problem.UnknownStatuses || !w.admin.NoBackfill) && (f.kind != problem.TableUnpublished || hasUnpublishedRows)
-	})
+	}), nil
 }
 
 // awaitMark writes a mark, and waits until the relay has confirmed it. It also waits for the outcomes that aren't in their rows yet,

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 )
 
@@ -26,9 +28,13 @@ func (r *Relay) addTrouble(s *Status) {
 		s.Stalled = problems[i].What
 		problems = slices.Delete(problems, i, i+1)
 	}
-	switch p, blocked := problem.FirstBlocking(problems); {
+	p, blocked := problem.FirstBlocking(problems)
+	if blocked && p.Kind.DescribedByAttr && p.Remedy != p.Kind.Remedy { // the probes have only this text
+		p.What += ": " + p.Remedy
+	}
+	switch {
 	case s.State == Halted: // Run has returned
-		s.Trouble = Trouble{Waiting, r.phase.Load().fatal}
+		s.Trouble = Trouble{Waiting, quote.HideValues(r.phase.Load().fatal)}
 	case p.Kind == problem.Halted: // also during an attempt to resume, unless that waits for something else
 		s.State, s.Trouble = Halted, Trouble{r.halt.reason.Load().(Reason), p.What}
 	case s.State == Stopping:
@@ -60,12 +66,12 @@ func (r *Relay) refreshProblems() {
 	if state != Standby {
 		board.Withdraw(problem.NoTakeover)
 	}
-	var interruption string
+	var interruption error
 	var slow Trouble
 	if s := r.session.Load(); s != nil {
 		interruption, slow = s.interruption(), s.slowRecord()
 	}
-	if interruption != "" {
+	if interruption != nil {
 		board.Raise(problem.Interrupted, "", "reason", interruption)
 	} else {
 		board.Clear(problem.Interrupted, "")
@@ -93,12 +99,14 @@ func (s *session) slowRecord() Trouble {
 	return Trouble{SlowRecord, fmt.Sprintf("Postgres has not answered the recorder for %s: see what application \"outbox-relay recorder\" waits for in pg_stat_activity", rough(taken))}
 }
 
-// interruption says why nothing is stored at present; empty: it is.
-func (s *session) interruption() string {
-	if since, why := s.sender.Interrupted(); why != nil {
-		return fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", why, rough(time.Since(since)))
+// interruption says why nothing is stored at present; nil: it is.
+func (s *session) interruption() error {
+	since, why := s.sender.Interrupted()
+	if why == nil {
+		return nil
 	}
-	return ""
+	f := fault.Of(why)
+	return &fault.Error{What: fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", f.What, rough(time.Since(since))), Remedy: f.Remedy}
 }
 
 // rough rounds a duration that grows, so that a text with it changes rarely.

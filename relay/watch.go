@@ -52,7 +52,7 @@ func (s *session) sample() sample {
 	recorder := s.recorder.State()
 	at := sample{done: s.sender.Done(), rounds: recorder.Answers}
 	at.read, at.recorded = s.tracker.Progress()
-	at.waits = s.interruption() != "" || s.sender.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
+	at.waits = s.interruption() != nil || s.sender.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
 	return at
 }
 

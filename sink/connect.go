@@ -212,6 +212,8 @@ func (c *Client) options() []nats.Option {
 	}, c.auth...)
 }
 
+const grantPermission = "grant the permission to the relay's user: add that subject to the list of deploy/nats/permissions.conf"
+
 // asyncError gets errors that belong to no call. Above all, a publish that lacks permission gets no answer,
 // and only this error names its subject.
 //
@@ -221,12 +223,11 @@ func (c *Client) options() []nats.Option {
 func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		text := err.Error()
-		if strings.Contains(text, "API."+directGet) { // the leader is asked instead
+		if strings.Contains(text, "API."+directGet) || strings.Contains(text, probeToken) { // the relay needs neither
 			return
 		}
 		c.denied.Store(&text)
-		c.causes.permission.Fault("NATS denies a permission", "error", err,
-			"remedy", "grant the permission to the relay's user, as deploy/nats/permissions.conf does")
+		c.causes.permission.Fault("NATS denies a permission", "error", err, "remedy", grantPermission)
 		return
 	}
 	c.reported.Store(&err)

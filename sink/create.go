@@ -200,12 +200,16 @@ func exceeds(account jetstream.AccountInfo, owner StreamConfig) *jetstream.APIEr
 
 // Tier returns the account's limits for streams with so many replicas, and what those use. ok is false if
 // the account may have no such streams. An account has limits for all its streams, or for each number of
-// replicas.
+// replicas. In the latter case the usage is that of one replica: the server adds up all, and multiplies the limit by their number.
+//
+// Source: wouldExceedLimits in nats-server's server/jetstream.go.
 func Tier(account jetstream.AccountInfo, replicas int) (tier jetstream.Tier, ok bool) {
 	if len(account.Tiers) == 0 {
 		return account.Tier, true
 	}
+	replicas = max(replicas, 1)
 	tier, ok = account.Tiers[fmt.Sprintf("R%d", replicas)]
+	tier.Store, tier.Memory = tier.Store/uint64(replicas), tier.Memory/uint64(replicas)
 	return tier, ok
 }
 

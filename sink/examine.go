@@ -168,9 +168,12 @@ func (c *Client) request(ctx context.Context, request, body string) (refusal *je
 // beyond is a sequence that no stream ever reaches.
 const beyond = "4611686018427387904" // 2^62
 
+// probeToken takes the place of wildcards in the subject of a probe.
+const probeToken = "outbox_relay_doctor"
+
 // probe returns a message on one of the relay's subjects that every stream must refuse.
 func probe(stream, pattern string) *nats.Msg {
-	return &nats.Msg{Subject: strings.NewReplacer("*", "outbox_relay_doctor", ">", "outbox_relay_doctor").Replace(pattern), Header: nats.Header{
+	return &nats.Msg{Subject: strings.NewReplacer("*", probeToken, ">", probeToken).Replace(pattern), Header: nats.Header{
 		"Nats-Expected-Stream":        {stream},
 		"Nats-Expected-Last-Sequence": {beyond},
 		"Outbox-Doctor":               {"probe"},

@@ -44,6 +44,9 @@ func (b *builder) rowHeader(name string, value []byte) error {
 			return rejected("some clients can't read the row's header %s", b.unreadable)
 		}
 	}
+	if !attribute {
+		value = b.encodeOrWarn(name, value)
+	}
 	value = b.declared.note(name, value)
 	if attribute {
 		b.encoded(name, value)

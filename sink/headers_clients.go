@@ -4,10 +4,14 @@ package sink
 
 import (
 	"bytes"
+	"fmt"
 	"mime"
 	"net/url"
 	"regexp"
 	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/mapping/header"
 )
 
 // isStatus reports whether clients take the header for the status of a control message.
@@ -41,6 +45,22 @@ func (b *builder) findClientProblem(name string, value []byte) string {
 		return findTypeProblem(value)
 	}
 	return ""
+}
+
+// beyondASCII is no reason to park, since such values are ordinary data. Seen with nats.java 2.26 and nats.py 2.14.
+const beyondASCII = "at a character outside ASCII, nats.java stops reading its connection, and nats.py drops all headers"
+
+// encodeOrWarn returns the value to send for a header that is no attribute of CloudEvents. With EncodeHeaders, percent-decoding gives the row's
+// value back, except for the headers of tracing, whose libraries read percent signs by their own rules.
+func (b *builder) encodeOrWarn(name string, value []byte) []byte {
+	switch isASCII := header.IsASCII(value); {
+	case !b.config.EncodeHeaders && !isASCII:
+		b.unreadable = fmt.Sprintf("%q: %s", quote.Cut(name), beyondASCII)
+	case !b.config.EncodeHeaders, isASCII && (strings.EqualFold(name, "baggage") || strings.EqualFold(name, "tracestate")):
+	case !isASCII, bytes.ContainsRune(value, '%'):
+		return percent(nil, value)
+	}
+	return value
 }
 
 func findTypeProblem(value []byte) string {
@@ -101,7 +121,8 @@ func (b *builder) addContentType() {
 func (c *Client) reportUnreadable(id []byte, header string) {
 	c.unreadable.Add(1)
 	c.causes.unreadable.Again("published an event with a header that some clients can't read", "id", string(id), "reason", header,
-		"remedy", "correct the header in the application; OUTBOX_ON_UNREADABLE_HEADER=park parks such events")
+		"remedy", "correct the header in the application; or set OUTBOX_ON_UNREADABLE_HEADER=encode to percent-encode values outside ASCII, "+
+			"or OUTBOX_ON_UNREADABLE_HEADER=park to park events with other faults")
 	c.causes.unreadable.Lapse("no more events with headers that clients can't read")
 }
 

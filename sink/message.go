@@ -36,6 +36,8 @@ type MessageConfig struct {
 	Table       string        // the name of the only table; the ce-type of an event that has no type and no topic
 	// ParkUnreadable refuses an event with a header that plain consumers read and some client libraries don't.
 	ParkUnreadable bool
+	// EncodeHeaders percent-encodes the values of a row's headers that have a percent sign or a character outside ASCII.
+	EncodeHeaders bool
 
 	inbox  string // the prefix of the relay's inboxes, which NewChain sets
 	origin string // the value of originHeader, which NewChain sets; empty: there is no such header
@@ -150,7 +152,9 @@ func (b *builder) build(e *event.Event, limit int) error {
 	if !header.IsLegalValue(e.ID) || len(e.ID) == 0 || blank(e.ID[0]) || blank(e.ID[len(e.ID)-1]) {
 		return rejected("the id can't be a header value: it is empty, has control characters, or begins or ends with a space or tab")
 	}
-	b.messageID()
+	if b.messageID(); !header.IsASCII(e.ID) {
+		b.unreadable = "the event's id, which is never encoded: " + beyondASCII
+	}
 	if err := b.makeSubject(); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
 	"outbox-relay/sink/window"
 )
 
@@ -332,7 +333,14 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 // taken all of that. If it hasn't, the link is at fault, and not the event.
 func (ch *Chain) cut(ctx context.Context) bool {
 	conn, published := ch.client.wire.dialed.Load(), time.Now()
-	return ch.client.TryPublish(ctx, ch.client.config.Stream) != nil && conn.took(published)
+	if ch.client.denied.Load() != nil { // that explains the silence
+		return false
+	}
+	err := ch.client.TryPublish(ctx, ch.client.config.Stream)
+	if errors.As(err, new(*DeniedError)) { // the permissions needn't include the test subject
+		err = ch.client.TryInfo(ctx, ch.client.config.Stream.Name)
+	}
+	return err != nil && conn.took(published)
 }
 
 // suspect returns the id of the first event's message, if that event has failed alone before.
@@ -505,13 +513,19 @@ func (c *Client) publishes() {
 }
 
 // explain adds to an error why no answer came: the permission that NATS denies, or why it refuses the
-// connection. To a refusal for lack of space it adds the remedy.
+// connection. Where the remedy is known, the result is a *fault.Error.
 func (c *Client) explain(err error) error {
 	if remedy := c.adviseNoRoom(err); remedy != "" {
-		return fmt.Errorf("%w: %s", err, remedy)
+		return &fault.Error{What: err.Error(), Remedy: remedy, Cause: err}
 	}
-	if denied := c.denied.Load(); denied != nil {
-		return fmt.Errorf("%w (%s)", err, *denied)
+	breakage, isBroken := errors.AsType[*window.Breakage](err)
+	switch denied, landing := c.denied.Load(), c.Landing(); {
+	case denied != nil && isBroken && breakage.Reason == window.Unstored: // the window's own text only guesses at the cause
+		return &fault.Error{What: "NATS denies a permission: " + *denied, Remedy: grantPermission, Cause: err}
+	case denied != nil:
+		return &fault.Error{What: fmt.Sprintf("%s (%s)", err, *denied), Remedy: grantPermission, Cause: err}
+	case isBroken && breakage.Reason == window.Shifted && time.Now().Before(landing):
+		return &fault.Error{What: err.Error(), Remedy: fault.AwaitPause(landing), Cause: err}
 	}
 	if last := c.reported.Load(); last != nil && !c.Connected() && !errors.Is(err, *last) {
 		return fmt.Errorf("%w (%w)", err, *last)

@@ -133,7 +133,7 @@ func (b *builder) checkVerbatim(subject string) error {
 	default:
 		return nil
 	}
-	return rejected("the row's subject %q can't be used: %s", quote.Cut(subject), problem)
+	return rejected("the row's %s can't be used: %s", quote.Subject(subject), problem)
 }
 
 // reservedPrefixes begin the subjects of APIs, inboxes, service imports and gateways.

@@ -29,7 +29,7 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 	info, err := c.info(ctx, stream)
 	switch {
 	case errors.Is(err, jetstream.ErrStreamNotFound):
-		return Usage{}, fmt.Errorf("stream %s does not exist: the first run creates it; later, restore it, run `outbox-relay adopt --stream-lost`, or correct OUTBOX_STREAM or OUTBOX_NATS_DOMAIN", stream)
+		return Usage{}, &fault.Error{What: "stream " + stream + " does not exist", Cause: ErrNoStream}
 	case err != nil:
 		return Usage{}, err
 	}
@@ -72,6 +72,9 @@ func full(c jetstream.StreamConfig, state jetstream.StreamState) error {
 // checkAccountStorage returns an error if the account has no storage left for the stream.
 func checkAccountStorage(account jetstream.AccountInfo, c jetstream.StreamConfig) error {
 	tier, _ := Tier(account, c.Replicas)
+	if c.Storage == jetstream.MemoryStorage {
+		tier.Store, tier.Limits.MaxStore = tier.Memory, tier.Limits.MaxMemory
+	}
 	if !isNearlyFull(tier.Store, tier.Limits.MaxStore) {
 		return nil
 	}
@@ -116,7 +119,7 @@ func adviseFullStream(c jetstream.StreamConfig) *fault.Error {
 }
 
 func adviseFullAccount(c jetstream.StreamConfig) string {
-	return "raise the account's storage limit (max_file), or free space in any of its streams; " + adviseFreeing(c)
+	return "raise the account's storage limit (max_file, or max_mem), or free space in any of its streams; " + adviseFreeing(c)
 }
 
 // adviseFreeing says what frees space in a stream with this retention.

@@ -131,7 +131,8 @@ func (e *environment) config(f *faults) Config {
 	r.PublishPending = read(f, e.PublishPending, parseBool)
 	r.Housekeeping.Retention = read(f, e.Retention, parseDuration)
 	r.Halt = read(f, e.OnReject, oneOf("park", "halt")) == "halt"
-	to.Message.ParkUnreadable = read(f, e.OnUnreadableHeader, oneOf("publish", "park")) == "park"
+	onUnreadable := read(f, e.OnUnreadableHeader, oneOf("publish", "park", "encode"))
+	to.Message.ParkUnreadable, to.Message.EncodeHeaders = onUnreadable == "park", onUnreadable == "encode"
 	r.Housekeeping.Retries = outbox.Retries{
 		Attempts: read(f, e.RetryAttempts, between(0, 100)),
 		Backoff:  read(f, e.RetryBackoff, parseBackoff),

@@ -80,7 +80,7 @@ type environment struct {
 	PublishPending        text `split_words:"true" default:"false" desc:"the first start with OUTBOX_FOLLOW=rows publishes pending rows that the slot doesn't deliver, and doesn't stop"`
 	Retention             text `split_words:"true" default:"0" desc:"remove rows published longer ago than this, such as 7d; 0: off"`
 	OnReject              text `split_words:"true" default:"park" desc:"what to do with an event that JetStream can never accept: park it and continue, or halt"`
-	OnUnreadableHeader    text `split_words:"true" default:"publish" desc:"what to do with an event whose header only some clients can read: publish it and warn, or park"`
+	OnUnreadableHeader    text `split_words:"true" default:"publish" desc:"for a header that only some clients can read: publish, park, or encode non-ASCII values"`
 	RetryAttempts         text `split_words:"true" default:"0" desc:"how many times to retry a failed event once it can be published, at most 100; 0: off"`
 	RetryBackoff          text `split_words:"true" default:"1m" desc:"delay before the first retry, doubled for each one after it; at least 1s"`
 	Backfill              text `split_words:"true" default:"true" desc:"publish rows that were pending before the slot was created"`

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"outbox-relay/internal/base/quote"
 )
@@ -62,3 +63,8 @@ const (
 	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.
 	RemoveRelay = "remove the relay as in docs/operating.md#removing-the-relay"
 )
+
+// AwaitPause returns the remedy for a pause that ends at that time.
+func AwaitPause(end time.Time) string {
+	return "wait: this pause keeps events from repeating, and ends by itself at about " + end.UTC().Format(time.TimeOnly) + " UTC; a restart prolongs it"
+}

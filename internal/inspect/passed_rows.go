@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -47,10 +46,11 @@ var errBehind = &fault.Error{What: "whether the relay will publish the pending r
 
 // pendingRows are rows of one table that were pending whenever they were read.
 type pendingRows struct {
-	table outbox.Table
-	ids   [][]byte    // in the database's encoding, which may not convert
-	xmins []string    // the transactions that had written them when they were listed
-	sweep sweep.Query // of the table, if the relay follows rows
+	table        outbox.Table
+	ids          [][]byte    // in the database's encoding, which may not convert
+	xmins        []string    // the transactions that had written them when they were listed
+	mayBeLeftOut bool        // an earlier OUTBOX_BACKFILL=false can be the cause
+	sweep        sweep.Query // of the table, if the relay follows rows
 }
 
 // FindPassedRows describes the tables with passed rows. It reads about maxPages pages, and the newest rows of larger tables. The
@@ -60,11 +60,23 @@ func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, ma
 	if err != nil || isNewer == "" && !backfills { // any pending row may be left out
 		return nil, err
 	}
+	facts, err := provenance.Read(ctx, conn, tables)
+	if err != nil {
+		return nil, err
+	}
 	var pending []pendingRows
 	all := tables.All()
 	for _, table := range all {
-		rows := pendingRows{table: table}
-		if err := rows.list(ctx, conn, cmp.Or(isNewer, "true"), max(maxPages/len(all), 100)); err != nil {
+		// The relay's settings count, since this command may lack its variables.
+		known, condition := cmp.Or(facts.Find(table), &provenance.Table{}), cmp.Or(isNewer, "true")
+		if known.Keeps {
+			continue
+		}
+		rows := pendingRows{table: table, mayBeLeftOut: known.Backfills && isNewer != ""}
+		if rows.mayBeLeftOut {
+			condition = "true"
+		}
+		if err := rows.list(ctx, conn, condition, max(maxPages/len(all), 100)); err != nil {
 			return nil, err
 		}
 		if len(rows.ids) > 0 {
@@ -209,11 +221,10 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 	if err != nil {
 		return nil, fault.Wrap(err, "read the ids of pending rows of %s", t)
 	}
-	command := []string{"outbox-relay replay --yes"}
+	var flags string
 	for _, id := range ids {
-		command = append(command, "--id", quote.Shell(t.Naming.Name(id)))
+		flags += " --id " + quote.Shell(t.Naming.Name(id))
 	}
-	f := &fault.Error{Shell: strings.Join(command, " ")}
 	count, them, publish := fmt.Sprintf("%d rows are", n), "them", "to publish them"
 	switch {
 	case n == 1:
@@ -224,12 +235,21 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 	if n > namedRows {
 		publish = fmt.Sprintf("to publish a range of them, use replay with --from and --to; for the first %d", namedRows)
 	}
-	cause, prevention := "only inserts are published, and not rows that an update makes pending", "set OUTBOX_FOLLOW=rows"
-	if t.Columns.FollowsRows {
+	const future = "to have such rows published in future, "
+	cause, prevention := "only inserts are published, and not rows that an update makes pending", future+"set OUTBOX_FOLLOW=rows"
+	switch {
+	case t.Columns.FollowsRows:
 		cause = "the sweep looks only for the usual value of the marker, which an index finds"
-		prevention = "write that value, or run " + quote.Statement(rows.sweep.CreateIndex()) + " and restart the relay"
+		prevention = future + "write that value, or run " + quote.Statement(rows.sweep.CreateIndex()) + " and restart the relay"
+	case rows.mayBeLeftOut:
+		cause = "OUTBOX_BACKFILL=true doesn't publish the rows that an earlier start has left out, or rows that an update makes pending"
+		prevention = "to leave the old rows out, start the relay with OUTBOX_BACKFILL=false again"
 	}
-	f.What = fmt.Sprintf("in table %s, %s pending although the relay has passed %s: %s", t, count, them, cause)
-	f.Remedy = fmt.Sprintf("to have such rows published in future, %s; mark those as published that need no event; %s: `%s`", prevention, publish, f.Shell)
-	return f, nil
+	dismissal := "mark those as published that need no event"
+	if t.Mode == outbox.Delete {
+		dismissal = "delete those that need no event"
+	}
+	return &fault.Error{What: fmt.Sprintf("in table %s, %s pending although the relay has passed %s: %s", t, count, them, cause),
+		Remedy: fmt.Sprintf("%s; %s; %s, also any that consumers have had: `outbox-relay replay --yes%s`", prevention, dismissal, publish, flags),
+		Shell:  "outbox-relay replay" + flags}, nil
 }

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/repeat"
+	"outbox-relay/internal/fault"
 )
 
 // maxPerKind bounds the problems of one kind on a board. Additional ones are only logged.
@@ -48,7 +49,7 @@ func NewBoard(log *slog.Logger) *Board {
 }
 
 // Raise adds a problem, or renews the one with this subject. attrs are the pairs of its log line, and describe it.
-// An attribute "remedy" replaces the kind's remedy.
+// An attribute "remedy" replaces the kind's remedy, and so does that of a fault which describes the problem.
 func (b *Board) Raise(k *Kind, subject string, attrs ...any) {
 	raised := entry{Problem: fromAttrs(k, subject, attrs)}
 	if k.Lapses {
@@ -66,7 +67,7 @@ func (b *Board) Raise(k *Kind, subject string, attrs ...any) {
 		b.entries[k] = append(present, raised)
 	}
 	b.mu.Unlock()
-	if !slices.Contains(attrs, any("remedy")) {
+	if !slices.Contains(attrs, any("remedy")) && raised.Remedy == k.Remedy {
 		attrs = append(slices.Clip(attrs), "remedy", k.Remedy)
 	}
 	b.log(k, attrs...)
@@ -95,6 +96,12 @@ func fromAttrs(k *Kind, subject string, attrs []any) Problem {
 	}
 	if p.What += cause; k.DescribedByAttr {
 		p.What = fmt.Sprint(attrs[1])
+		if err, isError := attrs[1].(error); isError {
+			remedy := fault.Of(err).PrintableRemedy()
+			if what, hasRemedy := strings.CutSuffix(p.What, ": "+remedy); hasRemedy {
+				p.What, p.Remedy = what, remedy
+			}
+		}
 	}
 	p.What = quote.Shorten(p.What)
 	return p
@@ -179,8 +186,17 @@ func (b *Board) Has(k *Kind) bool {
 	return len(b.present(k)) > 0
 }
 
-// List returns the problems, the gravest first.
-func (b *Board) List() (problems []Problem) {
+// List returns the problems, the gravest first. Their texts have no values of rows, so anybody may see them.
+func (b *Board) List() []Problem {
+	problems := b.ListWithValues()
+	for i, p := range problems {
+		problems[i].What, problems[i].Remedy = quote.HideValues(p.What), quote.HideValues(p.Remedy)
+	}
+	return problems
+}
+
+// ListWithValues is List for readers of the database.
+func (b *Board) ListWithValues() (problems []Problem) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, k := range Kinds {

@@ -21,6 +21,9 @@ const (
 	fixRefusal    = "change the trigger, constraint or foreign key that refuses it"
 )
 
+// PauseSubject is that of a SlowStart while the relay holds the slot and waits on purpose.
+const PauseSubject = "pause"
+
 // These stop all events, and only the relay itself sees them. The first one that it has is its Trouble.
 var (
 	SessionFailed = declare(Kind{Name: "session_failed", Effect: BlocksAll, Reason: "waiting", DescribedByAttr: true,
@@ -40,7 +43,7 @@ var (
 		Remedy: "fix the cause of the halt: the relay then resumes by itself"})
 	NoTakeover = declare(Kind{Name: "no_takeover", Effect: BlocksAll, Reason: "no_takeover",
 		Message: "not ready to take over", Ended: "ready to take over again",
-		Remedy: "fix the cause before the relay that holds the slot stops; `outbox-relay doctor` makes the same checks"})
+		Remedy: "fix the cause before the relay that holds the slot stops"})
 	// StreamRefuses has a finder. It is declared here, because it explains the next kind.
 	StreamRefuses = declare(Kind{Name: "stream_refuses", Effect: BlocksAll,
 		Message: "the stream is full, or can't take the relay's messages",
@@ -79,19 +82,22 @@ var (
 	SlotUnusable = declare(Kind{Name: "slot_unusable", Effect: BlocksAll, Check: "slot",
 		Message: "the slot is missing, lost, or not this relay's",
 		Remedy:  "start the relay: it creates the slot and publishes the missed events from the table, or prints your options"})
+	StreamMismatch = declare(Kind{Name: "stream_mismatch", Effect: BlocksAll, Check: "stream_checkpoint",
+		Message: "the stream doesn't have what the checkpoint says",
+		Remedy:  "check OUTBOX_NATS_URL; then see the relay's log: the relay sends lost events again if it can, or says what is missing"})
 	NoRelay = declare(Kind{Name: "no_relay", Effect: BlocksAll, Check: "slot_reader",
 		Message: "no relay reads from the slot",
-		Remedy:  "start a relay: `outbox-relay run`; the last relay's log says why it ended, and `outbox-relay doctor` checks whether one can start"})
+		Remedy:  "start a relay: `outbox-relay run`; the last relay's log says why it ended"})
 	NotAdvancing = declare(Kind{Name: "not_advancing", Effect: BlocksAll,
 		Message: "rows are pending, and the checkpoint doesn't move",
 		Remedy:  "see /readyz and the log of the relay that holds the slot"})
-	StreamMismatch = declare(Kind{Name: "stream_mismatch", Effect: BlocksAll, Check: "stream_checkpoint",
-		Message: "the stream doesn't have what the checkpoint says",
-		Remedy:  "see the relay's log: the relay sends lost events again if it can, or says what is missing"})
 )
 
 // These leave events unpublished until an operator acts.
 var (
+	StreamGap = declare(Kind{Name: "stream_gap", Effect: Loses,
+		Message: "the stream has lost events that are neither repaired nor accepted", Ended: "the stream's lost events are repaired or accepted",
+		Remedy: "publish them again from their rows with `outbox-relay verify --repair`; accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
 	RowsPassed = declare(Kind{Name: "rows_passed", Effect: Loses, EndsWait: true,
 		Message: "rows are pending although the relay has passed them", Ended: "no more pending rows that the relay has passed",
 		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})

@@ -2,7 +2,6 @@ package streamview
 
 import (
 	"context"
-	"maps"
 	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -24,17 +23,45 @@ func (s *Stream) CountEvicted(ctx context.Context, info jetstream.StreamInfo, n 
 			exceed("max_bytes", state.Msgs, max(1, int64(float64(config.MaxBytes)/float64(state.Bytes)*float64(state.Msgs))))
 		}
 	}
-	if config.MaxMsgsPerSubject > 0 && !config.DiscardNewPerSubject {
-		fullest := uint64(config.MaxMsgsPerSubject)
-		if subjects := s.CountBySubject(ctx, info); subjects != nil {
-			fullest = slices.Max(append(slices.Collect(maps.Values(subjects)), 0))
-		}
-		exceed("max_msgs_per_subject", fullest, config.MaxMsgsPerSubject)
-	}
 	if evicted == 0 {
 		return 0, ""
 	}
 	return evicted - min(evicted, s.countRead(ctx, state)), limit
+}
+
+// CountEvictedBySubject returns at most how many unread messages a stream with max_msgs_per_subject discards if it gets so many more on each
+// subject. Unlike the other limits, that one removes the oldest messages of a subject, which can be the newest of the stream.
+func (s *Stream) CountEvictedBySubject(ctx context.Context, info jetstream.StreamInfo, added map[string]uint64) (evicted uint64) {
+	consumers, complete, _ := s.Consumers(ctx)
+	limit, stored, lookups := uint64(info.Config.MaxMsgsPerSubject), s.CountBySubject(ctx, info), 0
+	for subject, n := range added {
+		unread, floor := limit, uint64(0)
+		if stored != nil {
+			unread = stored[subject]
+		}
+		if complete && slices.ContainsFunc(consumers, func(c Consumer) bool { return c.Accepts(subject) }) {
+			floor = findFloor(slices.DeleteFunc(slices.Clone(consumers), func(c Consumer) bool { return !c.Accepts(subject) }), info.State)
+		}
+		if unread = min(unread, info.State.LastSeq-floor); unread > 0 && unread+n > limit && lookups < maxListed {
+			lookups++
+			if m, err := s.Next(ctx, floor+1, subject); m == nil && err == nil {
+				unread = 0
+			}
+		}
+		evicted += unread + n - min(unread+n, limit)
+	}
+	return evicted
+}
+
+// findFloor returns the sequence up to which all these consumers are done with their messages.
+func findFloor(consumers []Consumer, state jetstream.StreamState) uint64 {
+	floor := state.LastSeq
+	for _, c := range consumers {
+		if c.Missing || c.backlog() > 0 {
+			floor = min(floor, c.AckFloor)
+		}
+	}
+	return floor
 }
 
 // countRead returns how many messages at the beginning of the stream all consumers are done with.
@@ -43,12 +70,7 @@ func (s *Stream) countRead(ctx context.Context, state jetstream.StreamState) uin
 	if len(consumers) == 0 || !complete {
 		return 0
 	}
-	floor := state.LastSeq
-	for _, c := range consumers {
-		if c.Missing || c.backlog() > 0 {
-			floor = min(floor, c.AckFloor)
-		}
-	}
+	floor := findFloor(consumers, state)
 	unread := state.LastSeq - floor
 	var details jetstream.StreamInfo
 	if state.NumDeleted > 0 && state.NumDeleted <= maxListed && s.callJSON(ctx, "STREAM.INFO."+s.Name, map[string]bool{"deleted_details": true}, &details) == nil {

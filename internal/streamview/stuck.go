@@ -1,7 +1,10 @@
 package streamview
 
 import (
+	"cmp"
 	"context"
+	"fmt"
+	"slices"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -22,48 +25,127 @@ type Stuck struct {
 	Paused   bool      `json:"paused"` // somebody has paused the consumer
 }
 
-// loops reports whether the consumer gets its oldest messages again and again. JetStream counts deliveries, so those since
-// the ack floor that exceed the stream's messages since then are redeliveries. With a filter, that is a lower bound.
-func (c Consumer) loops() bool {
-	delivered, floor := c.info.Delivered, c.info.AckFloor
-	redeliveries := int64(delivered.Consumer-floor.Consumer) - int64(delivered.Stream-floor.Stream)
-	return c.Redelivered > 0 && c.Unacknowledged > 0 && redeliveries >= int64(loopAfter*c.Redelivered)
+// Sightings has the times at which consumers were first seen at their oldest message, where their info doesn't say since when they are there.
+// The keys name consumer and message.
+type Sightings struct {
+	Earlier map[string]time.Time // may be nil
+	Present map[string]time.Time // FindStuck adds those that still hold, or are new
+}
+
+func (s Sightings) note(c Consumer, sequence uint64) time.Time {
+	key := fmt.Sprintf("%+q %+q %d", c.Stream, c.Name, sequence)
+	s.Present[key] = cmp.Or(s.Earlier[key], c.info.TimeStamp)
+	return s.Present[key]
+}
+
+// lastProgress returns the time of the consumer's last ack, or else of its creation; zero if the server has forgotten it. The server keeps the
+// times of acks and deliveries only in memory.
+//
+// Source for this file: infoWithSnapAndReply and processAckMsg in server/consumer.go of nats-server 2.10.27 and 2.15.3.
+func (c Consumer) lastProgress() time.Time {
+	last := c.info.AckFloor.Last
+	if c.info.Config.AckPolicy == jetstream.AckNonePolicy {
+		last = c.info.Delivered.Last
+	}
+	switch {
+	case last != nil:
+		return *last
+	case c.info.Delivered.Consumer == uint64(c.Unacknowledged): // every delivery still waits for its ack
+		return c.info.Created
+	}
+	return time.Time{}
 }
 
 // FindStuck returns where the consumer is stuck, or nil. Progress is an ack, unless the consumer loops. All times are by
 // the clock of NATS.
-func (s *Stream) FindStuck(ctx context.Context, c Consumer) (*Stuck, error) {
+func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings) (*Stuck, error) {
 	if c.Missing || c.backlog() == 0 {
 		return nil, nil
 	}
-	since, progress, next := c.info.Created, c.info.AckFloor.Last, c.AckFloor+1
-	if c.info.Config.AckPolicy == jetstream.AckNonePolicy {
-		progress = c.info.Delivered.Last
-	}
-	if progress != nil && !c.loops() {
-		since = *progress
-	}
-	if c.info.TimeStamp.Sub(since) < StuckAfter {
+	isOld := func(t time.Time) bool { return c.info.TimeStamp.Sub(t) >= StuckAfter }
+	since, mayLoop := c.lastProgress(), c.Redelivered > 0 && c.Unacknowledged > 0
+	if !isOld(c.info.Created) || !isOld(since) && !mayLoop {
 		return nil, nil
 	}
-	if c.Unacknowledged == 0 {
-		next = c.info.Delivered.Stream + 1
+	info, err := s.Info(ctx)
+	if err != nil {
+		return nil, err
 	}
-	var oldest *Stuck
+	oldest, err := s.findOldest(ctx, info, c)
+	if err != nil || oldest == nil {
+		return nil, err
+	}
+	if since.IsZero() {
+		since = sightings.note(c, oldest.Sequence)
+	}
+	if !isOld(oldest.Stored) {
+		return nil, nil
+	}
+	loops := mayLoop && s.loops(ctx, info, c, oldest.Sequence)
+	if loops {
+		since = c.info.Created
+	} else if mayLoop && !isOld(since) { // where deliveries can't be counted, the time for as many shows the same
+		ackWait := slices.Max(append([]time.Duration{c.info.Config.AckWait}, c.info.Config.BackOff...))
+		if seen := sightings.note(c, oldest.Sequence); c.info.TimeStamp.Sub(seen) >= loopAfter*ackWait {
+			since = seen
+		}
+	}
+	if !isOld(since) {
+		return nil, nil
+	}
+	since = slices.MaxFunc([]time.Time{since, oldest.Stored}, time.Time.Compare)
+	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused}, nil
+}
+
+// findOldest returns the first message that the consumer isn't done with, or nil. Until the first ack, the floor can be before its start.
+func (s *Stream) findOldest(ctx context.Context, info jetstream.StreamInfo, c Consumer) (oldest *Message, err error) {
+	var start uint64
+	switch config := c.info.Config; {
+	case c.Unacknowledged == 0:
+		start = c.info.Delivered.Stream + 1
+	case c.info.AckFloor.Consumer > 0, config.DeliverPolicy == jetstream.DeliverAllPolicy, config.OptStartSeq > 0:
+		start = config.OptStartSeq
+	default: // with the policies "last", the message that it is stuck at can be older than this one
+		start, err = s.SequenceAt(ctx, info.State, *cmp.Or(config.OptStartTime, &c.info.Created))
+		start = min(start, c.info.Delivered.Stream)
+	}
 	for _, filter := range c.filters() {
-		m, err := s.Next(ctx, next, filter)
-		if err != nil {
-			return nil, err
-		}
-		if m != nil && (oldest == nil || m.Sequence < oldest.Sequence) {
-			oldest = &Stuck{Sequence: m.Sequence, ID: m.EventID(), Since: m.Stored, Loops: c.loops(), Paused: c.info.Paused}
+		m, unread := s.Next(ctx, max(start, c.AckFloor+1), filter)
+		if err = cmp.Or(err, unread); m != nil && (oldest == nil || m.Sequence < oldest.Sequence) {
+			oldest = m
 		}
 	}
-	if oldest == nil || c.info.TimeStamp.Sub(oldest.Since) < StuckAfter {
-		return nil, nil
+	return oldest, err
+}
+
+// Bounds of the work for one consumer with a filter, whose messages are read one by one.
+const maxCountedMessages, maxCountingTime = 1000, 2 * time.Second
+
+// loops reports whether the consumer is known to get messages again and again. JetStream counts deliveries, so those since the ack floor that
+// exceed its messages since then are redeliveries. Which messages were its own shows only while the stream has them all.
+func (s *Stream) loops(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64) bool {
+	last := c.info.Delivered.Stream
+	allowed := int64(c.info.Delivered.Consumer-c.info.AckFloor.Consumer) - int64(loopAfter*c.Redelivered) // messages, if it loops
+	if allowed >= max(1, int64(last-oldest)+1) {
+		return true
 	}
-	if since.After(oldest.Since) {
-		oldest.Since = since
+	hasAll := info.Config.Retention == jetstream.LimitsPolicy && info.State.NumDeleted == 0
+	if !hasAll || allowed > maxCountedMessages || c.filters()[0] == AnySubject {
+		return false
 	}
-	return oldest, nil
+	ctx, cancel := context.WithTimeout(ctx, maxCountingTime)
+	defer cancel()
+	for _, filter := range c.filters() {
+		for next := oldest; next <= last && allowed >= 0; allowed-- {
+			m, err := s.Next(ctx, next, filter)
+			if err != nil {
+				return false
+			}
+			if m == nil || m.Sequence > last {
+				break
+			}
+			next = m.Sequence + 1
+		}
+	}
+	return allowed >= 0
 }

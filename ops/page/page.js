@@ -176,10 +176,13 @@ const slotAtRisk = ["slot", "The slot is about to be lost", "Raise max_slot_wal_
 
 const sentence = (text) => (text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "");
 
+// headlineOf returns the problem that stops all events. The relay's trouble is its text, and can end with its remedy.
+const headlineOf = (s) => s.problems.find((p) => s.trouble.startsWith(p.what));
+
 // troubleOf returns what is wrong: its station, its name and what to do; undefined: nothing is.
 function troubleOf(s) {
   const [station, name] = troubles[s.reason] ?? ["window", ""];
-  const advice = sentence(s.problems.find((p) => p.what === s.trouble)?.remedy);
+  const advice = sentence(headlineOf(s)?.remedy);
   if (s.stalled) return [station, "Stalled", advice];
   if (s.state === "halted") return ["window", "Halted", advice];
   if (s.reason === "waiting" && !s.postgres) return noPostgres;
@@ -246,7 +249,7 @@ function showState(s, last) {
   $("state").textContent = trouble ? trouble[1] + (since ? ` for ${span(Math.round((last.at - since) / 1000))}` : "") : fine(s, last);
   show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
   show("advice", trouble ? trouble[2].replaceAll("`", "") : "");
-  show("cause", s.trouble);
+  show("cause", headlineOf(s)?.what ?? s.trouble);
   if ((trouble || s.state === "standby") && !hasUnfolded) $("pipeline").open = hasUnfolded = true;
   for (const station of document.querySelectorAll(".rail li")) station.classList.toggle("failing", station.id === trouble?.[0]);
   announce(trouble ? trouble[1] : said[s.state]);
@@ -261,7 +264,7 @@ let listedProblems = "";
 // showProblems lists the problems that neither the headline nor the parked events show. It leaves an unchanged list
 // alone, so that a remedy can be selected and copied.
 function showProblems(s) {
-  const problems = s.problems.filter((p) => p.what !== s.trouble && p.kind !== "parked");
+  const problems = s.problems.filter((p) => p !== headlineOf(s) && p.kind !== "parked");
   if (JSON.stringify(problems) === listedProblems) return;
   listedProblems = JSON.stringify(problems);
   $("problems").replaceChildren(...problems.map((p) => build("li", p.effect, build("p", "", p.what), build("p", "remedy", ...markCommands(p.remedy)))));

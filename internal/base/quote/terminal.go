@@ -1,5 +1,5 @@
 // Package quote keeps outside text from being interpreted where the relay prints it: by a terminal
-// (terminal.go), by a shell (shell.go) or by Postgres (sql.go). cut.go bounds its length. It is pure.
+// (terminal.go), by a shell (shell.go) or by Postgres (sql.go). cut.go bounds its length, and private.go hides values. It is pure.
 package quote
 
 import (

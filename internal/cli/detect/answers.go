@@ -12,7 +12,7 @@ import (
 
 // choices are the answers that the questions for some variables allow.
 var choices = map[string][]string{afterVariable: {"delete", "keep"}, "OUTBOX_BACKFILL": {"true", "false"}, modeVariable: {"own", "any"},
-	headersVariable: {"yes", "no"}}
+	headersVariable: {"yes", "no"}, unreadableVariable: {"encode", "publish"}}
 
 var (
 	shortAnswers = map[string]string{"y": "yes", "n": "no"}

@@ -98,7 +98,7 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.reserveGivenColumns()
 	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
-		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.describeBacklog} {
+		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.offerEncoding, s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}

@@ -17,7 +17,7 @@ import (
 	"outbox-relay/sink"
 )
 
-const headersVariable = "OUTBOX_HEADER_COLUMNS"
+const headersVariable, unreadableVariable = "OUTBOX_HEADER_COLUMNS", "OUTBOX_ON_UNREADABLE_HEADER"
 
 // class is a kind of column that consumers need next to the payload.
 type class struct {
@@ -88,7 +88,29 @@ func (s *survey) chooseHeaders(context.Context) error {
 		s.warn("consumers don't get %s. If they need such a column, add it to %s", listColumns(declined), headersVariable)
 	}
 	if len(list) > 0 {
-		s.set(headersVariable, list.String(), "consumers get these columns as headers")
+		s.set(headersVariable, list.String(), "consumers get these columns as headers; if a value can be outside ASCII, see "+unreadableVariable+"=encode")
+	}
+	return nil
+}
+
+// beyondASCII matches such a character, also as an escape of JSON.
+var beyondASCII = regexp.MustCompile(`[^[:ascii:]]|\\u(00[89a-fA-F]|0[^0]|[^0])`)
+
+// offerEncoding asks whether to encode header values, if a sampled one isn't ASCII. The safe answer leaves them as a poller has sent them.
+func (s *survey) offerEncoding(context.Context) error {
+	found := filter(s.table.Columns, func(c *column) bool {
+		return strings.Contains(s.uses[c].Role, "header") && slices.ContainsFunc(c.samples, beyondASCII.MatchString)
+	})
+	if len(found) == 0 || s.user.Given(unreadableVariable) != "" {
+		return nil
+	}
+	const harm = "have characters outside ASCII, at which nats.java stops reading, and nats.py drops all headers"
+	question := Question{Variable: unreadableVariable, Safe: "publish", Optional: true,
+		Text: "Headers from " + listColumns(found) + " " + harm + ". Shall the relay percent-encode them, or send them as they are: encode or publish?"}
+	if s.ask(question, nil) == "encode" {
+		s.set(unreadableVariable, "encode", "as you answered: consumers percent-decode the values of headers")
+	} else {
+		s.warn("headers from %s %s. To percent-encode them, set %s=encode", listColumns(found), harm, unreadableVariable)
 	}
 	return nil
 }

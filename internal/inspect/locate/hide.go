@@ -1,9 +1,9 @@
 package locate
 
 import (
-	"regexp"
 	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
@@ -16,7 +16,7 @@ func (r *Result) HideContent(config sink.MessageConfig) {
 			m.Headers, m.Payload = nil, ""
 		}
 		if e.Row != nil {
-			e.Row.Headers, e.Row.Payload, e.Row.AggregateID, e.Row.Reason = "", "", "", HideReason(e.Row.Reason)
+			e.Row.Headers, e.Row.Payload, e.Row.AggregateID, e.Row.Reason = "", "", "", quote.HideValues(e.Row.Reason)
 		}
 	}
 }
@@ -48,9 +48,3 @@ func isPublicColumn(columns event.Columns, name string) bool {
 	value := columns.Find(&e, name)
 	return value == &e.AggregateType || value == &e.EventType || columns.Several() && (name == "schema" || name == "table")
 }
-
-// quotedValue matches the reasons of package sink that quote a row's subject or the value of a header.
-var quotedValue = regexp.MustCompile(`(the row's subject|header Nats-TTL is) "(?:[^"\\]|\\.)*"`)
-
-// HideReason removes a row's values from the reason why it was parked.
-func HideReason(reason string) string { return quotedValue.ReplaceAllString(reason, `$1 "…"`) }

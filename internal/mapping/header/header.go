@@ -148,3 +148,8 @@ func decodeBytea(text []byte) []byte {
 	}
 	return text
 }
+
+// IsASCII reports whether a value has only characters that every client reads.
+func IsASCII(value []byte) bool {
+	return !slices.ContainsFunc(value, func(c byte) bool { return c >= utf8.RuneSelf })
+}

@@ -23,10 +23,15 @@ type Facts struct {
 	Losses   []Loss  `json:"losses,omitempty"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
+	// Repaired is when a repair last left no event missing; zero: none has.
+	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
 	Streams []string `json:"streams,omitempty"`
 	// Publisher is about other publishers in a stream of the relay's own; nil: none was ever seen.
 	Publisher *Publisher `json:"publisher,omitempty"`
+	// Blockage and Sightings are the relay's observations for commands on other machines: see observations.go.
+	Blockage  *Blockage            `json:"blockage,omitempty"`
+	Sightings map[string]time.Time `json:"sightings,omitzero"`
 }
 
 // Moment is one point in Postgres and in the stream.
@@ -47,6 +52,8 @@ type Table struct {
 	Since Moment `json:"since"`
 	// LeftOut says that the rows which were pending at Since were not published.
 	LeftOut bool `json:"left_out,omitempty"`
+	// Backfills says that the last start wanted all pending rows, so that those which were left out earlier are a problem.
+	Backfills bool `json:"backfills,omitempty"`
 	// Away says that the table wasn't among the relay's at the last start.
 	Away bool `json:"away,omitempty"`
 
@@ -158,7 +165,7 @@ func (known *Table) noteMember(t outbox.Table, s Start) {
 	} else if known.OID == 0 {
 		known.Since = s.Now
 	}
-	known.OID, known.Name = t.Layout.OID, t.String()
+	known.OID, known.Name, known.Backfills = t.Layout.OID, t.String(), !s.LeftOut
 	if known.Names[len(known.Names)-1].Prefix != Prefix(t) {
 		known.Names = append(known.Names, Name{Prefix(t), s.Now})
 	}
@@ -229,4 +236,9 @@ func (f *Facts) AcceptedSequence() uint64 {
 		}
 	}
 	return last
+}
+
+// OpenLosses returns the losses that are neither repaired nor accepted.
+func (f *Facts) OpenLosses() []Loss {
+	return slices.DeleteFunc(slices.Clone(f.Losses), func(l Loss) bool { return !l.At.After(f.Accepted.At) || !l.At.After(f.Repaired) })
 }

@@ -76,7 +76,7 @@ func (r *Record) NoteLoss(ctx context.Context, after uint64) error {
 			loss.First = max(loss.First, earlier.Last+1)
 		}
 	}
-	isRepeated := slices.ContainsFunc(r.Losses, func(l Loss) bool { return l.First == loss.First && l.Last == loss.Last && l.At.After(r.Accepted.At) })
+	isRepeated := slices.ContainsFunc(r.OpenLosses(), func(l Loss) bool { return l.First == loss.First && l.Last == loss.Last })
 	if loss.First > loss.Last || isRepeated || !r.CanStore {
 		return nil
 	}
@@ -89,6 +89,14 @@ func (r *Record) Accept(ctx context.Context, until Moment) error {
 		return &fault.Error{What: "the checkpoint has no place for accepted gaps", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
 	}
 	return r.store(ctx, Facts{Accepted: until})
+}
+
+// NoteRepaired records that a check of all rows, which began when the facts were read, has found no event missing.
+func (r *Record) NoteRepaired(ctx context.Context) error {
+	if len(r.OpenLosses()) == 0 {
+		return nil
+	}
+	return r.store(ctx, Facts{Repaired: r.Now.At})
 }
 
 // maxStreams bounds Facts.Streams, which is part of the checkpoint's row.

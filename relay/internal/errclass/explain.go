@@ -46,6 +46,9 @@ func Summarize(err error) string {
 		return err.Error()
 	}
 	text := fmt.Sprintf("%s (SQLSTATE %s)", quote.Cut(pgErr.Message), pgErr.Code)
+	if pgErr.Routine == "exec_stmt_raise" || pgerrcode.IsDataException(pgErr.Code) {
+		text = quote.PostgresSays + text
+	}
 	if pgErr.Detail != "" && (pgErr.Code == pgerrcode.ForeignKeyViolation || pgErr.Code == pgerrcode.RaiseException) {
 		text += ": " + quote.Cut(pgErr.Detail)
 	}

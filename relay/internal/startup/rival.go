@@ -99,6 +99,7 @@ type arrivals struct {
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)
+	defer o.reportPause("another database may still publish to the stream", originalSilence)()
 	for allLanded := false; ; {
 		asked := time.Now()
 		twin, err := o.readArrivals(ctx)

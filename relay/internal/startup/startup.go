@@ -15,6 +15,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/rowread"
@@ -209,10 +210,15 @@ func (o *opening) reportPending(ctx context.Context) error {
 	}
 	pending, err := e.DB.Tables.Usable().HasPending(ctx, e.DB.SQL)
 	if pending {
-		e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(),
-			"remedy", "if they need events, run `outbox-relay replay`: a later OUTBOX_BACKFILL=true doesn't publish them")
+		o.warnOfOldRows()
 	}
 	return err
+}
+
+func (o *opening) warnOfOldRows() {
+	e := o.conns
+	e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(),
+		"remedy", "if they need events, run `outbox-relay replay`: a later OUTBOX_BACKFILL=true doesn't publish them")
 }
 
 // openBacklog opens a connection that will read the backlog. It needs its own, since it holds a snapshot
@@ -350,7 +356,9 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	// An interim session will record that no more messages can land.
 	if left := time.Until(e.Client.Landing()); (o.plan.AwaitCopies || e.DB.Tables.Interim) && left > 0 {
 		e.Report.Log.Info("waiting for messages of an earlier session that may still arrive", "duration", left.Round(time.Second))
-		if err = wait.For(ctx, left); err == nil {
+		endPause := o.reportPause("messages of an earlier session may still arrive", left)
+		err = wait.For(ctx, left)
+		if endPause(); err == nil {
 			o.plan, err = decide(ctx, e, o.past)
 		}
 		if err != nil {
@@ -368,6 +376,14 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 		return e.DB.Store.GoBack(ctx, &o.from.Checkpoint, *o.plan.GoBack)
 	}
 	return nil
+}
+
+// reportPause raises a problem for a start that holds the slot and waits on purpose, until the result is called.
+func (o *opening) reportPause(why string, length time.Duration) (end func()) {
+	board := o.conns.Report.Board
+	board.Raise(problem.SlowStart, problem.PauseSubject, "reason", fmt.Sprintf("publishing pauses for %s: %s", length.Round(time.Second), why),
+		"remedy", fault.AwaitPause(time.Now().Add(length)))
+	return func() { board.Clear(problem.SlowStart, problem.PauseSubject) }
 }
 
 // claim claims the checkpoint. If another relay may have claimed it since this process did, that one may have sent

@@ -54,6 +54,9 @@ func (o *opening) recordFacts(ctx context.Context) error {
 	for _, m := range db.Tables.Members {
 		start.Members = append(start.Members, m.Table)
 	}
+	if known := record.Find(db.Table); known != nil && known.LeftOut && !known.Backfills && !start.LeftOut && !db.Table.Columns.FollowsRows {
+		o.warnOfOldRows()
+	}
 	return record.NoteStart(ctx, start)
 }
 

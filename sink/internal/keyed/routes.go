@@ -171,5 +171,5 @@ func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 }
 
 func (en *entry) refuseWithoutStream() {
-	en.state, en.cause = refused, fmt.Errorf("no stream has the subject %q, although other subjects of the outbox have one", quote.Cut(en.message.Subject))
+	en.state, en.cause = refused, fmt.Errorf("no stream has the %s, although other subjects of the outbox have one", quote.Subject(en.message.Subject))
 }

@@ -1,0 +1,34 @@
+package provenance
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"reflect"
+	"time"
+)
+
+// Blockage says why the relay that holds the slot doesn't advance. It is valid only while the same walsender reads the slot and the checkpoint
+// hasn't moved, so it outlives neither a crash nor its cause.
+type Blockage struct {
+	Walsender  int   `json:"walsender,omitempty"`
+	Checkpoint int64 `json:"checkpoint,omitempty"` // when that was written, in microseconds since 1970
+	// Problems is their list in JSON. As bytes it is stored in base64, which every encoding of a database has.
+	Problems []byte `json:"problems,omitempty"`
+}
+
+// NoteBlockage records a blockage; a zero one ends it.
+func (r *Record) NoteBlockage(ctx context.Context, b Blockage) error {
+	if !r.CanStore || reflect.DeepEqual(*cmp.Or(r.Blockage, &Blockage{}), b) {
+		return nil
+	}
+	return r.store(ctx, Facts{Blockage: &b})
+}
+
+// NoteSightings replaces the times since which consumers were seen at a message: see streamview.Sightings. The map must not be nil.
+func (r *Record) NoteSightings(ctx context.Context, sightings map[string]time.Time) error {
+	if !r.CanStore || maps.EqualFunc(r.Sightings, sightings, time.Time.Equal) {
+		return nil
+	}
+	return r.store(ctx, Facts{Sightings: sightings})
+}
