@@ -1,6 +1,8 @@
 # Alerts for outbox-relay: load them by rule_files. What each means and what to do
 # is in docs/operating.md. Where the scrape job has another name, change it in
 # OutboxRelayDown; all others go by the metrics.
+#
+# One incident pages once: the clauses with ALERTS keep a rule quiet while another one reports the same outage.
 groups:
   - name: outbox-relay
     rules:
@@ -22,6 +24,9 @@ groups:
             sum without (state) (outbox_relay_state{state=~"streaming|backfilling"})
             * on (job, instance) group_left (slot, stream) outbox_relay_outbox_info
           ) == 0
+          unless on (namespace, job, slot, stream) (
+            outbox_relay_outbox_info and on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress|Blocked)", alertstate="firing"}
+          )
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -39,13 +44,59 @@ groups:
           runbook_url: docs/operating.md#outboxrelayhalted
 
       - alert: OutboxRelayNoProgress
-        expr: min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
+        expr: |
+          min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
+          unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|Blocked)", alertstate="firing"}
+          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: The relay {{ $labels.instance }} has events and makes no progress
           description: "{{ $value }} events were read, and for 5 minutes no outcome was recorded."
           runbook_url: docs/operating.md#outboxrelaynoprogress
+
+      - alert: OutboxRelayBlocked # it waits longer than the three rules above, which say more
+        expr: |
+          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="blocks_all", kind!="no_takeover"}[1m])) > 0
+          unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress)", alertstate="firing"}
+          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+        for: 7m
+        labels: {severity: critical}
+        annotations:
+          summary: The relay {{ $labels.instance }} can't publish
+          description: outbox-relay status has the cause and the remedy.
+          runbook_url: docs/operating.md#outboxrelayblocked
+
+      - alert: OutboxRelayCannotTakeOver
+        expr: |
+          max without (kind, effect) (max_over_time(outbox_relay_problems{kind="no_takeover"}[1m])) > 0
+          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayStandbyMissing"})
+        for: 7m
+        labels: {severity: warning}
+        annotations:
+          summary: The relay {{ $labels.instance }} stands by, and couldn't take over
+          description: Its /readyz has the cause.
+          runbook_url: docs/operating.md#outboxrelaycannottakeover
+
+      - alert: OutboxRelayEventsMissing # parked and skipped events have their own rules
+        expr: |
+          max_over_time(outbox_relay_problems{effect="loses", kind!~"parked|parked_without_row|skipped|skips_unrecorded|unknown_statuses"}[2m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Consumers miss events of relay {{ $labels.instance }} ({{ $labels.kind }})
+          description: That lasts until you act. outbox-relay status has the cause and the remedy.
+          runbook_url: docs/operating.md#outboxrelayeventsmissing
+
+      - alert: OutboxRelayEventsDelayed
+        expr: |
+          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="delays_table"}[1m])) > 0
+          unless on (job, instance) ALERTS{alertname=~"OutboxRelay(TablesBlocked|Halted|NoProgress|Blocked)"}
+        for: 7m
+        labels: {severity: warning}
+        annotations:
+          summary: Events of a table or subject wait at relay {{ $labels.instance }}
+          description: outbox-relay status has the cause and the remedy.
+          runbook_url: docs/operating.md#outboxrelayeventsdelayed
 
       - alert: OutboxRelaySlotLagGrowing
         expr: min_over_time(outbox_relay_slot_lag_seconds[5m]) > 60 and deriv(outbox_relay_slot_lag_bytes[10m]) > 0
@@ -82,10 +133,11 @@ groups:
           description: "unreserved: Postgres removes WAL that the slot needs at its next checkpoint. lost: it has."
           runbook_url: docs/operating.md#outboxrelayslotindanger
 
-      - alert: OutboxRelayEventsParked # the sum exists before the first event of its type is parked; the second half: as a relay starts
+      - alert: OutboxRelayEventsParked # the sum exists before the first event of its type is parked; the second line: as a relay starts
         expr: |
           increase((sum without (aggregate_type) (outbox_relay_events_parked_total))[15m:30s]) > 0
           or (sum without (aggregate_type) (outbox_relay_events_parked_total) > 0 unless sum without (aggregate_type) (outbox_relay_events_parked_total offset 15m))
+          or max without (kind, effect) (max_over_time(outbox_relay_problems{kind=~"parked|parked_without_row"}[2m])) > 0
         labels: {severity: warning}
         annotations:
           summary: The relay {{ $labels.instance }} has parked events
@@ -171,9 +223,11 @@ groups:
         expr: |
           increase(outbox_relay_skipped_total[1h]) > 0
           or (outbox_relay_skipped_total > 0 unless outbox_relay_skipped_total offset 1h)
+          or (outbox_relay_skipped_total > 0 and on (job, instance) outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"} > 0)
+          or on (job, instance) max without (kind, effect) (max_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[2m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: The relay {{ $labels.instance }} has skipped events ({{ $labels.reason }})
+          summary: The relay {{ $labels.instance }} has skipped events{{ with $labels.reason }} ({{ . }}){{ end }}
           description: They are neither published nor parked. outbox-relay status lists them.
           runbook_url: docs/operating.md#outboxrelayeventsskipped
 

@@ -549,3 +549,88 @@ tests:
         exp_samples:
           - {labels: '{consumer="failing"}', value: 1}
           - {labels: '{consumer="expiring"}', value: 1}
+
+  - name: a full stream pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="interrupted", effect="blocks_all"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="event_waits", effect="delays_table"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_unrecorded_events{job="outbox-relay", instance="a"}', values: '0x20 3x180'}
+      - {series: 'outbox_relay_events_recorded_total{job="outbox-relay", instance="a"}', values: '5x200'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayNoProgress"}', value: 1}
+
+  - name: an outage that begins before the next event pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="interrupted", effect="blocks_all"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_unrecorded_events{job="outbox-relay", instance="a"}', values: '0x60 3x140'}
+      - {series: 'outbox_relay_events_recorded_total{job="outbox-relay", instance="a"}', values: '5x200'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayBlocked"}', value: 1}
+
+  - name: a halt pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="halted", effect="blocks_all"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_outbox_info{job="outbox-relay", instance="a", slot="s", stream="E"}', values: '1x200'}
+      - {series: 'outbox_relay_state{job="outbox-relay", instance="a", state="streaming"}', values: '1x20 0x180'}
+      - {series: 'outbox_relay_trouble{job="outbox-relay", instance="a", reason="halted_stream"}', values: '0x20 1x180'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayHalted"}', value: 1}
+
+  - name: a failing session pages once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="session_failed", effect="blocks_all"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_outbox_info{job="outbox-relay", instance="a", slot="s", stream="E"}', values: '1x200'}
+      - {series: 'outbox_relay_state{job="outbox-relay", instance="a", state="streaming"}', values: '1x20 0x180'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayNotStreaming"}', value: 1}
+
+  - name: a skipped row and a parked one each alert once
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="skipped", effect="loses"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="unknown_statuses", effect="loses"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_skipped_total{job="outbox-relay", instance="a", reason="status"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="parked", effect="loses"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_events_parked_total{job="outbox-relay", instance="a", aggregate_type="o"}', values: '0x20 1x180'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayEventsSkipped"}', value: 1}
+          - {labels: '{alertname="OutboxRelayEventsParked"}', value: 1}
+
+  - name: unrelated problems each alert
+    interval: 1m
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="rows_passed", effect="loses"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="event_waits", effect="delays_table"}', values: '0x20 1x180'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a", kind="no_takeover", effect="blocks_all"}', values: '0x20 1x180'}
+    promql_expr_test:
+      - eval_time: 2h
+        expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayEventsMissing"}', value: 1}
+          - {labels: '{alertname="OutboxRelayEventsDelayed"}', value: 1}
+          - {labels: '{alertname="OutboxRelayCannotTakeOver"}', value: 1}

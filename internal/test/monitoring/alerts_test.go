@@ -1,11 +1,16 @@
 package monitoring
 
 import (
+	"errors"
+	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -25,8 +30,8 @@ func TestAlerts(t *testing.T) {
 // Each alert is tested, and leads to what an operator does about it.
 func TestAlertsHaveARunbook(t *testing.T) {
 	alerts := regexp.MustCompile(`(?s)- alert: (\w+).*?runbook_url: (\S+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml")+read(t, rules+"standby.yml"), -1)
-	if len(alerts) != 22 {
-		t.Errorf("%d alerts have a runbook, want 22", len(alerts))
+	if len(alerts) != 26 {
+		t.Errorf("%d alerts have a runbook, want 26", len(alerts))
 	}
 	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/operating.md")
 	for _, match := range alerts {
@@ -40,5 +45,30 @@ func TestAlertsHaveARunbook(t *testing.T) {
 		if !strings.Contains(tested, `alertname="`+name+`"`) {
 			t.Errorf("no test has %s fire", name)
 		}
+	}
+}
+
+// Each kind that blocks, loses or delays events has exactly one alert, for as long as it lasts.
+func TestEveryGraveProblemHasAnAlert(t *testing.T) {
+	alerts, err := filepath.Abs(rules + "alerts.yml")
+	cases := fmt.Sprintf("rule_files: [%q]\nevaluation_interval: 2m\ntests:\n- interval: 30s\n  input_series:\n", alerts)
+	var firing []string
+	for _, k := range problem.Kinds {
+		cases += fmt.Sprintf("  - {series: 'outbox_relay_problems{instance=%q, kind=%[1]q, effect=%q}', values: '1x360 0x30'}\n", k.Name, k.Effect)
+		if k.Effect != problem.Notice {
+			firing = append(firing, fmt.Sprintf("{labels: '{instance=%q}', value: 1}", k.Name))
+		}
+	}
+	cases += "  promql_expr_test:\n"
+	for at, samples := range map[string][]string{"10m": firing, "3h": firing, "3h6m": nil} {
+		cases += fmt.Sprintf(`  - {eval_time: %s, expr: 'count by (instance) (ALERTS{alertstate="firing", instance!=""})', exp_samples: [%s]}`+"\n",
+			at, strings.Join(samples, ", "))
+	}
+	file := filepath.Join(t.TempDir(), "kinds.yml")
+	if err := errors.Join(err, os.WriteFile(file, []byte(cases), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command(testenv.Program(t, "promtool"), "test", "rules", file).CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
 	}
 }
