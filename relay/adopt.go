@@ -79,7 +79,7 @@ var overrides = map[string]startup.Override{
 // skip-missed or start-over. approve is as for AdoptLostStream.
 func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
 	if overrides[name] == nil {
-		return fmt.Errorf("adopt has no flag --%s", name)
+		return fmt.Errorf("nothing was done: adopt has no flag --%s", name)
 	}
 	a := newAdoption(config, log)
 	defer a.Close()

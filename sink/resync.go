@@ -301,7 +301,7 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err error) {
 	suspect := ch.suspect()
 	if suspect != "" {
-		if err := ch.client.TryPublish(ctx, ch.client.config.Stream); err != nil {
+		if err := ch.tryLink(ctx); err != nil {
 			return false, err
 		}
 	}
@@ -333,14 +333,18 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 // taken all of that. If it hasn't, the link is at fault, and not the event.
 func (ch *Chain) cut(ctx context.Context) bool {
 	conn, published := ch.client.wire.dialed.Load(), time.Now()
-	if ch.client.denied.Load() != nil { // that explains the silence
-		return false
+	return ch.tryLink(ctx) != nil && conn.took(published)
+}
+
+// tryLink checks that a small message gets through to the stream. The user's permissions needn't include the test subject.
+func (ch *Chain) tryLink(ctx context.Context) error {
+	stream := ch.client.config.Stream
+	if ch.client.denied.Load() == nil {
+		if err := ch.client.TryPublish(ctx, stream); !errors.As(err, new(*DeniedError)) {
+			return err
+		}
 	}
-	err := ch.client.TryPublish(ctx, ch.client.config.Stream)
-	if errors.As(err, new(*DeniedError)) { // the permissions needn't include the test subject
-		err = ch.client.TryInfo(ctx, ch.client.config.Stream.Name)
-	}
-	return err != nil && conn.took(published)
+	return ch.client.TryInfo(ctx, stream.Name)
 }
 
 // suspect returns the id of the first event's message, if that event has failed alone before.

@@ -103,7 +103,7 @@ func readTables(ctx context.Context, conn *pgx.Conn) ([]*table, error) {
 // from returns the table as the rows e. It has none under row level security, whose policies can fail without the application's settings.
 func (t *table) from() string {
 	if t.HidesRows {
-		return "(select *, ctid from " + t.SQL + " where false) e"
+		return "(select (null::" + t.SQL + ").*, null::tid as ctid where false) e"
 	}
 	return t.SQL + " e"
 }

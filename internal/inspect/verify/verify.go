@@ -115,7 +115,7 @@ func (r *run) readFacts(ctx context.Context) error {
 
 func (r *run) findStart(ctx context.Context) (err error) {
 	if r.before, err = r.Stream.Info(ctx); errors.Is(err, jetstream.ErrStreamNotFound) {
-		return fmt.Errorf("nothing to verify: stream %s does not exist: if it was deleted, run `outbox-relay adopt --stream-lost`", r.Stream.Name)
+		return fmt.Errorf("nothing to verify: stream %s does not exist: %s", r.Stream.Name, fault.StreamLostRemedy)
 	}
 	if r.messages.next = max(r.before.State.FirstSeq, 1); err == nil && !r.From.IsZero() {
 		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-provenance.MaxSkew)) // the column may be in any time zone

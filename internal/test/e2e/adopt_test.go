@@ -268,7 +268,7 @@ func TestAdoptRefuses(t *testing.T) {
 	b.requireStatus("published", b.insert(3))
 	requireLeaves(t, r)
 	b.must(b.stream().Purge(t.Context()))
-	requireWords(t, to.adopt(1, to.with()), "is gone", "UPDATE")
+	requireWords(t, to.adopt(1, to.with()), "is gone", "adopt --stream-end")
 
 	to = b.dumped()
 	stop := b.others("events.order.created", 2)
@@ -403,9 +403,7 @@ func TestRestoredStream(t *testing.T) {
 	restore() // without what came after the backup
 	r = b.start()
 	requireEnd(t, r, 1, "the stream was deleted and recreated")
-	for _, statement := range regexp.MustCompile(`SELECT pg_drop_replication_slot\([^;]*|DELETE FROM [^:]*`).FindAllString(r.Logs(), -1) {
-		b.exec(statement)
-	}
+	b.followAdopt(r.Logs())
 	r = b.streaming()
 	requireEnd(t, testenv.StartRelay(t, b.env, "replay", "--from", made, "--run", "again", "--yes"), 0)
 	for i, id := range lost {

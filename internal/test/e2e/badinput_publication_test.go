@@ -23,7 +23,7 @@ func (b *bundle) confirmedPast(lsn string) bool {
 	return b.count(`select count(*) from pg_replication_slots where slot_name = $1 and confirmed_flush_lsn > $2::pg_lsn`, b.slot(), lsn) == 1
 }
 
-const accept = `UPDATE public.outbox_relay_checkpoints SET publication_state = NULL`
+const accept = "adopt --skip-missed"
 
 // A change behind a running relay's back, after which Postgres passes inserts
 // over or may have: the relay ends, confirms nothing past it, says what is wrong

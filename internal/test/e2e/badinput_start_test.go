@@ -358,15 +358,14 @@ func TestSlotIsNotTheRelays(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	slot := b.slot()
-	drop := "SELECT pg_drop_replication_slot('" + slot + "')"
 	for _, c := range []struct {
 		name, made string
 		words      []string
 	}{
-		{"another plugin's", `select pg_create_logical_replication_slot($1, 'test_decoding')`, []string{"test_decoding", "pgoutput", "OUTBOX_SLOT", drop}},
-		{"physical", `select pg_create_physical_replication_slot($1)`, []string{"physical", "pgoutput", "OUTBOX_SLOT", drop}},
-		{"two-phase", `select pg_create_logical_replication_slot($1, 'pgoutput', twophase => true)`, []string{"two_phase", "OUTBOX_SLOT", drop}},
-		{"made by hand", `select pg_create_logical_replication_slot($1, 'pgoutput')`, []string{"has no checkpoint", drop}},
+		{"another plugin's", `select pg_create_logical_replication_slot($1, 'test_decoding')`, []string{"test_decoding", "pgoutput", "OUTBOX_SLOT"}},
+		{"physical", `select pg_create_physical_replication_slot($1)`, []string{"physical", "pgoutput", "OUTBOX_SLOT"}},
+		{"two-phase", `select pg_create_logical_replication_slot($1, 'pgoutput', twophase => true)`, []string{"two_phase", "OUTBOX_SLOT"}},
+		{"made by hand", `select pg_create_logical_replication_slot($1, 'pgoutput')`, []string{"has no checkpoint", "adopt --start-over"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b.exec(c.made, slot)
@@ -457,7 +456,7 @@ func TestSlotIsLost(t *testing.T) {
 				}
 				r = b.start(after)
 				if mode == "keep" {
-					requireEnd(t, r, 1, "slot "+b.slot()+" is "+how, "OUTBOX_AFTER_PUBLISH=keep", "pg_drop_replication_slot('"+b.slot()+"')", "outbox_relay_checkpoints")
+					requireEnd(t, r, 1, "slot "+b.slot()+" is "+how, "OUTBOX_AFTER_PUBLISH=keep", "adopt --start-over")
 					return
 				}
 				r.WaitLog("slot " + b.slot() + " is " + how)

@@ -180,7 +180,7 @@ func TestStreamIsGone(t *testing.T) {
 	b.requireStatus("published", b.insert(3))
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
 	b.insert(1)
-	requireEnd(t, r, 1, "stream EVENTS does not exist", "the checkpoint refers to this stream", "OUTBOX_NATS_URL", "DELETE FROM")
+	requireEnd(t, r, 1, "stream EVENTS does not exist", "the checkpoint refers to this stream", "OUTBOX_NATS_URL", "adopt --stream-lost")
 	requireEnd(t, b.start(), 1, "stream EVENTS does not exist", "the checkpoint refers to this stream")
 	if _, err := b.js.Stream(t.Context(), "EVENTS"); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Fatalf("the stream was recreated: %v", err)
@@ -202,7 +202,7 @@ func TestStreamIsMadeAgain(t *testing.T) {
 			_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, FirstSeq: first})
 			b.must(err)
 			late := b.insert(1)
-			requireEnd(t, r, 1, "the stream was deleted and recreated", "pg_drop_replication_slot", "DELETE FROM")
+			requireEnd(t, r, 1, "the stream was deleted and recreated", "adopt --stream-lost")
 			requireEnd(t, b.start(), 1, "the stream was deleted and recreated")
 			b.requireStatus("pending", late)
 		})

@@ -194,6 +194,10 @@ var boardCases = []boardCase{
 		b.exec(`checkpoint`)
 		return scene{b, nil, func(string) { b.streaming() }}
 	}},
+	{kinds: kinds{problem.StreamGap}, cause: func(t *testing.T) scene {
+		b := setupServed(t)
+		return scene{b, b.loseStreamAndAdopt(), func(string) { b.runToEnd(0, "verify", "--repair", "--yes") }}
+	}},
 	{found: kinds{problem.StreamMismatch}, wait: waitHolds, cause: func(t *testing.T) scene {
 		b := setupServed(t)
 		r := b.streaming()

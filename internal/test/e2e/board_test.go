@@ -145,7 +145,8 @@ func (s scene) requireShownByStatus(all kinds) (listed []ops.Problem) {
 			s.Errorf("status has %+v", p)
 		}
 	}
-	if text := s.runToEnd(0, "status"); strings.Contains(text, "Nothing is wrong") || !strings.Contains(text, "\n! ") {
+	if text := s.runToEnd(0, "status"); strings.Contains(text, "Nothing is wrong") || !strings.Contains(text, "\n! ") ||
+		all[0].Effect == problem.BlocksAll && !strings.HasPrefix(text, "BLOCKED ") {
 		s.Errorf("status says:\n%s", text)
 	}
 	return listed
@@ -163,6 +164,9 @@ func (s scene) requireShownByDoctor(all kinds) {
 			return c.Name == name && (c.State == "warning" || c.State == "fault") || k == problem.NotChecked && c.State == "skipped"
 		}) {
 			s.Fatalf("doctor has no check %s that shows %s:\n%s", name, k.Name, s.runToEnd(code, "doctor"))
+		}
+		if k.Effect == problem.BlocksAll && k != problem.NoRelay && code != 1 || strings.Contains(doctor.Logs(), "run `outbox-relay doctor`") {
+			s.Errorf("doctor exits with %d for %s, and says:\n%s", code, k.Name, doctor.Logs())
 		}
 		if isAboutConsumer := k == problem.ConsumerStuck || k == problem.ConsumerMissing; isAboutConsumer && code != 0 {
 			s.Errorf("doctor exits with %d for %s", code, k.Name)
@@ -217,7 +221,7 @@ func (b *bundle) runStatement(remedy string) {
 	b.exec(statement)
 }
 
-// Text from a row doesn't make a line of the log, or a problem, as long as itself.
+// Text from a row doesn't make a line of the log, or a problem, as long as itself. The page hides it.
 func TestLongTextIsCutInLogAndBoard(t *testing.T) {
 	t.Parallel()
 	b := setupServed(t)
@@ -229,7 +233,7 @@ func TestLongTextIsCutInLogAndBoard(t *testing.T) {
 	page, err := json.Marshal(scene{bundle: b}.pageProblems())
 	b.must(err)
 	for surface, text := range map[string]string{"log": r.Logs(), "page": string(page), "wait": b.runToEnd(1, "wait"), "status": b.runToEnd(0, "status", "--json")} {
-		if longest := len(regexp.MustCompile(`x{100,}`).FindString(text)); longest == 0 || longest > 2000 {
+		if longest := len(regexp.MustCompile(`x{100,}`).FindString(text)); (longest == 0) != (surface == "page") || longest > 2000 {
 			t.Errorf("%s has %d bytes of the value", surface, longest)
 		}
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"net/url"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -183,7 +184,7 @@ func TestBackupsAfterMigrate(t *testing.T) {
 	}
 	requireWords(t, log, "--exclude-table='*.outbox_relay_*'")
 	g.must(dump(backup, "--exclude-table=*.outbox_relay_*"))
-	g.runEach(g.findCheck("backups").SQL)
+	g.runEach(regexp.MustCompile(`GRANT .*`).FindString(g.findCheck("backups").Remedy))
 	g.must(dump(backup))
 	if check := g.findCheck("backups"); check.State != "ok" {
 		t.Errorf("doctor finds %+v", check)

@@ -356,7 +356,7 @@ func TestDevRefusesWhatRunHasUsed(t *testing.T) {
 	l.insert(1)
 	l.expect(0, "", "wait")
 	requireLeaves(t, r)
-	drop := "`outbox-relay drop " + l.slot() + "`"
+	const drop = "operating.md#removing-the-relay"
 	l.expect(1, drop, "dev --yes")
 	l.expect(1, drop, "dev --yes", "TABLE=elsewhere.events", "SLOT=other", "STREAM=OTHER", "SUBJECT=other")
 	l.expect(1, "dev refuses stream EVENTS", "dev --yes", "POSTGRES_URL="+testenv.Database(t, l.cluster))

@@ -330,7 +330,7 @@ func TestRestore(t *testing.T) {
 	b.exec(`update outbox_relay_checkpoints set timeline = 1`)
 	b.publish(nats.Header{"Nats-Msg-Id": {"event_phantom"}})
 	b.publishCopy(lost[0])
-	requireEnd(t, b.start("AFTER_PUBLISH=keep"), 1, "is gone", "on timeline 1 (this is 2", "backup restored", "DELETE FROM")
+	requireEnd(t, b.start("AFTER_PUBLISH=keep"), 1, "is gone", "on timeline 1 (this is 2", "backup restored", "adopt --start-over")
 	r = b.streaming()
 	r.WaitLog("is gone, and its checkpoint")
 	r.WaitLog("transactions lost in a failover")

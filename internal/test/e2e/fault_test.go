@@ -348,7 +348,7 @@ func TestForeignMessageConsumedBeforeTheCrash(t *testing.T) {
 	if code := r.Wait(time.Minute); code != 1 {
 		t.Fatalf("exit code %d", code)
 	}
-	for _, want := range []string{"messages 22 to 27 of stream EVENTS are gone", "UPDATE public.outbox_relay_checkpoints"} {
+	for _, want := range []string{"messages 22 to 27 of stream EVENTS are gone", "adopt --stream-end"} {
 		if !strings.Contains(r.Logs(), want) {
 			t.Fatalf("the error does not say %q", want)
 		}

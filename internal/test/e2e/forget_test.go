@@ -127,7 +127,7 @@ func TestBrokerForgetsForGood(t *testing.T) {
 	f.requireRecorded(f.insert(30))
 	f.cutPower()
 	f.insert(1) // what makes a relay that runs look
-	requireEnd(t, r, 1, "the broker forgot messages 21 to 50", "UPDATE", "OUTBOX_CONFIRM_DELAY")
+	requireEnd(t, r, 1, "the broker forgot messages 21 to 50", "adopt --stream-lost", "OUTBOX_CONFIRM_DELAY")
 	requireEnd(t, f.start(noWindow), 1, "the broker forgot messages 21 to 50")
 	f.requireStream(ids)
 }
@@ -142,13 +142,13 @@ func TestCheckpointDeletedByHand(t *testing.T) {
 	before := b.text(`select pg_current_wal_insert_lsn()::text`)
 	b.exec(`delete from outbox_relay_checkpoints`)
 	late := b.insert(3)
-	requireEnd(t, r, 1, "slot "+b.slot()+" exists and has no checkpoint", "pg_drop_replication_slot('"+b.slot()+"')")
+	requireEnd(t, r, 1, "slot "+b.slot()+" exists and has no checkpoint", "adopt --start-over")
 	requireEnd(t, b.start(noWindow), 1, "has no checkpoint")
 	b.requireStatus("pending", late)
 	if b.confirmedPast(before) {
 		t.Fatal("the slot was confirmed without a checkpoint")
 	}
-	b.dropSlot()
+	b.followAdopt(r.Logs())
 	b.streaming(noWindow)
 	b.requireStatus("published", append(late, b.insert(2)...)) // again, where the stream has them
 }

@@ -49,11 +49,11 @@ func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
 	first.insertAndWait("more")
 	first.requireContents("1=same", "2=same", "3=more")
 
-	remedy := regexp.MustCompile(`set OUTBOX_STREAM=(\S+) and OUTBOX_SUBJECT='(\S+)', and (UPDATE [^;]*)`).FindStringSubmatch(refused.Logs())
+	remedy := regexp.MustCompile(`set OUTBOX_STREAM=(\S+) and OUTBOX_SUBJECT='(\S+)'`).FindStringSubmatch(refused.Logs())
 	if remedy == nil {
 		t.Fatal("the log has no remedy")
 	}
-	idle.exec(remedy[3])
+	idle.followAdopt(refused.Logs(), "STREAM="+remedy[1], "SUBJECT="+remedy[2])
 	r := idle.streaming("STREAM="+remedy[1], "SUBJECT="+remedy[2])
 	idle.awaitNonePending()
 	requireLeaves(t, r)

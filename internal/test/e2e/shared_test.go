@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"encoding/json"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -89,7 +88,7 @@ func TestConsumedNeighbourIsNoEvent(t *testing.T) {
 	if r.Running() {
 		t.Fatalf("the relay continues:\n%s", r.Logs())
 	}
-	b.exec(regexp.MustCompile(`UPDATE .*`).FindString(r.Logs()))
+	b.followAdopt(r.Logs())
 	b.streaming()
 	b.requireStatus("published", unsent)
 	if diff := firstDifference(b.own(), unsent); diff != "" {

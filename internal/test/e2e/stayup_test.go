@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 
@@ -67,16 +66,9 @@ func TestSidecarOutlastsDeletedStream(t *testing.T) {
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
 	waiting := b.insert(2)
 	b.requireStaysUp(r, "halted_stream", "EVENTS")
-	var remedy string
-	testenv.Eventually(t, "the statements that start over", func() bool {
-		remedy = regexp.MustCompile(`SELECT pg_drop.*WHERE slot = '\w+'`).FindString(b.fetchBody("/readyz"))
-		return remedy != ""
-	})
-	testenv.Eventually(t, "a free slot", func() bool {
-		_, err := b.sql.Exec(t.Context(), remedy)
-		return err == nil
-	})
-	b.requireStream(waiting)
+	testenv.Eventually(t, "the remedy", func() bool { return strings.Contains(b.fetchBody("/readyz"), "adopt --stream-lost") })
+	b.followAdopt("`outbox-relay adopt --stream-lost`", "NATS_USER=", "NATS_PASSWORD=")
+	b.requireStatus("published", waiting)
 	b.requireResumes(r)
 }
 

@@ -1,0 +1,134 @@
+package streamview
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// watched is a stream with one consumer for the subject "orders".
+type watched struct {
+	*testing.T
+	js       jetstream.JetStream
+	view     *Stream
+	consumer jetstream.Consumer
+	seen     map[string]time.Time
+}
+
+func (w *watched) must(err error) {
+	w.Helper()
+	if err != nil {
+		w.Fatal(err)
+	}
+}
+
+func (w *watched) call(ctx context.Context, request, body string, answer any) error {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	reply, err := w.js.Conn().RequestWithContext(ctx, "$JS.API."+request, []byte(body))
+	if err != nil {
+		return err
+	}
+	var refusal struct{ Error *jetstream.APIError }
+	if err := errors.Join(json.Unmarshal(reply.Data, &refusal), json.Unmarshal(reply.Data, answer)); refusal.Error == nil {
+		return err
+	}
+	return refusal.Error
+}
+
+// publish stores n orders, each followed by three other messages.
+func (w *watched) publish(n int) {
+	for range n {
+		for _, subject := range []string{"orders", "users", "users", "users"} {
+			_, err := w.js.Publish(w.Context(), subject, nil)
+			w.must(err)
+		}
+	}
+}
+
+// answer fetches n messages, and gives each this answer; empty: none.
+func (w *watched) answer(n int, answer string) {
+	for range n {
+		m, err := w.consumer.Next()
+		if w.must(err); answer != "" {
+			_, err = w.js.Conn().Request(m.Reply(), []byte(answer), time.Minute)
+			w.must(err)
+		}
+	}
+}
+
+// requireStuckAt judges the server's info as if it came so much later, just after an ack if the server knows of any. 0: it isn't stuck.
+func (w *watched) requireStuckAt(want uint64, later time.Duration) {
+	w.Helper()
+	var all []Consumer
+	testenv.Eventually(w, "the consumer", func() bool { all, _, _ = w.view.Consumers(w.Context()); return len(all) == 1 })
+	info, sightings := all[0].info, Sightings{w.seen, map[string]time.Time{}}
+	if info.TimeStamp = info.TimeStamp.Add(later); info.AckFloor.Last != nil {
+		info.AckFloor.Last = &info.TimeStamp
+	}
+	stuck, err := w.view.FindStuck(w.Context(), all[0], sightings)
+	w.must(err)
+	if w.seen = sightings.Present; (stuck == nil) != (want == 0) || stuck != nil && stuck.Sequence != want {
+		w.Errorf("after %s: %+v, want message %d", later, stuck, want)
+	}
+}
+
+func TestFindStuck(t *testing.T) {
+	testenv.Full(t)
+	for _, version := range []string{testenv.OldestNATS, ""} {
+		t.Run("nats-server "+version, func(t *testing.T) {
+			server := testenv.NATSProcesses(t, testenv.NATSBinary(t, version), 1)[0]
+			w := &watched{T: t}
+			conn, err := nats.Connect(server.URL(), nats.MaxReconnects(-1), nats.ReconnectWait(50*time.Millisecond))
+			w.must(err)
+			defer conn.Close()
+			w.js, err = jetstream.New(conn)
+			w.must(err)
+			w.view = New(conn, "$JS.API.", "S", w.call)
+			begin := func(retention jetstream.RetentionPolicy, config jetstream.ConsumerConfig) {
+				_ = w.js.DeleteStream(t.Context(), "S")
+				stream, err := w.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"orders", "users"}, Retention: retention})
+				w.must(err)
+				w.publish(10)
+				config.Durable, config.FilterSubject, config.AckWait, w.seen = "c", "orders", 5*time.Minute, nil
+				w.consumer, err = stream.CreateConsumer(t.Context(), config)
+				w.must(err)
+			}
+			failSecond := func(retention jetstream.RetentionPolicy, times int) {
+				begin(retention, jetstream.ConsumerConfig{})
+				w.answer(1, "+ACK")
+				w.answer(times, "-NAK")
+				w.answer(1, "")
+				w.answer(8, "+ACK")
+			}
+			failSecond(jetstream.LimitsPolicy, loopAfter-1)
+			w.requireStuckAt(0, 2*time.Minute)
+			failSecond(jetstream.LimitsPolicy, loopAfter)
+			w.requireStuckAt(5, 2*time.Minute)
+			failSecond(jetstream.WorkQueuePolicy, loopAfter) // it has nothing to count
+			w.requireStuckAt(0, 2*time.Minute)
+			w.requireStuckAt(5, time.Hour)
+
+			begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{DeliverPolicy: jetstream.DeliverNewPolicy})
+			w.publish(2)
+			w.answer(2, "")
+			w.requireStuckAt(41, 2*time.Minute)
+
+			for policy, answer := range map[jetstream.AckPolicy]string{jetstream.AckExplicitPolicy: "+ACK", jetstream.AckNonePolicy: ""} {
+				begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{AckPolicy: policy})
+				w.answer(2, answer)
+				server.Terminate()
+				server.Start()
+				w.requireStuckAt(0, time.Hour)
+				w.requireStuckAt(9, time.Hour+StuckAfter)
+			}
+		})
+	}
+}
