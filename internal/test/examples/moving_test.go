@@ -24,16 +24,16 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// switchingSQL returns the blocks of SQL in a section of docs/switching.md.
-func switchingSQL(t testing.TB, section string) []string {
+// producingSQL returns the blocks of SQL in a section of docs/producing.md.
+func producingSQL(t testing.TB, section string) []string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "switching.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "producing.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
 	if !found {
-		t.Fatalf("docs/switching.md has no section %q", section)
+		t.Fatalf("docs/producing.md has no section %q", section)
 	}
 	text, _, _ = strings.Cut(text, "\n## ")
 	var blocks []string
@@ -76,11 +76,11 @@ func (s *shop) messages(name string, n int) []jetstream.Msg {
 	return messages
 }
 
-// The trigger in docs/switching.md turns each change into an event.
-func TestComingFromWALListener(t *testing.T) {
+// The trigger in docs/producing.md turns each change into an event.
+func TestTriggerForEachChange(t *testing.T) {
 	t.Parallel()
 	s := setup(t)
-	sql := switchingSQL(t, "From wal-listener")
+	sql := producingSQL(t, "An event for each change of a table")
 	s.exec(`create table users (id int primary key, name text)`)
 	s.exec(sql[0])
 	s.relay(nil)
