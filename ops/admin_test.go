@@ -301,7 +301,7 @@ func TestStatus(t *testing.T) {
 	}
 	d.must(d.admin.Status(t.Context(), false))
 	out = d.out.take()
-	if strings.Contains(out, "outbox-relay drop") {
+	if strings.Contains(out, "remove the relay") {
 		t.Errorf("it advises to drop a slot that was used a moment ago:\n%s", out)
 	}
 	d.says(out, "! no relay reads from the slot", "start a relay: `outbox-relay run`", "! 1 row is failed", "outbox-relay retry --all",
@@ -560,7 +560,7 @@ func TestDrop(t *testing.T) {
 	if code != 1 {
 		t.Errorf("exit code %d", code)
 	}
-	d.says(out, "is in use, by process", "stop every relay first", "pg_terminate_backend")
+	d.says(out, "is in use, by process", "stop every relay first", "OUTBOX_POSTGRES_URL")
 	if code := r.Terminate(); code != 0 {
 		t.Fatalf("exit code %d", code)
 	}

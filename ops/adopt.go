@@ -13,7 +13,6 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
-	"outbox-relay/replication"
 )
 
 // Adopt lets an outbox that was moved continue in its stream: see relay.Adoption.
@@ -86,12 +85,8 @@ func (a Adopt) Run(ctx context.Context) error {
 
 func (a Adopt) runOverride(ctx context.Context) error {
 	needless, question := "No such fault stops the relay", "Are the URLs and variables those of the relay, and do you accept this?"
-	next := "then run `outbox-relay verify`: it finds missing events, and says how to publish them"
 	if a.Override == "stream-lost" {
 		needless, question = "The stream reaches the checkpoint", "Is this the right NATS, and are the messages lost for good?"
-		next = "run `outbox-relay verify --repair` to publish the lost events again"
-	} else if a.Config.Sink(replication.System{}).Stream.Name == route.AnyStream {
-		next = "publish missed rows with `outbox-relay replay`"
 	}
 	approved := false
 	err := relay.Override(ctx, a.Config, a.Log, a.Override, func(steps []string) (_ bool, err error) {
@@ -109,7 +104,7 @@ func (a Adopt) runOverride(ctx context.Context) error {
 		return approved, err
 	})
 	if approved && err == nil {
-		printLine(a.Out, "Done. Start the relay, and %s.", next)
+		printLine(a.Out, "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap.")
 	}
 	return err
 }

@@ -9,11 +9,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/migrations"
 	"outbox-relay/recovery"
 	"outbox-relay/relay"
@@ -185,6 +187,8 @@ func (e *examination) judge(name string, err error) bool {
 		return true
 	case isDenied(err) && !errors.As(err, new(*pgconn.ConnectError)):
 		e.skip("the role lacks a right that this check needs: see privileges", name)
+	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
+		e.add(name, stateFault, &fault.Error{What: err.Error(), Remedy: "wait for the transaction that locks the table: pg_locks has its process id"})
 	default:
 		e.add(name, stateFault, fault.Of(err))
 	}

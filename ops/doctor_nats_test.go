@@ -97,16 +97,17 @@ func TestDoctorOfStreams(t *testing.T) {
 		shell  string
 		words  []string
 	}{
-		{func(c *jetstream.StreamConfig) { c.Sources = []*jetstream.StreamSource{{Name: "ORIGIN"}} }, "stream_kind", "fault", file, []string{"has sources"}},
-		{func(c *jetstream.StreamConfig) { c.Subjects, c.Mirror = nil, &jetstream.StreamSource{Name: "ORIGIN"} }, "stream_kind", "fault", "", []string{"is a mirror", "another OUTBOX_STREAM"}},
-		{func(c *jetstream.StreamConfig) { c.AllowMsgTTL, c.SubjectDeleteMarkerTTL = true, time.Minute }, "stream_kind", "fault", file, []string{"delete markers"}},
+		{func(c *jetstream.StreamConfig) { c.Sources = []*jetstream.StreamSource{{Name: "ORIGIN"}} }, "stream_kind", "fault", "", []string{"has sources"}},
+		{func(c *jetstream.StreamConfig) { c.Subjects, c.Mirror = nil, &jetstream.StreamSource{Name: "ORIGIN"} }, "stream_kind", "fault", "",
+			[]string{"is a mirror", "check OUTBOX_STREAM"}},
+		{func(c *jetstream.StreamConfig) { c.AllowMsgTTL, c.SubjectDeleteMarkerTTL = true, time.Minute }, "stream_kind", "fault", "", []string{"delete markers"}},
 		{func(c *jetstream.StreamConfig) { c.AllowMsgCounter = true }, "stream_kind", "fault", "", []string{"counters"}},
 		{func(c *jetstream.StreamConfig) { c.AllowMsgSchedules = true }, "stream_kind", "fault", "", []string{"schedules"}},
 		{func(c *jetstream.StreamConfig) { c.Retention = jetstream.InterestPolicy }, "stream_kind", "fault", file, []string{"interest retention"}},
 		{func(c *jetstream.StreamConfig) { c.Storage = jetstream.MemoryStorage }, "stream_kind", "fault", "", []string{"in memory"}},
 		{func(c *jetstream.StreamConfig) {
 			c.Discard, c.DiscardNewPerSubject, c.MaxMsgsPerSubject = jetstream.DiscardNew, true, 10
-		}, "stream_kind", "fault", file, []string{"discard_new_per_subject"}},
+		}, "stream_kind", "fault", "", []string{"discard_new_per_subject"}},
 		{func(c *jetstream.StreamConfig) { c.NoAck = true }, "stream_kind", "fault", file, []string{"no_ack"}},
 		{func(c *jetstream.StreamConfig) { c.Sealed = true }, "stream_kind", "fault", "", []string{"is sealed"}},
 		{func(c *jetstream.StreamConfig) { c.PersistMode = jetstream.AsyncPersistMode }, "stream_kind", "fault", "", []string{"asynchronously"}},
@@ -118,8 +119,10 @@ func TestDoctorOfStreams(t *testing.T) {
 		{func(c *jetstream.StreamConfig) {
 			c.Metadata = map[string]string{"outbox-relay.system": "7001", "outbox-relay.slot": "billing"}
 		}, "stream_owner", "fault", "", []string{"slot billing of Postgres cluster 7001", "set OUTBOX_STREAM=SHOP and OUTBOX_SUBJECT=shop."}},
-		{func(c *jetstream.StreamConfig) { c.MaxMsgs, c.MaxAge = 1000, time.Hour }, "stream_limits", "warning", "nats stream edit EVENTS --force --discard=new", []string{"at most 1,000 messages, discard old"}},
-		{func(c *jetstream.StreamConfig) { c.MaxBytes, c.Discard = 1<<30, jetstream.DiscardNew }, "stream_limits", "warning", "nats stream edit EVENTS --force --max-age=7d", []string{"until you make room"}},
+		{func(c *jetstream.StreamConfig) { c.MaxMsgs, c.MaxAge = 1000, time.Hour }, "stream_limits", "warning", "",
+			[]string{"at most 1,000 messages, discard old"}},
+		{func(c *jetstream.StreamConfig) { c.MaxBytes, c.Discard = 1<<30, jetstream.DiscardNew }, "stream_limits", "warning", "",
+			[]string{"until you make room"}},
 		{func(c *jetstream.StreamConfig) { c.MaxMsgSize = 1000 }, "stream_message_size", "warning", "--max-msg-size=-1", []string{"1000 B, less than the server's 1.0 MiB"}},
 		{func(c *jetstream.StreamConfig) {}, "stream_durability", "warning", "", []string{"sync_interval", "1 replica"}},
 	} {
@@ -177,15 +180,14 @@ func TestDoctorOfALostStream(t *testing.T) {
 	r.Terminate()
 	js := d.js()
 	d.must(js.DeleteStream(t.Context(), "EVENTS"))
-	d.treat(ailment{check: "nats.stream", state: "fault", words: []string{"the checkpoint refers to this stream", "to start over"}})
+	d.treat(ailment{check: "nats.stream", state: "fault", words: []string{"the checkpoint refers to this stream", "adopt --stream-lost"}})
 	_, err := js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}})
 	d.must(err)
 	testenv.Eventually(d, "the slot free", func() bool {
 		return ask[int](d, `select count(*) from pg_replication_slots where active and slot_name = $1`, d.slot) == 0
 	})
-	d.treat(ailment{check: "nats.stream_checkpoint", state: "fault", words: []string{"deleted and recreated", "to start over"}, cure: "sql"})
-	d.treat(ailment{make: `insert into outbox_relay_checkpoints (slot, system_identifier, timeline, commit_lsn, ordinal, confirmed_lsn, stream, stream_created_at, stream_sequence, unrecorded_bound)
-			select '$SLOT', system_identifier, 1, '0/1', 0, '0/1', 'OTHER', now(), 0, 0 from pg_control_system()`,
+	d.treat(ailment{check: "nats.stream_checkpoint", state: "fault", words: []string{"deleted and recreated", "adopt --stream-lost"}, cure: "words"})
+	d.treat(ailment{make: `update outbox_relay_checkpoints set stream = 'OTHER'`,
 		check: "nats.stream_checkpoint", state: "fault", words: []string{"belongs to stream OTHER", "OUTBOX_SLOT"}})
 }
 

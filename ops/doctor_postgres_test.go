@@ -27,7 +27,7 @@ type ailment struct {
 	check  string
 	state  string
 	words  []string
-	cure   string // how the remedy is taken: sql, migrate or print; empty: it is for people
+	cure   string // how the remedy is taken: sql, migrate, or words if it must have no statement to paste; empty: not checked
 }
 
 // treat makes what is wrong, and requires the line; then it takes the remedy as it
@@ -115,9 +115,11 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 		{"deletes published without an identity", `alter table events drop constraint events_id_primary_key; create publication other for all tables with (publish = 'delete')`, remove,
 			"postgres.replica_identity", "fault", []string{"no outcome can be recorded", "replica identity"}, "sql"},
 		{"updates published without the identity's columns", `create publication other for table events (payload) with (publish = 'update')`, nil,
-			"postgres.replica_identity", "fault", []string{"no outcome can be recorded", "not all of its columns"}, "sql"},
+			"postgres.replica_identity", "fault",
+			[]string{"no outcome can be recorded", "not all of its columns"}, "words"},
 		{"updates published by a filter", `create publication other for table events where (version = 0)`, nil,
-			"postgres.replica_identity", "fault", []string{"no outcome can be recorded", "not all of its columns or rows"}, "sql"},
+			"postgres.replica_identity", "fault",
+			[]string{"no outcome can be recorded", "not all of its columns or rows"}, "words"},
 
 		{"no publication", ``, func(c *relay.Config) { c.Table.Publication = "shop" }, "postgres.publication", "fault", []string{"publication shop does not exist"}, "migrate"},
 		{"publication dropped", `drop publication outbox_relay`, nil, "postgres.publication", "fault", []string{"does not exist", "migrate"}, "migrate"},
@@ -130,13 +132,18 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 		{"no inserts", `alter publication outbox_relay set (publish = 'delete')`, nil, "postgres.publication_operations", "fault", []string{"does not publish inserts"}, "sql"},
 		{"updates too", `alter publication outbox_relay set (publish = 'insert, update')`, nil, "postgres.publication_operations", "fault", []string{"more than inserts"}, "sql"},
 		{"not by the root", `alter publication outbox_relay set (publish_via_partition_root = false)`, nil, "postgres.publication_root", "fault", []string{"under their root"}, "sql"},
-		{"a filter", `alter publication outbox_relay set table events where (version = 0)`, nil, "postgres.publication_filter", "fault", []string{"has a row filter"}, "sql"},
+		{"a filter", `alter publication outbox_relay set table events where (version = 0)`, nil, "postgres.publication_filter", "fault",
+			[]string{"has a row filter"}, "words"},
 		{"a partition without WAL", fmt.Sprintf(partitioned, "id", "unlogged"), nil, "postgres.publication_logged", "fault", []string{"unlogged"}, "sql"},
 
-		{"slot of another plugin", `select pg_create_logical_replication_slot('$SLOT', 'test_decoding')`, nil, "postgres.slot", "fault", []string{"test_decoding", "OUTBOX_SLOT"}, "sql"},
-		{"physical slot", `select pg_create_physical_replication_slot('$SLOT')`, nil, "postgres.slot", "fault", []string{"physical", "OUTBOX_SLOT"}, "sql"},
-		{"two-phase slot", `select pg_create_logical_replication_slot('$SLOT', 'pgoutput', twophase => true)`, nil, "postgres.slot", "fault", []string{"two_phase", "OUTBOX_SLOT"}, "sql"},
-		{"slot made by hand", `select pg_create_logical_replication_slot('$SLOT', 'pgoutput')`, nil, "postgres.checkpoint", "fault", []string{"has no checkpoint"}, "sql"},
+		{"slot of another plugin", `select pg_create_logical_replication_slot('$SLOT', 'test_decoding')`, nil, "postgres.slot", "fault",
+			[]string{"test_decoding", "OUTBOX_SLOT"}, "words"},
+		{"physical slot", `select pg_create_physical_replication_slot('$SLOT')`, nil, "postgres.slot", "fault",
+			[]string{"physical", "OUTBOX_SLOT"}, "words"},
+		{"two-phase slot", `select pg_create_logical_replication_slot('$SLOT', 'pgoutput', twophase => true)`, nil, "postgres.slot", "fault",
+			[]string{"two_phase", "OUTBOX_SLOT"}, "words"},
+		{"slot made by hand", `select pg_create_logical_replication_slot('$SLOT', 'pgoutput')`, nil, "postgres.checkpoint", "fault",
+			[]string{"has no checkpoint"}, "words"},
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			t.Parallel()
@@ -159,22 +166,24 @@ func TestDoctorAfterARun(t *testing.T) {
 	testenv.Eventually(d, "the slot free", func() bool {
 		return ask[int](d, `select count(*) from pg_replication_slots where active and slot_name = $1`, d.slot) == 0
 	})
-	d.treat(ailment{name: "nobody reads", check: "postgres.slot_reader", state: "warning", words: []string{"no relay reads from it", "start a relay"}})
+	d.treat(ailment{name: "nobody reads", check: "postgres.slot_reader", state: "warning", words: []string{"no relay reads", "start a relay"}})
 	d.treat(ailment{name: "another cluster's", make: `update outbox_relay_checkpoints set system_identifier = '1'`, check: "postgres.checkpoint", state: "fault",
 		words: []string{"written by Postgres cluster 1", "restored from a dump", "`outbox-relay adopt`"}})
 	d.exec(`update outbox_relay_checkpoints set system_identifier = (select system_identifier::text from pg_control_system())`)
 	d.treat(ailment{name: "an old primary", make: `update outbox_relay_checkpoints set timeline = 7`, check: "postgres.checkpoint", state: "fault", words: []string{"old primary", "current primary"}})
 	d.exec(`update outbox_relay_checkpoints set timeline = 1, foreign_seen = true`)
-	d.treat(ailment{name: "others publish", check: "postgres.checkpoint", state: "warning", words: []string{"messages of other publishers", "allow only"}})
+	d.treat(ailment{name: "others publish", check: "postgres.checkpoint", state: "warning", words: []string{"other clients", "allow only"}})
 	d.exec(`update outbox_relay_checkpoints set foreign_seen = false`)
 	d.treat(ailment{name: "publication made again", make: remade, check: "postgres.publication_state", state: "warning", words: []string{"was changed or recreated", "start the relay"}})
-	d.treat(ailment{name: "the same with keep", change: keep, check: "postgres.publication_state", state: "fault", words: []string{"was changed or recreated", "status 'pending'"}, cure: "sql"})
+	d.treat(ailment{name: "the same with keep", change: keep, check: "postgres.publication_state", state: "fault",
+		words: []string{"was changed or recreated", "status 'pending'"}, cure: "words"})
 	d.exec(`select pg_replication_slot_advance($1, pg_current_wal_lsn())`, d.slot)
 	d.treat(ailment{name: "advanced by hand", check: "postgres.checkpoint", state: "warning", words: []string{"advanced by hand", "start the relay"}})
 	d.treat(ailment{name: "the same with keep", change: keep, check: "postgres.checkpoint", state: "fault", words: []string{"advanced by hand", "status 'pending'"}})
 	d.exec(`select pg_drop_replication_slot($1)`, d.slot)
 	d.treat(ailment{name: "slot gone", check: "postgres.checkpoint", state: "warning", words: []string{"is gone", "start the relay"}})
-	d.treat(ailment{name: "the same with keep", change: keep, check: "postgres.checkpoint", state: "fault", words: []string{"is gone", "OUTBOX_AFTER_PUBLISH=keep"}, cure: "sql"})
+	d.treat(ailment{name: "the same with keep", change: keep, check: "postgres.checkpoint", state: "fault",
+		words: []string{"is gone", "OUTBOX_AFTER_PUBLISH=keep"}, cure: "words"})
 }
 
 func TestDoctorFindsNoPostgres(t *testing.T) {
@@ -218,12 +227,14 @@ func TestDoctorOfAServer(t *testing.T) {
 		{check: "postgres.wal_level", state: "fault", words: []string{`wal_level is "replica"`, "restart Postgres"}, cure: "sql"},
 		{check: "postgres.replication_slots", state: "fault", words: []string{"1 of 1 are in use", "restart Postgres"}, cure: "sql"},
 		{check: "postgres.replication", state: "fault", words: []string{"max_wal_senders", "restart Postgres"}, cure: "sql"},
-		{check: "postgres.slot_limits", state: "warning", words: []string{"max_slot_wal_keep_size is -1"}, cure: "sql"},
+		{check: "postgres.slot_limits", state: "warning",
+			words: []string{"max_slot_wal_keep_size is -1"}, cure: "words"},
 	} {
 		d.requireLine(a, lines[a.check])
 		sql = append(sql, lines[a.check].SQL)
 	}
 	d.run(strings.Join(sql, "; "))
+	d.exec(`alter system set max_slot_wal_keep_size = '50GB'`)
 	d.must(cluster.Restart(t.Context()))
 	d.reconnect()
 	requireAll(d, d.diagnose(d.doctor()), append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover", "nats.stream_durability")...)
@@ -242,8 +253,9 @@ func TestDoctorOfAServer(t *testing.T) {
 		return line
 	}
 	line = standbys("fault")
-	d.requireLine(ailment{check: "postgres.standbys", state: "fault", words: []string{"synchronized_standby_slots names other", "no event is sent"}, cure: "sql"}, line)
-	d.run(line.SQL)
+	d.requireLine(ailment{check: "postgres.standbys", state: "fault",
+		words: []string{"synchronized_standby_slots names other", "no event is sent"}, cure: "words"}, line)
+	d.run(`alter system reset synchronized_standby_slots; select pg_reload_conf()`)
 	standbys("ok")
 }
 

@@ -33,10 +33,10 @@ func (e *examination) checkSlots(ctx context.Context) {
 	case s.awaitsFirstRun():
 		e.ok("slot", "%s does not exist", e.Config.Table.Slot)
 		e.skip("there is no slot", slotChecks[1:4]...)
-	case s.slot == nil || s.slot.Lost() || s.slot.Check(s.database) != nil:
+	case s.slot == nil || s.slot.Lost() || s.slotFault != nil:
 		e.report(ctx, "slot", "")
 		e.skip("the slot can't be used", slotChecks[1:4]...)
-		if s.slot != nil && s.slot.Check(s.database) != nil { // nothing can be decided by another program's slot
+		if s.slotFault != nil { // nothing can be decided by another program's slot
 			e.facts = nil
 		}
 	default:

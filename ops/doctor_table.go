@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 )
@@ -135,6 +136,14 @@ func (e *examination) checkPublication(ctx context.Context) {
 	if !e.judge(names[0], err) {
 		e.skip("the publication could not be read", names[1:]...)
 		return
+	}
+	if faults.Table != nil {
+		for _, r := range provenance.ListRelays(ctx, e.sql) {
+			if r.Slot == e.Config.Table.Slot && r.Table != "" && r.Table != e.Config.Table.String() {
+				faults.Table = &fault.Error{What: fault.Of(faults.Table).What,
+					Remedy: "check OUTBOX_TABLE, since this slot's relay has " + r.Table + "; if it is right, run `outbox-relay migrate`"}
+			}
+		}
 	}
 	// A publication that does not exist has no other fault. One without the table can have some.
 	if !e.judge(names[0], faults.Table) && faults.Operations == nil && faults.Root == nil {

@@ -2,10 +2,8 @@ package ops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -104,7 +102,11 @@ func (a Admin) newInspection(ctx context.Context, conn *pgx.Conn) (*inspection, 
 	}
 	s.take(slot, progress)
 	in := &inspection{admin: a, configured: a.Table, conn: conn, status: s, facts: &provenance.Record{}, maxPages: commandPages}
-	if s.database, err = postgres.Value[string](ctx, conn, `select pg_catalog.current_database()`); err == nil && s.Checkpoint != nil {
+	database, err := postgres.Value[string](ctx, conn, `select pg_catalog.current_database()`) // the URL may not name it
+	if slot != nil {
+		s.slotFault = slot.Check(database)
+	}
+	if err == nil && s.Checkpoint != nil {
 		in.facts, err = provenance.Read(ctx, conn, a.Table)
 	}
 	if err != nil {
@@ -180,21 +182,6 @@ func findPassedRows(ctx context.Context, in *inspection) ([]*fault.Error, error)
 		return nil, nil
 	}
 	return inspect.FindPassedRows(ctx, in.conn, in.admin.Table, in.maxPages, !in.admin.leavesRowsOut())
-}
-
-func findStreamGaps(_ context.Context, in *inspection) (found []*fault.Error, _ error) {
-	for _, loss := range in.facts.OpenLosses() {
-		f := &fault.Error{What: fmt.Sprintf("the stream has lost messages %d to %d, as adopt found at %s UTC: their events are neither repaired nor accepted",
-			loss.First, loss.Last, loss.At.UTC().Format(time.DateTime))}
-		switch {
-		case in.admin.Table.Mode == outbox.Delete:
-			f.Remedy = "their rows are deleted: write these events again if you need them, and then run `outbox-relay verify --accept-gaps`"
-		case in.admin.usesAnyStream():
-			f.Remedy = "publish them again with `outbox-relay replay`, and then run `outbox-relay verify --accept-gaps`"
-		}
-		found = append(found, f)
-	}
-	return found, nil
 }
 
 func findUnpublishedTables(ctx context.Context, in *inspection) (found []*fault.Error, _ error) {

@@ -24,8 +24,8 @@ func (s *Status) findUnusableSlot() *fault.Error {
 		return &fault.Error{What: "the slot is gone: events committed since then are only in the table", Remedy: "start the relay: it publishes them from the table, or prints your options"}
 	case s.Slot == nil:
 		return &fault.Error{What: "the slot is not created yet", Remedy: "creating it waits for open transactions: see the relay's log, or start the relay"}
-	case s.slot.Check(s.database) != nil:
-		return fault.Of(s.slot.Check(s.database))
+	case s.slotFault != nil:
+		return fault.Of(s.slotFault)
 	case s.Slot.WALStatus == "lost":
 		loosen, sql := loosened(s.Slot.InvalidationReason)
 		return &fault.Error{What: "the slot is lost: " + replication.Why(s.Slot.InvalidationReason), SQL: sql,

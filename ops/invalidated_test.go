@@ -32,9 +32,8 @@ func TestSlotIsInvalidated(t *testing.T) {
 		return ask[string](d, `select wal_status from pg_replication_slots where slot_name = $1`, d.slot) == "lost"
 	})
 	lines := d.diagnose(d.doctor())
-	d.requireLine(ailment{check: "postgres.slot", state: "warning", words: []string{"is invalidated", "start the relay"}}, lines["postgres.slot"])
-	d.requireLine(ailment{check: "postgres.slot_wal", state: "warning", words: []string{setting}}, lines["postgres.slot_wal"])
-	d.silent(other, lines["postgres.slot_wal"].Remedy+lines["postgres.slot_wal"].SQL)
+	d.requireLine(ailment{check: "postgres.slot", state: "fault", words: []string{"is lost", setting, "start the relay"}}, lines["postgres.slot"])
+	d.silent(other, lines["postgres.slot"].Remedy+lines["postgres.slot"].SQL)
 	code, out := d.command("status")
 	if code != 0 {
 		t.Errorf("exit code %d", code)

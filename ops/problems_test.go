@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/problem"
+	"outbox-relay/replication"
 )
 
 // judgeFacts runs the finders that need no connection.
@@ -41,12 +42,12 @@ func TestProblems(t *testing.T) {
 		{"first run", func(s *Status) { s.Slot, s.Checkpoint = nil, nil }, "no relay has run yet", "outbox-relay run"},
 		{"slot gone", func(s *Status) { s.Slot = nil }, "the slot is gone", "start the relay"},
 		{"slot being made", func(s *Status) { s.Slot, s.Checkpoint.Phase = nil, string(record.Creating) }, "not created yet", "open transactions"},
-		{"slot of another plugin", func(s *Status) { s.Slot.Plugin = "wal2json" }, "wal2json", "OUTBOX_SLOT"},
+		{"slot of another plugin", func(s *Status) { s.slotFault = replication.Slot{Plugin: "wal2json"}.Check("") }, "wal2json", "OUTBOX_SLOT"},
 		{"slot lost", func(s *Status) { s.Slot.WALStatus = "lost" }, "the slot is lost", "max_slot_wal_keep_size"},
-		{"slot about to be lost", func(s *Status) { s.Slot.WALStatus = "unreserved" }, "about to be lost", "max_slot_wal_keep_size"},
+		{"slot about to be lost", func(s *Status) { s.Slot.WALStatus, s.Slot.SafeWALSize = "unreserved", new(int64(-1)) }, "lost soon", "max_slot_wal_keep_size"},
 		{"no checkpoint", func(s *Status) { s.Checkpoint = nil }, "has no checkpoint", "start the relay"},
 		{"no relay", func(s *Status) { s.Slot.Active, s.Slot.HeldBytes = false, 3<<30 }, "keeps 3.0 GiB of WAL", "start a relay: `outbox-relay run`"},
-		{"no relay for long", func(s *Status) { s.Slot.Active, s.Checkpoint.AgeSeconds = false, 200_000 }, "no relay reads", "outbox-relay drop slot"},
+		{"no relay for long", func(s *Status) { s.Slot.Active, s.Checkpoint.AgeSeconds = false, 200_000 }, "no relay reads", "remove the relay"},
 		{"publishing stands still", func(s *Status) {
 			s.Checkpoint.AgeSeconds = 300
 			s.Checkpoint.UpdatedAt, s.At = now.Add(-5*time.Minute), now

@@ -29,7 +29,7 @@ type Status struct {
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
 
 	slot          *replication.Slot // the source of Slot
-	database      string
+	slotFault     error             // why no relay of this database can use that slot
 	failingTables []*fault.Error    // the problems that the relay has recorded for its tables
 	found         []problem.Problem // the source of Problems
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
@@ -28,6 +29,9 @@ func (a Admin) readStreams(ctx context.Context, s *Status) (waiting []problem.Pr
 		if s.Streams, faults = append(s.Streams, stream), append(faults, listOf(stream.fault)...); stream.Error != nil {
 			faults = append(faults, &fault.Error{What: *stream.Error, Remedy: "run `outbox-relay doctor`; the events of this stream wait in the slot"})
 		}
+	}
+	if len(faults) > 0 && !slices.ContainsFunc(s.Streams, func(stream StreamStatus) bool { return stream.fault == nil && stream.Error == nil }) {
+		s.Stream.fault, faults = faults[0], faults[1:] // no stream takes events
 	}
 	for _, f := range faults {
 		waiting = append(waiting, problem.FromFault(problem.EventWaits, f))

@@ -54,8 +54,9 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 			return err
 		}
 	}
-	v.Repair, v.All = false, false
-	second, err := a.compare(ctx, conn, stream, v)
+	plain := v
+	plain.Repair, plain.All = false, false
+	second, err := a.compare(ctx, conn, stream, plain)
 	if err != nil {
 		return err
 	}
@@ -66,7 +67,9 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 // endRepair prints the last check. If that has covered all rows and misses no event, the stream's losses are no problem any more.
 func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) error {
 	switch report := &last.Report; {
-	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses()) == 0:
+	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses()) == 0 && !last.Facts.HasMissedRows():
+	case last.Facts.HasMissedRows() && !v.All:
+		report.Notes = append(report.Notes, "The slot has missed rows, which can't be judged. status reports that until you pass --repair --all, or --accept-gaps.")
 	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
 		report.Notes = append(report.Notes, "status reports the stream's loss until `outbox-relay verify --repair` has checked all rows.")
 	default:
@@ -90,16 +93,19 @@ func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.
 	return err
 }
 
-// acceptLosses is acceptGaps after a change to OUTBOX_STREAM_MODE=any, where nothing can be compared.
+// acceptLosses is acceptGaps for OUTBOX_STREAM_MODE=any, where nothing can be compared.
 func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error {
 	facts, err := provenance.Read(ctx, conn, a.Table)
 	if err == nil && !v.Yes {
-		err = a.confirm(ctx, "Accept for good that the stream has lost events?")
+		err = a.confirm(ctx, "Accept for good that the streams lack the events that status reports?")
 	}
 	if err != nil {
 		return err
 	}
-	return facts.Accept(ctx, facts.Now)
+	if err = facts.Accept(ctx, facts.Now); err == nil {
+		printLine(a.Err, "Done. The gaps up to now are accepted.")
+	}
+	return err
 }
 
 // acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
@@ -110,14 +116,16 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	}
 	result.Close()
 	report := &result.Report
-	if report.Missing.Count+report.Gaps.Count == 0 {
+	if report.Missing.Count+report.Gaps.Count == 0 && !result.Facts.HasMissedRows() && !result.Facts.WantsKeptRows() {
 		return a.endRepair(ctx, result, v)
 	}
 	if err := show(a.Err, (*verifyReport)(report), false); err != nil {
 		return err
 	}
 	if !v.Yes {
-		if err := a.confirm(ctx, fmt.Sprintf("Accept for good that %s events are not in the stream?", grouped(report.Missing.Count+report.Gaps.Count))); err != nil {
+		question := fmt.Sprintf("Accept for good that %s events are not in the stream, and perhaps rows that were not judged?",
+			grouped(report.Missing.Count+report.Gaps.Count))
+		if err := a.confirm(ctx, question); err != nil {
 			return err
 		}
 	}

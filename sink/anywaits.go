@@ -86,8 +86,12 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 		cause = s.client.explain(cause)
 	}
 	reason, remedy := window.Unanswered, "check that the stream's servers are running, and that the relay's user has its permissions"
-	if errors.As(cause, new(*keyed.RefusedError)) {
+	blocksAll = s.awaited != nil
+	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason, remedy = window.Refused, "if the stream or its account is full, raise the limit or let the consumers catch up"
+		if refusal.Code == codeServerFull || refusal.Code == codeAccountFull { // all streams share these limits
+			blocksAll, remedy = true, "raise the storage limit of the server (max_file_store) or the account (max_file), or free space in any stream"
+		}
 	}
 	f, id := fault.Of(cause), string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.
@@ -96,7 +100,7 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
 		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
 	}
-	return &fault.Error{What: what, Remedy: remedy}, reason, s.awaited != nil
+	return &fault.Error{What: what, Remedy: remedy}, reason, blocksAll
 }
 
 func (s *anySender) Interrupted() (since time.Time, why error) {

@@ -67,8 +67,9 @@ func TestCreateUnderLimits(t *testing.T) {
 		"all is reserved":    {"max_store: 1MiB", func(*StreamConfig) {}, "max_store", nil},
 		"max_streams":        {"max_streams: 1", func(*StreamConfig) {}, "max_streams", nil},
 		"window":             {"max_streams: 9", func(c *StreamConfig) { c.DuplicateWindow = time.Hour }, "OUTBOX_STREAM_DUPLICATE_WINDOW", func(c *StreamConfig) { c.DuplicateWindow = 0 }},
-		"subjects":           {"max_streams: 9", func(c *StreamConfig) { c.Subjects = "other.*" }, "overlap with those of OTHER: set OUTBOX_STREAM=SHOP", func(c *StreamConfig) { c.Subjects = "shop.*" }},
-		"replicas":           {"max_streams: 9", func(c *StreamConfig) { c.Replicas = 3 }, "OUTBOX_STREAM_REPLICAS", func(c *StreamConfig) { c.Replicas = 1 }},
+		"subjects": {"max_streams: 9", func(c *StreamConfig) { c.Subjects = "other.*" },
+			"overlap with those of OTHER: if the consumers read that stream", func(c *StreamConfig) { c.Subjects = "shop.*" }},
+		"replicas": {"max_streams: 9", func(c *StreamConfig) { c.Replicas = 3 }, "OUTBOX_STREAM_REPLICAS", func(c *StreamConfig) { c.Replicas = 1 }},
 	} {
 		for _, servers := range []int{1, 2} {
 			t.Run(fmt.Sprintf("%s, servers: %d", name, servers), func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"mime"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 
 	"outbox-relay/internal/base/quote"
@@ -50,13 +51,17 @@ func (b *builder) findClientProblem(name string, value []byte) string {
 // beyondASCII is no reason to park, since such values are ordinary data. Seen with nats.java 2.26 and nats.py 2.14.
 const beyondASCII = "at a character outside ASCII, nats.java stops reading its connection, and nats.py drops all headers"
 
+var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
+
 // encodeOrWarn returns the value to send for a header that is no attribute of CloudEvents. With EncodeHeaders, percent-decoding gives the row's
-// value back, except for the headers of tracing, whose libraries read percent signs by their own rules.
+// value back, except for the headers that libraries parse, in which only the characters outside ASCII change.
 func (b *builder) encodeOrWarn(name string, value []byte) []byte {
 	switch isASCII := header.IsASCII(value); {
 	case !b.config.EncodeHeaders && !isASCII:
 		b.unreadable = fmt.Sprintf("%q: %s", quote.Cut(name), beyondASCII)
-	case !b.config.EncodeHeaders, isASCII && (strings.EqualFold(name, "baggage") || strings.EqualFold(name, "tracestate")):
+	case !b.config.EncodeHeaders:
+	case slices.Contains([]string{"baggage", "tracestate", contentTypeHeader}, strings.ToLower(name)):
+		return notASCII.ReplaceAllFunc(value, func(run []byte) []byte { return percent(nil, run) })
 	case !isASCII, bytes.ContainsRune(value, '%'):
 		return percent(nil, value)
 	}

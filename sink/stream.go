@@ -221,7 +221,7 @@ func describeMissingSubjects(config jetstream.StreamConfig, missing []string) *f
 		Remedy: "check OUTBOX_STREAM, and set OUTBOX_SUBJECT to the subjects that the consumers expect, which `outbox-relay init` finds; " +
 			"or, if both are right and each row's subject has a stream, " + route.SetAny}
 	if config.Description == ownDescription {
-		f.Remedy = "add the missing subject, or change OUTBOX_SUBJECT or OUTBOX_STREAM; or, if other streams have it, " + route.SetAny
+		f.Remedy = "check OUTBOX_SUBJECT and OUTBOX_STREAM; if they are right, add the missing subject; or, if other streams have it, " + route.SetAny
 		f.Shell = quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))
 	}
 	return f

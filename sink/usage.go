@@ -34,8 +34,10 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 		return Usage{}, err
 	}
 	faults := streamFaults(info.Config, owner)
-	if c.config.Stream.Name == route.AnyStream && !info.Config.Sealed {
-		faults = StreamFaults{}
+	if c.config.Stream.Name == route.AnyStream {
+		if faults = (StreamFaults{}); info.Config.Sealed {
+			faults.Kind = &fault.Error{What: "stream " + stream + " is sealed", Remedy: "set OUTBOX_SUBJECT to the subjects of another stream"}
+		}
 	}
 	usage := Usage{Last: info.State.LastSeq, Messages: info.State.Msgs, Bytes: info.State.Bytes, SharedSubject: owner.sharedSubject(info.Config.Subjects),
 		Fault: cmp.Or(faults.Kind, faults.Subjects, full(info.Config, info.State))}

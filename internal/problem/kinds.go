@@ -96,8 +96,9 @@ var (
 // These leave events unpublished until an operator acts.
 var (
 	StreamGap = declare(Kind{Name: "stream_gap", Effect: Loses,
-		Message: "the stream has lost events that are neither repaired nor accepted", Ended: "the stream's lost events are repaired or accepted",
-		Remedy: "publish them again from their rows with `outbox-relay verify --repair`; accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
+		Message: "the stream lacks events that are neither repaired nor accepted", Ended: "the stream's gaps are repaired or accepted",
+		Remedy: "publish them again from their rows with `outbox-relay verify --repair`, with --all for a work queue; " +
+			"accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
 	RowsPassed = declare(Kind{Name: "rows_passed", Effect: Loses, EndsWait: true,
 		Message: "rows are pending although the relay has passed them", Ended: "no more pending rows that the relay has passed",
 		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})

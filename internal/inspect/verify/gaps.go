@@ -78,6 +78,11 @@ func (g *gaps) settle(info jetstream.StreamInfo, record *provenance.Record, took
 		if loss.Reused {
 			next = loss.First
 		}
+		for _, later := range record.Losses { // a stream that replaces a lost one begins after it
+			if !later.Reused && later.At.After(loss.At) {
+				next = max(next, later.Last+1)
+			}
+		}
 		// By now the stream's limits would have removed the lost messages, too.
 		isOutdated := !g.isConsumed() && info.State.FirstSeq > next || info.Config.MaxAge > 0 && info.TimeStamp.Sub(loss.At) > info.Config.MaxAge
 		if loss.At.After(record.Accepted.At) && !isOutdated {

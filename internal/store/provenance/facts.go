@@ -23,6 +23,8 @@ type Facts struct {
 	Losses   []Loss  `json:"losses,omitempty"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
+	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
+	Missed time.Time `json:"missed,omitzero"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
@@ -240,5 +242,17 @@ func (f *Facts) AcceptedSequence() uint64 {
 
 // OpenLosses returns the losses that are neither repaired nor accepted.
 func (f *Facts) OpenLosses() []Loss {
-	return slices.DeleteFunc(slices.Clone(f.Losses), func(l Loss) bool { return !l.At.After(f.Accepted.At) || !l.At.After(f.Repaired) })
+	return slices.DeleteFunc(slices.Clone(f.Losses), func(l Loss) bool { return !f.isOpen(l.At) })
 }
+
+// HasMissedRows reports whether the rows of Missed are neither repaired nor accepted.
+func (f *Facts) HasMissedRows() bool { return f.isOpen(f.Missed) }
+
+// WantsKeptRows reports whether the last start wanted the rows that the first has left out, in a table that can't show what became of them.
+func (f *Facts) WantsKeptRows() bool {
+	return slices.ContainsFunc(f.Tables, func(t Table) bool {
+		return !t.Away && t.Keeps && t.LeftOut && t.Backfills && t.Since.At.After(f.Accepted.At)
+	})
+}
+
+func (f *Facts) isOpen(gap time.Time) bool { return gap.After(f.Accepted.At) && gap.After(f.Repaired) }

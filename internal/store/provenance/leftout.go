@@ -37,3 +37,13 @@ func ReadLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNe
 	}
 	return fmt.Sprintf(`pg_catalog.age(e.xmin) between 0 and pg_catalog.age('%d'::xid)`, *xid), nil
 }
+
+// HasLeftOutRows reports whether one of the first rows of the first table is older than that record.
+func HasLeftOutRows(ctx context.Context, conn *pgx.Conn, t outbox.Table) (bool, error) {
+	isNewer, err := ReadLeftOut(ctx, conn, t)
+	if isNewer == "" {
+		return false, err
+	}
+	found, err := postgres.Value[bool](ctx, conn, `select exists (select from (select xmin from `+t.String()+` limit 1000) e where not (`+isNewer+`))`)
+	return found, fault.Wrap(err, "look for old rows of %s", t)
+}

@@ -91,11 +91,16 @@ func (r *Record) Accept(ctx context.Context, until Moment) error {
 	return r.store(ctx, Facts{Accepted: until})
 }
 
+// NoteMissed records that the relay continues without rows that its slot has missed. To verify, the tables join again at the next start.
+func (r *Record) NoteMissed(ctx context.Context) error {
+	if err := r.NoteOtherStreams(ctx); err != nil || !r.CanStore {
+		return err
+	}
+	return r.store(ctx, Facts{Missed: r.Now.At})
+}
+
 // NoteRepaired records that a check of all rows, which began when the facts were read, has found no event missing.
 func (r *Record) NoteRepaired(ctx context.Context) error {
-	if len(r.OpenLosses()) == 0 {
-		return nil
-	}
 	return r.store(ctx, Facts{Repaired: r.Now.At})
 }
 

@@ -11,8 +11,8 @@ import (
 
 func TestHeadersOutsideASCII(t *testing.T) {
 	b := setupVerdict(t, testenv.NATSOptions{})
-	const headers = `{"user": "José M", "share": "5%", "plain": "a b", "baggage": "k=%C3%A9"}`
-	for i, c := range []struct{ setting, want string }{{"park", "José M|5%|a b|k=%C3%A9"}, {"encode", "Jos%C3%A9%20M|5%25|a b|k=%C3%A9"}} {
+	const headers = `{"user": "José M", "share": "5%", "plain": "a b", "baggage": "k=%20é"}`
+	for i, c := range []struct{ setting, want string }{{"park", "José M|5%|a b|k=%20é"}, {"encode", "Jos%C3%A9%20M|5%25|a b|k=%20%C3%A9"}} {
 		r := b.streaming("ON_UNREADABLE_HEADER=" + c.setting)
 		b.requireStatus("published", []string{b.traced(headers, "x")})
 		requireLeaves(t, r)

@@ -129,7 +129,7 @@ func TestPermissionIsMissing(t *testing.T) {
 	// Publishing to its own stream needs neither the optional ones nor those for any stream.
 	publish.Allow = slices.DeleteFunc(publish.Allow, func(subject string) bool {
 		return strings.Contains(subject, ".CONSUMER.") || strings.Contains(subject, ".DIRECT.") ||
-			strings.HasSuffix(subject, ".NAMES") || strings.HasSuffix(subject, ".INFO.*")
+			strings.HasSuffix(subject, ".NAMES") || strings.HasSuffix(subject, ".INFO.*") || strings.HasSuffix(subject, ".INFO")
 	})
 	if len(publish.Allow) != 4 || len(subscribe.Allow) != 1 {
 		t.Fatalf("%d and %d permissions", len(publish.Allow), len(subscribe.Allow))

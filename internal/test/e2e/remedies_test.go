@@ -50,13 +50,14 @@ func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
 	b.exec(`create publication theirs for table events where (id <> '')`)
 	const others = `select concat((select count(*) from pg_replication_slots), (select count(*) from outbox_relay_skipped),
 		(select (pubupdate, rowfilter) from pg_publication join pg_publication_tables using (pubname) where pubname = 'theirs'),
-		(select c from outbox_relay_checkpoints c))`
+		(select c from outbox_relay_checkpoints c), (select count(*) from pg_publication_tables))`
 	before := b.text(others)
 	ids = append(ids, b.emitOne(`'{}'`))
 	pasted := 0
 	for _, c := range []struct{ sql, variable string }{
 		{"", "NATS_URL=" + testenv.NATS(t, testenv.NATSOptions{}).URL()},
 		{"", "STREAM=OTHER"}, {"", "SLOT=theirs"}, {"", "SLOT=standby"}, {"", "PUBLICATION=theirs"}, {"", "AFTER_PUBLISH=delete"}, {"", "FOLLOW=rows"},
+		{`create table private (like events including all)`, "TABLE=private"},
 		{`alter table events disable trigger on_events_create; revoke update on events from relay`, "BACKFILL=false"},
 		{`alter table events enable row level security`, "BACKFILL=true"},
 		{`drop publication theirs; alter publication outbox_relay set (publish = 'delete', publish_via_partition_root = false)`, "AFTER_PUBLISH=keep"},
@@ -84,14 +85,16 @@ func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
 func TestAdoptAfterMissedRows(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	for name, c := range map[string]struct{ before, after, says, ids string }{
-		"publication": {`alter publication outbox_relay drop table box`, `alter publication outbox_relay add table box`, "the slot keeps", "1 3 4"},
-		"advanced":    {``, `select pg_replication_slot_advance('$SLOT', pg_current_wal_lsn())`, "the slot keeps", "1 3 4"},
-		"lost":        {``, `select pg_drop_replication_slot('$SLOT')`, "stay unpublished", "1 4"},
+	for name, c := range map[string]struct{ mode, before, after, says, ids string }{
+		"publication":  {"keep", `alter publication outbox_relay drop table box`, `alter publication outbox_relay add table box`, "the slot keeps", "1 3 4"},
+		"advanced":     {"keep", ``, `select pg_replication_slot_advance('$SLOT', pg_current_wal_lsn())`, "the slot keeps", "1 3 4"},
+		"lost":         {"keep", ``, `select pg_drop_replication_slot('$SLOT')`, "stay unpublished", "1 4"},
+		"lost, mark":   {"mark", ``, `select pg_drop_replication_slot('$SLOT')`, "stay unpublished", "1 4"},
+		"lost, delete": {"delete", ``, `select pg_drop_replication_slot('$SLOT')`, "stay unpublished", "1 4"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			const insert = `insert into box default values`
-			g := setupTextbook(t, "", "AFTER_PUBLISH=keep", "BACKFILL=false")
+			g := setupTextbook(t, "", "AFTER_PUBLISH="+c.mode, "BACKFILL=false")
 			g.migrate()
 			r := g.streaming()
 			g.exec(insert)
@@ -108,9 +111,12 @@ func TestAdoptAfterMissedRows(t *testing.T) {
 			g.streaming()
 			g.exec(insert)
 			g.requireIDs(c.ids)
+			g.expect(0, "The slot has missed rows", "verify --repair --yes", g.asOwner())
+			g.awaitStatusFromAfar("verify --repair --all")
 			if g.expect(0, "No findings", "verify --repair --all --yes", g.asOwner()); g.last() != 4 {
 				t.Errorf("after the repair, the stream has %d messages", g.last())
 			}
+			g.requireNothingWrong()
 		})
 	}
 }

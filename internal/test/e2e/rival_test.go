@@ -53,7 +53,7 @@ func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
 	if remedy == nil {
 		t.Fatal("the log has no remedy")
 	}
-	idle.followAdopt(refused.Logs(), "STREAM="+remedy[1], "SUBJECT="+remedy[2])
+	idle.followAdopt(refused.Logs(), "NATS_USER=", "NATS_PASSWORD=", "STREAM="+remedy[1], "SUBJECT="+remedy[2])
 	r := idle.streaming("STREAM="+remedy[1], "SUBJECT="+remedy[2])
 	idle.awaitNonePending()
 	requireLeaves(t, r)

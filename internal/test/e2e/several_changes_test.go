@@ -236,7 +236,7 @@ func TestSetWithFaultyTables(t *testing.T) {
 	b.inserted++
 	b.add("t_a.ob", "ob")
 	b.awaitDone("ob")
-	r.WaitLog("DROP RULE")
+	r.WaitLog("replace the rule")
 	b.exec(`drop rule hide on t_a.ob; alter table t_b.ob rename key to id`)
 	b.requireOnce("t_a.ob", "t_b.ob")
 }

@@ -109,7 +109,7 @@ func TestRemediesOfConnectingAreTheSame(t *testing.T) {
 	outsider.User = url.UserPassword("outsider", "right")
 	for _, c := range []struct{ url, says string }{
 		{withPassword(t, b.url, "wrong"), "check user and password in OUTBOX_POSTGRES_URL, and pg_hba.conf"},
-		{u.String(), "create the database, or correct OUTBOX_POSTGRES_URL"},
+		{u.String(), "correct OUTBOX_POSTGRES_URL, or create the database"},
 		{outsider.String(), "GRANT CONNECT ON DATABASE"},
 		{strings.Replace(b.url, "sslmode=disable", "sslmode=require", 1), "set ssl on the server"},
 	} {

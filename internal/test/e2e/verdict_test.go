@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
@@ -56,9 +57,15 @@ func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
 	g := setupTextbook(t, `insert into box default values`, "AFTER_PUBLISH=delete")
 	g.migrate()
 	r := g.streaming("AFTER_PUBLISH=keep", "BACKFILL=false")
-	g.awaitStatusFromAfar("Nothing is wrong.") // the command's variables don't count
+	g.requireNothingWrong() // the commands' variables don't count
 	requireLeaves(t, r)
-	g.streaming("BACKFILL=true").WaitLog("pending rows from before the slot are not published")
+	r = g.streaming("AFTER_PUBLISH=keep", "BACKFILL=true")
+	r.WaitLog("pending rows from before the slot are not published")
+	g.awaitStatusFromAfar("an earlier start has left out")
+	g.expect(0, "", "verify --accept-gaps --yes", "AFTER_PUBLISH=keep")
+	g.requireNothingWrong()
+	requireLeaves(t, r)
+	g.streaming("BACKFILL=true")
 	said := g.expect(1, "an earlier start has left out", "wait")
 	g.env = g.with(g.asOwner())
 	g.pasteCommand(said, "replay")
@@ -77,6 +84,9 @@ func TestFullServerFailsDoctorOnAnyMachine(t *testing.T) {
 	}
 	r.Kill()
 	b.awaitStatusFromAfar("BLOCKED no relay")
+	b.env = b.with("STREAM_MODE=any")
+	b.streaming()
+	requireWords(t, b.awaitStatusFromAfar("max_file_store"), "BLOCKED publishing")
 }
 
 func TestPauseShowsOnAnyMachine(t *testing.T) {
@@ -139,4 +149,21 @@ func TestShippedPermissionsAllowAllOfDoctor(t *testing.T) {
 			t.Errorf("%+v", check)
 		}
 	}
+}
+
+func TestStreamLostTwiceIsRepairedWhole(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	requireLeaves(t, b.loseStreamAndAdopt())
+	b.loseStreamAndAdopt()
+	requireWords(t, b.runToEnd(0, "verify", "--repair", "--yes"), "done with 6 rows")
+	b.requireNothingWrong()
+}
+
+func TestOnlyStreamOfAnyModeBlocksAll(t *testing.T) {
+	testenv.Full(t)
+	b := setupAny(t, jetstream.StreamConfig{Subjects: []string{"events.>"}, MaxMsgs: 1, Discard: jetstream.DiscardNew})
+	b.streaming()
+	b.insert(2)
+	b.awaitStatusFromAfar("BLOCKED stream EVENTS is full")
+	b.runToEnd(1, "doctor")
 }

@@ -72,8 +72,19 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	}
 	cp := plan.Checkpoint
 	cp.Phase, cp.Publication, cp.Confirmed = record.Streaming, f.Publication, max(cp.Confirmed, plan.Confirmed)
-	return []change{{"continue without the rows that the slot doesn't deliver: they stay unpublished until you replay them; the slot keeps its events",
-		func(ctx context.Context) error { return a.conns.DB.Store.Begin(ctx, cp) }}}, nil
+	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0 // after a clean stop, no missed row is in the stream
+	begin := func(ctx context.Context) error { return a.conns.DB.Store.Begin(ctx, cp) }
+	return []change{a.recordMissed(), {"continue without the rows that the slot doesn't deliver; the slot keeps its events", begin}}, nil
+}
+
+func (a *Adoption) recordMissed() change {
+	return change{"record that rows stay unpublished: status reports that until you repair or accept it", func(ctx context.Context) error {
+		facts, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+		if err != nil {
+			return err
+		}
+		return facts.NoteMissed(ctx)
+	}}
 }
 
 // StartOver is the override for a slot that is lost or can't be read, or has no checkpoint.
@@ -103,6 +114,9 @@ func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []cha
 	if f.Checkpoint != nil {
 		if err := a.checkStreamKept(ctx, f); err != nil {
 			return nil, err
+		}
+		if f.Outbox.Unmarked() != "" {
+			steps = append(steps, a.recordMissed())
 		}
 	}
 	return append(steps, change{"let the next start create a new slot: " + rows, func(ctx context.Context) error {

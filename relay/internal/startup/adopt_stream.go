@@ -32,14 +32,14 @@ func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, 
 	if ofStream == "" {
 		return nil, nil
 	}
-	return []change{{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }}, {ofCheckpoint, a.continueAtEnd}}, nil
+	return []change{
+		{fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired", f.Checkpoint.Sequence),
+			func(ctx context.Context) error { return a.recordLoss(ctx, f) }},
+		{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }}, {ofCheckpoint, a.continueAtEnd}}, nil
 }
 
-// continueStream records the loss, and opens or creates the stream.
+// continueStream opens or creates the stream.
 func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (err error) {
-	if err := a.recordLoss(ctx, found); err != nil {
-		return err
-	}
 	// Events that were stored and not recorded get their old sequences again, so a mirror has each once.
 	e := a.conns
 	stream := e.Config.Sink(e.System).Stream
