@@ -355,7 +355,9 @@ func (r *streamRig) open() (s sink.Stream) {
 	testenv.Eventually(r, "the stream's state", func() (ok bool) {
 		var err error
 		s, err = r.reader.OpenStream(r.Context(), streamConfig)
-		return err == nil
+		// With replicas, the leader refuses messages for one that it has only proposed, and that its state shows a moment later.
+		hasReached := func(state *streamState) bool { return s.Last >= state.stream.last() }
+		return err == nil && (len(r.nodes) == 1 || len(r.states) == 0 || slices.ContainsFunc(r.states, hasReached))
 	})
 	return s
 }

@@ -35,6 +35,7 @@ type NATSServer struct {
 func NATS(tb testing.TB, o NATSOptions) *NATSServer {
 	tb.Helper()
 	NotShort(tb)
+	admit(tb)
 	options := server.Options{
 		ServerName: "test",
 		Host:       "127.0.0.1",
