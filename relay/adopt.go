@@ -8,10 +8,13 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/startup"
 	"outbox-relay/relay/internal/telemetry"
+	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
 
@@ -80,6 +83,10 @@ var overrides = map[string]startup.Override{
 func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
 	if overrides[name] == nil {
 		return fmt.Errorf("nothing was done: adopt has no flag --%s", name)
+	}
+	if name == "stream-lost" && config.Sink(replication.System{}).Stream.Name == route.AnyStream {
+		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
+			Remedy: "create the stream again, and publish the lost events with `outbox-relay replay`"}
 	}
 	a := newAdoption(config, log)
 	defer a.Close()

@@ -253,11 +253,14 @@ func TestIDRenamedWhileRunning(t *testing.T) {
 	b.exec(`insert into events (key, aggregate_type, event_type, payload, status, created_at) values ('nameless', 'order', 'created', '1', 'pending', now())`)
 	requireEnd(t, r, 1, `"public"."events"`, "the id column was renamed")
 	b.exec(`alter table events rename column key to id; alter table events enable trigger on_events_create`)
-	requireEnd(t, b.start(), 1, "the id column was renamed", "status 'pending'", "pg_drop_replication_slot")
+	requireEnd(t, b.start(), 1, "the id column was renamed", "status 'pending'", "adopt --start-over")
 	if b.confirmedPast(before) {
 		t.Fatal("the slot has moved past the event")
 	}
 	b.requireStatus("pending", []string{"nameless"})
+	b.followAdopt("`outbox-relay adopt --start-over`")
+	b.streaming()
+	b.requireStatus("published", []string{"nameless"})
 }
 
 // A table that moves to another name takes its events along; the relay has to be

@@ -410,23 +410,18 @@ func TestDevOfTwoDatabases(t *testing.T) {
 	first.stopDev(syscall.SIGINT)
 }
 
-// Each way that `run` names for a new database with an old stream lets it publish there.
+// The command that `run` prints for a new database with an old stream lets it publish there.
 func TestNewDatabaseWithOldStream(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	for way, command := range map[string]*regexp.Regexp{"delete": regexp.MustCompile(`\((nats stream rm .*?)\)`), "keep": regexp.MustCompile(`this relay: (nats .*)`)} {
-		t.Run(way, func(t *testing.T) {
-			t.Parallel()
-			l := setupSharedLaptop(t, "built-in")
-			l.expect(0, "", "migrate")
-			_, err := l.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"},
-				Metadata: map[string]string{"outbox-relay.system": "1", "outbox-relay.slot": l.slot()}})
-			l.must(err)
-			remedy := command.FindStringSubmatch(l.expect(1, "outbox-relay adopt", "run"))
-			testenv.Shell(t, l.nats.URL(), remedy[1])
-			testenv.StartRelay(t, l.env, "run")
-			l.requireStream(l.insert(1))
-		})
-	}
+	l := setupSharedLaptop(t, "built-in")
+	l.expect(0, "", "migrate")
+	_, err := l.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"},
+		Metadata: map[string]string{"outbox-relay.system": "1", "outbox-relay.slot": l.slot()}})
+	l.must(err)
+	remedy := regexp.MustCompile(`and consumers: (nats .*)`).FindStringSubmatch(l.expect(1, "outbox-relay adopt", "run"))
+	testenv.Shell(t, l.nats.URL(), remedy[1])
+	testenv.StartRelay(t, l.env, "run")
+	l.requireStream(l.insert(1))
 }

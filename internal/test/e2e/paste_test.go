@@ -71,10 +71,12 @@ func TestPrintedCommandsCanBePasted(t *testing.T) {
 func TestPrintedStatementsCanBePasted(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setupFresh(t)
-	for _, command := range []string{"run", "doctor"} {
-		b.exec("create table \"" + command + "'s  \"\"\\\x1b[31m\nforged\" () inherits (events)")
-		statements := regexp.MustCompile(`ALTER TABLE .* NO INHERIT .*`).FindAllString(b.runForTerminal(command), -1)
+	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
+	b.runToEnd(0, "migrate", "--partitioned")
+	for year, command := range map[string]string{"2001": "run", "2002": "doctor"} {
+		b.exec("create unlogged table \"" + command + "'s  \"\"\\\x1b[31m\nforged\" partition of events " +
+			"for values from ('" + year + "-01-01') to ('" + year + "-02-01')")
+		statements := regexp.MustCompile(`ALTER TABLE .* SET LOGGED`).FindAllString(b.runForTerminal(command), -1)
 		if len(statements) == 0 {
 			t.Fatalf("%s prints no statement", command)
 		}

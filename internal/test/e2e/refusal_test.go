@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -204,7 +203,7 @@ func TestRulesAreRefused(t *testing.T) {
 			b.exec(`create rule "No Change" as ` + c.rule)
 			r := b.start("AFTER_PUBLISH=" + c.mode)
 			b.requireFatal(r, "No Change")
-			if !strings.Contains(r.Logs(), fmt.Sprintf("DROP RULE %q ON", "No Change")) && !strings.Contains(r.Logs(), `DROP RULE \"No Change\" ON`) {
+			if !strings.Contains(r.Logs(), "replace the rule with a trigger") {
 				t.Errorf("the remedy is not told:\n%s", r.Logs())
 			}
 		})

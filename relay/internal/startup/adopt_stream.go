@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -14,10 +13,6 @@ import (
 // StreamLost is the override that relay.AdoptLostStream describes.
 func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, error) {
 	e := a.conns
-	if usesAnyStream(e) {
-		return nil, &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
-			Remedy: "create the stream again, and publish the lost events with `outbox-relay replay`"}
-	}
 	if err := checkSameStream(f); err != nil {
 		return nil, err
 	}
