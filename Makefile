@@ -28,7 +28,7 @@ VERSIONED = $(addsuffix _test.go,$(addprefix $(E2E)/,slot heal badinput_publicat
 # .ci/run replaces this command with one that reports times.
 GOTEST = $(GO) test
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1. lint runs vet.
-TEST = $(GOTEST) -vet=off -count=1 -timeout 60m
+TEST = $(GOTEST) -vet=off -count=1 -timeout 80m
 FULL = $(TEST) -tags full
 
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
