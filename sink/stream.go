@@ -236,7 +236,8 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 		return "set " + c.Own + "; or, on both relays, " + route.SetAny
 	}
 	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
-		"otherwise hand the stream to this relay, with its messages and consumers: %s",
+		"if nobody needs the old messages or consumers, as in development, you can delete the stream; "+
+		"otherwise hand it to this relay, with its messages and consumers: %s",
 		c.Own, route.SetAny, c.OwnCommand())
 }
 
