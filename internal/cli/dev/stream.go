@@ -162,7 +162,7 @@ func (s *stream) inspect(ctx context.Context, db *database) (found streamState, 
 	if err != nil || isDropped && (slot == s.runSlot || found.foreign == 0) || isUntouched {
 		return found, err
 	}
-	return found, s.refuse(slot)
+	return found, s.refuse()
 }
 
 // checkMessages refuses a stream without an owner whose last events are from `run`.
@@ -179,10 +179,10 @@ func (s *stream) checkMessages(ctx context.Context, db *database, info jetstream
 	if err != nil || !hasSlot && m.Origin == (sink.StreamConfig{SystemID: db.system, Slot: s.runSlot}).Origin() {
 		return err
 	}
-	return s.refuse(s.runSlot)
+	return s.refuse()
 }
 
-func (s *stream) refuse(slot string) error {
+func (s *stream) refuse() error {
 	name := s.config.Stream.Name
 	return refusedError{&fault.Error{What: fmt.Sprintf("dev refuses stream %s: `outbox-relay run` has used it", name),
 		Remedy: "use another NATS server, or set " + s.config.Stream.Own + "; or, if this is not production, " + fault.RemoveRelay + ", and delete the stream"}}
