@@ -326,11 +326,11 @@ func bounds(c jetstream.StreamConfig) string {
 func (e *examination) checkMessageSize() {
 	limit, own := e.client.Server().MaxPayload, int64(e.stream.Stream.MaxMsgSize)
 	if own > 0 && own < limit {
-		e.warn("stream_message_size", &fault.Error{What: fmt.Sprintf("%s, less than the server's %s: larger events are parked as failed", size(own), size(limit)),
+		e.warn("stream_message_size", &fault.Error{What: fmt.Sprintf("%s, less than the server's %s: larger events are parked", size(own), size(limit)),
 			Remedy: "if events can be larger, remove the stream's own limit", Shell: quote.StreamCommand("edit", e.stream.Stream.Name, "--force --max-msg-size=-1")})
 		return
 	}
-	e.ok("stream_message_size", "%s, the server's max_payload: larger events are parked as failed", size(limit))
+	e.ok("stream_message_size", "%s, the server's max_payload: larger events are parked", size(limit))
 }
 
 // checkDurability reports when an acknowledged message is safe. With one replica that depends on the

@@ -14,8 +14,8 @@ const goneFlag = "gone"
 func newParkCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "park ID [REASON]",
-		Short: "pass the event at which the relay halts or waits",
-		Long:  "It marks the event as failed.",
+		Short: "set aside the event at which the relay halts or waits",
+		Long:  "The event is set aside with the status failed, until you retry it.",
 		// Every word after the id except --gone belongs to the reason, even if it begins with a hyphen.
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -12,7 +12,7 @@ func newRetryCommand(std streams) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "retry ID…",
-		Short: "retry failed rows, after you fix the cause",
+		Short: "retry parked events, after you fix the cause",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			// A script whose list of ids is empty must not retry every row.
 			if all == (len(ids) > 0) {
@@ -26,6 +26,6 @@ func newRetryCommand(std streams) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "retry all failed rows; pass no ids")
+	cmd.Flags().BoolVar(&all, "all", false, "retry all parked events; pass no ids")
 	return cmd
 }

@@ -36,7 +36,7 @@ type environment struct {
 	ColumnCreatedAt       text `split_words:"true" desc:"name of the created_at column, if it isn't created_at"`
 	ColumnDueAt           text `split_words:"true" desc:"name of a column with the time before which a row isn't published; needs OUTBOX_FOLLOW=rows"`
 	ColumnOrder           text `split_words:"true" desc:"with as-is: column by which rows from the table are published, such as a sequence next to a uuid"`
-	HeaderColumns         text `split_words:"true" desc:"comma-separated columns that become headers: column, column:name, or column:* for each of its members"`
+	HeaderColumns         text `split_words:"true" desc:"comma-separated columns that become headers: column, column:name, or column:* for each key of its JSON object"`
 	TimeZone              text `split_words:"true" default:"UTC" desc:"zone of the table's columns of type timestamp, such as Europe/Berlin"`
 	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column: column, or column:name"`
 	ColumnPublishedAt     text `split_words:"true" desc:"with as-is: column for the time of publishing; without a status column, NULL is pending"`
@@ -61,7 +61,7 @@ type environment struct {
 	NatsTokenFile         text `split_words:"true" desc:"file that contains the token, read again at each reconnect"`
 	NatsTLSFirst          text `split_words:"true" default:"false" desc:"do the TLS handshake before the server sends INFO"`
 	NatsDomain            text `split_words:"true" desc:"JetStream domain"`
-	NatsInboxPrefix       text `split_words:"true" default:"_INBOX_outbox" desc:"inbox prefix, for restricted accounts"`
+	NatsInboxPrefix       text `split_words:"true" default:"_INBOX_outbox" desc:"prefix of reply subjects, for restricted accounts"`
 	Stream                text `group:"Stream" main:"true" split_words:"true" default:"EVENTS" desc:"name of the stream"`
 	StreamMode            text `split_words:"true" default:"own" desc:"own: one stream that only this relay publishes to; any: whichever streams have the subjects, which others may share"`
 	StreamCreate          text `split_words:"true" default:"true" desc:"create the stream if it is missing"`
@@ -81,7 +81,7 @@ type environment struct {
 	Retention             text `split_words:"true" default:"0" desc:"remove rows published longer ago than this, such as 7d; 0: off"`
 	OnReject              text `split_words:"true" default:"park" desc:"what to do with an event that JetStream can never accept: park it and continue, or halt"`
 	OnUnreadableHeader    text `split_words:"true" default:"publish" desc:"for a header that only some clients can read: publish, park, or encode non-ASCII values"`
-	RetryAttempts         text `split_words:"true" default:"0" desc:"how many times to retry a failed event once it can be published, at most 100; 0: off"`
+	RetryAttempts         text `split_words:"true" default:"0" desc:"how many times to retry a parked event once it can be published, at most 100; 0: off"`
 	RetryBackoff          text `split_words:"true" default:"1m" desc:"delay before the first retry, doubled for each one after it; at least 1s"`
 	Backfill              text `split_words:"true" default:"true" desc:"publish rows that were pending before the slot was created"`
 	MaxInflight           text `split_words:"true" default:"8192" desc:"maximum number of unacknowledged messages, 1 to 65536"`
@@ -93,7 +93,7 @@ type environment struct {
 	HTTPDebug             text `split_words:"true" default:"false" desc:"serve profiles under /debug/pprof/"`
 	LogLevel              text `split_words:"true" default:"info" desc:"debug, info, warn or error"`
 	LogFormat             text `split_words:"true" default:"text" desc:"text or json"`
-	ShutdownGrace         text `split_words:"true" default:"10s" desc:"time allowed for a graceful stop; up to three quarters of it is spent waiting for acks"`
+	ShutdownGrace         text `split_words:"true" default:"10s" desc:"time allowed for a clean stop; up to three quarters of it is spent waiting for acks"`
 	OnFatal               text `split_words:"true" default:"exit" desc:"what to do at a fatal error: exit, or wait (stay up and try again; for a sidecar)"`
 }
 

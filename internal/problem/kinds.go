@@ -129,7 +129,7 @@ var (
 var (
 	EventWaits = declare(Kind{Name: "event_waits", Effect: DelaysTable, DescribedByAttr: true,
 		Message: "an event waits for its stream, and so do the later ones of its aggregate", Ended: "no more events wait for their stream",
-		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or pass the event with `outbox-relay park ID`"})
+		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or set the event aside with `outbox-relay park ID`"})
 	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
 		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
 		Remedy: "outbox-relay migrate"})
@@ -154,7 +154,7 @@ var (
 		Remedy: "create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})
 	RowsGone = declare(Kind{Name: "rows_gone", Effect: Notice, Lapses: true,
 		Message: "rows were deleted before they were read: publishing them as they were inserted", Ended: "no more rows deleted before they were read",
-		Remedy: "let the relay delete the rows; if the application deletes each row in its own transaction, set OUTBOX_FOLLOW=inserts"})
+		Remedy: "let the relay delete the rows; if the application deletes each row in the transaction that inserts it, set OUTBOX_FOLLOW=inserts"})
 	SlotAtRisk = declare(Kind{Name: "slot_at_risk", Effect: Notice, Check: "slot_wal",
 		Message: "the slot is about to be lost: Postgres may remove WAL that it needs", Ended: "the slot is no longer about to be lost",
 		Remedy: "let the relay catch up now; raise max_slot_wal_keep_size"})

@@ -48,7 +48,7 @@ func newByType(registry prometheus.Registerer) *byLabel[typeCounters] {
 	published := vector("events_published_total", "Events that the stream acknowledged.")
 	bytes := vector("events_published_bytes_total", "Bytes of the events that the stream acknowledged, payload and columns.")
 	parked := vector("events_parked_total", "Events that can't be published as they are, recorded as failed.")
-	retried := vector("events_retried_total", "Failed events that were stored after a retry.")
+	retried := vector("events_retried_total", "Parked events that were stored after a retry.")
 	alreadyStored := vector("events_already_stored_total", "Events that were found in the stream and not sent again.")
 	return newByLabel(maxTypes, func(label string) *typeCounters {
 		return &typeCounters{published(label), bytes(label), parked(label), retried(label), alreadyStored(label)}

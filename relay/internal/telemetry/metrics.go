@@ -232,6 +232,6 @@ func newHousekeepingMetrics(counter func(name, help string) prometheus.Counter) 
 	return housekeepingMetrics{
 		Removed: counter("rows_removed_total", "Published rows that OUTBOX_RETENTION has removed."),
 		Dropped: counter("partitions_dropped_total", "Partitions that OUTBOX_RETENTION has dropped with all their rows."),
-		Retried: counter("automatic_retries_total", "Failed events that OUTBOX_RETRY_ATTEMPTS has set back to pending."),
+		Retried: counter("automatic_retries_total", "Parked events that OUTBOX_RETRY_ATTEMPTS has set back to pending."),
 	}
 }
