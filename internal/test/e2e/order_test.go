@@ -43,14 +43,19 @@ func TestRowsComeInTheOrderOfTheirIDs(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	for kind, ids := range idKinds {
-		setup := func(t *testing.T) owned {
+		setupTable := func(t *testing.T) owned {
 			t.Parallel()
-			o := setupOwned(t, fmt.Sprintf(numbered, kind))
+			o := owned{setup(t)}
+			if strings.Contains(kind, "-x-icu") && o.count(`select count(*) from pg_collation where collname = 'en-x-icu'`) == 0 {
+				t.Skip("this Postgres was built without ICU")
+			}
+			o.exec(fmt.Sprintf(numbered, kind))
+			o.env = o.with(debeziumColumns...)
 			o.migrate()
 			return o
 		}
 		t.Run(kind+", backfill and replay", func(t *testing.T) {
-			o := setup(t)
+			o := setupTable(t)
 			o.put(backwards(ids)...)
 			o.streaming()
 			o.requireStream(ids)
@@ -63,7 +68,7 @@ func TestRowsComeInTheOrderOfTheirIDs(t *testing.T) {
 			o.requireStream(want)
 		})
 		t.Run(kind+", heal", func(t *testing.T) {
-			o := setup(t)
+			o := setupTable(t)
 			o.streaming().Kill()
 			o.put(backwards(ids)...)
 			o.dropSlot()
@@ -71,7 +76,7 @@ func TestRowsComeInTheOrderOfTheirIDs(t *testing.T) {
 			o.requireStream(ids)
 		})
 		t.Run(kind+", retry", func(t *testing.T) {
-			o := setup(t)
+			o := setupTable(t)
 			o.put(backwards(ids)...)
 			o.exec(`update outboxevent set status = 'failed', failed_at = now()`)
 			o.streaming()
