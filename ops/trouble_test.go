@@ -16,12 +16,18 @@ import (
 // nothing else needs, until the function that it returns is called.
 func (e *ends) barred(t *testing.T) (release func()) {
 	t.Helper()
+	return e.lockTable(t, "outbox_relay_leftovers")
+}
+
+// lockTable blocks writes to a table until release is called.
+func (e *ends) lockTable(t *testing.T, table string) (release func()) {
+	t.Helper()
 	conn, err := pgx.ConnectConfig(t.Context(), e.sql.Config())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close(context.Background()) })
-	if _, err := conn.Exec(t.Context(), `begin; lock table outbox_relay_leftovers in exclusive mode`); err != nil {
+	if _, err := conn.Exec(t.Context(), `begin; lock table `+table+` in exclusive mode`); err != nil {
 		t.Fatal(err)
 	}
 	return func() {

@@ -207,7 +207,7 @@ func (b *Board) ListWithValues() (problems []Problem) {
 	return problems
 }
 
-// AskForSurvey says that a survey would find something new, or that somebody looks at the board.
+// AskForSurvey says that a survey would find something new in Postgres now, or that somebody looks at the board.
 func (b *Board) AskForSurvey() {
 	select {
 	case b.surveyWanted <- struct{}{}:

@@ -64,6 +64,11 @@ func (s *survey) collectDefaultRelay() {
 	s.runCommand("replay", "--event-type", "placed", "--yes")
 	s.awaitResponse("/metrics", "outbox_relay_events_replayed_total 1")
 	s.awaitResponse("/api/status", `"history":[{`)
+	// The relay finds the parked row in the background. Older releases have no list of problems.
+	testenv.Eventually(s.t, "the parked row among the problems", func() bool {
+		status := s.sendRequest(http.MethodGet, "/api/status", "").body
+		return !strings.Contains(status, `"problems":`) || strings.Contains(status, `"kind":"parked"`)
+	})
 	s.collectMetrics()
 	s.collectRoutes()
 	s.collectDoctor()

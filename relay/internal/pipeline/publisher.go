@@ -282,7 +282,6 @@ func (p *publisher) park(ctx context.Context, index uint64, e *event.Event, reas
 	}
 	p.tracker.Park(index, whole)
 	p.report.Metrics.CountParked(e)
-	p.report.Board.AskForSurvey()
 	p.trace.Done(e, p.stream, 0, time.Time{}, time.Now(), reason)
 	p.report.Log.Warn("event parked: it can't be published as it is", "id", string(e.ID), "reason", reason, "position", e.Position.String())
 	return nil

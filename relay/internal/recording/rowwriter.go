@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -87,6 +88,9 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 		case err == nil:
 			w.noteWritten(items, held)
 			w.reportRecorded(recorded, len(items))
+			if slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Outcome == tracker.Parked }) {
+				w.report.Board.AskForSurvey()
+			}
 			if n := recorded.Answered(); n > 0 && a.Batch.Source != record.Replay {
 				w.report.Log.Info("rows deleted or no longer pending: no outcome written", "rows", n)
 			}

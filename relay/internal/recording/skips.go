@@ -27,7 +27,6 @@ func newSkipLog(report telemetry.Reporter) *skipLog {
 // add counts and copies a skip. It must come before the tracker learns of any later position.
 func (l *skipLog) add(s skipped.Skip) {
 	l.report.Metrics.Skipped[s.Reason].Inc()
-	l.report.Board.AskForSurvey()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.unwritten[s.Reason] == nil {
@@ -44,6 +43,7 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	for reason, batch := range l.unwritten {
 		switch err := batch.Write(ctx, db.SQL, db.Table.Kept(skipped.TableName), db.Table.Slot, reason); {
 		case err == nil:
+			l.report.Board.AskForSurvey()
 		case ctx.Err() != nil || errclass.Of(err).Is(errclass.Transient):
 			return err
 		default:
