@@ -23,3 +23,19 @@ func renameTenant(s *season) injury {
 	rename(schema, "joined_renamed")
 	return injury{s.between(200, 3000), func() { rename("joined_renamed", schema) }}
 }
+
+// finishRenames runs the relays once more if they were stopped before they had followed a rename. The outcomes of
+// that table then wait among the leftovers, and the next start must write them without publishing anything again.
+func (s *season) finishRenames() {
+	s.Helper()
+	countWaiting := func() int { return ask[int](s, `select count(*) from outbox_relay_leftovers where waiting`) }
+	if len(s.renamed) == 0 || countWaiting() == 0 {
+		return
+	}
+	s.Logf("%d outcomes wait after the stop: starting the relays again", countWaiting())
+	for _, st := range s.seats {
+		st.start()
+	}
+	s.await("the waiting outcomes", func() bool { return countWaiting() == 0 })
+	s.stopRelays()
+}

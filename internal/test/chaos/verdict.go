@@ -26,6 +26,7 @@ func (s *season) finish() (events int, found findings) {
 	s.awaitPassed()
 	s.awaitSwept()
 	s.stopRelays()
+	s.finishRenames()
 	s.awaitWitness()
 	s.requireNoStrangers()
 	s.sampleOnce()

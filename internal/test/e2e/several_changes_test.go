@@ -124,6 +124,28 @@ func TestSetRenames(t *testing.T) {
 	}
 }
 
+// A clean stop has left an outcome waiting, whose id has the table's old name.
+func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"mark", "delete"} {
+		t.Run(mode, func(t *testing.T) {
+			b := setupOwnTenants(t)
+			b.env["OUTBOX_AFTER_PUBLISH"] = mode
+			requireLeaves(t, b.streaming())
+			b.add("t_a.ob")
+			release := b.holdLock(`select from t_a.ob for update`)
+			r := b.streaming()
+			r.WaitLog("rows locked by the application")
+			requireLeaves(t, r)
+			release()
+			b.exec(`alter schema t_a rename to t_c`)
+			b.streaming()
+			b.awaitDone("t_c.ob")
+			b.requireStream([]string{`"t_a"."ob":1`})
+		})
+	}
+}
+
 // A clean stop has left a batch unfinished, whose ids have the table's old name.
 func TestSetRenameDuringABatch(t *testing.T) {
 	b := setupOwnTenants(t)
