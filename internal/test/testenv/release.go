@@ -23,6 +23,7 @@ var Releases = []Release{
 	{Commit: "5f09a50", Schema: 11},
 	{Commit: "003d8c0", Schema: 12},
 	{Commit: "a577305", Schema: 13},
+	{Commit: "25de58a", Schema: 13},
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
