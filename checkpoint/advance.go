@@ -218,6 +218,7 @@ const keepOlder = `,
 // it. SKIP LOCKED keeps the statement from waiting for the application, and from a deadlock with it.
 // Only a row that isn't free is looked up again. Package outbox describes how rows are found by their ids, and at what cost.
 const findRows = `,
+	{first lock},
 	{list}_listed as materialized (select u.* from advanced, {unnested}),
 	{list} as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from {list}_listed as u
@@ -369,7 +370,7 @@ func (q *statement) add(l *outbox.List, kind listKind, writes string, dest ...an
 	}
 	names := []string{"{list}", l.Name, "{unnested}", l.Unnested(), "{found}", l.Found(columns), "{free}", free, "{writes}", writes,
 		"{event}", q.store.eventExpression(), "{takes:status}", takes("status"), "{known}", l.Table.Known("id"),
-		"{gone}", gone, "{misplaced}", misplaced}
+		"{gone}", gone, "{misplaced}", misplaced, "{first lock}", m.LockFirst(l.Name+"_lock", kind.locksFor, l.Within())}
 	q.text += q.store.sql(findRows+",\n\t{writes}"+q.store.withVersion(kind.text, "version"), names...)
 	q.results += q.store.sql(kind.counts, names...)
 	q.dest = append(q.dest, dest...)

@@ -33,6 +33,9 @@ func (s *Store) Park(ctx context.Context, id, reason string, gone bool) (done Pa
 	m := part.Table.Mapping()
 	row, ids := m.IsAmong("$1"), m.Argument(part.IDs...)
 	err = pgx.BeginFunc(ctx, s.conn, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, `with `+m.LockFirst("first_lock", "failed", "")+` select`); err != nil {
+			return err
+		}
 		err := tx.QueryRow(ctx, `select `+m.State()+` from `+m.Name+` e where `+row+m.Lock("failed", ""), ids).Scan(&status)
 		switch {
 		case errors.Is(err, pgx.ErrNoRows):
@@ -106,7 +109,8 @@ func (s *Store) Landed(ctx context.Context, ids []string) (landed []string, err 
 		failed := `array(select ` + m.ID() + ` from ` + m.Name + ` e where ` + m.IsAmong("$1") + `
 			and case ` + m.State() + ` when 'failed' then true when 'pending' then ` + m.Attempts() + ` > 0 end
 			and not ` + fault.ParkedAsDuplicate.Matches(m.LastReason()) + m.Lock("published", "skip locked") + `)`
-		rows, _ := s.conn.Query(ctx, `with `+m.Publish("landed", m.IsAmong(failed))+` select id from landed`, m.Argument(part.IDs...))
+		writes := m.LockFirst("first_lock", "published", "") + ", " + m.Publish("landed", m.IsAmong(failed))
+		rows, _ := s.conn.Query(ctx, `with `+writes+` select id from landed`, m.Argument(part.IDs...))
 		own, err := pgx.CollectRows(rows, pgx.RowTo[string])
 		if err != nil {
 			return landed, fmt.Errorf("mark failed events as published: %w", err)

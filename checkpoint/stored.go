@@ -21,6 +21,7 @@ import (
 // again. IS TRUE keeps the planner from using an index on the status, which would read the whole backlog. It takes
 // an unnested array to be small, and so hashes it whatever the statistics say.
 const writeStored = `,
+	{first lock},
 	sent_listed as materialized (select u.* from advanced, {unnested}),
 	sent_free as materialized (select {address} as address from {table} e
 		where {listed} and {addressable} and ({marker} in ('pending', 'failed'){current}) is true{lock}),
@@ -45,6 +46,7 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 		current = " and " + m.HasVersionIn("sent_listed")
 	}
 	names := []string{
+		"{first lock}", m.LockFirst("sent_lock", "published", l.Within()),
 		"{current}", current,
 		"{table}", m.Name, "{address}", m.Address(), "{marker}", m.Marker(), "{lock}", m.Lock("published", "skip locked"),
 		"{addressable}", m.IsAddressable(), "{unnested}", l.Unnested(), "{listed}", l.Among("sent_listed"),

@@ -3,6 +3,7 @@ package migrations
 import (
 	"context"
 	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -23,10 +24,13 @@ type step struct {
 	fix string
 	// refusal is a query for a fault and its remedy, as two texts. If it returns a row, nothing may be changed.
 	refusal string
+	// readsOutbox says that a condition or the refusal locks the outbox. expandSteps sets it.
+	readsOutbox bool
 }
 
 // steps returns the whole definition of t, except the publication. The outbox is checked first, but changed
-// after the relay's own tables, so that the application never waits while migrate waits for a relay.
+// after the relay's own tables, so that the application never waits while migrate waits for a relay. Its changes
+// come in the order of their locks, the strongest first.
 func (t Target) steps() []step {
 	if t.isAsIs() {
 		return t.expandSteps(t.asIsSteps())
@@ -34,7 +38,7 @@ func (t Target) steps() []step {
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
 		t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
-		t.outboxSteps(), t.triggerSteps(), []step{t.readerStep()}, t.functionSteps(),
+		t.outboxSteps(), t.triggerSteps(), []step{t.idIndexStep(), t.failedIndexStep(), t.readerStep()}, t.functionSteps(),
 	))
 }
 
@@ -44,6 +48,7 @@ func (t Target) expandSteps(steps []step) []step {
 	expanded := make([]step, len(steps))
 	for i, s := range steps {
 		expanded[i] = step{drift: s.drift, fix: names.Replace(s.fix), refusal: names.Replace(s.refusal)}
+		expanded[i].readsOutbox = strings.Contains(strings.Join(s.when, " ")+s.refusal, "from {table}")
 		for _, condition := range s.when {
 			expanded[i].when = append(expanded[i].when, names.Replace(condition))
 		}

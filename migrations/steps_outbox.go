@@ -39,7 +39,7 @@ var (
 	constraintName  = regexp.MustCompile(`\bevents_\w+`)
 )
 
-// outboxSteps create the built-in outbox, and give any outbox the columns and indexes that the relay needs.
+// outboxSteps create the built-in outbox, and give any outbox the columns that the relay needs.
 func (t Target) outboxSteps() []step {
 	steps := []step{t.createOutboxStep()}
 	if t.isAdopted() {
@@ -56,7 +56,7 @@ func (t Target) outboxSteps() []step {
 	for _, column := range addedColumns {
 		steps = append(steps, t.addColumnStep(column))
 	}
-	return append(steps, t.idIndexStep(), t.failedIndexStep())
+	return steps
 }
 
 func (t Target) createOutboxStep() step {
@@ -85,6 +85,9 @@ end if;`
 	return step{drift: describeMissing("column", name), when: []string{lacksColumn("{outbox}", name)}, fix: fix}
 }
 
+// lockForIndex takes the lock that publishing the table needs later. It is stronger than that of CREATE INDEX, and also lets readers through.
+const lockForIndex = "lock table {table} in share row exclusive mode;\n"
+
 // idIndexStep indexes the text of the id, by which the relay finds rows. A unique index tells the planner,
 // before there are statistics, that it finds one row; a partitioned table can't have one.
 func (t Target) idIndexStep() step {
@@ -96,7 +99,7 @@ func (t Target) idIndexStep() step {
     where indrelid = {outbox} and amname = 'btree' and indpred is null and indisvalid
         and (attname = ` + id + ` and atttypid in ('text'::regtype, 'varchar'::regtype)
             or pg_get_indexdef(indexrelid, 1, true) = format('(%I::text)', ` + id + `)))`},
-		fix: `execute format('create %s index %s on %s ((%I::text))', case when not ` + isPartitioned + ` then 'unique' end,
+		fix: lockForIndex + `execute format('create %s index %s on %s ((%I::text))', case when not ` + isPartitioned + ` then 'unique' end,
     ` + t.freeIndexName("_id_text_index") + `, {outbox}, ` + id + `);
 analyze {table};`,
 	}
@@ -110,7 +113,7 @@ func (t Target) failedIndexStep() step {
 		when: []string{`not exists (select from pg_index join pg_attribute on attrelid = indrelid and attnum = indkey[0]
     where indrelid = {outbox} and attname = 'failed_at' and indisvalid
         and (indpred is null or pg_get_expr(indpred, indrelid) = format('(%I IS NOT NULL)', attname)))`},
-		fix: `if (select relkind = 'r' and concat(reloptions) not like '%fillfactor=%' from pg_class where oid = {outbox}) then
+		fix: lockForIndex + `if (select relkind = 'r' and concat(reloptions) not like '%fillfactor=%' from pg_class where oid = {outbox}) then
     alter table {table} set (fillfactor = 50);
 end if;
 execute format('create index %s on %s (failed_at) where failed_at is not null',

@@ -141,14 +141,14 @@ func (m *migration) commitWithRetries(ctx context.Context, parts ...func(context
 				err = m.awaitMigrationLock(ctx)
 			}
 			if err == nil && blockers != "" {
-				err = m.executeBlock(ctx, m.target.passAutovacuum())
+				err = m.interruptAutovacuum(ctx)
 			}
 			for i := 0; i < len(parts) && err == nil; i++ {
 				err = parts[i](ctx)
 			}
 			return err
 		})
-		if !postgres.HasCode(err, pgerrcode.LockNotAvailable, pgerrcode.DeadlockDetected) {
+		if !postgres.IsLockConflict(err) {
 			return err
 		}
 		earlier := blockers
@@ -190,7 +190,7 @@ func (m *migration) runSteps(ctx context.Context) error {
 	m.fixed, m.warnings, m.schemaIsNewer = nil, nil, len(steps) == 0
 	for done, s := range steps {
 		m.reportProgress(done, len(steps))
-		applies, err := s.evaluate(ctx, m.conn)
+		applies, err := m.evaluateStep(ctx, s)
 		if err != nil {
 			return err
 		}

@@ -36,7 +36,7 @@ type Admin struct {
 	HTTP        string                 // where the relay of this machine serves; empty: it does not
 	StayUp      bool                   // the relay of this machine has relay.Config.StayUp
 	NoBackfill  bool                   // the relay leaves rows from before its slot alone
-	YieldsLocks bool                   // as in relay.Config
+	YieldsLocks bool                   // has no effect, as in relay.Config
 	In          io.Reader              // answers to questions; read only if it is a terminal
 	Out         io.Writer              // results
 	Err         io.Writer              // progress, and questions
@@ -46,6 +46,7 @@ type Admin struct {
 	inspects     bool               // the command reports a missing one of several tables, and continues with the others
 	missingTable *fault.Error       // that table; nil: there is none
 	withoutNATS  bool               // status leaves NATS alone
+	lockLimit    time.Duration      // how long retryLocked repeats an attempt; 0: postgres.CommandLockLimit
 	onlyReads    bool               // the command needs no privilege to ask for rows
 }
 
@@ -95,16 +96,13 @@ func (a Admin) dial(ctx context.Context, settings map[string]string) (*pgx.Conn,
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
 	// What role and database set must not matter: times are read in UTC, and what a command has reported is
-	// durable. A command waits 10 s at most for a row that the application has locked.
+	// durable.
 	maps.Copy(config.RuntimeParams, map[string]string{
 		"application_name": "outbox-relay command",
-		"lock_timeout":     "10s", "synchronous_commit": "on", "default_transaction_isolation": "read committed",
+		"lock_timeout":     postgres.ShortLockWait, "synchronous_commit": "on", "default_transaction_isolation": "read committed",
 		"jit": "off", // compiling would take longer than the statements that a command repeats
 	})
 	maps.Copy(config.RuntimeParams, settings)
-	if a.YieldsLocks {
-		config.RuntimeParams["lock_timeout"] = postgres.ShortLockWait
-	}
 	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
 	// ten seconds.
 	config.DialFunc, config.ConnectTimeout = replication.Dial, cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
@@ -147,12 +145,28 @@ func hangUp(conn *pgx.Conn) {
 
 // use finds the outbox's tables, lends a connection to do, closes it, and adds to an error what to do about it.
 func (a *Admin) use(ctx context.Context, settings map[string]string, do func(conn *pgx.Conn) error) error {
-	conn, err := a.connect(ctx, settings)
+	var conn *pgx.Conn
+	err := a.retryLocked(ctx, func() (err error) {
+		conn, err = a.connect(ctx, settings)
+		return err
+	})
 	if err != nil {
 		return err
 	}
 	defer hangUp(conn)
 	return a.explainGrants(ctx, conn, do(conn))
+}
+
+// useAndRetry is use for work that is safe to repeat after a lock conflict.
+func (a *Admin) useAndRetry(ctx context.Context, settings map[string]string, do func(conn *pgx.Conn) error) error {
+	return a.use(ctx, settings, func(conn *pgx.Conn) error {
+		return a.retryLocked(ctx, func() error { return do(conn) })
+	})
+}
+
+// retryLocked is how a command waits for a lock: see postgres.RetryLocked.
+func (a Admin) retryLocked(ctx context.Context, attempt func() error) error {
+	return postgres.RetryLocked(ctx, cmp.Or(a.lockLimit, postgres.CommandLockLimit), attempt)
 }
 
 // explainGrants is explain for a command's error. Where the role lacks rights, it names them as statements.
@@ -171,7 +185,7 @@ func explain(err error) error {
 	switch {
 	case isDenied(err):
 		return fmt.Errorf("%w: deploy/postgres/roles.sql has the grants of each command; or use the role that owns the table", err)
-	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
+	case postgres.IsLockConflict(err):
 		return fmt.Errorf("%w: the application holds a lock; try again when its transaction has ended", err)
 	case postgres.HasCode(err, pgerrcode.UndefinedFunction):
 		return fmt.Errorf("%w: run `outbox-relay migrate` from this release", err)

@@ -58,7 +58,11 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	if slot != nil {
 		printLine(a.Out, "Dropping the slot gives up %s of unread WAL: rows in it stay unpublished, and its events without a row are lost.", size(slot.Lag()))
 	}
-	dropped, err := store.Drop(ctx, there, slot != nil)
+	var dropped checkpoint.Dropped
+	err = a.retryLocked(ctx, func() (err error) {
+		dropped, err = store.Drop(ctx, there, slot != nil)
+		return err
+	})
 	if isDenied(err) {
 		return a.explainDropDenied(ctx, conn, err, dropped.Publication, slot != nil)
 	}

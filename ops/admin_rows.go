@@ -24,11 +24,11 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 		}
 		// The states from before the retry explain which rows it skipped: afterwards all would read
 		// pending.
-		before, err := a.Table.RowStates(ctx, conn, ids)
+		before, err := a.readRowStates(ctx, conn, ids)
 		if err != nil {
 			return err
 		}
-		n, err := a.Table.Retry(ctx, conn, ids)
+		n, err := a.retryListed(ctx, conn, ids)
 		if err != nil {
 			return err
 		}
@@ -43,7 +43,7 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 		if n == 0 {
 			return errors.New("no row was retried: none of them has failed")
 		}
-		a.tellRetried(int64(n))
+		a.tellRetried(n)
 		return nil
 	})
 }
@@ -51,12 +51,51 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 // RetryEvery does so for all rows that the relay has parked. That there are none is no error.
 func (a Admin) RetryEvery(ctx context.Context) error {
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
-		n, err := a.Table.RetryAll(ctx, conn)
+		n, err := a.retryAll(ctx, conn)
 		if err == nil {
 			a.tellRetried(n)
 		}
 		return err
 	})
+}
+
+// readRowStates is outbox.Table.RowStates, and waits for a locked table.
+func (a Admin) readRowStates(ctx context.Context, conn *pgx.Conn, ids []string) (states map[string]outbox.RowState, err error) {
+	err = a.retryLocked(ctx, func() (err error) {
+		states, err = a.Table.RowStates(ctx, conn, ids)
+		return err
+	})
+	return states, err
+}
+
+// retryListed is outbox.Table.Retry. It waits for each table by itself, so that the others' rows are retried only once.
+func (a Admin) retryListed(ctx context.Context, conn *pgx.Conn, ids []string) (retried int64, err error) {
+	for _, part := range a.Table.Parts(ids) {
+		err := a.retryLocked(ctx, func() error {
+			n, err := part.Table.Retry(ctx, conn, part.IDs)
+			retried += int64(n)
+			return err
+		})
+		if err != nil {
+			return retried, err
+		}
+	}
+	return retried, nil
+}
+
+// retryAll is retryListed for all parked rows.
+func (a Admin) retryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err error) {
+	for _, table := range a.Table.All() {
+		err := a.retryLocked(ctx, func() error {
+			n, err := table.RetryAll(ctx, conn)
+			retried += n
+			return err
+		})
+		if err != nil {
+			return retried, err
+		}
+	}
+	return retried, nil
 }
 
 func (a Admin) tellRetried(n int64) {
@@ -68,7 +107,7 @@ func (a Admin) tellRetried(n int64) {
 // row: the outcome is then kept in the leftovers.
 func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 	text := fault.ParkedByHand.Reason(reason)
-	return a.use(ctx, nil, func(conn *pgx.Conn) error {
+	return a.useAndRetry(ctx, nil, func(conn *pgx.Conn) error {
 		if !gone { // otherwise another reading of the id could name the wrong row
 			ids, err := a.resolveIDs(ctx, conn, id)
 			if err != nil {

@@ -9,7 +9,6 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay"
@@ -48,9 +47,7 @@ func (a Admin) shareBlockage(ctx context.Context, r *relay.Relay) {
 }
 
 func (a Admin) writeBlockage(ctx context.Context, r *relay.Relay) error {
-	settings := surveySettings()
-	settings["lock_timeout"] = postgres.ShortLockWait
-	return a.inspect(ctx, settings, func(in *inspection) (err error) {
+	return a.inspect(ctx, surveySettings(), func(in *inspection) (err error) {
 		var blockage provenance.Blockage
 		if problems := listBlockage(r); len(problems) > 0 { // after the checkpoint was read, so that none is older than it
 			blockage = in.status.newBlockage()

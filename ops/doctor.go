@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -69,8 +68,9 @@ type examination struct {
 	lacksVariables bool   // the database's relay has another table than the default one, which is configured
 	Doctor
 	*relay.Examination
-	group  string  // that of the checks that are being added
-	checks []Check // the result
+	group        string  // that of the checks that are being added
+	checks       []Check // the result
+	lockConflict error   // the error of the last check that met a locked table
 
 	sql        *pgx.Conn          // a read-only session; nil: no connection
 	server     relay.Server       // version, wal_level and whether it is a standby
@@ -86,10 +86,18 @@ type examination struct {
 // patience is how long all checks of one end may take together.
 const patience = 20 * time.Second
 
+// doctorLockLimit is how long the examination is repeated while a table is locked.
+const doctorLockLimit = 5 * time.Second
+
 // Run examines both ends and prints the diagnosis, for people or as JSON. It returns an error if a check
 // found a fault; warnings are none.
 func (d Doctor) Run(ctx context.Context, asJSON bool) error {
-	diagnosis := d.followDev(ctx).examine(ctx)
+	d = d.followDev(ctx)
+	var diagnosis Diagnosis
+	_ = postgres.RetryLocked(ctx, doctorLockLimit, func() (conflict error) { // the last diagnosis reports a lock that stays
+		diagnosis, conflict = d.examine(ctx)
+		return conflict
+	})
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
@@ -104,7 +112,8 @@ func (d Doctor) Run(ctx context.Context, asJSON bool) error {
 
 // examine makes all checks and counts their states. Postgres is first, since whose stream it may be follows
 // from the cluster's identity. An end that does not answer costs its own checks only.
-func (d Doctor) examine(ctx context.Context) Diagnosis {
+// The error is a lock conflict for which a check has failed.
+func (d Doctor) examine(ctx context.Context) (Diagnosis, error) {
 	e := &examination{Doctor: d, Examination: relay.Examine(d.Config)}
 	defer e.Close()
 	for _, end := range []struct {
@@ -128,7 +137,7 @@ func (d Doctor) examine(ctx context.Context) Diagnosis {
 			diagnosis.Skipped++
 		}
 	}
-	return diagnosis
+	return diagnosis, e.lockConflict
 }
 
 // show prints what a command has found: its text for people, or itself as JSON. The JSON is indented and
@@ -187,7 +196,8 @@ func (e *examination) judge(name string, err error) bool {
 		return true
 	case isDenied(err) && !errors.As(err, new(*pgconn.ConnectError)):
 		e.skip("the role lacks a right that this check needs: see privileges", name)
-	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
+	case postgres.IsLockConflict(err):
+		e.lockConflict = err
 		e.add(name, stateFault, &fault.Error{What: err.Error(), Remedy: "wait for the transaction that locks the table: pg_locks has its process id"})
 	default:
 		e.add(name, stateFault, fault.Of(err))

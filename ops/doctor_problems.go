@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 )
 
@@ -61,5 +62,5 @@ func (e *examination) checkProblems(ctx context.Context) {
 
 func (e *examination) newAdmin() Admin {
 	return Admin{Postgres: e.Config.Postgres, Table: e.Config.Table, Sink: e.Config.Sink(e.system), HTTP: e.HTTP,
-		StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill}
+		StayUp: e.Config.StayUp, NoBackfill: !e.Config.Backfill, lockLimit: postgres.CheckLockLimit}
 }

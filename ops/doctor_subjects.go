@@ -27,7 +27,7 @@ func (e *examination) sampleOwnSubjects(ctx context.Context) (ours ourStreams) {
 	admin := e.newAdmin()
 	admin.onlyReads, admin.inspects = true, true
 	var samples []rowread.SubjectSample
-	ours.err = admin.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
+	ours.err = admin.useAndRetry(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		samples, err = rowread.SampleSubjects(ctx, conn, admin.Table, admin.Sink.Message)
 		return err
 	})

@@ -78,8 +78,13 @@ func hasFinder(k *problem.Kind) bool {
 // inspect connects, reads the facts that cost little, and lets do continue with them.
 func (a Admin) inspect(ctx context.Context, settings map[string]string, do func(*inspection) error) error {
 	a.onlyReads, a.inspects = true, true
+	a.lockLimit = postgres.CheckLockLimit
 	return a.use(ctx, settings, func(conn *pgx.Conn) error {
-		in, err := a.newInspection(ctx, conn)
+		var in *inspection
+		err := a.retryLocked(ctx, func() (err error) {
+			in, err = a.newInspection(ctx, conn)
+			return err
+		})
 		if err != nil {
 			return err
 		}
@@ -153,7 +158,11 @@ func (in *inspection) run(ctx context.Context, isWanted func(finder) bool) (foun
 		if !isWanted(f) {
 			continue
 		}
-		faults, err := f.find(ctx, in)
+		var faults []*fault.Error
+		err := in.admin.retryLocked(ctx, func() (err error) {
+			faults, err = f.find(ctx, in)
+			return err
+		})
 		if err != nil {
 			found = append(found, notChecked(f.kind, "not checked: "+fault.Of(err).What, fault.Of(err).Remedy))
 			continue

@@ -15,11 +15,20 @@ import (
 
 // resolveIDs turns ids as consumers saw them into the relay's, without repetitions. An id without a row stays as it is.
 func (a Admin) resolveIDs(ctx context.Context, conn *pgx.Conn, given ...string) (ids []string, err error) {
-	resolved, err := locate.ResolveIDs(ctx, conn, a.Table, a.Table, given...)
+	resolved, err := a.lookUpIDs(ctx, conn, a.Table, given)
 	for _, id := range given {
 		ids = append(ids, cmp.Or(resolved[id], id))
 	}
 	return unique(ids), err
+}
+
+// lookUpIDs is locate.ResolveIDs, and waits for a locked table.
+func (a Admin) lookUpIDs(ctx context.Context, conn *pgx.Conn, table outbox.Table, given []string) (resolved map[string]string, err error) {
+	err = a.retryLocked(ctx, func() (err error) {
+		resolved, err = locate.ResolveIDs(ctx, conn, a.Table, table, given...)
+		return err
+	})
+	return resolved, err
 }
 
 // resolveReplay returns the table that --table or the ids name, and turns the replay's ids into those of that table.
@@ -29,7 +38,7 @@ func (a Admin) resolveReplay(ctx context.Context, conn *pgx.Conn, r *Replay) (ou
 		return table, err
 	}
 	ids := append(slices.Clone(r.IDs), r.After)
-	resolved, err := locate.ResolveIDs(ctx, conn, a.Table, table, ids...)
+	resolved, err := a.lookUpIDs(ctx, conn, table, ids)
 	if err != nil {
 		return table, err
 	}

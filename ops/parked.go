@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -32,7 +33,8 @@ func (a Admin) readParked(ctx context.Context) (list parkedList, validFor time.D
 	// Others wait for this answer, too, so it does not end with the request that asked first.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), parkedLimit)
 	defer cancel()
-	list.err = a.use(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
+	a.lockLimit = postgres.CheckLockLimit
+	list.err = a.useAndRetry(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		list.Failed, list.Exact, list.Rows, err = a.Table.Failures(ctx, conn, parkedListed)
 		for i, row := range list.Rows {
 			list.Rows[i].Reason = quote.HideValues(row.Reason)

@@ -21,15 +21,14 @@ func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried
 	defer cancel()
 	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if all {
-			retried, err = a.Table.RetryAll(ctx, conn)
+			retried, err = a.retryAll(ctx, conn)
 			return err
 		}
 		ids, err := a.resolveIDs(ctx, conn, ids...)
 		if err != nil {
 			return err
 		}
-		n, err := a.Table.Retry(ctx, conn, ids)
-		retried = int64(n)
+		retried, err = a.retryListed(ctx, conn, ids)
 		return err
 	})
 	return retried, err

@@ -110,7 +110,7 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 			return err
 		}
 		a.Table = a.Table.As(layout)
-		if r.AfterOrder, err = readOrder(ctx, conn, a.Table, r.After); err != nil {
+		if r.AfterOrder, err = a.readOrder(ctx, conn, r.After); err != nil {
 			return err
 		}
 		total, err := a.tellChosen(ctx, conn, r)
@@ -135,7 +135,11 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 // tellChosen prints how many rows of each type are chosen, and the first and the last id. It returns how
 // many rows that are.
 func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total int64, err error) {
-	kinds, err := a.Table.Chosen(ctx, conn, r.Selection)
+	var kinds []outbox.Kind
+	err = a.retryLocked(ctx, func() (err error) {
+		kinds, err = a.Table.Chosen(ctx, conn, r.Selection)
+		return err
+	})
 	if err != nil {
 		return 0, err
 	}
@@ -151,7 +155,11 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	if total == 0 {
 		return 0, nil
 	}
-	first, last, err := a.Table.Bounds(ctx, conn, r.Selection)
+	var first, last string
+	err = a.retryLocked(ctx, func() (err error) {
+		first, last, err = a.Table.Bounds(ctx, conn, r.Selection)
+		return err
+	})
 	if err == nil {
 		fmt.Fprintf(a.Out, "%12s  %s\n%12s  %s\n", "first", quote.Line(first), "last", quote.Line(last))
 	}
@@ -160,14 +168,18 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 
 // tellMissing counts the rows that are not due, and names ids that were asked for and can't be replayed, with the reason.
 func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error {
-	notDue, err := a.Table.CountNotDue(ctx, conn, r.Selection)
+	var notDue int64
+	err := a.retryLocked(ctx, func() (err error) {
+		notDue, err = a.Table.CountNotDue(ctx, conn, r.Selection)
+		return err
+	})
 	if notDue > 0 {
 		printLine(a.Err, "%s not due, and left out: to publish a row earlier, change its %s", rowsAre(notDue), a.Table.Column("due_at"))
 	}
 	if err != nil || len(r.IDs) == 0 {
 		return err
 	}
-	states, err := a.Table.RowStates(ctx, conn, r.IDs)
+	states, err := a.readRowStates(ctx, conn, r.IDs)
 	if err != nil {
 		return err
 	}
@@ -226,12 +238,16 @@ func (r *replaying) run(ctx context.Context) error {
 // ask sends one request after the other, and waits while more than one is open.
 func (r *replaying) ask(ctx context.Context) error {
 	for {
-		ids, err := r.Table.NextChosen(ctx, r.conn, r.Selection, replayRows)
+		var ids []string
+		err := r.retryLocked(ctx, func() (err error) {
+			ids, err = r.Table.NextChosen(ctx, r.conn, r.Selection, replayRows)
+			return err
+		})
 		if err != nil || len(ids) == 0 {
 			return err
 		}
 		// This comes first: the relay may delete the row once it has the request.
-		if r.AfterOrder, err = readOrder(ctx, r.conn, r.Table, ids[len(ids)-1]); err != nil {
+		if r.AfterOrder, err = r.readOrder(ctx, r.conn, ids[len(ids)-1]); err != nil {
 			return err
 		}
 		if err := r.request(ctx, r.Table, ids); err != nil {
@@ -241,12 +257,15 @@ func (r *replaying) ask(ctx context.Context) error {
 }
 
 // readOrder returns the value of a row's order column; empty if the id is, or if the table has no such column.
-func readOrder(ctx context.Context, conn *pgx.Conn, table outbox.Table, id string) (string, error) {
-	m := table.Mapping()
+func (a Admin) readOrder(ctx context.Context, conn *pgx.Conn, id string) (string, error) {
+	m := a.Table.Mapping()
 	if id == "" || !m.Has("order") {
 		return "", nil
 	}
-	value, err := postgres.Value[string](ctx, conn, `select `+m.Text("order")+` from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(id))
+	var value string
+	err := a.retryLocked(ctx, func() error {
+		return conn.QueryRow(ctx, `select `+m.Text("order")+` from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(id)).Scan(&value)
+	})
 	if errors.Is(err, pgx.ErrNoRows) {
 		return "", fmt.Errorf("row %s is gone, so its place in the order is unknown: continue with --from, or with --after and another id", quote.Shell(id))
 	}
@@ -255,7 +274,11 @@ func readOrder(ctx context.Context, conn *pgx.Conn, table outbox.Table, id strin
 
 // request asks for rows of a table, and waits until no earlier request is open.
 func (r *replaying) request(ctx context.Context, table outbox.Table, ids []string) error {
-	asked, err := table.AskReplay(ctx, r.conn, r.Run, ids)
+	var asked outbox.Asked
+	err := r.retryLocked(ctx, func() (err error) {
+		asked, err = table.AskReplay(ctx, r.conn, r.Run, ids)
+		return err
+	})
 	if err != nil {
 		return err
 	}

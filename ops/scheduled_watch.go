@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -34,7 +35,8 @@ func newScheduledWatch(admin Admin) *scheduledWatch {
 func (a Admin) countScheduled(ctx context.Context) (scheduled *int64) {
 	settings := outbox.CensusSettings()
 	settings["application_name"] = "outbox-relay survey"
-	_ = a.use(ctx, settings, func(conn *pgx.Conn) (err error) {
+	a.lockLimit = postgres.CheckLockLimit
+	_ = a.useAndRetry(ctx, settings, func(conn *pgx.Conn) (err error) {
 		if _, a.Table, err = readTableProblems(ctx, conn, a.Table); err != nil {
 			return err
 		}

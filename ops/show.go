@@ -38,7 +38,7 @@ func (a Admin) Show(ctx context.Context, s Show) error {
 
 // locate needs an answer only from Postgres.
 func (a Admin) locate(ctx context.Context, s Show) (result *locate.Result, err error) {
-	err = a.use(ctx, locate.Settings(), func(conn *pgx.Conn) (err error) {
+	err = a.useAndRetry(ctx, locate.Settings(), func(conn *pgx.Conn) (err error) {
 		a.Sink.Message.Columns = a.Table.Columns
 		rows := locate.Rows{Conn: conn, Table: a.Table, Subject: func(e *event.Event) string { return sink.Subject(a.Sink.Message, e) }}
 		if s.ID != "" {

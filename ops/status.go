@@ -35,7 +35,7 @@ func (a Admin) Status(ctx context.Context, asJSON bool) error {
 // Postgres has to answer.
 func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, err error) {
 	err = a.inspect(ctx, outbox.CensusSettings(), func(in *inspection) error {
-		if err := in.status.noteUncounted(ctx, in.admin, in.admin.count(ctx, in.conn, in.status)); err != nil {
+		if err := in.tryCount(ctx, in.admin.count); err != nil {
 			return err
 		}
 		var reported []problem.Problem

@@ -42,6 +42,12 @@ func (a Admin) listFailures(ctx context.Context, conn *pgx.Conn, s *Status) erro
 	return nil
 }
 
+// tryCount lets count fill in the status, and waits a moment for a locked table.
+func (in *inspection) tryCount(ctx context.Context, count func(context.Context, *pgx.Conn, *Status) error) error {
+	err := in.admin.retryLocked(ctx, func() error { return count(ctx, in.conn, in.status) })
+	return in.status.noteUncounted(ctx, in.admin, err)
+}
+
 // noteUncounted takes the error of a count. One that took too long, or waited for a lock, is left out with its reason,
 // and the rest of the status is still shown. It returns any other error.
 func (s *Status) noteUncounted(ctx context.Context, a Admin, err error) error {

@@ -64,7 +64,7 @@ func (s *surveyor) survey(ctx context.Context) {
 	var found []problem.Problem
 	err := s.admin.inspect(ctx, surveySettings(), func(in *inspection) error {
 		in.maxPages, in.blocked = surveyPages, isBlocked
-		if err := in.status.noteUncounted(ctx, in.admin, in.admin.listFailures(ctx, in.conn, in.status)); err != nil {
+		if err := in.tryCount(ctx, in.admin.listFailures); err != nil {
 			return err
 		}
 		if before.NATS {

@@ -22,15 +22,16 @@ import (
 // row, which no query finds. It returns an error if the relay has passed events without either.
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
-	err := a.use(ctx, map[string]string{"lock_timeout": "0"}, func(conn *pgx.Conn) error {
+	a.lockLimit = postgres.NoLockLimit
+	err := a.use(ctx, nil, func(conn *pgx.Conn) error {
 		w := waiter{admin: a, conn: conn, relay: inspect.WatchRelay(conn, a.Table), told: time.Now(), printed: map[string]bool{}}
 		// Deferred events get their place in WAL first, so that they are before the mark.
-		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending} {
-			if err := step(ctx); err != nil {
+		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending, w.printVerdict} {
+			if err := w.runStep(ctx, step); err != nil {
 				return err
 			}
 		}
-		return w.printVerdict(ctx)
+		return nil
 	})
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("stopped: %w", errNotAllPublished)
@@ -48,6 +49,19 @@ type waiter struct {
 	told    time.Time       // when it last printed why it waits
 	printed map[string]bool // the reasons for that, without their figures
 	pending []pendingRows   // rows that were pending at the start, and were not seen with an outcome since
+}
+
+// runStep repeats a step until it gets its locks.
+func (w *waiter) runStep(ctx context.Context, step func(context.Context) error) error {
+	listed := w.pending
+	return w.admin.retryLocked(ctx, func() error {
+		w.pending = listed
+		err := step(ctx)
+		if postgres.IsLockConflict(err) && time.Since(w.told) >= tellPause {
+			w.tellOnce("waiting: a transaction has locked a table: pg_locks has its process id")
+		}
+		return err
+	})
 }
 
 // poll waits for the relay until check is done. A check that reads the tables is repeated less and less often. Now and then poll
@@ -114,7 +128,8 @@ func (w *waiter) tellWhy(ctx context.Context) error {
 func (w *waiter) hasUnpublishedRows(ctx context.Context) (bool, error) {
 	unpublished, err := tableset.Unpublished(ctx, w.conn, w.admin.Table)
 	return slices.ContainsFunc(unpublished, func(name string) bool {
-		hasRows, err := postgres.Value[bool](ctx, w.conn, `select exists (select from `+name+`)`)
+		var hasRows bool
+		err := w.admin.retryLocked(ctx, func() error { return w.conn.QueryRow(ctx, `select exists (select from `+name+`)`).Scan(&hasRows) })
 		return hasRows || err != nil // it has no grants yet
 	}), err
 }

@@ -14,10 +14,10 @@ import (
 func (t Table) RetryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err error) {
 	for _, m := range t.All() {
 		n, err := m.retryParked(ctx, conn)
+		retried += n
 		if err != nil {
 			return retried, fmt.Errorf("retry all failed rows of %s: %w", m, err)
 		}
-		retried += n
 	}
 	return retried, nil
 }

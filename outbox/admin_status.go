@@ -22,10 +22,10 @@ const (
 )
 
 // CensusSettings are the settings of a session that counts rows without being a burden: no plan reads the
-// whole table, no statement takes longer than 10 s, and none waits for a lock for longer than 2 s.
+// whole table, no statement takes longer than 10 s, and none waits long for a lock.
 func CensusSettings() map[string]string {
 	return map[string]string{"enable_seqscan": "off", "enable_bitmapscan": "off", "jit": "off",
-		"max_parallel_workers_per_gather": "0", "statement_timeout": "10s", "lock_timeout": "2s"}
+		"max_parallel_workers_per_gather": "0", "statement_timeout": "10s", "lock_timeout": postgres.ShortLockWait}
 }
 
 // Census is how many rows have which status. No index can answer that: one that names status would end HOT

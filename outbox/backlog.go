@@ -1,6 +1,7 @@
 package outbox
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,11 +36,7 @@ type Backlog struct {
 
 // OpenBacklog begins a transaction. Take or the first query takes its snapshot. The session must have no timeouts.
 func (t Table) OpenBacklog(ctx context.Context, conn *pgx.Conn) (*Backlog, error) {
-	begin := `begin isolation level repeatable read, read only`
-	if t.Several() {
-		begin += `; ` + postgres.LimitLockWaits
-	}
-	if _, err := conn.Exec(ctx, begin); err != nil {
+	if _, err := conn.Exec(ctx, `begin isolation level repeatable read, read only; `+postgres.LimitLockWaits); err != nil {
 		return nil, fmt.Errorf("begin to read the backlog of %s: %w", t, err)
 	}
 	return &Backlog{table: t, conn: conn, left: t.All(), Known: map[string]bool{}, Retried: map[string]int{}}, nil
@@ -84,20 +81,41 @@ func (b *Backlog) Snapshot(ctx context.Context) (Snapshot, error) {
 // Next reads the next ids, at most limit, in the order of the rows. They are of one table. An empty result: all were read.
 func (b *Backlog) Next(ctx context.Context, limit int) ([]string, error) {
 	for len(b.left) > 0 {
-		ids, err := b.next(ctx, limit)
+		ids, err := b.nextWhenUnlocked(ctx, limit)
 		if b.table.Several() && postgres.IsTableUnreadable(err) {
 			b.Unread, err = append(b.Unread, b.left[0].String()), nil
 		}
 		if err != nil || len(ids) > 0 {
 			return ids, err
 		}
-		// This releases the table's locks: Postgres has no room for those of all tables and partitions.
-		if _, err := b.conn.Exec(ctx, `rollback to savepoint reading; release savepoint reading`); err != nil {
-			return nil, fmt.Errorf("read the backlog of %s: %w", b.left[0], err)
+		if err := b.releaseTable(ctx); err != nil { // Postgres has no room for the locks of all tables and partitions
+			return nil, err
 		}
-		b.left, b.rows = b.left[1:], nil
+		b.left = b.left[1:]
 	}
 	return nil, nil
+}
+
+// nextWhenUnlocked is next, and waits for the locks if the relay has one table. The query takes them all before its first row.
+func (b *Backlog) nextWhenUnlocked(ctx context.Context, limit int) (ids []string, err error) {
+	if b.table.Several() {
+		return b.next(ctx, limit)
+	}
+	err = postgres.RetryLocked(ctx, postgres.NoLockLimit, func() (err error) {
+		ids, err = b.next(ctx, limit)
+		if postgres.IsLockConflict(err) {
+			return cmp.Or(b.releaseTable(ctx), err)
+		}
+		return err
+	})
+	return ids, err
+}
+
+// releaseTable ends the reading of the present table, and releases its locks. The snapshot stays.
+func (b *Backlog) releaseTable(ctx context.Context) error {
+	b.rows = nil
+	_, err := b.conn.Exec(ctx, `rollback to savepoint reading; release savepoint reading`)
+	return fault.Wrap(err, "read the backlog of %s", b.left[0])
 }
 
 // next reads the next ids of the table that is being read.

@@ -3,6 +3,7 @@ package outbox_test
 import (
 	"fmt"
 	"log/slog"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -49,9 +50,13 @@ func TestOwnOutboxIsFoundByIndex(t *testing.T) {
 			},
 		} {
 			write()
-			if plan := b.explain(b.sql, sent); strings.Contains(plan, "Seq Scan on own") || !strings.Contains(plan, "own_id_text_index") {
+			plan := lockOnlyScan.ReplaceAllString(b.explain(b.sql, sent), "")
+			if strings.Contains(plan, "Seq Scan on own") || !strings.Contains(plan, "own_id_text_index") {
 				t.Errorf("%s:\n%s", mode, plan)
 			}
 		}
 	}
 }
+
+// lockOnlyScan matches the plan of mapping.Table.LockFirst up to its scan, which a false condition keeps from running.
+var lockOnlyScan = regexp.MustCompile(`CTE \w+_lock\n(.*\n){1,6}?.*One-Time Filter: .*\n.*`)

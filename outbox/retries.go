@@ -51,10 +51,10 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 func (t Table) Retry(ctx context.Context, conn *pgx.Conn, ids []string) (retried int, err error) {
 	for _, part := range t.Parts(ids) {
 		n, err := part.Table.retryRows(ctx, conn, part.IDs)
+		retried += n
 		if err != nil {
 			return retried, fmt.Errorf("retry failed rows of %s: %w", part.Table, err)
 		}
-		retried += n
 	}
 	return retried, nil
 }

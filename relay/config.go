@@ -37,8 +37,7 @@ type Config struct {
 	// StayUp makes Run report a fatal error in Status and try again, instead of returning it. Run then also
 	// replaces a stalled session.
 	StayUp bool
-	// YieldsLocks makes statements soon give up waiting for a lock, and try again later. A test suite's TRUNCATE of all tables, the
-	// relay's own included, could otherwise lose a deadlock against the relay.
+	// YieldsLocks has no effect: statements always give up waiting for a lock soon, and are tried again.
 	YieldsLocks bool
 	// OnDone gets every event that is stored or parked, under the rules of Tracer.Done. It may be nil.
 	OnDone func(Done)
@@ -70,8 +69,7 @@ type Bar interface {
 
 func (c Config) endpoints() endpoints.Config {
 	return endpoints.Config{Postgres: c.Postgres, Dial: c.Dial, Table: c.Table, Sink: c.Sink,
-		Backfill: c.Backfill || c.Table.Columns.FollowsRows, LeavesOldRows: !c.Backfill, PublishPending: c.PublishPending,
-		YieldsLocks: c.YieldsLocks}
+		Backfill: c.Backfill || c.Table.Columns.FollowsRows, LeavesOldRows: !c.Backfill, PublishPending: c.PublishPending}
 }
 
 // newBar returns nil if there is no terminal.

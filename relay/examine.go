@@ -46,7 +46,7 @@ func (e *Examination) Close() {
 }
 
 // readOnly has the settings of a connection that must change nothing and delay nobody.
-var readOnly = map[string]string{"default_transaction_read_only": "on", "lock_timeout": "5s", "statement_timeout": "10s"}
+var readOnly = map[string]string{"default_transaction_read_only": "on", "statement_timeout": "10s"}
 
 // Postgres connects for SQL as the relay does, and returns the connection, which
 // Close closes.

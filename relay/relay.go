@@ -14,6 +14,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"slices"
@@ -24,6 +25,7 @@ import (
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
@@ -164,6 +166,9 @@ func (r *Relay) noteSessionEnd(err error) {
 	if errors.Is(err, replication.ErrSlotInUse) {
 		r.standBy()
 		return
+	}
+	if postgres.IsLockConflict(err) {
+		err = fmt.Errorf("%w: the relay waits for the transaction that holds the lock: pg_locks has its process id", err)
 	}
 	r.report.Board.Raise(problem.SessionFailed, "", "error", err)
 	r.phase.Store(&phase{state: Starting})

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/recovery"
@@ -53,7 +54,7 @@ func (r *takeoverCheck) checkWhileStandby(ctx context.Context) (time.Duration, e
 	if !r.standsBy() {
 		return r.config.CheckEvery, nil
 	}
-	err := r.checkOnce(ctx)
+	err := postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error { return r.checkOnce(ctx) })
 	if !r.standsBy() || ctx.Err() != nil {
 		return r.config.CheckEvery, nil
 	}

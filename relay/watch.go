@@ -100,7 +100,8 @@ func (w *watch) judgeStall(now time.Time, s sample) string {
 	switch silent, still := now.Sub(w.answered), now.Sub(w.moved); {
 	case silent > w.limit:
 		return fmt.Sprintf("for %s Postgres has not answered the recorder, and events wait to be recorded: "+
-			"find the session that blocks the application \"outbox-relay recorder\" (pg_blocking_pids), and end that session; if there is none, restart the relay", silent.Round(time.Second))
+			"find the session that blocks the application \"outbox-relay recorder\" (pg_blocking_pids, asked a few times), and end that session; "+
+			"if there is none, restart the relay", silent.Round(time.Second))
 	case still > w.limit && !s.waits:
 		return fmt.Sprintf("for %s no event was read, stored or recorded, although events wait and both servers are connected: "+
 			"keep the log, and restart the relay", still.Round(time.Second))

@@ -10,6 +10,8 @@ with advanced as (
 			select from "public"."outbox_relay_history" where slot = @slot and recorded_at > now() - make_interval(secs => @apart::float8))),
 	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced)
 		and recorded_at < now() - 2 * make_interval(secs => @keep::float8)),
+	sent_lock as (update "public"."events" e set "status" = 'published', "published_at" = now()
+			where (select false) returning e."id"::text as id, e.status = 'published' as done),
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),
 	sent_free as materialized (select e.ctid as address from "public"."events" e
 		where e."id"::text = any (array(select id from sent_listed)) and e.tableoid = '"public"."events"'::pg_catalog.regclass and (e.status in ('pending', 'failed')) is true for no key update of e skip locked),
@@ -21,6 +23,8 @@ with advanced as (
 	sent_left as (insert into "public"."outbox_relay_leftovers" as l (slot, id, outcome)
 		select distinct on (id) @slot, id, 'published' from unwritten where status in ('pending', 'failed') or free or false
 		order by id, status = 'changed' on conflict (slot, id) do nothing),
+	bad_lock as (update "public"."events" e set "status" = 'failed'
+			where (select false) returning e."id"::text as id, e.status = 'failed' as done),
 	bad_listed as materialized (select u.* from advanced, unnest(@bad_id::text[], @bad_reason::text[], @bad_event::text[], @bad_version::text[]) as u(id, reason, event, version)),
 	bad as materialized (select u.*, coalesce(free.status, seen.status) as status, free.status is not null as free
 		from bad_listed as u

@@ -48,7 +48,11 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		return err
 	}
 	defer func() { _ = conn.Close(ctx) }()
-	proposal, err := detect.Propose(ctx, conn, user)
+	var proposal detect.Proposal
+	err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
+		proposal, err = detect.Propose(ctx, conn, user)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -77,20 +81,35 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))
 	}
 	writeColumns(&report, proposal.Columns)
-	if err == nil && proposal.AsIs {
-		err = describeFirstRun(ctx, conn, cfg, proposal, &report)
-	}
-	if err == nil && proposal.AsIs && cfg.Relay.Table.Columns.FollowsRows {
-		err = warnOfMissingIndex(ctx, conn, cfg.Relay.Table, &report)
-	}
 	if err == nil {
-		err = warnOfUniqueKeys(ctx, conn, cfg.Relay.Table, &report)
+		var preview strings.Builder
+		err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error {
+			preview.Reset()
+			return previewTable(ctx, conn, cfg, proposal, &preview)
+		})
+		report.WriteString(preview.String())
 	}
 	writeWarnings(&report, proposal.Warnings)
 	if _, unwritten := io.WriteString(std.err, report.String()); err != nil || unwritten != nil {
 		return cmp.Or(err, unwritten)
 	}
 	return std.printResult(file.String())
+}
+
+// previewTable reports how a relay with the proposed variables would treat the table.
+func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) error {
+	table := cfg.Relay.Table
+	if proposal.AsIs {
+		if err := describeFirstRun(ctx, conn, cfg, proposal, report); err != nil {
+			return err
+		}
+	}
+	if proposal.AsIs && table.Columns.FollowsRows {
+		if err := warnOfMissingIndex(ctx, conn, table, report); err != nil {
+			return err
+		}
+	}
+	return warnOfUniqueKeys(ctx, conn, table, report)
 }
 
 // localVariables matches the URLs, credentials and address, which differ between the users of one file.
@@ -119,7 +138,7 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
 	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
-		"lock_timeout": "10s", "jit": "off"})
+		"lock_timeout": postgres.ShortLockWait, "jit": "off"})
 	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
 	conn, err := pgx.ConnectConfig(ctx, server)
 	if err != nil {

@@ -45,7 +45,11 @@ func WatchRelay(conn *pgx.Conn, table outbox.Table) *RelayWatch {
 // Look reads the checkpoint and the slot.
 func (r *RelayWatch) Look(ctx context.Context) (err error) {
 	before, wasStreaming := r.Progress, r.IsStreaming()
-	if r.Progress, err = checkpoint.NewStore(r.conn, r.table).Progress(ctx); err != nil {
+	err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
+		r.Progress, err = checkpoint.NewStore(r.conn, r.table).Progress(ctx)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	if r.Slot, err = replication.FindSlot(ctx, r.conn, r.table.Slot); err != nil {

@@ -57,6 +57,16 @@ func (t Table) Lock(state, options string) string {
 	return " for no key update of e " + options
 }
 
+// LockFirst returns an expression for WITH that changes no row, and takes the table locks for giving rows a state. It must come
+// before any other use of the table in its transaction, also before the FROM clause of its own statement, which Postgres
+// locks first for a prepared one. internal/postgres/locks.go says why.
+//
+// LOCK TABLE would need a privilege on all columns. The planner can't see that the subquery is false, so it also locks the
+// partitions. within continues the condition, to leave some out.
+func (t Table) LockFirst(name, state, within string) string {
+	return name + " as (" + t.mark(state, "(select false)"+within) + ")"
+}
+
 // mark returns a statement that gives the rows a state, as far as their marker shows it. It returns id and done,
 // which is false if a trigger has reverted the write.
 func (t Table) mark(state, where string, more ...Assignment) string {
@@ -118,7 +128,8 @@ func (t Table) Fail(name, where, reasons, versions string) string {
 // have to be replaced whenever the mapping changes. $1 is an Argument of at most 1000 ids, and ask is
 // outbox_relay_ask. The results are the number of rows, and the LSN of the request.
 func (t Table) Retry(ask string) string {
-	return `with failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.Rank() + ` as at, ` + t.Attempts() + ` as attempts
+	return `with ` + t.LockFirst("first_lock", "pending", "") + `,
+		failed as materialized (select ` + t.ID() + ` as id, ` + t.Key() + ` as key, ` + t.Rank() + ` as at, ` + t.Attempts() + ` as attempts
 			from ` + t.Name + ` e where ` + t.IsAmong("$1") + ` and ` + t.State() + ` = 'failed' order by 2` + t.Lock("pending", "") + `),
 		reset as (` + t.mark("pending", t.IsAmong("array(select id from failed)")) + `),
 		retried as (insert into ` + t.Failures + ` as f (outbox, id, status, retried_at, retried_attempts)

@@ -13,12 +13,6 @@ func IsTableUnreadable(err error) bool {
 	return IsTableUnavailable(err) || HasCode(err, pgerrcode.InsufficientPrivilege)
 }
 
-// ShortLockWait is a lock_timeout well below the default deadlock_timeout, so that we give up before Postgres chooses a victim.
-const ShortLockWait = "250ms"
-
-// LimitLockWaits is the statement that keeps a connection from waiting long for one table while others have work.
-const LimitLockWaits = `set lock_timeout = '` + ShortLockWait + `'`
-
 // TableTree returns a subquery for the OIDs (relid) of a table and all its partitions. root is SQL for the table's OID.
 // Unlike pg_partition_tree, it locks none of them, so it doesn't wait for the rewrite of a partition.
 func TableTree(root string) string {

@@ -90,7 +90,11 @@ begin
         return;
     end if;
     begin
-        execute pg_catalog.format('lock table only %s in access exclusive mode', outbox);
+        -- A session that has waited for our partitions while they were read may hold the root, and
+        -- be about to check for a deadlock. We must not be waiting then.
+        execute pg_catalog.format('lock table only %s in access exclusive mode %s', outbox, (
+            select 'nowait' from pg_catalog.pg_locks
+            where not granted and pg_catalog.pg_backend_pid() = any (pg_catalog.pg_blocking_pids(pid)) limit 1));
     exception when lock_not_available or deadlock_detected then
         raise notice 'table % is in use: all is left to the next call', outbox using errcode = 'lock_not_available';
         return;

@@ -7,7 +7,8 @@
 -- retried_attempts) on the table, and EXECUTE on outbox_relay_ask. It finds both in the
 -- schema that they have now, whatever the caller's search_path, and the table under its
 -- name, so that it can be replaced by another. Rows are locked in the order of their ids:
--- two of them never deadlock.
+-- two of them never deadlock. first_lock changes no row: it takes the strongest lock on the
+-- table and its partitions first, since raising a lock can deadlock a migration.
 --
 -- An array of ids is looked up in the index whatever the planner believes of the
 -- sizes, and the statement is planned for the bounds of created_at that it gets. In a
@@ -44,7 +45,11 @@ begin
             group by day
             order by day
         loop
-            with failed as materialized (
+            with first_lock as (
+                update {table} as e set status = 'pending'
+                where (select false)
+                  and (not part.bounded or e.{created_at} >= part.since and e.{created_at} < part.until)
+            ), failed as materialized (
                 select e.{id}::text as id
                 from {table} as e
                 where e.{id}::text = any (part.ids) and status = 'failed'

@@ -174,12 +174,9 @@ func (db *database) deleteRows(ctx context.Context) error {
 	if _, err := db.conn.Exec(ctx, postgres.LimitLockWaits); err != nil {
 		return fmt.Errorf("limit waits for locks: %w", err)
 	}
-	err := wait.Until(ctx, lookPause, func() (bool, error) {
+	err := postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
 		_, err := checkpoint.NewStore(db.conn, db.table).Drop(ctx, checkpoint.Remains{}, false)
-		if postgres.HasCode(err, pgerrcode.LockNotAvailable) {
-			return false, nil
-		}
-		return true, err
+		return err
 	})
 	_, resetErr := db.conn.Exec(ctx, `reset lock_timeout`)
 	return cmp.Or(err, resetErr)

@@ -233,7 +233,10 @@ func (s *supervisor) configureRelay(now snapshot) config.Config {
 	cfg, target := s.Config, s.stream.config
 	r := &cfg.Relay
 	r.Table.Slot, r.OnDone = s.db.table.Slot, s.Out.printEvent
-	r.Grace, r.ConfirmDelay, r.Halt, r.StayUp, r.YieldsLocks = stopGrace, 0, false, false, true
+	r.Grace = stopGrace
+	r.ConfirmDelay = 0
+	r.Halt = false
+	r.StayUp = false
 	// A port-forward can lead to another server at any moment. A stream that only dev creates, and whose owner is this cluster,
 	// keeps the relay from starting there.
 	target.Stream.Create, target.Development = false, true

@@ -121,7 +121,10 @@ func (j *judge) readStates(ctx context.Context, rows []entry) (states map[string
 	if err != nil {
 		return nil, nil, fmt.Errorf("read the leftovers of slot %s: %w", j.Table.Slot, err)
 	}
-	states, err = j.Table.RowStates(ctx, j.Conn, ids)
+	err = retryLocked(ctx, func() (err error) {
+		states, err = j.Table.RowStates(ctx, j.Conn, ids)
+		return err
+	})
 	return states, locked, err
 }
 

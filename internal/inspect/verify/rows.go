@@ -40,16 +40,20 @@ const largestPayload = 16 << 20
 const statementAim = 200 * time.Millisecond
 
 func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
-	if err := r.readAttachments(ctx, table); err != nil {
+	if err := retryLocked(ctx, func() error { return r.readAttachments(ctx, table) }); err != nil {
 		return err
 	}
 	page, step := int64(0), int64(16)
 	for range 2 { // the second round reads the pages that were added during the first
-		pages, err := postgres.Value[int64](ctx, r.Conn, `select longest from `+postgres.TableSize("$1::text::pg_catalog.regclass")+` size`, table.String())
+		var pages int64
+		err := retryLocked(ctx, func() error {
+			return r.Conn.QueryRow(ctx, `select longest from `+postgres.TableSize("$1::text::pg_catalog.regclass")+` size`, table.String()).Scan(&pages)
+		})
 		for err == nil && page < pages {
 			began, end := time.Now(), min(page+step, pages)
-			if err = r.readPages(ctx, table, page, end, `'published', 'pending'`); outbox.Unprintable(err) { // the relay will park that row
-				err = r.readPages(ctx, table, page, end, `'published'`)
+			err = retryLocked(ctx, func() error { return r.readPages(ctx, table, page, end, `'published', 'pending'`) })
+			if outbox.Unprintable(err) { // the relay will park that row
+				err = retryLocked(ctx, func() error { return r.readPages(ctx, table, page, end, `'published'`) })
 			}
 			if page, step = end, min(2*step, 1024); time.Since(began) > statementAim {
 				step = max(step/4, 1)
@@ -60,6 +64,11 @@ func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
 		}
 	}
 	return nil
+}
+
+// retryLocked waits for a table's locks as long as a command does. A statement meets a lock conflict before its first row.
+func retryLocked(ctx context.Context, read func() error) error {
+	return postgres.RetryLocked(ctx, postgres.CommandLockLimit, read)
 }
 
 func (r *rowReader) readAttachments(ctx context.Context, table outbox.Table) (err error) {

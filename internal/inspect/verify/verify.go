@@ -104,7 +104,11 @@ func (r *run) readFacts(ctx context.Context) error {
 		return err
 	}
 	m := &r.messages
-	if m.duty, err = readDuty(ctx, r.Check, record); err != nil {
+	err = retryLocked(ctx, func() (err error) {
+		m.duty, err = readDuty(ctx, r.Check, record)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	r.result.Facts, r.result.Began, r.rows.baseXID = record, record.Now, m.duty.baseXID

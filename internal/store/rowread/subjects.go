@@ -48,8 +48,10 @@ func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, ch
 	r, m := newSubjectReader(t, message), t.Mapping()
 	values := strings.Join(r.values, ", ")
 	condition, args := t.ChosenCondition(chosen)
-	rows, _ := conn.Query(ctx, `select min(`+m.ID()+`), false, count(*), `+values+` from `+m.Name+` e where `+condition+` group by `+values, args)
-	return r.visitRows(rows, visit)
+	return postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error { // a lock conflict comes before the first row
+		rows, _ := conn.Query(ctx, `select min(`+m.ID()+`), false, count(*), `+values+` from `+m.Name+` e where `+condition+` group by `+values, args)
+		return r.visitRows(rows, visit)
+	})
 }
 
 // subjectReader makes subjects from only the columns that the template names.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -55,9 +54,6 @@ func Load(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (*Set, e
 	s.keepRecordedFollows()
 	if !first.Several() && (s.recorded.roster == nil || !s.recorded.unrecorded) {
 		return s, nil
-	}
-	if _, err := conn.Exec(ctx, postgres.LimitLockWaits); err != nil {
-		return nil, fmt.Errorf("limit waits for locks: %w", err)
 	}
 	if s.catalog, err = readCatalog(ctx, conn, first, s.recorded.roster.OIDs(), true); err != nil {
 		return nil, err

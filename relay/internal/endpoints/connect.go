@@ -31,8 +31,6 @@ type Config struct {
 	LeavesOldRows bool
 	// PublishPending lets the first session that follows rows sweep up the rows that were pending before.
 	PublishPending bool
-	// YieldsLocks gives every SQL connection postgres.ShortLockWait.
-	YieldsLocks bool
 }
 
 // connConfig returns how to connect to Postgres. It asks for the URL again each time, since a password can be
@@ -67,7 +65,7 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 	}
 	for name, value := range map[string]string{
 		"application_name":              application,
-		"lock_timeout":                  "0",
+		"lock_timeout":                  postgres.ShortLockWait,
 		"default_transaction_isolation": "read committed",
 		"synchronous_commit":            "on",
 		"plan_cache_mode":               "force_custom_plan",
@@ -80,9 +78,6 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 	all := postgres.OutputSettings()
 	all["jit"] = "off" // compiling takes far longer than our statements run
 	maps.Copy(all, settings)
-	if c.YieldsLocks {
-		all["lock_timeout"] = postgres.ShortLockWait
-	}
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
 	first := config.AfterConnect
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {

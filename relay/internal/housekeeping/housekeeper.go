@@ -152,8 +152,7 @@ func (h *Housekeeper) pauseAfter(ctx context.Context, failed *int, name string, 
 	return min(time.Minute, time.Second<<min(*failed-1, 6))
 }
 
-// connect opens the connection unless it is open. A statement that waits for a lock gives up after a
-// second: every later statement of the application that needs a conflicting lock would queue up behind it.
+// connect opens the connection unless it is open.
 func (h *Housekeeper) connect(ctx context.Context) error {
 	if h.conn != nil {
 		return nil
@@ -162,7 +161,6 @@ func (h *Housekeeper) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	config.RuntimeParams["lock_timeout"] = "1s"
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 		// Before schema 13, all notices of the function that drops partitions had the code of success.
 		h.retention.inUse = h.retention.inUse || notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion

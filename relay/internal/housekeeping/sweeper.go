@@ -8,7 +8,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
@@ -97,7 +96,7 @@ func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 	if s.conn == nil || s.conn.IsClosed() {
 		settings := outbox.LookupSettings()
-		settings["lock_timeout"], settings["synchronous_commit"] = postgres.ShortLockWait, "local"
+		settings["synchronous_commit"] = "local"
 		if s.conn, err = s.conns.ConnectAgain(ctx, "outbox-relay sweep", settings); err != nil {
 			return 0, err
 		}

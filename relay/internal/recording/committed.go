@@ -67,18 +67,17 @@ func (c *CommittedRows) Read(ctx context.Context, ids []string, xid uint32, larg
 	}
 }
 
-// readOrPause waits for the lock of an only table. One of several that can't be read is left alone for a while.
+// readOrPause waits for the table's lock if the relay has one table. With several, it skips an unreadable table for a while.
 func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, ids []string, bytes int) (*rowread.Page, error) {
 	board := c.recorder.report.Board
 	prefix, _ := event.CutTable(ids[0])
-	for hasWaited := false; time.Now().After(c.paused[prefix]); hasWaited = true {
+	if time.Now().After(c.paused[prefix]) {
 		page, err := c.readPage(ctx, tables, ids, bytes)
-		if !tables.Several() && errclass.Of(err).Is(errclass.TableLocked) {
-			board.Raise(problem.RequestAwaitsLock, "", "id", ids[0])
-			continue
-		}
-		if hasWaited {
-			board.Clear(problem.RequestAwaitsLock, "")
+		if !tables.Several() && postgres.IsLockConflict(err) {
+			err = c.retryLocked(ctx, ids[0], func() (err error) {
+				page, err = c.readPage(ctx, tables, ids, bytes)
+				return err
+			})
 		}
 		if err == nil {
 			return page, nil
@@ -91,6 +90,20 @@ func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, id
 		board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(err))
 	}
 	return &rowread.Page{Answered: len(ids), Unreadable: true}, nil
+}
+
+// retryLocked repeats a read until it gets its locks. If that takes long, it reports that the event with this id waits.
+func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() error) error {
+	board := c.recorder.report.Board
+	defer board.Clear(problem.RequestAwaitsLock, "")
+	began := time.Now()
+	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
+		err := read()
+		if postgres.IsLockConflict(err) && time.Since(began) >= postgres.CheckLockLimit {
+			board.Raise(problem.RequestAwaitsLock, "", "id", id)
+		}
+		return err
+	})
 }
 
 // explainFailure returns the error with which the session ends; nil if only one of several tables is concerned. After a rename
@@ -117,9 +130,6 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids [
 	}
 	settings := outbox.LookupSettings()
 	settings["synchronous_commit"] = "local" // no event waits for a standby a second time
-	if settings["lock_timeout"] = "2s"; tables.Several() {
-		settings["lock_timeout"] = postgres.ShortLockWait
-	}
 	// Planning costs more than reading one row. Only the ids of a statement tell which partitions it can leave out.
 	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"

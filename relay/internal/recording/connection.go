@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
@@ -34,23 +35,40 @@ type loan struct {
 
 // serveLoan carries out a loan and reports its result.
 func (c *connection) serveLoan(ctx context.Context, l loan) {
-	l.done <- c.use(func() error { return l.do(ctx, c.db) })
+	l.done <- c.use(ctx, func() error { return l.do(ctx, c.db) })
 }
 
 // use runs do with the connection, and counts it as one answer of Postgres.
-func (c *connection) use(do func() error) error {
+func (c *connection) use(ctx context.Context, do func() error) error {
 	c.activity.Begin("recording")
 	defer c.activity.End()
 	c.working.Lock()
 	defer c.working.Unlock()
-	err := do()
+	err := c.retryLocked(ctx, do)
 	c.rounds.Add(1)
 	return err
 }
 
+// retryLocked repeats do until it gets its locks. A relay with several tables doesn't wait: it leaves out the locked one.
+func (c *connection) retryLocked(ctx context.Context, do func() error) error {
+	if c.db.Table.Several() {
+		return do()
+	}
+	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
+		err := do()
+		if postgres.IsLockConflict(err) {
+			// Waiting here keeps a long migration from filling Postgres's log with our timeouts.
+			for _, table := range []string{c.db.Table.Kept(postgres.CheckpointsTable), c.db.Table.String()} {
+				_ = postgres.AwaitWritable(ctx, c.db.SQL, table) // the next attempt meets any other fault
+			}
+		}
+		return err
+	})
+}
+
 // Do lends the connection to f, which runs in the recorder's goroutine, and returns its error. If ctx ends
 // first, do returns and f may still be running: the caller must not read the results of f then. f must not
-// call Do. Safe for concurrent use.
+// call Do, and must be safe to repeat after a lock conflict. Safe for concurrent use.
 func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Database) error) error {
 	l := loan{do: f, done: make(chan error, 1)}
 	select {

@@ -245,7 +245,7 @@ func (r *Recorder) wake() {
 // publishing continues, and only the confirmed LSN stays where it is. full says that there may be more to
 // record.
 func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
-	err = r.conn.use(func() (err error) {
+	err = r.conn.use(ctx, func() (err error) {
 		full, err = r.runRound(ctx)
 		return err
 	})
