@@ -71,7 +71,7 @@ func (e *examination) checkFutureStream(ctx context.Context) {
 	e.skip("no stream to check", streamChecks[:slices.Index(streamChecks, "row_subjects")]...)
 	ours := e.sampleOwnSubjects(ctx)
 	e.checkRowSubjects("row_subjects", ours)
-	e.checkMayPublish(ctx, route.AnyStream, ours.samples)
+	e.checkMayPublish(ctx, ours.samples)
 }
 
 // connectNATS connects as the relay does, and reports whether that worked.
@@ -359,15 +359,14 @@ func (e *examination) checkDurability() {
 	}
 }
 
-// checkPermissions tries what the relay does: it publishes a message that the stream must refuse, so that
-// nothing is stored, and reads one.
+// checkPermissions checks that the user may publish the events, and read a message.
 func (e *examination) checkPermissions(ctx context.Context) {
 	if e.stream.Faults.Kind != nil || e.stream.Faults.Subjects != nil {
 		e.skip("the stream can't take the relay's messages", "row_subjects", "may_publish")
 	} else {
 		ours := e.sampleOwnSubjects(ctx)
 		e.checkRowSubjects("row_subjects", ours)
-		e.checkMayPublish(ctx, e.stream.Stream.Name, ours.samples)
+		e.checkMayPublish(ctx, ours.samples)
 	}
 	if err := e.client.TryRead(ctx, e.stream.Stream); err != nil {
 		e.add("may_read", stateFault, e.grantNATS(err))

@@ -231,8 +231,8 @@ func TestDoctorTriesPermissions(t *testing.T) {
 	}
 	const create, info, get, events = "$JS.API.STREAM.CREATE.EVENTS", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.MSG.GET.EVENTS", "events.>"
 	users := map[string]*server.Permissions{
-		"all": allowed(strings.Join([]string{create, info, get, events}, " "), "_INBOX_test.>"), "no_info": allowed(get+" "+events, "_INBOX_test.>"),
-		"no_get": allowed(info+" "+events, "_INBOX_test.>"), "no_events": allowed(info+" "+get, "_INBOX_test.>"), "no_inbox": allowed("$JS.API.> events.>", "other.>"),
+		"all": allowed(strings.Join([]string{create, info, get, events, "$SYS.REQ.USER.INFO"}, " "), "_INBOX_test.>"), "no_info": allowed(get+" "+events, "_INBOX_test.>"),
+		"no_get": allowed(info+" "+events, "_INBOX_test.>"), "no_events": allowed(info+" $SYS.REQ.USER.INFO "+get, "_INBOX_test.>"), "no_inbox": allowed("$JS.API.> events.>", "other.>"),
 		"no_create": allowed(info, "_INBOX_test.>"),
 	}
 	n := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -261,7 +261,7 @@ func TestDoctorTriesPermissions(t *testing.T) {
 	}
 	d.require(as("no_info"), "nats.stream", "fault", "", info, grant)
 	d.require(as("no_inbox"), "nats.stream", "fault", "", "_INBOX_test.", grant)
-	d.require(as("no_events"), "nats.may_publish", "fault", "", "events.outbox_relay_doctor.outbox_relay_doctor", grant)
+	d.require(as("no_events"), "nats.may_publish", "fault", "", "NATS denies publishing on events.", "events.*.*")
 	d.require(as("no_get"), "nats.may_read", "fault", "", get, grant)
 	state, err := stream.Info(t.Context())
 	d.must(err)

@@ -31,7 +31,7 @@ func (e *examination) checkOurStreams(ctx context.Context) {
 		e.ok("stream", "%s", strings.Join(ours.names, ", "))
 	}
 	e.checkRowSubjects("stream_subjects", ours)
-	e.checkMayPublish(ctx, route.AnyStream, ours.samples)
+	e.checkMayPublish(ctx, ours.samples)
 	for _, name := range ours.names {
 		first := len(e.checks)
 		e.checkSharedStream(ctx, name)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -15,8 +14,8 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/rowread"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
-	"outbox-relay/sink"
 )
 
 // sampleOwnSubjects returns the subjects of pending and recent rows, with what becomes of them in the relay's own stream, which needn't exist yet.
@@ -60,42 +59,37 @@ func (e *examination) checkRowSubjects(name string, ours ourStreams) {
 	}
 }
 
-// checkMayPublish sends messages that every stream refuses: one for each shape of the rows' subjects or, without rows, for each pattern.
-// It awaits the refusals unless stream is route.AnyStream.
-func (e *examination) checkMayPublish(ctx context.Context, stream string, samples []routedSample) {
+// checkMayPublish checks that the NATS user may publish on the subjects of the rows.
+func (e *examination) checkMayPublish(ctx context.Context, samples []routedSample) {
+	const name = "may_publish"
 	patterns := e.publishedSubjects()
-	subjects := map[string]string{} // by their shape
-	for _, sample := range slices.Backward(samples) {
-		if sample.obstacle == nil || e.newAdmin().usesAnyStream() {
-			subjects[route.ShapeOf(sample.Subject, sample.patterns, patterns)] = sample.Subject
+	usesAnyStream := e.newAdmin().usesAnyStream()
+	var rows, withoutStream []streamview.RowSubject
+	for _, sample := range samples {
+		row := streamview.RowSubject{Subject: sample.Subject, Shape: route.ShapeOf(sample.Subject, sample.patterns, patterns)}
+		switch {
+		case usesAnyStream && sample.stream == "":
+			withoutStream = append(withoutStream, row)
+		case usesAnyStream, sample.obstacle == nil:
+			rows = append(rows, row)
 		}
 	}
-	if len(subjects) == 0 {
-		for _, pattern := range patterns {
-			subjects[pattern] = pattern
-		}
+	allowed, err := e.client.View().CheckPublish(ctx, patterns, func() []streamview.RowSubject { return slices.Concat(rows, withoutStream) })
+	denial, isDenied := errors.AsType[*streamview.Denial](err)
+	isDeniedRow := func(row streamview.RowSubject) bool { return isDenied && row.Subject == denial.Subject }
+	switch {
+	case err == nil:
+		e.ok(name, "%s", allowed)
+	case errors.Is(err, streamview.ErrUnchecked):
+		e.skip(err.Error(), name)
+	case slices.ContainsFunc(withoutStream, isDeniedRow):
+		// The server checks a subject after it has mapped it. Source: the state MSG_END_N in nats-server's server/parser.go.
+		e.warn(name, &fault.Error{What: denial.Error() + ", unless it maps that subject to another",
+			Remedy: "let the relay's user publish on the subject that the stream has"})
+	case slices.ContainsFunc(rows, isDeniedRow):
+		e.add(name, stateFault, &fault.Error{What: denial.Error() + ", which rows have: one such event blocks the others",
+			Remedy: "let the relay's user publish on " + cmp.Or(strings.Join(patterns, ", "), quote.Cut(denial.Subject)) + ": see its allow and deny lists"})
+	default:
+		e.add(name, stateFault, e.grantNATS(err))
 	}
-	shapes := slices.Sorted(maps.Keys(subjects))
-	for _, shape := range shapes {
-		err := e.client.TryPublish(ctx, sink.StreamConfig{Name: stream, Subjects: shape})
-		if denial, ok := errors.AsType[*sink.DeniedError](err); ok && subjects[shape] != shape && route.Overlaps(shape, denial.Subject) {
-			e.add("may_publish", stateFault, &fault.Error{
-				What:   fmt.Sprintf("NATS denies publishing on subjects like %s, which rows have: one such event blocks the others", quote.Cut(subjects[shape])),
-				Remedy: "let the relay's user publish on " + cmp.Or(strings.Join(patterns, ", "), shape)})
-			return
-		}
-		if err != nil {
-			e.add("may_publish", stateFault, e.grantNATS(err))
-			return
-		}
-	}
-	tried, untried := slices.DeleteFunc(slices.Clone(shapes), route.IsLiteral), ""
-	if i := slices.IndexFunc(shapes, route.IsLiteral); i >= 0 {
-		untried = "not tried on " + quote.Cut(shapes[i]) + ", whose subscribers would take a test message for an event"
-	}
-	if len(tried) == 0 {
-		e.skip(cmp.Or(untried, "no row shows the subjects"), "may_publish")
-		return
-	}
-	e.ok("may_publish", "on %s; %s", quote.Cut(strings.Join(tried, ", ")), cmp.Or(untried, "test message rejected, as expected"))
 }

@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
@@ -134,12 +135,40 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 	case err != nil:
 		return e.conns.ExplainStream(err, known)
 	}
-	if err := cmp.Or(described.Faults.First(), client.TryPublish(ctx, owner), client.TryRead(ctx, described.Stream)); err != nil {
+	if err := cmp.Or(described.Faults.First(), e.checkMayPublish(ctx, described), client.TryRead(ctx, described.Stream)); err != nil {
 		return err
 	}
 	if err := e.AddStream(ctx, &f); err != nil {
 		return err
 	}
 	_, err = recovery.Decide(f)
+	return err
+}
+
+// checkMayPublish returns an error if NATS would deny this relay's events. If that can't be checked, the relay stays ready.
+func (e *Examination) checkMayPublish(ctx context.Context, stream sink.Description) error {
+	config := e.conns.Config.Sink(e.conns.System)
+	patterns := strings.Fields(config.Stream.Subjects)
+	if len(patterns) == 0 {
+		patterns = stream.Config.Subjects
+	}
+	_, err := e.conns.Client.View().CheckPublish(ctx, patterns, func() (rows []streamview.RowSubject) {
+		// A table that can't be read at present adds no subjects.
+		samples, _ := rowread.SampleSubjects(ctx, e.conns.DB.SQL, e.conns.DB.Tables.Usable(), config.Message)
+		for _, sample := range samples {
+			if !sample.IsParked && route.MatchesAny(patterns, sample.Subject) {
+				rows = append(rows, streamview.RowSubject{Subject: sample.Subject, Shape: route.ShapeOf(sample.Subject, patterns)})
+			}
+		}
+		return rows
+	})
+	if denial, ok := errors.AsType[*streamview.Denial](err); ok {
+		// The probes serve this text without a token, so it names no subject of a row.
+		return &fault.Error{What: "NATS denies publishing on some or all of " + strings.Join(patterns, ", "), Cause: denial,
+			Remedy: "grant the permission to this relay's user; `outbox-relay doctor` with its variables names the subject"}
+	}
+	if errors.Is(err, streamview.ErrUnchecked) {
+		return nil
+	}
 	return err
 }

@@ -38,6 +38,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
 )
 
@@ -223,7 +224,8 @@ const grantPermission = "grant the permission to the relay's user: add that subj
 func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		text := err.Error()
-		if strings.Contains(text, "API."+directGet) || strings.Contains(text, probeToken) { // the relay needs neither
+		optional := []string{"API." + directGet, streamview.UserInfoSubject, streamview.TestToken}
+		if slices.ContainsFunc(optional, func(subject string) bool { return strings.Contains(text, subject) }) {
 			return
 		}
 		c.denied.Store(&text)

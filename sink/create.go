@@ -90,7 +90,7 @@ func (c *Client) explainCreate(ctx context.Context, refusal *jetstream.APIError,
 	f := &fault.Error{What: fmt.Sprintf("create stream %s: %s (JetStream error %d)", owner.Name, refusal.Description, refusal.ErrorCode),
 		Remedy: remedyCreate(refusal.ErrorCode, owner), Cause: refusal}
 	if refusal.ErrorCode == codeSubjectOverlap {
-		f.What = fmt.Sprintf("create stream %s with subjects %s: they overlap with those of %s", owner.Name, owner.Subjects, cmp.Or(c.holder(ctx, owner), "another stream"))
+		f.What = fmt.Sprintf("create stream %s with subjects %s: they overlap with those of %s", owner.Name, owner.Subjects, cmp.Or(c.findOverlap(ctx, owner), "another stream"))
 	}
 	return judged(f)
 }
@@ -155,7 +155,7 @@ func (c *Client) refusal(ctx context.Context, owner StreamConfig) (*jetstream.AP
 		return nil, err
 	case *refusal != *expected:
 		return refusal, nil
-	case c.overlaps(ctx, owner):
+	case c.findOverlap(ctx, owner) != "":
 		return &jetstream.APIError{ErrorCode: codeSubjectOverlap}, nil
 	case alone && c.nc.ConnectedClusterName() == "" && c.config.Domain == "" && owner.Replicas > 1:
 		return &jetstream.APIError{ErrorCode: codeReplicasNotSupported, Description: "replicas > 1 not supported in non-clustered mode"}, nil
@@ -213,31 +213,12 @@ func Tier(account jetstream.AccountInfo, replicas int) (tier jetstream.Tier, ok 
 	return tier, ok
 }
 
-// overlaps reports whether a stream takes messages on the relay's subjects, while its own doesn't exist.
-func (c *Client) overlaps(ctx context.Context, owner StreamConfig) bool {
+// findOverlap returns a stream that takes messages on the relay's subjects. It is empty if there is none, or if the user
+// may not list streams, which the relay doesn't need.
+func (c *Client) findOverlap(ctx context.Context, owner StreamConfig) string {
 	for _, pattern := range owner.patterns() {
-		takers, err := c.Takers(ctx, pattern)
-		if err != nil { // the relay's user may lack the permission, which the relay doesn't need
-			return c.holder(ctx, owner) != ""
-		}
-		if len(takers) > 0 {
-			return true
-		}
-	}
-	return false
-}
-
-// holder returns the stream that takes the relay's messages; empty: none does, or only some of them. It sends a
-// message that this stream must refuse, and that names itself in the answer.
-func (c *Client) holder(ctx context.Context, owner StreamConfig) string {
-	for _, pattern := range owner.patterns() {
-		var answer struct{ Stream string }
-		if route.IsLiteral(pattern) { // its subscribers would take the message for an event
-			if takers, _ := c.Takers(ctx, pattern); len(takers) > 0 {
-				return takers[0]
-			}
-		} else if reply, err := c.ask(ctx, probe(owner.Name, pattern)); err == nil && json.Unmarshal(reply.Data, &answer) == nil {
-			return answer.Stream
+		if takers, _ := c.Takers(ctx, pattern); len(takers) > 0 {
+			return takers[0]
 		}
 	}
 	return ""

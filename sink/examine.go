@@ -6,14 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/streamview"
 )
 
 // Server describes the NATS server that the client is connected to.
@@ -96,7 +95,8 @@ func (c *Client) sendRequest(ctx context.Context, question *nats.Msg) (_ *nats.S
 	// A server of the domain removes the domain from the subject before it checks permissions.
 	// Source: generateJSMappingTable in nats-server's server/jetstream_api.go.
 	mapped := strings.Replace(subject, c.api, "$JS.API.", 1)
-	if err := denied(c.nc.LastError(), subject, mapped, inbox); err != nil {
+	needed := append([]string{subject, mapped, inbox}, question.Header.Values(streamview.TraceDestHeader)...)
+	if err := denied(c.nc.LastError(), needed...); err != nil {
 		return nil, err
 	}
 	return replies, nil
@@ -113,9 +113,6 @@ func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error)
 	defer func() { _ = replies.Unsubscribe() }()
 	subject := question.Subject
 	reply, err := replies.NextMsgWithContext(ctx)
-	for err == nil && !strings.HasPrefix(subject, c.api) && !isAck(reply.Data) && !isNoResponders(reply) { // a core subscriber's
-		reply, err = replies.NextMsgWithContext(ctx)
-	}
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("no answer to a message on %s: %w", subject, err)
@@ -165,25 +162,8 @@ func (c *Client) request(ctx context.Context, request, body string) (refusal *je
 	return nil, err
 }
 
-// beyond is a sequence that no stream ever reaches.
-const beyond = "4611686018427387904" // 2^62
-
-// probeToken takes the place of wildcards in the subject of a probe.
-const probeToken = "outbox_relay_doctor"
-
-// probe returns a message on one of the relay's subjects that every stream must refuse.
-func probe(stream, pattern string) *nats.Msg {
-	return &nats.Msg{Subject: strings.NewReplacer("*", probeToken, ">", probeToken).Replace(pattern), Header: nats.Header{
-		"Nats-Expected-Stream":        {stream},
-		"Nats-Expected-Last-Sequence": {beyond},
-		"Outbox-Doctor":               {"probe"},
-	}}
-}
-
-// TryPublish checks whether the relay may publish to the stream, and gets its answers. It sends a message
-// that the stream must refuse, because it expects an impossible last sequence, so nothing is stored. nil
-// says that the stream has refused it for that reason. For the stream "*", nil says only that the server allows the message.
-// A pattern without a wildcard is left out, since its subscribers would take the message for an event.
+// TryPublish returns a *DeniedError if the client may not publish on the stream's subjects. No subscriber gets a message.
+// It returns nil also if NATS lets the client neither read its permissions nor trace a message.
 func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
 	patterns := owner.patterns()
 	if len(patterns) == 0 {
@@ -193,42 +173,14 @@ func (c *Client) TryPublish(ctx context.Context, owner StreamConfig) error {
 		}
 		patterns = info.Config.Subjects
 	}
-	for _, pattern := range slices.DeleteFunc(slices.Clone(patterns), route.IsLiteral) {
-		if err := c.sendProbe(ctx, probe(owner.Name, pattern)); err != nil {
-			return err
-		}
+	_, err := c.View().CheckPublish(ctx, patterns, func() []streamview.RowSubject { return nil })
+	if denial, ok := errors.AsType[*streamview.Denial](err); ok {
+		return &DeniedError{Subject: denial.Subject, Text: denial.Error()}
 	}
-	return nil
-}
-
-// sendProbe returns nil if the stream refuses the probe for its sequence.
-func (c *Client) sendProbe(ctx context.Context, message *nats.Msg) error {
-	subject := message.Subject
-	if message.Header.Get("Nats-Expected-Stream") == route.AnyStream { // perhaps nobody answers
-		ctx, cancel := c.patient(ctx, false)
-		defer cancel()
-		replies, err := c.sendRequest(ctx, message)
-		if err != nil {
-			return err
-		}
-		return replies.Unsubscribe()
-	}
-	reply, err := c.ask(ctx, message)
-	if err != nil {
-		return err
-	}
-	var answer struct {
-		Error *jetstream.APIError `json:"error"`
-	}
-	switch err := json.Unmarshal(reply.Data, &answer); {
-	case err != nil:
-		return fmt.Errorf("publish on %s: %w", subject, err)
-	case answer.Error == nil:
-		return fmt.Errorf("publish on %s: the message was stored, although it should have been refused", subject)
-	case answer.Error.ErrorCode == jetstream.JSErrCodeStreamWrongLastSequence:
+	if errors.Is(err, streamview.ErrUnchecked) {
 		return nil
 	}
-	return fmt.Errorf("publish on %s: %w", subject, answer.Error)
+	return err
 }
 
 // TryInfo checks whether the client may read the state of the stream, which needn't exist.

@@ -86,7 +86,7 @@ func TestServicesKeepApart(t *testing.T) {
 	}
 }
 
-// The relay's user may not ask which stream has its subjects. It is found all the same, and nothing is denied.
+// The stream that has the relay's subjects is named, and nothing is denied.
 func TestSubjectsAreTaken(t *testing.T) {
 	t.Parallel()
 	broker := testenv.NATS(t, testenv.NATSOptions{})

@@ -296,7 +296,7 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 // sendAgain sends what is left of the window behind the stream's last message, the first event alone. It
 // isn't done if an answer breaks the window meanwhile.
 //
-// If that event has failed alone before, a small message that the stream must refuse is sent before it and
+// If that event has failed alone before, a request for the stream's state is sent before it and
 // behind it. If only the first one gets through, the event has cut the way to the stream: see window.Trial.
 func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err error) {
 	suspect := ch.suspect()
@@ -336,15 +336,10 @@ func (ch *Chain) cut(ctx context.Context) bool {
 	return ch.tryLink(ctx) != nil && conn.took(published)
 }
 
-// tryLink checks that a small message gets through to the stream. The user's permissions needn't include the test subject.
+// tryLink checks that a request gets through to the stream. It crosses the same leaf nodes as the events, and none of their
+// subscribers gets it.
 func (ch *Chain) tryLink(ctx context.Context) error {
-	stream := ch.client.config.Stream
-	if ch.client.denied.Load() == nil {
-		if err := ch.client.TryPublish(ctx, stream); !errors.As(err, new(*DeniedError)) {
-			return err
-		}
-	}
-	return ch.client.TryInfo(ctx, stream.Name)
+	return ch.client.call(ctx, "STREAM.INFO."+ch.client.config.Stream.Name, "", new(struct{}))
 }
 
 // suspect returns the id of the first event's message, if that event has failed alone before.

@@ -34,6 +34,7 @@ type Stream struct {
 	conn *nats.Conn
 	api  string // the prefix of the API's subjects
 	call CallFunc
+	send SendFunc
 
 	// gets has a token for each request for a message, whose answer can be as large as the server allows. Copies share it.
 	gets     *semaphore.Weighted
@@ -45,9 +46,9 @@ type Stream struct {
 }
 
 // New returns a reader on a connection that the caller owns.
-func New(conn *nats.Conn, api, name string, call CallFunc) *Stream {
+func New(conn *nats.Conn, api, name string, call CallFunc, send SendFunc) *Stream {
 	parallel := min(max(getBytes/max(conn.MaxPayload(), 1), 1), maxGets)
-	return &Stream{Name: name, conn: conn, api: api, call: call, gets: semaphore.NewWeighted(parallel), parallel: int(parallel)}
+	return &Stream{Name: name, conn: conn, api: api, call: call, send: send, gets: semaphore.NewWeighted(parallel), parallel: int(parallel)}
 }
 
 // Bounds of the requests for messages that are open at once. NATS cuts off a client for which 64 MiB wait.

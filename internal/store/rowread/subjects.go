@@ -22,6 +22,7 @@ type SubjectSample struct {
 	Subject   string
 	ID        string // of one such row, as the relay knows it; a pending one if there is any
 	IsPending bool
+	IsParked  bool  // all its rows are, among those that were read
 	Rows      int64 // among those that were read
 }
 
@@ -49,7 +50,7 @@ func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, ch
 	values := strings.Join(r.values, ", ")
 	condition, args := t.ChosenCondition(chosen)
 	return postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error { // a lock conflict comes before the first row
-		rows, _ := conn.Query(ctx, `select min(`+m.ID()+`), false, count(*), `+values+` from `+m.Name+` e where `+condition+` group by `+values, args)
+		rows, _ := conn.Query(ctx, `select min(`+m.ID()+`), false, false, count(*), `+values+` from `+m.Name+` e where `+condition+` group by `+values, args)
 		return r.visitRows(rows, visit)
 	})
 }
@@ -67,7 +68,7 @@ type subjectReader struct {
 func newSubjectReader(t outbox.Table, message sink.MessageConfig) *subjectReader {
 	message.Columns = t.Columns
 	r := &subjectReader{table: t, message: message, values: []string{"null::text"}}
-	r.dest = []any{&r.sample.ID, &r.sample.IsPending, &r.sample.Rows, nil}
+	r.dest = []any{&r.sample.ID, &r.sample.IsPending, &r.sample.IsParked, &r.sample.Rows, nil}
 	for _, field := range binding.New(t.Columns, &r.event).Fields {
 		if slices.ContainsFunc(message.Subject, func(token sink.Token) bool { return t.Columns.Find(&r.event, token.Column) == field.Value }) {
 			r.values, r.dest = append(r.values, "left("+t.Mapping().Value(field)+", 4096)"), append(r.dest, field.Value)
@@ -96,7 +97,8 @@ func selectSample(t outbox.Table, values []string) string {
 		names[i] = fmt.Sprint("value_", i)
 	}
 	isPending := fmt.Sprintf("(%t and %s = 'pending' and %s) is true", t.Mode != outbox.Keep, m.State(), m.IsDue())
-	rows := `select ` + m.ID() + `, ` + isPending + ` as is_pending, ` + strings.Join(values, ", ") + ` from ` + m.Name + ` e`
+	rows := `select ` + m.ID() + `, ` + isPending + ` as is_pending, (` + m.State() + ` = 'failed') is true, ` +
+		strings.Join(values, ", ") + ` from ` + m.Name + ` e`
 	sample := fmt.Sprintf(`(%s limit %d)`, rows, sampledRows)
 	if !m.Unindexed {
 		sample = fmt.Sprintf(`(%s order by e.%s desc limit %d) union all select * from (%[1]s order by e.%[2]s limit %[3]d) as oldest where is_pending`,
@@ -106,7 +108,7 @@ func selectSample(t outbox.Table, values []string) string {
 		sample += fmt.Sprintf(` union all %s where e.ctid >= (select pg_catalog.format('(%%s,0)', greatest(longest - %d, 0))::tid from %s as size)`,
 			rows, sampledPages, postgres.TableSize("pg_catalog.to_regclass("+postgres.Literal(t.String())+")"))
 	}
-	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), count(*), %s
-		from (%s) as sample (id, is_pending, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`,
+	return fmt.Sprintf(`select coalesce(min(id) filter (where is_pending), min(id)), bool_or(is_pending), bool_and(is_parked), count(*), %s
+		from (%s) as sample (id, is_pending, is_parked, %[1]s) group by %[1]s order by 2 desc, pg_catalog.hashtext(min(id)) limit %[3]d`,
 		strings.Join(names, ", "), sample, sampledSubjects)
 }

@@ -3,7 +3,6 @@ package e2e
 import (
 	"errors"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -176,13 +175,15 @@ func TestDoctorChecksSubjectsOfRows(t *testing.T) {
 	shipped, traffic := []string{"NATS_USER=" + testenv.RelayName, "NATS_PASSWORD=" + testenv.RelayName}, g.subscribeTo("events.>")
 	g.expect(0, "", "doctor", shipped...)
 	g.exec(`insert into box (event_type) values ('order.line.added')`)
-	const denied = "NATS denies publishing on subjects like events.order.line.added"
+	const denied = "NATS denies publishing on events.order.line.added"
 	g.expect(1, denied, "doctor --json", shipped...)
 	g.declareStream(jetstream.StreamConfig{})
 	g.expect(1, denied, "doctor --json", shipped...)
 	g.expect(1, denied, "doctor --json", append(shipped, "STREAM_MODE=any")...)
-	g.expect(0, "not tried on events.all", "doctor --json", "SUBJECT=events.all")
-	if got := traffic(); len(got) == 0 || slices.ContainsFunc(got, func(subject string) bool { return !strings.HasSuffix(subject, ".outbox_relay_doctor") }) {
+	g.expect(0, `"on events.all"`, "doctor --json", "SUBJECT=events.all")
+	g.expect(1, "denies publishing on events.all", "doctor --json", append(shipped, "SUBJECT=events.all")...)
+	g.expect(1, "overlap with those of EVENTS", "doctor --json", "STREAM=SECOND")
+	if got := traffic(); len(got) > 0 {
 		t.Errorf("doctor has published on %q", got)
 	}
 

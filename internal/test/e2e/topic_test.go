@@ -22,7 +22,7 @@ func TestSubjectIsAColumn(t *testing.T) {
 	requireEnd(t, b.start(), 1, "OUTBOX_STREAM_SUBJECTS")
 	requireLeaves(t, b.streaming("STREAM_SUBJECTS=orders.>, /queue/mail"))
 	b.streaming()
-	b.requirePassedCheck("may_publish", "on orders.>; not tried on /queue/mail")
+	b.requirePassedCheck("may_publish", "on orders.>, /queue/mail")
 
 	good := []string{"orders.v1.bücher:placed", "/queue/mail"}
 	bad := map[string]string{

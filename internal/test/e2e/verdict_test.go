@@ -107,7 +107,7 @@ func TestPauseShowsOnAnyMachine(t *testing.T) {
 	}
 }
 
-// The permissions deny the event's subject, and the relay's test subject. Neither that subject nor a parked one is served without the token.
+// The permissions deny the event's subject. Neither that subject nor a parked one is served without the token.
 func TestDeniedSubjectIsNamedOnlyByCommands(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -153,10 +153,12 @@ func (r *streamRig) must(err error) {
 func (r *streamRig) awaitReady() {
 	r.Helper()
 	testenv.Eventually(r, "the stream to answer", func() bool {
-		if !r.conn.IsConnected() || r.reader.TryPublish(r.Context(), streamConfig) != nil {
+		refused := &nats.Msg{Subject: "events.ready", Header: nats.Header{"Nats-Expected-Last-Sequence": {"4611686018427387904"}}}
+		answer, err := r.conn.RequestMsg(refused, time.Second)
+		if err != nil || !strings.Contains(string(answer.Data), "wrong last sequence") || r.reader.TryInfo(r.Context(), streamName) != nil {
 			return false
 		}
-		_, err := r.consumer.Info(r.Context())
+		_, err = r.consumer.Info(r.Context())
 		return err == nil
 	})
 }
