@@ -32,11 +32,17 @@ const oldestNATS = "v2.10.27"
 type anySeason struct {
 	*season
 	primary   *testenv.Proxy // leads the writer to Postgres
+	others    *bystanders    // nil: the season has none
 	payloads  atomic.Int64   // that were given
 	mayRepeat [][2]uint64    // the stream's sequences before and after each fault that allows repeats
 }
 
 var anySchemas = []string{"shop", "bank"}
+
+// anyPartitions continues the definitions of the tables that are partitioned.
+var anyPartitions = map[string]string{"bank": ` partition by range (id);
+	create table bank.events_idle partition of bank.events for values from (minvalue) to (0);
+	create table bank.events_live partition of bank.events default`}
 
 const lostSlot = "failover without the slots"
 
@@ -65,6 +71,8 @@ func (r *run) anySeasons(t *testing.T) {
 	for i, version := range []string{oldestNATS, r.nats} {
 		t.Run(cmp.Or(version, "newest"), func(t *testing.T) {
 			s := newAnySeason(t, testenv.NATSBinary(t, version), 3, ".", rand.New(rand.NewPCG(r.seed, uint64(2+i)<<32)))
+			outboxes := []string{"shop.events", "bank.events"}
+			s.others = newBystanders(s.season, []string{outboxes[i], outboxes[1-i]})
 			if found := s.run(max(5, r.settings.faults/5), r.short); !found.clean() {
 				t.Fatalf("the promise is broken:\n%s", found.details())
 			}
@@ -101,7 +109,7 @@ func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, ra
 	s.Cleanup(s.hangUp)
 	for i, schema := range anySchemas {
 		s.exec(`create schema ` + schema + `; create table ` + schema + `.events (id bigserial primary key, aggregate_type text default 'order',
-			aggregate_id text, event_type text, payload text)`)
+			aggregate_id text, event_type text, payload text)` + anyPartitions[schema])
 		st := s.newSeat()
 		maps.Copy(st.env, map[string]string{"OUTBOX_STREAM_MODE": "any", "OUTBOX_TABLE": schema + ".events", "OUTBOX_SLOT": schema, "OUTBOX_PUBLICATION": schema,
 			"OUTBOX_COLUMN_ID": "id", "OUTBOX_FOLLOW": []string{"inserts", "rows"}[i]})
@@ -142,17 +150,25 @@ func (s *anySeason) run(faults int, short bool) findings {
 		f, began := kinds[i%len(kinds)], time.Now()
 		before := s.stream().State.LastSeq
 		s.random.Shuffle(2, func(i, j int) { s.seats[i], s.seats[j] = s.seats[j], s.seats[i] }) // faults strike the first one
-		s.strike(f)
+		if s.others == nil {
+			s.strike(f)
+		} else {
+			s.others.accompany(func() { s.strike(f) })
+		}
 		s.awaitNewMarks()
 		if slices.Contains(allowsRepeats, f.name) {
 			s.mayRepeat = append(s.mayRepeat, [2]uint64{before, s.stream().State.LastSeq})
 		}
 		s.Logf("%s after %s", f.name, time.Since(began).Round(time.Millisecond))
 	}
+	var found findings
+	if s.others != nil {
+		found = s.others.judge()
+	}
 	stop()
 	s.awaitMarks(s.payloads.Load())
 	s.awaitWitness()
-	return s.compareWithRows()
+	return s.compareWithRows(found)
 }
 
 // writeEvents commits about 400 events per second, of 7 aggregates in each outbox. It also publishes directly, with ids that rows have too.
@@ -172,7 +188,8 @@ func (s *anySeason) writeEvents(ctx context.Context, url string) {
 	}
 }
 
-const anyRows = `(select tableoid, * from shop.events union all select tableoid, * from bank.events) as e`
+const anyRows = `(select tableoid, aggregate_id, payload, status from shop.events
+	union all select tableoid, aggregate_id, payload, status from bank.events) as e`
 
 // awaitNewMarks waits until both outboxes have published events that are committed from now on, and all before them.
 func (s *anySeason) awaitNewMarks() {
@@ -210,8 +227,8 @@ func (s *anySeason) failOver(losesSlots bool) injury {
 	return injury{}
 }
 
-// compareWithRows checks the stream by content. Events that a failover has lost stay in the stream.
-func (s *anySeason) compareWithRows() (found findings) {
+// compareWithRows checks the stream by content, and adds to the findings. Events that a failover has lost stay in the stream.
+func (s *anySeason) compareWithRows(found findings) findings {
 	messages, faults := s.witness.statement()
 	for _, fault := range faults {
 		s.Errorf("the stream: %s", fault)

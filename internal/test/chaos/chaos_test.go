@@ -229,6 +229,7 @@ func (r *run) season(t *testing.T, p plan, random *rand.Rand, events, faults int
 	if r.short {
 		s.again, s.backlog = 1, s.backlog/3
 	}
+	others := newBystanders(s, p.tables())
 	if p.backlog == 0 {
 		s.begin()
 	}
@@ -249,7 +250,8 @@ func (r *run) season(t *testing.T, p plan, random *rand.Rand, events, faults int
 	for r.faults() < faults {
 		chosen := r.choose(s)
 		began := time.Now()
-		s.suffer(chosen...)
+		others.accompany(func() { s.prepareAndStrike(chosen...) })
+		s.recover()
 		r.count(s)
 		for _, f := range chosen {
 			r.struck[f.name]++
@@ -257,9 +259,11 @@ func (r *run) season(t *testing.T, p plan, random *rand.Rand, events, faults int
 		}
 		t.Logf("%s after %s; %d rows, %s", names(chosen), time.Since(began).Round(time.Millisecond), s.writers.rows.Load(), r.progress())
 	}
+	harm := others.judge()
 	s.writers.pacer.SetLimit(sprint)
 	s.await("the last events", func() bool { return r.events+int(s.writers.rows.Load()) >= events })
 	n, found := s.finish()
+	found.merge(harm)
 	r.events += n
 	r.found.merge(found)
 	t.Logf("%d events, %s; %s", n, &found, r.progress())

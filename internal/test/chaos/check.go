@@ -91,6 +91,7 @@ type history struct {
 	begins  []pglogrepl.LSN
 	gaps    []gap
 	renamed []string // tables that the relay couldn't read for a while
+	locked  []gap    // commits whose rows the relay may have found locked by a migration
 	// resent says that a relay has reported rows that it sent again after a crash, since their messages were gone. These must
 	// have been written after their insert, and a write in a savepoint looks like a later transaction's.
 	resent bool
@@ -108,10 +109,13 @@ const (
 	early                 // confirmed before it was stored
 	wrongRow              // a row that does not say what the stream does
 	notDue                // stored while its row was cancelled or not due
+	deadlock              // a migration of the application failed
+	stray                 // a plain subscriber got a message that is no event
 	kinds
 )
 
-var kindNames = [kinds]string{"lost", "duplicate", "out of order", "phantom", "body changed", "confirmed too early", "wrong rows", "cancelled or not due"}
+var kindNames = [kinds]string{"lost", "duplicate", "out of order", "phantom", "body changed", "confirmed too early", "wrong rows", "cancelled or not due",
+	"deadlocked migrations", "stray messages"}
 
 func (k kind) String() string { return kindNames[k] }
 

@@ -52,9 +52,8 @@ func (s *season) between(least, most int) time.Duration {
 	return time.Duration(least+s.random.IntN(most-least+1)) * time.Millisecond
 }
 
-// suffer lets faults strike together, ends them, and waits until the relay has
-// got over them.
-func (s *season) suffer(faults ...fault) {
+// prepareAndStrike prepares faults, lets them strike together, and ends them.
+func (s *season) prepareAndStrike(faults ...fault) {
 	s.Helper()
 	for _, f := range faults {
 		if f.prepare != nil {
@@ -62,7 +61,6 @@ func (s *season) suffer(faults ...fault) {
 		}
 	}
 	s.strike(faults...)
-	s.recover()
 }
 
 // strike lets faults strike, and ends them all when the longest is over.

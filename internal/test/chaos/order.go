@@ -143,7 +143,8 @@ func compareIDs(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cm
 
 // needsSweep reports whether the sweep may publish a row that no editor has changed: the slot or the read missed it, or it failed and was fixed.
 func (c *checker) needsSweep(e *event) bool {
-	return c.unheard(e) || e.rejected || slices.Contains(c.renamed, e.table)
+	return c.unheard(e) || e.rejected || slices.Contains(c.renamed, e.table) ||
+		slices.ContainsFunc(c.locked, func(g gap) bool { return g.from < e.end && e.end <= g.to })
 }
 
 // unheard reports whether a slot could not bring the event.

@@ -109,6 +109,7 @@ type season struct {
 	further map[string]int // faults that did, by kind
 	gaps    []gap          // in which the publication lacked the table
 	renamed []string       // tables that the relay couldn't read for a while
+	locked  []gap          // see history.locked
 	replays replays
 }
 

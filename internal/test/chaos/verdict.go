@@ -31,6 +31,7 @@ func (s *season) finish() (events int, found findings) {
 	s.requireNoStrangers()
 	s.sampleOnce()
 	h := history{after: s.after, samples: s.sampler.all(), begins: s.sampler.begins(), gaps: s.gaps, renamed: s.renamed, resent: s.hasResent()}
+	h.locked = s.locked
 	var faults []string
 	h.messages, faults = s.witness.statement()
 	for _, fault := range faults {
