@@ -61,6 +61,7 @@ type column struct {
 	lead    lead     // of its times in pending rows
 }
 
+// The checks of a column and those of its domains are looked up apart, since each needs another index of pg_constraint.
 // Source of the type categories: https://www.postgresql.org/docs/current/catalog-pg-type.html
 const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.nspname, c.relname),
 	c.oid in (select unnest(array[conrelid, confrelid]) from pg_constraint where contype = 'f'),
@@ -74,8 +75,9 @@ const tablesQuery = `select n.nspname::text, c.relname::text, format('%I.%I', n.
 		'serial', a.attidentity <> '' or declared.default_value like 'nextval(%',
 		'inKey', i.in_key, 'unique', i.is_unique, 'indexed', i.indexed, 'nullsIndex', i.nulls_index,
 		'labels', array(select enumlabel from pg_enum where enumtypid = t.oid order by enumsortorder),
-		'checks', array(select pg_get_constraintdef(k.oid) from pg_constraint k
-			where k.contype = 'c' and (k.conrelid = c.oid and k.conkey = array[a.attnum] or k.contypid = any (declared.domains)))) order by a.attnum)
+		'checks', array(select pg_get_constraintdef(k.oid) from pg_constraint k where k.contype = 'c' and k.conrelid = c.oid and k.conkey = array[a.attnum]
+			union all select pg_get_constraintdef(k.oid) from unnest(declared.domains) as domain,
+				lateral (select oid from pg_constraint where contype = 'c' and contypid = domain offset 0) k)) order by a.attnum)
 	from pg_attribute a
 		cross join lateral ` + postgres.TypeOfColumn + ` declared
 		join pg_type t on t.oid = declared.base
