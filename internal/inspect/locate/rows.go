@@ -24,7 +24,6 @@ import (
 
 const (
 	statementLimit = 3 * time.Second
-	unindexedRows  = 100_000 // that are searched for an aggregate without an index
 	maxRowBytes    = 8 << 20
 )
 
@@ -107,8 +106,12 @@ func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) e
 	}
 	source, column := m.Name, table.Column("aggregate_id")
 	if !indexed {
-		source = fmt.Sprintf("(select * from %s e order by %s desc, e.%s desc limit %d)", m.Name, m.Rank(), table.Column("id"), unindexedRows)
-		r.Notes = append(r.Notes, fmt.Sprintf("Table %s has no index on %s, so at most its newest %d rows were searched.", table, column, unindexedRows))
+		var extent string
+		source, extent, err = selectRecentRows(ctx, f.Conn, table)
+		if err != nil {
+			return fmt.Errorf("find the recent rows of %s: %w", table, err)
+		}
+		r.Notes = append(r.Notes, fmt.Sprintf("Table %s has no index on %s, so at most %s were searched.", table, column, extent))
 	}
 	// In this mode, Postgres reads the argument as a value of the column's type. OFFSET 0 keeps the planner from walking all ids.
 	ids, err := postgres.Value[[]string](ctx, f.Conn, fmt.Sprintf(`select array(select %s from (select * from %s e where e.%s = $1 offset 0) e order by %s desc, e.%s desc limit %d)`,
