@@ -10,6 +10,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -103,14 +105,11 @@ func (s *Store) Advance(ctx context.Context, a Advance, o Outcomes) (Recorded, e
 		return Recorded{}, err
 	}
 	o.Items = separateNamesakes(o.Items)
-	known := s.version != ""
-	r, err := s.advance(ctx, a, o)
-	if err == nil && s.version == "" && known { // somebody else, such as migrate, has changed the row
+	var r Recorded
+	err := s.writeCurrentVersion(func() (err error) {
 		r, err = s.advance(ctx, a, o)
-	}
-	if err == nil && s.version == "" {
-		err = ErrSuperseded
-	}
+		return err
+	})
 	return r, s.explain("advance", err)
 }
 
@@ -132,6 +131,9 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 		if a.Batch.Source != record.Replay { // whose rows are usually published
 			s.markedByOthers += q.markedByOthers
 		}
+	}
+	if r.Misplaced > 0 {
+		s.misplacedAt = time.Now()
 	}
 	return r, s.durable(err)
 }
@@ -193,7 +195,7 @@ const advance = `with advanced as (
 
 // stay replaces advance in a statement that doesn't move the checkpoint: "advanced" has a row if our epoch
 // still holds.
-const stay = `with advanced as (select slot, ctid from {checkpoints} where slot = @slot and epoch = @epoch)`
+var stay = `with advanced as (select slot, ctid from {checkpoints}` + postgres.WhereSlot("@slot", "epoch = @epoch") + `)`
 
 // stepBatch counts the rows of the batch that are done.
 const stepBatch = `,
@@ -314,6 +316,7 @@ func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, e
 func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes) error {
 	r := &q.recorded
 	var sent, bad, reasons, events, sentVersions, badVersions, samples, sampleVersions []string
+	var created pgtime.Span
 	checksVersions := table.Mapping().ChecksVersions()
 	for _, item := range o.Items {
 		switch {
@@ -326,6 +329,7 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 			badVersions = append(badVersions, item.Version.String())
 		case item.Outcome == tracker.Stored && table.Mode != outbox.Keep && !item.Emitted:
 			sent = append(sent, string(item.ID))
+			created.Add(item.Created)
 			switch {
 			case checksVersions:
 				sentVersions = append(sentVersions, item.Version.String())
@@ -341,11 +345,12 @@ func (q *statement) outcomes(ctx context.Context, table outbox.Table, o Outcomes
 		q.args["sent_versions"], q.args["bad_versions"] = sentVersions, badVersions
 		return nil
 	}
+	near := q.store.narrowTo(table, created)
 	if r.sent = len(sent); r.sent > 0 {
-		q.addStored(table, sent, sentVersions)
+		q.addStored(near, sent, sentVersions)
 	}
 	if len(samples) > 0 {
-		q.addComparison(table, samples, sampleVersions)
+		q.addComparison(near, samples, sampleVersions)
 	}
 	if len(bad) > 0 {
 		l := table.NewList(q.args, "bad", bad)

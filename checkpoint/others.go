@@ -27,7 +27,7 @@ func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
 
 // MarkedByOthersLately reports whether that was recorded in the last two minutes.
 func (s *Store) MarkedByOthersLately(ctx context.Context) (lately bool, err error) {
-	err = s.row(ctx, `select exists (select from {checkpoints} c where slot = $1
-		and (pg_catalog.to_jsonb(c) ->> 'others_marked_at')::timestamptz > now() - interval '2 minutes')`, s.table.Slot).Scan(&lately)
+	err = s.row(ctx, `select (select (pg_catalog.to_jsonb(c) ->> 'others_marked_at')::timestamptz > now() - interval '2 minutes'
+		from {checkpoints} c`+postgres.WhereSlot("$1")+`) is true`, s.table.Slot).Scan(&lately)
 	return lately, s.explain("read", err)
 }

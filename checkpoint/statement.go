@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -57,7 +58,7 @@ func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	batch := &pgx.Batch{}
 	if s.table.Columns.FollowsRows && outcomes <= fewOutcomes && !slices.ContainsFunc(s.table.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		s.plans.QueueDiscard(batch, time.Now())
-		batch.Queue(`select from pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true)`)
+		batch.Queue(postgres.UseGenericPlans)
 	}
 	return batch
 }

@@ -55,10 +55,12 @@ type Store struct {
 	claimedPosition event.Position
 	// stream is the checkpoint's, for chooseFormat.
 	stream string
-	// version is the row's ctid after the last advance; empty: not known. It finds the row at once. While
+	// version is the row's ctid after our last write; empty: not known. It finds the row at once. While
 	// somebody holds a snapshot for long, Postgres removes no old version of the row, and a search by the
 	// slot's name reads all of them.
 	version string
+	// misplacedAt is when an advance last missed a row in its expected partition.
+	misplacedAt time.Time
 	// plans limits the age of the generic plans that an advance uses.
 	plans postgres.PlanExpiry
 	// notReplicated says that the commit of the present statement has stopped waiting for its standby. The
@@ -129,7 +131,7 @@ func (s *Store) Read(ctx context.Context) (record.Checkpoint, error) {
 
 // read returns the checkpoint in whatever format it is.
 func (s *Store) read(ctx context.Context) (record.Checkpoint, error) {
-	c, _, err := scan(s.row(ctx, `select epoch, `+columns+` from {checkpoints} where slot = $1`, s.table.Slot))
+	c, _, err := scan(s.row(ctx, `select epoch, `+columns+` from {checkpoints}`+postgres.WhereSlot("$1"), s.table.Slot))
 	return c, err
 }
 
@@ -206,14 +208,34 @@ func (s *Store) Backfilled(ctx context.Context) error {
 // statement waits for the row.
 func (s *Store) change(ctx context.Context, verb, set, more string, args pgx.NamedArgs) error {
 	args["slot"], args["epoch"] = s.table.Slot, s.epoch
-	s.notReplicated, s.version = false, ""
-	var changed int
-	err := s.row(ctx, `with changed as (update {checkpoints} set `+set+` where slot = @slot and epoch = @epoch returning slot)`+
-		more+` select count(*) from changed`, args).Scan(&changed)
-	if err = s.durable(err); err == nil && changed == 0 {
-		err = ErrSuperseded
+	return s.explain(verb, s.writeCurrentVersion(func() error { return s.changeVersion(ctx, set, more, args) }))
+}
+
+// writeCurrentVersion calls write, which updates the row at Store.version if that is known, and sets it to the new version or to none.
+// If somebody else, such as migrate, has changed the row, it calls write once more.
+func (s *Store) writeCurrentVersion(write func() error) error {
+	known := s.version != ""
+	err := write()
+	if err == nil && s.version == "" && known {
+		err = write()
 	}
-	return s.explain(verb, err)
+	if err == nil && s.version == "" {
+		return ErrSuperseded
+	}
+	return err
+}
+
+// changeVersion is one attempt of change.
+func (s *Store) changeVersion(ctx context.Context, set, more string, args pgx.NamedArgs) error {
+	where := `slot = @slot and epoch = @epoch`
+	if s.version != "" {
+		where += ` and ctid = @version::text::tid`
+		args["version"] = s.version
+	}
+	s.notReplicated = false
+	s.version = ""
+	return s.durable(s.row(ctx, `with changed as (update {checkpoints} set `+set+` where `+where+` returning slot, ctid)`+
+		more+` select coalesce((select ctid::text from changed), '')`, args).Scan(&s.version))
 }
 
 // Rename records that the stream has another name, or is a copy with the same sequences.

@@ -6,7 +6,9 @@ package checkpoint
 
 import (
 	"strconv"
+	"time"
 
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox"
 )
 
@@ -62,4 +64,16 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 		q.dest = append(q.dest, &q.changed)
 	}
 	q.askForXID()
+}
+
+// narrowingPause is how long all partitions are searched after a row was missing from its own.
+const narrowingPause = 5 * time.Second
+
+// narrowTo returns the table for marking rows with these creation times. A row that is missing there becomes a leftover. So an
+// application that deletes its rows at once is served faster without the times.
+func (s *Store) narrowTo(table outbox.Table, created pgtime.Span) outbox.Table {
+	if time.Since(s.misplacedAt) < narrowingPause {
+		return table
+	}
+	return table.CreatedBetween(created.Bounds())
 }

@@ -18,6 +18,7 @@ package checkpoint
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -70,6 +71,12 @@ func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.events.SetVersion(index, version)
+}
+
+func (t *Tracker) SetCreated(index uint64, created time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.events.SetCreated(index, created)
 }
 
 func (t *Tracker) Cover(lsn pglogrepl.LSN) {

@@ -34,12 +34,22 @@ func (t Target) ownTableSteps() []step {
 		when:  []string{`exists (select from pg_attribute where attrelid = ` + t.relationOID("outbox_relay_checkpoints") + ` and attname = 'started_at' and not atthasdef)`},
 		fix:   `alter table {checkpoints} alter column started_at set default now();`,
 	})
+	steps = append(steps, checkpointStorageStep)
 	// Another tool's publication of all tables needs an identity for each row, and the history has no key.
 	return append(steps, step{
 		drift: "outbox_relay_history has no replica identity",
 		when:  []string{`(select relreplident <> 'f' from pg_class where oid = ` + t.relationOID("outbox_relay_history") + `)`},
 		fix:   `alter table {schema}.outbox_relay_history replica identity full;`,
 	})
+}
+
+// checkpointStorageStep lets Postgres store the large values of a checkpoint outside its row, except its key and those that
+// change often. provenance.Record.StoreOutOfLine says why.
+var checkpointStorageStep = step{
+	drift: "each update of a checkpoint copies its facts",
+	when:  []string{`(select concat(reloptions) not like '%toast_tuple_target=%' from pg_class where oid = to_regclass({'checkpoints'}))`},
+	fix: `alter table {checkpoints} set (toast_tuple_target = 128),
+    alter slot set storage main, alter message_id set storage main, alter marked_ahead set storage main;`,
 }
 
 // renamedTableRefusal recognizes one of the relay's tables under another name, by its primary key.

@@ -8,6 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/postgres/pgtime"
+
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 )
@@ -52,7 +54,7 @@ func (t Table) NewList(args pgx.NamedArgs, name string, ids []string) *List {
 		l.addArray(l.Key, "text[]::"+m.KeyType(), m.Argument(ids...))
 	}
 	if t.ByTime {
-		s := spansOf(ids)
+		s := t.spansOf(ids)
 		l.addArray("since", "timestamptz", s.since)
 		l.addArray("until", "timestamptz", s.until)
 		args[name+"_first"], args[name+"_last"] = s.first, s.last
@@ -103,7 +105,7 @@ func (l *List) narrowing() string {
 	sql := l.Within() + l.Table.sameTableGuard()
 	if l.Table.ByTime {
 		created := "e." + l.Table.Column("created_at")
-		sql += " and " + created + " >= u.since and " + created + " < u.until"
+		sql += " and " + created + " >= u.since and " + created + " <= u.until"
 	}
 	return sql
 }
@@ -114,7 +116,7 @@ func (l *List) Within() string {
 	if !l.Table.ByTime {
 		return ""
 	}
-	return fmt.Sprintf(" and e.%[1]s >= @%[2]s_first::timestamptz and e.%[1]s < @%[2]s_last::timestamptz", l.Table.Column("created_at"), l.Name)
+	return fmt.Sprintf(" and e.%[1]s >= @%[2]s_first::timestamptz and e.%[1]s <= @%[2]s_last::timestamptz", l.Table.Column("created_at"), l.Name)
 }
 
 // lookUp reads these columns of the rows that have the ids. each gets every row that is found, and returns
@@ -144,6 +146,15 @@ func (t Table) lookUpAs(ctx context.Context, conn *pgx.Conn, ids []string, colum
 // Anywhere returns the table for look-ups in all partitions, whatever the ids imply.
 func (t Table) Anywhere() Table {
 	t.ByTime = false
+	return t
+}
+
+// CreatedBetween returns the table for look-ups of rows that were probably created from first to last; zero: that isn't known.
+// With ByTime, these times choose the partitions for ids that imply none.
+func (t Table) CreatedBetween(first, last time.Time) Table {
+	t.expected = pgtime.Span{}
+	t.expected.Add(first)
+	t.expected.Add(last)
 	return t
 }
 
@@ -211,31 +222,33 @@ type spans struct {
 
 // spansOf returns the bounds of created_at for each id. One id without a time makes the bounds of all
 // infinite.
-func spansOf(ids []string) spans {
+func (t Table) spansOf(ids []string) spans {
 	s := spans{since: make([]pgtype.Timestamptz, len(ids)), until: make([]pgtype.Timestamptz, len(ids))}
-	var first, last time.Time
-	known := 0
+	var all pgtime.Span
 	for i, id := range ids {
-		at, ok := madeAt(id)
-		if !ok {
-			s.since[i], s.until[i] = distantPast, distantFuture
-			continue
-		}
-		since, until := at.Add(-longestTransaction), at.Add(farthestClock)
-		if known == 0 || since.Before(first) {
-			first = since
-		}
-		if known == 0 || until.After(last) {
-			last = until
-		}
-		known++
-		s.since[i], s.until[i] = finite(since), finite(until)
+		since, until := t.creationBounds(id)
+		all.Add(since)
+		all.Add(until)
+		s.since[i], s.until[i] = toBounds(since, until)
 	}
-	s.first, s.last = finite(first), finite(last)
-	if known < len(ids) {
-		s.first, s.last = distantPast, distantFuture
-	}
+	s.first, s.last = toBounds(all.Bounds())
 	return s
+}
+
+// creationBounds returns the times between which the row of an id is expected, both included. They are zero if they aren't known.
+func (t Table) creationBounds(id string) (since, until time.Time) {
+	if at, ok := madeAt(id); ok {
+		return at.Add(-longestTransaction), at.Add(farthestClock)
+	}
+	return t.expected.Bounds()
+}
+
+// toBounds returns two times as arguments. They are infinite if since is zero.
+func toBounds(since, until time.Time) (lower, upper pgtype.Timestamptz) {
+	if since.IsZero() {
+		return distantPast, distantFuture
+	}
+	return finite(since), finite(until)
 }
 
 // Bounds for an id that implies no time.

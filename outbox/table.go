@@ -23,6 +23,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox/event"
 )
 
@@ -54,6 +55,8 @@ type Table struct {
 	Layout Layout       // what the catalog says of it; set by As
 	joined *set         // the table with those that Join has found; nil: it stands for itself alone
 	home   string       // the schema of the relay's own tables; empty: the table's own
+	// expected has the creation times of the rows that are looked up next: see CreatedBetween.
+	expected pgtime.Span
 }
 
 // As returns the table with what the catalog says of it: the types of id and payload, the encoding, and the

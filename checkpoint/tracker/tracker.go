@@ -5,6 +5,8 @@
 package tracker
 
 import (
+	"time"
+
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/internal/rowversion"
@@ -38,6 +40,7 @@ type Item struct {
 	Sequence uint64             // where the stream has it, if it is stored
 	Rejected *Rejected          // set if it is parked
 	Version  rowversion.Version // the outcome is for a row with this version
+	Created  time.Time          // its row's created_at, if that tells its partition; otherwise zero
 
 	open bool          // the checkpoint can't be at this event: see Tracker.Stored
 	safe pglogrepl.LSN // confirmable once this event and everything before it is recorded; 0: none
@@ -93,6 +96,13 @@ func (t *Tracker) AddEmitted(pos event.Position, xid uint32, id []byte) uint64 {
 func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	if index >= t.head && index < t.tail {
 		t.at(index).Version = version
+	}
+}
+
+// SetCreated says when the event's row was created. It must come before the event's outcome.
+func (t *Tracker) SetCreated(index uint64, created time.Time) {
+	if index >= t.head && index < t.tail {
+		t.at(index).Created = created
 	}
 }
 

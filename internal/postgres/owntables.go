@@ -1,5 +1,7 @@
 package postgres
 
+import "strings"
+
 // This file has the one list of the tables in which relays keep their records. migrate creates them, the
 // relay's role gets its privileges on them, and drop cleans them up, all by this list.
 
@@ -84,4 +86,13 @@ const CheckpointDatabase = `concat_ws(' ', c.system_identifier, c.tableoid)`
 func AssignMarkedAhead(parameter string) string {
 	return `marked_ahead = marked_ahead + (
 			select pg_catalog.range_agg(pg_catalog.int8range(n, n, '[]')) from unnest(` + parameter + `::bigint[]) as n)`
+}
+
+// WhereSlot returns the end of a query for the checkpoint of the slot in a parameter. The row must also meet the conditions.
+//
+// An old snapshot keeps all versions of the row, and "slot = $1" would read each. The index has equal keys in the order of their
+// pages, so a backward scan usually meets the newest version first. The planner would ignore ORDER BY after an equality.
+func WhereSlot(parameter string, conditions ...string) string {
+	isSlot := "slot between " + parameter + " and " + parameter
+	return " where " + strings.Join(append([]string{isSlot}, conditions...), " and ") + " order by slot desc limit 1"
 }

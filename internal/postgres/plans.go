@@ -6,6 +6,9 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
+// UseGenericPlans is a statement after which the transaction reuses the plans of its prepared statements.
+const UseGenericPlans = `select from pg_catalog.set_config('plan_cache_mode', 'force_generic_plan', true)`
+
 // planLifetime is how long a generic plan is used.
 const planLifetime = 5 * time.Second
 

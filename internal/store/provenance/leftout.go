@@ -30,8 +30,9 @@ func NoteLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table, hasNe
 // record that can be used.
 func ReadLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNewer string, err error) {
 	xid, err := postgres.Value[*uint32](ctx, conn, `select (select xid % (1::bigint << 32)
-		from `+tables.Kept("outbox_relay_checkpoints")+` c, cast(pg_catalog.to_jsonb(c) ->> 'left_out_xid' as bigint) xid
-		where slot = $1 and pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, maxXIDAge)
+		from (select * from `+tables.Kept(postgres.CheckpointsTable)+postgres.WhereSlot("$1")+`) c,
+			cast(pg_catalog.to_jsonb(c) ->> 'left_out_xid' as bigint) xid
+		where pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, maxXIDAge)
 	if err != nil || xid == nil {
 		return "", fault.Wrap(err, "read which rows are left out")
 	}

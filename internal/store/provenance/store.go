@@ -35,7 +35,7 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, `+postgres.CheckpointDatabase+`,
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz
-		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole where slot = $1`, tables.Slot).
+		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole`+postgres.WhereSlot("$1"), tables.Slot).
 		Scan(&r.Facts, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started)
 	if err != nil {
 		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
@@ -65,6 +65,25 @@ func (r *Record) NoteStart(ctx context.Context, s Start) error {
 		return err
 	}
 	return r.store(ctx, Facts{Database: r.Database, Tables: r.Tables, Accepted: r.Accepted})
+}
+
+// StoreOutOfLine moves the facts and the other large values of the checkpoint to its TOAST table, so that no later update
+// copies them. An old snapshot keeps all versions of the row, and whenever they have filled a page, Postgres reads them all to
+// check the primary key. Unlike a second table, this changes nothing for older releases.
+//
+// Postgres applies the table's toast_tuple_target only to a row that has over 2 kB, or that has a value out of line
+// already. So the facts are padded for a moment.
+//
+// Source: heap_update in src/backend/access/heap/heapam.c, and _bt_check_unique in src/backend/access/nbtree/nbtinsert.c.
+func (r *Record) StoreOutOfLine(ctx context.Context) error {
+	if !r.CanStore {
+		return nil
+	}
+	var batch pgx.Batch // it is one transaction
+	for _, facts := range []string{`facts || pg_catalog.jsonb_build_object('padding', pg_catalog.repeat(' ', 8192))`, `facts - 'padding'`} {
+		batch.Queue(`update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = `+facts+` where slot = $1`, r.tables.Slot)
+	}
+	return fault.Wrap(r.conn.SendBatch(ctx, &batch).Close(), "record the facts of slot %s", r.tables.Slot)
 }
 
 // NoteLoss records that the stream has lost the messages after a sequence, up to the checkpoint. With 0, it has lost them all, and

@@ -32,8 +32,9 @@ func (c Changes) Write(ctx context.Context, conn *pgx.Conn, tables outbox.Table,
 	batch.Queue(`delete from `+table+` where slot = $1 and (commit_lsn, ordinal) > ($2::pg_lsn, $3::bigint) and (commit_lsn, ordinal) <= ($4::pg_lsn, $5::bigint)`,
 		tables.Slot, recorded.After.Commit.String(), recorded.After.Ordinal, recorded.Last.Commit.String(), recorded.Last.Ordinal)
 	var written int
-	batch.Queue(`with written as (insert into `+table+` select slot, u.* from `+tables.Kept(postgres.CheckpointsTable)+`,
-			unnest($3::text[]::pg_lsn[], $4::bigint[], $5::text[]) as u where slot = $1 and epoch = $2
+	batch.Queue(`with written as (insert into `+table+` select slot, u.*
+		from (select slot from `+tables.Kept(postgres.CheckpointsTable)+postgres.WhereSlot("$1", "epoch = $2")+`) as claimed,
+			unnest($3::text[]::pg_lsn[], $4::bigint[], $5::text[]) as u
 		on conflict (slot, commit_lsn, ordinal) do update set version = excluded.version returning 1) select count(*) from written`,
 		tables.Slot, epoch, commits, ordinals, versions).QueryRow(func(row pgx.Row) error { return row.Scan(&written) })
 	err := conn.SendBatch(ctx, &batch).Close()

@@ -11,6 +11,7 @@ import (
 
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 )
@@ -33,6 +34,12 @@ type Page struct {
 func (p *Page) HasOutcome(row *outbox.Row) bool {
 	version, waits := p.waiting[string(row.Event.ID)]
 	return waits && (version == rowversion.Version{} || version.Proves(row.Event.RowVersion))
+}
+
+// Wanted are rows of one table.
+type Wanted struct {
+	IDs     []string    // as the relay knows them
+	Created pgtime.Span // their creation times, if these are known and tell their partitions
 }
 
 // Reader reads pages of one table, each in one round trip. Not safe for concurrent use.
@@ -73,10 +80,10 @@ func selectRows(table outbox.Table, m mapping.Table) string {
 	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
 }
 
-// Read reads the rows of the first ids, as the relay knows them, until they have so many bytes. The connection
+// Read reads the rows of the first ids, until they have so many bytes. The connection
 // needs outbox.LookupSettings.
-func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes int) (*Page, error) {
-	ids = ids[:min(len(ids), r.step, 1+bytes/(r.rowBytes+1))]
+func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, wanted Wanted, bytes int) (*Page, error) {
+	ids := wanted.IDs[:min(len(wanted.IDs), r.step, 1+bytes/(r.rowBytes+1))]
 	own := make([]string, len(ids))
 	for i, id := range ids {
 		own[i] = strings.TrimPrefix(id, r.table.Naming.Prefix)
@@ -110,10 +117,10 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, ids []string, bytes i
 	case err != nil && !outbox.Unprintable(err):
 		return nil, fmt.Errorf("read rows of %s: %w", r.table, err)
 	case r.hasRecords && !hadRecords:
-		return r.Read(ctx, conn, ids, bytes)
+		return r.Read(ctx, conn, wanted, bytes)
 	case err != nil || query == "":
 		var rows map[string]*outbox.Row
-		rows, page.Answered, err = r.table.FirstRows(ctx, conn, own, bytes)
+		rows, page.Answered, err = r.table.CreatedBetween(wanted.Created.Bounds()).FirstRows(ctx, conn, own, bytes)
 		clear(page.Rows)
 		for id, row := range rows {
 			take(id, row)

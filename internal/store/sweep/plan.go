@@ -46,7 +46,7 @@ func (n planNode) readsOnlyMatches(keys []string, due string) bool {
 
 // isServed asks the planner whether a query of the table reads only the rows and index entries that it returns.
 func isServed(ctx context.Context, conn *pgx.Conn, t outbox.Table, query string) (bool, error) {
-	plans, _, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, "explain (verbose, format json) "+query)
+	plans, _, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, t, "explain (verbose, format json) "+query)
 	if err != nil {
 		return false, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -75,9 +76,12 @@ func firstByDueTime(t outbox.Table, limit string) string {
 // that no row is pending, the planner would otherwise as soon take a poller's index, which also has the scheduled rows.
 //
 // work is the time from the query's beginning to its end by Postgres's clock, so it has no round trip.
-func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, sql string, args ...any) (value T, work time.Duration, err error) {
+func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, t outbox.Table, sql string, args ...any) (value T, work time.Duration, err error) {
 	var began, ended time.Time
-	var batch pgx.Batch // it is one transaction
+	var batch pgx.Batch       // it is one transaction
+	if t.Layout.Partitioned { // planning all partitions takes longer than reading them
+		batch.Queue(postgres.UseGenericPlans)
+	}
 	const readClock = `select pg_catalog.clock_timestamp() as sweep_clock`
 	batch.Queue(readClock + ` from pg_catalog.set_config('enable_sort', 'off', true)`).QueryRow(func(row pgx.Row) error { return row.Scan(&began) })
 	batch.Queue(sql, args...).QueryRow(func(row pgx.Row) error { return row.Scan(&value) })
@@ -99,7 +103,7 @@ func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, t
 	}
 	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
 	// that one which doesn't convert fails no statement.
-	ids, work, err := queryWithoutSorts[[][]byte](ctx, conn, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
+	ids, work, err := queryWithoutSorts[[][]byte](ctx, conn, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
 		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
 	if err != nil {
 		return nil, 0, fmt.Errorf("look for pending rows of %s: %w", t, err)

@@ -38,7 +38,8 @@ func readRecord(ctx context.Context, conn *pgx.Conn, first outbox.Table) (r reco
 	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+postgres.CheckpointDatabase+` as roster, coalesce(nullif(pg_catalog.to_jsonb(c) -> 'follows', 'null'), '{}'),
 			unrecorded_bound > 0, coalesce(publication_state, ''),
 			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text
-		from `+first.Kept("outbox_relay_checkpoints")+` c where slot = $1`, first.Slot).Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
+		from `+first.Kept("outbox_relay_checkpoints")+` c`+postgres.WhereSlot("$1"), first.Slot).
+		Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return r, nil
 	}

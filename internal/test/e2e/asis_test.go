@@ -12,6 +12,7 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 )
 
 // guest is a bundle whose table, box, is used as it is. The relay has only the privileges that migrate grants.
@@ -22,7 +23,11 @@ type guest struct {
 
 func setupGuest(t *testing.T, create string, variables ...string) guest {
 	t.Helper()
-	cluster := testenv.Postgres(t)
+	return setupGuestOn(t, testenv.Postgres(t), create, variables...)
+}
+
+func setupGuestOn(t testing.TB, cluster *pgserver.Cluster, create string, variables ...string) guest {
+	t.Helper()
 	g := guest{bundle: setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})}
 	g.role = g.slot()
 	g.exec(create + "; create role " + g.role + " login replication")

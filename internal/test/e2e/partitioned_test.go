@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -197,4 +198,20 @@ func setupPartitioned(t *testing.T) *bundle {
 	}
 	b.grant()
 	return b
+}
+
+// The time of an insert only says where to look first.
+func TestRowWithAnotherTimeThanItsInsertIsMarked(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, follow := range []string{"inserts", "rows"} {
+		g := setupGuest(t, migratedPartitionedBox, strings.Split(statusMarker+";COLUMN_ID=id;COLUMN_CREATED_AT=made;FOLLOW="+follow, ";")...)
+		g.migrate()
+		g.streaming()
+		g.exec(`insert into box default values; update box set made = made - interval '1 year'`)
+		g.awaitRows(1, "box where state = 'sent'")
+		g.exec(`insert into box (made) values ('infinity'), ('1999-01-01'), (now())`)
+		g.awaitRows(4, "box where state = 'sent'")
+		g.requireStream([]string{"1", "2", "3", "4"})
+	}
 }

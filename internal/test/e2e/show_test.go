@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -60,5 +61,25 @@ func TestManyConsumers(t *testing.T) {
 	b.runForJSON(0, &status, "status")
 	if c := status.Consumers; c.Count != 300 || !c.Exact || len(c.Durable) != 100 || c.Durable[0].Name != "c299" {
 		t.Errorf("the consumers are %+v", c)
+	}
+}
+
+// Random ids don't show which rows are new. The search still finds them, and not a row from the table's beginning.
+func TestShowAggregateSearchesTheEndOfALargeTable(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for _, partitions := range []int{0, 5} {
+		g := setupGuest(t, scale{rows: 50_000, partitions: partitions}.createSQL(), scaledVariables...)
+		g.migrate()
+		g.exec(`update box set about = 'sought' where made = (select min(made) from box)`)
+		oldest := g.text(`select id::text from box where about = 'sought'`)
+		newest := g.text(`insert into box (about) values ('sought') returning id::text`)
+		said := g.expect(0, newest, "show --aggregate-id sought")
+		if strings.Contains(said, oldest) || !strings.Contains(said, "its last 4000 pages") {
+			t.Errorf("with %d partitions, show says:\n%s", partitions, said)
+		}
+		g.exec(`create index on box (made)`)
+		requireWords(t, g.expect(0, oldest, "show --aggregate-id sought"), newest, "its newest 100000 rows")
 	}
 }

@@ -139,6 +139,9 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 // find sweeps the table, and measures that.
 func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
 	if time.Since(t.planned) >= planEvery {
+		if _, err := conn.Exec(ctx, "discard plans"); err != nil { // see postgres.PlanExpiry
+			return nil, err
+		}
 		query, err := sweep.Prepare(ctx, conn, t.query.Table)
 		if err != nil {
 			return nil, err

@@ -168,11 +168,14 @@ func (r reading) row() *outbox.Row {
 // readRows reads the rows of the first inserts, with one reading for each table. It returns at least one, and ends
 // before the first that is not visible yet, or for which there is no room.
 func (f *follower) readRows(inserts []insert) ([]reading, error) {
-	idsByTable := map[string][]string{}
+	wantedByTable := map[string]rowread.Wanted{}
 	for i := range inserts {
 		if in := &inserts[i]; !in.event.Emitted {
 			table, _ := event.CutTable(in.id)
-			idsByTable[table] = append(idsByTable[table], in.id)
+			wanted := wantedByTable[table]
+			wanted.IDs = append(wanted.IDs, in.id)
+			wanted.Created.Add(f.publisher.partitionTime(&in.event))
+			wantedByTable[table] = wanted
 		}
 	}
 	readings := make([]reading, 0, len(inserts))
@@ -191,7 +194,7 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 				awaited = in.event.XID
 			}
 			var err error
-			if page, err = f.rows.Read(f.publisher.ctx, idsByTable[table], awaited, f.publisher.sender.LargestEvent(), room); err != nil {
+			if page, err = f.rows.Read(f.publisher.ctx, wantedByTable[table], awaited, f.publisher.sender.LargestEvent(), room); err != nil {
 				return nil, err
 			}
 			for _, row := range page.Rows {

@@ -5,6 +5,7 @@ package pipeline
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 	"time"
 
@@ -75,7 +76,8 @@ func New(c Config) *Pipeline {
 	p := &publisher{tracker: c.Tracker, journal: c.Journal, streamJournal: c.StreamJournal, rows: c.Rows, report: c.Report, trace: c.Tracer,
 		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message,
 		halt: c.Halt, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
-		found: foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
+		byTime: slices.ContainsFunc(c.Tables.All(), func(t outbox.Table) bool { return t.ByTime }),
+		found:  foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
 	p.lastStored.Store(c.Stream.Last)
 	p.hasRegularPublisher.Store(c.HasRegularPublisher)
 	p.others.Store(&c.Checkpoint.Others)

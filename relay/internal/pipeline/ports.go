@@ -94,7 +94,7 @@ type Rows interface {
 type CommittedRows interface {
 	// Read reads rows of the first ids, which belong to one table, until they have so many bytes. It waits until the
 	// transaction xid is visible; 0: it doesn't wait.
-	Read(ctx context.Context, ids []string, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
+	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
 	// WriteChanges stores the versions of changed rows before they are sent, and deletes those of recorded events.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
 	// HoldIfReverted reports whether a row is pending only because the table has undone the relay's mark. It then keeps

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
@@ -41,6 +42,7 @@ type publisher struct {
 	stream        string // for the tracer
 	message       sink.MessageConfig
 	followsRows   bool
+	byTime        bool     // a table is partitioned by created_at
 	sent          sentRows // the follower adds to it
 	takesOver     bool     // see startup.Point
 	doubts        sync.Map // has the indexes of the events for which changes.isDoubtful holds
@@ -151,6 +153,9 @@ func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect
 // sent is recorded. An event that no message can carry is parked, and many of them in a row are recorded
 // together. e is copied.
 func (p *publisher) sendEvent(index uint64, e *event.Event) error {
+	if created := p.partitionTime(e); !created.IsZero() {
+		p.tracker.SetCreated(index, created)
+	}
 	var err error
 	if p.barrier.up {
 		err = p.rejectEarly(e)
@@ -171,6 +176,14 @@ func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 		return err
 	}
 	return p.rejectEvent(index, e, rejection.Reason)
+}
+
+// partitionTime returns the time that tells the partition of the event's row, or the zero time.
+func (p *publisher) partitionTime(e *event.Event) (created time.Time) {
+	if p.byTime && !e.Emitted {
+		created, _ = pgtime.Parse(string(e.CreatedAt)) // an infinity tells none
+	}
+	return created
 }
 
 // rejectEarly returns why no message can carry an event, if that doesn't rest on settings which were read before the event arrived.

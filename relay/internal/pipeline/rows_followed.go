@@ -52,7 +52,8 @@ func (t *tableRows) addVersions(b *record.TableBatch) error {
 func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
-	page, err := t.follower.rows.Read(p.ctx, b.IDs[place:min(place+pageInserts, len(b.IDs))], 0, p.sender.LargestEvent(), pageRowBytes)
+	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
+	page, err := t.follower.rows.Read(p.ctx, wanted, 0, p.sender.LargestEvent(), pageRowBytes)
 	for i := 0; err == nil && i < page.Answered; i++ {
 		err = t.publishFollowedRow(b, place+i, page, recorded)
 	}

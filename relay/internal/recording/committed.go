@@ -54,9 +54,9 @@ func (c *CommittedRows) Close() {
 
 // Read reads the rows of the first ids once the transaction xid is visible. That usually takes a moment at most, so the pauses
 // begin short.
-func (c *CommittedRows) Read(ctx context.Context, ids []string, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
+func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
-		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), ids, bytes)
+		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
 		isInvisible := err == nil && !page.Unreadable && xid != 0 && !page.Snapshot.Visible(xid)
 		if c.recorder.shared.awaitsVisibility.Store(isInvisible); !isInvisible {
 			return page, err
@@ -68,14 +68,14 @@ func (c *CommittedRows) Read(ctx context.Context, ids []string, xid uint32, larg
 }
 
 // readOrPause waits for the table's lock if the relay has one table. With several, it skips an unreadable table for a while.
-func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, ids []string, bytes int) (*rowread.Page, error) {
+func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (*rowread.Page, error) {
 	board := c.recorder.report.Board
-	prefix, _ := event.CutTable(ids[0])
+	prefix, _ := event.CutTable(wanted.IDs[0])
 	if time.Now().After(c.paused[prefix]) {
-		page, err := c.readPage(ctx, tables, ids, bytes)
+		page, err := c.readPage(ctx, tables, wanted, bytes)
 		if !tables.Several() && postgres.IsLockConflict(err) {
-			err = c.retryLocked(ctx, ids[0], func() (err error) {
-				page, err = c.readPage(ctx, tables, ids, bytes)
+			err = c.retryLocked(ctx, wanted.IDs[0], func() (err error) {
+				page, err = c.readPage(ctx, tables, wanted, bytes)
 				return err
 			})
 		}
@@ -86,10 +86,10 @@ func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, id
 			return nil, fatal
 		}
 		c.paused[prefix] = time.Now().Add(unavailablePause)
-		table := tables.Parts(ids[:1])[0].Table.String()
+		table := tables.Parts(wanted.IDs[:1])[0].Table.String()
 		board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(err))
 	}
-	return &rowread.Page{Answered: len(ids), Unreadable: true}, nil
+	return &rowread.Page{Answered: len(wanted.IDs), Unreadable: true}, nil
 }
 
 // retryLocked repeats a read until it gets its locks. If that takes long, it reports that the event with this id waits.
@@ -121,10 +121,10 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 }
 
 // readPage connects if necessary. A connection that was closed while it was idle is replaced once.
-func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids []string, bytes int) (page *rowread.Page, err error) {
-	reader := c.readerOf(tables.Parts(ids[:1])[0].Table.WithMaxBytes(tables.Columns.MaxBytes))
+func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (page *rowread.Page, err error) {
+	reader := c.readerOf(tables.Parts(wanted.IDs[:1])[0].Table.WithMaxBytes(tables.Columns.MaxBytes))
 	if c.conn != nil {
-		if page, err = reader.Read(ctx, c.conn, ids, bytes); err == nil || !c.conn.IsClosed() {
+		if page, err = reader.Read(ctx, c.conn, wanted, bytes); err == nil || !c.conn.IsClosed() {
 			return page, err
 		}
 	}
@@ -137,7 +137,7 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, ids [
 	if c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings); err != nil {
 		return nil, err
 	}
-	return reader.Read(ctx, c.conn, ids, bytes)
+	return reader.Read(ctx, c.conn, wanted, bytes)
 }
 
 func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {

@@ -57,7 +57,10 @@ func (o *opening) recordFacts(ctx context.Context) error {
 	if known := record.Find(db.Table); known != nil && known.LeftOut && !known.Backfills && !start.LeftOut && !db.Table.Columns.FollowsRows {
 		o.warnOfOldRows()
 	}
-	return record.NoteStart(ctx, start)
+	if err := record.NoteStart(ctx, start); err != nil {
+		return err
+	}
+	return record.StoreOutOfLine(ctx)
 }
 
 // reportTableChanges logs how a roster differs from its predecessor.

@@ -13,6 +13,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
 )
 
@@ -91,6 +92,10 @@ func (n *natsClient) message(fields []string, headers bool) error {
 	}
 	if api, ok := strings.CutPrefix(fields[0], "$JS.API."); ok {
 		n.serving.Go(func() { n.answer(reply, func() any { return n.request(api, body[head:]) }) })
+		return nil
+	}
+	if fields[0] == streamview.UserInfoSubject { // the user may do everything
+		n.deliver(reply, []byte(`{"server":{"id":"S"},"data":{}}`))
 		return nil
 	}
 	n.publish(reply, body[:head], body[head:])

@@ -243,12 +243,12 @@ func (s *statementCall) write(cp *record.Checkpoint) {
 func change(how func(*statementCall, *record.Checkpoint)) func(*statementCall) [][]any {
 	return func(s *statementCall) [][]any {
 		if s.param(" and epoch = ").(int64) != int64(s.w.postgres.epoch) {
-			return [][]any{{0}}
+			return [][]any{{""}}
 		}
 		cp := *s.w.postgres.checkpoint
 		how(s, &cp)
 		s.write(&cp)
-		return [][]any{{1}}
+		return [][]any{{s.ctid()}}
 	}
 }
 
