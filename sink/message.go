@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unicode"
+	"unicode/utf8"
 
 	"github.com/jackc/pglogrepl"
 
@@ -131,10 +133,26 @@ func (b *builder) contentType() []byte {
 	switch kind := b.config.Columns.Payload; {
 	case kind == "bytea":
 		return typeBytes
+	case b.event.Emitted: // outbox_emit takes any bytes, whatever the column's type is
+		return detectContentType(b.event.Payload)
 	case (kind == "text" || kind == "character varying") && !json.Valid(b.event.Payload):
 		return typeText
 	}
 	return typeJSON
+}
+
+// detectContentType tells JSON, text and other bytes apart.
+func detectContentType(payload []byte) []byte {
+	isBinary := func(r rune) bool { return r < ' ' && !unicode.IsSpace(r) }
+	switch {
+	case !utf8.Valid(payload):
+		return typeBytes
+	case json.Valid(payload):
+		return typeJSON
+	case bytes.ContainsFunc(payload, isBinary):
+		return typeBytes
+	}
+	return typeText
 }
 
 var typeBytes, typeJSON, typeText = []byte("application/octet-stream"), []byte("application/json"), []byte("text/plain;charset=utf-8")
