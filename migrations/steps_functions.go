@@ -43,7 +43,7 @@ func (t Target) functions() []function {
 	}
 	emit := func(file, arguments string) function {
 		return function{file: file, name: t.emitFunction(), arguments: arguments, private: true,
-			grants: grantExecute(writerRoles, t.emitFunction(), arguments), needed: t.needsEmit()}
+			grants: t.grantEmit(arguments), needed: t.needsEmit()}
 	}
 	allowRetries := grantExecute(retryingRoles, "outbox_relay_ask", askArguments)
 	common := []function{

@@ -13,7 +13,8 @@ import (
 )
 
 // eventChecks are the names of the checks for events that would be published never, twice or late.
-var eventChecks = []string{"statuses", "skipped", "marker", "ids", "unique_keys", "old_rows", "payloads", "time_zone", "backups", "other_publisher", "sweep"}
+var eventChecks = []string{"statuses", "skipped", "marker", "ids", "unique_keys", "old_rows", "payloads", "time_zone", "backups",
+	"other_roles", "other_publisher", "indexes", "sweep"}
 
 // checkEvents reports events that the relay doesn't publish.
 func (e *examination) checkEvents(ctx context.Context) {
@@ -57,6 +58,8 @@ func (e *examination) checkEvents(ctx context.Context) {
 	check("payloads", stateFault, findInEach(inspect.CheckLargeObjects), "none refers to a large object")
 	check("time_zone", stateWarning, findInEach(checkZone), "no default writes the time of another zone than "+pgtime.ZoneName(tables.Columns.Zone))
 	check("backups", stateWarning, inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")
+	check("other_roles", stateWarning, inspect.FindUnintendedRoles, "none is known to have the relay's or a writer's privileges by accident")
+	check("indexes", stateWarning, findInEach(inspect.CheckIndexes), "none is known to slow down lookups by id")
 	if tables.Columns.FollowsRows {
 		check("sweep", stateWarning, sweep.FindUnindexed, "it reads only rows that are pending and due")
 	} else {

@@ -85,14 +85,12 @@ func (t Table) checkID(c catalog) error {
 	switch id := t.Column("id"); {
 	case !c.facts[t.Columns.Name("id")].notNull:
 		sql := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET NOT NULL", t, id)
-		return &fault.Error{What: fmt.Sprintf("the id column %s of table %s allows NULL", id, t), Remedy: "name another in OUTBOX_COLUMN_ID, or " + sql, SQL: sql}
+		return &fault.Error{What: fmt.Sprintf("the id column %s of table %s allows NULL", id, t),
+			Remedy: "name another in OUTBOX_COLUMN_ID, or (inserts wait while Postgres checks all rows) " + sql, SQL: sql}
 	case t.Layout.unindexed && t.Mode != Keep:
-		sql := fmt.Sprintf("CREATE INDEX CONCURRENTLY ON %s (%s)", t, id)
-		if t.Layout.Partitioned {
-			sql = fmt.Sprintf("CREATE INDEX ON %s (%s)", t, id)
-		}
+		sql := fmt.Sprintf("%s%s (%s)", postgres.CreateIndex(t.Layout.Partitioned), t, id)
 		return &fault.Error{What: fmt.Sprintf("no index of table %s begins with the id column %s: each event would read the whole table", t, id),
-			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or " + sql, SQL: sql}
+			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or" + postgres.IndexWarning(t.Layout.Partitioned) + " " + sql, SQL: sql}
 	}
 	return nil
 }

@@ -51,11 +51,31 @@ func (t Table) Grant(ctx context.Context, conn *pgx.Conn, roles Roles, uses Uses
 	return postgres.Each(ctx, conn, t.catalogGrants(roles.Writer)...)
 }
 
-// catalogGrants returns a statement that grants the writer of an application's table the privileges whose objects only
-// the catalog knows: the sequences of its defaults, and its primary key for RETURNING.
+// adoptedTableGrants is a query for the grants to the writer of an application's table: the sequences of its defaults, and its
+// primary key for RETURNING.
+const adoptedTableGrants = `select format('GRANT USAGE ON SEQUENCE %s TO %I', s.oid::regclass, writer)
+        from pg_attrdef as d join pg_depend on classid = d.tableoid and objid = d.oid join pg_class as s on refclassid = s.tableoid and refobjid = s.oid
+        where adrelid = outbox and case relkind when 'S' then not has_sequence_privilege(writer, s.oid, 'USAGE') end
+        union
+        select format('GRANT SELECT (%I) ON %s TO %I', attname, outbox, writer)
+        from pg_constraint join pg_attribute on attrelid = conrelid and attnum = any (conkey)
+        where conrelid = outbox and contype = 'p' and not has_column_privilege(writer, outbox, attnum, 'SELECT')`
+
+// builtInTableGrants is the same for the built-in table: the columns that its trigger overwrites. Some ORMs name every column, with
+// DEFAULT. Users may edit the trigger, and that of a partitioned table leaves created_at alone. The type 7 is BEFORE INSERT FOR EACH ROW.
+const builtInTableGrants = `select format('GRANT INSERT (%I) ON %s TO %I', attname, outbox, writer)
+        from pg_trigger join pg_proc as f on f.oid = tgfoid join pg_attribute on attrelid = tgrelid
+        where tgrelid = outbox and tgtype = 7 and tgenabled in ('O', 'A') and not has_column_privilege(writer, outbox, attnum, 'INSERT')
+            and attname::text in (select (regexp_matches(prosrc, '^    new[.]([a-z_]+) :?= ', 'gn'))[1])`
+
+// catalogGrants returns a statement that grants the writer the privileges whose objects only the catalog knows.
 func (t Table) catalogGrants(writer string) []string {
-	if writer == "" || t.Columns.Names == nil {
+	if writer == "" {
 		return nil
+	}
+	query := adoptedTableGrants
+	if t.Columns.Names == nil {
+		query = builtInTableGrants
 	}
 	return []string{"DO " + postgres.Literal(`declare
     writer constant name := `+postgres.Literal(writer)+`;
@@ -63,13 +83,7 @@ func (t Table) catalogGrants(writer string) []string {
     statement text;
 begin
     for statement in
-        select format('GRANT USAGE ON SEQUENCE %s TO %I', s.oid::regclass, writer)
-        from pg_attrdef as d join pg_depend on classid = d.tableoid and objid = d.oid join pg_class as s on refclassid = s.tableoid and refobjid = s.oid
-        where adrelid = outbox and case relkind when 'S' then not has_sequence_privilege(writer, s.oid, 'USAGE') end
-        union
-        select format('GRANT SELECT (%I) ON %s TO %I', attname, outbox, writer)
-        from pg_constraint join pg_attribute on attrelid = conrelid and attnum = any (conkey)
-        where conrelid = outbox and contype = 'p' and not has_column_privilege(writer, outbox, attnum, 'SELECT')
+        `+query+`
     loop execute statement; end loop;
 end`)}
 }

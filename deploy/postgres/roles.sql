@@ -29,6 +29,16 @@ revoke execute on function outbox_emit(text, text, bytea, text, jsonb), outbox_r
 grant insert (aggregate_type, aggregate_id, event_type, payload, headers), select (id) on events to outbox_writer;
 grant execute on function outbox_emit(text, text, text, text, jsonb), outbox_emit(text, text, bytea, text, jsonb) to outbox_writer;
 
+-- Some ORMs name every column, with DEFAULT. The trigger overwrites these, and created_at unless the table is partitioned.
+grant insert (id, version, status, published_at, failed_at, failed_reasons, failed_attempts, retried_at, retried_attempts) on events to outbox_writer;
+do $$
+begin
+    if (select relkind = 'r' from pg_catalog.pg_class where oid = 'events'::regclass) then
+        grant insert (created_at) on events to outbox_writer;
+    end if;
+end;
+$$;
+
 -- The relay. Insert, update and delete are on its own tables alone.
 grant select, update (status, published_at, failed_at, failed_reasons, failed_attempts) on events to relay;
 grant select, insert, update on outbox_relay_checkpoints to relay;

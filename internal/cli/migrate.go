@@ -93,6 +93,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	for i, table := range tables {
 		target := migrationTarget(table)
 		target.Partitioned = partitioned
+		target.Writer = roles.Writer
 		target.BeforeCommit = func(ctx context.Context, conn *pgx.Conn) error {
 			return checkAndGrant(ctx, conn, table, roles, cfg.Relay.Housekeeping.Uses())
 		}
@@ -109,6 +110,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		return err
 	}
 	keepDumpsWorking(ctx, conn, tables[0], log)
+	warnOfUnintendedRoles(ctx, conn, tables[0].WithTables(tables[1:]), log)
 	if schema := tables[0].OwnSchema; schema != "" {
 		log.Info("exclude the relay's schema from your schema tool, which may drop it",
 			"remedy", "exclude "+schema+" with MikroORM's ignoreSchema, or Alembic's include_name; see docs/migrating.md")
@@ -128,6 +130,21 @@ func keepDumpsWorking(ctx context.Context, conn *pgx.Conn, table outbox.Table, l
 	}
 	if err = errors.Join(err, notFound); err != nil {
 		log.Warn("backups can fail: a role can't dump the relay's tables", "error", err, "remedy", "run `outbox-relay doctor`")
+	}
+}
+
+// warnOfUnintendedRoles names the roles that can publish or lose events by accident. It fails no migration.
+func warnOfUnintendedRoles(ctx context.Context, conn *pgx.Conn, tables outbox.Table, log *slog.Logger) {
+	var found []*fault.Error
+	tables, err := tables.Resolve(ctx, conn)
+	if err == nil {
+		found, err = inspect.FindUnintendedRoles(ctx, conn, tables)
+	}
+	if err != nil {
+		log.Warn("the privileges of other roles were not checked", "error", err, "remedy", "run `outbox-relay doctor`")
+	}
+	for _, f := range found {
+		log.Warn("other roles can publish or lose events", "reason", f.What, "remedy", f.PrintableRemedy())
 	}
 }
 
@@ -173,6 +190,7 @@ func printMigrations(cfg config.Config, partitioned bool, roles outbox.Roles, st
 	for i, table := range tables {
 		targets[i] = migrationTarget(table)
 		targets[i].Partitioned = partitioned
+		targets[i].Writer = roles.Writer
 	}
 	script, err := migrations.Script(targets, func(i int) []string {
 		return tables[i].GrantStatements(roles, cfg.Relay.Housekeeping.Uses(), nil)

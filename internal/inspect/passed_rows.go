@@ -240,7 +240,8 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 	switch {
 	case t.Columns.FollowsRows:
 		cause = "the sweep looks only for the usual value of the marker, which an index finds"
-		prevention = future + "write that value, or run " + quote.Statement(rows.sweep.CreateIndex()) + " and restart the relay"
+		prevention = future + "write that value, or" + postgres.IndexWarning(t.Layout.Partitioned) + " run " +
+			quote.Statement(rows.sweep.CreateIndex()) + " and restart the relay"
 	case rows.mayBeLeftOut:
 		cause = "OUTBOX_BACKFILL=true doesn't publish the rows that an earlier start has left out, or rows that an update makes pending"
 		prevention = "to leave the old rows out, start the relay with OUTBOX_BACKFILL=false again"

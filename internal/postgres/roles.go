@@ -24,3 +24,17 @@ func HidesRows(ctx context.Context, conn *pgx.Conn, table string) bool {
 	isActive, _ := Value[bool](ctx, conn, `select pg_catalog.row_security_active(pg_catalog.to_regclass($1)) is true`, table)
 	return isActive
 }
+
+// HasByDefault returns the condition that default privileges give a role one of the privileges on a table like this one.
+// role is SQL for an OID, privileges is a list of literals, and table names a row of pg_class.
+func HasByDefault(role, privileges, table string) string {
+	return `exists (select from pg_catalog.pg_default_acl, pg_catalog.aclexplode(defaclacl) as by_default
+            where defaclobjtype = 'r' and defaclnamespace in (0, ` + table + `.relnamespace) and pg_catalog.pg_has_role(defaclrole, ` + table + `.relowner, 'member')
+                and by_default.grantee = ` + role + ` and by_default.privilege_type in (` + privileges + `))`
+}
+
+// HasColumnGrant is the same for a grant on a column of the table. Default privileges give none, so it shows that the role is meant.
+func HasColumnGrant(role, privileges, table string) string {
+	return `exists (select from pg_catalog.pg_attribute, pg_catalog.aclexplode(attacl) as on_column
+            where attrelid = ` + table + `.oid and not attisdropped and on_column.grantee = ` + role + ` and on_column.privilege_type in (` + privileges + `))`
+}

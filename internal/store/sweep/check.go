@@ -3,6 +3,7 @@ package sweep
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -72,8 +73,9 @@ func FindUnindexed(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]
 	if took >= maxTrial {
 		late = "more than " + (pauseFactor * maxTrial).String()
 	}
+	warning := postgres.IndexWarning(slices.ContainsFunc(unindexed, func(q Query) bool { return q.Table.Layout.Partitioned }))
 	return []*fault.Error{{What: fmt.Sprintf("no index serves the sweep of %s: rows that fall due or are pending again are published %s late, and later as the table grows",
-		strings.Join(names, ", "), late), Remedy: "run as the owner of the table:", SQL: strings.Join(statements, "; ")}}, err
+		strings.Join(names, ", "), late), Remedy: "run as the owner of the table" + warning + ":", SQL: strings.Join(statements, "; ")}}, err
 }
 
 // timeSweep returns how long Postgres works for one sweep. It gives up after maxTrial.

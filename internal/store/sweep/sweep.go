@@ -115,17 +115,22 @@ func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, t
 	return known, work, nil
 }
 
-// CreateIndex returns the statement for an index that serves the sweep.
+// CreateIndex returns the statement for an index that serves the sweep. postgres.IndexWarning belongs before it.
+//
+// The id as a second key orders rows with equal due times. Only a partial index gets it, since Postgres could take any other
+// for lookups by id: see inspect.CheckIndexes.
 func (q Query) CreateIndex() string {
-	t, create, key := q.Table, "CREATE INDEX CONCURRENTLY", q.Table.Column("id")
-	if t.Layout.Partitioned {
-		create = "CREATE INDEX"
+	t := q.Table
+	m := t.Mapping()
+	var keys []string
+	if m.Has("due_at") {
+		keys = append(keys, t.Column("due_at"))
 	}
-	if t.Mapping().Has("due_at") {
-		key = t.Column("due_at") + ", " + key
+	if m.HasMarker() || len(keys) == 0 {
+		keys = append(keys, t.Column("id"))
 	}
-	statement := fmt.Sprintf("%s ON %s (%s)", create, t, key)
-	if !t.Mapping().HasMarker() {
+	statement := fmt.Sprintf("%s%s (%s)", postgres.CreateIndex(t.Layout.Partitioned), t, strings.Join(keys, ", "))
+	if !m.HasMarker() {
 		return statement
 	}
 	conditions := make([]string, len(q.complete))

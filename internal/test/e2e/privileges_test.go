@@ -90,8 +90,6 @@ func TestWriterOnlyInserts(t *testing.T) {
 		values ('order', 'o-42', 'placed', '{}', '{"traceparent": "00-1-01"}') returning id`).Scan(&id))
 	for _, sql := range []string{
 		`select payload from events`,
-		`insert into events (id, aggregate_type, event_type, payload) values ('mine', 'order', 'placed', '{}')`,
-		`insert into events (aggregate_type, event_type, payload, status) values ('order', 'placed', '{}', 'published')`,
 		`update events set status = 'published'`,
 		`delete from events`,
 		`truncate events`,
