@@ -26,7 +26,7 @@ type part struct {
 // tableStatements are those about rows that are published from the table.
 var tableStatements = []model{
 	{"as left_over", (*statementCall).readBacklog},
-	{"set backlog_end = null where ", change(func(s *statementCall, _ *record.Checkpoint) {
+	{`older as (delete from "public"."outbox_relay_backlog"`, change(func(s *statementCall, _ *record.Checkpoint) {
 		s.tables.parts, s.tables.listed = nil, false
 	})},
 	{"added as (insert into", change(func(s *statementCall, _ *record.Checkpoint) {
