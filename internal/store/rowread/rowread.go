@@ -40,6 +40,17 @@ func (p *Page) HasOutcome(row *outbox.Row) bool {
 type Wanted struct {
 	IDs     []string    // as the relay knows them
 	Created pgtime.Span // their creation times, if these are known and tell their partitions
+	XIDs    []uint32    // the transaction that has inserted each; nil: all are visible
+}
+
+// countVisible returns how many of the rows, from the front, are of transactions that the snapshot sees.
+func (w Wanted) countVisible(snapshot *outbox.Snapshot) int {
+	for i, xid := range w.XIDs {
+		if !snapshot.Visible(xid) {
+			return i
+		}
+	}
+	return len(w.IDs)
 }
 
 // Reader reads pages of one table, each in one round trip. Not safe for concurrent use.
@@ -119,6 +130,8 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, wanted Wanted, bytes 
 	case r.hasRecords && !hadRecords:
 		return r.Read(ctx, conn, wanted, bytes)
 	case err != nil || query == "":
+		// The slot can deliver a commit before others see it. Its rows would be searched in every partition, in vain.
+		own = own[:min(len(own), wanted.countVisible(page.Snapshot))]
 		var rows map[string]*outbox.Row
 		rows, page.Answered, err = r.table.CreatedBetween(wanted.Created.Bounds()).FirstRows(ctx, conn, own, bytes)
 		clear(page.Rows)

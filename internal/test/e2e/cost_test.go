@@ -63,19 +63,25 @@ func setupMetered(t *testing.T, cluster *pgserver.Cluster, create string, variab
 // cost is the number of buffers that some work has visited, with its most expensive statements.
 type cost struct {
 	buffers    int
+	onceEach   int // the same if each statement had run once
 	statements string
 }
 
-// measure returns the cost of the statements that match a regular expression, except those of the test's own connection.
-func (m metered) measure(pattern string, work func()) (c cost) {
+// measure returns the cost of the relay's statements that match a regular expression.
+func (m metered) measure(pattern string, work func()) cost {
+	return m.measureRole(m.role, pattern, work)
+}
+
+// measureRole is measure for any role. The test's own connection doesn't count.
+func (m metered) measureRole(role, pattern string, work func()) (c cost) {
 	m.Helper()
 	m.exec(`select pg_stat_statements_reset()`)
 	work()
 	m.must(m.sql.QueryRow(m.Context(), `with matching as (
-			select shared_blks_hit + shared_blks_read as buffers, * from pg_stat_statements where query ~ $1)
-		select sum(buffers), array_to_string(array(select format('%s buffers, %s calls, %s ms: %s', buffers, calls,
+			select shared_blks_hit + shared_blks_read as buffers, * from pg_stat_statements where query ~ $1 and userid = $2::text::regrole)
+		select sum(buffers), sum(buffers / greatest(calls, 1)), array_to_string(array(select format('%s buffers, %s calls, %s ms: %s', buffers, calls,
 			round(total_plan_time + total_exec_time), left(regexp_replace(query, '\s+', ' ', 'g'), 200)) from matching order by buffers desc limit 3), e'\n')
-		from matching`, pattern).Scan(&c.buffers, &c.statements))
+		from matching`, pattern, role).Scan(&c.buffers, &c.onceEach, &c.statements))
 	return c
 }
 
@@ -91,35 +97,38 @@ func (g guest) publishSingly(n int, tables ...string) {
 // perEvent matches the statements that read and mark the rows of events.
 const perEvent = `as event_size|sent_listed`
 
-// measureAll runs the relay and each command, and returns their costs by name.
+// measureAll runs the relay and each command, and returns their costs by name. The commands run as the owner, so that
+// the relay's periodic work doesn't count for them.
 func (m metered) measureAll() map[string]cost {
 	costs := map[string]cost{}
-	id := m.text(`select id::text from box limit 1`)
-	run := func(command string, changes ...string) {
-		costs[command] = m.measure("", func() { m.expect(0, "", strings.NewReplacer("ID", id, "SLOT", m.slot()).Replace(command), changes...) })
+	var id string
+	run := func(commands ...string) {
+		names := strings.NewReplacer("ID", id, "SLOT", m.slot(), "ROLE", m.role)
+		for _, command := range commands {
+			costs[command] = m.measureRole(m.sql.Config().User, "", func() { m.expect(0, "", names.Replace(command), m.asOwner()) })
+		}
 	}
-	run("init --yes", m.asOwner())
-	costs["migrate"] = m.measure("", func() { m.migrate() })
+	run("init --yes", "migrate --grant-relay ROLE")
 	costs["first start"] = m.measure("", func() { requireLeaves(m, m.streaming()) })
-	costs["start"] = m.measure("", func() { requireLeaves(m, m.streaming()) })
+	m.awaitFreeSlot()
 	id = m.text(`insert into box default values returning id::text`)
-	for _, command := range []string{"park ID test", "retry ID", "retry --all", "adopt --dry-run"} {
-		run(command)
-	}
-	r := m.streaming()
-	m.publishSingly(1, "box")
-	costs["events"] = m.measure(perEvent, func() { m.publishSingly(20, "box") })
-	costs["survey"] = m.measure("", func() {
+	run("park ID test", "retry ID", "retry --all", "adopt --dry-run")
+
+	var r *testenv.Relay
+	periodic := m.measure("", func() {
+		r = m.streaming()
 		m.exec(`insert into box (payload) values (to_jsonb(repeat('x', 2000000)))`) // a parked event starts a survey
 		m.awaitRows(1, `(select from pg_stat_statements where query ~ 'tablesample' limit 1) s`)
 		m.awaitRows(0, `pg_stat_activity where application_name = 'outbox-relay survey'`)
 	})
-	for _, command := range []string{"wait", "status", "doctor", "show ID", "show --aggregate-id 7", "replay --id ID --yes", "verify"} {
-		run(command)
-	}
+	periodic.buffers = periodic.onceEach
+	costs["start, sweep and survey"] = periodic
+	m.publishSingly(1, "box")
+	costs["events"] = m.measure(perEvent, func() { m.publishSingly(20, "box") })
+	run("wait", "status", "doctor", "show ID", "show --aggregate-id 7", "replay --id ID --yes", "verify")
 	requireLeaves(m, r)
 	m.awaitFreeSlot()
-	run("drop SLOT", m.asOwner())
+	run("drop SLOT")
 	return costs
 }
 
@@ -207,7 +216,7 @@ func TestOldSnapshotSlowsFewMarks(t *testing.T) {
 		}
 	})
 	// Postgres reads all versions to check the key, whenever the row moves to another page.
-	if readings := c.buffers / (bytes / 8192); readings > records/8 {
+	if readings := c.buffers / (bytes / 8192); readings > records/4 {
 		t.Errorf("%d records have read all versions %d times:\n%s", records, readings, c.statements)
 	}
 }

@@ -174,6 +174,7 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 			table, _ := event.CutTable(in.id)
 			wanted := wantedByTable[table]
 			wanted.IDs = append(wanted.IDs, in.id)
+			wanted.XIDs = append(wanted.XIDs, in.event.XID)
 			wanted.Created.Add(f.publisher.partitionTime(&in.event))
 			wantedByTable[table] = wanted
 		}
