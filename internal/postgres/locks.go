@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/wait"
 )
@@ -60,13 +59,4 @@ func RetryLocked(ctx context.Context, limit time.Duration, attempt func() error)
 			return err
 		}
 	}
-}
-
-// AwaitWritable waits without a limit until no lock prevents writes to the table, whose name is quoted for SQL.
-// The connection must be outside a transaction: it then holds no lock, and so can't deadlock anybody.
-//
-// Parsing a write locks only the table, and none of its partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
-func AwaitWritable(ctx context.Context, conn *pgx.Conn, table string) error {
-	return conn.PgConn().Exec(ctx, `set local lock_timeout = 0;
-		prepare outbox_relay_awaits_lock as delete from `+table+` where false; deallocate outbox_relay_awaits_lock`).Close()
 }

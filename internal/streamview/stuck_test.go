@@ -91,7 +91,7 @@ func TestFindStuck(t *testing.T) {
 			defer conn.Close()
 			w.js, err = jetstream.New(conn)
 			w.must(err)
-			w.view = New(conn, "$JS.API.", "S", w.call)
+			w.view = New(conn, "$JS.API.", "S", w.call, nil)
 			begin := func(retention jetstream.RetentionPolicy, config jetstream.ConsumerConfig) {
 				_ = w.js.DeleteStream(t.Context(), "S")
 				stream, err := w.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"orders", "users"}, Retention: retention})

@@ -112,7 +112,7 @@ func TestCoreSubscriberReplies(t *testing.T) {
 	ids := b.insert(50)
 	b.requireStream(ids)
 	r.WaitLog("a core NATS subscriber replies")
-	requireWords(t, b.output("doctor", "--json"), "test message rejected")
+	b.requirePassedCheck("may_publish", "on events.*.*")
 	if strings.Contains(r.Logs(), "invalid character") {
 		t.Error("a reply interrupted publishing")
 	}

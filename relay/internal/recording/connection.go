@@ -58,9 +58,7 @@ func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 		err := do()
 		if postgres.IsLockConflict(err) {
 			// Waiting here keeps a long migration from filling Postgres's log with our timeouts.
-			for _, table := range []string{c.db.Table.Kept(postgres.CheckpointsTable), c.db.Table.String()} {
-				_ = postgres.AwaitWritable(ctx, c.db.SQL, table) // the next attempt meets any other fault
-			}
+			_ = c.db.Store.AwaitWritable(ctx) // the next attempt meets any other fault
 		}
 		return err
 	})

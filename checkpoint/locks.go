@@ -1,0 +1,22 @@
+package checkpoint
+
+import (
+	"context"
+	"fmt"
+
+	"outbox-relay/internal/postgres"
+)
+
+// AwaitWritable waits without a limit until no lock prevents writes to the checkpoints, and then to the first outbox.
+// The connection must be outside a transaction: it then holds no lock while it waits, and so can't deadlock anybody.
+func (s *Store) AwaitWritable(ctx context.Context) error {
+	for _, table := range []string{s.table.Kept(postgres.CheckpointsTable), s.table.String()} {
+		// Parsing a write locks only the table, and none of its partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
+		err := s.conn.PgConn().Exec(ctx, `set local lock_timeout = 0;
+			prepare outbox_relay_awaits_lock as delete from `+table+` where false; deallocate outbox_relay_awaits_lock`).Close()
+		if err != nil {
+			return fmt.Errorf("wait for a lock on %s: %w", table, err)
+		}
+	}
+	return nil
+}
