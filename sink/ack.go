@@ -58,12 +58,6 @@ func isNoResponders(reply *nats.Msg) bool {
 	return len(reply.Data) == 0 && reply.Header.Get("Status") == "503"
 }
 
-// isAck reports whether a stream has sent the answer to a publish.
-func isAck(data []byte) bool {
-	a, err := parseAck(data)
-	return err == nil && len(a.Stream) > 0
-}
-
 // reportSubscriber reports an answer to a publish that no stream has sent.
 func (c *Client) reportSubscriber(reply []byte) {
 	c.causes.subscriber.Again("a core NATS subscriber replies to events: ignoring its replies", "reply", fmt.Sprintf("%.40s", reply),
