@@ -132,6 +132,9 @@ func (s *Store) advance(ctx context.Context, a Advance, o Outcomes) (r Recorded,
 			s.markedByOthers += q.markedByOthers
 		}
 	}
+	if a.Batch.Source == record.Replay && r.Held+r.Misplaced > 0 {
+		s.hasReplayLeftovers = true
+	}
 	if r.Misplaced > 0 {
 		s.misplacedAt = time.Now()
 	}

@@ -122,7 +122,9 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 	if err = q.runClaimed(ctx); err == nil {
 		s.noteWrites(q)
 	}
-	s.markedByOthers += q.markedByOthers
+	if !s.hasReplayLeftovers {
+		s.markedByOthers += q.markedByOthers
+	}
 	for i, id := range unchanged {
 		unchanged[i] = part.Known(id)
 	}

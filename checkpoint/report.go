@@ -75,7 +75,8 @@ func (s *Store) Progress(ctx context.Context) (p Progress, err error) {
 // no checkpoint.
 func (s *Store) Age(ctx context.Context) (time.Duration, error) {
 	var seconds float64
-	err := s.row(ctx, `select coalesce((select extract(epoch from greatest(now() - updated_at, '0')) from {checkpoints}`+postgres.WhereSlot("$1")+`), -1)::float8`,
+	err := s.row(ctx, `select coalesce((select extract(epoch from greatest(now() - updated_at, '0'))
+		from {checkpoints}`+postgres.WhereSlot("$1")+`), -1)::float8`,
 		s.table.Slot).Scan(&seconds)
 	return time.Duration(seconds * float64(time.Second)), s.explain("read the age of the", err)
 }

@@ -70,6 +70,9 @@ type Store struct {
 	parts []string
 	// markedByOthers counts rows for TakeMarkedByOthers.
 	markedByOthers int
+	// hasReplayLeftovers says that outcomes of a replay have become leftovers. Their rows are usually published, so
+	// a leftover's published row no longer shows that others mark rows.
+	hasReplayLeftovers bool
 	// hasNoRecords says that the leftovers had no parked event, and that none was parked since. It is never set where failures
 	// have a table of their own, which the commands write, too.
 	hasNoRecords bool

@@ -198,7 +198,8 @@ func (e *examination) judge(name string, err error) bool {
 		e.skip("the role lacks a right that this check needs: see privileges", name)
 	case postgres.IsLockConflict(err):
 		e.lockConflict = err
-		e.add(name, stateFault, &fault.Error{What: err.Error(), Remedy: "wait for the transaction that locks the table: pg_locks has its process id"})
+		e.add(name, stateFault, &fault.Error{What: "a table is locked: " + err.Error(),
+			Remedy: "wait for the transaction that locks the table: pg_locks has its process id"})
 	default:
 		e.add(name, stateFault, fault.Of(err))
 	}

@@ -60,7 +60,7 @@ func findUnsweptRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (
 		}
 		if pending {
 			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
-				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks them"})
+				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks or deletes them"})
 		}
 	}
 	return found, nil

@@ -90,7 +90,8 @@ func (t Table) checkID(c catalog) error {
 	case t.Layout.unindexed && t.Mode != Keep:
 		sql := fmt.Sprintf("%s%s (%s)", postgres.CreateIndex(t.Layout.Partitioned), t, id)
 		return &fault.Error{What: fmt.Sprintf("no index of table %s begins with the id column %s: each event would read the whole table", t, id),
-			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or" + postgres.IndexWarning(t.Layout.Partitioned) + " " + sql, SQL: sql}
+			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or" +
+				postgres.IndexWarning(t.Layout.Partitioned) + " " + sql, SQL: sql}
 	}
 	return nil
 }

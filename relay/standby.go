@@ -164,8 +164,11 @@ func (e *Examination) checkMayPublish(ctx context.Context, stream sink.Descripti
 	})
 	if denial, ok := errors.AsType[*streamview.Denial](err); ok {
 		// The probes serve this text without a token, so it names no subject of a row.
-		return &fault.Error{What: "NATS denies publishing on some or all of " + strings.Join(patterns, ", "), Cause: denial,
-			Remedy: "grant the permission to this relay's user; `outbox-relay doctor` with its variables names the subject"}
+		remedy := "grant the permission to this relay's user; `outbox-relay doctor` with its variables names the subject"
+		if denial.TestSubject != "" {
+			remedy = "only a test subject was tried: grant this relay's user " + streamview.UserInfoSubject + " for an exact check"
+		}
+		return &fault.Error{What: "NATS denies publishing on some or all of " + strings.Join(patterns, ", "), Remedy: remedy, Cause: denial}
 	}
 	if errors.Is(err, streamview.ErrUnchecked) {
 		return nil

@@ -90,7 +90,8 @@ func (c *Client) explainCreate(ctx context.Context, refusal *jetstream.APIError,
 	f := &fault.Error{What: fmt.Sprintf("create stream %s: %s (JetStream error %d)", owner.Name, refusal.Description, refusal.ErrorCode),
 		Remedy: remedyCreate(refusal.ErrorCode, owner), Cause: refusal}
 	if refusal.ErrorCode == codeSubjectOverlap {
-		f.What = fmt.Sprintf("create stream %s with subjects %s: they overlap with those of %s", owner.Name, owner.Subjects, cmp.Or(c.findOverlap(ctx, owner), "another stream"))
+		f.What = fmt.Sprintf("create stream %s with subjects %s: they overlap with those of %s",
+			owner.Name, owner.Subjects, cmp.Or(c.findOverlap(ctx, owner), "another stream"))
 	}
 	return judged(f)
 }

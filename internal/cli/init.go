@@ -53,6 +53,9 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		proposal, err = detect.Propose(ctx, conn, user)
 		return err
 	})
+	if postgres.IsLockConflict(err) {
+		return fmt.Errorf("%w: the application holds a lock; try again when its transaction has ended", err)
+	}
 	if err != nil {
 		return err
 	}

@@ -29,7 +29,7 @@ func CheckIndexes(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
 	return &fault.Error{
 		What: fmt.Sprintf("index %s has %s as a later key: after Postgres has analyzed the emptied table, it can read that whole index for each event",
 			strings.Join(names, ", "), t.Column("id")),
-		Remedy: "unless the application needs that key, create the index without it" + postgres.IndexWarning(t.Layout.Partitioned) +
+		Remedy: "unless the application needs that key, make sure that there is an index without it" + postgres.IndexWarning(t.Layout.Partitioned) +
 			", and then drop the old one",
 	}
 }

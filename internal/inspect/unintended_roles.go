@@ -29,6 +29,8 @@ const writePrivileges = `'INSERT', 'UPDATE', 'DELETE', 'TRUNCATE'`
 //
 // migrate grants the relay and a named writer privileges on columns, which is how they are recognized. The writer of a table that is used
 // as it is gets only SELECT that way. The role 0 is PUBLIC, for which the functions that test privileges count its own grants.
+//
+// Grants outlast the default privileges that made them. They still show in TRUNCATE, which no relay needs, for a role that can't log in.
 var unintendedRolesQuery = `with outboxes as (select c.oid, c.relnamespace, c.relowner, c.relrowsecurity, n.oid as home, emit, versions
 		from unnest($1::oid[], $2::name[], $3::name[], $4::name[]) as given (oid, home, emit, versions)
 			join pg_class c using (oid) join pg_namespace n on n.nspname = given.home),
@@ -43,7 +45,8 @@ var unintendedRolesQuery = `with outboxes as (select c.oid, c.relnamespace, c.re
 		select o.oid, acl.grantee, null, c.oid::regclass::text, true
 		from outboxes o join pg_class c on c.relname = any ($5::name[] || o.versions) and c.relnamespace = o.home, aclexplode(c.relacl) acl
 		where acl.grantee <> c.relowner and acl.privilege_type in (` + writePrivileges + `) and has_schema_privilege(acl.grantee, o.home, 'USAGE')
-			and ` + postgres.HasByDefault("acl.grantee", writePrivileges, "c") + `)
+			and (` + postgres.HasByDefault("acl.grantee", writePrivileges, "c") + `
+				or acl.privilege_type = 'TRUNCATE' and not exists (select from pg_roles where oid = acl.grantee and rolcanlogin)))
 	select case g.grantee when 0 then 'PUBLIC' else g.grantee::regrole::text end collate "C",
 		array_remove(array_agg(distinct function), null), bool_and(can_insert), array_remove(array_agg(distinct own_table), null)
 	from granted g join pg_class o on o.oid = g.outbox
@@ -100,7 +103,7 @@ func (r unintendedRole) describe() string {
 		abilities = append(abilities, "may call outbox_emit, which ignores row level security, because default privileges let it insert")
 	}
 	if len(r.Tables) > 0 {
-		abilities = append(abilities, "may write the relay's tables by default privileges")
+		abilities = append(abilities, "may write the relay's tables by default privileges or a GRANT ALL")
 	}
 	return "role " + r.Name + " " + strings.Join(abilities, ", and ")
 }

@@ -29,7 +29,8 @@ func HidesRows(ctx context.Context, conn *pgx.Conn, table string) bool {
 // role is SQL for an OID, privileges is a list of literals, and table names a row of pg_class.
 func HasByDefault(role, privileges, table string) string {
 	return `exists (select from pg_catalog.pg_default_acl, pg_catalog.aclexplode(defaclacl) as by_default
-            where defaclobjtype = 'r' and defaclnamespace in (0, ` + table + `.relnamespace) and pg_catalog.pg_has_role(defaclrole, ` + table + `.relowner, 'member')
+            where defaclobjtype = 'r' and defaclnamespace in (0, ` + table + `.relnamespace)
+                and pg_catalog.pg_has_role(defaclrole, ` + table + `.relowner, 'member')
                 and by_default.grantee = ` + role + ` and by_default.privilege_type in (` + privileges + `))`
 }
 

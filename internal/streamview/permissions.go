@@ -31,7 +31,7 @@ const (
 )
 
 // ErrUnchecked says that the permission to publish could not be checked.
-var ErrUnchecked = errors.New("the permission to publish is not checked")
+var ErrUnchecked = errors.New("the permission to publish is unknown")
 
 // SendFunc sends a request, and returns the subscription to its answers, which the caller ends. If the server has refused
 // the request, the error is a *Denial.
@@ -76,7 +76,7 @@ func (s *Stream) CheckPublish(ctx context.Context, patterns []string, readRows f
 func (s *Stream) readPermissions(ctx context.Context) (route.Permissions, error) {
 	replies, err := s.send(ctx, &nats.Msg{Subject: UserInfoSubject})
 	if denial, ok := errors.AsType[*Denial](err); ok && denial.Subject == UserInfoSubject {
-		return route.Permissions{}, errors.New("the user may not read its permissions: grant it " + UserInfoSubject)
+		return route.Permissions{}, errors.New("the user may not read its permissions (grant it " + UserInfoSubject + ")")
 	}
 	if err != nil {
 		return route.Permissions{}, err

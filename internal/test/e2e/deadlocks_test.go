@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -165,4 +166,19 @@ func TestMigrateDeadlocksNoMigration(t *testing.T) {
 			return func() bool { return !r.Running() }
 		})
 	requireEnd(t, r, 0)
+}
+
+// The outcome of a replay waits for the locked table. Its row was published before, and not by a poller.
+func TestReplayDuringMigrationBlamesNoPoller(t *testing.T) {
+	testenv.Full(t)
+	m := setupMigrated(t, migratedBox+"; create table box2 (like box including all)", statusMarker+";TABLE=box,box2", "public.box")
+	m.migrate()
+	r := m.streaming()
+	m.publishSingly(2, "box")
+	release := m.barred("box")
+	m.expect(0, "", "replay --all --yes")
+	release()
+	m.awaitRows(0, "outbox_relay.outbox_relay_leftovers")
+	m.publishSingly(2, "box")
+	requireNotLogged(t, r, problem.OtherMarks.Message)
 }

@@ -59,6 +59,7 @@ func TestEmitIsWithheldFromRolesWithDefaultPrivileges(t *testing.T) {
 		t.Errorf("migrate warns of its writer:\n%s", said)
 	}
 	b.requireEmitters("Batch its_relay member named team")
+	b.exec(`alter default privileges in schema public revoke all on tables from anon`) // its grants stay
 	b.requireWarnedRoles(`"Batch" anon team`)
 	b.requireEmitters("its_relay named")
 }
