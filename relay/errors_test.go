@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/decoder"
@@ -43,7 +44,7 @@ func TestRetryDelay(t *testing.T) {
 		if got := retryDelay(fmt.Errorf("start: %w", replication.ErrSlotInUse), attempt); got > time.Second {
 			t.Errorf("attempt %d for a slot in use waits %s", attempt, got)
 		}
-		for _, away := range []error{errclass.ErrRecovery, unreached, &pgconn.PgError{Code: "57P03"}} {
+		for _, away := range []error{&pgconn.PgError{Code: pgerrcode.LockNotAvailable}, errclass.ErrRecovery, unreached, &pgconn.PgError{Code: "57P03"}} {
 			if got := retryDelay(away, attempt); got > time.Second {
 				t.Errorf("attempt %d after a %T waits %s", attempt, away, got)
 			}

@@ -239,13 +239,20 @@ func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 	return endpoints.InOrder(ctx, e.ConnectAs("outbox-relay recorder"),
 		func(context.Context) error { r.reached.Store(true); return nil },
 		e.CheckServer,
-		func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) },
-		func(ctx context.Context) error { return r.checkSettings(ctx, e) },
+		untilUnlocked(func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) }),
+		untilUnlocked(func(ctx context.Context) error { return r.checkSettings(ctx, e) }),
 		e.CheckSlot, // before the wait: it may be no relay of this database that holds the slot
 		func(ctx context.Context) error { return r.awaitSlot(ctx, e) },
 		e.ConnectReplication,
 		func(ctx context.Context) error { return r.slotStats.Refresh(ctx, e.DB.Table, e.DB.SQL, nil) },
 		func(ctx context.Context) error { return r.connectNATS(ctx, e) })
+}
+
+// untilUnlocked repeats a step while a table is locked. A start during a migration is slow, but hasn't failed.
+func untilUnlocked(step func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error { return step(ctx) })
+	}
 }
 
 // checkSettings finds settings that don't fit the role or the rows, before this process publishes its first event. Later, the
@@ -323,13 +330,13 @@ func (r *Relay) isFatal(err error) bool {
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is
 // random. If the slot is in use, it is constant, so that a successor takes over within a second. It also stays
-// short while no primary can be reached: such an attempt costs little, and a switchover can end at any moment.
+// short while no primary can be reached or a table is locked: a switchover or a migration can end at any moment.
 func retryDelay(err error, attempt int) time.Duration {
 	if errors.Is(err, replication.ErrSlotInUse) {
 		return standbyPause
 	}
 	longest := sink.Backoff(attempt)
-	if errclass.Of(err).Is(errclass.PrimaryAway) {
+	if errclass.Of(err).Is(errclass.PrimaryAway) || postgres.IsLockConflict(err) {
 		longest = min(longest, time.Second)
 	}
 	return time.Duration(float64(longest) * (0.5 + rand.Float64()/2))
