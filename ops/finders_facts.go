@@ -170,7 +170,10 @@ func (s *Status) findLockedRows() *fault.Error {
 
 // findUnreadFacts lists the facts that could not be read. The finders that need them find nothing.
 func (s *Status) findUnreadFacts() (unread []problem.Problem) {
-	if s.Stream.Error != nil && !s.Stream.isMissing { // the first run creates it, or findStreamMismatch reports it
+	if s.Stream.isUnreadable {
+		unread = append(unread, notChecked(problem.StreamRefuses, "the streams could not be read: "+*s.Stream.Error,
+			"none needed for publishing; to check streams and consumers, run this command with a NATS user that can read them"))
+	} else if s.Stream.Error != nil && !s.Stream.isMissing { // the first run creates it, or findStreamMismatch reports it
 		unread = append(unread, notChecked(problem.StreamRefuses, "the stream could not be read: "+*s.Stream.Error, "run `outbox-relay doctor`; events committed meanwhile wait in the slot"))
 	}
 	if s.Rows.Error != nil {

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox"
@@ -69,7 +71,7 @@ func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen ou
 	err := a.useStream(ctx, func(view *streamview.Stream) (err error) {
 		byStream := map[string]int64{view.Name: n}
 		if a.usesAnyStream() {
-			byStream, err = a.countByStream(ctx, view.NewLookup(), subjects, force)
+			byStream, err = a.countByStream(ctx, conn, view.NewLookup(), subjects, force)
 		}
 		for _, name := range slices.Sorted(maps.Keys(byStream)) {
 			_, refused := a.checkRoom(ctx, view.Named(name), byStream[name], subjects, force)
@@ -86,16 +88,31 @@ func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen ou
 
 // countByStream counts the chosen rows by their streams. It refuses rows that would wait, since all new events wait for a replay. With
 // force it only warns.
-func (a Admin) countByStream(ctx context.Context, lookup *streamview.Lookup, subjects subjectVisitor, force bool) (map[string]int64, error) {
+func (a Admin) countByStream(
+	ctx context.Context, conn *pgx.Conn, lookup *streamview.Lookup, subjects subjectVisitor, force bool,
+) (map[string]int64, error) {
+	facts, err := provenance.Read(ctx, conn, a.Table)
+	if err != nil {
+		return nil, err
+	}
 	byStream := map[string]int64{}
 	var harm string
-	err := subjects(func(sample rowread.SubjectSample) error {
-		stream, obstacle := lookup.FindStream(ctx, sample.Subject)
-		if obstacle != nil && !errors.Is(obstacle, route.ErrNoStream) {
-			return obstacle
+	var unchecked error
+	err = subjects(func(sample rowread.SubjectSample) error {
+		streams, obstacle := lookup.FindStreams(ctx, sample.Subject, facts.Mappings)
+		if errors.Is(obstacle, route.ErrNoStream) {
+			obstacle = fmt.Errorf("%w; if NATS maps the subject to a stream, pass --force", obstacle)
+		} else if obstacle != nil {
+			unchecked = obstacle
+			return nil
 		}
-		if obstacle == nil {
-			if obstacle = stream.Check(sample.Subject); obstacle == nil && byStream[stream.Name] == 0 {
+		for _, stream := range streams { // a mapping may give all rows to any one of them
+			if stream.Unreadable != nil {
+				unchecked = fmt.Errorf("read stream %s: %w", stream.Name, stream.Unreadable)
+				continue
+			}
+			obstacle = cmp.Or(obstacle, stream.Check(sample.Subject))
+			if obstacle == nil && byStream[stream.Name] == 0 {
 				usage, _ := a.usage(ctx, sink.StreamConfig{Name: stream.Name}) // checkRoom reports a stream that can't be read
 				obstacle = usage.Fault
 			}
@@ -113,5 +130,5 @@ func (a Admin) countByStream(ctx context.Context, lookup *streamview.Lookup, sub
 	default:
 		return nil, fmt.Errorf("%w: %s; or choose other rows", errNoRoom, harm)
 	}
-	return byStream, err
+	return byStream, cmp.Or(err, unchecked)
 }

@@ -48,7 +48,7 @@ func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, 
 			if in.status.Stream.Error == nil {
 				in.status.Consumers = new(withStreams.readConsumers(ctx, in.newSightings()))
 			}
-			in.blocked = in.blocked || in.status.Stream.Error != nil
+			in.blocked = in.blocked || in.status.Stream.Error != nil && !in.status.Stream.isUnreadable
 		}
 		found := append(reported, in.run(ctx, isWanted)...)
 		s = *in.status

@@ -78,15 +78,17 @@ type CheckpointStatus struct {
 
 // StreamStatus is the stream, as its leader reports it. The figures are null where NATS can't be asked.
 type StreamStatus struct {
-	Name          string       `json:"name"`
-	Error         *string      `json:"error"`         // why NATS can't be asked; null: it was
-	LastSequence  *uint64      `json:"last_sequence"` // the last that was given; it stays when messages are removed
-	Messages      *uint64      `json:"messages"`      // that are in it now
-	Bytes         *uint64      `json:"bytes"`         // that these take
-	Fault         *string      `json:"fault"`         // why it can't take the relay's messages at present; null: it can
-	fault         *fault.Error // Fault with its remedy
-	isMissing     bool         // NATS has no such stream
-	sharedSubject string       // see sink.Stream
+	Name         string       `json:"name"`
+	Error        *string      `json:"error"`         // why NATS can't be asked; null: it was
+	LastSequence *uint64      `json:"last_sequence"` // the last that was given; it stays when messages are removed
+	Messages     *uint64      `json:"messages"`      // that are in it now
+	Bytes        *uint64      `json:"bytes"`         // that these take
+	Fault        *string      `json:"fault"`         // why it can't take the relay's messages at present; null: it can
+	fault        *fault.Error // Fault with its remedy
+	// isUnreadable says that Error is no obstacle to events: see route.IsUnreadable.
+	isUnreadable  bool
+	isMissing     bool   // NATS has no such stream
+	sharedSubject string // see sink.Stream
 }
 
 // RowsStatus counts the rows by their status, at a cost that does not grow with the table: the newest ids

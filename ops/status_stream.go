@@ -22,6 +22,10 @@ func (a Admin) readStreams(ctx context.Context, s *Status) (waiting []problem.Pr
 	ours := a.listStreams(ctx)
 	if s.Stream, s.Streams = (StreamStatus{Name: route.AnyStream}), []StreamStatus{}; ours.err != nil {
 		s.Stream.Error = new(ours.err.Error())
+		s.Stream.isUnreadable = route.IsUnreadable(ours.err)
+	}
+	for _, name := range ours.unreadable {
+		s.Streams = append(s.Streams, StreamStatus{Name: name, Error: new(streamUnreadable), isUnreadable: true})
 	}
 	faults := listOf(ours.findObstacle(true))
 	for _, name := range ours.names {
@@ -30,11 +34,16 @@ func (a Admin) readStreams(ctx context.Context, s *Status) (waiting []problem.Pr
 			faults = append(faults, &fault.Error{What: *stream.Error, Remedy: "run `outbox-relay doctor`; the events of this stream wait in the slot"})
 		}
 	}
-	if len(faults) > 0 && !slices.ContainsFunc(s.Streams, func(stream StreamStatus) bool { return stream.fault == nil && stream.Error == nil }) {
+	mayTakeEvents := func(stream StreamStatus) bool {
+		return stream.isUnreadable || stream.fault == nil && stream.Error == nil
+	}
+	if len(faults) > 0 && !slices.ContainsFunc(s.Streams, mayTakeEvents) {
 		s.Stream.fault, faults = faults[0], faults[1:] // no stream takes events
 	}
 	for _, f := range faults {
-		waiting = append(waiting, problem.FromFault(problem.EventWaits, f))
+		advised := *f
+		advised.Remedy += "; " + fault.RestartRepeats
+		waiting = append(waiting, problem.FromFault(problem.EventWaits, &advised))
 	}
 	return waiting
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -28,7 +29,9 @@ type ourStreams struct {
 	names   []string
 	origin  string // of this outbox's messages; empty: the stream has no other outbox's
 	samples []routedSample
-	err     error // why they could not be found
+	// unreadable has the streams that have acknowledged events, and that the user can't read. They aren't among names.
+	unreadable []string
+	err        error // why they could not be found
 }
 
 // routedSample is a subject of the rows, with what becomes of its messages.
@@ -59,6 +62,9 @@ func (a Admin) connectAndFindStreams(ctx context.Context) (ours ourStreams, vali
 		return nil
 	})
 	ours.err = cmp.Or(err, ours.err)
+	if errors.Is(ours.err, streamview.ErrDenied) { // the NATS server logs each denial
+		return ours, time.Minute
+	}
 	return ours, min(restAfter(began, streamsValid), surveyInterval)
 }
 
@@ -76,27 +82,30 @@ func (a Admin) listStreams(ctx context.Context) ourStreams {
 
 // findStreams leaves out the rows of a table that can't be read, which other checks report.
 func (a Admin) findStreams(ctx context.Context, conn *pgx.Conn) (ours ourStreams) {
-	var acknowledged []string
+	var facts provenance.Facts
 	if cp, err := checkpoint.NewStore(conn, a.Table).Read(ctx); err == nil {
-		facts, err := provenance.Read(ctx, conn, a.Table)
+		recorded, err := provenance.Read(ctx, conn, a.Table)
 		if err != nil {
 			return ourStreams{err: err}
 		}
-		acknowledged, ours.origin = facts.Streams, sink.StreamConfig{SystemID: cp.SystemID, Slot: a.Table.Slot}.Origin()
+		facts = recorded.Facts
+		ours.origin = sink.StreamConfig{SystemID: cp.SystemID, Slot: a.Table.Slot}.Origin()
 	}
 	samples, _ := rowread.SampleSubjects(ctx, conn, a.Table, a.Sink.Message)
 	ours.err = a.useStream(ctx, func(view *streamview.Stream) error {
 		lookup := view.NewLookup()
-		if _, err := lookup.ListNames(ctx, cmp.Or(a.Sink.Stream.Subjects, streamview.AnySubject)); err != nil {
+		_, err := lookup.ListNames(ctx, cmp.Or(a.Sink.Stream.Subjects, streamview.AnySubject))
+		if route.IsTransient(err) {
 			return err
 		}
-		for _, name := range acknowledged {
-			if stream, err := lookup.ReadStream(ctx, name); err != nil || stream.Subjects != nil { // otherwise it was deleted
-				ours.names = append(ours.names, name)
-			}
-		}
 		for _, sample := range samples {
-			ours.addSample(ctx, lookup, sample)
+			ours.addSample(ctx, lookup, sample, facts.Mappings)
+		}
+		if err != nil {
+			return err
+		}
+		for _, name := range facts.Streams {
+			ours.addAcknowledging(ctx, lookup, name, facts.Mappings)
 		}
 		return nil
 	})
@@ -105,26 +114,64 @@ func (a Admin) findStreams(ctx context.Context, conn *pgx.Conn) (ours ourStreams
 	return ours
 }
 
-func (o *ourStreams) addSample(ctx context.Context, lookup *streamview.Lookup, sample rowread.SubjectSample) {
-	stream, err := lookup.FindStream(ctx, sample.Subject)
-	routed := routedSample{SubjectSample: sample, obstacle: err}
-	if stream != nil {
-		routed.stream, routed.patterns, routed.obstacle = stream.Name, stream.Subjects, cmp.Or(err, stream.Check(sample.Subject))
-		o.names = append(o.names, stream.Name)
+// addAcknowledging adds a stream that has acknowledged events, unless it was deleted.
+func (o *ourStreams) addAcknowledging(ctx context.Context, lookup *streamview.Lookup, name string, mappings []route.Mapping) {
+	isRemote := slices.ContainsFunc(mappings, func(m route.Mapping) bool { return m.Stream == name && m.IsRemote })
+	switch _, err := lookup.ReadStream(ctx, name); {
+	case !route.IsUnreadable(err):
+		o.names = append(o.names, name)
+	case isRemote || !errors.Is(err, route.ErrNotInAccount):
+		o.unreadable = append(o.unreadable, name)
+	}
+}
+
+func (o *ourStreams) addSample(ctx context.Context, lookup *streamview.Lookup, sample rowread.SubjectSample, mappings []route.Mapping) {
+	routed := routedSample{SubjectSample: sample}
+	streams, err := lookup.FindStreams(ctx, sample.Subject, mappings)
+	if !route.IsUnreadable(err) { // otherwise the relay just sends the event
+		routed.obstacle = err
+	}
+	for _, stream := range streams {
+		routed.obstacle = cmp.Or(routed.obstacle, stream.Check(sample.Subject))
+		if stream.Has(sample.Subject) {
+			routed.stream = stream.Name
+			routed.patterns = stream.Subjects
+			o.names = append(o.names, stream.Name)
+		}
 	}
 	o.samples = append(o.samples, routed)
 }
 
-// findObstacle describes the first subject whose events would wait, among those with or without a pending row; nil: there is none.
+// namedSubjects is how many more subjects findObstacle names after the first.
+const namedSubjects = 5
+
+// findObstacle describes the first subject whose events would wait, among those with or without a pending row, and names some
+// others. It returns nil if there is none.
 func (o *ourStreams) findObstacle(isPending bool) *fault.Error {
-	for _, sample := range o.samples {
-		if sample.obstacle != nil && sample.IsPending == isPending {
-			f := *fault.Of(sample.obstacle)
-			f.What = fmt.Sprintf("events on %s, such as %s, can't be published: %s", quote.Cut(sample.Subject), quote.Cut(sample.ID), f.What)
-			return &f
+	first := slices.IndexFunc(o.samples, func(s routedSample) bool { return s.obstacle != nil && s.IsPending == isPending })
+	if first < 0 {
+		return nil
+	}
+	sample := o.samples[first]
+	f := *fault.Of(sample.obstacle)
+	f.What = fmt.Sprintf("events on %s, such as %s, can't be published: %s", quote.Cut(sample.Subject), quote.Cut(sample.ID), f.What)
+	if errors.Is(sample.obstacle, route.ErrNoStream) {
+		f.What += ", unless NATS maps or imports it"
+	}
+	var others []string
+	for _, other := range o.samples {
+		subject := quote.Cut(other.Subject)
+		if other.obstacle != nil && other.Subject != sample.Subject && !slices.Contains(others, subject) {
+			others = append(others, subject)
 		}
 	}
-	return nil
+	if len(others) > namedSubjects {
+		others = append(others[:namedSubjects], "and more")
+	}
+	if len(others) > 0 {
+		f.What += " (nor can those on " + strings.Join(others, ", ") + ")"
+	}
+	return &f
 }
 
 // useEachStream is useStream for each of our streams. One that fails doesn't hide the others.

@@ -213,9 +213,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 		last := Status{}
 		s.describe(&last)
 		r.lastSession.Store(&last)
-		if chain, isChain := s.sender.(*sink.Chain); isChain {
-			r.past.Trial = chain.Trial()
-		}
+		r.past.Trial = s.sender.Trial()
 		recorder := s.recorder.State()
 		r.past.Replicated, r.past.LastSent = recorder.Replicated, max(r.past.LastSent, recorder.LastCommit)
 		r.hasRecorded.Store(r.recorded())

@@ -43,7 +43,7 @@ type session struct {
 
 	decoder   *decoder.Decoder   // the pipeline's, which the session reads only after the reading has ended
 	pipeline  *pipeline.Pipeline // runs in the goroutine of run; sender, recorder and jobs have their own
-	sender    sink.Sender
+	sender    sink.SessionSender
 	tracker   *checkpoint.Tracker
 	recorder  *recording.Recorder
 	recording telemetry.Activity // the recorder's present use of its connection
@@ -111,7 +111,7 @@ func (s *session) connectPipeline(from startup.Point) {
 		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
 		Message: config.Message,
 		NewSender: func(listener pipeline.Listener) pipeline.Sender {
-			s.sender = s.conns.Client.NewSender(origin, listener)
+			s.sender = s.conns.Client.NewSessionSender(origin, listener)
 			return s.sender
 		},
 		OnStreaming: func(after event.Position) {

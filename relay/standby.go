@@ -124,8 +124,7 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 	}
 	owner := e.conns.Config.Sink(e.conns.System).Stream
 	if owner.Name == route.AnyStream {
-		_, err := client.View().NewLookup().ListNames(ctx, cmp.Or(owner.Subjects, streamview.AnySubject))
-		return err
+		return checkLookups(ctx, client.View(), owner)
 	}
 	known := endpoints.NeedsStream(f.Checkpoint)
 	described, err := client.Describe(ctx, owner)
@@ -142,6 +141,15 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 		return err
 	}
 	_, err = recovery.Decide(f)
+	return err
+}
+
+// checkLookups returns an error if a relay with OUTBOX_STREAM_MODE=any would hold its events, or would get no acks.
+func checkLookups(ctx context.Context, view *streamview.Stream, owner sink.StreamConfig) error {
+	_, err := view.NewLookup().ListNames(ctx, cmp.Or(owner.Subjects, streamview.AnySubject))
+	if route.IsUnreadable(err) {
+		return nil
+	}
 	return err
 }
 

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"outbox-relay/internal/problem"
-	"outbox-relay/sink"
 )
 
 // waitingAfter is how long events may wait for their transaction to be visible before that counts as
@@ -75,10 +74,10 @@ func (s *session) observe(context.Context) (time.Duration, error) {
 	} else {
 		board.Clear(problem.Invisible, "")
 	}
-	if chain, isChain := s.sender.(*sink.Chain); !isChain || chain.SharedSubject() == "" {
+	if subject := s.sender.SharedSubject(); subject == "" {
 		board.Clear(problem.StreamShared, "")
 	} else if !board.Has(problem.StreamShared) { // a setting needs no reminder each minute
-		board.Raise(problem.StreamShared, "", "stream", s.conns.Stream.Name, "subject", chain.SharedSubject())
+		board.Raise(problem.StreamShared, "", "stream", s.conns.Stream.Name, "subject", subject)
 	}
 	s.guard.WakeIfRecorderBlocked()
 	return min(time.Second, w.limit/4), nil

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/route"
-	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/internal/keyed"
 )
@@ -21,39 +20,38 @@ func (s *anySender) lookUpStreams(ctx context.Context) error {
 	}
 	s.maxPayload.Store(int64(s.client.maxPayload()))
 	var questions []keyed.Question
-	var streams []*route.Stream
-	s.do(func(w *keyed.Window) { questions, streams = w.ListQuestions(time.Now()), w.Streams() })
-	lookup, conn := s.client.View().NewLookup(), s.client.wire.live.Load()
+	s.do(func(w *keyed.Window) { questions = w.ListQuestions(time.Now()) })
+	lookup := s.client.View().NewLookup()
+	conn := s.client.wire.live.Load()
+	// Answers from before a disconnect are dropped, since NATS may have restarted.
+	isValid := func() bool { return ctx.Err() == nil && s.client.wire.live.Load() == conn }
 	for _, q := range questions {
-		stream, err := answerQuestion(ctx, lookup, q)
-		if ctx.Err() != nil || s.client.wire.live.Load() != conn { // the lookup's answers may be from before a restart of NATS
+		result := s.finder.answer(ctx, lookup, q)
+		if !isValid() {
 			return nil
 		}
-		now := time.Now()
-		s.do(func(w *keyed.Window) { s.reportStored(w.Resolve(q, stream, err, now), now) })
+		s.do(func(w *keyed.Window) {
+			now := time.Now()
+			for _, stored := range w.Resolve(q, result, now) {
+				s.reportStored(stored, now)
+			}
+		})
 	}
-	s.surveyStreams(ctx, lookup, streams)
-	return nil
-}
-
-func answerQuestion(ctx context.Context, lookup *streamview.Lookup, q keyed.Question) (*route.Stream, error) {
-	if q.Stream != "" {
-		return lookup.ReadStream(ctx, q.Stream)
-	}
-	return lookup.FindStream(ctx, q.Subject)
-}
-
-// surveyStreams reads the streams again if that is due. One that can't be read keeps its settings, unless its filters decide.
-func (s *anySender) surveyStreams(ctx context.Context, lookup *streamview.Lookup, streams []*route.Stream) {
+	var streams []*route.Stream
+	s.do(func(w *keyed.Window) { streams = w.Streams() })
+	s.finder.warnOfUnreadable(streams)
 	if time.Since(s.surveyedAt) < surveyEvery {
-		return
+		return nil
 	}
 	for _, known := range streams {
-		if stream, err := lookup.ReadStream(ctx, known.Name); err == nil || known.NeedsInterest || stream.NeedsInterest {
-			s.do(func(w *keyed.Window) { w.UpdateStream(stream) })
+		reading := s.finder.readStream(ctx, lookup, known.Name)
+		if !isValid() {
+			return nil
 		}
+		s.do(func(w *keyed.Window) { w.UpdateStream(reading) })
 	}
 	s.surveyedAt = time.Now()
+	return nil
 }
 
 // othersCheck is the latest result of othersHaveStream.
@@ -75,12 +73,16 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 		patterns, _ = s.listener.RecentSubjects(ctx)
 		s.do(func(w *keyed.Window) {
 			for _, known := range w.Streams() {
-				patterns = append(patterns, known.Subjects...)
+				if w.HasAcknowledged(known.Name) {
+					patterns = append(patterns, known.Subjects...)
+				}
 			}
 		})
 	}
+	var hasMappedStream bool
+	s.do(func(w *keyed.Window) { hasMappedStream = w.HasMappedStream() })
 	lookup := s.client.View().NewLookup()
-	s.others.haveStream = slices.ContainsFunc(patterns, func(pattern string) bool {
+	s.others.haveStream = hasMappedStream || slices.ContainsFunc(patterns, func(pattern string) bool {
 		names, _ := lookup.ListNames(ctx, pattern)
 		return len(names) > 0
 	})
@@ -94,15 +96,23 @@ func (s *anySender) Fits(e *event.Event) error {
 	if err := b.build(e, limit); err != nil || string(e.Status) != "failed" || e.Run != "" {
 		return err
 	}
-	stream, err := s.client.View().NewLookup().FindStream(context.Background(), string(b.subject))
-	if err == nil {
-		err = stream.Check(string(b.subject))
-	}
-	if err != nil {
+	subject := string(b.subject)
+	var mappings []route.Mapping
+	s.do(func(w *keyed.Window) { mappings = w.ListMappings(b.makePattern(subject)) })
+	streams, err := s.client.View().NewLookup().FindStreams(context.Background(), subject, mappings)
+	if err != nil && !route.IsUnreadable(err) { // only a copy can try a stream that is unreadable
 		return rejected("%s", err)
 	}
-	if b.expires = stream.AllowsTTL; stream.MaxMsgSize > 0 {
-		limit = min(limit, stream.MaxMsgSize)
+	for _, stream := range streams {
+		if err := stream.Check(subject); err != nil {
+			return rejected("%s", err)
+		}
+		if stream.Unreadable == nil && !stream.AllowsTTL {
+			b.expires = false
+		}
+		if stream.MaxMsgSize > 0 {
+			limit = min(limit, stream.MaxMsgSize)
+		}
 	}
 	return b.build(e, limit)
 }

@@ -32,9 +32,10 @@ type anySender struct {
 	ids      keyed.IDMaker
 	gathered int // bytes that were published since sendCopies was last woken for them
 
-	maxPayload atomic.Int64 // the server's, as of the last lookup or Refresh
-	surveyedAt time.Time    // belongs to lookUpStreams
-	others     othersCheck  // belongs to parkOldest
+	maxPayload atomic.Int64  // the server's, as of the last lookup or Refresh
+	finder     *streamFinder // belongs to lookUpStreams
+	surveyedAt time.Time     // belongs to lookUpStreams
+	others     othersCheck   // belongs to parkOldest
 
 	mu        sync.Mutex // guards the fields below
 	changed   sync.Cond  // awaited holds
@@ -55,7 +56,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener) *anySender {
 	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
 		ids:       keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created, FollowsRows: from.Message.Columns.FollowsRows},
-		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit),
+		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit, from.Trial),
+		finder:    newStreamFinder(c),
 		copiesDue: make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
 	s.builder, s.changed.L = s.newBuilder(), &s.mu
 	s.maxPayload.Store(int64(c.maxPayload()))
@@ -136,6 +138,7 @@ func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) e
 		s.client.reportUnreadable(e.ID, b.unreadable)
 	}
 	m := keyed.Message{Index: index, ID: s.ids.MakeID(e), Subject: string(b.subject), Size: b.headerSize() + len(e.Payload)}
+	m.Pattern = b.makePattern(m.Subject)
 	m.Headers = append(make([]byte, 0, len(b.headers)+e.Size()), b.headers...)
 	e.CopyTo(&m.Event, m.Headers[len(m.Headers):])
 	if s.gathered += m.Size; s.gathered >= writeSize {
@@ -176,9 +179,16 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
 			continue
 		}
-		subject, reply, id = append(subject[:0], m.Subject...), appendReply(reply[:0], s.inbox, c.Reply), m.ID.Append(id[:0], c.Suffix)
+		// Only this loop sends copies, so a suspect one is alone between the two requests.
+		isOnTrial := c.IsSuspect && !s.finder.isSilent.Load() && s.tryLink(ctx) == nil
+		subject = append(subject[:0], m.Subject...)
+		reply = appendReply(reply[:0], s.inbox, c.Reply)
+		id = m.ID.Append(id[:0], c.Suffix)
 		if err := s.client.wire.publish(ctx, publication{subject, reply, messageIDName, id, m.Headers, m.Event.Payload}.appendTo); err != nil {
 			s.fail(err)
+		}
+		if isOnTrial {
+			s.finishTrial(ctx, c)
 		}
 	}
 	return nil
@@ -208,7 +218,8 @@ func (s *anySender) reportStored(stored keyed.Stored, now time.Time) {
 	if m == nil {
 		return
 	}
-	s.listener.StoredIn(stored.Stream, window.Stored{Index: m.Index, Event: &m.Event, Sequence: stored.Sequence, Sent: stored.Sent, Answered: now})
+	s.listener.StoredIn(stored.Stream,
+		window.Stored{Index: m.Index, Event: &m.Event, Sequence: stored.Sequence, Sent: stored.Sent, Answered: now, Mapping: stored.Mapping})
 }
 
 func (s *anySender) fail(err error) {
@@ -238,6 +249,9 @@ func (s *anySender) Refresh(ctx context.Context) error {
 	s.maxPayload.Store(int64(s.client.maxPayload()))
 	return nil
 }
+
+// SharedSubject is empty, since other publishers make no difference.
+func (s *anySender) SharedSubject() string { return "" }
 
 func (s *anySender) LargestEvent() int { return max(event.MaxKept, s.client.maxPayload()) }
 

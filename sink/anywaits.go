@@ -96,7 +96,7 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	f, id := fault.Of(cause), string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Subject(m.Subject), f.What), "`", `\x60`)
-	remedy = cmp.Or(f.Remedy, remedy) + ": the relay keeps trying"
+	remedy = cmp.Or(f.Remedy, remedy) + ". The relay keeps trying; " + fault.RestartRepeats
 	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
 		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
 	}

@@ -9,8 +9,8 @@
 //     library have to say, socket.go knows what arrives, and patience.go gives requests their time.
 //   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, ack.go reads answers,
 //     and message.go writes messages.
-//   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go for lookups and anywaits.go for events that
-//     fail. Package keyed decides for them.
+//   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and
+//     anywaits.go for events that fail. Package keyed decides for them.
 //   - Stream: stream.go creates, checks and reads it, and resume.go matches its end with the events of a
 //     start. examine.go and usage.go answer the questions of doctor and the status page.
 package sink
@@ -62,6 +62,8 @@ type Config struct {
 	// Development trades exactness for speed on a laptop: nothing waits for late copies of earlier sessions, and an event whose
 	// id is in use waits for the end of the duplicate window instead of being parked.
 	Development bool
+	// IgnoresInterest sends an event to a stream of others even if that drops it for lack of a consumer.
+	IgnoresInterest bool
 }
 
 // DialFunc opens a connection, as net.Dialer.DialContext does.
@@ -88,6 +90,8 @@ type Client struct {
 	lastConfig atomic.Pointer[jetstream.StreamConfig] // of the stream, when it was last read; nil: it wasn't
 	denied     atomic.Pointer[string]                 // the last permission that NATS denied; nil: none since publishing last worked
 	seen       seen                                   // ids of messages that were read, for the next chain
+	// apiAnsweredOn is the latest connection on which JetStream has answered a request of a View.
+	apiAnsweredOn atomic.Pointer[wireConn]
 	// landing is the time until which copies from ended chains may land, of this process or of one before
 	// it.
 	landing atomic.Pointer[time.Time]
@@ -215,6 +219,16 @@ func (c *Client) options() []nats.Option {
 
 const grantPermission = "grant the permission to the relay's user: add that subject to the list of deploy/nats/permissions.conf"
 
+const grantInbox = "grant that to the relay's user, or set OUTBOX_NATS_INBOX_PREFIX to a prefix that it may subscribe to, such as _INBOX"
+
+// adviseDenied returns the remedy for the server's report of a permission violation.
+func adviseDenied(text string) string {
+	if strings.Contains(strings.ToLower(text), "violation for subscription") {
+		return grantInbox
+	}
+	return grantPermission
+}
+
 // asyncError gets errors that belong to no call. Above all, a publish that lacks permission gets no answer,
 // and only this error names its subject.
 //
@@ -225,11 +239,14 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		text := err.Error()
 		optional := []string{"API." + directGet, streamview.UserInfoSubject, streamview.TestToken}
+		if c.config.Stream.Name == route.AnyStream {
+			optional = append(optional, `"$JS.`) // the lookups report their own failures
+		}
 		if slices.ContainsFunc(optional, func(subject string) bool { return strings.Contains(text, subject) }) {
 			return
 		}
 		c.denied.Store(&text)
-		c.causes.permission.Fault("NATS denies a permission", "error", err, "remedy", grantPermission)
+		c.causes.permission.Fault("NATS denies a permission", "error", err, "remedy", adviseDenied(text))
 		return
 	}
 	c.reported.Store(&err)

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"encoding/json"
@@ -77,6 +78,7 @@ func (e *DeniedError) Error() string { return e.Text }
 func (c *Client) sendRequest(ctx context.Context, question *nats.Msg) (_ *nats.Subscription, err error) {
 	subject, inbox := question.Subject, c.nc.NewInbox()
 	question.Reply = inbox
+	earlier := c.nc.LastError()
 	replies, err := c.nc.SubscribeSync(inbox)
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", inbox, err)
@@ -96,10 +98,26 @@ func (c *Client) sendRequest(ctx context.Context, question *nats.Msg) (_ *nats.S
 	// Source: generateJSMappingTable in nats-server's server/jetstream_api.go.
 	mapped := strings.Replace(subject, c.api, "$JS.API.", 1)
 	needed := append([]string{subject, mapped, inbox}, question.Header.Values(streamview.TraceDestHeader)...)
-	if err := denied(c.nc.LastError(), needed...); err != nil {
-		return nil, err
+	// An earlier denial stays the last error after the permission is granted.
+	if last := c.nc.LastError(); !errors.Is(last, earlier) {
+		if err := denied(last, needed...); err != nil {
+			return nil, cmp.Or(c.checkInbox(ctx, inbox), err)
+		}
 	}
 	return replies, nil
+}
+
+// checkInbox returns a *DeniedError if the client may not subscribe to the inbox. The denial of a request hides that.
+func (c *Client) checkInbox(ctx context.Context, inbox string) error {
+	replies, err := c.nc.SubscribeSync(inbox)
+	if err != nil {
+		return fmt.Errorf("subscribe to %s: %w", inbox, err)
+	}
+	defer func() { _ = replies.Unsubscribe() }()
+	if err := c.nc.FlushWithContext(ctx); err != nil {
+		return fmt.Errorf("subscribe to %s: %w", inbox, err)
+	}
+	return denied(c.nc.LastError(), inbox)
 }
 
 // ask sends a request and returns its answer, or a *DeniedError.

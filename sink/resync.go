@@ -317,7 +317,7 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 		if behind {
 			ch.Flush()
 			behind = false
-			if ch.cut(ctx) {
+			if ch.client.isLinkCut(ctx, ch.tryLink) {
 				ch.do(func(w *window.Window) { w.Cut(suspect) })
 			}
 		}
@@ -329,11 +329,12 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 	return ctx.Err() == nil, context.Cause(ctx)
 }
 
-// cut reports whether nothing gets through to the stream behind what was published, although the server has
+// isLinkCut reports whether nothing gets through to the stream behind what was published, although the server has
 // taken all of that. If it hasn't, the link is at fault, and not the event.
-func (ch *Chain) cut(ctx context.Context) bool {
-	conn, published := ch.client.wire.dialed.Load(), time.Now()
-	return ch.tryLink(ctx) != nil && conn.took(published)
+func (c *Client) isLinkCut(ctx context.Context, tryLink func(context.Context) error) bool {
+	conn := c.wire.dialed.Load()
+	published := time.Now()
+	return tryLink(ctx) != nil && conn.took(published)
 }
 
 // tryLink checks that a request gets through to the stream. It crosses the same leaf nodes as the events, and none of their
@@ -520,9 +521,9 @@ func (c *Client) explain(err error) error {
 	breakage, isBroken := errors.AsType[*window.Breakage](err)
 	switch denied, landing := c.denied.Load(), c.Landing(); {
 	case denied != nil && isBroken && breakage.Reason == window.Unstored: // the window's own text only guesses at the cause
-		return &fault.Error{What: "NATS denies a permission: " + *denied, Remedy: grantPermission, Cause: err}
+		return &fault.Error{What: "NATS denies a permission: " + *denied, Remedy: adviseDenied(*denied), Cause: err}
 	case denied != nil:
-		return &fault.Error{What: fmt.Sprintf("%s (%s)", err, *denied), Remedy: grantPermission, Cause: err}
+		return &fault.Error{What: fmt.Sprintf("%s (%s)", err, *denied), Remedy: adviseDenied(*denied), Cause: err}
 	case isBroken && breakage.Reason == window.Shifted && time.Now().Before(landing):
 		return &fault.Error{What: err.Error(), Remedy: fault.AwaitPause(landing), Cause: err}
 	}

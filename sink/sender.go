@@ -33,6 +33,13 @@ type Sender interface {
 	Interrupted() (since time.Time, why error)
 }
 
+// SessionSender is a Sender with the state that a session reports, or hands on to the next one.
+type SessionSender interface {
+	Sender
+	Trial() window.Trial
+	SharedSubject() string
+}
+
 // senderListener adds the methods for streams that the relay doesn't own. Of Listener, these need only Rejected and Resync.
 type senderListener interface {
 	Listener
@@ -48,8 +55,13 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
-// NewSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
+// NewSender is NewSessionSender.
 func (c *Client) NewSender(from Origin, listener senderListener) Sender {
+	return c.NewSessionSender(from, listener)
+}
+
+// NewSessionSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
+func (c *Client) NewSessionSender(from Origin, listener senderListener) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener)
 	}

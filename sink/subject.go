@@ -60,6 +60,37 @@ func (b *builder) joinTokens() {
 	}
 }
 
+// makePattern returns the subject that was just built, with wildcards in place of the aggregate id. A column that gives
+// several tokens can contain that id, too.
+func (b *builder) makePattern(subject string) string {
+	var tokens []string
+	for i, token := range b.config.Subject {
+		isAggregateID := b.columns[i] == &b.event.AggregateID
+		if !isAggregateID && !(token.Rest && len(b.event.AggregateID) > 0) {
+			continue
+		}
+		if tokens == nil {
+			tokens = strings.Split(subject, ".")
+		}
+		if !token.Rest {
+			tokens[i] = "*"
+			continue
+		}
+		parts := bytes.Split(*b.columns[i], dot)
+		id := bytes.Split(b.event.AggregateID, dot)
+		for at := len(parts) - len(id); at >= 0; at-- {
+			if slices.EqualFunc(parts[at:at+len(id)], id, bytes.Equal) {
+				copy(tokens[i+at:], slices.Repeat([]string{"*"}, len(id)))
+				break
+			}
+		}
+	}
+	if tokens == nil {
+		return subject
+	}
+	return strings.Join(tokens, ".")
+}
+
 var dot = []byte(".")
 
 const upperHex = "0123456789ABCDEF"

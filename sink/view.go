@@ -4,22 +4,41 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
 )
 
 // View returns a reader of the configured stream for the operator's commands. It is valid until Close.
 func (c *Client) View() *streamview.Stream {
-	return streamview.New(c.nc, c.api, c.config.Stream.Name, c.callForView, c.sendForView)
+	view := streamview.New(c.nc, c.api, c.config.Stream.Name, c.callForView, c.sendForView)
+	view.IgnoresInterest = c.config.IgnoresInterest
+	return view
 }
 
-// callForView is a streamview.CallFunc.
+// callForView is a streamview.CallFunc. It applies route.MarkUnreadable to the failures that waiting won't end.
 func (c *Client) callForView(ctx context.Context, request, body string, answer any) error {
+	conn := c.wire.dialed.Load()
 	err := c.call(ctx, request, body, answer)
-	if denied, ok := errors.AsType[*DeniedError](err); ok {
-		return fmt.Errorf("%w: grant %s to the relay's user, as deploy/nats/permissions.conf does", streamview.ErrDenied, denied.Subject)
+	denied, isDenied := errors.AsType[*DeniedError](err)
+	switch {
+	case err == nil:
+		c.apiAnsweredOn.Store(conn)
+	case isDenied && strings.HasPrefix(denied.Subject, c.config.InboxPrefix+"."): // no ack would arrive either
+		return &fault.Error{What: "NATS denies subscribing to replies on " + c.config.InboxPrefix + ".>", Remedy: grantInbox, Cause: streamview.ErrDenied}
+	case isDenied:
+		return route.MarkUnreadable(fmt.Errorf("%w: grant %s to the relay's user", streamview.ErrDenied, denied.Subject))
+	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
+		return route.MarkUnreadable(err)
+	case errors.Is(err, nats.ErrNoResponders) && c.apiAnsweredOn.Load() != conn: // otherwise a leaf node has lost its hub
+		return route.MarkUnreadable(err)
+	case errors.Is(err, context.DeadlineExceeded) && c.config.IgnoresInterest && c.apiAnsweredOn.Load() != conn && c.Connected():
+		return route.MarkUnreadable(err) // a hub denies by silence, and no event depends on the answer
 	}
 	return err
 }

@@ -114,6 +114,7 @@ func (e *environment) config(f *faults) Config {
 		r.Table.Columns.First = event.TableName{Schema: r.Table.Schema, Table: r.Table.Name}
 	}
 	to := e.nats(f)
+	to.IgnoresInterest = read(f, e.OnNoConsumer, oneOf("wait", "publish")) == "publish"
 	isAny, ignored := e.readStreamMode(f)
 	if to.Stream, c.Ignored = e.stream(f), ignored; isAny {
 		to.Stream.Name = route.AnyStream

@@ -64,6 +64,7 @@ type environment struct {
 	NatsInboxPrefix       text `split_words:"true" default:"_INBOX_outbox" desc:"prefix of reply subjects, for restricted accounts"`
 	Stream                text `group:"Stream" main:"true" split_words:"true" default:"EVENTS" desc:"name of the stream"`
 	StreamMode            text `split_words:"true" default:"own" desc:"own: one stream that only this relay publishes to; any: whichever streams have the subjects, which others may share"`
+	OnNoConsumer          text `split_words:"true" default:"wait" desc:"with OUTBOX_STREAM_MODE=any, for an event that no consumer of a stream with interest retention wants: wait for one, or publish, and the stream drops it"`
 	StreamCreate          text `split_words:"true" default:"true" desc:"create the stream if it is missing"`
 	StreamSubjects        text `split_words:"true" desc:"comma-separated subjects of the stream, if the subject is a column; unset: those of the existing stream"`
 	StreamExclusive       text `split_words:"true" default:"false" desc:"only the relay publishes to the stream: send at full speed even if it has other subjects"`

@@ -60,6 +60,8 @@ const (
 	// StreamLostRemedy is for a stream that is missing, or lacks the checkpoint's message.
 	StreamLostRemedy = "check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM; if they are right, restore the stream, " +
 		"or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
+	// RestartRepeats ends the remedy for an event that waits for its stream.
+	RestartRepeats = "a restart repeats the events that have overtaken the waiting one"
 	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.
 	RemoveRelay = "remove the relay as in docs/operating.md#removing-the-relay"
 )

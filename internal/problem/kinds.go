@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 )
 
@@ -129,7 +130,8 @@ var (
 var (
 	EventWaits = declare(Kind{Name: "event_waits", Effect: DelaysTable, DescribedByAttr: true,
 		Message: "an event waits for its stream, and so do the later ones of its aggregate", Ended: "no more events wait for their stream",
-		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or set the event aside with `outbox-relay park ID`"})
+		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or set the event aside with `outbox-relay park ID`; " +
+			fault.RestartRepeats})
 	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
 		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
 		Remedy: "outbox-relay migrate"})

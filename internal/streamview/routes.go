@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -19,7 +20,7 @@ type Lookup struct {
 }
 
 type lookedUp struct {
-	stream *route.Stream // also set with an error, as far as it was read
+	stream *route.Stream // nil if err is set
 	err    error
 }
 
@@ -44,24 +45,53 @@ func (l *Lookup) ListNames(ctx context.Context, pattern string) ([]string, error
 	return answer.Streams, nil
 }
 
-// FindStream returns the stream that has the subject, or route.ErrNoStream.
-func (l *Lookup) FindStream(ctx context.Context, subject string) (*route.Stream, error) {
+// FindStreams returns the stream that has the subject or, if none has, those that it has reached by one of the mappings.
+// If there is none, the error is route.ErrNoStream.
+func (l *Lookup) FindStreams(ctx context.Context, subject string, mappings []route.Mapping) ([]*route.Stream, error) {
 	for _, known := range l.streams {
-		if known.stream.Has(subject) {
-			return known.stream, known.err
+		if known.err == nil && known.stream.Has(subject) {
+			return []*route.Stream{known.stream}, nil
 		}
 	}
-	switch names, err := l.ListNames(ctx, subject); {
-	case err != nil:
-		return nil, err
-	case len(names) == 0:
-		return nil, route.ErrNoStream
-	default:
-		return l.ReadStream(ctx, names[0]) // the streams of an account can't overlap
+	mappings = slices.DeleteFunc(slices.Clone(mappings), func(m route.Mapping) bool { return !route.MatchesAny([]string{m.Subject}, subject) })
+	pattern := subject
+	if len(mappings) > 0 { // one request serves all aggregates
+		pattern = mappings[0].Subject
 	}
+	names, err := l.ListNames(ctx, pattern)
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		stream, err := l.ReadStream(ctx, name)
+		if err != nil {
+			return nil, err
+		}
+		if stream.Has(subject) { // the streams of an account can't overlap
+			return []*route.Stream{stream}, nil
+		}
+	}
+	return l.readMapped(ctx, mappings)
 }
 
-// ReadStream returns a stream's settings. Those of a stream that the account doesn't have are empty: it may be another account's.
+func (l *Lookup) readMapped(ctx context.Context, mappings []route.Mapping) (streams []*route.Stream, _ error) {
+	for _, m := range mappings {
+		switch stream, err := l.ReadStream(ctx, m.Stream); {
+		case err == nil:
+			streams = append(streams, stream)
+		case !errors.Is(err, route.ErrNotInAccount):
+			return nil, err
+		case m.IsRemote:
+			streams = append(streams, &route.Stream{Name: m.Stream, Unreadable: err})
+		}
+	}
+	if len(streams) == 0 {
+		return nil, route.ErrNoStream
+	}
+	return streams, nil
+}
+
+// ReadStream returns a stream's settings, or an error such as route.ErrNotInAccount.
 func (l *Lookup) ReadStream(ctx context.Context, name string) (*route.Stream, error) {
 	known, isKnown := l.streams[name]
 	if !isKnown {
@@ -73,29 +103,36 @@ func (l *Lookup) ReadStream(ctx context.Context, name string) (*route.Stream, er
 
 func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 	info, err := s.Info(ctx)
+	if errors.Is(err, jetstream.ErrStreamNotFound) {
+		return nil, route.ErrNotInAccount
+	}
+	if err != nil {
+		return nil, err
+	}
 	c := info.Config
 	found := &route.Stream{Name: s.Name, Subjects: c.Subjects, NoAck: c.NoAck, AllowsTTL: c.AllowMsgTTL, MaxMsgSize: int(c.MaxMsgSize),
-		NeedsInterest: c.Retention == jetstream.InterestPolicy}
+		NeedsInterest: c.Retention == jetstream.InterestPolicy && !s.IgnoresInterest}
 	if t := c.SubjectTransform; t != nil {
 		found.Transform = route.Transform{Source: t.Source, Destination: t.Destination}
 	}
-	switch {
-	case errors.Is(err, jetstream.ErrStreamNotFound):
-		return found, nil
-	case err != nil, !found.NeedsInterest:
-		return found, err
+	if found.NeedsInterest {
+		found.Filters, found.FiltersErr = s.ListFilters(ctx)
 	}
-	found.Filters, err = s.ListFilters(ctx)
-	return found, err
+	return found, nil
 }
 
-// ListFilters returns the filters of all consumers whose servers are running.
+// ListFilters returns the filters of the consumers. If some can't be read, it returns the others' with an error.
 func (s *Stream) ListFilters(ctx context.Context) (filters []string, err error) {
-	consumers, _, err := s.listConsumers(ctx)
+	consumers, isComplete, err := s.listConsumers(ctx)
+	if err == nil && !isComplete {
+		err = fmt.Errorf("only %d consumers of stream %s were listed", len(consumers), s.Name)
+	}
 	for _, consumer := range consumers {
-		if !consumer.Missing {
-			filters = append(filters, consumer.filters()...)
+		if consumer.Missing {
+			err = fmt.Errorf("the servers of consumer %s don't answer", consumer.Name)
+			continue
 		}
+		filters = append(filters, consumer.filters()...)
 	}
 	return filters, err
 }

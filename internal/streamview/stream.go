@@ -30,6 +30,8 @@ type CallFunc func(ctx context.Context, request, body string, answer any) error
 // Stream reads one stream. Only its requests for single messages are safe for concurrent use.
 type Stream struct {
 	Name string
+	// IgnoresInterest makes a Lookup treat interest retention like any other (OUTBOX_ON_NO_CONSUMER=publish).
+	IgnoresInterest bool
 
 	conn *nats.Conn
 	api  string // the prefix of the API's subjects

@@ -1,14 +1,9 @@
 package window
 
 import (
-	"fmt"
-
+	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox/event"
 )
-
-// fatalCuts is how often an event must have cut the way to the stream before it counts as one that can't be
-// stored.
-const fatalCuts = 3
 
 // Trial says how the first event has fared when it was sent alone. Something on the way to the stream may
 // not take an event, and say so to nobody: a leaf node's hub with a lower max_payload closes the link of the
@@ -20,6 +15,10 @@ type Trial struct {
 	Event    string // id of its message; empty: no event is on trial
 	Failures int    // how often it was neither stored nor refused
 	Cuts     int    // how often nothing got through behind it, although something did just before
+
+	// LongSubject is the length of a subject at which the server has closed the connection, or 0.
+	// It is used only with OUTBOX_STREAM_MODE=any.
+	LongSubject int
 }
 
 // failed records that the first event was sent alone, and no answer has come.
@@ -55,21 +54,16 @@ func (w *Window) Cut(id string) {
 		return
 	}
 	w.trial.Cuts++
-	if first := w.Suspect(); first != nil && w.trial.Cuts >= fatalCuts {
-		w.queue.at(w.queue.head).refusal = w.trial.verdict(first)
+	if first := w.Suspect(); first != nil && w.trial.Cuts >= route.FatalCuts {
+		w.queue.at(w.queue.head).refusal = route.DescribeCuts(w.trial.Cuts, first.Size())
 	}
 }
 
 // Condemned returns why the event can't be stored, if earlier sessions have found that out; empty: they
 // haven't.
 func (w *Window) Condemned(e *event.Event) string {
-	if w.trial.Cuts < fatalCuts || w.trial.Event != e.MessageID() {
+	if w.trial.Cuts < route.FatalCuts || w.trial.Event != e.MessageID() {
 		return ""
 	}
-	return w.trial.verdict(e)
-}
-
-func (t Trial) verdict(e *event.Event) string {
-	return fmt.Sprintf("the connection to the stream was cut each of the %d times that the event was sent alone, with %d bytes: "+
-		"a server on the route, such as the hub of a leaf node, may accept less (max_payload)", t.Cuts, e.Size())
+	return route.DescribeCuts(w.trial.Cuts, e.Size())
 }

@@ -2,11 +2,9 @@
 package route
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 )
 
@@ -21,35 +19,6 @@ const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and 
 var ErrNoStream = &fault.Error{What: "no stream has the subject",
 	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, " +
 		"or add the subject to the stream that its consumers read"}
-
-// Stream has the settings of a stream that decide what becomes of a message. It isn't changed once it is read.
-type Stream struct {
-	Name       string
-	Subjects   []string
-	Transform  Transform
-	NoAck      bool
-	AllowsTTL  bool
-	MaxMsgSize int // in bytes; below 1: it has no limit of its own
-	// NeedsInterest says that the stream acknowledges and drops a message that matches none of Filters, which are those of its consumers.
-	NeedsInterest bool
-	Filters       []string
-}
-
-// Has reports whether the subject is among the stream's.
-func (s *Stream) Has(subject string) bool { return MatchesAny(s.Subjects, subject) }
-
-// Check returns why a message on the subject must not be sent to the stream at present, or nil.
-func (s *Stream) Check(subject string) error {
-	switch {
-	case s.NoAck:
-		return &fault.Error{What: fmt.Sprintf("stream %s has no_ack, so the relay would never know what is stored", s.Name),
-			Remedy: "remove that setting: `" + quote.StreamCommand("edit", s.Name, "--force --ack") + "`"}
-	case s.NeedsInterest && !MatchesAny(s.Filters, s.Transform.Apply(subject)):
-		return &fault.Error{What: fmt.Sprintf("stream %s has interest retention and no consumer for the subject, so it would drop the message", s.Name),
-			Remedy: "start the service that consumes it, or create its consumer"}
-	}
-	return nil
-}
 
 // MatchesAny reports whether one of the patterns matches the subject. If the subject has wildcards, that pattern must match all that they do.
 func MatchesAny(patterns []string, subject string) bool {

@@ -2,9 +2,12 @@ package detect
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/config"
@@ -14,6 +17,7 @@ import (
 const (
 	natsVariable     = "OUTBOX_NATS_URL"
 	modeVariable     = "OUTBOX_STREAM_MODE"
+	consumerVariable = "OUTBOX_ON_NO_CONSUMER"
 	streamVariable   = "OUTBOX_STREAM"
 	subjectsVariable = "OUTBOX_STREAM_SUBJECTS"
 )
@@ -58,6 +62,7 @@ func (s *survey) chooseStreams(template string, subjects []string) {
 	}
 	if strings.EqualFold(s.chooseValue(modeVariable, mode), "any") { // which ignores the other variables of the stream
 		s.warn("with %s=any, %s", modeVariable, s.describeAnyCosts())
+		s.chooseOnNoConsumer(targets)
 		return
 	}
 	var patterns guess
@@ -73,6 +78,28 @@ func (s *survey) chooseStreams(template string, subjects []string) {
 	case sign != "":
 		s.warn("the stream may have other publishers: %s. They would slow the relay down, or stop it. If there are any, %s", sign, route.SetAny)
 	}
+}
+
+// chooseOnNoConsumer asks what becomes of events that a stream with interest retention would drop.
+func (s *survey) chooseOnNoConsumer(targets []*stream) {
+	byInterest := listStreams(filter(targets, func(st *stream) bool { return st.Config.Retention == jetstream.InterestPolicy }))
+	var g guess
+	if byInterest != "" {
+		g = guess{value: "wait", reason: "no event is dropped before its consumer exists", optional: true, check: checkOnNoConsumer,
+			question: "Stream " + byInterest + " has interest retention, so it drops an event that no consumer wants. " +
+				"Shall the relay wait for a consumer, which soon stops all events, or publish as a poller does: wait or publish?"}
+	}
+	if strings.EqualFold(s.chooseValue(consumerVariable, g), "wait") && byInterest != "" {
+		s.warn("stream %s has interest retention: an event that no consumer wants waits, and soon stops all others. If you have such events, %s",
+			byInterest, route.SetPublish)
+	}
+}
+
+func checkOnNoConsumer(answer string) error {
+	if answer != "wait" && answer != "publish" {
+		return errors.New("answer wait or publish")
+	}
+	return nil
 }
 
 // findOwnObstacle returns why the relay can't have the rows' streams as its own; empty if it can.

@@ -107,11 +107,11 @@ func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (stream
 // isAny reports whether the streams are the application's. Dev then creates, changes and watches none.
 func (s *stream) isAny() bool { return s.config.Stream.Name == route.AnyStream }
 
-// inspectAny looks for signs of production in the streams that can get events.
+// inspectAny looks for signs of production in the streams that can get events, as far as they can be read.
 func (s *stream) inspectAny(ctx context.Context) (streamState, error) {
 	found := streamState{isTaken: true}
-	names, err := s.client.Takers(ctx, cmp.Or(s.config.Stream.Subjects, streamview.AnySubject))
-	if err != nil {
+	names, err := s.client.View().NewLookup().ListNames(ctx, cmp.Or(s.config.Stream.Subjects, streamview.AnySubject))
+	if route.IsTransient(err) {
 		return found, absentError{err}
 	}
 	for _, name := range names {

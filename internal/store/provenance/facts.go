@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -29,6 +30,8 @@ type Facts struct {
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
 	Streams []string `json:"streams,omitempty"`
+	// Mappings are the subjects that have reached one of these streams without being known as its own, the latest last.
+	Mappings []route.Mapping `json:"mappings,omitempty"`
 	// Publisher is about other publishers in a stream of the relay's own; nil: none was ever seen.
 	Publisher *Publisher `json:"publisher,omitempty"`
 	// Blockage and Sightings are the relay's observations for commands on other machines: see observations.go.

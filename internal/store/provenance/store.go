@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -123,21 +124,33 @@ func (r *Record) NoteRepaired(ctx context.Context) error {
 	return r.store(ctx, Facts{Repaired: r.Now.At})
 }
 
-// maxStreams bounds Facts.Streams, which is part of the checkpoint's row.
-const maxStreams = 100
+// These bound Facts.Streams and Facts.Mappings, which are part of the checkpoint's row.
+const (
+	maxStreams  = 100
+	MaxMappings = 500
+)
 
-// NoteStreams records that these streams have acknowledged events.
-func (r *Record) NoteStreams(ctx context.Context, names []string) error {
-	known := len(r.Streams)
+// NoteStreams records that these streams have acknowledged events, some of them by these mappings.
+func (r *Record) NoteStreams(ctx context.Context, names []string, mappings []route.Mapping) error {
+	known := len(r.Streams) + len(r.Mappings)
+	charset := r.tables.Columns.Charset
 	for _, name := range names {
-		if !slices.Contains(r.Streams, name) && r.tables.Columns.Charset.CanStore([]byte(name)) {
+		if !slices.Contains(r.Streams, name) && charset.CanStore([]byte(name)) {
 			r.Streams = append(r.Streams, name)
 		}
 	}
-	if len(r.Streams) == known || !r.CanStore {
+	for _, m := range mappings {
+		if !slices.Contains(r.Mappings, m) && charset.CanStore([]byte(m.Subject+m.Stream)) {
+			r.Mappings = append(r.Mappings, m)
+		}
+	}
+	if len(r.Streams)+len(r.Mappings) == known || !r.CanStore {
 		return nil
 	}
-	return r.store(ctx, Facts{Streams: r.Streams[max(0, len(r.Streams)-maxStreams):]})
+	return r.store(ctx, Facts{
+		Streams:  r.Streams[max(0, len(r.Streams)-maxStreams):],
+		Mappings: r.Mappings[max(0, len(r.Mappings)-MaxMappings):],
+	})
 }
 
 // NoteOtherStreams records that the rows up to the next start may have gone to any stream, so that verify doesn't miss their messages.

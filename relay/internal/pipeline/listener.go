@@ -27,7 +27,7 @@ func (p *publisher) Stored(s window.Stored) {
 
 // StoredIn is Stored for a stream that the relay doesn't own. The checkpoint has no sequence then.
 func (p *publisher) StoredIn(stream string, s window.Stored) {
-	p.streamJournal.NoteStream(stream)
+	p.streamJournal.NoteStream(stream, s.Mapping)
 	p.reportStored(stream, s)
 	p.tracker.Stored(s.Index, 0, true)
 }

@@ -9,6 +9,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/store/skipped"
@@ -29,7 +30,7 @@ type Sender interface {
 	LargestEvent() int
 }
 
-// Listener is the side of the pipeline that sink.Client.NewSender needs.
+// Listener is the side of the pipeline that sink.Client.NewSessionSender needs.
 type Listener = *publisher
 
 // The pipeline runs no statement itself. It uses these interfaces, which must be safe for concurrent use. If ctx ends
@@ -61,8 +62,8 @@ type StreamJournal interface {
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records the subject of their own on which others publish; empty: they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
-	// NoteStream has it recorded that a stream has acknowledged an event. It doesn't wait for that.
-	NoteStream(name string)
+	// NoteStream has it recorded that a stream has acknowledged an event, and by which mapping, if any. It doesn't wait for that.
+	NoteStream(name string, mapping *route.Mapping)
 	// WhileClaimed runs read, and then returns an error if another session has claimed the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }

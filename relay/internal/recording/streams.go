@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/endpoints"
 )
@@ -12,34 +13,47 @@ import (
 // streamNames collects the streams that acknowledge events, if the relay owns none. The commands find them in the checkpoint's facts, also
 // when the rows are deleted. Safe for concurrent use.
 type streamNames struct {
-	mu       sync.Mutex
-	names    []string // of this session
-	recorded int      // how many of them the facts have; only the recorder uses it
+	mu sync.Mutex
+	// names and mappings are those of this session. They only grow.
+	names     []string
+	mappings  []route.Mapping
+	isMapping map[route.Mapping]bool
+	// recorded is how many of both the facts have. Only the recorder uses it.
+	recorded int
 }
 
-// NoteStream adds a stream, which is recorded before the outcome of its event.
-func (r *Recorder) NoteStream(name string) {
+// NoteStream adds a stream, and a mapping unless that is nil. Both are recorded before the outcome of their event.
+func (r *Recorder) NoteStream(name string, mapping *route.Mapping) {
 	s := &r.streams
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.names, name) {
 		s.names = append(s.names, name)
 	}
+	if mapping == nil || len(s.mappings) >= provenance.MaxMappings || s.isMapping[*mapping] {
+		return
+	}
+	if s.isMapping == nil {
+		s.isMapping = map[route.Mapping]bool{}
+	}
+	s.isMapping[*mapping] = true
+	s.mappings = append(s.mappings, *mapping)
 }
 
 func (s *streamNames) write(ctx context.Context, db *endpoints.Database) error {
 	s.mu.Lock()
 	names := s.names
+	mappings := s.mappings
 	s.mu.Unlock()
-	if len(names) == s.recorded {
+	if len(names)+len(mappings) == s.recorded {
 		return nil
 	}
 	facts, err := provenance.Read(ctx, db.SQL, db.Table)
 	if err == nil {
-		err = facts.NoteStreams(ctx, names)
+		err = facts.NoteStreams(ctx, names, mappings)
 	}
 	if err == nil {
-		s.recorded = len(names)
+		s.recorded = len(names) + len(mappings)
 	}
 	return err
 }

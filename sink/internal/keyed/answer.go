@@ -1,11 +1,12 @@
 package keyed
 
 import (
-	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/sink/window"
 )
 
@@ -18,7 +19,8 @@ const codeIDInProcess, codeTTLDisabled = 10158, 10166
 var (
 	// ErrSilence says that a copy got no answer.
 	ErrSilence      = fmt.Errorf("no answer from a stream for %s", answerWait)
-	errNoResponders = errors.New("no stream listens on the subject at present")
+	errNoResponders = &fault.Error{What: "no stream listens on the subject at present",
+		Remedy: "check that a stream has the subject, and that its servers and any leaf node on the way are running"}
 )
 
 // RefusedError is an answer that neither stores a message nor rules that out.
@@ -36,11 +38,21 @@ func (e *RefusedError) Error() string {
 
 // Stored is an event that a stream has. The zero value is none.
 type Stored struct {
-	Message   *Message
-	Stream    string
-	Sequence  uint64
-	Sent      time.Time // of its latest copy; zero: an earlier session has stored it
-	duplicate bool
+	Message  *Message
+	Stream   string
+	Sequence uint64
+	Sent     time.Time // of its latest copy; zero: an earlier session has stored it
+	// Mapping is nil if the stream is known to have the message's subject.
+	Mapping *route.Mapping
+}
+
+// ack is an answer with a sequence.
+type ack struct {
+	stream      string
+	sequence    uint64
+	isDuplicate bool
+	// isOfLatestCopy says that the latest copy is the one that got the sequence.
+	isOfLatestCopy bool
 }
 
 type keyInStream struct {
@@ -57,91 +69,136 @@ func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 	switch en := w.find(to.Number); {
 	case en == nil, en.state == refused, en.uncheckedAck != nil, to.Round <= en.renamed, to.Round > en.copies:
 	case a.Code == 0 && a.Sequence > 0:
-		return w.takeAck(en, a, now)
+		return w.takeAck(en, to.Round, a, now)
 	case en.state != sent, to.Round != en.copies:
 	case route.IsFinalRefusal(a.Code, a.Text), a.Code == codeTTLDisabled:
-		en.state, en.cause = refused, &RefusedError{string(a.Stream), a.Text, a.Code}
+		en.noteAnswered()
+		en.becomeRefused(&RefusedError{string(a.Stream), a.Text, a.Code})
 	default:
-		en.retryLater(&RefusedError{string(a.Stream), a.Text, a.Code}, now)
+		en.noteAnswered()
+		w.retryLater(en, &RefusedError{string(a.Stream), a.Text, a.Code}, now)
 	}
 	return Stored{}
 }
 
-func (w *Window) takeAck(en *entry, a window.Ack, now time.Time) Stored {
-	s := Stored{Message: &en.message, Stream: en.stream, Sequence: a.Sequence, Sent: en.sentAt, duplicate: a.Duplicate}
-	if a.Duplicate && en.copies == 1 {
-		s.Sent = time.Time{}
+func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Time) Stored {
+	en.noteAnswered()
+	a := ack{sequence: answer.Sequence, isDuplicate: answer.Duplicate, isOfLatestCopy: round == en.copies && !answer.Duplicate}
+	if s := en.expected.named(string(answer.Stream)); s != nil {
+		return w.accept(en, a, s, en.mayBeDropped && !a.isOfLatestCopy, now)
 	}
-	if string(a.Stream) != en.stream {
-		s.Stream = string(a.Stream)
-		en.uncheckedAck = new(s)
-		w.routes.forget(en.stream)
-		w.becomeUnrouted(en)
-		return Stored{}
-	}
-	w.heard[s.Stream] = progress{now, en.sentAt}
-	return w.accept(en, s)
+	a.stream = string(answer.Stream)
+	en.uncheckedAck = new(a)
+	en.foundNoStream = false
+	w.markStale(en.expected) // the lane's other events would go to the unchecked stream, too
+	w.becomeWaiting(en).hasNewAck = true
+	w.hasQuestions = true
+	return Stored{}
 }
 
-// accept finishes an acknowledged event, unless its message is older than that of its key's previous event. A restarted NATS forgets the
-// ids of consumed messages only, so the aggregate would end as 1 2 3 1. With another id, the event is stored again after that one.
-func (w *Window) accept(en *entry, s Stored) Stored {
-	if m := &en.message; m.Index < uint64(w.earlier.Events) && m.Event.Position.Commit < w.earlier.End {
-		at := keyInStream{en.key, s.Stream}
-		if previous := w.sequences[at]; s.duplicate && s.Sequence < previous && en.suffix != previous {
-			w.sendWithSuffix(en, previous)
-			return Stored{}
-		}
-		w.sequences[at] = s.Sequence
-	} else if en.number == w.head && w.sequences != nil { // no later event can repeat
-		w.earlier, w.sequences = window.InTransit{}, nil
+// accept finishes an acknowledged event, unless it must be stored again with another id. isUnchecked says that nobody has
+// checked the consumers before the stored copy was sent: a stream with interest retention may have dropped it and kept its id.
+func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
+	w.heard[s.Name] = progress{now, en.sentAt}
+	mapping := w.noteAck(en, s, now)
+	if isUnchecked && s.NeedsInterest {
+		w.sendWithSuffix(en, max(a.sequence, en.suffix+1))
+		return Stored{}
+	}
+	if previous, isBehind := w.noteSequence(en, a, s.Name); isBehind {
+		w.sendWithSuffix(en, previous)
+		return Stored{}
 	}
 	w.finish(en)
-	return s
+	if en.hasFailed {
+		w.releaseFollowers(en, now)
+	}
+	stored := Stored{Message: &en.message, Stream: s.Name, Sequence: a.sequence, Sent: en.sentAt, Mapping: mapping}
+	if a.isDuplicate && en.copies == 1 {
+		stored.Sent = time.Time{}
+	}
+	return stored
+}
+
+// mayRepeat reports whether an earlier session may have sent the event.
+func (w *Window) mayRepeat(en *entry) bool {
+	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
+}
+
+// noteSequence reports whether the event's message is older than that of its key's previous event. A restarted NATS forgets the
+// ids of consumed messages only, so the aggregate would end as 1 2 3 1.
+func (w *Window) noteSequence(en *entry, a ack, stream string) (previous uint64, isBehind bool) {
+	if !w.mayRepeat(en) {
+		if en.number == w.head { // no later event can repeat
+			w.earlier = window.InTransit{}
+			w.sequences = nil
+		}
+		return 0, false
+	}
+	at := keyInStream{en.key, stream}
+	previous = w.sequences[at]
+	if a.isDuplicate && a.sequence < previous && en.suffix != previous {
+		return previous, true
+	}
+	w.sequences[at] = a.sequence
+	return previous, false
 }
 
 func (w *Window) sendWithSuffix(en *entry, suffix uint64) {
-	en.suffix, en.renamed = suffix, en.copies
-	w.dispatch(en)
+	en.suffix = suffix
+	en.renamed = en.copies
+	en.mayBeDropped = false
+	w.becomeReady(en)
 }
 
 // NoResponders takes the server's notice that nobody has got a copy. The stream may come back with other settings.
 func (w *Window) NoResponders(to window.Reply, now time.Time) {
 	if en := w.find(to.Number); en != nil && en.state == sent && to.Round == en.copies {
-		w.routes.forget(en.stream)
-		en.retryLater(errNoResponders, now)
+		w.retryUnanswered(en, errNoResponders, now)
 	}
+}
+
+func (w *Window) retryUnanswered(en *entry, cause error, now time.Time) {
+	w.markStale(en.expected)
+	en.noteUnanswered()
+	w.retryLater(en, cause, now)
 }
 
 // Tick ends the attempts whose answers are overdue. Copies that were sent before arrived have reached the server, or are lost. A copy gets
 // more time while it is on its way, and while its stream still answers earlier ones.
 func (w *Window) Tick(now, arrived time.Time) {
-	isAnyMissing := false
 	for _, en := range w.entries {
-		if en == nil {
-			continue
-		}
-		isAnyMissing = isAnyMissing || en.lacksStream()
-		switch heard := w.heard[en.stream]; {
-		case en.state != sent:
+		switch {
+		case en == nil, en.state != sent:
 		case en.sentAt.After(arrived):
-			en.due = now.Add(answerWait)
-		case now.After(en.due) && (heard.sentAt.After(en.sentAt) || now.Sub(heard.at) > answerWait):
-			en.retryLater(ErrSilence, now)
+			en.answerDue = now.Add(answerWait)
+		case now.After(en.answerDue) && !w.isStreamBehind(en, now):
+			w.retryUnanswered(en, ErrSilence, now)
 		}
 	}
-	if r := &w.routes; !isAnyMissing && now.Sub(r.lastParked) > streamWait {
-		r.missingSince = time.Time{}
-	}
+	w.endStreamWait(now)
 }
 
-// Disconnect ends every attempt. It forgets the streams, since a restart of NATS removes those in memory.
+// isStreamBehind reports whether a stream of the event is still answering copies that were sent before the event's.
+func (w *Window) isStreamBehind(en *entry, now time.Time) bool {
+	return slices.ContainsFunc(en.expected, func(s *route.Stream) bool {
+		heard := w.heard[s.Name]
+		return !heard.sentAt.After(en.sentAt) && now.Sub(heard.at) <= answerWait
+	})
+}
+
+// Disconnect ends every attempt. All streams need a lookup, since a restart of NATS removes those in memory.
 func (w *Window) Disconnect(cause error, now time.Time) {
-	w.routes = routes{aliases: w.routes.aliases, missing: map[string]absence{}}
+	w.markStale(w.streams)
+	w.missingSince = time.Time{}
+	for _, l := range w.lanes {
+		l.resetBackoff()
+		l.unansweredBelow = 0
+		l.isGivenUp = false
+	}
 	for _, en := range w.entries {
 		if en != nil && en.state != queued && en.state != refused {
-			en.failures = 0
-			en.retryLater(cause, now)
+			w.retryLater(en, cause, now)
 		}
 	}
 }

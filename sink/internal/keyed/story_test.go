@@ -2,11 +2,13 @@ package keyed
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -32,6 +34,9 @@ var rewrite = flag.Bool("rewrite", false, "write what happens into the stories")
 //	ack|duplicate EVENT[/COPY] STREAM SEQ  answer the latest copy, or that one
 //	refuse EVENT[/COPY] STREAM CODE
 //	nobody EVENT                           no responders
+//	lookups work|fail|denied               how JetStream answers from now on
+//	vacant SUBJECT                         from now on, copies get no responders while no stream has the subject; the story omits them
+//	cut|uncut EVENT                        the result of a trial
 //	disconnect
 //	wait DURATION
 type story struct {
@@ -40,6 +45,8 @@ type story struct {
 	streams map[string]*route.Stream
 	replies map[string]window.Reply // of each event's latest copy
 	pushed  uint64
+	failure error // of every lookup
+	vacant  []string
 	waiting string // the last report of the oldest event
 	output  []string
 }
@@ -52,7 +59,7 @@ func TestStories(t *testing.T) {
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			want, err := os.ReadFile(file)
-			s := &story{window: New(roomy, window.InTransit{}), now: time.Unix(1e9, 0), streams: map[string]*route.Stream{}, replies: map[string]window.Reply{}}
+			s := &story{window: New(roomy, window.InTransit{}, window.Trial{}), now: time.Unix(1e9, 0), streams: map[string]*route.Stream{}, replies: map[string]window.Reply{}}
 			var got bytes.Buffer
 			for line := range strings.Lines(string(want)) {
 				if line[0] == '>' {
@@ -86,20 +93,21 @@ func (s *story) play(t *testing.T, words []string) {
 	number, _ := strconv.Atoi(words[len(words)-1])
 	switch words[0] {
 	case "limit":
-		s.window = New(window.Limits{Messages: number, Bytes: roomy.Bytes}, window.InTransit{})
+		s.window = New(window.Limits{Messages: number, Bytes: roomy.Bytes}, window.InTransit{}, window.Trial{})
 	case "crashed":
-		s.window = New(roomy, window.InTransit{Events: number, End: 1})
+		s.window = New(roomy, window.InTransit{Events: number, End: 1}, window.Trial{})
 	case "stream":
 		s.streams[words[1]] = &route.Stream{Name: words[1], Subjects: words[2:3], NeedsInterest: len(words) > 3, Filters: words[min(4, len(words)):]}
 	case "delete":
 		delete(s.streams, words[1])
 	case "survey":
 		for _, known := range s.window.Streams() {
-			s.window.UpdateStream(s.streams[known.Name])
+			s.window.UpdateStream(s.read(known.Name))
 		}
 	case "publish":
 		for _, name := range words[2:] {
 			m := &Message{Index: s.pushed, Subject: words[1], Event: event.Event{ID: []byte(name), AggregateID: []byte(strings.Trim(name[:1], "-"))}}
+			m.Pattern = m.Subject
 			if !s.window.Admit(m.CountBytes()) {
 				s.note("no room for %s", name)
 				return
@@ -113,6 +121,12 @@ func (s *story) play(t *testing.T, words []string) {
 		s.answer(words[1], window.Ack{Stream: []byte(words[2]), Code: number, Text: "no"})
 	case "nobody":
 		s.window.NoResponders(s.replies[words[1]], s.now)
+	case "lookups":
+		s.failure = map[string]error{"fail": errNoMetaLeader, "denied": errDenied}[words[1]]
+	case "vacant":
+		s.vacant = append(s.vacant, words[1])
+	case "cut", "uncut":
+		s.window.NoteTrial(s.replies[words[1]], words[0] == "cut")
 	case "disconnect":
 		s.window.Disconnect(errors.New("disconnected"), s.now)
 	case "wait":
@@ -141,13 +155,29 @@ func (s *story) noteStored(stored Stored) {
 	}
 }
 
-func (s *story) lookUp(q Question) (*route.Stream, error) {
-	for _, stream := range s.streams {
-		if stream.Name == q.Stream || q.Stream == "" && stream.Has(q.Subject) {
-			return stream, nil
+var (
+	errNoMetaLeader = errors.New("no meta leader")
+	errDenied       = route.MarkUnreadable(errors.New("denied"))
+)
+
+func (s *story) read(name string) Reading {
+	if s.failure != nil || s.streams[name] == nil {
+		return Reading{Name: name, Err: cmp.Or(s.failure, route.ErrNotInAccount)}
+	}
+	return Reading{Name: name, Stream: s.streams[name]}
+}
+
+func (s *story) lookUp(q Question) Result {
+	result := Result{Err: s.failure}
+	for _, name := range q.Streams {
+		result.Readings = append(result.Readings, s.read(name))
+	}
+	for name, stream := range s.streams {
+		if s.failure == nil && stream.Overlaps(q.Pattern) {
+			result.Readings = append(result.Readings, s.read(name))
 		}
 	}
-	return nil, route.ErrNoStream
+	return result
 }
 
 // carryOut does what the sender's loops do, until they have no work left.
@@ -155,12 +185,20 @@ func (s *story) carryOut() {
 	w := s.window
 	for hasCopies, hasQuestions := true, true; hasCopies || hasQuestions; hasCopies, hasQuestions = w.HasWork() {
 		for _, q := range w.ListQuestions(s.now) {
-			stream, err := s.lookUp(q)
-			s.noteStored(w.Resolve(q, stream, err, s.now))
+			for _, stored := range w.Resolve(q, s.lookUp(q), s.now) {
+				s.noteStored(stored)
+			}
 		}
 		for c, found := w.NextCopy(s.now); found; c, found = w.NextCopy(s.now) {
 			s.replies[string(c.Message.Event.ID)] = c.Reply
-			s.note("send %s%s", c.Message.Event.ID, c.Message.ID.Append(nil, c.Suffix)[36:])
+			switch subject := c.Message.Subject; {
+			case slices.Contains(s.vacant, subject) && s.lookUp(Question{Pattern: subject}).Readings == nil:
+				w.NoResponders(c.Reply, s.now)
+			case c.IsSuspect:
+				s.note("send %s%s alone", c.Message.Event.ID, c.Message.ID.Append(nil, c.Suffix)[36:])
+			default:
+				s.note("send %s%s", c.Message.Event.ID, c.Message.ID.Append(nil, c.Suffix)[36:])
+			}
 		}
 		for w.JudgeMissingStream(len(s.streams) > 0, s.now); w.IsOldestRefused(); w.JudgeMissingStream(len(s.streams) > 0, s.now) {
 			m, _ := w.Oldest()

@@ -2,14 +2,20 @@
 // each key has at most one unanswered event, and other keys overtake it. An event is sent again, with the same id, until a stream
 // acknowledges it.
 //
-// The package is pure, and its owner makes one call at a time. window.go holds and orders the events, answer.go judges answers,
-// routes.go decides whether a subject has a stream that keeps its messages, and id.go makes the ids.
+// The package is pure, and its owner makes one call at a time.
+//
+//   - window.go holds and orders the events, and id.go makes their ids.
+//   - answer.go judges the answers to copies.
+//   - streams.go has the streams' settings, and lookup.go decides what follows from reading them.
+//   - lane.go paces the events that have failed.
+//   - missing.go and cuts.go refuse events that have no stream, or that cut the connection.
 package keyed
 
 import (
 	"hash/fnv"
 	"time"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -20,6 +26,8 @@ type Message struct {
 	Event   event.Event
 	ID      ID
 	Subject string
+	// Pattern is the subject with wildcards in place of the aggregate id. It names the event's lane.
+	Pattern string
 	Headers []byte
 	Size    int // of the whole message, in bytes
 }
@@ -30,11 +38,11 @@ func (m *Message) CountBytes() int { return m.Event.Size() + len(m.Subject) + le
 type state uint8
 
 const (
-	queued   state = iota // an earlier event of its key has no outcome
-	unrouted              // it waits until its stream is looked up
-	ready                 // it is sent next
-	sent                  // it waits for the answer to its latest copy
-	refused               // it is parked once all earlier events have their outcomes
+	queued  state = iota // an earlier event of its key has no outcome
+	waiting              // it waits in its lane, for a lookup or for its turn
+	ready                // it is sent next
+	sent                 // it waits for the answer to its latest copy
+	refused              // it is parked once all earlier events have their outcomes
 	finished
 )
 
@@ -46,17 +54,34 @@ type entry struct {
 	next    *entry // of the same key; nil: this is the last one
 	state   state
 
-	stream  string // that was found fit for its latest copy; empty: none was
+	// lane is nil until the event needs one.
+	lane *lane
+
 	copies  uint64 // that were sent
 	suffix  uint64 // of its id; 0: it has none
 	renamed uint64 // how many copies had an earlier id
 	sentAt  time.Time
-	// uncheckedAck came from another stream than the one that was found fit. It counts once that stream is known to keep its messages.
-	uncheckedAck *Stored
+	// answerDue is when the latest copy counts as lost.
+	answerDue time.Time
+	// known has all streams as they were known when the latest copy was sent.
+	known streamSet
+	// expected has those that the copy was meant for. It is empty if no stream was known for the subject.
+	expected streamSet
+	// mayBeDropped says that a stream may have dropped an earlier copy and kept its id, so that "duplicate" proves nothing.
+	mayBeDropped bool
+	// uncheckedAck came from a stream that wasn't expected. It is judged after an attempt to read that stream.
+	uncheckedAck *ack
 
-	cause    error     // why its latest attempt has failed; nil: none has
-	failures int       // attempts that have failed
-	due      time.Time // if unrouted, of the next lookup; if sent, of the answer
+	// cause is why the event is held, or why its latest copy has failed. It is nil if neither has happened.
+	cause error
+	// hasFailed says that a copy has failed, so the next one needs a turn.
+	hasFailed bool
+	// isAsked says that a lookup has begun since the event waits.
+	isAsked bool
+	// foundNoStream says that the latest such lookup has worked, and found no stream.
+	foundNoStream bool
+	// cuts counts the copies in a row that were sent alone and have cut the connection.
+	cuts int
 }
 
 // Window holds the events that have no outcome. Use New.
@@ -70,18 +95,41 @@ type Window struct {
 	bytes   int      // of their messages
 	isFull  bool     // a quarter must become free before the window admits more, so that messages are written together
 
-	lastOfKey   map[uint64]*entry
-	ready       []*entry
-	hasUnrouted bool                   // an event is due for its first lookup
-	sequences   map[keyInStream]uint64 // of each key's latest event, among those that earlier sessions may have sent
-	heard       map[string]progress    // by stream
-	routes      routes
+	lastOfKey map[uint64]*entry
+	ready     []*entry
+	sequences map[keyInStream]uint64 // of each key's latest event, among those that earlier sessions may have sent
+	heard     map[string]progress    // by stream
+
+	// streams are the streams whose settings hold, as far as is known.
+	streams streamSet
+	// stale streams may have been replaced. They get no events until a lookup has tried to read them.
+	stale streamSet
+
+	lanes map[string]*lane // by pattern
+	// hasMappings says that some lane has had a mapped stream. Until then, an event that nothing delays needs no lane.
+	hasMappings bool
+	// hasQuestions says that a lookup is due before the next tick.
+	hasQuestions bool
+
+	// missingSince is when streamWait began, for all subjects without a stream. It is zero if none is waited for.
+	missingSince time.Time
+	// lastGivenUp is when streamWait last ended for a lane.
+	lastGivenUp time.Time
+	// trial is that of the previous session.
+	trial window.Trial
 }
 
 // New returns an empty window.
-func New(limits window.Limits, earlier window.InTransit) *Window {
-	return &Window{limits: limits, earlier: earlier, lastOfKey: map[uint64]*entry{}, sequences: map[keyInStream]uint64{}, heard: map[string]progress{},
-		routes: routes{aliases: map[string]string{}, missing: map[string]absence{}}}
+func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Window {
+	return &Window{
+		limits:    limits,
+		earlier:   earlier,
+		trial:     trial,
+		lastOfKey: map[uint64]*entry{},
+		sequences: map[keyInStream]uint64{},
+		heard:     map[string]progress{},
+		lanes:     map[string]*lane{},
+	}
 }
 
 // Admit reports whether a message of so many bytes may be pushed. Events that have overtaken the oldest one still count as messages, since
@@ -98,11 +146,16 @@ func (w *Window) Admit(size int) bool {
 // Push adds the next event. The window keeps the message's bytes.
 func (w *Window) Push(m *Message) {
 	en := &entry{message: *m, number: w.head + uint64(len(w.entries)), key: keyOf(&m.Event)}
-	w.entries, w.open, w.bytes = append(w.entries, en), w.open+1, w.bytes+m.CountBytes()
+	if w.isOnTrial(en) {
+		en.cuts = w.trial.Cuts
+	}
+	w.entries = append(w.entries, en)
+	w.open++
+	w.bytes += m.CountBytes()
 	if previous := w.lastOfKey[en.key]; previous != nil {
 		previous.next = en
 	} else {
-		w.dispatch(en)
+		w.becomeReady(en)
 	}
 	w.lastOfKey[en.key] = en
 }
@@ -119,42 +172,46 @@ func keyOf(e *event.Event) uint64 {
 	return hash.Sum64()
 }
 
-// dispatch has an event sent if its stream is known to be fit, and otherwise looked up.
-func (w *Window) dispatch(en *entry) {
-	if s := w.routes.find(en.message.Subject); s != nil && s.Check(en.message.Subject) == nil {
-		w.becomeReady(en, s.Name)
-		return
+// become changes the event's state, and keeps its lane's list and turn in step.
+func (en *entry) become(next state) {
+	if l := en.lane; l != nil {
+		if en.state == waiting {
+			l.remove(en)
+		}
+		if next == waiting {
+			l.insert(en)
+		}
+		if l.turn == en && next != sent {
+			l.turn = nil
+		}
 	}
-	w.becomeUnrouted(en)
+	en.state = next
 }
 
-func (w *Window) becomeReady(en *entry, stream string) {
-	en.state, en.stream, w.ready = ready, stream, append(w.ready, en)
+func (w *Window) becomeReady(en *entry) {
+	en.become(ready)
+	w.ready = append(w.ready, en)
 }
 
-func (w *Window) becomeUnrouted(en *entry) {
-	en.state, en.due, w.hasUnrouted = unrouted, time.Time{}, true
-}
-
-// The pause after a failed attempt begins at RetryPause, and doubles up to maxRetryPause.
-const RetryPause, maxRetryPause = 100 * time.Millisecond, 2 * time.Second
-
-// retryLater ends an attempt. The next one begins with a lookup.
-func (en *entry) retryLater(cause error, now time.Time) {
-	en.state, en.cause, en.due = unrouted, cause, now.Add(min(RetryPause<<min(en.failures, 8), maxRetryPause))
-	en.failures++
+func (en *entry) becomeRefused(reason error) {
+	en.become(refused)
+	en.cause = reason
 }
 
 // finish removes an event that has its outcome, and lets the next one of its key go.
 func (w *Window) finish(en *entry) {
-	en.state, w.entries[en.number-w.head] = finished, nil
-	w.open, w.bytes = w.open-1, w.bytes-en.message.CountBytes()
+	en.become(finished)
+	w.leaveLane(en)
+	w.entries[en.number-w.head] = nil
+	w.open--
+	w.bytes -= en.message.CountBytes()
 	for len(w.entries) > 0 && w.entries[0] == nil {
-		w.entries, w.head = w.entries[1:], w.head+1
+		w.entries = w.entries[1:]
+		w.head++
 	}
 	if next := en.next; next != nil {
 		en.next = nil
-		w.dispatch(next)
+		w.becomeReady(next)
 	} else {
 		delete(w.lastOfKey, en.key)
 	}
@@ -173,23 +230,53 @@ type Copy struct {
 	Message *Message
 	Suffix  uint64 // see ID.Append
 	Reply   window.Reply
+	// IsSuspect asks the owner to send the copy alone, and to call NoteTrial.
+	IsSuspect bool
 }
 
-// NextCopy returns the next copy to send, which counts as sent.
+// NextCopy returns the next copy to send, which counts as sent. On the way, it sets aside the events that need a lookup.
 func (w *Window) NextCopy(now time.Time) (c Copy, found bool) {
 	for len(w.ready) > 0 {
 		en := w.ready[0]
-		w.ready[0], w.ready = nil, w.ready[1:]
-		if en.state == ready { // otherwise an earlier copy was answered meanwhile, or the connection was lost
-			en.state, en.copies, en.sentAt, en.due = sent, en.copies+1, now, now.Add(answerWait)
-			return Copy{&en.message, en.suffix, window.Reply{Round: en.copies, Number: en.number, Named: true}}, true
+		w.ready[0] = nil
+		w.ready = w.ready[1:]
+		if en.state != ready { // an earlier copy was answered meanwhile, or the connection was lost
+			continue
 		}
+		if reason := w.judgeTrial(en); reason != nil {
+			en.becomeRefused(reason)
+			continue
+		}
+		expected := w.findStreams(en)
+		if len(expected) == 0 && !en.hasTurn() || expected.check(en.message.Subject) != nil {
+			w.awaitLookup(en)
+			continue
+		}
+		return w.send(en, expected, now), true
 	}
 	return Copy{}, false
 }
 
+func (w *Window) send(en *entry, expected streamSet, now time.Time) Copy {
+	isSuspect := w.isSuspect(en)
+	if en.copies > en.renamed && !en.expected.covers(expected) {
+		en.mayBeDropped = true
+	}
+	if len(expected) > 0 {
+		en.foundNoStream = false
+	}
+	en.become(sent)
+	en.known = w.streams
+	en.expected = expected
+	en.copies++
+	en.sentAt = now
+	en.answerDue = now.Add(answerWait)
+	reply := window.Reply{Round: en.copies, Number: en.number, Named: true}
+	return Copy{Message: &en.message, Suffix: en.suffix, Reply: reply, IsSuspect: isSuspect}
+}
+
 // HasWork reports whether NextCopy and ListQuestions have something that shouldn't wait for the next tick.
-func (w *Window) HasWork() (copies, questions bool) { return len(w.ready) > 0, w.hasUnrouted }
+func (w *Window) HasWork() (copies, questions bool) { return len(w.ready) > 0, w.hasQuestions }
 
 // Len returns how many events have no outcome, and the bytes of their messages.
 func (w *Window) Len() (events, bytes int) { return w.open, w.bytes }
@@ -197,19 +284,26 @@ func (w *Window) Len() (events, bytes int) { return w.open, w.bytes }
 // Done returns how many events have their outcome.
 func (w *Window) Done() uint64 { return w.head + uint64(len(w.entries)-w.open) }
 
+// CountOvertakers returns how many events are stored, and can't be recorded before the oldest one.
+func (w *Window) CountOvertakers() int { return len(w.entries) - w.open }
+
 // Oldest returns the oldest event without an outcome, or nil. cause is why its latest attempt has failed; nil: none has.
 func (w *Window) Oldest() (m *Message, cause error) {
 	if w.open == 0 {
 		return nil, nil
 	}
-	return &w.entries[0].message, w.entries[0].cause
+	en := w.entries[0]
+	if en.lacksStream() {
+		return &en.message, route.ErrNoStream
+	}
+	return &en.message, en.cause
 }
 
 // Refuse says that an event is to be parked, unless it has its outcome by now.
 func (w *Window) Refuse(m *Message, reason error) {
 	for _, en := range w.entries {
 		if en != nil && &en.message == m {
-			en.state, en.cause = refused, reason
+			en.becomeRefused(reason)
 			return
 		}
 	}

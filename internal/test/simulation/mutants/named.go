@@ -43,12 +43,12 @@ var faults = []fault{
 	{"messages of others shift events while copies are under way", resync, "err == nil && v.Found.Others.Messages > 0)", "false)"},
 	{"a new leader gets no time", resync, "if s.Replicated && now.Sub(w.behind) < leaderWait {", "if false {"},
 	// Missed: it takes a crash at that very checkpoint.
-	{"a checkpoint stops between events that overtook each other", window, "en.sequence, !en.overtook,", "en.sequence, true,"},
+	{"a checkpoint stops between events that overtook each other", window, "Divides: !en.overtook,", "Divides: true,"},
 	{"the tracker stops there, too", tracker, "open = it.open", "open = false"},
 	// Missed: with quick consumers the checker can't tell either; window.TestMatch has the cases.
 	{"messages that are gone are events, whatever others publish", match, "return f, f.trailing(events, gone, foreign || f.foreign())", "return f, f.trailing(events, gone, false)"},
 	{"an id proves only its own event", match, "f.Proved = i + 1", "f.Proved = max(f.Proved, 1)"},
-	{"an event that cuts the link is sent for ever", trial, "first != nil && w.trial.Cuts >= fatalCuts", "first != nil && false"},
+	{"an event that cuts the link is sent for ever", trial, "first != nil && w.trial.Cuts >= route.FatalCuts", "first != nil && false"},
 	{"events are recorded before they have an outcome", tracker, "it.Outcome == Pending || ", ""},
 	{"outcomes are written before their rows can be seen", tracker, "&& !visible(it.XID)", "&& false"},
 	{"WAL is confirmed before its events are recorded", tracker, "if t.Len() > 0 {", "if false {"},

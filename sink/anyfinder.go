@@ -1,0 +1,123 @@
+package sink
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/streamview"
+	"outbox-relay/sink/internal/keyed"
+)
+
+const (
+	// requestRest is the pause before a request is repeated that has never worked. NATS logs each denial, and silence takes long.
+	requestRest = time.Minute
+	// maxCandidates bounds the streams that readCandidates reads.
+	maxCandidates = 32
+	// namesRequest is the key of the request for names, which no stream can have.
+	namesRequest = route.AnyStream
+)
+
+// streamFinder answers the questions of a keyed.Window. Only isSilent is safe for concurrent use.
+type streamFinder struct {
+	client *Client
+	// requests has the history of namesRequest, and of the request for each stream.
+	requests map[string]requestHistory
+	// hasReadCandidates says that readCandidates has run.
+	hasReadCandidates bool
+	// isSilent says that the latest request for names got no answer, so the next one may take long.
+	isSilent atomic.Bool
+	// warned has the unreadable streams that the log has named.
+	warned map[string]bool
+}
+
+type requestHistory struct {
+	hasWorked bool
+	// failure stands in for the request's answer until restsUntil.
+	failure    error
+	restsUntil time.Time
+}
+
+func newStreamFinder(client *Client) *streamFinder {
+	return &streamFinder{client: client, requests: map[string]requestHistory{}, warned: map[string]bool{}}
+}
+
+// try makes a request unless it rests. If interest is ignored, no failure is a reason to hold events.
+func (f *streamFinder) try(key string, request func() error) error {
+	history := f.requests[key]
+	if time.Now().Before(history.restsUntil) {
+		return history.failure
+	}
+	err := request()
+	isDenied := errors.Is(err, streamview.ErrDenied)
+	if route.IsTransient(err) && f.client.config.IgnoresInterest && !isDenied {
+		err = route.MarkUnreadable(err)
+	}
+	mayRest := route.IsUnreadable(err) && (isDenied || errors.Is(err, context.DeadlineExceeded))
+	switch {
+	case err == nil:
+		f.requests[key] = requestHistory{hasWorked: true}
+	case mayRest && !history.hasWorked:
+		f.requests[key] = requestHistory{failure: err, restsUntil: time.Now().Add(requestRest)}
+	}
+	return err
+}
+
+func (f *streamFinder) answer(ctx context.Context, lookup *streamview.Lookup, q keyed.Question) (result keyed.Result) {
+	var names []string
+	result.Err = f.try(namesRequest, func() (err error) {
+		names, err = lookup.ListNames(ctx, q.Pattern)
+		f.isSilent.Store(errors.Is(err, context.DeadlineExceeded))
+		return err
+	})
+	if result.Err == nil && len(names) == 0 && !f.hasReadCandidates && !f.client.config.IgnoresInterest {
+		f.hasReadCandidates = true
+		result.Readings = f.readCandidates(ctx, lookup)
+	}
+	names = slices.Concat(names, q.Streams)
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		result.Readings = append(result.Readings, f.readStream(ctx, lookup, name))
+	}
+	return result
+}
+
+func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup, name string) keyed.Reading {
+	reading := keyed.Reading{Name: name}
+	reading.Err = f.try(name, func() (err error) {
+		reading.Stream, err = lookup.ReadStream(ctx, name)
+		return err
+	})
+	return reading
+}
+
+// readCandidates returns the streams with interest retention that would keep a mapped event. Unless the window knows such a
+// stream before the first copy, it must assume that the copy was dropped, and the consumer gets that event twice.
+func (f *streamFinder) readCandidates(ctx context.Context, lookup *streamview.Lookup) (candidates []keyed.Reading) {
+	names, _ := lookup.ListNames(ctx, streamview.AnySubject) // a failure costs only that repeat
+	for _, name := range names[:min(len(names), maxCandidates)] {
+		reading := f.readStream(ctx, lookup, name)
+		if route.IsTransient(reading.Err) {
+			break
+		}
+		if reading.Err == nil && reading.Stream.NeedsInterest && reading.Stream.KeepsAll() {
+			candidates = append(candidates, reading)
+		}
+	}
+	return candidates
+}
+
+// warnOfUnreadable logs one warning for each stream whose retention is unknown.
+func (f *streamFinder) warnOfUnreadable(streams []*route.Stream) {
+	for _, s := range streams {
+		if s.Unreadable == nil || f.warned[s.Name] || f.client.config.IgnoresInterest {
+			continue
+		}
+		f.warned[s.Name] = true
+		f.client.log.Warn("interest is unchecked: the stream can't be read", "stream", s.Name, "reason", s.Unreadable,
+			"remedy", "none needed, unless it has interest retention: then it drops events that have no consumer yet, so create the consumers first")
+	}
+}

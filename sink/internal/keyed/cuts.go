@@ -1,0 +1,75 @@
+package keyed
+
+// This file finds events that a server answers by closing a connection: see window.Trial.
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"outbox-relay/internal/base/route"
+	"outbox-relay/sink/window"
+)
+
+// isOnTrial reports whether the previous session has ended with a suspicion of this event.
+func (w *Window) isOnTrial(en *entry) bool {
+	return w.trial.Event != "" && w.trial.Event == en.message.Event.MessageID()
+}
+
+// isSuspect reports whether the event's next copy must be sent alone, since its earlier ones may have cut the connection.
+func (w *Window) isSuspect(en *entry) bool {
+	if en.cuts > 0 || w.isOnTrial(en) {
+		return true
+	}
+	return en.hasTurn() && en.copies > 1 && !errors.Is(en.cause, errNoResponders) && !errors.As(en.cause, new(*RefusedError))
+}
+
+// NoteTrial takes the result for a suspect copy. isCut says that a request got through just before it, and none behind it.
+func (w *Window) NoteTrial(to window.Reply, isCut bool) {
+	en := w.find(to.Number)
+	switch {
+	case en == nil, en.state == refused, en.uncheckedAck != nil:
+	case !isCut:
+		en.cuts = 0
+	default:
+		en.cuts++
+		if reason := w.judgeTrial(en); reason != nil {
+			en.becomeRefused(reason)
+		}
+	}
+}
+
+// judgeTrial returns why the event must not be sent any more, or nil.
+func (w *Window) judgeTrial(en *entry) error {
+	switch length := len(en.message.Subject); {
+	case en.cuts >= route.FatalCuts:
+		return errors.New(route.DescribeCuts(en.cuts, en.message.Size))
+	case w.trial.LongSubject > 0 && length >= w.trial.LongSubject:
+		return fmt.Errorf("the subject has %d bytes, which the server finds too long: raise its max_control_line, and restart the relay", length)
+	}
+	return nil
+}
+
+// Trial returns what the next session needs to know. It suspects the unanswered event with the most cuts, or else the largest.
+// isLineTooLong says that the server has closed the connection at a control line, so the longest subject is too long.
+func (w *Window) Trial(isLineTooLong bool) window.Trial {
+	next := window.Trial{LongSubject: w.trial.LongSubject}
+	var suspects []*entry
+	for _, en := range w.entries {
+		if en != nil && (en.copies > 0 || en.cuts > 0) {
+			suspects = append(suspects, en)
+		}
+	}
+	switch {
+	case len(suspects) == 0:
+	case isLineTooLong:
+		longest := slices.MaxFunc(suspects, func(a, b *entry) int { return len(a.message.Subject) - len(b.message.Subject) })
+		next.LongSubject = len(longest.message.Subject)
+	default:
+		worst := slices.MaxFunc(suspects, func(a, b *entry) int { return cmp.Or(a.cuts-b.cuts, a.message.Size-b.message.Size) })
+		next.Event = worst.message.Event.MessageID()
+		next.Cuts = worst.cuts
+	}
+	return next
+}

@@ -1,0 +1,158 @@
+package keyed
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+	"time"
+
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
+)
+
+// Question asks the owner to read the streams that overlap a lane's pattern, and those with these names.
+type Question struct {
+	Pattern string
+	Streams []string
+}
+
+// Result is the answer to a Question.
+type Result struct {
+	Readings []Reading
+	// Err says why the streams of the pattern could not be listed.
+	Err error
+}
+
+// ListQuestions returns the lookups that are due, for the oldest event first. The owner must read the streams after this
+// call, so that no answer is older than its events.
+func (w *Window) ListQuestions(now time.Time) (due []Question) {
+	w.hasQuestions = false
+	for _, en := range w.entries {
+		if en == nil || en.state != waiting || en.lane.waiting[0] != en {
+			continue
+		}
+		if l := en.lane; l.hasNewAck || !now.Before(l.due) {
+			due = append(due, w.ask(l, en.message.Pattern))
+		}
+	}
+	return due
+}
+
+func (w *Window) ask(l *lane, pattern string) Question {
+	l.hasNewAck = false
+	var names []string
+	for _, s := range slices.Concat(w.streams, w.stale) {
+		if s.Overlaps(pattern) {
+			names = append(names, s.Name)
+		}
+	}
+	for _, m := range l.mapped {
+		names = append(names, m.Stream)
+	}
+	for _, en := range l.waiting {
+		en.isAsked = true
+		if en.uncheckedAck != nil {
+			names = append(names, en.uncheckedAck.stream)
+		}
+	}
+	slices.Sort(names)
+	return Question{Pattern: pattern, Streams: slices.Compact(names)}
+}
+
+// Resolve takes the result of a lookup, and returns the events whose acks count now.
+func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Stored) {
+	for _, r := range result.Readings {
+		w.UpdateStream(r)
+	}
+	l := w.lanes[q.Pattern]
+	if l == nil {
+		return nil
+	}
+	for _, en := range slices.Clone(l.waiting) {
+		if en.uncheckedAck == nil || !en.isAsked {
+			continue
+		}
+		if s := w.checkAck(en, result, now); s.Message != nil {
+			stored = append(stored, s)
+		}
+	}
+	var candidates []*entry
+	failure := result.findFailure()
+	for _, en := range slices.Clone(l.waiting) {
+		if en.uncheckedAck == nil && w.routeWaiting(en, failure) && !en.isAboutToBeParked() {
+			candidates = append(candidates, en)
+		}
+	}
+	if now.Before(l.due) {
+		return stored
+	}
+	l.pause(now)
+	l.rounds++
+	if l.turn == nil && !l.hasNewAck && len(candidates) > 0 {
+		w.giveTurn(l, candidates)
+	}
+	return stored
+}
+
+// findFailure returns why the lookup may have missed a stream, or nil. A transient failure comes first.
+func (r Result) findFailure() error {
+	failure := r.Err
+	for _, reading := range r.Readings {
+		if !route.IsTransient(failure) && !errors.Is(reading.Err, route.ErrNotInAccount) {
+			failure = cmp.Or(reading.Err, failure)
+		}
+	}
+	return failure
+}
+
+// routeWaiting sends or holds an event after a lookup, or else reports that it needs a turn.
+func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
+	streams := w.findStreams(en)
+	obstacle := streams.check(en.message.Subject)
+	if len(streams) > 0 && obstacle == nil && !en.hasFailed {
+		w.becomeReady(en)
+		return false
+	}
+	if !en.isAsked {
+		return false
+	}
+	en.foundNoStream = len(streams) == 0 && failure == nil
+	switch {
+	case obstacle != nil:
+		en.cause = obstacle
+		if errors.Is(obstacle, route.ErrNoConsumer) && w.mayRepeat(en) { // an earlier session may have sent it unchecked
+			en.mayBeDropped = true
+		}
+		return false
+	case len(streams) == 0 && route.IsTransient(failure):
+		en.cause = explainLookup(failure)
+		return false
+	}
+	return true
+}
+
+// checkAck judges an ack from an unexpected stream, once the lookup has read that stream or shown that it can't.
+func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
+	a := *en.uncheckedAck
+	s := w.streams.named(a.stream)
+	if s == nil {
+		reading := result.Readings[slices.IndexFunc(result.Readings, func(r Reading) bool { return r.Name == a.stream })]
+		if route.IsTransient(reading.Err) {
+			en.cause = explainLookup(reading.Err)
+			return Stored{}
+		}
+		s = &route.Stream{Name: a.stream, Unreadable: reading.Err}
+		w.streams = w.streams.with(s)
+	}
+	en.uncheckedAck = nil
+	// A consumer that exists now may be newer than the copy. So it counts only if it was known before, too.
+	before := en.known.named(s.Name)
+	wasWanted := a.isOfLatestCopy && before != nil && before.NeedsInterest && before.Keeps(en.message.Subject)
+	return w.accept(en, a, s, !wasWanted || !s.Keeps(en.message.Subject), now)
+}
+
+func explainLookup(err error) error {
+	f := fault.Of(err)
+	const remedy = "check that JetStream's servers are running, and have a leader; if its API never answers here, " + route.SetPublish
+	return &fault.Error{What: "the retention of its stream is unknown: " + f.What, Remedy: cmp.Or(f.Remedy, remedy), Cause: err}
+}

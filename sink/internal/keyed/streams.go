@@ -1,0 +1,107 @@
+package keyed
+
+import (
+	"errors"
+	"slices"
+
+	"outbox-relay/internal/base/route"
+)
+
+// streamSet is never changed in place, so an entry can keep the set by which its copy was sent.
+type streamSet []*route.Stream
+
+func (set streamSet) named(name string) *route.Stream {
+	for _, s := range set {
+		if s.Name == name {
+			return s
+		}
+	}
+	return nil
+}
+
+// with puts the stream first, since a subject can have moved there from another one.
+func (set streamSet) with(s *route.Stream) streamSet {
+	return append(streamSet{s}, set.without(s.Name)...)
+}
+
+func (set streamSet) without(name string) streamSet {
+	return slices.DeleteFunc(slices.Clone(set), func(s *route.Stream) bool { return s.Name == name })
+}
+
+// covers reports whether a message that was checked against this set was also checked against the interest of the others.
+func (set streamSet) covers(others streamSet) bool {
+	return !slices.ContainsFunc(others, func(other *route.Stream) bool {
+		own := set.named(other.Name)
+		return other.NeedsInterest && (own == nil || !own.NeedsInterest)
+	})
+}
+
+// check returns why a message must not be sent while it can reach any of the streams, or nil.
+func (set streamSet) check(subject string) error {
+	for _, s := range set {
+		if err := s.Check(subject); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// findStreams returns the streams that the event can reach, or nil if it needs a lookup. There are several if a mapping spreads
+// its lane over them.
+func (w *Window) findStreams(en *entry) (found streamSet) {
+	if i := slices.IndexFunc(w.streams, func(s *route.Stream) bool { return s.Has(en.message.Subject) }); i >= 0 {
+		found = slices.Clip(w.streams[i : i+1])
+	}
+	if !w.hasMappings {
+		return found
+	}
+	for _, mapped := range w.joinLane(en).mapped {
+		if s := w.streams.named(mapped.Stream); s != nil {
+			found = append(found, s)
+		} else if w.stale.named(mapped.Stream) != nil {
+			return nil
+		}
+	}
+	return found
+}
+
+// Streams returns the streams whose settings are known. The owner reads them again now and then.
+func (w *Window) Streams() []*route.Stream { return slices.Clone(w.streams) }
+
+// Reading is the result of an attempt to read a stream.
+type Reading struct {
+	Name   string
+	Stream *route.Stream // nil if Err is set
+	Err    error
+}
+
+// UpdateStream takes a reading. A stream that can't be read keeps its retention, but its consumers no longer count.
+func (w *Window) UpdateStream(r Reading) {
+	earlier := w.streams.named(r.Name)
+	if stale := w.stale.named(r.Name); stale != nil && stale.Unreadable == nil {
+		earlier = stale
+	}
+	w.stale = w.stale.without(r.Name)
+	switch {
+	case r.Err == nil:
+		w.streams = w.streams.with(r.Stream)
+	case earlier == nil, earlier.Unreadable != nil: // only an ack shows that such a stream exists
+	case errors.Is(r.Err, route.ErrNotInAccount):
+		w.streams = w.streams.without(r.Name)
+	default:
+		unread := *earlier
+		unread.Filters = nil
+		unread.FiltersErr = r.Err
+		w.streams = append(w.streams.without(r.Name), &unread)
+	}
+}
+
+// markStale stops events from going to these streams before the next lookup.
+func (w *Window) markStale(streams streamSet) {
+	for _, s := range streams {
+		if current := w.streams.named(s.Name); current != nil {
+			w.streams = w.streams.without(s.Name)
+			w.stale = w.stale.with(current)
+		}
+	}
+}
