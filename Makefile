@@ -35,7 +35,7 @@ FULL = $(TEST) -tags full
 NEW_SEED := $(shell date +%s)000000
 
 .PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions chaos \
-	simulate simulate-short simulate-core simulate-whole simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
+	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
 ## compiled first, not by several tests at once
@@ -102,28 +102,33 @@ chaos-%:
 	CHAOS_SEED=$$((CHAOS_SEED + $*)) CHAOS_EVENTS=$$((CHAOS_EVENTS / 2)) CHAOS_FAULTS=$$(((CHAOS_FAULTS + 1) / 2)) \
 		$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestChaos$$' ./internal/test/chaos
 
-## simulate: the same promise in a million histories of the relay's core, and 50,000 of whole relays, in virtual time.
+## simulate: the same promise in a million histories of the relay's core, 50,000 of whole relays, and 200,000 of the
+## mode any, in virtual time.
 ## SIMULATE_SEED repeats a run, SIMULATE sets how many histories it has
-simulate simulate-servers: export SIMULATE_SEED ?= $(NEW_SEED)
+simulate simulate-any simulate-servers: export SIMULATE_SEED ?= $(NEW_SEED)
 simulate: export SIMULATE ?= 1000000
 simulate: export SIMULATE_WHOLE ?= 50000
+simulate simulate-any: export SIMULATE_ANY ?= 200000
 # One thread each, on two cores: in virtual time few goroutines can run at once, and waking another thread for them
 # costs more than it saves. In CI they have all cores, so they run in other orders, too.
 simulate: export GOMAXPROCS ?= 1
 simulate: export GOGC ?= 800
 simulate: export GOMEMLIMIT ?= 3GiB
 simulate:
-	$(MAKE) -j 2 --no-print-directory simulate-core simulate-whole
+	$(MAKE) -j 2 --no-print-directory simulate-core simulate-whole simulate-any
 
 ## simulate-short: a part of that, which ends within ten minutes
 simulate-short:
-	$(MAKE) --no-print-directory simulate SIMULATE=100000 SIMULATE_WHOLE=5000
+	$(MAKE) --no-print-directory simulate SIMULATE=100000 SIMULATE_WHOLE=5000 SIMULATE_ANY=20000
 
 simulate-core:
 	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation
 
 simulate-whole:
 	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation/whole
+
+simulate-any:
+	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./sink/internal/keyed
 
 ## simulate-servers: the simulation's models of a stream and of a slot, held against real
 ## servers: the oldest and the newest nats-server, and POSTGRES_VERSION. SIMULATE_SEED
