@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"strings"
 	"sync"
 	"time"
@@ -24,6 +25,7 @@ type modeCase struct {
 	hasNeighbour bool          // who publish 1,000 messages per second on it
 	roundTrip    time.Duration // added between the relay and NATS
 	hasOneKey    bool          // otherwise each aggregate has two events in a row
+	isMapped     bool          // each aggregate has a subject of its own, which NATS maps into the stream
 	divisor      int           // of the plan's backlog, so that a slow case doesn't take minutes
 }
 
@@ -33,10 +35,12 @@ var modeGroups = [][]modeCase{{
 	{name: "own, shared", mode: "own", isShared: true, divisor: 10},
 	{name: "any", mode: "any", divisor: 1},
 	{name: "any, a neighbour", mode: "any", isShared: true, hasNeighbour: true, divisor: 1},
+	{name: "any, mapped", mode: "any", isMapped: true, divisor: 1},
 	{name: "any, one key", mode: "any", hasOneKey: true, divisor: 10},
 }, {
 	{name: "2 ms: own, shared", mode: "own", isShared: true, roundTrip: 2 * time.Millisecond, divisor: 100},
 	{name: "2 ms: any, a neighbour", mode: "any", isShared: true, hasNeighbour: true, roundTrip: 2 * time.Millisecond, divisor: 1},
+	{name: "2 ms: any, mapped", mode: "any", isMapped: true, roundTrip: 2 * time.Millisecond, divisor: 1},
 	{name: "2 ms: any, one key", mode: "any", hasOneKey: true, roundTrip: 2 * time.Millisecond, divisor: 100},
 }}
 
@@ -44,8 +48,17 @@ const neighbourSubject = "neighbour"
 
 // withMode is withPublisher for such a case.
 func (s *servers) withMode(ctx context.Context, c modeCase, use func(publisher) error) error {
+	settings := []string{"OUTBOX_STREAM_MODE=" + c.mode}
+	if c.isMapped {
+		config := s.path("mapping.conf")
+		if err := os.WriteFile(config, []byte(`mappings { "mapped.>": "events.>" }`), 0o600); err != nil {
+			return err
+		}
+		s.natsArgs = []string{"-c", config}
+		defer func() { s.natsArgs = nil }()
+		settings = append(settings, "OUTBOX_SUBJECT=mapped.{aggregate_type}.{aggregate_id}")
+	}
 	return s.withPublisher(ctx, "mark", 0, 1, func(p publisher) (err error) {
-		settings := []string{"OUTBOX_STREAM_MODE=" + c.mode}
 		p.start = func() (*relay, error) { return s.startRelay(p.db, p.broker, settings...) }
 		p.recorded = `select $1::int > 0 and status = 'published' from events order by id desc limit 1`
 		if c.isShared {

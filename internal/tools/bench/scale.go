@@ -158,7 +158,7 @@ func (s *servers) startAgain(ctx context.Context, d *measure.Database, b *broker
 	}
 	began := time.Now()
 	b.stop()
-	if err := b.start(ctx, 1); err != nil {
+	if err := b.start(ctx, 1, nil); err != nil {
 		return err
 	}
 	if _, err := b.last(ctx); err != nil {

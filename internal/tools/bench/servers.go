@@ -28,6 +28,8 @@ const loopback = "127.0.0.1"
 
 // servers are Postgres, and the programs built for a run.
 type servers struct {
+	// natsArgs are more arguments for each nats-server.
+	natsArgs []string
 	dir      string
 	outboxes *measure.Server
 	network  *machine.Network // where the relays of remote workloads run; nil: there are none
@@ -84,13 +86,13 @@ type broker struct {
 // startBroker starts n servers with an empty store, on files. remote is where their relays run; nil: here.
 func (s *servers) startBroker(ctx context.Context, n int, remote *machine.Network) (*broker, error) {
 	b := &broker{program: s.path("nats-server"), dir: s.path("nats"), remote: remote}
-	if err := b.start(ctx, n); err != nil {
+	if err := b.start(ctx, n, s.natsArgs); err != nil {
 		return nil, errors.Join(err, b.close())
 	}
 	return b, nil
 }
 
-func (b *broker) start(ctx context.Context, n int) error {
+func (b *broker) start(ctx context.Context, n int, args []string) error {
 	host := loopback
 	if b.remote != nil {
 		host = b.remote.Host
@@ -100,7 +102,7 @@ func (b *broker) start(ctx context.Context, n int) error {
 		return err
 	}
 	for _, node := range nodes {
-		process, err := child.Start(exec.Command(b.program, node.Args...), syscall.SIGKILL)
+		process, err := child.Start(exec.Command(b.program, append(node.Args, args...)...), syscall.SIGKILL)
 		if err != nil {
 			return err
 		}
