@@ -32,9 +32,7 @@ func (s *anySender) lookUpStreams(ctx context.Context) error {
 		}
 		s.do(func(w *keyed.Window) {
 			now := time.Now()
-			for _, stored := range w.Resolve(q, result, now) {
-				s.reportStored(stored, now)
-			}
+			s.reportAnswers(now, w.Resolve(q, result, now)...)
 		})
 	}
 	var streams []*route.Stream

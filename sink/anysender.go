@@ -23,7 +23,7 @@ import (
 // another: they send copies, look up streams, park events, and watch the time. No I/O happens while mu is held.
 type anySender struct {
 	client   *Client
-	listener senderListener
+	listener sessionListener
 	message  MessageConfig
 	inbox    string // as in Chain
 
@@ -51,7 +51,7 @@ type anySender struct {
 // messageIDName begins the first header of each copy.
 const messageIDName = natsID + ": "
 
-func (c *Client) newAnySender(from Origin, listener senderListener) *anySender {
+func (c *Client) newAnySender(from Origin, listener sessionListener) *anySender {
 	owner := c.config.Stream
 	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
@@ -205,21 +205,23 @@ func (s *anySender) answer(msg *nats.Msg) {
 	case len(a.Stream) == 0, err != nil && !errors.Is(err, errNoSequence):
 		s.client.reportSubscriber(msg.Data)
 	default:
-		s.do(func(w *keyed.Window) { s.reportStored(w.Answer(to, a, now), now) })
+		s.do(func(w *keyed.Window) { s.reportAnswers(now, w.Answer(to, a, now)) })
 		if a.Sequence == 0 {
 			wake(s.watchDue)
 		}
 	}
 }
 
-// reportStored does nothing for the zero value. s.mu is held.
-func (s *anySender) reportStored(stored keyed.Stored, now time.Time) {
-	m := stored.Message
-	if m == nil {
-		return
+// reportAnswers passes new mappings to the listener, and then the stored events, except for zero values. s.mu is held.
+func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
+	for _, mapping := range s.window.TakeNewMappings() {
+		s.listener.Reached(mapping)
 	}
-	s.listener.StoredIn(stored.Stream,
-		window.Stored{Index: m.Index, Event: &m.Event, Sequence: stored.Sequence, Sent: stored.Sent, Answered: now, Mapping: stored.Mapping})
+	for _, stored := range all {
+		if m := stored.Message; m != nil {
+			s.listener.StoredIn(stored.Stream, window.Stored{Index: m.Index, Event: &m.Event, Sequence: stored.Sequence, Sent: stored.Sent, Answered: now})
+		}
+	}
 }
 
 func (s *anySender) fail(err error) {

@@ -55,13 +55,24 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
-// NewSender is NewSessionSender.
+// sessionListener also learns where mapped subjects go.
+type sessionListener interface {
+	senderListener
+	// Reached says that a stream has answered a subject that it isn't known to have. It comes before that event's StoredIn.
+	Reached(route.Mapping)
+}
+
+type withoutMappings struct{ senderListener }
+
+func (withoutMappings) Reached(route.Mapping) {}
+
+// NewSender is NewSessionSender for a listener that ignores mappings.
 func (c *Client) NewSender(from Origin, listener senderListener) Sender {
-	return c.NewSessionSender(from, listener)
+	return c.NewSessionSender(from, withoutMappings{listener})
 }
 
 // NewSessionSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
-func (c *Client) NewSessionSender(from Origin, listener senderListener) SessionSender {
+func (c *Client) NewSessionSender(from Origin, listener sessionListener) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener)
 	}

@@ -42,7 +42,6 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox/event"
 )
 
@@ -333,8 +332,6 @@ type Stored struct {
 	Event    *event.Event
 	Sent     time.Time // when the copy that was answered was sent; zero: the event was found in the stream
 	Answered time.Time // when the stream last answered
-	// Mapping is set with OUTBOX_STREAM_MODE=any, if the stream isn't known to have the event's subject.
-	Mapping *route.Mapping
 	// EndsForeign says that foreign messages lapse with this event. The checkpoint may forget them once it has reached it.
 	EndsForeign bool
 	// Inferred says that neither an answer nor its version proves that the message has this content. If an earlier session
@@ -353,8 +350,7 @@ func (w *Window) Stored(yield func(Stored) bool) {
 		w.accounted = max(w.accounted, en.sequence)
 		endsForeign := w.origin.Foreign && en.sequence >= w.runBegin+trustRun
 		w.origin.Foreign = w.origin.Foreign && !endsForeign
-		more := yield(Stored{Index: en.index, Sequence: en.sequence, Divides: !en.overtook, Event: &en.event,
-			Sent: en.sent, Answered: w.heard, EndsForeign: endsForeign, Inferred: en.inferred})
+		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard, endsForeign, en.inferred})
 		w.drop()
 		if !more {
 			return

@@ -80,7 +80,7 @@ func (s *Stream) Check(subject string) error {
 		Remedy: "start the service that consumes it, or create its consumer; if nobody needs such events, " + SetPublish, Cause: ErrNoConsumer}
 }
 
-// Mapping says that a stream has acknowledged a subject that it isn't known to have. NATS can map a subject, import it from
+// Mapping says that a stream has answered a subject that it isn't known to have. NATS can map a subject, import it from
 // another account, or pass it to the hub of a leaf node, and shows none of that to a client.
 type Mapping struct {
 	// Subject has a wildcard in place of the aggregate id.

@@ -23,6 +23,7 @@ func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
 			unwanted := b.insertAggregates("view", 2)
 			r.WaitLog("OUTBOX_ON_NO_CONSUMER=publish")
 			requireWords(t, r.Logs(), "drops every event that has no consumer yet", "a restart repeats")
+			b.awaitStatusCommand("can't be published: stream EVENTS has interest retention")
 			requireWords(t, b.runToEnd(1, "doctor"), "events.view.no=2E0", "events.view.no=2E1")
 			b.requireStatus("pending", unwanted)
 			r.Kill()
@@ -33,6 +34,24 @@ func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
 			b.requireWorkerGets("EVENTS", wanted)
 		})
 	}
+}
+
+func TestAnyStreamThatIsMappedAndFull(t *testing.T) {
+	b, poller := setupTopology(t, topologies["mapped"])
+	b.declareStream(jetstream.StreamConfig{Subjects: []string{"shop.>"}, MaxMsgs: 1, Discard: jetstream.DiscardNew})
+	_, err := poller.Publish(t.Context(), "events.poller", nil)
+	b.must(err)
+	b.streaming()
+	b.insert(1)
+	b.awaitStatusCommand("BLOCKED stream EVENTS is full")
+}
+
+// awaitStatusCommand runs status until it says so, however the lines are broken.
+func (b *bundle) awaitStatusCommand(words string) {
+	b.Helper()
+	testenv.Eventually(b, "status to say "+words, func() bool {
+		return strings.Contains(strings.Join(strings.Fields(b.runToEnd(0, "status")), " "), words)
+	})
 }
 
 func TestInitAsksAboutInterest(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
@@ -25,9 +26,12 @@ func (p *publisher) Stored(s window.Stored) {
 	p.reportStored(p.stream, s)
 }
 
+// Reached records a mapping for the commands, which can't look it up.
+func (p *publisher) Reached(mapping route.Mapping) { p.streamJournal.NoteMapping(mapping) }
+
 // StoredIn is Stored for a stream that the relay doesn't own. The checkpoint has no sequence then.
 func (p *publisher) StoredIn(stream string, s window.Stored) {
-	p.streamJournal.NoteStream(stream, s.Mapping)
+	p.streamJournal.NoteStream(stream)
 	p.reportStored(stream, s)
 	p.tracker.Stored(s.Index, 0, true)
 }

@@ -62,8 +62,10 @@ type StreamJournal interface {
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records the subject of their own on which others publish; empty: they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
-	// NoteStream has it recorded that a stream has acknowledged an event, and by which mapping, if any. It doesn't wait for that.
-	NoteStream(name string, mapping *route.Mapping)
+	// NoteStream has it recorded that a stream has acknowledged an event. It doesn't wait for that.
+	NoteStream(name string)
+	// NoteMapping is NoteStream for a stream that has answered a subject that it isn't known to have.
+	NoteMapping(route.Mapping)
 	// WhileClaimed runs read, and then returns an error if another session has claimed the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }

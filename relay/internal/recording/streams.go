@@ -22,22 +22,30 @@ type streamNames struct {
 	recorded int
 }
 
-// NoteStream adds a stream, and a mapping unless that is nil. Both are recorded before the outcome of their event.
-func (r *Recorder) NoteStream(name string, mapping *route.Mapping) {
+// NoteStream adds a stream, which is recorded before the outcome of its event.
+func (r *Recorder) NoteStream(name string) {
 	s := &r.streams
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !slices.Contains(s.names, name) {
 		s.names = append(s.names, name)
 	}
-	if mapping == nil || len(s.mappings) >= provenance.MaxMappings || s.isMapping[*mapping] {
+}
+
+// NoteMapping adds a mapping and its stream. The next round records them, even if their event waits.
+func (r *Recorder) NoteMapping(mapping route.Mapping) {
+	r.NoteStream(mapping.Stream)
+	s := &r.streams
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.mappings) >= provenance.MaxMappings || s.isMapping[mapping] {
 		return
 	}
 	if s.isMapping == nil {
 		s.isMapping = map[route.Mapping]bool{}
 	}
-	s.isMapping[*mapping] = true
-	s.mappings = append(s.mappings, *mapping)
+	s.isMapping[mapping] = true
+	s.mappings = append(s.mappings, mapping)
 }
 
 func (s *streamNames) write(ctx context.Context, db *endpoints.Database) error {

@@ -42,8 +42,6 @@ type Stored struct {
 	Stream   string
 	Sequence uint64
 	Sent     time.Time // of its latest copy; zero: an earlier session has stored it
-	// Mapping is nil if the stream is known to have the message's subject.
-	Mapping *route.Mapping
 }
 
 // ack is an answer with a sequence.
@@ -76,6 +74,9 @@ func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 		en.becomeRefused(&RefusedError{string(a.Stream), a.Text, a.Code})
 	default:
 		en.noteAnswered()
+		if len(en.expected) == 0 {
+			w.newMappings = append(w.newMappings, route.Mapping{Subject: en.message.Pattern, Stream: string(a.Stream)})
+		}
 		w.retryLater(en, &RefusedError{string(a.Stream), a.Text, a.Code}, now)
 	}
 	return Stored{}
@@ -100,7 +101,7 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 // checked the consumers before the stored copy was sent: a stream with interest retention may have dropped it and kept its id.
 func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
 	w.heard[s.Name] = progress{now, en.sentAt}
-	mapping := w.noteAck(en, s, now)
+	w.noteAck(en, s, now)
 	if isUnchecked && s.NeedsInterest {
 		w.sendWithSuffix(en, max(a.sequence, en.suffix+1))
 		return Stored{}
@@ -113,7 +114,7 @@ func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now
 	if en.hasFailed {
 		w.releaseFollowers(en, now)
 	}
-	stored := Stored{Message: &en.message, Stream: s.Name, Sequence: a.sequence, Sent: en.sentAt, Mapping: mapping}
+	stored := Stored{Message: &en.message, Stream: s.Name, Sequence: a.sequence, Sent: en.sentAt}
 	if a.isDuplicate && en.copies == 1 {
 		stored.Sent = time.Time{}
 	}

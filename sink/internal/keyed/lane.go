@@ -53,7 +53,7 @@ type lane struct {
 }
 
 type mappedStream struct {
-	*route.Mapping
+	route.Mapping
 	acknowledgedAt time.Time
 }
 
@@ -171,32 +171,39 @@ func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	}
 }
 
-// noteAck keeps the lane's mapped streams up to date. It returns the mapping by which the event has reached the stream, or nil.
-func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) (mapping *route.Mapping) {
+// noteAck keeps the lane's mapped streams up to date.
+func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) {
 	l := en.lane
 	if l == nil {
-		return nil
+		return
 	}
 	if !s.Has(en.message.Subject) {
 		i := slices.IndexFunc(l.mapped, func(m mappedStream) bool { return m.Stream == s.Name })
 		if i < 0 {
 			i = len(l.mapped)
-			isRemote := errors.Is(s.Unreadable, route.ErrNotInAccount)
-			l.mapped = append(l.mapped, mappedStream{Mapping: &route.Mapping{Subject: en.message.Pattern, Stream: s.Name, IsRemote: isRemote}})
+			mapping := route.Mapping{Subject: en.message.Pattern, Stream: s.Name, IsRemote: errors.Is(s.Unreadable, route.ErrNotInAccount)}
+			l.mapped = append(l.mapped, mappedStream{Mapping: mapping})
+			w.newMappings = append(w.newMappings, mapping)
 		}
 		l.mapped[i].acknowledgedAt = now
-		mapping = l.mapped[i].Mapping
 		w.hasMappings = true
 	}
 	l.mapped = slices.DeleteFunc(l.mapped, func(m mappedStream) bool { return now.Sub(m.acknowledgedAt) > mappingLifetime })
-	return mapping
+}
+
+// TakeNewMappings returns the mappings that answers have shown since the last call, whether or not their events were stored.
+// One can come again.
+func (w *Window) TakeNewMappings() []route.Mapping {
+	mappings := w.newMappings
+	w.newMappings = nil
+	return mappings
 }
 
 // ListMappings returns the mappings by which events of this pattern have reached streams.
 func (w *Window) ListMappings(pattern string) (mappings []route.Mapping) {
 	if l := w.lanes[pattern]; l != nil {
 		for _, m := range l.mapped {
-			mappings = append(mappings, *m.Mapping)
+			mappings = append(mappings, m.Mapping)
 		}
 	}
 	return mappings

@@ -108,6 +108,8 @@ type Window struct {
 	lanes map[string]*lane // by pattern
 	// hasMappings says that some lane has had a mapped stream. Until then, an event that nothing delays needs no lane.
 	hasMappings bool
+	// newMappings wait for TakeNewMappings.
+	newMappings []route.Mapping
 	// hasQuestions says that a lookup is due before the next tick.
 	hasQuestions bool
 

@@ -43,7 +43,7 @@ var faults = []fault{
 	{"messages of others shift events while copies are under way", resync, "err == nil && v.Found.Others.Messages > 0)", "false)"},
 	{"a new leader gets no time", resync, "if s.Replicated && now.Sub(w.behind) < leaderWait {", "if false {"},
 	// Missed: it takes a crash at that very checkpoint.
-	{"a checkpoint stops between events that overtook each other", window, "Divides: !en.overtook,", "Divides: true,"},
+	{"a checkpoint stops between events that overtook each other", window, "en.sequence, !en.overtook,", "en.sequence, true,"},
 	{"the tracker stops there, too", tracker, "open = it.open", "open = false"},
 	// Missed: with quick consumers the checker can't tell either; window.TestMatch has the cases.
 	{"messages that are gone are events, whatever others publish", match, "return f, f.trailing(events, gone, foreign || f.foreign())", "return f, f.trailing(events, gone, false)"},
