@@ -66,7 +66,8 @@ func (b *builder) makePattern(subject string) string {
 	var tokens []string
 	for i, token := range b.config.Subject {
 		isAggregateID := b.columns[i] == &b.event.AggregateID
-		if !isAggregateID && !(token.Rest && len(b.event.AggregateID) > 0) {
+		mayContainID := token.Rest && len(b.event.AggregateID) > 0
+		if !isAggregateID && !mayContainID {
 			continue
 		}
 		if tokens == nil {

@@ -72,7 +72,7 @@ func (s *Stream) Check(subject string) error {
 	case s.FiltersErr != nil:
 		return &fault.Error{What: fmt.Sprintf("stream %s has interest retention, and its consumers can't be read (%s)", s.Name, s.FiltersErr),
 			Remedy: "fix that, or " + SetPublish}
-	case len(s.Filters) > 0 && !(s.Has(subject) && IsLiteral(s.Transform.Apply(subject))):
+	case len(s.Filters) > 0 && (!s.Has(subject) || !IsLiteral(s.Transform.Apply(subject))):
 		return &fault.Error{What: fmt.Sprintf("stream %s has interest retention, and NATS changes the subject, so no consumer's filter is known to match", s.Name),
 			Remedy: "if the consumers exist, " + SetPublish + "; or use a consumer without a filter", Cause: ErrNoConsumer}
 	}
