@@ -86,7 +86,8 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 	en.noteAnswered()
 	a := ack{sequence: answer.Sequence, isDuplicate: answer.Duplicate, isOfLatestCopy: round == en.copies && !answer.Duplicate}
 	if s := en.expected.named(string(answer.Stream)); s != nil {
-		return w.accept(en, a, s, en.mayBeDropped && !a.isOfLatestCopy, now)
+		mayBeDropped := en.mayBeDropped || w.mayHaveStrayed(en, s)
+		return w.accept(en, a, s, mayBeDropped && !a.isOfLatestCopy, now)
 	}
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
@@ -124,6 +125,12 @@ func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now
 // mayRepeat reports whether an earlier session may have sent the event.
 func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
+}
+
+// mayHaveStrayed reports whether a mapping may have led a copy of an earlier session to the stream, before that session knew of it.
+// A mapping with partitions does so with a whole window of events. An id with a suffix is sent only once its stream is known.
+func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
+	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }
 
 // noteSequence reports whether the event's message is older than that of its key's previous event. A restarted NATS forgets the

@@ -89,7 +89,7 @@ type modelEvent struct {
 	isParked   bool
 	wasDropped bool
 	isExcused  bool // it was dropped just after its consumer was deleted, or by a stream that was deleted later
-	// droppedUncheckedIn is the first session in which a stream has dropped it that the window didn't expect, or 0.
+	// droppedUncheckedIn is the first session in which a stream has dropped it that was created after the lookup, or 0.
 	droppedUncheckedIn int
 }
 
@@ -342,7 +342,7 @@ func (h *history) noteDropped(s *modelStream, e *modelEvent, c sentCopy) {
 	switch {
 	case h.now.Sub(s.lostConsumerAt) < noticeLimit:
 		e.isExcused = true
-	case c.expected.named(s.name) == nil && e.droppedUncheckedIn == 0:
+	case c.expected.named(s.name) == nil && e.droppedUncheckedIn == 0 && e.kind != "m":
 		e.droppedUncheckedIn = c.session
 	}
 }
@@ -358,7 +358,7 @@ func (h *history) noteKept(e *modelEvent) {
 	e.isKept = true
 }
 
-// mayBeLost has the two limits: a consumer that was just deleted, and a crash after an unexpected stream has dropped a copy.
+// mayBeLost has the two limits: a consumer that was just deleted, and a crash after a new stream has dropped a copy.
 func (h *history) mayBeLost(e *modelEvent) bool {
 	return e.isExcused || e.droppedUncheckedIn > 0 && e.droppedUncheckedIn < h.session
 }
