@@ -81,6 +81,9 @@ func (a Admin) checkRoomForReplay(ctx context.Context, conn *pgx.Conn, chosen ou
 	})
 	if err != nil && !errors.Is(err, errNoRoom) {
 		printLine(a.Err, "Warning: the stream's limits were not checked, so the replay may push out unread messages: %s", err)
+		if a.usesAnyStream() {
+			printLine(a.Err, "Check that a stream takes each of these rows: otherwise all new events wait until one does.")
+		}
 		return nil
 	}
 	return err

@@ -34,7 +34,7 @@ func newReplayCommand(std streams) *cobra.Command {
 	flags.StringVar(&replay.Run, "run", "", "continue a replay: the same `NAME` gives a message the same id")
 	flags.StringVar(&replay.After, "after", "", "continue after the row with this `ID`")
 	flags.BoolVar(&replay.DryRun, "dry-run", false, "only show what would be republished")
-	flags.BoolVar(&replay.Force, "force", false, "even if that pushes unread messages out of the stream")
+	flags.BoolVar(&replay.Force, "force", false, "even if that pushes unread messages out of the stream, or no stream is known for a row")
 	flags.BoolVar(&replay.Yes, "yes", false, "do not ask")
 	return cmd
 }

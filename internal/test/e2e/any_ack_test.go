@@ -88,7 +88,10 @@ func TestAnyStreamKnownOnlyByItsAcks(t *testing.T) {
 			ids = append(ids, b.insertAggregates("order", 50)...)
 			r.Kill()
 			b.requireStatus("published", ids)
-			b.runToEnd(0, "replay", "--id", ids[0], "--run", "again", "--yes")
+			output := b.runToEnd(0, "replay", "--id", ids[0], "--run", "again", "--yes")
+			if way.isUnreadable {
+				requireWords(t, output, "otherwise all new events wait")
+			}
 			b.runToEnd(0, "wait")
 			b.requireWorkerGets("order", append(ids, ids[0]+":again"))
 
