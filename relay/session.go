@@ -111,7 +111,7 @@ func (s *session) connectPipeline(from startup.Point) {
 		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
 		Message: config.Message,
 		NewSender: func(listener pipeline.Listener) pipeline.Sender {
-			s.sender = s.conns.Client.NewSessionSender(origin, listener)
+			s.sender = s.conns.Client.NewSessionSender(origin, listener, listener.Reached)
 			return s.sender
 		},
 		OnStreaming: func(after event.Position) {

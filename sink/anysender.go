@@ -13,6 +13,7 @@ import (
 	"github.com/nats-io/nuid"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/internal/keyed"
@@ -22,10 +23,11 @@ import (
 // anySender is the Sender for streams that the relay doesn't own. Package keyed decides, and four loops do the I/O, so that none waits for
 // another: they send copies, look up streams, park events, and watch the time. No I/O happens while mu is held.
 type anySender struct {
-	client   *Client
-	listener sessionListener
-	message  MessageConfig
-	inbox    string // as in Chain
+	client    *Client
+	listener  senderListener
+	onMapping func(route.Mapping)
+	message   MessageConfig
+	inbox     string // as in Chain
 
 	// These belong to the goroutine that publishes.
 	builder  *builder
@@ -51,13 +53,14 @@ type anySender struct {
 // messageIDName begins the first header of each copy.
 const messageIDName = natsID + ": "
 
-func (c *Client) newAnySender(from Origin, listener sessionListener) *anySender {
+func (c *Client) newAnySender(from Origin, listener senderListener, onMapping func(route.Mapping)) *anySender {
 	owner := c.config.Stream
 	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
 		ids:       keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created, FollowsRows: from.Message.Columns.FollowsRows},
 		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit, from.Trial),
 		finder:    newStreamFinder(c),
+		onMapping: onMapping,
 		copiesDue: make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
 	s.builder, s.changed.L = s.newBuilder(), &s.mu
 	s.maxPayload.Store(int64(c.maxPayload()))
@@ -212,10 +215,10 @@ func (s *anySender) answer(msg *nats.Msg) {
 	}
 }
 
-// reportAnswers passes new mappings to the listener, and then the stored events, except for zero values. s.mu is held.
+// reportAnswers reports new mappings, and then the stored events, except for zero values. s.mu is held.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
-		s.listener.Reached(mapping)
+		s.onMapping(mapping)
 	}
 	for _, stored := range all {
 		if m := stored.Message; m != nil {

@@ -55,26 +55,16 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
-// sessionListener also learns where mapped subjects go.
-type sessionListener interface {
-	senderListener
-	// Reached says that a stream has answered a subject that it isn't known to have. It comes before that event's StoredIn.
-	Reached(route.Mapping)
-}
-
-type withoutMappings struct{ senderListener }
-
-func (withoutMappings) Reached(route.Mapping) {}
-
-// NewSender is NewSessionSender for a listener that ignores mappings.
+// NewSender is NewSessionSender for a caller that ignores mappings.
 func (c *Client) NewSender(from Origin, listener senderListener) Sender {
-	return c.NewSessionSender(from, withoutMappings{listener})
+	return c.NewSessionSender(from, listener, func(route.Mapping) {})
 }
 
 // NewSessionSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
-func (c *Client) NewSessionSender(from Origin, listener sessionListener) SessionSender {
+// That calls onMapping when a stream answers a subject that it isn't known to have, before the event's StoredIn.
+func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping func(route.Mapping)) SessionSender {
 	if from.Stream.Name == route.AnyStream {
-		return c.newAnySender(from, listener)
+		return c.newAnySender(from, listener, onMapping)
 	}
 	return c.NewChain(from, listener)
 }
