@@ -13,7 +13,6 @@ import (
 	"github.com/nats-io/nuid"
 	"golang.org/x/sync/errgroup"
 
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/internal/keyed"
@@ -25,7 +24,7 @@ import (
 type anySender struct {
 	client    *Client
 	listener  senderListener
-	onMapping func(route.Mapping)
+	onMapping mappingFunc
 	message   MessageConfig
 	inbox     string // as in Chain
 
@@ -53,7 +52,7 @@ type anySender struct {
 // messageIDName begins the first header of each copy.
 const messageIDName = natsID + ": "
 
-func (c *Client) newAnySender(from Origin, listener senderListener, onMapping func(route.Mapping)) *anySender {
+func (c *Client) newAnySender(from Origin, listener senderListener, onMapping mappingFunc) *anySender {
 	owner := c.config.Stream
 	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
@@ -218,7 +217,7 @@ func (s *anySender) answer(msg *nats.Msg) {
 // reportAnswers reports new mappings, and then the stored events, except for zero values. s.mu is held.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
-		s.onMapping(mapping)
+		s.onMapping(mapping.Subject, mapping.Stream, mapping.IsRemote)
 	}
 	for _, stored := range all {
 		if m := stored.Message; m != nil {

@@ -55,14 +55,17 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
+// mappingFunc takes the fields of a route.Mapping, which stays out of the exported API.
+type mappingFunc func(subject, stream string, isRemote bool)
+
 // NewSender is NewSessionSender for a caller that ignores mappings.
 func (c *Client) NewSender(from Origin, listener senderListener) Sender {
-	return c.NewSessionSender(from, listener, func(route.Mapping) {})
+	return c.NewSessionSender(from, listener, func(string, string, bool) {})
 }
 
 // NewSessionSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
 // That calls onMapping when a stream answers a subject that it isn't known to have, before the event's StoredIn.
-func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping func(route.Mapping)) SessionSender {
+func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping mappingFunc) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener, onMapping)
 	}

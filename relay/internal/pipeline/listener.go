@@ -27,7 +27,9 @@ func (p *publisher) Stored(s window.Stored) {
 }
 
 // Reached records a mapping for the commands, which can't look it up.
-func (p *publisher) Reached(mapping route.Mapping) { p.streamJournal.NoteMapping(mapping) }
+func (p *publisher) Reached(subject, stream string, isRemote bool) {
+	p.streamJournal.NoteMapping(route.Mapping{Subject: subject, Stream: stream, IsRemote: isRemote})
+}
 
 // StoredIn is Stored for a stream that the relay doesn't own. The checkpoint has no sequence then.
 func (p *publisher) StoredIn(stream string, s window.Stored) {
