@@ -18,8 +18,22 @@ const (
 // lacksStream reports whether a lookup has found no stream for the event, and a copy of its lane got no answer. Both are
 // newer than the event. No lookup would find a remote stream, so an outage of one doesn't count.
 func (en *entry) lacksStream() bool {
-	return en.foundNoStream && en.state != refused && en.number < en.lane.unansweredBelow &&
-		!slices.ContainsFunc(en.lane.mapped, func(m mappedStream) bool { return m.IsRemote })
+	return en.foundNoStream && en.state != refused && en.number < en.lane.unansweredBelow && !en.lane.hasRemoteStream()
+}
+
+func (l *lane) hasRemoteStream() bool {
+	return slices.ContainsFunc(l.mapped, func(m mappedStream) bool { return m.IsRemote })
+}
+
+// isRemoteStreamFailing reports whether an event for a remote stream has failed, and isn't stored yet. That stream may also
+// have subjects which have not reached it so far.
+func (w *Window) isRemoteStreamFailing() bool {
+	for _, l := range w.lanes {
+		if l.hasRemoteStream() && (l.turn != nil || len(l.waiting) > 0) {
+			return true
+		}
+	}
+	return false
 }
 
 // isAboutToBeParked reports whether another copy would only delay the parking, by answerWait if there is a plain subscriber.
@@ -63,7 +77,7 @@ func (w *Window) HasMappedStream() bool {
 func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 	switch en := w.find(w.head); {
 	case en == nil, !en.lacksStream():
-	case !othersHaveStream:
+	case !othersHaveStream, w.isRemoteStreamFailing():
 		w.missingSince = time.Time{}
 	case w.missingSince.IsZero() && !en.lane.isGivenUp:
 		w.missingSince = now
