@@ -108,6 +108,11 @@ func createOther(t *testing.T, client *Client) {
 		_, err := client.js.CreateStream(ctx, jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"other.>"}, MaxBytes: 1 << 20})
 		return err == nil
 	})
+	// The stream's leader answers the creation, and the meta leader lists the names. It can apply the creation a moment later.
+	testenv.Eventually(t, "the stream in the list of names", func() bool {
+		names, _ := client.Takers(t.Context(), "other.>")
+		return len(names) > 0
+	})
 }
 
 func requireRefusal(t *testing.T, err error, want string) {
