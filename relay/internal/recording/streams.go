@@ -15,9 +15,8 @@ import (
 type streamNames struct {
 	mu sync.Mutex
 	// names and mappings are those of this session. They only grow.
-	names     []string
-	mappings  []route.Mapping
-	isMapping map[route.Mapping]bool
+	names    []string
+	mappings []route.Mapping
 	// recorded is how many of both the facts have. Only the recorder uses it.
 	recorded int
 }
@@ -38,14 +37,9 @@ func (r *Recorder) NoteMapping(mapping route.Mapping) {
 	s := &r.streams
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.mappings) >= provenance.MaxMappings || s.isMapping[mapping] {
-		return
+	if len(s.mappings) < provenance.MaxMappings && !slices.Contains(s.mappings, mapping) {
+		s.mappings = append(s.mappings, mapping)
 	}
-	if s.isMapping == nil {
-		s.isMapping = map[route.Mapping]bool{}
-	}
-	s.isMapping[mapping] = true
-	s.mappings = append(s.mappings, mapping)
 }
 
 func (s *streamNames) write(ctx context.Context, db *endpoints.Database) error {
