@@ -73,6 +73,9 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	return why != nil
 }
 
+// smallMessage is a size in bytes that hardly any server's max_payload is below.
+const smallMessage = 32 << 10
+
 // describeFailure returns why the connection or the oldest event fails; nil: neither does. s.mu is held.
 func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, blocksAll bool) {
 	if !s.client.Connected() {
@@ -96,7 +99,11 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	f, id := fault.Of(cause), string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Subject(m.Subject), f.What), "`", `\x60`)
-	remedy = cmp.Or(f.Remedy, remedy) + ". The relay keeps trying; " + fault.RestartRepeats
+	remedy = cmp.Or(f.Remedy, remedy)
+	if reason == window.Unanswered && m.CountBytes() > smallMessage {
+		remedy += fmt.Sprintf(". Behind a leaf node, check that the hub's max_payload is above this event's %d bytes", m.CountBytes())
+	}
+	remedy += ". The relay keeps trying; " + fault.RestartRepeats
 	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
 		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
 	}

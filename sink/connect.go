@@ -226,6 +226,9 @@ func adviseDenied(text string) string {
 	if strings.Contains(strings.ToLower(text), "violation for subscription") {
 		return grantInbox
 	}
+	if strings.Contains(text, "API.STREAM.INFO.") {
+		return grantPermission + "; " + route.PublishOnly
+	}
 	return grantPermission
 }
 

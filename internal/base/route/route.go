@@ -15,6 +15,9 @@ const AnyStream = "*"
 // SetAny is the remedy for a stream that the relay can't have to itself.
 const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and keeps the order of each aggregate (see docs/streams.md)"
 
+// PublishOnly is the advice for a NATS user that may not use JetStream's API.
+const PublishOnly = "a user that may only publish needs OUTBOX_STREAM_MODE=any, and usually OUTBOX_NATS_INBOX_PREFIX=_INBOX"
+
 // ErrNoStream says that no stream has a subject.
 var ErrNoStream = &fault.Error{What: "no stream has the subject",
 	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, " +

@@ -3,6 +3,7 @@ package detect
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"strings"
@@ -49,8 +50,12 @@ func (s *survey) findPairs(ctx context.Context) (err error) {
 	owner := sink.StreamConfig{Slot: s.slot}
 	// Some hosts revoke this function. The relay's own stream then looks like another relay's, unless there is a checkpoint.
 	owner.SystemID, _ = postgres.Value[string](ctx, s.conn, `select system_identifier::text from pg_catalog.pg_control_system()`)
-	if s.natsErr = s.readStreams(ctx, owner); s.natsErr != nil {
+	s.natsErr = s.readStreams(ctx, owner)
+	if s.natsErr != nil {
 		s.warn("init couldn't read everything in NATS: %s. It needs a user that may list streams and consumers, and get messages", s.natsErr)
+	}
+	if _, isDenied := errors.AsType[*sink.DeniedError](s.natsErr); isDenied && len(s.streams) == 0 {
+		s.warn("%s", route.PublishOnly)
 	}
 	var messages []*message
 	for _, st := range s.streams {

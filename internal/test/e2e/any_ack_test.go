@@ -9,6 +9,7 @@ import (
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -171,4 +172,26 @@ func TestDevWithAUserWhoMayOnlyPublish(t *testing.T) {
 	l.startDev()
 	l.publishOne()
 	l.requireEach(1)
+}
+
+func TestAUserWhoMayOnlyPublishIsLedToAny(t *testing.T) {
+	t.Parallel()
+	g := setupGuest(t, textbookTable, textbookVariables...)
+	g.migrate()
+	g.env = g.with("NATS_USER="+testenv.RelayName, "NATS_PASSWORD="+testenv.RelayName)
+	g.nats.Reload(func(o *server.Options) { o.Users[0].Permissions.Publish.Deny = []string{"$JS.>"} })
+	g.start().WaitLog(route.PublishOnly)
+	requireWords(t, g.runToEnd(0, "init", "--yes"), route.PublishOnly)
+}
+
+// Without the hub's API, the relay can't see that an event cuts the link.
+func TestAnyStreamHintsAtTheSizeOfAnUnansweredEvent(t *testing.T) {
+	way := topologies["leaf without a domain"]
+	way.config += "\nmax_payload: 65536"
+	b, _ := setupTopology(t, way)
+	b.declareStream(jetstream.StreamConfig{})
+	r := b.streaming()
+	b.requireStatus("published", b.insert(1))
+	b.insertRow("'{}'", "to_jsonb(repeat('x', 100000))")
+	r.WaitLog("the hub's max_payload is above this event's 100")
 }
