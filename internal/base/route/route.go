@@ -16,7 +16,8 @@ const AnyStream = "*"
 const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and keeps the order of each aggregate (see docs/streams.md)"
 
 // PublishOnly is the advice for a NATS user that may not use JetStream's API.
-const PublishOnly = "a user that may only publish needs OUTBOX_STREAM_MODE=any, and usually OUTBOX_NATS_INBOX_PREFIX=_INBOX"
+const PublishOnly = "a user that may only publish needs OUTBOX_STREAM_MODE=any, with which events can repeat (see docs/streams.md), " +
+	"and usually OUTBOX_NATS_INBOX_PREFIX=_INBOX"
 
 // ErrNoStream says that no stream has a subject.
 var ErrNoStream = &fault.Error{What: "no stream has the subject",
