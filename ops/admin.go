@@ -36,18 +36,19 @@ type Admin struct {
 	HTTP        string                 // where the relay of this machine serves; empty: it does not
 	StayUp      bool                   // the relay of this machine has relay.Config.StayUp
 	NoBackfill  bool                   // the relay leaves rows from before its slot alone
+	BackfillAll bool                   // as in relay.Config
 	YieldsLocks bool                   // has no effect, as in relay.Config
 	In          io.Reader              // answers to questions; read only if it is a terminal
 	Out         io.Writer              // results
 	Err         io.Writer              // progress, and questions
 
-	streams      *cache[ourStreams] // see listStreams; nil: each use finds them again
-	unpublished  []string           // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
-	inspects     bool               // the command reports a missing one of several tables, and continues with the others
-	missingTable *fault.Error       // that table; nil: there is none
-	withoutNATS  bool               // status leaves NATS alone
-	lockLimit    time.Duration      // how long retryLocked repeats an attempt; 0: postgres.CommandLockLimit
-	onlyReads    bool               // the command needs no privilege to ask for rows
+	streams      *cache[routesReading] // see findRoutes; nil: each use finds them again
+	unpublished  []string              // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
+	inspects     bool                  // the command reports a missing one of several tables, and continues with the others
+	missingTable *fault.Error          // that table; nil: there is none
+	configured   outbox.Table          // Table as it was before use added to it
+	lockLimit    time.Duration         // how long retryLocked repeats an attempt; 0: postgres.CommandLockLimit
+	onlyReads    bool                  // the command needs no privilege to ask for rows
 }
 
 // leavesRowsOut reports whether the relay leaves pending rows from before its slot alone. A sweep leaves out none.
@@ -70,6 +71,7 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 		return nil, explain(err)
 	}
 	a.followDev(ctx, conn)
+	a.configured = a.Table
 	a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
 	if missing, ok := errors.AsType[*fault.Error](err); ok && a.inspects {
 		a.missingTable, err = missing, nil
@@ -179,6 +181,9 @@ func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) err
 	}
 	return explain(err)
 }
+
+// isDenied reports whether the role lacks a right.
+func isDenied(err error) bool { return postgres.HasCode(err, pgerrcode.InsufficientPrivilege) }
 
 // explain adds what to do about an error with which Postgres refuses a command.
 func explain(err error) error {

@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/tableset"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/replication"
 )
 
@@ -56,7 +57,7 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 		return err
 	}
 	if slot != nil {
-		printLine(a.Out, "Dropping the slot gives up %s of unread WAL: rows in it stay unpublished, and its events without a row are lost.", size(slot.Lag()))
+		printLine(a.Out, "Dropping the slot gives up %s of unread WAL: rows in it stay unpublished, and its events without a row are lost.", figure.Size(slot.Lag()))
 	}
 	var dropped checkpoint.Dropped
 	err = a.retryLocked(ctx, func() (err error) {
@@ -115,10 +116,10 @@ func (a Admin) tellDropped(slot bool, there checkpoint.Remains, d checkpoint.Dro
 	}
 	for _, own := range postgres.OwnTables {
 		if n, exists := d.Rows[own.Name]; exists {
-			printLine(a.Out, "deleted %s from %s", rows(n), own.Name)
+			printLine(a.Out, "deleted %s from %s", figure.Rows(n), own.Name)
 		}
 		if n := d.Kept[own.Name]; n > 0 {
-			printLine(a.Out, "kept %s in %s, for the next relay of the table", rows(n), own.Name)
+			printLine(a.Out, "kept %s in %s, for the next relay of the table", figure.Rows(n), own.Name)
 		}
 	}
 	printLine(a.Out, "The table, its rows and the stream are unchanged.")

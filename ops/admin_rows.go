@@ -11,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 )
 
@@ -99,7 +100,7 @@ func (a Admin) retryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err
 }
 
 func (a Admin) tellRetried(n int64) {
-	printLine(a.Out, "%s pending again", rowsAre(n))
+	printLine(a.Out, "%s pending again", figure.RowsAre(n))
 }
 
 // Park records that an event that has not been published has failed. It is for a relay that halted before

@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/relay"
 )
 
@@ -47,41 +47,44 @@ func (a Admin) shareBlockage(ctx context.Context, r *relay.Relay) {
 }
 
 func (a Admin) writeBlockage(ctx context.Context, r *relay.Relay) error {
-	return a.inspect(ctx, surveySettings(), func(in *inspection) (err error) {
-		var blockage provenance.Blockage
-		if problems := listBlockage(r); len(problems) > 0 { // after the checkpoint was read, so that none is older than it
-			blockage = in.status.newBlockage()
-			if blockage.Problems, err = json.Marshal(toProblems(problems)); err != nil {
-				return err
-			}
+	return a.inspect(ctx, surveySettings(), func(f *facts.Set) error {
+		blockage := newBlockage(ctx, f)
+		record, err := f.Record(ctx)
+		if err != nil {
+			return err
 		}
-		return in.facts.NoteBlockage(ctx, blockage)
+		problems := listBlockage(r) // after the checkpoint was read, so that none is older than it
+		if len(problems) == 0 {
+			return record.NoteBlockage(ctx, provenance.Blockage{})
+		}
+		blockage.Problems, err = json.Marshal(toProblems(problems))
+		if err != nil {
+			return err
+		}
+		return record.NoteBlockage(ctx, blockage)
 	})
 }
 
 // newBlockage returns one without problems that is valid now; zero if no relay holds the slot.
-func (s *Status) newBlockage() provenance.Blockage {
-	if s.slot == nil || !s.slot.Active || s.Checkpoint == nil {
+func newBlockage(ctx context.Context, f *facts.Set) provenance.Blockage {
+	if !f.HasRunningRelay(ctx) {
 		return provenance.Blockage{}
 	}
-	return provenance.Blockage{Walsender: s.slot.Reader.PID, Checkpoint: s.Checkpoint.UpdatedAt.UnixMicro()}
+	progress, _ := f.Progress(ctx) // HasRunningRelay has read both
+	slot, _ := f.Slot(ctx)
+	return provenance.Blockage{Walsender: slot.Reader.PID, Checkpoint: progress.Checkpoint.UpdatedAt.UnixMicro()}
 }
 
-// askRelays is askRelay, with the problems that the slot's relay has recorded. If that relay answers itself, they only add the hidden values.
-func (in *inspection) askRelays(ctx context.Context) (*RelayStatus, []problem.Problem) {
-	state, reported := in.admin.askRelay(ctx)
+// readBlockage returns the recorded problems if they are still valid.
+func readBlockage(ctx context.Context, f *facts.Set) ([]problem.Problem, error) {
+	now := newBlockage(ctx, f)
+	record, err := f.Record(ctx)
+	if err != nil {
+		return nil, err
+	}
 	var recorded []Problem
-	if b, now := in.facts.Blockage, in.status.newBlockage(); b != nil && b.Walsender != 0 && b.Walsender == now.Walsender && b.Checkpoint == now.Checkpoint {
+	if b := record.Blockage; b != nil && b.Walsender != 0 && b.Walsender == now.Walsender && b.Checkpoint == now.Checkpoint {
 		_ = json.Unmarshal(b.Problems, &recorded) // only a relay writes it
 	}
-	for _, p := range fromProblems(recorded) {
-		i := slices.IndexFunc(reported, func(own problem.Problem) bool { return own.Kind == p.Kind })
-		switch {
-		case i < 0 && (state == nil || state.State == string(relay.Standby)):
-			reported = append(reported, p)
-		case i >= 0 && quote.HideValues(p.What) != p.What:
-			reported[i] = p
-		}
-	}
-	return state, reported
+	return fromProblems(recorded), nil
 }

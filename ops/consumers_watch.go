@@ -2,11 +2,13 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"net/http"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"outbox-relay/internal/streamview"
 	"outbox-relay/relay"
 )
 
@@ -26,12 +28,13 @@ func newConsumerWatch(admin Admin, r *relay.Relay) *consumerWatch {
 		if !r.Status().NATS { // don't compete with the relay for a connection
 			return &ConsumersStatus{Error: new("the relay is not connected to NATS")}, 0
 		}
-		list := admin.readConsumers(ctx, nil)
-		if list.denied {
+		consumers, err := admin.listConsumers(ctx)
+		list := newConsumersStatus(consumers, err, admin.usesAnyStream())
+		if errors.Is(err, streamview.ErrDenied) {
 			*list.Error += "; the relay tries again within an hour, or at its next start"
-			return &list, deniedPause
+			return list, deniedPause
 		}
-		return &list, consumersPause
+		return list, consumersPause
 	}
 	return &consumerWatch{list: newCache(read)}
 }

@@ -114,7 +114,7 @@ func (s Serving) about() about {
 
 // status answers with the present state, and with what was added to history and log since the caller's last
 // look: the parameters history and log are the highest numbers that it has. Somebody who looks gets fresh
-// results of the finders, unless the parameter survey is "no".
+// results of the checks, unless the parameter survey is "no".
 func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Get("survey") != "no" {
 		s.Relay.Board().AskForSurvey()

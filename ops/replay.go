@@ -19,6 +19,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 )
 
@@ -124,7 +125,7 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 			return err
 		}
 		if !r.Yes {
-			if err := a.confirm(ctx, "Publish "+rows(total)+" again?"); err != nil {
+			if err := a.confirm(ctx, "Publish "+figure.Rows(total)+" again?"); err != nil {
 				return err
 			}
 		}
@@ -145,13 +146,13 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	}
 	for _, k := range kinds {
 		total += k.Rows
-		fmt.Fprintf(a.Out, "%12s  %s %s\n", grouped(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
+		fmt.Fprintf(a.Out, "%12s  %s %s\n", figure.Grouped(k.Rows), quote.Line(k.AggregateType), quote.Line(k.EventType))
 	}
 	label := "in all"
 	if !r.To.IsZero() {
 		label += ", created before " + r.To.UTC().Format(time.RFC3339Nano)
 	}
-	fmt.Fprintf(a.Out, "%12s  %s\n", grouped(total), label)
+	fmt.Fprintf(a.Out, "%12s  %s\n", figure.Grouped(total), label)
 	if total == 0 {
 		return 0, nil
 	}
@@ -174,7 +175,7 @@ func (a Admin) tellMissing(ctx context.Context, conn *pgx.Conn, r Replay) error 
 		return err
 	})
 	if notDue > 0 {
-		printLine(a.Err, "%s not due, and left out: to publish a row earlier, change its %s", rowsAre(notDue), a.Table.Column("due_at"))
+		printLine(a.Err, "%s not due, and left out: to publish a row earlier, change its %s", figure.RowsAre(notDue), a.Table.Column("due_at"))
 	}
 	if err != nil || len(r.IDs) == 0 {
 		return err
@@ -231,7 +232,7 @@ func (r *replaying) run(ctx context.Context) error {
 	if err != nil {
 		return r.interrupted(ctx, err)
 	}
-	fmt.Fprintf(r.Out, "run %s: the relay is done with %s, in %s\n", r.Run, rows(r.done), span(time.Since(r.began)))
+	fmt.Fprintf(r.Out, "run %s: the relay is done with %s, in %s\n", r.Run, figure.Rows(r.done), figure.Span(time.Since(r.began)))
 	return nil
 }
 
@@ -322,15 +323,15 @@ func (r *replaying) tell() {
 // line says how far the replay is, its rate and the time that is left; or what it waits for.
 func (r *replaying) line() string {
 	done := r.published()
-	line := fmt.Sprintf("%s of %s", grouped(done), rows(r.total))
+	line := fmt.Sprintf("%s of %s", figure.Grouped(done), figure.Rows(r.total))
 	if why := r.explainWaiting(r.relay); why != "" {
 		return line + "; " + why
 	}
 	if elapsed := time.Since(r.began); done > 0 && elapsed > time.Second {
 		rate := float64(done) / elapsed.Seconds()
-		line += fmt.Sprintf(", %s/s", grouped(int64(rate)))
+		line += fmt.Sprintf(", %s/s", figure.Grouped(int64(rate)))
 		if left := r.total - done; left > 0 {
-			line += ", " + span(time.Duration(float64(left)/rate*float64(time.Second))) + " left"
+			line += ", " + figure.Span(time.Duration(float64(left)/rate*float64(time.Second))) + " left"
 		}
 	}
 	return line
@@ -353,7 +354,7 @@ var errLost = errors.New("the slot does not exist, or was made again, and with i
 func (r *replaying) interrupted(ctx context.Context, err error) error {
 	if errors.Is(err, errLost) {
 		r.After = r.last
-		return fmt.Errorf("%w: %s of %s are done. To continue once a relay is streaming:\n  %s", err, grouped(r.done), rows(r.total), r.command())
+		return fmt.Errorf("%w: %s of %s are done. To continue once a relay is streaming:\n  %s", err, figure.Grouped(r.done), figure.Rows(r.total), r.command())
 	}
 	if ctx.Err() != nil {
 		err = errors.New("stopped")
@@ -362,10 +363,10 @@ func (r *replaying) interrupted(ctx context.Context, err error) error {
 		return err
 	}
 	if r.asked >= r.total {
-		return fmt.Errorf("%w: everything is requested (%s of %s done); the relay publishes the rest later", err, grouped(r.done), rows(r.asked))
+		return fmt.Errorf("%w: everything is requested (%s of %s done); the relay publishes the rest later", err, figure.Grouped(r.done), figure.Rows(r.asked))
 	}
 	return fmt.Errorf("%w: %s of %s were requested; the relay publishes those later. To continue:\n  %s",
-		err, grouped(r.asked), rows(r.total), r.command())
+		err, figure.Grouped(r.asked), figure.Rows(r.total), r.command())
 }
 
 // command is the command that continues the run: the same selection and name, behind the last id that was

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 
@@ -16,6 +17,7 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
@@ -34,7 +36,7 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 		return false, err
 	}
 	if isConsumed = info.Config.Retention != jetstream.LimitsPolicy; isConsumed {
-		printLine(a.Err, "Stream %s is a work queue or keeps messages by interest: its consumers get up to %s again, also events that they have acknowledged.", stream.Name, rows(n))
+		printLine(a.Err, "Stream %s is a work queue or keeps messages by interest: its consumers get up to %s again, also events that they have acknowledged.", stream.Name, figure.Rows(n))
 	}
 	unread, limit := stream.CountEvicted(ctx, info, uint64(n))
 	if unread == 0 && info.Config.MaxMsgsPerSubject > 0 && !info.Config.DiscardNewPerSubject {
@@ -53,7 +55,7 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 	if unread == 0 {
 		return isConsumed, nil
 	}
-	harm := fmt.Sprintf("publishing %s can push unread messages (about %s) out of stream %s, which discards old messages at its %s", rows(n), grouped(int64(unread)), stream.Name, limit)
+	harm := fmt.Sprintf("publishing %s can push unread messages (about %s) out of stream %s, which discards old messages at its %s", figure.Rows(n), figure.Grouped(int64(unread)), stream.Name, limit)
 	if force {
 		printLine(a.Err, "Warning: %s.", harm)
 		return isConsumed, nil
@@ -134,4 +136,14 @@ func (a Admin) countByStream(
 		return nil, fmt.Errorf("%w: %s; or choose other rows", errNoRoom, harm)
 	}
 	return byStream, cmp.Or(err, unchecked)
+}
+
+// usage connects to NATS for one question.
+func (a Admin) usage(ctx context.Context, stream sink.StreamConfig) (sink.Usage, error) {
+	client, err := sink.Connect(ctx, a.Sink, slog.New(slog.DiscardHandler))
+	if err != nil {
+		return sink.Usage{}, err
+	}
+	defer client.Close()
+	return client.Usage(ctx, stream)
 }

@@ -4,10 +4,9 @@ import (
 	"context"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/postgres"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/outbox"
 )
 
@@ -22,7 +21,6 @@ type scheduledWatch struct {
 }
 
 func newScheduledWatch(admin Admin) *scheduledWatch {
-	admin.onlyReads, admin.inspects = true, true
 	read := func(ctx context.Context) (*int64, time.Duration) {
 		began := time.Now()
 		count := admin.countScheduled(ctx)
@@ -35,12 +33,8 @@ func newScheduledWatch(admin Admin) *scheduledWatch {
 func (a Admin) countScheduled(ctx context.Context) (scheduled *int64) {
 	settings := outbox.CensusSettings()
 	settings["application_name"] = "outbox-relay survey"
-	a.lockLimit = postgres.CheckLockLimit
-	_ = a.useAndRetry(ctx, settings, func(conn *pgx.Conn) (err error) {
-		if _, a.Table, err = readTableProblems(ctx, conn, a.Table); err != nil {
-			return err
-		}
-		census, err := a.census(ctx, conn, time.Time{})
+	_ = a.inspect(ctx, settings, func(f *facts.Set) error {
+		census, err := f.Census(ctx)
 		if err == nil {
 			scheduled = &census.Scheduled
 		}

@@ -11,9 +11,9 @@ const searchTimeout = 25 * time.Second
 
 // searchAnswer is the answer of /api/show.
 type searchAnswer struct {
-	Events []facts  `json:"events"`
-	Notes  []string `json:"notes"`
-	Hidden bool     `json:"hidden"` // payloads, headers and aggregate ids are left out, since the request has no token
+	Events []details `json:"events"`
+	Notes  []string  `json:"notes"`
+	Hidden bool      `json:"hidden"` // payloads, headers and aggregate ids are left out, since the request has no token
 }
 
 // search answers the page's search box. One search runs at a time, which bounds what browsers can cost the servers.
@@ -26,7 +26,7 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	answer := searchAnswer{Events: []facts{}, Hidden: hidden}
+	answer := searchAnswer{Events: []details{}, Hidden: hidden}
 	if !s.searching.TryLock() {
 		return nil, refusal(http.StatusTooManyRequests, "another search is running: try again")
 	}
@@ -41,7 +41,7 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 		result.HideContent(s.Admin.Sink.Message)
 	}
 	for _, e := range result.Events {
-		answer.Events = append(answer.Events, append(facts{{"event", e.ID}}, describeEvent(e)...))
+		answer.Events = append(answer.Events, append(details{{"event", e.ID}}, describeEvent(e)...))
 	}
 	return answer, nil
 }

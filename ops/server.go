@@ -11,10 +11,10 @@
 //
 // The commands are methods of Admin. admin.go has their connection and their errors, admin_rows.go retry
 // and park, admin_drop.go drop, replay.go replay, verify*.go verify, show.go show, and status*.go status. The doctor is
-// in doctor.go, with a file for each group of checks; healthcheck.go asks a relay by HTTP. figures.go
-// writes numbers for people.
+// in doctor.go; healthcheck.go asks a relay by HTTP.
 //
-// finders.go lists the finders of problems, which status, doctor, wait and a relay's survey (survey.go) share.
+// status, doctor, wait and a relay's survey (survey.go) judge nothing: internal/facts reads the servers, and internal/checks
+// has the checks that they share.
 package ops
 
 import (
@@ -63,7 +63,7 @@ type Server struct {
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
-	what.Admin.streams = newCache(what.Admin.connectAndFindStreams)
+	what.Admin.streams = newCache(what.Admin.readRoutes)
 	return &Server{Serving: what, about: what.about(), history: newHistory(),
 		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
 		consumers: newConsumerWatch(what.Admin, what.Relay), scheduled: newScheduledWatch(what.Admin)}

@@ -75,28 +75,28 @@ func (l *located) text() string {
 	return b.String()
 }
 
-// fact is a line about an event, for the terminal and the page.
-type fact struct {
+// detail is a line about an event, for the terminal and the page.
+type detail struct {
 	Label string `json:"label"`
 	Text  string `json:"text"`
 }
 
-type facts []fact
+type details []detail
 
 // add leaves out an empty text.
-func (f *facts) add(label, text string) {
+func (f *details) add(label, text string) {
 	if text != "" {
-		*f = append(*f, fact{label, text})
+		*f = append(*f, detail{label, text})
 	}
 }
 
-func (f *facts) addTime(label string, at time.Time) {
+func (f *details) addTime(label string, at time.Time) {
 	if !at.IsZero() {
 		f.add(label, at.Format(time.RFC3339Nano))
 	}
 }
 
-func describeEvent(e *locate.Event) (f facts) {
+func describeEvent(e *locate.Event) (f details) {
 	row, m := e.Row, e.Message
 	if row == nil {
 		f.add("row", "none found: it was deleted, or the event never had one")

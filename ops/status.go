@@ -2,82 +2,73 @@ package ops
 
 import (
 	"context"
-	"slices"
-	"time"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/problem"
+	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
-)
-
-// Limits of what status shows and waits for, and of what it calls a problem.
-const (
-	listedFailures = 5               // in failures
-	streamTimeout  = 5 * time.Second // for NATS to answer
-	relayTimeout   = 2 * time.Second // for the relay of this machine to answer
-	// abandonedAfter is how long no relay has read from a slot before the advice includes dropping it.
-	abandonedAfter = 24 * time.Hour
-	standsAfter    = time.Minute // without an advance of the checkpoint, while rows wait, before that is a problem
 )
 
 // Status prints the state of the relay, for people or as JSON. An error says that Postgres could not be
 // asked; problems that were found are none.
 func (a Admin) Status(ctx context.Context, asJSON bool) error {
-	status, err := a.read(ctx, func(finder) bool { return true })
+	var status Status
+	err := a.inspect(ctx, outbox.CensusSettings(), func(f *facts.Set) error { return status.read(ctx, f) })
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
 	if err != nil {
 		return err
 	}
 	return show(a.Out, &status, asJSON)
 }
 
-// read asks Postgres, the relay of this machine and NATS, in this order, and runs the finders that are wanted. Only
-// Postgres has to answer.
-func (a Admin) read(ctx context.Context, isWanted func(finder) bool) (s Status, err error) {
-	err = a.inspect(ctx, outbox.CensusSettings(), func(in *inspection) error {
-		if err := in.tryCount(ctx, in.admin.count); err != nil {
-			return err
-		}
-		var reported []problem.Problem
-		in.status.Relay, reported = in.askRelays(ctx)
-		_, in.blocked = problem.FirstBlocking(reported)
-		if !a.withoutNATS {
-			withStreams := in.admin.withStreams(in.conn)
-			reported = append(reported, withStreams.readStreams(ctx, in.status)...)
-			in.blocked = in.blocked || slices.ContainsFunc(reported, func(p problem.Problem) bool { return p.Kind == problem.EventWaits })
-			if in.status.Stream.Error == nil {
-				in.status.Consumers = new(withStreams.readConsumers(ctx, in.newSightings()))
-			}
-			in.blocked = in.blocked || in.status.Stream.Error != nil && !in.status.Stream.isUnreadable
-		}
-		found := append(reported, in.run(ctx, isWanted)...)
-		s = *in.status
-		s.setProblems(found)
-		return nil
-	})
-	if ctx.Err() != nil {
-		return s, context.Cause(ctx)
+// read fills in the figures and the problems from the same facts. Only Postgres has to answer.
+func (s *Status) read(ctx context.Context, f *facts.Set) error {
+	table := f.Settings.Relay.Table
+	s.Table = table.Schema + "." + table.Name
+	s.AfterPublish = string(table.Mode)
+	progress, err := f.Progress(ctx)
+	if err != nil {
+		return err
 	}
-	return s, err
-}
-
-func (s *Status) setProblems(found []problem.Problem) {
-	problem.Sort(found)
-	s.found, s.Problems = found, toProblems(found)
+	slot, err := f.Slot(ctx)
+	if err != nil {
+		return err
+	}
+	s.take(slot, progress)
+	if err := s.readRows(ctx, f); err != nil {
+		return err
+	}
+	report, err := f.Report(ctx)
+	if err != nil {
+		return err
+	}
+	if report.State != "" {
+		s.Relay = &RelayStatus{State: string(report.State), Trouble: report.Trouble}
+	}
+	s.readStreams(ctx, f)
+	s.found = checks.Run(ctx, f, checks.ForStatus(ctx, f)).ListProblems()
+	s.Problems = toProblems(s.found)
+	return nil
 }
 
 // toProblems returns problems as they are in JSON. The result is never nil.
 func toProblems(found []problem.Problem) []Problem {
 	listed := []Problem{}
 	for _, p := range found {
-		listed = append(listed, Problem{What: p.What, Remedy: p.Fault().PrintableRemedy(), Kind: p.Kind.Name, Effect: string(p.Kind.Effect)})
+		listed = append(listed, Problem{What: p.What, Remedy: p.Fault().PrintableRemedy(), Kind: p.Kind.Name, Effect: string(p.Kind.Effect),
+			SQL: quote.Statement(p.SQL), Shell: p.Shell})
 	}
 	return listed
 }
 
 // take fills in what Postgres says of slot, checkpoint, batch and leftovers.
 func (s *Status) take(slot *replication.Slot, p checkpoint.Progress) {
-	s.At, s.slot = p.At.UTC(), slot
+	s.At = p.At.UTC()
 	s.Leftovers = LeftoversStatus{Waiting: p.Waiting, Refused: p.Refused, Kept: p.Kept}
 	if p.Refused > 0 {
 		s.Leftovers.Refusal = &p.Refusal

@@ -3,10 +3,8 @@ package ops
 import (
 	"time"
 
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
-	"outbox-relay/replication"
 )
 
 // Status is what `status --json` prints. Names and meanings are stable; a later release may add members.
@@ -28,10 +26,7 @@ type Status struct {
 	Batch        *BatchStatus       `json:"batch"`    // the present or the last one; null: there was never any
 	Problems     []Problem          `json:"problems"` // the gravest first; empty: nothing is wrong
 
-	slot          *replication.Slot // the source of Slot
-	slotFault     error             // why no relay of this database can use that slot
-	failingTables []*fault.Error    // the problems that the relay has recorded for its tables
-	found         []problem.Problem // the source of Problems
+	found []problem.Problem // the source of Problems
 }
 
 // RelayStatus is what the relay on this machine reports of itself.
@@ -78,17 +73,12 @@ type CheckpointStatus struct {
 
 // StreamStatus is the stream, as its leader reports it. The figures are null where NATS can't be asked.
 type StreamStatus struct {
-	Name         string       `json:"name"`
-	Error        *string      `json:"error"`         // why NATS can't be asked; null: it was
-	LastSequence *uint64      `json:"last_sequence"` // the last that was given; it stays when messages are removed
-	Messages     *uint64      `json:"messages"`      // that are in it now
-	Bytes        *uint64      `json:"bytes"`         // that these take
-	Fault        *string      `json:"fault"`         // why it can't take the relay's messages at present; null: it can
-	fault        *fault.Error // Fault with its remedy
-	// isUnreadable says that Error is no obstacle to events: see route.IsUnreadable.
-	isUnreadable  bool
-	isMissing     bool   // NATS has no such stream
-	sharedSubject string // see sink.Stream
+	Name         string  `json:"name"`
+	Error        *string `json:"error"`         // why NATS can't be asked; null: it was
+	LastSequence *uint64 `json:"last_sequence"` // the last that was given; it stays when messages are removed
+	Messages     *uint64 `json:"messages"`      // that are in it now
+	Bytes        *uint64 `json:"bytes"`         // that these take
+	Fault        *string `json:"fault"`         // why it can't take the relay's messages at present; null: it can
 }
 
 // RowsStatus counts the rows by their status, at a cost that does not grow with the table: the newest ids
@@ -109,8 +99,6 @@ type RowsStatus struct {
 	OldestPendingAt  *time.Time `json:"oldest_pending_at"`  // its created_at, or its due time if that is later; among the rows that were read
 	LagSeconds       *float64   `json:"lag_seconds"`        // the age of that row; 0: none was pending; null: it isn't known
 	Error            *string    `json:"error"`              // why the rows were not counted; null: they were
-	remedy           string     // what to do about Error; it becomes part of a Problem
-	waiting          *time.Time // created_at of the oldest pending row that was inserted since the checkpoint last moved
 }
 
 // LeftoversStatus counts the rows of outbox_relay_leftovers, up to 10,000 of each kind.
@@ -135,6 +123,8 @@ type BatchStatus struct {
 type Problem struct {
 	What   string `json:"what"`
 	Remedy string `json:"remedy"`
-	Kind   string `json:"kind"`   // as in docs/problems.md
-	Effect string `json:"effect"` // blocks_all, loses, delays_table or notice
+	Kind   string `json:"kind"`            // as in docs/problems.md
+	Effect string `json:"effect"`          // blocks_all, loses, delays_table or notice
+	SQL    string `json:"sql,omitempty"`   // as in Check
+	Shell  string `json:"shell,omitempty"` // as in Check
 }

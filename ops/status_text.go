@@ -3,14 +3,16 @@ package ops
 import (
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
-	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/problem"
+	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/figure"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.
@@ -65,8 +67,8 @@ func wrap(text string, width int) []string {
 // leaves them in view. One that stops all events also comes first.
 func (s *Status) text() string {
 	var r report
-	if p, isBlocked := problem.FirstBlocking(s.found); isBlocked {
-		r.line("BLOCKED", "%s", p.What)
+	if i := slices.IndexFunc(s.found, func(p problem.Problem) bool { return p.Kind.StopsAllEvents() }); i >= 0 {
+		r.line("BLOCKED", "%s", s.found[i].What)
 	}
 	if s.Relay != nil {
 		r.line("relay", "%s, here", s.Relay.State)
@@ -98,7 +100,7 @@ func (s *Status) slotText(r *report) {
 		}
 	}
 	r.line("slot", "%s (%s): %s", s.Slot.Name, s.Slot.Plugin, use)
-	r.line("", "%s", s.Slot.describeWAL())
+	r.line("", "%s", figure.SlotWAL(s.Slot.WALStatus, s.Slot.HeldBytes, s.Slot.SafeWALSize))
 	r.line("", "restart %s, confirmed %s", s.Slot.RestartLSN, s.Slot.ConfirmedLSN)
 }
 
@@ -106,7 +108,7 @@ func (s *Status) slotText(r *report) {
 // tables, so a lag in bytes alone need not be one of events.
 func (s *Status) lagText(r *report) {
 	if s.Slot != nil {
-		r.line("lag", "%s of WAL, of all tables, written since the confirmed LSN", size(s.Slot.LagBytes))
+		r.line("lag", "%s of WAL, of all tables, written since the confirmed LSN", figure.Size(s.Slot.LagBytes))
 	}
 	label := "lag"
 	if s.Slot != nil {
@@ -131,7 +133,7 @@ func (s *Status) checkpointText(r *report) {
 		r.line("checkpoint", "none")
 		return
 	}
-	r.line("checkpoint", "%s, at %s/%d, %s", c.Phase, c.CommitLSN, c.Ordinal, describePlace(c.Stream, grouped(c.StreamSequence)))
+	r.line("checkpoint", "%s, at %s/%d, %s", c.Phase, c.CommitLSN, c.Ordinal, figure.Place(c.Stream, figure.Grouped(c.StreamSequence)))
 	r.line("", "confirmed %s, format %d, written %s ago", c.ConfirmedLSN, c.Format, seconds(c.AgeSeconds))
 	if c.ForeignSeen {
 		r.line("", "messages of other publishers were seen in the stream")
@@ -148,22 +150,12 @@ func (s *Status) streamText(r *report) {
 		case stream.Error != nil:
 			r.line("stream", "%s: %s", stream.Name, *stream.Error)
 		case stream.LastSequence == nil:
-			r.line("stream", noStreamYet)
+			r.line("stream", checks.NoStreamYet)
 		default:
-			r.line("stream", "%s: last sequence %s, %s messages, %s", stream.Name, grouped(int64(*stream.LastSequence)),
-				grouped(int64(*stream.Messages)), size(int64(*stream.Bytes)))
+			r.line("stream", "%s: last sequence %s, %s messages, %s", stream.Name, figure.Grouped(int64(*stream.LastSequence)),
+				figure.Grouped(int64(*stream.Messages)), figure.Size(int64(*stream.Bytes)))
 		}
 	}
-}
-
-const noStreamYet = "none has acknowledged an event, or has the subject of a recent row"
-
-// describePlace says where a checkpoint is in its stream.
-func describePlace(stream, sequence string) string {
-	if stream == route.AnyStream {
-		return "for any stream"
-	}
-	return "sequence " + sequence + " of stream " + stream
 }
 
 // rowsText shows the numbers of rows. Estimates are rounded, and marked as such.
@@ -178,9 +170,9 @@ func (s *Status) rowsText(r *report) {
 		if n == nil {
 			return
 		}
-		text := grouped(*n)
+		text := figure.Grouped(*n)
 		if !exact {
-			text = hedge + grouped(coarse(*n))
+			text = hedge + figure.Grouped(figure.Coarse(*n))
 		}
 		r.line(label, "%-10s%s", what, text)
 		label = ""
@@ -196,16 +188,16 @@ func (s *Status) rowsText(r *report) {
 	}
 	among := ""
 	if rows.PendingInNewest != nil {
-		among = fmt.Sprintf(" (%s pending)", grouped(*rows.PendingInNewest))
+		among = fmt.Sprintf(" (%s pending)", figure.Grouped(*rows.PendingInNewest))
 	}
 	r.line("", "exact for the newest %s rows%s and for failed ones; of older rows, one page in %s was read",
-		grouped(rows.CountedNewest), among, grouped(rows.SampledEachPages))
+		figure.Grouped(rows.CountedNewest), among, figure.Grouped(rows.SampledEachPages))
 }
 
 // batchText shows a backfill that is under way, and the present or the last batch.
 func (s *Status) batchText(r *report) {
 	if s.Checkpoint != nil && s.Checkpoint.Phase == "backfilling" {
-		r.line("backfill", "%s done so far", rows(s.Checkpoint.Backfilled))
+		r.line("backfill", "%s done so far", figure.Rows(s.Checkpoint.Backfilled))
 	}
 	b := s.Batch
 	if b == nil {
@@ -219,10 +211,10 @@ func (s *Status) batchText(r *report) {
 		kind += " " + *b.Run
 	}
 	if b.Done < b.Rows {
-		r.line("batch", "%s: %s of %s done, begun %s ago", kind, grouped(int64(b.Done)), rows(int64(b.Rows)), seconds(b.AgeSeconds))
+		r.line("batch", "%s: %s of %s done, begun %s ago", kind, figure.Grouped(int64(b.Done)), figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
 		return
 	}
-	r.line("batch", "none running; the last was a %s of %s, %s ago", kind, rows(int64(b.Rows)), seconds(b.AgeSeconds))
+	r.line("batch", "none running; the last was a %s of %s, %s ago", kind, figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
 }
 
 // failuresText lists the newest failed rows, each with its last reason.
@@ -259,4 +251,4 @@ func (s *Status) problemsText(r *report) {
 	}
 }
 
-func seconds(s float64) string { return span(time.Duration(s * float64(time.Second))) }
+func seconds(s float64) string { return figure.Span(time.Duration(s * float64(time.Second))) }

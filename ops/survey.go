@@ -2,12 +2,16 @@ package ops
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"sync"
 	"time"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 )
@@ -21,7 +25,7 @@ const (
 	surveyPages    = 1000 // that the search for passed rows may read
 )
 
-// Survey runs the finders of status next to a relay until ctx ends, and puts their results on its board. So its log,
+// Survey runs the cheap checks of status next to a relay until ctx ends, and puts their results on its board. So its log,
 // its metrics and its page also show the problems that the relay doesn't meet by itself. A survey has its own short
 // connections, and never makes the relay unready. Survey also records why events wait: see blockage.go.
 func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
@@ -41,8 +45,8 @@ func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
 type surveyor struct {
 	admin     Admin
 	relay     *relay.Relay
-	consumers ConsumersStatus // as they were last listed
-	listed    time.Time
+	routes    deniedFact[facts.Routes]
+	consumers deniedFact[facts.Consumers]
 }
 
 // surveySettings lets no write of an observation wait for a standby.
@@ -59,52 +63,69 @@ func (s *surveyor) survey(ctx context.Context) {
 	if before.State != relay.Streaming {
 		return
 	}
-	isBlocked := before.Trouble.Why != "" || s.relay.Board().Has(problem.EventWaits)
-	isSurveyed := func(f finder) bool { return !f.firstHand }
-	var found []problem.Problem
-	err := s.admin.inspect(ctx, surveySettings(), func(in *inspection) error {
-		in.maxPages, in.blocked = surveyPages, isBlocked
-		if err := in.tryCount(ctx, in.admin.listFailures); err != nil {
-			return err
-		}
+	board := s.relay.Board()
+	wasHolding := holdsEvents(board)
+	var results checks.Results
+	err := s.admin.inspect(ctx, surveySettings(), func(f *facts.Set) error {
+		f.Settings.MaxPages = surveyPages
+		firstHand := slices.DeleteFunc(board.List(), func(p problem.Problem) bool { return checks.Finds(p.Kind) })
+		f.Report = facts.Known(facts.Report{State: before.State, Problems: firstHand}, nil)
+		f.Routes = s.routes.rest(f.Routes, deniedRoutesPause)
+		f.Consumers = s.consumers.rest(f.Consumers, deniedPause)
+		results = checks.Run(ctx, f, func(c *checks.Check) bool { return checks.ForSurvey(c) && (before.NATS || !c.ReadsNATS()) })
 		if before.NATS {
-			in.status.Consumers = s.listConsumers(ctx, in)
+			recordObservations(ctx, f)
 		}
-		found = in.run(ctx, isSurveyed)
 		return nil
 	})
-	if ctx.Err() != nil || s.relay.Status().State != before.State {
-		return
-	}
-	board := s.relay.Board()
-	if err != nil {
+	switch {
+	case ctx.Err() != nil, s.relay.Status().State != before.State:
+	case holdsEvents(board) != wasHolding: // a check may have met the symptom of a cause that it didn't know yet
+		board.AskForSurvey()
+	case err != nil:
 		board.Replace(problem.NotChecked, []problem.Problem{problem.FromFault(problem.NotChecked, &fault.Error{What: "the survey failed: " + err.Error()})})
+	default:
+		results.UpdateBoard(board)
+	}
+}
+
+func holdsEvents(board *problem.Board) bool {
+	return slices.ContainsFunc(board.List(), func(p problem.Problem) bool { return p.Kind.HoldsEvents() })
+}
+
+// recordObservations keeps the subjects of our streams, and where their consumers were seen. It ignores errors: the checks report
+// those of NATS, and the recorder reports a checkpoint that can't be written.
+func recordObservations(ctx context.Context, f *facts.Set) {
+	record, err := f.Record(ctx)
+	if err != nil {
 		return
 	}
-	byKind, unchecked := map[*problem.Kind][]problem.Problem{}, map[string]bool{problem.RowsPassed.Name: isBlocked}
-	for _, p := range found {
-		byKind[p.Kind] = append(byKind[p.Kind], p)
-		unchecked[p.Subject] = unchecked[p.Subject] || p.Kind == problem.NotChecked
+	routes, err := f.Routes(ctx)
+	if err != nil {
+		return
 	}
-	for _, f := range finders {
-		if isSurveyed(f) && !unchecked[f.kind.Name] { // otherwise the last result stays
-			board.Replace(f.kind, byKind[f.kind])
-		}
+	_ = record.NoteSubjects(ctx, routes.SubjectsWithOrphans())
+	if consumers, err := f.Consumers(ctx); err == nil {
+		_ = record.NoteSightings(ctx, consumers.Sightings)
 	}
-	board.Replace(problem.NotChecked, byKind[problem.NotChecked])
 }
 
-// listConsumers also records where they were seen. It doesn't ask again soon after a denial, since the server logs each one.
-func (s *surveyor) listConsumers(ctx context.Context, in *inspection) *ConsumersStatus {
-	if !s.consumers.denied || time.Since(s.listed) >= deniedPause {
-		sightings := in.newSightings()
-		if s.consumers, s.listed = s.admin.readConsumers(ctx, sightings), time.Now(); s.consumers.Error == nil {
-			_ = in.facts.NoteSightings(ctx, sightings.Present) // the recorder reports a checkpoint that can't be written
-		}
-	}
-	return &s.consumers
+// deniedFact remembers that NATS has denied a fact, since the server logs each denial.
+type deniedFact[T any] struct {
+	denial error
+	at     time.Time
 }
 
-func (in *inspection) newSightings() *streamview.Sightings {
-	return &streamview.Sightings{Earlier: in.facts.Sightings, Present: map[string]time.Time{}}
+// rest returns a fact that repeats the last denial for so long, instead of asking again.
+func (d *deniedFact[T]) rest(read facts.Fact[T], pause time.Duration) facts.Fact[T] {
+	return facts.Once(func(ctx context.Context) (value T, err error) {
+		if time.Since(d.at) < pause {
+			return value, d.denial
+		}
+		value, err = read(ctx)
+		if errors.Is(err, streamview.ErrDenied) {
+			*d = deniedFact[T]{denial: err, at: time.Now()}
+		}
+		return value, err
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
@@ -62,7 +63,7 @@ func (v Verify) check(table outbox.Table) error {
 func (a Admin) Verify(ctx context.Context, v Verify) error {
 	if a.usesAnyStream() && !v.AcceptGaps {
 		return &fault.Error{What: "verify doesn't work with OUTBOX_STREAM_MODE=any: it checks that one stream has each event exactly once and in commit order, " +
-			"which only own promises", Remedy: "`outbox-relay show ID` finds an event's message, and `outbox-relay replay` publishes events again"}
+			"which only own promises", Remedy: "`outbox-relay show ID` finds an event's message, and " + fault.Replay + " publishes events again"}
 	}
 	if err := v.check(a.Table); err != nil {
 		return err
@@ -118,7 +119,7 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 	printer.Go(func() {
 		for wait.For(running, tellPause) == nil {
 			rowsRead, messages, compared := check.Progress()
-			printLine(a.Err, "read %s and %s messages, compared %d%%", rows(rowsRead), grouped(messages), 100*compared/max(rowsRead+messages, 1))
+			printLine(a.Err, "read %s and %s messages, compared %d%%", figure.Rows(rowsRead), figure.Grouped(messages), 100*compared/max(rowsRead+messages, 1))
 		}
 	})
 	result, err := check.Run(ctx)
@@ -127,6 +128,9 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 		return nil, errors.New("stopped")
 	case err != nil:
 		return nil, err
+	}
+	if gap := result.Facts.OpenSlotGap(); gap != nil {
+		result.Report.Notes = append(result.Report.Notes, "No row shows this gap: "+gap.String()+". status reports it until you pass --accept-gaps.")
 	}
 	for _, name := range a.unpublished {
 		result.Report.Notes = append(result.Report.Notes, "Table "+name+" is not in the publication, and was not checked: run `outbox-relay migrate`.")

@@ -1,6 +1,7 @@
 package ops
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,6 +16,8 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 )
 
@@ -41,7 +44,7 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		return err
 	}
 	if !v.Yes {
-		if err := a.confirm(ctx, "Publish "+rows(result.Repairs)+" again?"); err != nil {
+		if err := a.confirm(ctx, "Publish "+figure.Rows(result.Repairs)+" again?"); err != nil {
 			return err
 		}
 	}
@@ -93,19 +96,32 @@ func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.
 	return err
 }
 
-// acceptLosses is acceptGaps for OUTBOX_STREAM_MODE=any, where nothing can be compared.
+// acceptLosses is acceptGaps for OUTBOX_STREAM_MODE=any, where nothing can be compared. It also retires the subjects that have
+// lost their stream.
 func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error {
-	facts, err := provenance.Read(ctx, conn, a.Table)
-	if err == nil && !v.Yes {
-		err = a.confirm(ctx, "Accept for good that the streams lack the events that status reports?")
-	}
+	record, err := provenance.Read(ctx, conn, a.Table)
 	if err != nil {
 		return err
 	}
-	if err = facts.Accept(ctx, facts.Now); err == nil {
-		printLine(a.Err, "Done. The gaps up to now are accepted.")
+	f := a.newFacts(conn)
+	defer f.Close()
+	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
+		printLine(a.Err, "To accept: %s.", gap.What)
 	}
-	return err
+	routes, _ := f.Routes(ctx) // without NATS, no subject is retired
+	for _, orphan := range routes.ListOrphans() {
+		printLine(a.Err, "To accept: stream %s takes no more events on %s.", orphan.Stream, orphan.Pattern)
+	}
+	if !v.Yes {
+		if err := a.confirm(ctx, "Accept for good that the streams lack the events that status reports?"); err != nil {
+			return err
+		}
+	}
+	if err := cmp.Or(record.Accept(ctx, record.Now), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
+		return err
+	}
+	printLine(a.Err, "Done. The gaps up to now are accepted.")
+	return nil
 }
 
 // acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
@@ -116,7 +132,7 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	}
 	result.Close()
 	report := &result.Report
-	if report.Missing.Count+report.Gaps.Count == 0 && !result.Facts.HasMissedRows() && !result.Facts.WantsKeptRows() {
+	if report.Missing.Count+report.Gaps.Count == 0 && !result.Facts.HasMissedRows() && !result.Facts.WantsKeptRows() && result.Facts.OpenSlotGap() == nil {
 		return a.endRepair(ctx, result, v)
 	}
 	if err := show(a.Err, (*verifyReport)(report), false); err != nil {
@@ -124,7 +140,10 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	}
 	if !v.Yes {
 		question := fmt.Sprintf("Accept for good that %s events are not in the stream, and perhaps rows that were not judged?",
-			grouped(report.Missing.Count+report.Gaps.Count))
+			figure.Grouped(report.Missing.Count+report.Gaps.Count))
+		if result.Facts.OpenSlotGap() != nil {
+			question += " That includes the events of outbox_emit that the slot has lost."
+		}
 		if err := a.confirm(ctx, question); err != nil {
 			return err
 		}
@@ -138,16 +157,16 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 func (a Admin) describeRepair(result *verify.Result, v Verify) {
 	missing, doubts := result.Report.Missing.Count, result.Report.NotJudged
 	if result.Unconfirmed {
-		printLine(a.Err, "To replay: nothing, since more rows seem missing (%s) than messages are gone (%s).", grouped(missing), grouped(result.Report.Gone))
+		printLine(a.Err, "To replay: nothing, since more rows seem missing (%s) than messages are gone (%s).", figure.Grouped(missing), figure.Grouped(result.Report.Gone))
 		return
 	}
-	printLine(a.Err, "To replay: %s missing, and %s not judged.", rows(missing), rows(result.Repairs-missing))
+	printLine(a.Err, "To replay: %s missing, and %s not judged.", figure.Rows(missing), figure.Rows(result.Repairs-missing))
 	if left := doubts[verify.BeforeRelay] + doubts[verify.Uncertain] + doubts[verify.Removed] + missing - result.Repairs; left > 0 {
 		orAll := ", and --all those that may be the relay's"
 		if v.All {
 			orAll = ""
 		}
-		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then%s.", rows(left), orAll)
+		printLine(a.Err, "Left out: %s not judged. --from TIME also replays those created since then%s.", figure.Rows(left), orAll)
 	}
 	if result.Repairs > 0 {
 		printLine(a.Err, "Consumers see replays: after newer events, with the same ce-id and the header Outbox-Replay.")
@@ -175,7 +194,7 @@ func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify
 		err = r.awaitRequests(ctx, 0)
 	}
 	if err == nil {
-		printLine(a.Err, "run %s: the relay is done with %s; verifying again", r.Run, rows(r.done))
+		printLine(a.Err, "run %s: the relay is done with %s; verifying again", r.Run, figure.Rows(r.done))
 	}
 	return err
 }

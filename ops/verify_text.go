@@ -8,6 +8,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/inspect/verify"
+	"outbox-relay/ops/internal/figure"
 )
 
 // verifyReport gives the report its text.
@@ -20,8 +21,8 @@ func (r *verifyReport) text() string { return r.describeCounts() + r.describeVer
 
 func (r *verifyReport) describeCounts() string {
 	var b strings.Builder
-	printLine(&b, "Compared %s with %s messages of stream %s.", rows(r.Rows), grouped(r.Messages), r.Stream)
-	printLine(&b, "%12s  matched", grouped(r.Matched))
+	printLine(&b, "Compared %s with %s messages of stream %s.", figure.Rows(r.Rows), figure.Grouped(r.Messages), r.Stream)
+	printLine(&b, "%12s  matched", figure.Grouped(r.Matched))
 	printFinding(&b, "missing", "at", r.Missing)
 	printFinding(&b, "twice", "at", r.Twice)
 	printFinding(&b, "different", "at", r.Different)
@@ -32,7 +33,7 @@ func (r *verifyReport) describeCounts() string {
 	heading := "Not judged:\n"
 	for _, doubt := range slices.Sorted(maps.Keys(r.NotJudged)) {
 		if n := r.NotJudged[doubt]; n > 0 {
-			fmt.Fprintf(&b, "%s%12s  %s\n", heading, grouped(n), verify.Explanations[doubt])
+			fmt.Fprintf(&b, "%s%12s  %s\n", heading, figure.Grouped(n), verify.Explanations[doubt])
 			heading = ""
 		}
 	}
@@ -48,13 +49,13 @@ func (r *verifyReport) describeVerdict() string {
 	if findings := (*verify.Report)(r).Findings(); findings == 0 {
 		printLine(&b, "No findings. %s", r.describeJudged())
 	} else {
-		printLine(&b, "Findings: %s. %s", grouped(findings), r.describeJudged())
+		printLine(&b, "Findings: %s. %s", figure.Grouped(findings), r.describeJudged())
 	}
 	return b.String()
 }
 
 func (r *verifyReport) describeJudged() string {
-	return fmt.Sprintf("Judged %s of %s.", grouped(r.Judged), rows(r.Rows))
+	return fmt.Sprintf("Judged %s of %s.", figure.Grouped(r.Judged), figure.Rows(r.Rows))
 }
 
 // printAdvice names the command that ends each finding about lost events.
@@ -63,7 +64,7 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 	switch {
 	case r.Missing.Count > r.Gone:
 		hang(b, "", "", fmt.Sprintf("Rows that seem missing: %s. Messages that are gone: %s. Somebody else may have marked these rows, so --repair alone sends nothing.",
-			grouped(r.Missing.Count), grouped(r.Gone)))
+			figure.Grouped(r.Missing.Count), figure.Grouped(r.Gone)))
 		if unjudged == 0 {
 			printLine(b, "If consumers lack them, run `outbox-relay verify --repair --all`, or give a range with --from.")
 		} else {
@@ -82,7 +83,7 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 }
 
 func printFinding(b *strings.Builder, name, place string, f verify.Finding) {
-	printLine(b, "%12s  %s", grouped(f.Count), name)
+	printLine(b, "%12s  %s", figure.Grouped(f.Count), name)
 	for _, e := range f.Events[:min(len(f.Events), listedExamples)] {
 		var words []string
 		if e.ID != "" {
@@ -94,6 +95,6 @@ func printFinding(b *strings.Builder, name, place string, f verify.Finding) {
 		printLine(b, "%16s%s", "", strings.Join(words, " "))
 	}
 	if f.Count > listedExamples {
-		printLine(b, "%16sand %s more; --json lists %s", "", grouped(f.Count-listedExamples), grouped(int64(len(f.Events))))
+		printLine(b, "%16sand %s more; --json lists %s", "", figure.Grouped(f.Count-listedExamples), figure.Grouped(int64(len(f.Events))))
 	}
 }

@@ -16,6 +16,8 @@ import (
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
+	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/figure"
 )
 
 // Wait returns nil once every event that was committed before is published or parked, and its row says so: also those without a
@@ -85,7 +87,7 @@ func (w *waiter) poll(ctx context.Context, readsTables bool, check func() (done 
 
 func (w *waiter) awaitDeferred(ctx context.Context) error {
 	return w.poll(ctx, true, func() (bool, error) {
-		found, err := findDeferred(ctx, w.conn, w.admin.Table)
+		found, err := checks.FindDeferred(ctx, w.conn, w.admin.Table)
 		return len(found) == 0, err
 	})
 }
@@ -103,22 +105,18 @@ func (w *waiter) tellOnce(reason string) {
 
 // tellWhy prints the problems that the command may be waiting for. It fails if a table with rows isn't published.
 func (w *waiter) tellWhy(ctx context.Context) error {
-	in, err := w.admin.newInspection(ctx, w.conn)
-	if err != nil {
-		return err
-	}
-	found := in.run(ctx, func(f finder) bool { return f.kind.Effect == problem.DelaysTable || f.kind == problem.RowsLocked })
+	f := w.admin.newFacts(w.conn)
+	defer f.Close()
+	found := checks.Run(ctx, f, checks.ForWaiting(ctx, f)).ListProblems()
 	if i := slices.IndexFunc(found, func(p problem.Problem) bool { return p.Kind == problem.TableUnpublished }); i >= 0 {
 		if hasRows, err := w.hasUnpublishedRows(ctx); hasRows || err != nil { // without its first table, no relay reads the mark
 			return cmp.Or(err, w.fail(found[i:i+1]))
 		}
 	}
-	_, reported := in.askRelays(ctx)
-	isHarmless := func(p problem.Problem) bool {
-		return p.Kind.Effect != problem.BlocksAll && p.Kind != problem.RowsUnreadable && p.Kind != problem.EventWaits
-	}
-	for _, p := range append(slices.DeleteFunc(reported, isHarmless), found...) {
-		w.tellOnce("waiting: " + p.Fault().Error())
+	for _, p := range found {
+		if p.Kind.HoldsEvents() || p.Kind.Effect == problem.DelaysTable || p.Kind == problem.RowsLocked {
+			w.tellOnce("waiting: " + p.Fault().Error())
+		}
 	}
 	w.tellOnce(w.admin.explainWaiting(w.relay))
 	return nil
@@ -134,20 +132,16 @@ func (w *waiter) hasUnpublishedRows(ctx context.Context) (bool, error) {
 	}), err
 }
 
-// findFailures returns the problems with which the command fails. With OUTBOX_BACKFILL=false, rows with an unknown status
-// may be left out on purpose.
+// findFailures returns the problems with which the command fails.
 func (w *waiter) findFailures(ctx context.Context) ([]problem.Problem, error) {
 	hasUnpublishedRows, err := w.hasUnpublishedRows(ctx)
 	if err != nil {
 		return nil, err
 	}
-	in, err := w.admin.newInspection(ctx, w.conn)
-	if err != nil {
-		return nil, err
-	}
-	return in.run(ctx, func(f finder) bool {
-		return f.kind.EndsWait && (f.kind != problem.UnknownStatuses || !w.admin.NoBackfill) && (f.kind != problem.TableUnpublished || hasUnpublishedRows)
-	}), nil
+	f := w.admin.newFacts(w.conn)
+	defer f.Close()
+	found := checks.Run(ctx, f, checks.ForWait(f.Settings)).ListProblems()
+	return slices.DeleteFunc(found, func(p problem.Problem) bool { return p.Kind == problem.TableUnpublished && !hasUnpublishedRows }), nil
 }
 
 // awaitMark writes a mark, and waits until the relay has confirmed it. It also waits for the outcomes that aren't in their rows yet,
@@ -187,6 +181,11 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 	if len(found) > 0 {
 		return w.fail(found)
 	}
+	f := a.newFacts(w.conn)
+	defer f.Close()
+	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
+		printLine(a.Out, "A known gap is left out: %s.", gap.What)
+	}
 	if kept := w.relay.Progress.Kept; kept > 0 {
 		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
 	}
@@ -217,7 +216,7 @@ func (a Admin) explainWaiting(relay *inspect.RelayWatch) string {
 	case c != nil && c.Phase == record.Backfilling:
 		return "waiting: the relay first publishes the rows that are older than its slot"
 	case stalled > stallTime:
-		return "waiting: the relay has got nowhere for " + span(stalled) + ": see its log"
+		return "waiting: the relay has got nowhere for " + figure.Span(stalled) + ": see its log"
 	}
 	return ""
 }

@@ -25,12 +25,14 @@ func (w *waiter) listPending(ctx context.Context) error {
 	if w.admin.Table.Mode == outbox.Keep || w.admin.leavesRowsOut() {
 		return nil
 	}
-	in, err := w.admin.newInspection(ctx, w.conn)
+	f := w.admin.newFacts(w.conn)
+	defer f.Close()
+	record, err := f.Record(ctx)
 	if err != nil {
 		return err
 	}
 	for _, table := range w.admin.Table.All() {
-		if known := in.facts.Find(table); known != nil && (known.Keeps || known.LeftOut && !known.Backfills) { // the command may lack these variables
+		if known := record.Find(table); known != nil && (known.Keeps || known.LeftOut && !known.Backfills) { // the command may lack these variables
 			continue
 		}
 		ids, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding())

@@ -89,11 +89,11 @@ func (t Table) String() string { return postgres.Quote(t.Schema, t.Name) }
 // returns the table as the catalog has it. The first fault is an error that says what to do. Row security of a further table is none:
 // what it refuses waits, and the other tables don't.
 func (t Table) Inspect(ctx context.Context, conn *pgx.Conn) (Table, error) {
-	inspected, err := t.InspectAsOwner(ctx, conn)
-	if err != nil {
-		return inspected, err
+	// This comes first, since row security on the secret would look like a missing grant or a missing row.
+	if err := t.All()[0].CheckRowSecurity(ctx, conn); err != nil {
+		return t, err
 	}
-	return inspected, inspected.All()[0].CheckRowSecurity(ctx, conn)
+	return t.InspectAsOwner(ctx, conn)
 }
 
 // InspectAsOwner is Inspect for a role that reads no rows, so that row security may apply to it.

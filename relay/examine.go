@@ -2,11 +2,14 @@ package relay
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
@@ -22,6 +25,8 @@ import (
 type Examination struct {
 	conns *endpoints.Conns
 	uses  outbox.Uses // the housekeeping for which the role needs privileges
+	// isBorrowed says that the SQL connection belongs to the caller.
+	isBorrowed bool
 }
 
 // Examine returns an examination of what a relay with this configuration would find. It connects to nothing
@@ -34,11 +39,22 @@ func Examine(config Config) *Examination {
 		c.Stream.Create = false
 		return c
 	}
-	return &Examination{endpoints.New(config.endpoints(), telemetry.NewReporter(slog.New(slog.DiscardHandler), nil)), config.Housekeeping.Uses()}
+	silent := telemetry.NewReporter(slog.New(slog.DiscardHandler), nil)
+	return &Examination{conns: endpoints.New(config.endpoints(), silent), uses: config.Housekeeping.Uses()}
+}
+
+// Borrow takes the place of Postgres for a caller that has an SQL connection already. Close leaves that open.
+func (e *Examination) Borrow(conn *pgx.Conn) {
+	e.conns.DB.SQL = conn
+	e.conns.DB.Store = checkpoint.NewStore(conn, e.conns.DB.Table)
+	e.isBorrowed = true
 }
 
 // Close closes all connections.
 func (e *Examination) Close() {
+	if e.isBorrowed {
+		e.conns.DB.SQL = nil
+	}
 	e.conns.Close()
 	if e.conns.Client != nil {
 		e.conns.Client.Close()
@@ -56,7 +72,15 @@ func (e *Examination) Postgres(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	maps.Copy(config.RuntimeParams, readOnly)
-	err = e.conns.ConnectSQL(ctx, config)
+	if err := e.conns.ConnectSQL(ctx, config); err != nil {
+		return e.conns.DB.SQL, err
+	}
+	settings := outbox.CensusSettings()
+	settings["row_security"] = "off" // a policy then causes an error, and can't make a row seem to be missing
+	err = postgres.Set(ctx, e.conns.DB.SQL.PgConn(), settings)
+	if errors.Is(err, postgres.ErrSharedSession) { // a check reports the pooler
+		err = nil
+	}
 	return e.conns.DB.SQL, err
 }
 

@@ -29,8 +29,8 @@ func (r *Relay) addTrouble(s *Status) {
 		problems = slices.Delete(problems, i, i+1)
 	}
 	p, blocked := problem.FirstBlocking(problems)
-	if blocked && p.Kind.DescribedByAttr && p.Remedy != p.Kind.Remedy { // the probes have only this text
-		p.What += ": " + p.Remedy
+	if blocked && p.Remedy != p.Kind.Remedy { // the probes have only this text
+		p.What += ": " + p.Fault().PrintableRemedy()
 	}
 	switch {
 	case s.State == Halted: // Run has returned
@@ -105,8 +105,9 @@ func (s *session) interruption() error {
 	if why == nil {
 		return nil
 	}
-	f := fault.Of(why)
-	return &fault.Error{What: fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", f.What, rough(time.Since(since))), Remedy: f.Remedy}
+	f := *fault.Of(why)
+	f.What = fmt.Sprintf("publishing to the stream is interrupted: %s (for %s)", f.What, rough(time.Since(since)))
+	return &f
 }
 
 // rough rounds a duration that grows, so that a text with it changes rarely.

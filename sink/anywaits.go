@@ -91,10 +91,9 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	reason, remedy := window.Unanswered, "check that the stream's servers are running, and that the relay's user has its permissions"
 	blocksAll = s.awaited != nil
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
-		reason, remedy = window.Refused, "if the stream or its account is full, raise the limit or let the consumers catch up"
-		if refusal.Code == codeServerFull || refusal.Code == codeAccountFull { // all streams share these limits
-			blocksAll, remedy = true, "raise the storage limit of the server (max_file_store) or the account (max_file), or free space in any stream"
-		}
+		reason = window.Refused
+		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), "if the stream is full, raise its limits, or free space")
+		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull // all streams share these limits
 	}
 	f, id := fault.Of(cause), string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.

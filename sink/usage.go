@@ -8,9 +8,9 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/streamview"
 )
 
 // Usage is how much a stream holds, for the status command.
@@ -59,7 +59,7 @@ func full(c jetstream.StreamConfig, state jetstream.StreamState) error {
 	if c.Discard != jetstream.DiscardNew {
 		return nil
 	}
-	f := adviseFullStream(c)
+	f := streamview.LimitsOf(c).AdviseFull()
 	switch {
 	case c.MaxMsgs > 0 && state.Msgs >= uint64(c.MaxMsgs):
 		f.What = fmt.Sprintf("stream %s is full: it has %d messages, and takes no more", c.Name, state.Msgs)
@@ -81,7 +81,7 @@ func checkAccountStorage(account jetstream.AccountInfo, c jetstream.StreamConfig
 		return nil
 	}
 	return &fault.Error{What: fmt.Sprintf("the account of stream %s is full, or nearly: it has %d bytes of at most %d", c.Name, tier.Store, tier.Limits.MaxStore),
-		Remedy: adviseFullAccount(c)}
+		Remedy: adviseRefusal(codeAccountFull, streamview.LimitsOf(c))}
 }
 
 // isNearlyFull reports whether 99% of a limit is in use. Each message that is larger than the rest is refused. A limit below 1 is none.
@@ -96,43 +96,22 @@ func (c *Client) adviseNoRoom(err error) string {
 	if !errors.As(err, &refusal) || config == nil {
 		return ""
 	}
-	switch code := refusal.JetStreamCode(); {
+	return adviseRefusal(refusal.JetStreamCode(), streamview.LimitsOf(*config))
+}
+
+// adviseRefusal is adviseNoRoom for both stream modes. limits is zero for a stream that can't be read.
+func adviseRefusal(code int, limits route.Limits) string {
+	freeing := ""
+	if limits.Stream != "" {
+		freeing = "; " + limits.AdviseFreeing()
+	}
+	switch {
 	case code == codeAccountFull:
-		return adviseFullAccount(*config)
+		return route.AdviseFullAccount + freeing
 	case code == codeServerFull:
-		return "raise the server's storage limit (max_file_store), or free space in any of its streams; " + adviseFreeing(*config)
-	case code == codeStoreFailed && config.Discard == jetstream.DiscardNew && (config.MaxMsgs > 0 || config.MaxBytes > 0):
-		return "if the stream is full, " + adviseFullStream(*config).Remedy // a full disk has the same code
+		return route.AdviseFullServer + freeing
+	case code == codeStoreFailed && limits.RefusesWhenFull && (limits.MaxMsgs > 0 || limits.MaxBytes > 0):
+		return "if the stream is full, " + limits.AdviseFull().Remedy // a full disk has the same code
 	}
 	return ""
-}
-
-// adviseFullStream returns a fault with only the remedy for a stream that has reached a limit of its own. Its command doubles the limits.
-func adviseFullStream(c jetstream.StreamConfig) *fault.Error {
-	flags := "--force"
-	if c.MaxMsgs > 0 {
-		flags += fmt.Sprintf(" --max-msgs=%d", 2*c.MaxMsgs)
-	}
-	if c.MaxBytes > 0 {
-		flags += fmt.Sprintf(" --max-bytes=%d", 2*c.MaxBytes)
-	}
-	command := quote.StreamCommand("edit", c.Name, flags)
-	return &fault.Error{Remedy: "raise the stream's limits with `" + command + "`, or free space; " + adviseFreeing(c), Shell: command}
-}
-
-func adviseFullAccount(c jetstream.StreamConfig) string {
-	return "raise the account's storage limit (max_file, or max_mem), or free space in any of its streams; " + adviseFreeing(c)
-}
-
-// adviseFreeing says what frees space in a stream with this retention.
-func adviseFreeing(c jetstream.StreamConfig) string {
-	if c.Retention != jetstream.LimitsPolicy {
-		return "have the consumers acknowledge their messages, and give each subject a consumer"
-	}
-	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
-		quote.StreamCommand("purge", c.Name, "--seq=N") + "`"
-	if c.MaxAge > 0 {
-		advice += fmt.Sprintf(", or wait until they are %s old", c.MaxAge)
-	}
-	return advice
 }

@@ -47,6 +47,15 @@ func Of(err error) *Error {
 	return &Error{What: err.Error(), Cause: err}
 }
 
+// Join lists faults as one, with the remedy of the first.
+func Join(faults []*Error) *Error {
+	joined := *faults[0]
+	for _, f := range faults[1:] {
+		joined.What += "; " + f.What
+	}
+	return &joined
+}
+
 // Wrap says of an error, if there is one, what was being done.
 func Wrap(err error, format string, args ...any) error {
 	if err == nil {
@@ -62,6 +71,10 @@ const (
 		"or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
 	// RestartRepeats ends the remedy for an event that waits for its stream.
 	RestartRepeats = "a restart repeats the events that have overtaken the waiting one"
+	// AwaitLockHolder is for a locked table. Ending the transaction could roll back a migration.
+	AwaitLockHolder = "wait for the transaction that holds the lock, or end it if it hangs: pg_locks has its process id"
+	// Replay has the commands that publish rows again. A table without a creation time allows only the first.
+	Replay = "`outbox-relay replay --id ID` or `outbox-relay replay --from TIME --to TIME`"
 	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.
 	RemoveRelay = "remove the relay as in docs/operating.md#removing-the-relay"
 )

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -42,7 +43,7 @@ const (
 )
 
 // errBehind says that the relay hasn't reached the mark in time.
-var errBehind = &fault.Error{What: "whether the relay will publish the pending rows: it is behind", Remedy: "run `outbox-relay wait`, which ends when it has caught up"}
+var errBehind = &fault.Error{What: "it is behind", Remedy: "run `outbox-relay wait`, which ends when it has caught up"}
 
 // pendingRows are rows of one table that were pending whenever they were read.
 type pendingRows struct {
@@ -221,10 +222,10 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 	if err != nil {
 		return nil, fault.Wrap(err, "read the ids of pending rows of %s", t)
 	}
-	var flags string
-	for _, id := range ids {
-		flags += " --id " + quote.Shell(t.Naming.Name(id))
+	for i, id := range ids {
+		ids[i] = quote.Shell(t.Naming.Name(id))
 	}
+	chosen := strings.Join(ids, " --id ")
 	count, them, publish := fmt.Sprintf("%d rows are", n), "them", "to publish them"
 	switch {
 	case n == 1:
@@ -251,6 +252,6 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 		dismissal = "delete those that need no event"
 	}
 	return &fault.Error{What: fmt.Sprintf("in table %s, %s pending although the relay has passed %s: %s", t, count, them, cause),
-		Remedy: fmt.Sprintf("%s; %s; %s, also any that consumers have had: `outbox-relay replay --yes%s`", prevention, dismissal, publish, flags),
-		Shell:  "outbox-relay replay" + flags}, nil
+		Remedy: fmt.Sprintf("%s; %s; %s, also any that consumers have had: `outbox-relay replay --yes --id %s`", prevention, dismissal, publish, chosen),
+		Shell:  "outbox-relay replay --id " + chosen}, nil
 }

@@ -67,7 +67,7 @@ func (b *Board) Raise(k *Kind, subject string, attrs ...any) {
 		b.entries[k] = append(present, raised)
 	}
 	b.mu.Unlock()
-	if !slices.Contains(attrs, any("remedy")) && raised.Remedy == k.Remedy {
+	if !slices.Contains(attrs, any("remedy")) && (raised.Remedy == k.Remedy || !k.DescribedByAttr) {
 		attrs = append(slices.Clip(attrs), "remedy", k.Remedy)
 	}
 	b.log(k, attrs...)
@@ -78,33 +78,44 @@ func (b *Board) Raise(k *Kind, subject string, attrs ...any) {
 
 // fromAttrs returns the problem that the attributes of a log line describe.
 func fromAttrs(k *Kind, subject string, attrs []any) Problem {
-	p := Problem{Kind: k, Subject: subject, What: k.Message, Remedy: k.Remedy, Since: time.Now()}
+	var found fault.Error
 	var details []string
-	var cause string
-	for pair := range slices.Chunk(attrs, 2) {
-		switch name, value := pair[0], fmt.Sprint(pair[1]); name {
-		case "remedy":
-			p.Remedy = value
-		case "error":
-			cause = ": " + value
+	for i := 0; i < len(attrs); i += 2 {
+		switch name := attrs[i]; {
+		case name == "remedy":
+			found.Remedy = fmt.Sprint(attrs[i+1])
+		case name == "error", i == 0 && k.DescribedByAttr:
+			found = toFault(attrs[i+1])
 		default:
-			details = append(details, fmt.Sprint(name, " ", value))
+			details = append(details, fmt.Sprint(name, " ", attrs[i+1]))
 		}
 	}
-	if len(details) > 0 {
-		p.What += " (" + strings.Join(details, ", ") + ")"
+	if !k.DescribedByAttr {
+		found.What = describe(k, details, found.What)
 	}
-	if p.What += cause; k.DescribedByAttr {
-		p.What = fmt.Sprint(attrs[1])
-		if err, isError := attrs[1].(error); isError {
-			remedy := fault.Of(err).PrintableRemedy()
-			if what, hasRemedy := strings.CutSuffix(p.What, ": "+remedy); hasRemedy {
-				p.What, p.Remedy = what, remedy
-			}
-		}
-	}
-	p.What = quote.Shorten(p.What)
+	p := FromFault(k, &found)
+	p.Subject = subject
+	p.Since = time.Now()
 	return p
+}
+
+// toFault keeps the parts of an error that has a remedy. Any other value is only a text.
+func toFault(value any) fault.Error {
+	if err, isError := value.(error); isError && fault.Of(err).Remedy != "" {
+		return *fault.Of(err)
+	}
+	return fault.Error{What: fmt.Sprint(value)}
+}
+
+func describe(k *Kind, details []string, cause string) string {
+	text := k.Message
+	if len(details) > 0 {
+		text += " (" + strings.Join(details, ", ") + ")"
+	}
+	if cause != "" {
+		text += ": " + cause
+	}
+	return text
 }
 
 func (b *Board) log(k *Kind, attrs ...any) {

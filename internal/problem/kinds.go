@@ -18,8 +18,8 @@ func declare(k Kind) *Kind {
 
 // Remedies that several kinds share.
 const (
-	endLockHolder = "end the transaction that holds the lock: pg_locks has its process id"
-	fixRefusal    = "change the trigger, constraint or foreign key that refuses it"
+	seeOtherChecks = "see the other checks and the relay's log"
+	fixRefusal     = "change the trigger, constraint or foreign key that refuses it"
 )
 
 // PauseSubject is that of a SlowStart while the relay holds the slot and waits on purpose.
@@ -29,10 +29,12 @@ const PauseSubject = "pause"
 var (
 	SessionFailed = declare(Kind{Name: "session_failed", Effect: BlocksAll, Reason: "waiting", DescribedByAttr: true,
 		Message: "session ended; retrying", Ended: "session resumed",
-		Remedy: "the relay keeps trying; if this lasts, run `outbox-relay doctor`"})
+		Remedy:         "the relay keeps trying; if this lasts, run `outbox-relay doctor`",
+		RemedyInDoctor: "the relay keeps trying; " + seeOtherChecks})
 	SlowStart = declare(Kind{Name: "slow_start", Effect: BlocksAll, Reason: "waiting", DescribedByAttr: true, Level: slog.LevelInfo, LogsFirstOnly: true,
 		Message: "the start of a session takes long", Ended: "the start of the session has ended",
-		Remedy: "if this lasts, run `outbox-relay doctor`"})
+		Remedy:         "if this lasts, run `outbox-relay doctor`",
+		RemedyInDoctor: seeOtherChecks})
 	SlotAwaitsPrepared = declare(Kind{Name: "slot_awaits_prepared", Effect: BlocksAll, Reason: "waiting",
 		Message: "the slot still waits for a prepared transaction", Ended: "slot no longer waits for a transaction",
 		Remedy: "commit it, or roll it back"})
@@ -45,25 +47,26 @@ var (
 	NoTakeover = declare(Kind{Name: "no_takeover", Effect: BlocksAll, Reason: "no_takeover",
 		Message: "not ready to take over", Ended: "ready to take over again",
 		Remedy: "fix the cause before the relay that holds the slot stops"})
-	// StreamRefuses has a finder. It is declared here, because it explains the next kind.
+	// StreamRefuses is found by a check. It is declared here, because it explains the next kind.
 	StreamRefuses = declare(Kind{Name: "stream_refuses", Effect: BlocksAll,
 		Message: "the stream is full, or can't take the relay's messages",
 		Remedy:  "change the stream's limits or settings: the relay waits"})
 	Interrupted = declare(Kind{Name: "interrupted", Effect: BlocksAll, Reason: "interrupted", DescribedByAttr: true, LoggedElsewhere: true,
-		Message: "publishing is interrupted",
-		Remedy:  "the relay keeps trying, and no event is lost; if this lasts, run `outbox-relay doctor`"})
+		Message:        "publishing is interrupted",
+		Remedy:         "the relay keeps trying, and no event is lost; if this lasts, run `outbox-relay doctor`",
+		RemedyInDoctor: "the relay keeps trying, and no event is lost; " + seeOtherChecks})
 	RecordingRefused = declare(Kind{Name: "recording_refused", Effect: BlocksAll, Reason: "refused",
 		Message: "Postgres refuses to record outcomes: publishing continues, but the slot doesn't advance", Ended: "Postgres records outcomes again",
 		Remedy: "fix the cause that Postgres names, such as a full disk: the relay tries again every second"})
 	SlowRecord = declare(Kind{Name: "slow_record", Effect: BlocksAll, Reason: "slow_record", DescribedByAttr: true, LogsFirstOnly: true,
 		Message: "the recorder waits for Postgres", Ended: "the recorder no longer waits for Postgres",
-		Remedy: "if this lasts, end the session that blocks it: pg_blocking_pids has its process id"})
+		Remedy: "if it waits for SyncRep, start the synchronous standby; if another session blocks it for long, end that: pg_blocking_pids has its process id"})
 	EventAwaitsTable = declare(Kind{Name: "event_awaits_table", Effect: BlocksAll, Reason: "table", Level: slog.LevelError,
 		Message: "all tables wait for an event of outbox_emit whose table can't be used", Ended: "no more events wait for their table",
 		Remedy: "fix the table that `outbox-relay status` names"})
 	RequestAwaitsLock = declare(Kind{Name: "request_awaits_lock", Effect: BlocksAll, Reason: "table",
 		Message: "all tables wait for requested rows of a locked table", Ended: "no more events wait for their table",
-		Remedy: endLockHolder})
+		Remedy: fault.AwaitLockHolder})
 	Invisible = declare(Kind{Name: "invisible", Effect: BlocksAll, Reason: "invisible",
 		Message: "a committed transaction with events isn't visible yet: is a synchronous standby missing?", Ended: "committed transactions are visible again",
 		Remedy: "start the missing standby of Postgres; if you remove it from synchronous_standby_names instead, a failover can lose commits"})
@@ -80,12 +83,15 @@ var (
 
 // These stop all events, and the commands find them without the relay.
 var (
-	SlotUnusable = declare(Kind{Name: "slot_unusable", Effect: BlocksAll, Check: "slot",
-		Message: "the slot is missing, lost, or not this relay's",
-		Remedy:  "start the relay: it creates the slot and publishes the missed events from the table, or prints your options"})
+	StartRefused = declare(Kind{Name: "start_refused", Effect: BlocksAll,
+		Message: "no relay runs, and one with these variables would stop at its start",
+		Remedy:  "fix the cause, and start the relay"})
 	StreamMismatch = declare(Kind{Name: "stream_mismatch", Effect: BlocksAll, Check: "stream_checkpoint",
 		Message: "the stream doesn't have what the checkpoint says",
 		Remedy:  "check OUTBOX_NATS_URL; then see the relay's log: the relay sends lost events again if it can, or says what is missing"})
+	SlotUnusable = declare(Kind{Name: "slot_unusable", Effect: BlocksAll, Check: "slot",
+		Message: "the slot is missing, lost, or not this relay's",
+		Remedy:  "start the relay: it creates the slot and publishes the missed events from the table, or prints your options"})
 	NoRelay = declare(Kind{Name: "no_relay", Effect: BlocksAll, Check: "slot_reader",
 		Message: "no relay reads from the slot",
 		Remedy:  "start a relay: `outbox-relay run`; the last relay's log says why it ended"})
@@ -132,6 +138,10 @@ var (
 		Message: "an event waits for its stream, and so do the later ones of its aggregate", Ended: "no more events wait for their stream",
 		Remedy: "give its subject a stream that has room and, with interest retention, a consumer; or set the event aside with `outbox-relay park ID`; " +
 			fault.RestartRepeats})
+	SubjectUnserved = declare(Kind{Name: "subject_unserved", Effect: DelaysTable, Check: "stream",
+		Message: "a subject has lost its stream or its consumer: its next event will wait", Ended: "no more subjects without their stream or consumer",
+		Remedy: "check OUTBOX_NATS_URL; if it is right, restore the stream, or start the service that declares it. " +
+			"If it was retired on purpose, run `outbox-relay verify --accept-gaps`"})
 	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
 		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
 		Remedy: "outbox-relay migrate"})
@@ -140,10 +150,12 @@ var (
 		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate`"})
 	TableFailing = declare(Kind{Name: "table_failing", Effect: DelaysTable,
 		Message: "a table can't be used: its rows stay pending, and the others continue", Ended: "no more tables that can't be used",
-		Remedy: "run `outbox-relay doctor`"})
+		Remedy:         "run `outbox-relay doctor`",
+		RemedyInDoctor: seeOtherChecks})
 	RowsUnreadable = declare(Kind{Name: "rows_unreadable", Effect: DelaysTable,
 		Message: "the rows of a table can't be read: they are published when they can", Ended: "the rows of all tables can be read again",
-		Remedy: "if the table is locked, " + endLockHolder + "; otherwise run `outbox-relay doctor`"})
+		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
+		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	EventsDeferred = declare(Kind{Name: "events_deferred", Effect: DelaysTable,
 		Message: "deferred events of outbox_emit can't be published yet", Ended: "no more deferred events that can't be published",
 		Remedy: "the relay tries again every 5 s; `outbox-relay doctor` lists missing privileges"})
@@ -179,6 +191,9 @@ var (
 		Message: "the stream has a subject for other publishers: sending events one at a time to keep their order, which is much slower",
 		Ended:   "the stream is no longer shared: sending events at full speed",
 		Remedy:  route.SetAny + "; or give the outbox a stream of its own; or, if only the relay publishes to this one, set OUTBOX_STREAM_EXCLUSIVE=true"})
+	StreamSettings = declare(Kind{Name: "stream_settings", Effect: Notice,
+		Message: "the stream lacks replicas or limits that its variables give it", Ended: "the stream has its replicas and limits again",
+		Remedy: "stop the client that declares the stream, and restore its settings; or change the variables"})
 	OtherMarks = declare(Kind{Name: "other_marks", Effect: Notice, Lapses: true, Check: "other_publisher",
 		Message: "somebody else marks rows that the relay publishes", Ended: "no more rows marked by somebody else",
 		Remedy: "stop the poller that still reads the table: consumers may get these events twice"})
@@ -187,19 +202,22 @@ var (
 		Remedy: fixRefusal + ", or grant a missing privilege with `outbox-relay migrate --grant-relay ROLE`: the relay tries again once a minute, and at `outbox-relay wait`"})
 	TableUnavailable = declare(Kind{Name: "table_unavailable", Effect: Notice,
 		Message: "a table is locked or was changed: its outcomes wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
-		Remedy: "if this lasts, end the transaction that holds the lock, or run `outbox-relay doctor`"})
+		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
+		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	RowsLocked = declare(Kind{Name: "rows_locked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "outcomes wait for rows that the application has locked", Ended: "no more outcomes wait for locked rows",
 		Remedy: "if this lasts, end the transactions that hold them, or fix the table that is reported"})
 	UnindexedID = declare(Kind{Name: "unindexed_id", Effect: Notice, Check: "table",
 		Message: "the id column has no index any more: each event reads the whole table", Ended: "the id column has an index again",
-		Remedy: "run `outbox-relay doctor`, and create the index"})
+		Remedy:         "run `outbox-relay doctor`, and create the index",
+		RemedyInDoctor: "create the index"})
 	HousekeepingPaused = declare(Kind{Name: "housekeeping_paused", Effect: Notice,
 		Message: "housekeeping paused", Ended: "housekeeping resumed",
-		Remedy: "the relay keeps trying; if this lasts, run `outbox-relay doctor`"})
+		Remedy:         "the relay keeps trying; if this lasts, run `outbox-relay doctor`",
+		RemedyInDoctor: "the relay keeps trying; " + seeOtherChecks})
 	HousekeepingSkipsTable = declare(Kind{Name: "housekeeping_skips_table", Effect: Notice, Lapses: true,
 		Message: "housekeeping skips a table", Ended: "housekeeping skips no table any more",
-		Remedy: "grant the role its privileges on that table, or " + endLockHolder})
+		Remedy: "grant the role its privileges on that table, or " + fault.AwaitLockHolder})
 	RemovalRefused = declare(Kind{Name: "removal_refused", Effect: Notice, Lapses: true,
 		Message: "Postgres refuses to remove published rows", Ended: "removing published rows works again",
 		Remedy: fixRefusal + ": the next pass tries again"})

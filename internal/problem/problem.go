@@ -35,6 +35,8 @@ type Kind struct {
 	Message string // of the log line; it also describes a problem that has no text of its own
 	Remedy  string // for a problem that has none of its own
 	Ended   string // the log's message once no problem of this kind is left
+	// RemedyInDoctor replaces Remedy in the output of doctor, if that remedy sends its reader there.
+	RemedyInDoctor string
 
 	// Level is that of the log line; nil: a warning.
 	Level slog.Leveler
@@ -54,6 +56,12 @@ type Kind struct {
 	// EndsWait says that wait fails with such a problem, since waiting doesn't resolve it.
 	EndsWait bool
 }
+
+// StopsAllEvents is false for a spare that couldn't take over. It is unready, but the relay that holds the slot publishes.
+func (k *Kind) StopsAllEvents() bool { return k.Effect == BlocksAll && k != NoTakeover }
+
+// HoldsEvents reports whether the checkpoint stands still during such a problem.
+func (k *Kind) HoldsEvents() bool { return k.StopsAllEvents() || k == EventWaits }
 
 // Problem is one thing that is wrong.
 type Problem struct {

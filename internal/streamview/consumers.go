@@ -39,7 +39,7 @@ func (s *Stream) Consumers(ctx context.Context) (durable []Consumer, complete bo
 	all, complete, err := s.listConsumers(ctx)
 	// A named consumer that never expires is durable, too.
 	durable = slices.DeleteFunc(all, func(c Consumer) bool {
-		return !c.Missing && c.info.Config.Durable == "" && c.info.Config.InactiveThreshold != 0
+		return c.HasSettings() && c.info.Config.Durable == "" && c.info.Config.InactiveThreshold != 0
 	})
 	SortConsumers(durable)
 	return durable, complete, err
@@ -64,11 +64,11 @@ func (s *Stream) listConsumers(ctx context.Context) (all []Consumer, complete bo
 		if err := s.callJSON(ctx, "CONSUMER.LIST."+s.Name, map[string]int{"offset": offset}, &page); err != nil {
 			return nil, false, fmt.Errorf("list the consumers of stream %s: %w", s.Name, err)
 		}
-		for _, name := range page.Missing {
-			if !byName[name] {
-				all = append(all, Consumer{Name: name, Stream: s.Name, Missing: true})
+		for _, missing := range s.matchPlaceholders(page.Missing, page.Consumers) {
+			if !byName[missing.Name] {
+				all = append(all, missing)
 			}
-			byName[name] = true
+			byName[missing.Name] = true
 		}
 		for _, info := range page.Consumers {
 			if info.Name == "" { // the server's placeholder for a missing one
@@ -86,6 +86,36 @@ func (s *Stream) listConsumers(ctx context.Context) (all []Consumer, complete bo
 	}
 	return all, complete, nil
 }
+
+// matchPlaceholders returns the missing consumers. If the cluster knows that a consumer's servers are down, the list has a
+// placeholder for it, with its settings and without its name. One that merely hasn't answered has none.
+//
+// Source: jsClusteredConsumerListRequest in nats-server's server/jetstream_cluster.go.
+func (s *Stream) matchPlaceholders(names []string, listed []*jetstream.ConsumerInfo) (missing []Consumer) {
+	byName := map[string][]*jetstream.ConsumerInfo{}
+	for _, info := range listed {
+		if info.Name == "" {
+			name := cmp.Or(info.Config.Durable, info.Config.Name)
+			byName[name] = append(byName[name], info)
+		}
+	}
+	// The settings have no name if the server has chosen it. The names of all placeholders come first.
+	unnamed := byName[""]
+	for _, name := range names {
+		c := Consumer{Name: name, Stream: s.Name, Missing: true}
+		if own := byName[name]; len(own) > 0 {
+			c.info = own[0]
+		} else if len(unnamed) > 0 {
+			c.info = unnamed[0]
+			unnamed = unnamed[1:]
+		}
+		missing = append(missing, c)
+	}
+	return missing
+}
+
+// HasSettings is false for a missing consumer of which NATS has given only the name. It may be ephemeral.
+func (c Consumer) HasSettings() bool { return c.info != nil }
 
 func newConsumer(info *jetstream.ConsumerInfo) Consumer {
 	last := info.Delivered.Last
@@ -116,10 +146,10 @@ func (c Consumer) MarshalJSON() ([]byte, error) {
 		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil})
 }
 
-// filters returns the subjects that the consumer gets. A missing one may get all.
+// filters returns the subjects that the consumer gets. One without settings may get all.
 func (c Consumer) filters() []string {
 	switch {
-	case c.Missing:
+	case !c.HasSettings():
 		return []string{AnySubject}
 	case len(c.info.Config.FilterSubjects) > 0:
 		return c.info.Config.FilterSubjects
@@ -129,6 +159,11 @@ func (c Consumer) filters() []string {
 
 // Accepts reports whether the consumer's filters match the subject.
 func (c Consumer) Accepts(subject string) bool { return route.MatchesAny(c.filters(), subject) }
+
+// Overlaps reports whether the consumer's filters match some subject of the pattern.
+func (c Consumer) Overlaps(pattern string) bool {
+	return slices.ContainsFunc(c.filters(), func(filter string) bool { return route.Overlaps(filter, pattern) })
+}
 
 // Delivery says how far one consumer is with one message.
 type Delivery struct {

@@ -111,7 +111,7 @@ func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 	}
 	c := info.Config
 	found := &route.Stream{Name: s.Name, Subjects: c.Subjects, NoAck: c.NoAck, AllowsTTL: c.AllowMsgTTL, MaxMsgSize: int(c.MaxMsgSize),
-		NeedsInterest: c.Retention == jetstream.InterestPolicy && !s.IgnoresInterest}
+		Limits: LimitsOf(c), NeedsInterest: c.Retention == jetstream.InterestPolicy && !s.IgnoresInterest}
 	if t := c.SubjectTransform; t != nil {
 		found.Transform = route.Transform{Source: t.Source, Destination: t.Destination}
 	}
@@ -119,6 +119,12 @@ func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 		found.Filters, found.FiltersErr = s.ListFilters(ctx)
 	}
 	return found, nil
+}
+
+// LimitsOf returns the settings that matter when a stream is full.
+func LimitsOf(c jetstream.StreamConfig) route.Limits {
+	return route.Limits{Stream: c.Name, MaxMsgs: c.MaxMsgs, MaxBytes: c.MaxBytes, MaxAge: c.MaxAge,
+		RefusesWhenFull: c.Discard == jetstream.DiscardNew, FreesOnAck: c.Retention != jetstream.LimitsPolicy}
 }
 
 // ListFilters returns the filters of the consumers. If some can't be read, it returns the others' with an error.

@@ -23,6 +23,8 @@ type Stuck struct {
 	Since    time.Time `json:"since"`  // the consumer's last progress, or when the message was stored, if that was later
 	Loops    bool      `json:"loops"`  // the consumer gets it again and again
 	Paused   bool      `json:"paused"` // somebody has paused the consumer
+	// IsSought says that the message has the origin of Stream.OfOrigin.
+	IsSought bool `json:"-"`
 }
 
 // Sightings has the times at which consumers were first seen at their oldest message, where their info doesn't say since when they are there.
@@ -94,7 +96,7 @@ func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings)
 		return nil, nil
 	}
 	since = slices.MaxFunc([]time.Time{since, oldest.Stored}, time.Time.Compare)
-	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused}, nil
+	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused, IsSought: s.IsSought(oldest)}, nil
 }
 
 // findOldest returns the first message that the consumer isn't done with, or nil. Until the first ack, the floor can be before its start.

@@ -26,6 +26,7 @@ type Stream struct {
 	NoAck      bool
 	AllowsTTL  bool
 	MaxMsgSize int // in bytes; below 1: it has no limit of its own
+	Limits     Limits
 	// NeedsInterest says that the stream acknowledges and drops a message that matches none of Filters, which are those of its consumers.
 	NeedsInterest bool
 	Filters       []string

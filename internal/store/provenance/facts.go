@@ -22,6 +22,12 @@ type Facts struct {
 	Database string  `json:"database,omitempty"`
 	Tables   []Table `json:"tables,omitempty"`
 	Losses   []Loss  `json:"losses,omitempty"`
+	// IsLossAnnounced says that `adopt --stream-lost` has begun and not ended: see AnnounceLoss.
+	IsLossAnnounced *bool `json:"loss_announced,omitempty"`
+	// HasEmitted says that the relay has read an event without a row.
+	HasEmitted bool `json:"emitted,omitempty"`
+	// SlotGap is the latest time in which such events were lost; nil: none were.
+	SlotGap *SlotGap `json:"slot_gap,omitempty"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
@@ -30,6 +36,8 @@ type Facts struct {
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
 	Streams []string `json:"streams,omitempty"`
+	// Subjects has the subjects that these streams are expected to have. A stream that was retired has none.
+	Subjects map[string][]string `json:"subjects,omitempty"`
 	// Mappings are the subjects that have reached one of these streams without being known as its own, the latest last.
 	Mappings []route.Mapping `json:"mappings,omitempty"`
 	// Publisher is about other publishers in a stream of the relay's own; nil: none was ever seen.

@@ -5,6 +5,8 @@ import (
 	"context"
 	"maps"
 	"reflect"
+	"slices"
+	"strings"
 	"time"
 )
 
@@ -31,4 +33,21 @@ func (r *Record) NoteSightings(ctx context.Context, sightings map[string]time.Ti
 		return nil
 	}
 	return r.store(ctx, Facts{Sightings: sightings})
+}
+
+// NoteSubjects replaces the recorded subjects of some streams. The other streams keep theirs.
+func (r *Record) NoteSubjects(ctx context.Context, changed map[string][]string) error {
+	all := map[string][]string{}
+	for _, stream := range r.Streams {
+		if subjects, isRecorded := r.Subjects[stream]; isRecorded {
+			all[stream] = subjects
+		}
+		if subjects, isChanged := changed[stream]; isChanged && r.tables.Columns.Charset.CanStore([]byte(strings.Join(subjects, " "))) {
+			all[stream] = subjects
+		}
+	}
+	if !r.CanStore || maps.EqualFunc(r.Subjects, all, slices.Equal) {
+		return nil
+	}
+	return r.store(ctx, Facts{Subjects: all})
 }

@@ -116,7 +116,7 @@ func explainFault(err error) (problem, remedy string) {
 	case postgres.HasCode(err, pgerrcode.InsufficientPrivilege):
 		return f.What, "run `outbox-relay migrate --grant-relay ROLE`; `outbox-relay doctor` lists the missing privileges"
 	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
-		return "it is locked", "end the transaction that holds the lock: pg_locks has its process id"
+		return "it is locked", fault.AwaitLockHolder
 	case postgres.HasCode(err, pgerrcode.OutOfMemory):
 		return f.What, "raise max_locks_per_transaction, or drop partitions"
 	}

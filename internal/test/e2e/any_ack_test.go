@@ -24,7 +24,7 @@ func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
 			unwanted := b.insertAggregates("view", 2)
 			r.WaitLog("OUTBOX_ON_NO_CONSUMER=publish")
 			requireWords(t, r.Logs(), "drops every event that has no consumer yet", "a restart repeats")
-			b.awaitStatusCommand("can't be published: stream EVENTS has interest retention")
+			b.awaitStatusCommand("stream EVENTS has interest retention")
 			requireWords(t, b.runToEnd(1, "doctor"), "events.view.no=2E0", "events.view.no=2E1")
 			b.requireStatus("pending", unwanted)
 			r.Kill()

@@ -336,7 +336,7 @@ func TestAnyStreamIsFoundByTheRows(t *testing.T) {
 	g.exec(`insert into box (topic, sent) select 'events.order.paid', now() from generate_series(1, 5000);
 		insert into box (id, topic) values ('80000000-0000-4000-8000-000000000000', 'mails.sent')`)
 	output := g.runToEnd(1, "doctor")
-	if requireWords(t, output, "events on mails.sent", "EVENTS: "); strings.Contains(output, "BILLS") {
+	if requireWords(t, output, `subject "mails.sent"`, "EVENTS: "); strings.Contains(output, "BILLS") {
 		t.Errorf("doctor shows a stream that isn't ours: %s", output)
 	}
 }

@@ -88,74 +88,164 @@ const (
 	insertRefused = `insert into box (meta) values ('{"ce-id": "no"}')`
 )
 
-var boardCases = []boardCase{
-	{kinds: kinds{problem.SessionFailed}, found: kinds{problem.NoRelay}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+// useMode gives a bundle the stage's stream mode.
+func (t stage) useMode(b *bundle) *bundle {
+	if t.mode == "any" {
+		b.useAnyStream(jetstream.StreamConfig{})
+	}
+	return b
+}
+
+func (t stage) setupTenant() *tenants {
+	b := setupServedTenant(t.T)
+	t.useMode(b.bundle)
+	return b
+}
+
+func (t stage) setupGuest(variables ...string) guest {
+	g := setupServedGuest(t.T, variables...)
+	if t.mode == "any" {
+		delete(g.env, "OUTBOX_STREAM_DUPLICATE_WINDOW")
+	}
+	t.useMode(g.bundle)
+	return g
+}
+
+// fixByVariable returns a fix that restarts the relay with a setting, which the remedy must name.
+func (b *bundle) fixByVariable(r *testenv.Relay, setting string) func(string) {
+	return func(remedy string) {
+		requireWords(b, remedy, "OUTBOX_"+setting)
+		b.runToEnd(0, "wait")
+		requireLeaves(b, r)
+		b.env = b.with(setting)
+		b.streaming()
+	}
+}
+
+func (b *bundle) acceptGaps(remedy string) {
+	requireWords(b, remedy, "`outbox-relay verify --accept-gaps`")
+	b.runToEnd(0, "verify", "--accept-gaps", "--yes")
+}
+
+// publishAndStop leaves a relay that has published all events, and a free slot.
+func (b *bundle) publishAndStop(commit func()) {
+	r := b.streaming()
+	commit()
+	b.runToEnd(0, "wait")
+	requireLeaves(b, r)
+	b.awaitFreeSlot()
+}
+
+// causeSlotGap returns a cause in which a statement makes the slot miss an event without a row.
+func causeSlotGap(statement string) func(stage) scene {
+	return func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
+		b.publishAndStop(func() { b.emitMany(1) })
+		b.emitMany(1)
+		b.exec(statement, b.slot())
+		return scene{b, b.streaming(), b.acceptGaps}
+	}
+}
+
+// liveCases are the rows of boardCases that need servers: the relay meets their problem first-hand, or a query finds it.
+var liveCases = []boardCase{
+	{name: "healthy", cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
+		return scene{bundle: b, relay: b.streaming()}
+	}},
+	{name: "lost slot that had only rows", cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
+		b.publishAndStop(func() { b.insert(1) })
+		b.dropSlot()
+		return scene{bundle: b, relay: b.streaming()}
+	}},
+	{name: "lost slot with emitted events", kinds: openGap, says: "outbox_emit from .* to ", cause: causeSlotGap(`select pg_drop_replication_slot($1)`)},
+	{name: "advanced slot with emitted events", kinds: openGap, says: "outbox_emit from .* to ",
+		cause: causeSlotGap(`select pg_replication_slot_advance($1, pg_current_wal_lsn())`)},
+	{fate: startFails, found: refusedStart, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
+		b.publishAndStop(func() { b.insert(1) })
+		b.exec(`create rule frozen as on update to events do instead nothing`)
+		return scene{b, nil, func(remedy string) {
+			requireWords(t, strings.ToLower(remedy), "rule")
+			b.exec(`drop rule frozen on events`)
+			b.streaming()
+		}}
+	}},
+	{only: hasSeveralStreams, fate: delayed, kinds: kinds{problem.SubjectUnserved}, wait: waitHolds, says: "EVENTS.*is gone.*restore the stream",
+		cause: func(t stage) scene {
+			b := t.useMode(setupServed(t.T))
+			r := b.streaming()
+			b.requireStatus("published", b.insert(1))
+			b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
+			return scene{b, r, func(string) { b.declareStream(jetstream.StreamConfig{}) }}
+		}},
+	{only: createsStream, kinds: kinds{problem.StreamSettings}, says: "no age limit.*--max-age=1h", cause: func(t stage) scene {
+		b := setupServed(t.T)
+		b.env["OUTBOX_STREAM_MAX_AGE"] = "1h"
+		r := b.streaming()
+		created := b.stream().CachedInfo().Config
+		b.declareStream(jetstream.StreamConfig{Subjects: created.Subjects})
+		return scene{b, r, func(string) { b.declareStream(created) }}
+	}},
+	{fate: blocked, kinds: kinds{problem.SessionFailed}, found: kinds{problem.NoRelay}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		proxy, through := b.proxyPostgres()
 		r := b.streaming(through)
 		proxy.Refuse(true)
 		proxy.Cut()
 		return scene{b, r, func(string) { proxy.Refuse(false) }}
 	}},
-	{kinds: kinds{problem.SlotAwaitsTransaction, problem.SlowStart}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupAlone(t, nil)
+	{fate: blocked, kinds: kinds{problem.SlotAwaitsTransaction, problem.SlowStart}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
 		b.holdOpen(`select pg_current_xact_id()`)
 		return scene{b, b.start(), b.runStatement}
 	}},
-	{kinds: kinds{problem.SlotAwaitsPrepared}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupAlone(t, map[string]string{"max_prepared_transactions": "1"})
+	{fate: blocked, kinds: kinds{problem.SlotAwaitsPrepared}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, map[string]string{"max_prepared_transactions": "1"}))
 		b.exec(`begin; select pg_current_xact_id(); prepare transaction 'it''s open'`)
 		return scene{b, b.start(), b.runStatement}
 	}},
-	{kinds: kinds{problem.Halted}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{fate: blocked, kinds: kinds{problem.Halted}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming("ON_FATAL=wait", "ON_REJECT=halt")
 		b.reject(1)
 		return scene{b, r, func(string) { b.pasteCommand(b.fetchBody("/readyz"), "park") }}
 	}},
-	{kinds: kinds{problem.NoTakeover}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.NoTakeover}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		b.streaming("HTTP_ADDR=")
 		proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
 		proxy.Refuse(true)
 		return scene{b, b.start("NATS_URL=nats://" + proxy.Addr()), func(string) { proxy.Refuse(false) }}
 	}},
-	{found: kinds{problem.StreamRefuses}, kinds: kinds{problem.Interrupted}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
-		r := b.streaming()
-		limit := func(messages int64) {
-			config := b.stream().CachedInfo().Config
-			config.MaxMsgs, config.Discard = messages, jetstream.DiscardNew
-			_, err := b.js.UpdateStream(t.Context(), config)
-			b.must(err)
-		}
-		limit(2)
-		b.insert(3)
-		return scene{b, r, func(string) { limit(-1) }}
-	}},
-	{kinds: kinds{problem.RecordingRefused}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: oneMode{"own", "with any, the relay has another word for it: see the next row"}, fate: blocked, wait: waitHolds,
+		kinds: kinds{problem.Interrupted}, found: kinds{problem.StreamRefuses}, cause: causeFullStream},
+	{name: "the only stream is full", only: oneMode{"any", "see the previous row"}, fate: blocked, wait: waitHolds,
+		kinds: kinds{problem.EventWaits}, found: kinds{problem.StreamRefuses}, cause: causeFullStream},
+	{fate: blocked, kinds: kinds{problem.RecordingRefused}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		fix := b.raiseAt("update on outbox_relay_checkpoints", "true", "disk_full")
 		b.insert(1)
 		return scene{b, r, fix}
 	}},
-	{kinds: kinds{problem.SlowRecord, problem.Unrecorded, problem.Stalled}, found: kinds{problem.NotAdvancing}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupAlone(t, nil)
+	{fate: blocked, kinds: kinds{problem.SlowRecord, problem.Unrecorded, problem.Stalled}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
 		r := b.streaming()
 		fix := b.holdOpen(`select from outbox_relay_checkpoints for update`)
 		b.insert(70_000)
 		return scene{b, r, fix}
 	}},
-	{kinds: kinds{problem.EventAwaitsTable, problem.TableFailing}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{fate: blocked, kinds: kinds{problem.EventAwaitsTable, problem.TableFailing}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.setupTenant()
 		requireLeaves(t, b.streaming())
 		b.exec(`alter table tenant_1.events rename column event_type to kind; select tenant_1.outbox_emit('invoice', 'sent', '{}'::text)`)
 		b.bundle.insert(1)
 		return scene{b.bundle, b.start(), b.fixBy(`alter table tenant_1.events rename column kind to event_type`)}
 	}},
-	{kinds: kinds{problem.RequestAwaitsLock, problem.NotChecked}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{fate: blocked, kinds: kinds{problem.RequestAwaitsLock, problem.NotChecked}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.setupTenant()
 		b.env["OUTBOX_BACKFILL"] = "false"
 		b.exec(insertTenant + `; update tenant_1.events set status = 'failed', failed_at = now()`)
 		s := scene{bundle: b.bundle, relay: b.streaming()}
@@ -165,16 +255,18 @@ var boardCases = []boardCase{
 		})
 		return s
 	}},
-	{kinds: kinds{problem.Invisible}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b, _ := setupStoppedStandby(t)
+	{fate: blocked, kinds: kinds{problem.Invisible}, wait: waitHolds, cause: func(t stage) scene {
+		b, _ := setupStoppedStandby(t.T)
+		t.useMode(b)
 		r := b.streaming()
+		b.insert(1)
 		b.runToEnd(0, "wait") // the relay has no commit of its own to make
 		b.setStandbyNames("replica")
 		b.beginCommit()
 		return scene{b, r, func(string) { b.setStandbyNames("") }}
 	}},
-	{kinds: kinds{problem.StandbySlotBehind}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupFreshOn(t, testenv.OwnPostgresSince(t, 17, nil), testenv.NATSOptions{})
+	{fate: blocked, kinds: kinds{problem.StandbySlotBehind}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupFreshOn(t, testenv.OwnPostgresSince(t, 17, nil), testenv.NATSOptions{}))
 		b.serveMetrics()
 		r := b.streaming()
 		b.exec(`select pg_create_physical_replication_slot('away', true)`)
@@ -186,20 +278,20 @@ var boardCases = []boardCase{
 			b.exec(reloadConfig)
 		}}
 	}},
-	{found: kinds{problem.SlotUnusable}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupAlone(t, map[string]string{"max_slot_wal_keep_size": "0"})
+	{fate: blocked, found: kinds{problem.SlotUnusable}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, map[string]string{"max_slot_wal_keep_size": "0"}))
 		requireLeaves(t, b.streaming())
 		b.awaitFreeSlot()
 		b.exec(`select pg_current_xact_id(), pg_switch_wal()`)
 		b.exec(`checkpoint`)
 		return scene{b, nil, func(string) { b.streaming() }}
 	}},
-	{kinds: kinds{problem.StreamGap}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: comparesStream, kinds: kinds{problem.StreamGap}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		return scene{b, b.loseStreamAndAdopt(), func(string) { b.runToEnd(0, "verify", "--repair", "--yes") }}
 	}},
-	{found: kinds{problem.StreamMismatch}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: comparesStream, fate: startFails, found: kinds{problem.StreamMismatch}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.requireStatus("published", b.insert(3))
 		requireLeaves(t, r)
@@ -207,10 +299,13 @@ var boardCases = []boardCase{
 		b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
 		_, err := b.js.CreateStream(t.Context(), config)
 		b.must(err)
-		return scene{bundle: b}
+		return scene{b, nil, func(remedy string) {
+			b.followAdopt(remedy, "NATS_USER=", "NATS_PASSWORD=")
+			b.streaming()
+		}}
 	}},
-	{kinds: kinds{problem.RowsPassed}, wait: waitFails, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.RowsPassed}, wait: waitFails, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		ids := b.insert(2)
 		b.requireStatus("published", ids)
@@ -218,31 +313,31 @@ var boardCases = []boardCase{
 		return scene{b, r, func(remedy string) {
 			b.env["OUTBOX_NATS_USER"], b.env["OUTBOX_NATS_PASSWORD"] = "", ""
 			b.pasteCommand(remedy, "replay")
-			if n := len(b.messages()); n != 4 {
-				t.Errorf("the stream has %d messages after the remedy, want 4", n)
+			if n := len(b.messages()); n != 5 {
+				t.Errorf("the stream has %d messages after the remedy, want 5", n)
 			}
 		}}
 	}},
-	{kinds: kinds{problem.Skipped}, wait: waitFails, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.Skipped}, wait: waitFails, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.exec(forgeEvent)
 		return scene{b, r, b.runStatement}
 	}},
-	{kinds: kinds{problem.SkipsUnrecorded}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.SkipsUnrecorded}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.exec(`drop table outbox_relay_skipped; ` + forgeEvent)
 		return scene{b, r, func(remedy string) { b.runToEnd(0, strings.Fields(remedy)[1:]...) }}
 	}},
-	{kinds: kinds{problem.UnknownStatuses}, wait: waitFails, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t)
+	{kinds: kinds{problem.UnknownStatuses}, wait: waitFails, cause: func(t stage) scene {
+		g := t.setupGuest()
 		r := g.streaming()
 		g.exec(`insert into box (state) values ('Done'); update box set state = 'odd'`)
 		return scene{g.bundle, r, g.fixBy(`update box set state = 'Done'`)}
 	}},
-	{kinds: kinds{problem.Parked}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.Parked}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.reject(1)
 		return scene{b, r, func(remedy string) {
@@ -250,23 +345,23 @@ var boardCases = []boardCase{
 			b.pasteCommand(remedy[strings.Index(remedy, " or "):], "retry")
 		}}
 	}},
-	{kinds: kinds{problem.ParkedWithoutRow}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.ParkedWithoutRow}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.exec(`begin; insert into events (aggregate_type, event_type, payload, headers) values ('order', 'rejected', '{}', '{"ce-id": "no"}');
 			delete from events where event_type = 'rejected'; commit`)
 		return scene{b, r, b.fixBy(`delete from outbox_relay_leftovers`)}
 	}},
-	{kinds: kinds{problem.ParkedRowsLost}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t, "AFTER_PUBLISH=keep")
+	{kinds: kinds{problem.ParkedRowsLost}, cause: func(t stage) scene {
+		g := t.setupGuest("AFTER_PUBLISH=keep")
 		r := g.streaming()
 		g.exec(insertRefused)
 		g.awaitRows(1, "outbox_relay.outbox_relay_failures")
 		g.exec(`delete from box`)
 		return scene{g.bundle, r, g.runStatement}
 	}},
-	{kinds: kinds{problem.TableUnpublished}, wait: waitFails, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{kinds: kinds{problem.TableUnpublished}, wait: waitFails, cause: func(t stage) scene {
+		b := t.setupTenant()
 		b.env["OUTBOX_TABLE"] = "public.events,tenant_1.events"
 		r := b.streaming()
 		b.exec(`alter publication outbox_relay drop table tenant_1.events`)
@@ -277,22 +372,22 @@ var boardCases = []boardCase{
 			testenv.Eventually(t, "the row to be published", func() bool { return b.count(`select count(*) from tenant_1.events where status = 'published'`) == 1 })
 		}}
 	}},
-	{kinds: kinds{problem.TableMissing, problem.Parked}, wait: waitRefuses, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{kinds: kinds{problem.TableMissing, problem.Parked}, wait: waitRefuses, cause: func(t stage) scene {
+		b := t.setupTenant()
 		b.env["OUTBOX_TABLE"] = "public.events,tenant_1.events"
 		r := b.streaming()
 		b.exec(`alter table tenant_1.events rename to renamed`)
 		b.reject(1) // the problems of the other table still show
 		return scene{b.bundle, r, b.fixBy(`alter table tenant_1.renamed rename to events; delete from events where event_type = 'rejected'`)}
 	}},
-	{kinds: kinds{problem.EventsDeferred}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.EventsDeferred}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		b.emitMany(1)
 		b.exec(`revoke execute on function outbox_relay_emit_deferred from relay`)
 		return scene{b, b.streaming(), func(string) { b.grant() }}
 	}},
-	{kinds: kinds{problem.SlotAtRisk}, cause: func(t *testing.T) scene {
-		b := setupAlone(t, map[string]string{"max_slot_wal_keep_size": "0"})
+	{kinds: kinds{problem.SlotAtRisk}, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, map[string]string{"max_slot_wal_keep_size": "0"}))
 		r := b.streaming()
 		b.holdOpen(`select pg_current_xact_id(), pg_logical_emit_message(true, 'open', '')`) // the slot needs WAL from here on
 		b.exec(`select pg_current_xact_id(), pg_switch_wal()`)
@@ -302,17 +397,21 @@ var boardCases = []boardCase{
 			b.exec(reloadConfig)
 		}}
 	}},
-	{kinds: kinds{problem.StandbyNames, problem.GuardFailed}, cause: func(t *testing.T) scene {
-		b, standby := setupStoppedStandby(t)
+	{kinds: kinds{problem.StandbyNames, problem.GuardFailed}, cause: func(t stage) scene {
+		b, standby := setupStoppedStandby(t.T)
+		t.useMode(b)
 		b.must(standby.Restart(t.Context()))
 		proxy, through := b.proxyPostgres()
 		r := b.streaming(through)
 		proxy.Refuse(true)
 		b.setStandbyNames("ANY 1 (*)")
-		return scene{bundle: b, relay: r}
+		return scene{b, r, func(string) {
+			proxy.Refuse(false)
+			b.setStandbyNames("ANY 1 (replica)")
+		}}
 	}},
-	{kinds: kinds{problem.ReadOnly}, cause: func(t *testing.T) scene {
-		b := setupAlone(t, nil)
+	{kinds: kinds{problem.ReadOnly}, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
 		r := b.streaming()
 		b.exec(`set default_transaction_read_only = off`)
 		b.exec(`alter system set default_transaction_read_only = on`)
@@ -322,8 +421,8 @@ var boardCases = []boardCase{
 			b.exec(reloadConfig)
 		}}
 	}},
-	{kinds: kinds{problem.ForeignMessages}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: guardsStream, kinds: kinds{problem.ForeignMessages}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.requireStatus("published", b.insert(1))
 		_, err := b.js.Publish(t.Context(), "events.order.created", nil, jetstream.WithMsgID("stranger"))
@@ -331,8 +430,8 @@ var boardCases = []boardCase{
 		b.insert(1)
 		return scene{b, r, func(string) { b.insert(100) }}
 	}},
-	{kinds: kinds{problem.OtherPublishers}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: guardsStream, kinds: kinds{problem.OtherPublishers}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}})
 		b.must(err)
 		r := b.streaming()
@@ -340,41 +439,36 @@ var boardCases = []boardCase{
 		_, err = b.js.Publish(t.Context(), "events.audit", nil)
 		b.must(err)
 		b.insert(1)
-		return scene{bundle: b, relay: r}
+		return scene{b, r, b.fixByVariable(r, "STREAM_MODE=any")}
 	}},
-	{kinds: kinds{problem.EventWaits}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: hasSeveralStreams, fate: delayed, kinds: kinds{problem.EventWaits}, wait: waitHolds, cause: func(t stage) scene {
+		b := setupServed(t.T)
 		b.useAnyStream(jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
 		r := b.streaming()
 		b.insert(1)
 		return scene{b, r, func(string) { b.consume(1) }}
 	}},
-	{kinds: kinds{problem.StreamShared}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{only: guardsStream, kinds: kinds{problem.StreamShared}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		b.createSharedStream(jetstream.LimitsPolicy)
 		r := b.streaming()
-		return scene{b, r, func(remedy string) {
-			requireLeaves(t, r)
-			name, value, _ := strings.Cut(remedy[strings.LastIndex(remedy, "OUTBOX_"):], "=")
-			b.env[name] = value
-			b.streaming()
-		}}
+		return scene{b, r, b.fixByVariable(r, "STREAM_EXCLUSIVE=true")}
 	}},
-	{kinds: kinds{problem.OtherMarks}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t)
+	{kinds: kinds{problem.OtherMarks}, cause: func(t stage) scene {
+		g := t.setupGuest()
 		r := g.streaming()
 		g.exec(`insert into box default values; update box set state = 'Done'`)
-		return scene{bundle: g.bundle, relay: r}
+		return scene{g.bundle, r, func(remedy string) { requireWords(t, remedy, "stop the poller") }} // it has marked only once
 	}},
-	{kinds: kinds{problem.MarksRefused}, wait: waitFails, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.MarksRefused}, wait: waitFails, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
-		fix := b.raiseAt("update on events", "true", "raise_exception")
+		fix := b.raiseAt("update on events", "new.payload ? 'n'", "raise_exception")
 		b.insert(1)
 		return scene{b, r, fix}
 	}},
-	{kinds: kinds{problem.TableUnavailable, problem.RowsLocked}, wait: waitHolds, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{kinds: kinds{problem.TableUnavailable, problem.RowsLocked}, wait: waitHolds, cause: func(t stage) scene {
+		b := t.setupTenant()
 		s := scene{bundle: b.bundle, relay: b.streaming()}
 		whileFrozen(s.relay, func() {
 			b.exec(insertTenant)
@@ -382,20 +476,20 @@ var boardCases = []boardCase{
 		})
 		return s
 	}},
-	{kinds: kinds{problem.RowsDiffer}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t)
+	{kinds: kinds{problem.RowsDiffer}, cause: func(t stage) scene {
+		g := t.setupGuest()
 		r := g.streaming()
 		g.exec(`insert into box default values; update box set payload = 'filled'`)
-		return scene{g.bundle, r, nil}
+		return scene{g.bundle, r, g.fixByVariable(r, "FOLLOW=rows")}
 	}},
-	{kinds: kinds{problem.RowsGone}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t, "FOLLOW=rows")
+	{kinds: kinds{problem.RowsGone}, cause: func(t stage) scene {
+		g := t.setupGuest("FOLLOW=rows")
 		r := g.streaming()
 		g.exec(`insert into box default values; delete from box`)
-		return scene{g.bundle, r, nil}
+		return scene{g.bundle, r, g.fixByVariable(r, "FOLLOW=inserts")}
 	}},
-	{kinds: kinds{problem.RowsUnreadable}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t, "FOLLOW=rows")
+	{kinds: kinds{problem.RowsUnreadable}, cause: func(t stage) scene {
+		g := t.setupGuest("FOLLOW=rows")
 		g.exec(`create index on box (id) where state in ('New', 'Again')`)
 		r := g.streaming()
 		emit := `execute on function pg_logical_emit_message(boolean, text, text` + g.text(`select case when current_setting('server_version_num')::int >= 170000 then ', boolean)' else ')' end`)
@@ -403,45 +497,45 @@ var boardCases = []boardCase{
 		g.env = g.with(g.asOwner()) // for the commands
 		return scene{g.bundle, r, g.fixBy(`grant ` + emit + ` to public`)}
 	}, wait: waitHolds},
-	{kinds: kinds{problem.SweepLate}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t, "FOLLOW=rows")
+	{kinds: kinds{problem.SweepLate}, cause: func(t stage) scene {
+		g := t.setupGuest("FOLLOW=rows")
 		g.exec(`insert into box (state) select 'Done' from generate_series(1, 600000)`)
 		return scene{g.bundle, g.streaming(), g.fixBy(`truncate box`)}
 	}},
-	{kinds: kinds{problem.UnindexedID}, cause: func(t *testing.T) scene {
-		g := setupServedGuest(t, "COLUMN_ID=id")
+	{kinds: kinds{problem.UnindexedID}, cause: func(t stage) scene {
+		g := t.setupGuest("COLUMN_ID=id")
 		r := g.streaming()
 		g.exec(`alter table box drop constraint box_pkey`)
 		return scene{g.bundle, r, g.fixBy(`create unique index on box (id)`)}
 	}},
-	{kinds: kinds{problem.HousekeepingPaused}, cause: func(t *testing.T) scene {
-		b := setupAlone(t, nil)
+	{kinds: kinds{problem.HousekeepingPaused}, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
 		r := b.streaming("RETENTION=1s")
 		b.exec(`revoke delete on events from relay`)
 		return scene{b, r, func(string) { b.grant() }}
 	}},
-	{kinds: kinds{problem.HousekeepingSkipsTable}, cause: func(t *testing.T) scene {
-		b := setupServedTenant(t)
+	{kinds: kinds{problem.HousekeepingSkipsTable}, cause: func(t stage) scene {
+		b := t.setupTenant()
 		r := b.streaming("RETENTION=1s")
 		b.exec(`revoke delete on tenant_1.events from relay`)
-		return scene{bundle: b.bundle, relay: r}
+		return scene{b.bundle, r, b.fixBy(`grant delete on tenant_1.events to relay`)}
 	}},
-	{kinds: kinds{problem.RemovalRefused}, cause: func(t *testing.T) scene {
-		b := setupAlone(t, nil)
-		b.raiseAt("delete on events", "true", "raise_exception")
+	{kinds: kinds{problem.RemovalRefused}, cause: func(t stage) scene {
+		b := t.useMode(setupAlone(t.T, nil))
+		fix := b.raiseAt("delete on events", "true", "raise_exception")
 		b.insert(1)
-		return scene{bundle: b, relay: b.streaming("RETENTION=1s")}
+		return scene{b, b.streaming("RETENTION=1s"), fix}
 	}},
-	{kinds: kinds{problem.RetryRefused}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.RetryRefused}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming("RETRY_ATTEMPTS=1", "RETRY_BACKOFF=1s")
-		b.raiseAt("update on events", "new.status = 'pending'", "raise_exception")
+		fix := b.raiseAt("update on events", "new.status = 'pending'", "raise_exception")
 		b.requireStatus("failed", b.reject(1))
 		b.fix()
-		return scene{bundle: b, relay: r}
+		return scene{b, r, fix}
 	}},
-	{found: kinds{problem.HTTPUnserved}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{found: kinds{problem.HTTPUnserved}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		b.env["OUTBOX_ON_FATAL"] = "wait"
 		other, err := net.Listen("tcp", b.env["OUTBOX_HTTP_ADDR"])
 		b.must(err)
@@ -449,8 +543,8 @@ var boardCases = []boardCase{
 		r.WaitLog(problem.HTTPUnserved.Message)
 		return scene{b, r, func(string) { b.must(other.Close()) }}
 	}},
-	{kinds: kinds{problem.ConsumerStuck}, cause: func(t *testing.T) scene {
-		b := setupServed(t)
+	{kinds: kinds{problem.ConsumerStuck}, cause: func(t stage) scene {
+		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		create := func(name, filter string) jetstream.Consumer {
 			c, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: name, FilterSubject: filter, MaxAckPending: 1, AckWait: 200 * time.Millisecond})
@@ -463,7 +557,7 @@ var boardCases = []boardCase{
 		b.must(err)
 		ids := b.insert(3)
 		failing, err := email.Consume(func(m jetstream.Msg) {
-			if m.Headers().Get("Nats-Msg-Id") == ids[0] {
+			if m.Headers().Get("ce-id") == ids[0] {
 				_ = m.Ack()
 			}
 		})
@@ -471,7 +565,7 @@ var boardCases = []boardCase{
 		t.Cleanup(failing.Stop)
 		var isFixed atomic.Bool
 		looping, err := audit.Consume(func(m jetstream.Msg) { // it acknowledges all but the first message
-			if isFixed.Load() || m.Headers().Get("Nats-Msg-Id") != ids[0] {
+			if isFixed.Load() || m.Headers().Get("ce-id") != ids[0] {
 				_ = m.Ack()
 			}
 		})
@@ -507,8 +601,13 @@ func setupCluster(t *testing.T) (*bundle, []*testenv.NATSProcess) {
 }
 
 // causeMissingConsumer stops the only server of a consumer.
-func causeMissingConsumer(t *testing.T) scene {
-	b, nodes := setupCluster(t)
+func causeMissingConsumer(t stage) scene {
+	b, nodes := setupCluster(t.T)
+	if t.mode == "any" {
+		requireLeaves(t, b.streaming()) // it creates the stream as soon as the cluster is ready
+		delete(b.env, "OUTBOX_STREAM_REPLICAS")
+		b.useAnyStream()
+	}
 	r := b.streaming()
 	b.requireStatus("published", b.insert(5))
 	var home *testenv.NATSProcess
@@ -521,6 +620,10 @@ func causeMissingConsumer(t *testing.T) scene {
 			}
 		}
 		return home != nil
+	})
+	testenv.Eventually(t, "an ephemeral consumer on that server, which isn't to be listed", func() bool {
+		c, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{InactiveThreshold: time.Hour})
+		return err == nil && c.CachedInfo().Cluster.Leader == fmt.Sprint("node", slices.Index(nodes, home)+1)
 	})
 	home.Terminate()
 	return scene{b, r, func(string) {
@@ -535,5 +638,22 @@ func causeMissingConsumer(t *testing.T) scene {
 			t.Error("the metrics have a consumer without a name")
 		}
 		home.Start()
+	}}
+}
+
+func causeFullStream(t stage) scene {
+	b := t.useMode(setupServed(t.T))
+	r := b.streaming()
+	limit := func(messages int64) {
+		config := b.stream().CachedInfo().Config
+		config.MaxMsgs, config.Discard = messages, jetstream.DiscardNew
+		_, err := b.js.UpdateStream(t.Context(), config)
+		b.must(err)
+	}
+	limit(2)
+	b.insert(3)
+	return scene{b, r, func(remedy string) {
+		requireWords(t, remedy, "nats stream edit EVENTS --force --max-msgs=")
+		limit(-1)
 	}}
 }

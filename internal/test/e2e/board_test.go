@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -16,13 +17,55 @@ import (
 	"outbox-relay/ops"
 )
 
-// boardCase is one row of the table of faults against surfaces.
+// boardCases is the table of situations, healthy ones among them. Every surface must agree with the fate of an event.
+var boardCases = slices.Concat(recordedCases, liveCases)
+
+// boardCase is one situation. It has either a cause, which starts servers, or edits of recorded facts.
 type boardCase struct {
+	// name is that of the first kind by default.
+	name string
+	// only is zero if the situation exists in both stream modes.
+	only oneMode
+	fate fate
 	// kinds are the problems that the fault causes, which every surface must show. found are those that only the
 	// commands can show, since the relay can't serve or has its own word for them.
 	kinds, found kinds
 	wait         waitResult
-	cause        func(t *testing.T) scene
+	cause        func(t stage) scene
+	edits        edits
+	// says is a regular expression for the first problem and its remedy.
+	says string
+}
+
+func (c boardCase) listKinds() kinds { return slices.Concat(c.kinds, c.found) }
+
+// oneMode is a stream mode, with the reason why a situation can't arise in the other.
+type oneMode struct{ mode, why string }
+
+var (
+	comparesStream    = oneMode{"own", "any doesn't compare a stream with the checkpoint"}
+	guardsStream      = oneMode{"own", "any expects other publishers"}
+	createsStream     = oneMode{"own", "any has no variables for a stream's settings"}
+	hasSeveralStreams = oneMode{"any", "own has one stream for all subjects, and refuses interest retention"}
+)
+
+// stage is the test of a situation in one stream mode.
+type stage struct {
+	*testing.T
+	mode string
+}
+
+// runInEachMode runs the modes side by side, since they mostly wait.
+func (c boardCase) runInEachMode(t *testing.T, run func(stage)) {
+	var modes sync.WaitGroup
+	defer modes.Wait()
+	for _, mode := range []string{"own", "any"} {
+		if c.only.mode != "" && c.only.mode != mode {
+			t.Logf("not with %s: %s", mode, c.only.why)
+			continue
+		}
+		modes.Go(func() { t.Run(mode, func(t *testing.T) { run(stage{t, mode}) }) })
+	}
 }
 
 type kinds []*problem.Kind
@@ -41,7 +84,7 @@ const (
 type scene struct {
 	*bundle
 	relay *testenv.Relay // nil: none runs
-	// fix ends the fault, and gets the first kind's remedy as status prints it; nil: the test leaves the fault.
+	// fix ends the fault, and gets the first kind's remedy as status prints it.
 	fix func(remedy string)
 }
 
@@ -62,28 +105,70 @@ func TestFaultsShowOnEverySurface(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, c := range boardCases {
-		all := slices.Concat(c.kinds, c.found)
-		t.Run(all[0].Name, func(t *testing.T) {
+		if c.cause == nil {
+			continue
+		}
+		if c.name == "" {
+			c.name = c.listKinds()[0].Name
+		}
+		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
-			s := c.cause(t)
-			for _, k := range c.kinds {
-				s.requireShownByRelay(k)
-			}
-			listed := s.requireShownByStatus(all)
-			s.requireShownByDoctor(all)
-			waiting := s.requireShownByWait(c.wait, listed[0])
-			if s.fix == nil {
-				return
-			}
-			s.fix(listed[0].Remedy)
-			if waiting != nil {
-				requireEnd(t, waiting, 0)
-			}
-			if c.wait == waitFails {
-				s.runToEnd(0, "wait")
-			}
-			s.requireOver(all)
+			c.runInEachMode(t, c.judgeLive)
 		})
+	}
+}
+
+func (c boardCase) judgeLive(t stage) {
+	s := c.cause(t)
+	all := c.listKinds()
+	if len(all) == 0 {
+		s.requireHealthy()
+		return
+	}
+	for _, k := range c.kinds {
+		s.requireShownByRelay(k)
+	}
+	first := s.requireShownByStatus(all)[0]
+	if !regexp.MustCompile(c.says).MatchString(first.What + ": " + first.Remedy) {
+		t.Errorf("status has %+v, want %q", first, c.says)
+	}
+	s.requireShownByDoctor(all)
+	if c.fate == startFails {
+		requireEnd(t, s.start(), 1, first.What)
+	}
+
+	event := s.commitProbe()
+	waiting := s.requireShownByWait(c.wait, first)
+	s.requireFateInStatus(c.fate)
+	s.requireFateInStatus(c.fate, "HTTP_ADDR=")
+	if c.fate == published {
+		testenv.Eventually(t, "the event in spite of the problem", func() bool { return event.isPassed() && event.isStored() })
+	} else if event.isPassed() {
+		t.Error("the relay has passed an event, although status says that it waits")
+	}
+
+	s.fix(first.Remedy)
+	if waiting != nil {
+		requireEnd(t, waiting, 0)
+	}
+	if c.wait == waitFails {
+		s.runToEnd(0, "wait")
+	}
+	if c.fate != published {
+		testenv.Eventually(t, "the event after the remedy", event.isStored)
+	}
+	s.requireOver(all)
+}
+
+// requireHealthy checks that an event is published, and that no surface has a problem.
+func (s scene) requireHealthy() {
+	s.Helper()
+	testenv.Eventually(s, "the event", s.commitProbe().isStored)
+	s.requireNothingWrong()
+	guest{bundle: s.bundle}.expect(0, "Nothing is wrong.", "status", "HTTP_ADDR=")
+	s.runToEnd(0, "doctor")
+	if raised := regexp.MustCompile(`(?m)^outbox_relay_problems\{.*\} [1-9].*`).FindString(s.fetchBody("/metrics")); raised != "" {
+		s.Errorf("the metrics have %s", raised)
 	}
 }
 
@@ -146,7 +231,7 @@ func (s scene) requireShownByStatus(all kinds) (listed []ops.Problem) {
 		}
 	}
 	if text := s.runToEnd(0, "status"); strings.Contains(text, "Nothing is wrong") || !strings.Contains(text, "\n! ") ||
-		all[0].Effect == problem.BlocksAll && !strings.HasPrefix(text, "BLOCKED ") {
+		all[0].StopsAllEvents() && !strings.HasPrefix(text, "BLOCKED ") {
 		s.Errorf("status says:\n%s", text)
 	}
 	return listed
@@ -161,7 +246,8 @@ func (s scene) requireShownByDoctor(all kinds) {
 	for _, k := range all {
 		name := cmp.Or(k.Check, k.Name)
 		if !slices.ContainsFunc(diagnosis.Checks, func(c ops.Check) bool {
-			return c.Name == name && (c.State == "warning" || c.State == "fault") || k == problem.NotChecked && c.State == "skipped"
+			isItsLine := c.Name == name || k == problem.StartRefused && c.State == "fault" // each check of the start has its own
+			return isItsLine && (c.State == "warning" || c.State == "fault") || k == problem.NotChecked && c.State == "skipped"
 		}) {
 			s.Fatalf("doctor has no check %s that shows %s:\n%s", name, k.Name, s.runToEnd(code, "doctor"))
 		}
@@ -184,7 +270,7 @@ func (s scene) requireShownByWait(want waitResult, p ops.Problem) *testenv.Relay
 	case waitPasses:
 		s.runToEnd(0, "wait")
 	case waitFails:
-		requireWords(s.TB.(*testing.T), s.runToEnd(1, "wait"), p.What)
+		requireWords(s, s.runToEnd(1, "wait"), p.What)
 	case waitRefuses:
 		s.runToEnd(1, "wait")
 	case waitHolds:
@@ -195,18 +281,18 @@ func (s scene) requireShownByWait(want waitResult, p ops.Problem) *testenv.Relay
 	return nil
 }
 
-// requireOver waits until status has none of the kinds, and the relay is ready.
+// requireOver waits until status has none of the kinds, and the relay is ready. It asks the page first, which takes no process.
 func (s scene) requireOver(all kinds) {
 	s.Helper()
-	testenv.Eventually(s, "the end of the problems in status", func() bool {
-		problems := s.statusProblems()
-		return !slices.ContainsFunc(all, func(k *problem.Kind) bool { return indexOfKind(problems, k) >= 0 })
-	})
 	testenv.Eventually(s, "the end of the problems on the page", func() bool {
 		if s.readiness() != http.StatusOK {
 			return false
 		}
 		problems := s.pageProblems()
+		return !slices.ContainsFunc(all, func(k *problem.Kind) bool { return indexOfKind(problems, k) >= 0 })
+	})
+	testenv.Eventually(s, "the end of the problems in status", func() bool {
+		problems := s.statusProblems()
 		return !slices.ContainsFunc(all, func(k *problem.Kind) bool { return indexOfKind(problems, k) >= 0 })
 	})
 }

@@ -188,7 +188,7 @@ func TestDoctorChecksSubjectsOfRows(t *testing.T) {
 	}
 
 	g.declareStream(jetstream.StreamConfig{Name: "BILLS", Subjects: []string{"bill.>"}})
-	g.expect(1, "events on order.line.added, such as 5, can't be published", "doctor --json", "STREAM=BILLS", "SUBJECT={event_type>}")
+	g.expect(1, `events on subject \"order.line.added\", such as 5, can't be published`, "doctor --json", "STREAM=BILLS", "SUBJECT={event_type>}")
 	if said := g.expect(1, "that the consumers expect", "doctor --json", "STREAM=BILLS"); strings.Contains(said, "--subjects") {
 		t.Errorf("doctor advises adding a subject to a poller's stream:\n%s", said)
 	}

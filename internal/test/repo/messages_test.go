@@ -51,7 +51,7 @@ func folders(t *testing.T) []string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := append([]string{"internal/cli"}, relayParts(t)...)
+	all := append([]string{"internal/cli", "ops/internal/checks", "ops/internal/facts"}, relayParts(t)...)
 	for _, entry := range entries {
 		if files, _ := filepath.Glob(filepath.Join(entry.Name(), "*.go")); len(files) > 0 && entry.Name() != "demo" {
 			all = append(all, entry.Name())
@@ -71,8 +71,7 @@ func utterances(t *testing.T) map[string]token.Position {
 			t.Fatal(err)
 		}
 		for _, file := range files {
-			// The doctor's own messages include their remedies.
-			if !strings.HasSuffix(file, "_test.go") && !strings.HasPrefix(filepath.Base(file), "doctor_") {
+			if !strings.HasSuffix(file, "_test.go") {
 				utterancesOf(t, file, said)
 			}
 		}

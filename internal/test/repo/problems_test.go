@@ -47,8 +47,9 @@ func lineOf(k *problem.Kind, fields []string) logLine {
 // boardLines returns the lines of the board that no call of Raise shows: those of a survey, and the ends of problems.
 func boardLines(t *testing.T) (lines []logLine) {
 	t.Helper()
-	for _, surveyed := range regexp.MustCompile(`(?m)^\t\{problem\.(\w+), .*, false\},$`).FindAllStringSubmatch(readFile(t, "ops/finders.go"), -1) {
-		lines = append(lines, lineOf(kindOf(t, surveyed[1]), []string{"reason"}))
+	declaration := regexp.MustCompile(`Kind: problem\.(\w+), Scope: EachSurvey|Scope: EachSurvey, Kind: problem\.(\w+)`)
+	for _, surveyed := range declaration.FindAllStringSubmatch(sources(t, "ops/internal/checks"), -1) {
+		lines = append(lines, lineOf(kindOf(t, surveyed[1]+surveyed[2]), []string{"reason"}))
 	}
 	if lines == nil {
 		t.Fatal("no kind is surveyed")

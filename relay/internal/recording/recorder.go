@@ -71,6 +71,8 @@ type Recorder struct {
 	skips *skipLog
 	// streams has the streams that have acknowledged events. The sender adds to it.
 	streams streamNames
+	// hasNotedEmitted says that noteEmitted has done its work.
+	hasNotedEmitted bool
 	// deferred drains the table in which outbox_emit keeps events.
 	deferred     deferredEvents
 	publication  publication
@@ -295,7 +297,10 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
 		return false, err
 	}
-	if err := r.streams.write(ctx, db); err != nil {
+	if err := r.noteEmitted(ctx, batch.Items); err != nil {
+		return false, err
+	}
+	if err := r.streams.write(ctx, db, r.report.Board); err != nil {
 		return false, err
 	}
 	isDue := len(batch.Items) > 0 || batch.Last != nil || r.isMarkUnrecorded(pglogrepl.LSN(r.mark.Load()), batch.Safe) || r.isWorthConfirming(batch)

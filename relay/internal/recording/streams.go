@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/endpoints"
 )
@@ -42,7 +43,7 @@ func (r *Recorder) NoteMapping(mapping route.Mapping) {
 	}
 }
 
-func (s *streamNames) write(ctx context.Context, db *endpoints.Database) error {
+func (s *streamNames) write(ctx context.Context, db *endpoints.Database, board *problem.Board) error {
 	s.mu.Lock()
 	names := s.names
 	mappings := s.mappings
@@ -56,6 +57,7 @@ func (s *streamNames) write(ctx context.Context, db *endpoints.Database) error {
 	}
 	if err == nil {
 		s.recorded = len(names) + len(mappings)
+		board.AskForSurvey() // it records their subjects
 	}
 	return err
 }

@@ -213,6 +213,9 @@ func (a *Adoption) rename(ctx context.Context) error {
 }
 
 func (a *Adoption) createSlot(ctx context.Context) error {
+	if err := recordSlotGap(ctx, a.conns, *a.Facts.Checkpoint); err != nil {
+		return err
+	}
 	_, err := createSlot(ctx, a.conns)
 	return err
 }

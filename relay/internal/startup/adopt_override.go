@@ -73,7 +73,14 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	cp := plan.Checkpoint
 	cp.Phase, cp.Publication, cp.Confirmed = record.Streaming, f.Publication, max(cp.Confirmed, plan.Confirmed)
 	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0 // after a clean stop, no missed row is in the stream
-	begin := func(ctx context.Context) error { return a.conns.DB.Store.Begin(ctx, cp) }
+	begin := func(ctx context.Context) error {
+		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
+			if err := recordSlotGap(ctx, a.conns, *f.Checkpoint); err != nil {
+				return err
+			}
+		}
+		return a.conns.DB.Store.Begin(ctx, cp)
+	}
 	return []change{a.recordMissed(), {"continue without the rows that the slot doesn't deliver; the slot keeps its events", begin}}, nil
 }
 
@@ -122,6 +129,9 @@ func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []cha
 	return append(steps, change{"let the next start create a new slot: " + rows, func(ctx context.Context) error {
 		if f.Checkpoint == nil {
 			return nil
+		}
+		if err := recordSlotGap(ctx, e, *f.Checkpoint); err != nil {
+			return err
 		}
 		return e.DB.Store.Renew(ctx, record.Checkpoint{Phase: record.Creating, SystemID: e.System.ID, Timeline: e.System.Timeline,
 			Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last})

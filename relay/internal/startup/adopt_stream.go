@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -29,8 +31,19 @@ func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, 
 	}
 	return []change{
 		{fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired", f.Checkpoint.Sequence),
-			func(ctx context.Context) error { return a.recordLoss(ctx, f) }},
-		{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }}, {ofCheckpoint, a.continueAtEnd}}, nil
+			a.announceLoss},
+		{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }},
+		{ofCheckpoint, func(ctx context.Context) error {
+			return pgx.BeginFunc(ctx, e.DB.SQL, func(pgx.Tx) error { return a.continueAfterLoss(ctx, f) })
+		}}}, nil
+}
+
+func (a *Adoption) announceLoss(ctx context.Context) error {
+	record, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	return record.AnnounceLoss(ctx)
 }
 
 // continueStream opens or creates the stream.
@@ -45,8 +58,8 @@ func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (er
 	return err
 }
 
-// recordLoss records for verify which messages are lost.
-func (a *Adoption) recordLoss(ctx context.Context, found recovery.Facts) error {
+// continueAfterLoss records for verify which messages are lost, and moves the checkpoint to the stream's end.
+func (a *Adoption) continueAfterLoss(ctx context.Context, found recovery.Facts) error {
 	record, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 	if err != nil {
 		return err
@@ -55,7 +68,10 @@ func (a *Adoption) recordLoss(ctx context.Context, found recovery.Facts) error {
 	if s := found.Stream; s != nil && s.Begin <= found.Checkpoint.Sequence {
 		kept = s.Last
 	}
-	return record.NoteLoss(ctx, kept)
+	if err := record.ResolveAnnouncedLoss(ctx, true, kept); err != nil {
+		return err
+	}
+	return a.continueAtEnd(ctx)
 }
 
 // describeLoss returns what becomes of the stream, which is nil if it doesn't exist, and of the checkpoint; empty: nothing is lost.

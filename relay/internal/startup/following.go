@@ -63,7 +63,7 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 			return err
 		case len(ids) == 0 && len(backlog.Unread) > 0:
 			return &fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
-				Remedy: "end the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"}
+				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"}
 		case len(ids) == 0 && rows == 0:
 			return nil
 		case len(ids) == 0:

@@ -36,6 +36,9 @@ func (o *opening) recreate(ctx context.Context) error {
 	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
 		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost")
 	e.Report.Metrics.Stream.Healed.Inc()
+	if err := recordSlotGap(ctx, e, *cp); err != nil {
+		return err
+	}
 	sentSince := false
 	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
 		sentSince = sentSince || slices.ContainsFunc(without, o.isFromTwin)

@@ -218,7 +218,7 @@ func (o *opening) reportPending(ctx context.Context) error {
 func (o *opening) warnOfOldRows() {
 	e := o.conns
 	e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(),
-		"remedy", "if they need events, run `outbox-relay replay`: a later OUTBOX_BACKFILL=true doesn't publish them")
+		"remedy", "if they need events, run "+fault.Replay+": a later OUTBOX_BACKFILL=true doesn't publish them")
 }
 
 // openBacklog opens a connection that will read the backlog. It needs its own, since it holds a snapshot
@@ -306,7 +306,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if transit.FollowsCleanStop(cp.Bound, from.Found) {
 		e.Client.AllLanded()
 	}
-	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.recordFollows, o.recordFacts, o.reopenBacklog); err != nil {
+	if err := endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.recordFollows, o.recordGaps, o.recordFacts, o.reopenBacklog); err != nil {
 		return err
 	}
 	if from.Backlog != nil { // an older list lacks the rows that were skipped since, and Begin accepts the publication

@@ -1,6 +1,7 @@
 package keyed
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -67,6 +68,11 @@ func (w *Window) findStreams(en *entry) (found streamSet) {
 
 // Streams returns the streams whose settings are known. The owner reads them again now and then.
 func (w *Window) Streams() []*route.Stream { return slices.Clone(w.streams) }
+
+// FindLimits returns the limits that a stream had when it was last read. They are zero if it never was.
+func (w *Window) FindLimits(stream string) route.Limits {
+	return cmp.Or(w.streams.named(stream), w.stale.named(stream), &route.Stream{}).Limits
+}
 
 // Reading is the result of an attempt to read a stream.
 type Reading struct {

@@ -1,0 +1,79 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/facts"
+	"outbox-relay/ops/internal/figure"
+)
+
+var consumerChecks = []*Check{
+	{Kind: problem.ConsumerStuck, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeStuck)},
+	{Kind: problem.ConsumerMissing, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeMissing)},
+}
+
+// withEachConsumer returns a judge of the consumers. describe returns nil for one without that problem.
+// If only some streams fail, the findings of the others are still reported.
+func withEachConsumer(describe func(c streamview.Consumer, name string) *fault.Error) judge {
+	return func(ctx context.Context, f *facts.Set) (Result, error) {
+		consumers, err := f.Consumers(ctx)
+		var found []*fault.Error
+		for _, c := range consumers.Listed {
+			if one := describe(c, facts.NameConsumer(c, consumers.Streams)); one != nil {
+				found = append(found, one)
+			}
+		}
+		if err == nil {
+			return report(found...), nil
+		}
+		unread := &fault.Error{What: "the consumers were not checked: " + err.Error(), Remedy: startNATSServers}
+		if errors.Is(err, streamview.ErrDenied) {
+			unread.Remedy = "allow the user CONSUMER.LIST and STREAM.MSG.GET for each stream that gets events"
+		}
+		result := reportAs(Skipped, problem.NotChecked, unread)
+		if len(found) > 0 {
+			result.State = Warning
+			result.faults = found
+		}
+		return result, nil
+	}
+}
+
+func describeStuck(c streamview.Consumer, name string) *fault.Error {
+	if c.Stuck == nil {
+		return nil
+	}
+	message := fmt.Sprintf("message %d", c.Stuck.Sequence)
+	if c.Stuck.ID != "" {
+		message += " (event " + c.Stuck.ID + ")"
+	}
+	f := &fault.Error{}
+	state := "which it hasn't fetched"
+	switch {
+	case c.Stuck.Paused:
+		state = "because it is paused"
+		f.Remedy = "resume it with `nats consumer resume`, or wait until its pause ends"
+	case c.Stuck.Loops:
+		state = "which it gets again and again"
+	case c.Unacknowledged > 0:
+		state = "which it doesn't acknowledge"
+	}
+	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s, %s; its backlog is %s",
+		name, message, figure.Time(c.Stuck.Since), state, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged)))
+	return f
+}
+
+func describeMissing(c streamview.Consumer, name string) *fault.Error {
+	switch {
+	case !c.Missing:
+		return nil
+	case !c.HasSettings():
+		return &fault.Error{What: "NATS lists consumer " + name + " as missing: it hasn't answered, so it isn't known whether it is durable or gets our events"}
+	}
+	return &fault.Error{What: "NATS lists consumer " + name + " as missing: it gets no messages, and its backlog isn't known"}
+}

@@ -1,0 +1,190 @@
+package checks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/skipped"
+	"outbox-relay/internal/store/sweep"
+	"outbox-relay/ops/internal/facts"
+	"outbox-relay/ops/internal/figure"
+	"outbox-relay/outbox"
+)
+
+// eventChecks find events that would be published never, twice or late.
+var eventChecks = []*Check{
+	{Name: "statuses", Scope: EachSurvey, Kind: problem.UnknownStatuses, needs: []string{"relay.parked"},
+		judge: searchTables(findUnknownStatuses, "the newest rows have a known status")},
+	{Name: "skipped", Scope: EachSurvey, Kind: problem.Skipped, needs: []string{"migrations"},
+		judge: searchTables(findSkips, "the relay has recorded no skipped row or message")},
+	{Name: "other_publisher", Scope: EachSurvey, Kind: problem.OtherMarks, needs: []string{"migrations"},
+		judge: searchTables(findOtherPublisher, "the relay has lately found no row that somebody else had marked")},
+	{Name: "marker", needs: []string{"migrations"},
+		judge: searchTables(findInEach(inspect.CheckMarkerValues), "no type or constraint refuses the values that the relay writes")},
+	{Name: "ids", needs: []string{"migrations"}, judge: searchTables(findInEach(checkUniqueIDs), "none is known to repeat")},
+	{Name: "unique_keys", needs: []string{"migrations"},
+		judge: searchForAdvice(findInEach(inspect.CheckUniqueKeys), "none lets a pending row absorb a later change")},
+	{Name: "old_rows", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"relay.parked"}, unread: startUnread, judge: judgeOldRows},
+	{Name: "payloads", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"relay.parked"}, unread: startUnread, judge: judgePayloads},
+	{Name: "time_zone", needs: []string{"migrations"}, judge: judgeTimeZone},
+	{Name: "backups", needs: []string{"migrations"},
+		judge: searchForAdvice(inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")},
+	{Name: "other_roles", needs: []string{"migrations"},
+		judge: searchForAdvice(inspect.FindUnintendedRoles, "none is known to have the relay's or a writer's privileges by accident")},
+	{Name: "indexes", needs: []string{"migrations"}, judge: searchForAdvice(findInEach(inspect.CheckIndexes), "none is known to slow down lookups by id")},
+	{Name: "sweep", needs: []string{"migrations"}, judge: judgeSweep},
+}
+
+// tableFinder looks for faults in the tables of a relay.
+type tableFinder func(context.Context, *pgx.Conn, outbox.Table) ([]*fault.Error, error)
+
+// searchTables returns a judge that reports the faults of a finder.
+func searchTables(find tableFinder, note string) judge {
+	return func(ctx context.Context, f *facts.Set) (Result, error) {
+		found, err := facts.AskTables(ctx, f, find)
+		return report(found...).withNote("%s", note), err
+	}
+}
+
+// searchForAdvice is searchTables for warnings that only doctor shows.
+func searchForAdvice(find tableFinder, note string) judge {
+	return func(ctx context.Context, f *facts.Set) (Result, error) {
+		found, err := facts.AskTables(ctx, f, find)
+		if len(found) == 0 {
+			return pass("%s", note), err
+		}
+		return advise(fault.Join(found)), err
+	}
+}
+
+// judgeOldRows reports pending rows for which the next start would stop.
+func judgeOldRows(ctx context.Context, f *facts.Set) (Result, error) {
+	const note = "none stops the next start"
+	config := f.Settings.Relay
+	if config.Table.Columns.FollowsRows && !config.PublishPending {
+		isFirstSweep, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) (bool, error) {
+			return postgres.Value[bool](ctx, conn, `select coalesce((select pg_catalog.to_jsonb(c) #> '{follows,rows}' is null
+				from `+config.Table.Kept(postgres.CheckpointsTable)+` c where slot = $1), $2)`, config.Table.Slot, !config.Backfill)
+		})
+		if err != nil {
+			return Result{}, err
+		}
+		if isFirstSweep {
+			return searchForAdvice(findUnsweptRows, note)(ctx, f)
+		}
+	}
+	if progress, err := f.Progress(ctx); err != nil || progress.Checkpoint != nil || !config.Backfill || config.BackfillAll {
+		return pass(note), err
+	}
+	return searchTables(findInEach(inspect.CheckOldRows), note)(ctx, f)
+}
+
+func judgePayloads(ctx context.Context, f *facts.Set) (Result, error) {
+	found, err := facts.AskTables(ctx, f, findInEach(inspect.CheckLargeObjects))
+	if len(found) > 0 && f.Settings.HasSeveralTables() { // a start doesn't stop for one of several tables
+		return reportAs(Fault, nil, fault.Join(found)), err
+	}
+	return report(found...).withNote("none refers to a large object"), err
+}
+
+func judgeTimeZone(ctx context.Context, f *facts.Set) (Result, error) {
+	defaults, _ := f.Defaults(ctx) // CheckZone also takes an unknown zone
+	check := func(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+		return inspect.CheckZone(ctx, conn, t, defaults.Zone)
+	}
+	note := "no default writes the time of another zone than " + pgtime.ZoneName(f.Settings.Relay.Table.Columns.Zone)
+	return searchForAdvice(findInEach(check), note)(ctx, f)
+}
+
+func judgeSweep(ctx context.Context, f *facts.Set) (Result, error) {
+	if !f.Settings.Relay.Table.Columns.FollowsRows {
+		return pass("not needed: the relay follows inserts"), nil
+	}
+	return searchForAdvice(sweep.FindUnindexed, "it reads only rows that are pending and due")(ctx, f)
+}
+
+// findInEach returns a finder for the faults of a check of each table.
+func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) tableFinder {
+	return func(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, _ error) {
+		for _, table := range t.All() {
+			err := check(ctx, conn, table)
+			if f, ok := errors.AsType[*fault.Error](err); ok {
+				found = append(found, f)
+			} else if err != nil {
+				return nil, err
+			}
+		}
+		return found, nil
+	}
+}
+
+// findUnsweptRows reports the tables that have pending rows. Only a start can tell which of them the slot delivers.
+func findUnsweptRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
+	for _, t := range tables.All() {
+		pending, err := postgres.Value[bool](ctx, conn, `select exists (select from `+t.String()+` e where `+t.Mapping().State()+` = 'pending')`)
+		if err != nil {
+			return nil, fault.Wrap(err, "look for pending rows of %s", t)
+		}
+		if pending {
+			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
+				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks or deletes them"})
+		}
+	}
+	return found, nil
+}
+
+// checkUniqueIDs looks at the newest rows of an application's table, where no constraint may ensure it.
+func checkUniqueIDs(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	if t.Columns.Names == nil {
+		return nil
+	}
+	repeats, err := postgres.Value[bool](ctx, conn, `select count(*) > count(distinct e.`+t.Column("id")+`) from `+skipped.NewestRows(t))
+	if repeats {
+		return &fault.Error{What: fmt.Sprintf("several rows of table %s have the same id, or none", t), Remedy: "set OUTBOX_COLUMN_ID to a column whose values are unique"}
+	}
+	return fault.Wrap(err, "compare the ids of %s", t)
+}
+
+// findOtherPublisher reports that the relay has lately found rows that were already marked.
+func findOtherPublisher(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*fault.Error, error) {
+	if lately, err := checkpoint.NewStore(conn, t).MarkedByOthersLately(ctx); !lately {
+		return nil, err
+	}
+	return []*fault.Error{{What: "somebody else marks rows that the relay publishes: consumers may get these events twice",
+		Remedy: "stop the poller that still reads the table; this report ends two minutes later"}}, nil
+}
+
+// findSkips describes the skips that the relay has recorded.
+func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	totals, err := skipped.ReadTotals(ctx, conn, t.Kept(skipped.TableName), t.Slot)
+	for _, total := range totals {
+		found = append(found, total.Describe(t.Own(skipped.TableName), t.Slot))
+	}
+	return found, err
+}
+
+// findUnknownStatuses describes the tables whose newest rows have a status that the relay doesn't know. The relay
+// has no record of those that are older than its slot.
+func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	remedy := skipped.RemedyForStatuses(t)
+	for _, table := range t.All() {
+		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table, false)
+		if err != nil {
+			return nil, err
+		}
+		if n > 0 {
+			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", table, figure.Rows(n), example),
+				Remedy: remedy})
+		}
+	}
+	return found, nil
+}

@@ -1,0 +1,82 @@
+package checks
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/ops/internal/facts"
+	"outbox-relay/ops/internal/figure"
+	"outbox-relay/outbox"
+)
+
+// gapChecks find events that the relay has passed without publishing them.
+var gapChecks = []*Check{
+	{Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickRecord, judgeRecordedGaps)},
+	{Name: "rows_left_out", Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"parked"}, judge: judgeLeftOutRows},
+	// The search waits for the relay to pass a mark.
+	{Kind: problem.RowsPassed, Scope: EachSurvey, needs: []string{"parked"}, judge: judgePassedRows,
+		unread: "it isn't known whether the relay has passed pending rows",
+		causes: []string{reportCheck, "not_advancing", "stream_refuses", "postgres.slot", "postgres.slot_reader",
+			"nats.connection", "nats.stream", "nats.stream_kind", "nats.stream_subjects", "nats.stream_checkpoint"}},
+}
+
+const (
+	acceptGaps      = "run `outbox-relay verify --accept-gaps`"
+	replayAndAccept = "publish those that need events with " + fault.Replay + ", and then " + acceptGaps
+	writeAndAccept  = "write these events again if you need them, and then " + acceptGaps
+)
+
+func pickRecord(f *facts.Set) facts.Fact[*provenance.Record] { return f.Record }
+
+func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
+	afterLoss := problem.StreamGap.Remedy
+	afterMiss := "publish them with `outbox-relay verify --repair --all`, which also repeats events that have left the stream; or " + replayAndAccept
+	if s.UsesAnyStream() { // verify can't compare
+		afterLoss = replayAndAccept
+		afterMiss = replayAndAccept
+	}
+	if s.Relay.Table.Mode == outbox.Delete {
+		afterLoss = "their rows are deleted: " + writeAndAccept
+	}
+	var gaps []*fault.Error
+	for _, loss := range record.OpenLosses() {
+		gaps = append(gaps, &fault.Error{Remedy: afterLoss,
+			What: fmt.Sprintf("the stream has lost messages %d to %d, as adopt found at %s", loss.First, loss.Last, figure.Time(loss.At))})
+	}
+	if record.HasMissedRows() {
+		gaps = append(gaps, &fault.Error{Remedy: afterMiss,
+			What: "the stream can lack rows that the slot had missed before adopt ran at " + figure.Time(record.Missed)})
+	}
+	if gap := record.OpenSlotGap(); gap != nil {
+		gaps = append(gaps, &fault.Error{What: gap.String(), Remedy: "nothing can replay them: " + writeAndAccept})
+	}
+	return report(gaps...)
+}
+
+func judgeLeftOutRows(ctx context.Context, f *facts.Set) (Result, error) {
+	if record, err := f.Record(ctx); err != nil || !record.WantsKeptRows() {
+		return report(), err
+	}
+	if hasRows, err := facts.AskTables(ctx, f, provenance.HasLeftOutRows); !hasRows {
+		return report(), err
+	}
+	return report(&fault.Error{What: "OUTBOX_BACKFILL=true doesn't publish the rows that an earlier start has left out",
+		Remedy: "to leave them out, start the relay with OUTBOX_BACKFILL=false again; or " + replayAndAccept}), nil
+}
+
+func judgePassedRows(ctx context.Context, f *facts.Set) (Result, error) {
+	config := f.Settings.Relay
+	if progress, err := f.Progress(ctx); err != nil || progress.Checkpoint == nil || config.Table.Mode == outbox.Keep {
+		return report(), err
+	}
+	found, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]*fault.Error, error) {
+		return inspect.FindPassedRows(ctx, conn, tables, f.Settings.MaxPages, config.Backfill || tables.Columns.FollowsRows)
+	})
+	return report(found...), err
+}

@@ -1,0 +1,44 @@
+package checks
+
+import (
+	"context"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
+	"outbox-relay/ops/internal/facts"
+	"outbox-relay/relay"
+	"outbox-relay/sink"
+)
+
+// sharingChecks find other publishers in the relay's own stream.
+var sharingChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
+	{Kind: problem.ForeignMessages, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeForeignMessages)},
+	{Kind: problem.OtherPublishers, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeOtherPublishers)},
+	{Kind: problem.StreamShared, Scope: EachStatus, needs: []string{"nats.stream_subjects"}, judge: withOwnStream(judgeSharedSubject)},
+})
+
+func judgeForeignMessages(p checkpoint.Progress, _ facts.Settings) Result {
+	if p.Checkpoint == nil || !p.Checkpoint.Foreign {
+		return report()
+	}
+	return report(&fault.Error{What: "other clients have published on the relay's subjects, or a restore has lost events that the stream has",
+		Remedy: "allow only the relay's user to publish there; or " + route.SetAny + ". After one stray message, this ends after 32 events; " +
+			"a publisher that came back is remembered until you stop it, and run `outbox-relay adopt --forget-publishers`"})
+}
+
+func judgeOtherPublishers(p checkpoint.Progress, _ facts.Settings) Result {
+	if p.Checkpoint == nil || p.Checkpoint.Others == "" {
+		return report()
+	}
+	return report(relay.OthersFault(p.Checkpoint.Others))
+}
+
+func judgeSharedSubject(_ context.Context, _ *facts.Set, stream sink.Description) (Result, error) {
+	if stream.Stream.SharedSubject == "" {
+		return report(), nil
+	}
+	return report(&fault.Error{What: "the relay never publishes on " + stream.Stream.SharedSubject +
+		", so it expects other publishers: events are sent one at a time to keep their order, which is much slower"}), nil
+}

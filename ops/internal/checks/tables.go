@@ -1,0 +1,100 @@
+package checks
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/tableset"
+	"outbox-relay/ops/internal/facts"
+	"outbox-relay/outbox"
+)
+
+// otherTableChecks are about one of several tables, which stops no other.
+var otherTableChecks = []*Check{
+	{Kind: problem.TableUnpublished, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: judgeUnpublishedTables},
+	{Kind: problem.TableMissing, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeMissingTable)},
+	{Kind: problem.TableFailing, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeFailingTables)},
+	{Kind: problem.EventsDeferred, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: searchTables(FindDeferred, "")},
+}
+
+func pickTables(f *facts.Set) facts.Fact[facts.Tables] { return f.Tables }
+
+// judgeOtherTables checks the additional tables as a start does.
+func judgeOtherTables(ctx context.Context, f *facts.Set) (Result, error) {
+	var others int
+	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		joined, _, err := f.Settings.Relay.Table.Join(ctx, conn)
+		if err == nil {
+			others = len(joined.All()) - 1
+			_, err = tableset.Check(ctx, conn, joined)
+		}
+		return err
+	})
+	return sortError(err, "%d more are published", others)
+}
+
+// judgeOtherMigrations stops after a while if there are very many tables, and says how far it came.
+func judgeOtherMigrations(ctx context.Context, f *facts.Set) (Result, error) {
+	tables, err := f.Tables(ctx)
+	others := tables.All.All()[1:]
+	deadline := time.Now().Add(facts.Patience / 3)
+	for i := 0; i < len(others) && err == nil; i++ {
+		if time.Now().After(deadline) {
+			return skip(fmt.Sprintf("there was time for only %d of %d tables; `outbox-relay migrate` checks all", i, len(others))), nil
+		}
+		err = f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+			return findDrift(ctx, conn, f.Settings.Migrate, others[i])
+		})
+	}
+	return sortError(err, "migrate has nothing to change")
+}
+
+func judgeUnpublishedTables(ctx context.Context, f *facts.Set) (Result, error) {
+	tables, err := f.Tables(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	names, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) ([]string, error) {
+		return tableset.Unpublished(ctx, conn, tables.All)
+	})
+	if len(names) == 0 {
+		return report(), err
+	}
+	return report(&fault.Error{What: "not published: " + strings.Join(names, ", "), Remedy: "their events stay pending: `outbox-relay migrate`",
+		Shell: "outbox-relay migrate"}), err
+}
+
+func judgeMissingTable(tables facts.Tables, _ facts.Settings) Result {
+	if tables.Missing == nil {
+		return report()
+	}
+	return report(&fault.Error{What: tables.Missing.What})
+}
+
+func judgeFailingTables(tables facts.Tables, _ facts.Settings) Result {
+	return report(tables.Failing...)
+}
+
+// FindDeferred describes the tables that have deferred events.
+func FindDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
+	tables, err := tableset.FindDeferring(ctx, conn, t.All())
+	if err != nil {
+		return nil, err
+	}
+	for _, table := range tables {
+		switch exist, err := tableset.HasDeferred(ctx, conn, table); {
+		case err != nil:
+			return nil, err
+		case exist:
+			found = append(found, &fault.Error{What: fmt.Sprintf("events of outbox_emit for table %s wait in outbox_relay_deferred", table),
+				Remedy: "start a relay of this release, or see its log"})
+		}
+	}
+	return found, nil
+}
