@@ -284,7 +284,7 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 				storedAt = m.StoredAt
 			}
 			free := storedAt.Add(stream.duplicateWindow + time.Second).UTC() // the format cuts off a fraction
-			r.Reason += ": `outbox-relay retry` works from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
+			r.Reason += ": `outbox-relay retry ID` works from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
 		}
 		if err := ch.listener.Rejected(ctx, r.Index, r.Event, r.Reason); err != nil {
 			return false, &outcomeError{err}

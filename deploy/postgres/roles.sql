@@ -51,10 +51,10 @@ grant select, insert, update, delete on outbox_relay_leftovers, outbox_relay_his
 -- Only with OUTBOX_AFTER_PUBLISH=delete, or OUTBOX_RETENTION:
 -- grant delete on events to relay;
 
--- Only with OUTBOX_RETRY_ATTEMPTS, or for `outbox-relay retry` as this role:
+-- Only with OUTBOX_RETRY_ATTEMPTS, or for `outbox-relay retry ID` as this role:
 -- grant update (retried_at, retried_attempts) on events to relay;
 
--- Only with OUTBOX_RETRY_ATTEMPTS, or for `outbox-relay retry` and `replay` as this role:
+-- Only with OUTBOX_RETRY_ATTEMPTS, or for `outbox-relay retry ID` and `replay` as this role:
 -- grant execute on function outbox_relay_ask(regclass, text), outbox_retry(text[]), outbox_retry_all() to relay;
 
 -- Only with OUTBOX_RETENTION on a partitioned table:

@@ -121,7 +121,7 @@ func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
 			b.awaitNonePending()
 			if c.settings[0] == longWindow {
 				b.requireContents("1=kept", "2=old", "3=last")
-				r.WaitLog("`outbox-relay retry` works from")
+				r.WaitLog("`outbox-relay retry ID` works from")
 				requireLeaves(t, r)
 				b.exec(`update outbox_relay_checkpoints set stream_sequence = 1, message_id = null`) // as if "last" had not followed
 				requireLeaves(t, b.streaming())
