@@ -151,6 +151,9 @@ func (s *session) run(ctx context.Context) error {
 	if after != 0 {
 		err = s.skipUnsendable(reading, after, err)
 	}
+	if errclass.Of(err).Is(errclass.NoPublication) { // the slot is about to be replaced
+		err = cmp.Or(s.finishReadEvents(reading), err)
+	}
 	err = s.conns.ExplainReading(err, s.confirmed)
 	if cause := context.Cause(reading); errclass.Of(cause).Is(errclass.PlannedRestart) {
 		err = cause
@@ -179,6 +182,14 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 		return err
 	}
 	return s.pipeline.Read(ctx, stop, s.wal)
+}
+
+// finishReadEvents publishes and records the events that came before an error of the walsender.
+func (s *session) finishReadEvents(ctx context.Context) error {
+	if err := s.pipeline.Finish(); err != nil {
+		return err
+	}
+	return s.recorder.Flush(ctx, s.pipeline.HasPassedFound())
 }
 
 // endState returns the supervisor's state after this session.

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -104,6 +105,25 @@ func TestPublicationMadeAgainWhileRunning(t *testing.T) {
 	b.requireStatus("published", b.ids())
 	b.requireStream(b.ids())
 	requireLeaves(t, r)
+}
+
+// The slot can't be read past the drop, and is replaced. Its earlier events have no row from which to publish them later.
+func TestEventsBeforeADroppedPublicationArePublished(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	boardCase{}.runInEachMode(t, func(t stage) {
+		b := t.useMode(setupFresh(t))
+		b.publishAndStop(func() {})
+		rows := b.insert(2)
+		emitted := b.emitMany(200)
+		b.exec(`drop publication outbox_relay`)
+		rows = append(rows, b.insert(2)...)
+		b.migrate()
+		b.streaming()
+		b.runToEnd(0, "wait")
+		b.requireStatus("published", rows)
+		b.requireOnce(slices.Concat(rows, emitted))
+	})
 }
 
 // ids lists the table's, by which they are made in order.

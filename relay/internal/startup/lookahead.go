@@ -13,6 +13,7 @@ import (
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/decoding"
 	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/sink/window"
 )
 
@@ -47,7 +48,9 @@ func (o *opening) readAhead(ctx context.Context, end pglogrepl.LSN, visit func(d
 	err := wal.Run(reading, ahead)
 	cancel()
 	<-asked
-	if errors.Is(err, errEnough) {
+	// The slot ends where its publication was missing, and is then replaced. Before that, a session must publish the events that have no row.
+	endsAfterEmitted := ahead.hasEmitted && errclass.Of(err).Is(errclass.NoPublication)
+	if errors.Is(err, errEnough) || endsAfterEmitted {
 		return o.restartReading(ctx, 0)
 	}
 	if after := e.AfterUnsendable(err, ahead.decoder); after != 0 { // the reader will skip the same events
@@ -67,6 +70,8 @@ type lookahead struct {
 	decoder *decoder.Decoder                           // its own: the reader's must see the relations of its own session
 	end     pglogrepl.LSN                              // the lookahead is over once everything up to here was read
 	visit   func(decoder.Kind, *decoder.Decoder) error // gets each event or request; errEnough ends the lookahead early
+	// hasEmitted says that an event without a row was read.
+	hasEmitted bool
 }
 
 func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
@@ -86,6 +91,8 @@ func (l *lookahead) handleDecoded(kind decoder.Kind, err error) error {
 		return err
 	case kind == decoder.Commit && l.decoder.End >= l.end:
 		return errEnough
+	case kind == decoder.Insert && l.decoder.Event.Emitted:
+		l.hasEmitted = true
 	}
 	return l.visit(kind, l.decoder)
 }
