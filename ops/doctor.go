@@ -74,7 +74,7 @@ func (d Doctor) Run(ctx context.Context, asJSON bool) error {
 }
 
 func (d Doctor) examine(ctx context.Context) Diagnosis {
-	f := facts.Open(facts.Settings{Relay: d.Config, Migrate: d.Migrate, LockLimit: doctorLockLimit, MaxPages: commandPages})
+	f := facts.Open(facts.Settings{Relay: d.Config, Migrate: d.Migrate, LockLimit: doctorLockLimit, MaxPages: commandPages, MayTrace: true})
 	defer f.Close()
 	f.Report = askRelays(f, d.HTTP)
 	diagnosis := Diagnosis{At: time.Now().UTC().Truncate(time.Second)}

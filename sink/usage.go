@@ -63,12 +63,18 @@ func full(c jetstream.StreamConfig, state jetstream.StreamState) error {
 	switch {
 	case c.MaxMsgs > 0 && state.Msgs >= uint64(c.MaxMsgs):
 		f.What = fmt.Sprintf("stream %s is full: it has %d messages, and takes no more", c.Name, state.Msgs)
-	case isNearlyFull(state.Bytes, c.MaxBytes):
+	case isNearlyFull(state.Bytes, c.MaxBytes), lacksRoomForMessage(state, c.MaxBytes):
 		f.What = fmt.Sprintf("stream %s is full, or nearly: it has %d bytes of at most %d, and takes no more", c.Name, state.Bytes, c.MaxBytes)
 	default:
 		return nil
 	}
 	return f
+}
+
+// lacksRoomForMessage reports whether a message of the average size would exceed the limit. A few large messages say little of
+// the next one, so the average counts only up to 4 KiB.
+func lacksRoomForMessage(state jetstream.StreamState, limit int64) bool {
+	return limit > 0 && state.Msgs > 0 && state.Bytes+min(state.Bytes/state.Msgs, 4<<10) > uint64(limit)
 }
 
 // checkAccountStorage returns an error if the account has no storage left for the stream.

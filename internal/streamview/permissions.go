@@ -194,3 +194,12 @@ func canTrace(version string) bool {
 	_, err := fmt.Sscanf(version, "%d.%d", &major, &minor)
 	return err == nil && (major > 2 || major == 2 && minor >= 11) && !strings.HasPrefix(version, "2.11.0-")
 }
+
+// CheckPermissions is CheckPublish without the traces.
+func (s *Stream) CheckPermissions(ctx context.Context, patterns []string, readRows func() []RowSubject) (allowed string, err error) {
+	permissions, err := s.readPermissions(ctx)
+	if err != nil {
+		return "", fmt.Errorf("%w: %s", ErrUnchecked, err.Error())
+	}
+	return judgePermissions(permissions, patterns, readRows)
+}

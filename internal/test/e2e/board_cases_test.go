@@ -172,7 +172,8 @@ var liveCases = []boardCase{
 			b.streaming()
 		}}
 	}},
-	{only: hasSeveralStreams, fate: delayed, kinds: kinds{problem.SubjectUnserved}, wait: waitHolds, says: "EVENTS.*is gone.*restore the stream",
+	{only: hasSeveralStreams, fate: blocked, kinds: kinds{problem.SubjectUnserved}, found: kinds{problem.StreamRefuses}, wait: waitHolds,
+		says: "EVENTS.*is gone.*restore the stream",
 		cause: func(t stage) scene {
 			b := t.useMode(setupServed(t.T))
 			r := b.streaming()

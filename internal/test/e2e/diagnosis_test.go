@@ -126,3 +126,38 @@ func TestDoctorFindsUnreadableMessages(t *testing.T) {
 		t.Errorf("show says:\n%s", said)
 	}
 }
+
+// Without rows or a record of its subjects, nothing shows that the other stream takes its events.
+func TestDeletedStreamWithUnknownSubjects(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	b.env["OUTBOX_AFTER_PUBLISH"] = "delete"
+	b.useAnyStream(jetstream.StreamConfig{Subjects: []string{"events.order.>"}}, jetstream.StreamConfig{Name: "INVOICES", Subjects: []string{"events.invoice.>"}})
+	b.publishAndStop(func() { b.insertOf("invoice") })
+	b.exec(`update outbox_relay_checkpoints set facts = facts - 'subjects'`)
+	b.must(b.js.DeleteStream(t.Context(), "INVOICES"))
+	s := scene{bundle: b, relay: b.streaming()}
+	b.requireNoRows(b.insertOf("order"))
+	b.remedyFor("stream INVOICES")
+	s.requireShownByRelay(problem.SubjectUnserved)
+	b.acceptGaps(b.remedyFor("stream INVOICES"))
+	b.requireNothingWrong()
+}
+
+func TestStreamWithoutRoomForAnotherEvent(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	b.streaming()
+	b.requireStatus("published", b.insert(2))
+	info := b.stream().CachedInfo()
+	info.Config.MaxBytes = int64(info.State.Bytes) + 50
+	info.Config.Discard = jetstream.DiscardNew
+	b.declareStream(info.Config)
+	requireWords(t, b.runToEnd(0, "status"), "BLOCKED", "stream EVENTS is full")
+}
+
+func TestStatusSeesDeniedSubjects(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	b.env["OUTBOX_SUBJECT"] = "shop.{aggregate_type}.{event_type}" // permissions.conf doesn't allow it
+	b.useAnyStream(jetstream.StreamConfig{Subjects: []string{"shop.>"}})
+	testenv.StartRelay(t, b.env).WaitLog("msg=streaming")
+	requireWords(t, b.remedyFor("NATS denies publishing on shop."), `"shop.*.*"`)
+}

@@ -138,7 +138,7 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 	isIdle := !f.HasRunningRelay(ctx)
 	return func(c *Check) bool {
 		delaysRows := c.Kind != nil && c.Kind.Effect == problem.DelaysTable || c.Kind == problem.RowsLocked
-		return !c.ReadsNATS() && (delaysRows || c.Name == reportCheck || isIdle && c.Name == "start")
+		return !c.ReadsNATS() && (delaysRows || c.Name == reportCheck || isIdle && (c.Name == "start" || c.Name == "slot"))
 	}
 }
 

@@ -11,13 +11,14 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/sink"
 )
 
 var permissionChecks = []*Check{
-	{Name: "may_publish", needs: []string{"connection"}, causes: []string{"stream", "stream_kind"}, judge: judgeMayPublish},
+	{Name: "may_publish", Scope: EachStatus, needs: []string{"connection"}, causes: []string{"stream", "stream_kind"}, judge: judgeMayPublish},
 	{Name: "may_read", needs: []string{"stream"}, judge: withEachStream(judgeMayRead)},
 }
 
@@ -74,7 +75,11 @@ func judgeMayPublish(ctx context.Context, f *facts.Set) (Result, error) {
 	withStream, withoutStream := listRowSubjects(ctx, f, patterns)
 	var allowed string
 	err := f.AskNATS(ctx, func(ctx context.Context, client *sink.Client) (err error) {
-		allowed, err = client.View().CheckPublish(ctx, patterns, func() []streamview.RowSubject { return slices.Concat(withStream, withoutStream) })
+		check := client.View().CheckPermissions
+		if f.Settings.MayTrace {
+			check = client.View().CheckPublish
+		}
+		allowed, err = check(ctx, patterns, func() []streamview.RowSubject { return slices.Concat(withStream, withoutStream) })
 		return err
 	})
 	denial, isDenied := errors.AsType[*streamview.Denial](err)
@@ -89,10 +94,16 @@ func judgeMayPublish(ctx context.Context, f *facts.Set) (Result, error) {
 		return advise(&fault.Error{What: denial.Error() + ", unless it maps that subject to another",
 			Remedy: "let the relay's user publish on the subject that the stream has"}), nil
 	case slices.ContainsFunc(withStream, isDeniedRow):
-		return report(&fault.Error{What: denial.Error() + ", which rows have: one such event blocks the others",
+		return reportDenial(&fault.Error{What: denial.Error() + ", which rows have: one such event blocks the others",
 			Remedy: "let the relay's user publish on " + cmp.Or(strings.Join(patterns, ", "), quote.Cut(denial.Subject)) + ": see its allow and deny lists"}), nil
 	}
-	return report(adviseGrants(ctx, f, err)), nil
+	return reportDenial(adviseGrants(ctx, f, err)), nil
+}
+
+// reportDenial returns a fault for doctor, which stands in for the relay. status may have a NATS user that only reads, so it has a notice.
+func reportDenial(denial *fault.Error) Result {
+	denial.What += " (checked as this command's NATS user)"
+	return reportAs(Fault, problem.NotChecked, denial)
 }
 
 // judgeMayRead checks the permission for single messages. With any, only the commands and the page need it.

@@ -68,7 +68,7 @@ func judgeSlot(ctx context.Context, f *facts.Set) (Result, error) {
 }
 
 func judgeSlotByPlan(slot *replication.Slot, start recovery.Facts) Result {
-	const recreate = "start the relay: it publishes the missed events from the table"
+	const recreate = "start the relay: it publishes the missed events from the table, except those without a row"
 	plan, refusal := decideInPostgres(start)
 	switch {
 	case slot != nil && !slot.Lost() && start.Checkpoint != nil:

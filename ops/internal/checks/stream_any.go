@@ -98,6 +98,9 @@ func describeOrphans(routes facts.Routes) (found []*fault.Error) {
 		if orphan.IsStreamDeleted {
 			fate = "is gone"
 		}
+		if orphan.IsGuess {
+			orphan.Pattern = "its subjects"
+		}
 		found = append(found, &fault.Error{
 			What: fmt.Sprintf("stream %s has taken our events, and %s: new events on %s can find no stream", orphan.Stream, fate, orphan.Pattern)})
 	}

@@ -156,6 +156,9 @@ func describeLimit[T ~int64](name string, has, want T, format func(T) string) st
 func judgeRoom(ctx context.Context, f *facts.Set) (Result, error) {
 	routes, _ := f.Routes(ctx) // Usages has the same error
 	usages, err := f.Usages(ctx)
+	if len(usages)+len(routes.Unreadable) == 0 && len(routes.ListOrphans()) > 0 {
+		return report(&fault.Error{What: "no stream is left that takes our events", Remedy: problem.SubjectUnserved.Remedy}), err
+	}
 	var closed []*fault.Error
 	for _, u := range usages {
 		switch {

@@ -1,8 +1,8 @@
 package facts
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"slices"
 	"time"
 
@@ -43,7 +43,7 @@ func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consum
 
 // ListConsumers also reads the next message of each consumer that has made no progress lately, unless sightings is nil.
 // A stream that fails doesn't hide the others.
-func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sightings *streamview.Sightings) (all Consumers, failures error) {
+func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sightings *streamview.Sightings) (all Consumers, failure error) {
 	all = Consumers{Streams: r.Names, IsExact: true}
 	for _, name := range r.Names {
 		stream := view.Named(name).OfOrigin(r.Origin)
@@ -62,11 +62,11 @@ func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sigh
 		}
 		all.Listed = append(all.Listed, listed...)
 		all.IsExact = all.IsExact && isComplete && err == nil
-		failures = errors.Join(failures, err)
+		failure = cmp.Or(failure, err)
 	}
 	streamview.SortConsumers(all.Listed)
 	all.Listed = all.Listed[:min(len(all.Listed), listedConsumers)]
-	return all, failures
+	return all, failure
 }
 
 // wantsOurSubjects reports whether the consumer's filters match a subject on which the relay may publish.

@@ -52,6 +52,8 @@ type Settings struct {
 	LockLimit time.Duration
 	// MaxPages is how many pages the search for passed rows may read.
 	MaxPages int
+	// MayTrace allows traced messages, if the NATS user can't read its permissions.
+	MayTrace bool
 }
 
 // Sink returns the settings for NATS, without the identity of the Postgres cluster.

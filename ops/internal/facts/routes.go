@@ -48,7 +48,9 @@ type Sample struct {
 type FormerSubject struct {
 	Stream, Pattern string
 	IsStreamDeleted bool
-	// HasSuccessor says that some stream has the pattern now, or a part of it.
+	// IsGuess says that the stream's subjects weren't recorded, so Pattern has all of ours.
+	IsGuess bool
+	// HasSuccessor says that some stream has a part of the pattern now; all of it, if that is a guess.
 	HasSuccessor bool
 }
 
@@ -167,7 +169,12 @@ func (r *Routes) addFormerSubjects(ctx context.Context, lookup *streamview.Looku
 		if err != nil {
 			return err
 		}
-		r.Former = append(r.Former, FormerSubject{Stream: name, Pattern: pattern, IsStreamDeleted: isDeleted, HasSuccessor: len(successors) > 0})
+		former := FormerSubject{Stream: name, Pattern: pattern, IsStreamDeleted: isDeleted, IsGuess: !isRecorded, HasSuccessor: len(successors) > 0}
+		if former.IsGuess && former.HasSuccessor {
+			successor, err := lookup.ReadStream(ctx, successors[0]) // streams can't overlap, so one with the whole pattern is the only one
+			former.HasSuccessor = err == nil && route.MatchesAny(successor.Subjects, pattern)
+		}
+		r.Former = append(r.Former, former)
 	}
 	return nil
 }
@@ -198,6 +205,10 @@ func (r Routes) ListOrphans() (orphans []FormerSubject) {
 func (r Routes) SubjectsWithOrphans() map[string][]string {
 	subjects := maps.Clone(r.Subjects)
 	for _, orphan := range r.ListOrphans() {
+		if orphan.IsGuess {
+			delete(subjects, orphan.Stream)
+			continue
+		}
 		subjects[orphan.Stream] = append(slices.Clip(subjects[orphan.Stream]), orphan.Pattern)
 	}
 	return subjects
