@@ -83,7 +83,7 @@ func TestTriggerForEachChange(t *testing.T) {
 	sql := producingSQL(t, "An event for each change of a table")
 	s.exec(`create table users (id int primary key, name text)`)
 	s.exec(sql[0])
-	s.relay(nil)
+	s.relay(map[string]string{"OUTBOX_SLOT": testenv.SlotName(t, s.url)})
 	s.exec(`insert into users values (7, 'Ada')`)
 	s.exec(`update users set name = 'Ben' where id = 7`)
 	s.exec(`delete from users`)

@@ -24,7 +24,7 @@ func TestPartitionsByAggregate(t *testing.T) {
 	s.exec(`insert into events (aggregate_type, aggregate_id, event_type, payload)
 		select 'order', 'o-' || n % $1, 'placed', to_jsonb(n) from generate_series(1, $2::int) as n`, aggregates, events)
 	testenv.StartRelay(t, map[string]string{"OUTBOX_POSTGRES_URL": s.url, "OUTBOX_NATS_URL": s.nats.URL(), "OUTBOX_HTTP_ADDR": "",
-		"OUTBOX_SUBJECT": "events.{aggregate_type}.{aggregate_id}.{event_type}"})
+		"OUTBOX_SLOT": testenv.SlotName(t, s.url), "OUTBOX_SUBJECT": "events.{aggregate_type}.{aggregate_id}.{event_type}"})
 
 	total, used, home := 0, 0, map[string]int{}
 	for partition := range partitions {
