@@ -14,7 +14,7 @@ type SlotGap struct {
 }
 
 func (g SlotGap) String() string {
-	return fmt.Sprintf("the slot was lost or moved, and with it all events of outbox_emit from %s (earlier, if the relay was behind) to %s UTC",
+	return fmt.Sprintf("the slot was lost or moved, and with it the unpublished events of outbox_emit from %s (earlier, if the relay was behind) to %s UTC",
 		g.From.UTC().Format(time.DateTime), g.To.UTC().Add(time.Second).Format(time.DateTime))
 }
 

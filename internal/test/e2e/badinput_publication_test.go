@@ -117,12 +117,16 @@ func TestEventsBeforeADroppedPublicationArePublished(t *testing.T) {
 		rows := b.insert(2)
 		emitted := b.emitMany(200)
 		b.exec(`drop publication outbox_relay`)
+		dropped := b.now()
 		rows = append(rows, b.insert(2)...)
 		b.migrate()
 		b.streaming()
 		b.runToEnd(0, "wait")
 		b.requireStatus("published", rows)
 		b.requireOnce(slices.Concat(rows, emitted))
+		if b.count(`select count(*) from outbox_relay_checkpoints where (facts #>> '{slot_gap,from}')::timestamptz > $1`, dropped) > 0 {
+			t.Error("the gap begins after the first events that can be lost")
+		}
 	})
 }
 

@@ -19,6 +19,19 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
 }
 
+// recordGapAhead is for a slot that has emitted events and then can't be read. The session that publishes them writes the checkpoint,
+// whose time would then be later than the lost events.
+func (o *opening) recordGapAhead(ctx context.Context) error {
+	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	if err := facts.NoteEmitted(ctx); err != nil {
+		return err
+	}
+	return recordSlotGap(ctx, o.conns, o.claimed)
+}
+
 // hasSkippedWAL reports whether somebody else has advanced or recreated the slot.
 func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 	return cp.Phase != record.Creating && slot > cp.Confirmed

@@ -49,8 +49,10 @@ func (o *opening) readAhead(ctx context.Context, end pglogrepl.LSN, visit func(d
 	cancel()
 	<-asked
 	// The slot ends where its publication was missing, and is then replaced. Before that, a session must publish the events that have no row.
-	endsAfterEmitted := ahead.hasEmitted && errclass.Of(err).Is(errclass.NoPublication)
-	if errors.Is(err, errEnough) || endsAfterEmitted {
+	if ahead.hasEmitted && errclass.Of(err).Is(errclass.NoPublication) {
+		err = cmp.Or(o.recordGapAhead(ctx), errEnough)
+	}
+	if errors.Is(err, errEnough) {
 		return o.restartReading(ctx, 0)
 	}
 	if after := e.AfterUnsendable(err, ahead.decoder); after != 0 { // the reader will skip the same events
