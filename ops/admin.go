@@ -15,13 +15,11 @@ import (
 
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
-	"outbox-relay/relay"
-	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
 
@@ -93,28 +91,16 @@ func (a Admin) dial(ctx context.Context, settings map[string]string) (*pgx.Conn,
 	if err != nil {
 		return nil, err
 	}
-	config, err := dsn.Parse(url)
-	if err != nil {
-		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
-	}
-	// What role and database set must not matter: times are read in UTC, and what a command has reported is
-	// durable.
-	maps.Copy(config.RuntimeParams, map[string]string{
+	// The defaults of role and database must not matter: a result that a command has reported is durable.
+	all := map[string]string{
 		"application_name": "outbox-relay command",
 		"lock_timeout":     postgres.ShortLockWait, "synchronous_commit": "on", "default_transaction_isolation": "read committed",
 		"jit": "off", // compiling would take longer than the statements that a command repeats
-	})
-	maps.Copy(config.RuntimeParams, settings)
-	// A connection that is lost, or a server that accepts and says nothing, ends the command after about
-	// ten seconds.
-	config.DialFunc, config.ConnectTimeout = replication.Dial, cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
-	conn, err := pgx.ConnectConfig(ctx, config)
-	if err != nil {
-		return nil, relay.ExplainConnect(err)
 	}
-	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
-		hangUp(conn)
-		return nil, relay.ExplainConnect(err)
+	maps.Copy(all, settings)
+	conn, err := dial.PostgresForRows(ctx, url, all)
+	if err != nil {
+		return nil, err
 	}
 	if err := a.check(ctx, conn); err != nil {
 		hangUp(conn)

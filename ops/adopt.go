@@ -104,7 +104,7 @@ func (a Adopt) runOverride(ctx context.Context) error {
 		return approved, err
 	})
 	if approved && err == nil {
-		printLine(a.Out, "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap.")
+		printAdvice(a.Out, "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap.")
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/migrations"
 	"outbox-relay/ops/internal/checks"
@@ -97,7 +98,7 @@ func newCheck(line checks.Result) Check {
 	f := line.Summarize()
 	found := strings.Join(strings.Fields(f.What), " ") // pgx reports several hosts on lines of their own
 	return Check{Group: line.Check.Group, Name: line.Check.Name, State: string(line.State), Found: found,
-		Remedy: f.PrintableRemedy(), SQL: quote.Statement(f.SQL), Shell: f.Shell}
+		Remedy: invocation.AddEnvFiles(f.PrintableRemedy()), SQL: quote.Statement(f.SQL), Shell: invocation.AddEnvFiles(f.Shell)}
 }
 
 // show prints what a command has found: its text for people, or itself as JSON. The JSON is indented and

@@ -38,7 +38,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	answer(w, ready && at.Stalled == "" && at.Trouble.Why == "", described(at))
 	if r.URL.Query().Has("verbose") {
 		for _, p := range s.Relay.Board().List() {
-			printLine(w, "%s %s: %s", p.Kind.Effect, p.Kind.Name, p.Fault())
+			printAdvice(w, "%s %s: %s", p.Kind.Effect, p.Kind.Name, p.Fault())
 		}
 	}
 }
@@ -62,5 +62,5 @@ func answer(w http.ResponseWriter, ok bool, text string) {
 	if !ok {
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
-	printLine(w, "%s", text)
+	printAdvice(w, "%s", text)
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/streamview"
@@ -114,7 +115,7 @@ func describeEvent(e *locate.Event) (f details) {
 	if m == nil {
 		if row.State != "parked" && row.State != "scheduled" {
 			f.add("message", "not located: it may be waiting, in flight, consumed, expired, or outside the searched range; "+
-				"in a stream of the relay's own, `outbox-relay verify` says whether it is missing")
+				invocation.AddEnvFiles("in a stream of the relay's own, `outbox-relay verify` says whether it is missing"))
 		}
 		return f
 	}

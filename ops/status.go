@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/checks"
@@ -52,7 +53,7 @@ func (s *Status) read(ctx context.Context, f *facts.Set) error {
 	}
 	s.readStreams(ctx, f)
 	s.found = checks.Run(ctx, f, checks.ForStatus(ctx, f)).ListProblems()
-	s.Problems = toProblems(s.found)
+	s.Problems = addEnvFiles(toProblems(s.found))
 	return nil
 }
 
@@ -64,6 +65,16 @@ func toProblems(found []problem.Problem) []Problem {
 			SQL: quote.Statement(p.SQL), Shell: p.Shell})
 	}
 	return listed
+}
+
+// addEnvFiles completes the commands of problems that are about to be printed.
+func addEnvFiles(problems []Problem) []Problem {
+	for i := range problems {
+		p := &problems[i]
+		p.Remedy = invocation.AddEnvFiles(p.Remedy)
+		p.Shell = invocation.AddEnvFiles(p.Shell)
+	}
+	return problems
 }
 
 // take fills in what Postgres says of slot, checkpoint, batch and leftovers.

@@ -43,6 +43,9 @@ func StartTracing(ctx context.Context, version, template string, log *slog.Logge
 	if wanted, err := tracingWanted(); err != nil || !wanted {
 		return nil, err
 	}
+	if err := checkCollectorFiles(); err != nil {
+		return nil, err
+	}
 	// The SDK reports failed exports to this global handler only.
 	otel.SetErrorHandler(exportErrors{repeat.New(log), newCollectorRedactor()})
 	// The environment comes last, so that OTEL_SERVICE_NAME and OTEL_RESOURCE_ATTRIBUTES override the rest.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
@@ -134,6 +135,9 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 	}
 	for _, name := range a.unpublished {
 		result.Report.Notes = append(result.Report.Notes, "Table "+name+" is not in the publication, and was not checked: run `outbox-relay migrate`.")
+	}
+	for i, note := range result.Report.Notes {
+		result.Report.Notes[i] = invocation.AddEnvFiles(note)
 	}
 	return result, nil
 }

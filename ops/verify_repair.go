@@ -11,6 +11,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/store/provenance"
@@ -74,7 +75,7 @@ func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) err
 	case last.Facts.HasMissedRows() && !v.All:
 		report.Notes = append(report.Notes, "The slot has missed rows, which can't be judged. status reports that until you pass --repair --all, or --accept-gaps.")
 	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
-		report.Notes = append(report.Notes, "status reports the stream's loss until `outbox-relay verify --repair` has checked all rows.")
+		report.Notes = append(report.Notes, invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair` has checked all rows."))
 	default:
 		if err := last.Facts.NoteRepaired(ctx); err != nil {
 			return err

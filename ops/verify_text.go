@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/ops/internal/figure"
@@ -51,7 +52,7 @@ func (r *verifyReport) describeVerdict() string {
 	} else {
 		printLine(&b, "Findings: %s. %s", figure.Grouped(findings), r.describeJudged())
 	}
-	return b.String()
+	return invocation.AddEnvFiles(b.String())
 }
 
 func (r *verifyReport) describeJudged() string {

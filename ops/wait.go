@@ -99,7 +99,7 @@ var figures = regexp.MustCompile(`\b[0-9][0-9.,hms]*`)
 func (w *waiter) tellOnce(reason string) {
 	if key := figures.ReplaceAllString(reason, ""); reason != "" && !w.printed[key] {
 		w.printed[key] = true
-		printLine(w.admin.Err, "%s", reason)
+		printAdvice(w.admin.Err, "%s", reason)
 	}
 }
 
@@ -164,7 +164,7 @@ func (w *waiter) awaitMark(ctx context.Context) error {
 // fail prints the problems, and returns the command's error.
 func (w *waiter) fail(found []problem.Problem) error {
 	for _, p := range found {
-		printLine(w.admin.Err, "%s", p.Fault())
+		printAdvice(w.admin.Err, "%s", p.Fault())
 	}
 	return errNotAllPublished
 }

@@ -88,7 +88,7 @@ func (c *Conn) SetCharset(text charset.Charset) { c.charset = text }
 
 // ConnectTimeout bounds connecting to one host if the URL doesn't. Without it, a server that accepts and
 // then says nothing would keep the relay from the next host.
-const ConnectTimeout = 10 * time.Second
+const ConnectTimeout = postgres.ConnectTimeout
 
 // Dial dials a connection that notices within about ten seconds that the other side is gone. If nothing is
 // sent, keepalives notice it. While something is under way, the system sends no keepalives; then the limit

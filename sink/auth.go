@@ -3,8 +3,9 @@ package sink
 import (
 	"errors"
 	"fmt"
-	"os"
 	"strings"
+
+	"outbox-relay/internal/base/smallfile"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nkeys"
@@ -67,7 +68,7 @@ var errSecret = errors.New("a NATS secret can't be used")
 // not. The check for a JWT matters: the library takes a file without one as a JWT as a whole, and would
 // send the seed to the server.
 func (a Auth) creds() (jwt string, pair nkeys.KeyPair, err error) {
-	text, err := os.ReadFile(a.Creds)
+	text, err := smallfile.Read(a.Creds)
 	if err != nil {
 		return "", nil, fmt.Errorf("%w: OUTBOX_NATS_CREDS: %w", errSecret, err)
 	}

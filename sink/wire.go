@@ -11,10 +11,11 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"os"
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"outbox-relay/internal/base/smallfile"
 
 	"github.com/nats-io/nats.go"
 )
@@ -172,7 +173,7 @@ var errTrust = errors.New("TLS to NATS can't be set up")
 func (t TLS) config(serverName string) (*tls.Config, error) {
 	config := &tls.Config{ServerName: serverName, MinVersion: tls.VersionTLS12}
 	if t.CA != "" {
-		pem, err := os.ReadFile(t.CA)
+		pem, err := smallfile.Read(t.CA)
 		if err != nil {
 			return nil, fmt.Errorf("%w: OUTBOX_NATS_CA: %w", errTrust, err)
 		}
@@ -182,13 +183,25 @@ func (t TLS) config(serverName string) (*tls.Config, error) {
 		}
 	}
 	if t.Cert != "" {
-		pair, err := tls.LoadX509KeyPair(t.Cert, t.Key)
+		pair, err := t.readKeyPair()
 		if err != nil {
 			return nil, fmt.Errorf("%w: OUTBOX_NATS_CERT, OUTBOX_NATS_KEY: %w", errTrust, err)
 		}
 		config.Certificates = []tls.Certificate{pair}
 	}
 	return config, nil
+}
+
+func (t TLS) readKeyPair() (tls.Certificate, error) {
+	certificate, err := smallfile.Read(t.Cert)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	key, err := smallfile.Read(t.Key)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	return tls.X509KeyPair(certificate, key)
 }
 
 // connected says that the library has introduced itself on a connection, so that publishes may follow. The

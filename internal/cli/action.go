@@ -8,6 +8,7 @@ import (
 	"os/signal"
 	"syscall"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
@@ -20,16 +21,24 @@ import (
 type action func(ctx context.Context, cfg config.Config) error
 
 // runWithConfig loads the configuration, and runs the action until it ends or a signal stops it.
-func runWithConfig(do action) error {
-	cfg, err := loadConfig(false)
+func runWithConfig(std streams, do action) error {
+	cfg, err := loadConfig(std.err, false)
 	if err != nil {
 		return err
 	}
 	return runUntilSignal(cfg, do)
 }
 
-// loadConfig reads the environment. An offline command needs no URL of Postgres.
-func loadConfig(offline bool) (config.Config, error) {
+// loadConfig reads the env files and the environment, and writes its warnings to log.
+func loadConfig(log io.Writer, offline bool) (config.Config, error) {
+	if err := loadEnvFiles(log); err != nil {
+		return config.Config{}, err
+	}
+	return readEnvironment(offline)
+}
+
+// readEnvironment returns the configuration. An offline command needs no URL of Postgres.
+func readEnvironment(offline bool) (config.Config, error) {
 	cfg, err := config.Load(offline)
 	if err != nil {
 		return cfg, newConfigError(err)
@@ -76,15 +85,20 @@ func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total i
 }
 
 func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
-	options := &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: shortenAttr}
+	options := &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: formatAttr}
 	if cfg.JSON {
 		return slog.New(slog.NewJSONHandler(jsonWriter{w}, options))
 	}
 	return slog.New(slog.NewTextHandler(w, options))
 }
 
+// formatAttr returns an attribute as the log prints it.
+func formatAttr(_ []string, a slog.Attr) slog.Attr {
+	return invocation.AddEnvFilesToAttr(shortenAttr(a))
+}
+
 // shortenAttr cuts a long attribute of a log line, since it may have text from a row. A list keeps all its elements.
-func shortenAttr(_ []string, a slog.Attr) slog.Attr {
+func shortenAttr(a slog.Attr) slog.Attr {
 	switch value := a.Value.Any().(type) {
 	case string:
 		return slog.String(a.Key, quote.Shorten(value))

@@ -35,7 +35,7 @@ func newAdoptCommand(std streams) *cobra.Command {
 					adopt.Override = decision.flag
 				}
 			}
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				if adopt.Override == "forget-publishers" {
 					return newAdmin(cfg, std).ForgetPublishers(ctx, adopt.DryRun, adopt.Yes)
 				}

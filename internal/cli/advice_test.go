@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/invocation"
+
 	"github.com/spf13/cobra"
 )
 
@@ -114,7 +116,7 @@ func splitLine(line string) (args []string) {
 // findUsageError runs a command line against servers that don't exist, so that it fails right after the checks of its arguments.
 func findUsageError(t *testing.T, args []string) error {
 	root := newRootCommand(Build{}, streams{strings.NewReader(""), io.Discard, io.Discard})
-	root.PersistentPreRunE = nil // the advised env files don't exist
+	root.PersistentPreRun = func(*cobra.Command, []string) { invocation.Remember(nil, nil) } // the advised env files don't exist
 	for _, cmd := range root.Commands() {
 		if slices.Contains([]string{"run", "dev", "doctor", "healthcheck"}, cmd.Name()) { // these go on without Postgres
 			cmd.RunE = func(*cobra.Command, []string) error { return nil }

@@ -17,7 +17,7 @@ func normalizeCommandLine(root *cobra.Command, args []string) ([]string, error) 
 	envFiles, args := cutEnvFileFlags(args)
 	switch {
 	case len(args) == 0:
-		return append([]string{"run"}, envFiles...), nil
+		args = []string{"run"}
 	case isHelpFlag(args[0]):
 		return []string{"help"}, nil
 	case slices.Contains([]string{"-v", "-version", "--version"}, args[0]):
@@ -30,7 +30,11 @@ func normalizeCommandLine(root *cobra.Command, args []string) ([]string, error) 
 	if cmd.DisableFlagParsing {
 		return args, nil
 	}
-	return slices.Concat([]string{cmd.Name()}, envFiles, normalizeFlags(cmd.Flags(), args[1:])), nil
+	words := args[1:]
+	if cmd.Name() == parkCommand {
+		words = protectReason(words)
+	}
+	return append([]string{cmd.Name()}, normalizeFlags(cmd.Flags(), slices.Concat(envFiles, words))...), nil
 }
 
 // normalizeFlags returns the flags with two hyphens each, then "--", then the other arguments. The released

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/ops"
 )
@@ -60,12 +61,12 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		newReplayCommand(std),
 		newAdoptCommand(std),
 		newDropCommand(std),
-		newHealthcheckCommand(),
+		newHealthcheckCommand(std),
 		newCompletionCommand(std),
 		newVersionCommand(build, std),
 		help,
 	)
-	addEnvFileFlag(root, std)
+	addEnvFileFlag(root)
 	root.SetOut(std.out)
 	root.SetErr(std.err)
 	root.SetHelpCommand(help)
@@ -112,7 +113,7 @@ func classifyError(err error) exitError {
 	if errors.Is(err, ops.ErrUsage) {
 		code = exitUsage
 	}
-	return exitError{code, "outbox-relay: " + quote.Message(err.Error())}
+	return exitError{code, "outbox-relay: " + quote.Message(invocation.AddEnvFiles(err.Error()))}
 }
 
 // newUsageError reports a wrong command line, and points to the command's help.

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -102,5 +103,27 @@ func TestHelpFitsOneScreen(t *testing.T) {
 	lines := strings.Split(captureOutput(t, "help"), "\n")
 	if len(lines) > 24 || slices.ContainsFunc(lines, func(line string) bool { return len(line) > 80 }) {
 		t.Errorf("help is larger than 80 by 24:\n%s", strings.Join(lines, "\n"))
+	}
+}
+
+func TestParkTellsFlagsFromItsReason(t *testing.T) {
+	for line, want := range map[string]string{
+		"--env-file a park 1":                      "[1] [a] false",
+		"park --env-file a 1 too --env-file=b big": "[1 too big] [a,b] false",
+		"park -- -1 -x -- -h --gone":               "[-1 -x -- -h] [] true",
+		"park -- --env-file a":                     "[--env-file a] [] false",
+		"park 1 wrong -- --env-file":               "[1 wrong --env-file] [] false",
+		"park --env-file --gone 1 --":              "[1 --] [--gone] false",
+		"park -x 1":                                "[] [] false",
+	} {
+		root := newRootCommand(Build{}, streams{})
+		park, _ := findCommand(root, "park")
+		args, err := normalizeCommandLine(root, strings.Fields(line))
+		if err == nil {
+			err = park.ParseFlags(args[1:])
+		}
+		if got := fmt.Sprint(park.Flags().Args(), park.Flag("env-file").Value, park.Flag("gone").Value); got != want || err != nil {
+			t.Errorf("%s gives %s: %v", line, got, err)
+		}
 	}
 }

@@ -31,7 +31,7 @@ func newDevCommand(build Build, std streams) *cobra.Command {
 		Long:  "It continues after tables, database or stream were reset, and leaves no slot behind.\nIt refuses a database or a stream that `outbox-relay run` has used.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			cfg, err := loadConfig(false)
+			cfg, err := loadConfig(std.err, false)
 			if err != nil {
 				return err
 			}

@@ -17,7 +17,7 @@ func newDoctorCommand(std streams) *cobra.Command {
 		Long:  "It changes nothing. The exit code is 1 if there is a fault.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				return ops.Doctor{Config: cfg.Relay, Migrate: migrationTarget(cfg.Relay.Table), Out: std.out, HTTP: cfg.HTTP.Addr}.Run(ctx, asJSON)
 			})
 		},

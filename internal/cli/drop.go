@@ -18,7 +18,7 @@ func newDropCommand(std streams) *cobra.Command {
 			if len(args) != 1 {
 				return newUsageError(cmd, "pass the slot's name")
 			}
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				return newAdmin(cfg, std).Drop(ctx, args[0], force)
 			})
 		},

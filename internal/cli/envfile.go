@@ -1,48 +1,76 @@
 package cli
 
 import (
+	"io"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"outbox-relay/internal/base/invocation"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/config"
 )
 
 const envFileFlag = "env-file"
 
-const envFileHelp = "Every command takes --env-file FILE, and reads the variables from it that the environment lacks.\n"
+const envFileHelp = "Variables that the environment lacks are read from --env-file FILE, or else from the file in OUTBOX_ENV_FILE.\n"
+
+// commandsWithoutVariables ignore the env file, so a wrong path can't break a shell's completion.
+var commandsWithoutVariables = []string{"completion", "version", "help"}
 
 // addEnvFileFlag gives every command the flag --env-file.
-func addEnvFileFlag(root *cobra.Command, std streams) {
+func addEnvFileFlag(root *cobra.Command) {
 	var paths []string
 	for _, cmd := range root.Commands() {
 		cmd.Flags().StringArrayVar(&paths, envFileFlag, nil, "read variables from `FILE`")
 	}
-	root.PersistentPreRunE = func(cmd *cobra.Command, _ []string) error {
-		if err := config.LoadEnvFiles(paths); err != nil {
-			return newUsageError(cmd, "--env-file: "+err.Error())
-		}
-		log := newLogger(config.Log{JSON: strings.EqualFold(os.Getenv("OUTBOX_LOG_FORMAT"), "json")}, std.err)
-		for _, name := range config.Quoted() {
-			log.Warn("a variable's value includes its quotes", "variable", name,
-				"remedy", "`docker run --env-file` keeps quotes: remove them, or mount the file and pass it to the relay's --env-file")
-		}
-		return nil
+	root.PersistentPreRun = func(*cobra.Command, []string) {
+		readers := slices.DeleteFunc(listCommandNames(root), func(name string) bool { return slices.Contains(commandsWithoutVariables, name) })
+		invocation.Remember(paths, readers)
 	}
+}
+
+// loadEnvFiles adds the variables of the env files to the environment, and logs its warnings.
+func loadEnvFiles(warnings io.Writer) error {
+	source := "--" + envFileFlag
+	paths := invocation.EnvFiles()
+	if path := os.Getenv(config.EnvFileVariable); len(paths) == 0 && strings.TrimSpace(path) != "" {
+		source = config.EnvFileVariable
+		paths = []string{path}
+	}
+	if err := config.LoadEnvFiles(paths); err != nil {
+		return exitError{exitUsage, "outbox-relay: " + source + ": " + quote.Line(err.Error())}
+	}
+	log := newLogger(config.Log{JSON: strings.EqualFold(os.Getenv("OUTBOX_LOG_FORMAT"), "json")}, warnings)
+	for _, name := range config.Quoted() {
+		log.Warn("a variable's value includes its quotes", "variable", name,
+			"remedy", "`docker run --env-file` keeps quotes: remove them, or mount the file and pass it to the relay's --env-file")
+	}
+	return nil
+}
+
+// countEnvFileWords returns how many of the first words are one --env-file flag: none, one or two.
+func countEnvFileWords(args []string) int {
+	if len(args) == 0 {
+		return 0
+	}
+	spelling, _, hasValue := strings.Cut(args[0], "=")
+	switch {
+	case spelling != "--"+envFileFlag && spelling != "-"+envFileFlag:
+		return 0
+	case hasValue:
+		return 1
+	}
+	return min(2, len(args))
 }
 
 // cutEnvFileFlags cuts the --env-file flags that come before the command's name.
 func cutEnvFileFlags(args []string) (flags, rest []string) {
 	n := 0
-	for n < len(args) {
-		spelling, _, hasValue := strings.Cut(args[n], "=")
-		if spelling != "--"+envFileFlag {
-			break
-		}
-		if n++; !hasValue {
-			n = min(n+1, len(args))
-		}
+	for countEnvFileWords(args[n:]) > 0 {
+		n += countEnvFileWords(args[n:])
 	}
 	return args[:n], args[n:]
 }

@@ -10,13 +10,13 @@ import (
 )
 
 // newHealthcheckCommand serves images that have no shell and no HTTP client.
-func newHealthcheckCommand() *cobra.Command {
+func newHealthcheckCommand(std streams) *cobra.Command {
 	return &cobra.Command{
 		Use:   "healthcheck",
 		Short: "ask the relay on this machine whether it is healthy",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			cfg, _, err := loadConfigOrFallback()
+			cfg, _, err := loadConfigOrFallback(std)
 			if err != nil {
 				return err
 			}

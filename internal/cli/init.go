@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -20,10 +19,8 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/cli/detect"
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/dial"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/dsn"
-	"outbox-relay/relay"
-	"outbox-relay/replication"
 )
 
 func newInitCommand(std streams) *cobra.Command {
@@ -43,6 +40,9 @@ func newInitCommand(std streams) *cobra.Command {
 
 // proposeConfig prints the variables to standard output, but only once the relay's own checks have accepted them.
 func proposeConfig(ctx context.Context, user detect.User, std streams) error {
+	if err := loadEnvFiles(std.err); err != nil {
+		return err
+	}
 	conn, err := connectReadOnly(ctx)
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 			return fmt.Errorf("%s: %w", s.Variable, err)
 		}
 	}
-	cfg, err := loadConfig(false)
+	cfg, err := readEnvironment(false)
 	var file, report strings.Builder
 	for _, s := range addGivenVariables(proposal.Settings, cfg.Ignored) {
 		value, err := quote.EnvValue(s.Value)
@@ -96,8 +96,20 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if _, unwritten := io.WriteString(std.err, report.String()); err != nil || unwritten != nil {
 		return cmp.Or(err, unwritten)
 	}
-	return std.printResult(file.String())
+	if err := std.printResult(file.String()); err != nil {
+		return err
+	}
+	_, err = io.WriteString(std.err, nextSteps)
+	return err
 }
+
+// nextSteps ends the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
+const nextSteps = `
+Next, with these variables saved as outbox.env (see docs/switching.md):
+
+    export OUTBOX_ENV_FILE="$PWD/outbox.env"
+    outbox-relay migrate && outbox-relay doctor
+`
 
 // previewTable reports how a relay with the proposed variables would treat the table.
 func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) error {
@@ -115,8 +127,8 @@ func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, propos
 	return warnOfUniqueKeys(ctx, conn, table, report)
 }
 
-// localVariables matches the URLs, credentials and address, which differ between the users of one file.
-var localVariables = regexp.MustCompile(`_(URL|USER|PASSWORD|TOKEN|NKEY|CREDS|CERT|KEY|ADDR)(_FILE)?$`)
+// localVariables matches the URLs, credentials, address and env file, which differ between the users of one file.
+var localVariables = regexp.MustCompile(`_(URL|USER|PASSWORD|TOKEN|NKEY|CREDS|CERT|KEY|ADDR|ENV)(_FILE)?$`)
 
 // addGivenVariables adds the user's other variables to the proposed ones.
 func addGivenVariables(settings []detect.Setting, ignored []string) []detect.Setting {
@@ -136,22 +148,8 @@ func connectReadOnly(ctx context.Context) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, newConfigError(err)
 	}
-	server, err := dsn.Parse(url)
-	if err != nil {
-		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
-	}
-	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
+	return dial.PostgresForRows(ctx, url, map[string]string{"application_name": "outbox-relay init", "default_transaction_read_only": "on",
 		"lock_timeout": postgres.ShortLockWait, "jit": "off"})
-	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
-	conn, err := pgx.ConnectConfig(ctx, server)
-	if err != nil {
-		return nil, relay.ExplainConnect(err)
-	}
-	if err := postgres.ApplyOutputSettings(ctx, conn); err != nil {
-		_ = conn.Close(ctx)
-		return nil, relay.ExplainConnect(err)
-	}
-	return conn, nil
 }
 
 // joinQuestions returns an error with a line for each question.

@@ -3,7 +3,6 @@ package cli
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"slices"
@@ -12,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
-	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
@@ -29,7 +28,7 @@ func newMigrateCommand(std streams) *cobra.Command {
 		Short: "create or update the outbox and the relay's tables",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			cfg, err := loadConfig(printOnly)
+			cfg, err := loadConfig(std.err, printOnly)
 			if err != nil {
 				return err
 			}
@@ -69,13 +68,9 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
-	server, err := dsn.Parse(url)
+	conn, err := dial.Postgres(ctx, url, nil)
 	if err != nil {
-		return fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
-	}
-	conn, err := pgx.ConnectConfig(ctx, server)
-	if err != nil {
-		return relay.ExplainConnect(err)
+		return err
 	}
 	defer func() { _ = conn.Close(context.WithoutCancel(ctx)) }()
 	switch err := provenance.CheckForgottenVariables(ctx, conn, cfg.Relay.Table); {
@@ -99,7 +94,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		}
 		err := table.CheckBefore(ctx, conn)
 		if err == nil {
-			err = migrateWithProgress(ctx, server, target, log, bars)
+			err = migrateWithProgress(ctx, conn.Config(), target, log, bars)
 		}
 		faults = append(faults, err)
 		if err != nil && (i == 0 || ctx.Err() != nil) { // the first table's schema has the tables that all share

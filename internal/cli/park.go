@@ -9,52 +9,52 @@ import (
 	"outbox-relay/internal/config"
 )
 
-const goneFlag = "gone"
+const (
+	parkCommand = "park"
+	goneFlag    = "gone"
+)
 
 func newParkCommand(std streams) *cobra.Command {
+	var gone bool
 	cmd := &cobra.Command{
-		Use:   "park ID [REASON]",
+		Use:   parkCommand + " ID [REASON]",
 		Short: "set aside the event at which the relay halts or waits",
-		Long:  "The event is set aside with the status failed, until you retry it.",
-		// Every word after the id except --gone belongs to the reason, even if it begins with a hyphen.
-		DisableFlagParsing: true,
+		Long:  "The event stays parked until you retry it. An id that begins with a hyphen must follow --.",
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 && isHelpFlag(args[0]) {
-				return cmd.Help()
-			}
-			id, reason, gone := parseParkArguments(args)
-			if id == "" {
+			if len(args) == 0 || args[0] == "" {
 				return newUsageError(cmd, "pass an id and optionally a reason")
 			}
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
-				return newAdmin(cfg, std).Park(ctx, id, reason, gone)
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
+				return newAdmin(cfg, std).Park(ctx, args[0], strings.Join(args[1:], " "), gone)
 			})
 		},
 	}
-	cmd.Flags().Bool(goneFlag, false, "even if its row was deleted")
+	cmd.Flags().BoolVar(&gone, goneFlag, false, "even if its row was deleted")
 	return cmd
 }
 
-// parseParkArguments returns an empty id if there is none. An id that begins with a hyphen must follow "--".
-func parseParkArguments(args []string) (id, reason string, gone bool) {
-	var words []string
-	protected := false
-	for _, word := range args {
+// protectReason puts "--" before the id and before each word of the reason. After the id, only --gone and --env-file
+// are flags. An unknown flag before the id leaves no arguments, so that park asks for an id.
+func protectReason(args []string) (protected []string) {
+	hasID := false
+	for len(args) > 0 {
+		word := args[0]
+		taken := 1
 		switch {
-		case protected:
-			words, protected = append(words, word), false
-		case word == "--"+goneFlag:
-			gone = true
-		case len(words) > 0 || !strings.HasPrefix(word, "-"):
-			words = append(words, word)
-		case word == "--":
-			protected = true
+		case countEnvFileWords(args) > 0:
+			taken = countEnvFileWords(args)
+		case word == "--"+goneFlag, !hasID && isHelpFlag(word):
+		case word == "--" && (!hasID || countEnvFileWords(args[1:]) > 0):
+			taken = min(2, len(args))
+			hasID = true
+		case hasID, !strings.HasPrefix(word, "-"):
+			protected = append(protected, "--")
+			hasID = true
 		default:
-			return "", "", false
+			return nil
 		}
+		protected = append(protected, args[:taken]...)
+		args = args[taken:]
 	}
-	if len(words) == 0 {
-		return "", "", false
-	}
-	return words[0], strings.Join(words[1:], " "), gone
+	return protected
 }

@@ -18,7 +18,7 @@ func newReplayCommand(std streams) *cobra.Command {
 		Short: "republish rows that are still in the table",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				replay.From, replay.To = times.resolve(cfg.Relay.Table.Columns.Zone, std.err)
 				return newAdmin(cfg, std).Replay(ctx, replay)
 			})

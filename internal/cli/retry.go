@@ -18,7 +18,7 @@ func newRetryCommand(std streams) *cobra.Command {
 			if all == (len(ids) > 0) {
 				return newUsageError(cmd, "pass either ids or --all")
 			}
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				if all {
 					return newAdmin(cfg, std).RetryEvery(ctx)
 				}

@@ -33,7 +33,7 @@ func newRunCommand(build Build, std streams) *cobra.Command {
 
 // runRelay relays until a signal or a fatal error, and decides how the process ends.
 func runRelay(build Build, std streams) error {
-	cfg, valid, err := loadConfigOrFallback()
+	cfg, valid, err := loadConfigOrFallback(std)
 	if err != nil {
 		return err
 	}

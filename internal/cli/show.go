@@ -21,7 +21,7 @@ func newShowCommand(std streams) *cobra.Command {
 			if len(ids) > 1 || (show.ID == "") == (show.AggregateID == "") {
 				return newUsageError(cmd, "pass either one id or --aggregate-id")
 			}
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				return newAdmin(cfg, std).Show(ctx, show)
 			})
 		},

@@ -16,7 +16,7 @@ func newStatusCommand(std streams) *cobra.Command {
 		Long:  "The exit code is 0 whatever it finds, as long as Postgres answers.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				return newAdmin(cfg, std).Status(ctx, asJSON)
 			})
 		},

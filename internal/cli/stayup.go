@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"io"
 	"sync"
 	"time"
 
@@ -16,8 +17,8 @@ const recheckEvery = 2 * time.Second
 
 // loadConfigOrFallback reads the environment. If it is invalid and OUTBOX_ON_FATAL is wait, the result is
 // config.Fallback, and valid is false.
-func loadConfigOrFallback() (cfg config.Config, valid bool, err error) {
-	if cfg, err = loadConfig(false); err == nil {
+func loadConfigOrFallback(std streams) (cfg config.Config, valid bool, err error) {
+	if cfg, err = loadConfig(std.err, false); err == nil {
 		return cfg, true, nil
 	}
 	if fallback, ok := config.Fallback(err); ok {
@@ -37,7 +38,7 @@ func awaitValidConfig(ctx context.Context, fallback config.Config, build Build, 
 	defer stop()
 	err = wait.Until(ctx, recheckEvery, func() (bool, error) {
 		var invalid error
-		cfg, invalid = config.Load(false)
+		cfg, invalid = loadConfig(io.Discard, false)
 		return invalid == nil, nil
 	})
 	return cfg, err

@@ -19,7 +19,7 @@ func newVerifyCommand(std streams) *cobra.Command {
 		Long:  "The exit code is 1 if it finds a fault.",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				collectGarbageRarely()
 				verify.ConfirmDelay = cfg.Relay.ConfirmDelay
 				verify.From, verify.To = times.resolve(cfg.Relay.Table.Columns.Zone, std.err)

@@ -14,7 +14,7 @@ func newWaitCommand(std streams) *cobra.Command {
 		Short: "wait until every event committed so far is published or parked",
 		Args:  rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
-			return runWithConfig(func(ctx context.Context, cfg config.Config) error {
+			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				return newAdmin(cfg, std).Wait(ctx)
 			})
 		},

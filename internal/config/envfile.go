@@ -1,18 +1,23 @@
 package config
 
 import (
+	"errors"
 	"fmt"
-	"io"
 	"maps"
 	"os"
 	"regexp"
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/base/smallfile"
+
 	"github.com/hashicorp/go-envparse"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 )
+
+// EnvFileVariable names the env file of a command that has no --env-file.
+const EnvFileVariable = prefix + "_ENV_FILE"
 
 // LoadEnvFiles sets the variables that the files have. A later file overrides an earlier one, and the environment
 // overrides all. An error shows no value.
@@ -22,6 +27,10 @@ func LoadEnvFiles(paths []string) error {
 		if err := readEnvFile(path, variables); err != nil {
 			return err
 		}
+	}
+	// A file that systemd or Compose reads, too, may name itself.
+	if next := variables[EnvFileVariable]; next != "" && !slices.ContainsFunc(paths, func(path string) bool { return isSameFile(path, next) }) {
+		return errors.New("an env file can't name another with " + EnvFileVariable + ": remove that line, and pass each file with --env-file")
 	}
 	for name, value := range variables {
 		if given, set := os.LookupEnv(name); given != "" || set && name == prefix+"_HTTP_ADDR" { // empty turns HTTP off
@@ -34,22 +43,21 @@ func LoadEnvFiles(paths []string) error {
 	return nil
 }
 
+func isSameFile(path, other string) bool {
+	first, err := os.Stat(path)
+	if err != nil {
+		return false
+	}
+	second, err := os.Stat(other)
+	return err == nil && os.SameFile(first, second)
+}
+
 // maxEnvFile is the size above which a file is taken for the wrong one. maxEnvLine is the limit of the parser.
 const maxEnvFile, maxEnvLine = 1 << 20, 60 << 10
 
-// readLimited reads at most one byte more than the limit, so that a device or a pipe can't fill the memory.
-func readLimited(path string) ([]byte, error) {
-	file, err := os.Open(path)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = file.Close() }()
-	return io.ReadAll(io.LimitReader(file, maxEnvFile+1))
-}
-
 func readEnvFile(path string, variables map[string]string) error {
-	content, err := readLimited(path)
-	if len(content) > maxEnvFile {
+	content, err := smallfile.Read(path)
+	if errors.Is(err, smallfile.ErrTooLarge) || len(content) > maxEnvFile {
 		return fmt.Errorf("%s is larger than 1 MiB: pass a file with one NAME=value per line", path)
 	}
 	if err == nil { // Windows writes a byte order mark, and its PowerShell writes UTF-16

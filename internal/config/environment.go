@@ -3,9 +3,10 @@ package config
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"reflect"
 	"strings"
+
+	"outbox-relay/internal/base/smallfile"
 
 	"github.com/kelseyhightower/envconfig"
 )
@@ -96,6 +97,7 @@ type environment struct {
 	LogFormat             text `split_words:"true" default:"text" desc:"text or json"`
 	ShutdownGrace         text `split_words:"true" default:"10s" desc:"time allowed for a clean stop; up to three quarters of it is spent waiting for acks"`
 	OnFatal               text `split_words:"true" default:"exit" desc:"what to do at a fatal error: exit, or wait (stay up and try again; for a sidecar)"`
+	EnvFile               text `main:"true" split_words:"true" desc:"file with the other variables, read if no --env-file is given"`
 }
 
 // text is a value as it was given, with what is needed to judge and name it. Its Decode never fails.
@@ -184,7 +186,7 @@ func readPath(f *faults, t text) string {
 	if !t.given() {
 		return ""
 	}
-	content, err := os.ReadFile(t.value)
+	content, err := smallfile.Read(t.value)
 	switch {
 	case err != nil:
 		f.add(t.name, "names a file that cannot be read: %s", reason(err))

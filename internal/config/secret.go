@@ -3,8 +3,9 @@ package config
 import (
 	"errors"
 	"io/fs"
-	"os"
 	"strings"
+
+	"outbox-relay/internal/base/smallfile"
 )
 
 // secret returns the present value of something that is never printed. One that is in a file is read at
@@ -56,7 +57,7 @@ func readSecret(f *faults, value, file text, check func(string) error) secret {
 
 // readLine reads the file without the newline that editors and `echo` put at its end.
 func readLine(file text) (string, error) {
-	content, err := os.ReadFile(file.value)
+	content, err := smallfile.Read(file.value)
 	if err != nil {
 		return "", &Fault{file.name, "names a file that cannot be read: " + reason(err)}
 	}

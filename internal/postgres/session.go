@@ -8,12 +8,16 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
 // ErrSharedSession says that a setting was not changed, because other clients would have inherited it.
 var ErrSharedSession = errors.New("a connection pooler answers instead of the server, and lends its sessions to others")
+
+// ConnectTimeout bounds connecting to one host if the URL doesn't.
+const ConnectTimeout = 10 * time.Second
 
 // sharedKey marks a connection in its custom data.
 const sharedKey = "outbox-relay: shared session"

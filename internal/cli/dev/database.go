@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -13,9 +12,9 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/devname"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
 	"outbox-relay/replication"
@@ -37,18 +36,12 @@ func openDatabase(ctx context.Context, c relay.Config, patience time.Duration) (
 	if err != nil {
 		return nil, err
 	}
-	server, err := dsn.Parse(url)
-	if err != nil {
-		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
-	}
-	maps.Copy(server.RuntimeParams, map[string]string{"application_name": "outbox-relay dev", "jit": "off", "client_encoding": "UTF8"})
-	server.DialFunc, server.ConnectTimeout = replication.Dial, cmp.Or(server.ConnectTimeout, replication.ConnectTimeout)
-	conn, err := pgx.ConnectConfig(ctx, server)
-	if err != nil {
-		if postgres.HasCode(err, pgerrcode.InvalidPassword, pgerrcode.InvalidAuthorizationSpecification) {
-			return nil, relay.ExplainConnect(err)
-		}
-		return nil, absentError{relay.ExplainConnect(err)}
+	conn, err := dial.Postgres(ctx, url, map[string]string{"application_name": "outbox-relay dev", "jit": "off"})
+	switch {
+	case postgres.HasCode(err, pgerrcode.InvalidPassword, pgerrcode.InvalidAuthorizationSpecification):
+		return nil, err
+	case err != nil:
+		return nil, absentError{err}
 	}
 	db := &database{conn: conn, table: c.Table, runSlot: c.Table.Slot}
 	if err := db.lock(ctx, patience); err != nil {

@@ -14,6 +14,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
@@ -172,7 +173,7 @@ func (p *Printer) printWaiting(err error) {
 	p.waiting = fault.Of(err).What
 	p.mu.Unlock()
 	if isNew {
-		p.print(line{Time: time.Now(), Type: "problem", Message: "waiting: " + strings.Join(strings.Fields(err.Error()), " ")})
+		p.print(line{Time: time.Now(), Type: "problem", Message: "waiting: " + invocation.AddEnvFiles(strings.Join(strings.Fields(err.Error()), " "))})
 	}
 }
 
@@ -195,7 +196,7 @@ func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 	if r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage { // a parked event has a line of its own
 		l := line{Time: r.Time, Type: "problem", Message: r.Message, Details: map[string]string{}}
 		r.Attrs(func(a slog.Attr) bool {
-			value := quote.Shorten(a.Value.Resolve().String())
+			value := quote.Shorten(invocation.AddEnvFilesToAttr(a).Value.Resolve().String())
 			l.Details[a.Key], l.text = value, l.text+"; "+a.Key+": "+value
 			return true
 		})

@@ -5,6 +5,7 @@
 package dsn
 
 import (
+	"cmp"
 	"context"
 	_ "embed"
 	"errors"
@@ -36,6 +37,9 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
+	if err := checkFileSizes(s); err != nil {
+		return nil, err
+	}
 	if strayCredentials(s) {
 		return nil, errors.New("has an @ outside the user information, so part of the password may be taken for the host, the database or a parameter: write special characters as %XX (@ as %40, / as %2F)")
 	}
@@ -60,7 +64,14 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 	for _, timeout := range []string{"statement_timeout", "idle_session_timeout", "idle_in_transaction_session_timeout"} {
 		settings[timeout] = "0"
 	}
-	config.RuntimeParams, config.AfterConnect = settings, prepareSession
+	config.RuntimeParams = settings
+	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, postgres.ConnectTimeout)
+	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		// A pooler can accept the login, and then have no server for the first statement.
+		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, postgres.ConnectTimeout))
+		defer cancel()
+		return prepareSession(ctx, conn)
+	}
 	nameAttributes(config)
 	return config, nil
 }

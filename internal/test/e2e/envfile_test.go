@@ -3,9 +3,11 @@ package e2e
 import (
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -29,5 +31,55 @@ func TestEveryCommandReadsAnEnvFile(t *testing.T) {
 	refused := testenv.StartRelay(t, nil, "doctor", "--env-file", path)
 	if requireEnd(t, refused, 2, "line 2"); strings.Contains(refused.Logs(), "canary") {
 		t.Error("the error shows a secret")
+	}
+}
+
+// The relay's file has another name than the operator's, and each sees their own.
+func TestPrintedCommandsCarryTheEnvFile(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	b.useAnyStream()
+	relays := writeEnvFile(t, "relay.env", b.with())
+	own := writeEnvFile(t, "it's 100% $mine.env", b.with())
+	r := testenv.StartRelay(t, nil, "--env-file", relays)
+	r.WaitLog("msg=streaming")
+	ids := b.insert(1)
+	r.WaitLog("`outbox-relay --env-file " + relays + " park ")
+	advice := "outbox-relay --env-file " + quote.Shell(own) + " "
+	run := func(code int, says string, args ...string) string {
+		command := testenv.StartRelay(t, nil, append(args, "--env-file", own)...)
+		requireEnd(t, command, code, says)
+		return command.Logs()
+	}
+	park := regexp.MustCompile("`outbox-relay (--env-file [^`]* park [^`]*)`").FindStringSubmatch(run(0, advice+"park", "status"))[1]
+	const reason = "--see `outbox-relay doctor`"
+	requireEnd(t, testenv.StartBinary(t, "/bin/sh", nil, "-c", `"$0" `+park+` "$1"`, testenv.RelayBinary(t), reason), 0)
+	b.requireStatus("failed", ids)
+	run(0, reason, "show", ids[0])
+	run(0, advice+"retry --all", "status")
+	run(0, advice+"retry "+ids[0], "replay", "--id", ids[0])
+	run(1, advice+"show ID", "verify")
+	b.exec(`drop publication outbox_relay`)
+	run(1, "shell "+advice+"migrate", "doctor")
+	requireEnd(t, testenv.StartRelay(t, map[string]string{"OUTBOX_ENV_FILE": own}, "doctor"), 1, "shell outbox-relay migrate")
+}
+
+func TestSidecarWaitsForItsEnvFile(t *testing.T) {
+	b := setupVerdict(t, testenv.NATSOptions{})
+	path := filepath.Join(t.TempDir(), "outbox.env")
+	r := testenv.StartRelay(t, map[string]string{"OUTBOX_ENV_FILE": path, "OUTBOX_ON_FATAL": "wait", "OUTBOX_HTTP_ADDR": ""})
+	r.WaitLog("can't be read")
+	written := writeEnvFile(t, "new.env", b.with("ENV_FILE="+path))
+	requireEnd(t, testenv.StartRelay(t, nil, "status", "--env-file", written), 2, "can't name another")
+	b.must(os.Rename(written, path))
+	r.WaitLog("msg=streaming")
+}
+
+// The event trigger makes one statement outlast every limit of connecting.
+func TestLongMigrationFinishes(t *testing.T) {
+	g := setupTextbook(t, `create function public.linger() returns event_trigger language plpgsql as 'begin perform pg_sleep(12); end';
+		create event trigger linger on ddl_command_end when tag in ('CREATE PUBLICATION') execute function public.linger()`)
+	g.migrate()
+	if n := g.text(`select count(*)::text from pg_publication_tables`); n != "1" {
+		t.Errorf("%s tables are published", n)
 	}
 }

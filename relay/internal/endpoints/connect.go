@@ -1,7 +1,6 @@
 package endpoints
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -78,7 +77,6 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 	all := postgres.OutputSettings()
 	all["jit"] = "off" // compiling takes far longer than our statements run
 	maps.Copy(all, settings)
-	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, replication.ConnectTimeout)
 	first := config.AfterConnect
 	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
 		if err := first(ctx, conn); err != nil {
