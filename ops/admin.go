@@ -40,13 +40,14 @@ type Admin struct {
 	Out         io.Writer              // results
 	Err         io.Writer              // progress, and questions
 
-	streams      *cache[routesReading] // see findRoutes; nil: each use finds them again
-	unpublished  []string              // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
-	inspects     bool                  // the command reports a missing one of several tables, and continues with the others
-	missingTable *fault.Error          // that table; nil: there is none
-	configured   outbox.Table          // Table as it was before use added to it
-	lockLimit    time.Duration         // how long retryLocked repeats an attempt; 0: postgres.CommandLockLimit
-	onlyReads    bool                  // the command needs no privilege to ask for rows
+	streams       *cache[routesReading] // see findRoutes; nil: each use finds them again
+	unpublished   []string              // tables that a wildcard of OUTBOX_TABLE matches and that are not in the publication
+	inspects      bool                  // the command reports a missing one of several tables, and continues with the others
+	missingTable  *fault.Error          // that table; nil: there is none
+	configured    outbox.Table          // Table as it was before use added to it
+	lockLimit     time.Duration         // how long retryLocked repeats an attempt; 0: postgres.CommandLockLimit
+	onlyReads     bool                  // the command needs no privilege to ask for rows
+	changesEvents bool                  // the command publishes or parks events, so its table must be its slot's
 }
 
 // leavesRowsOut reports whether the relay leaves pending rows from before its slot alone. A sweep leaves out none.
@@ -69,6 +70,12 @@ func (a *Admin) connect(ctx context.Context, settings map[string]string) (*pgx.C
 		return nil, explain(err)
 	}
 	a.followDev(ctx, conn)
+	if a.changesEvents {
+		if err := provenance.CheckTableOfSlot(ctx, conn, a.Table); err != nil {
+			hangUp(conn)
+			return nil, err
+		}
+	}
 	a.configured = a.Table
 	a.Table, a.unpublished, err = a.Table.Join(ctx, conn)
 	if missing, ok := errors.AsType[*fault.Error](err); ok && a.inspects {

@@ -18,6 +18,7 @@ import (
 // RetryRows sets these failed rows back to pending and asks the relay to publish them. It names those that
 // it leaves alone, with the reason. It is an error if no row is retried.
 func (a Admin) RetryRows(ctx context.Context, ids []string) error {
+	a.changesEvents = true
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
 		ids, err := a.resolveIDs(ctx, conn, ids...)
 		if err != nil {
@@ -51,6 +52,7 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 
 // RetryEvery does so for all rows that the relay has parked. That there are none is no error.
 func (a Admin) RetryEvery(ctx context.Context) error {
+	a.changesEvents = true
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
 		n, err := a.retryAll(ctx, conn)
 		if err == nil {
@@ -108,6 +110,7 @@ func (a Admin) tellRetried(n int64) {
 // row: the outcome is then kept in the leftovers.
 func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 	text := fault.ParkedByHand.Reason(reason)
+	a.changesEvents = true
 	return a.useAndRetry(ctx, nil, func(conn *pgx.Conn) error {
 		if !gone { // otherwise another reading of the id could name the wrong row
 			ids, err := a.resolveIDs(ctx, conn, id)

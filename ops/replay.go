@@ -86,6 +86,7 @@ func (a Admin) Replay(ctx context.Context, r Replay) error {
 	if err := r.check(); err != nil {
 		return err
 	}
+	a.changesEvents = true
 	return a.use(ctx, nil, func(conn *pgx.Conn) error {
 		if err := r.checkColumns(a.Table.Mapping()); err != nil {
 			return err

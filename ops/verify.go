@@ -69,6 +69,7 @@ func (a Admin) Verify(ctx context.Context, v Verify) error {
 	if err := v.check(a.Table); err != nil {
 		return err
 	}
+	a.changesEvents = v.Repair
 	return a.use(ctx, verify.Settings(), func(conn *pgx.Conn) error {
 		if a.usesAnyStream() {
 			return a.acceptLosses(ctx, conn, v)

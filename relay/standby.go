@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/recovery"
@@ -128,7 +129,10 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 	}
 	known := endpoints.NeedsStream(f.Checkpoint)
 	described, err := client.Describe(ctx, owner)
+	forgotten := provenance.CheckForgottenMode(f.Checkpoint, owner)
 	switch {
+	case errors.Is(err, sink.ErrNoStream) && forgotten != nil:
+		return forgotten
 	case errors.Is(err, sink.ErrNoStream) && create && !known:
 		return client.TryCreate(ctx, owner)
 	case err != nil:

@@ -36,6 +36,7 @@ type StreamConfig struct {
 	Slot            string        // and its slot
 	Own             string        // variables that give this relay a stream and subjects of its own, for remedies
 	OwnName         string        // the stream that Own names
+	IsImplicit      bool          // no variable names the stream mode, the stream, the subject or the table
 }
 
 // patterns returns Subjects as a list.

@@ -196,6 +196,7 @@ func (e *environment) stream(f *faults) sink.StreamConfig {
 		MaxAge:          read(f, e.StreamMaxAge, parseServerDuration),
 		MaxBytes:        read(f, e.StreamMaxBytes, parseSize),
 		DuplicateWindow: read(f, e.StreamDuplicateWindow, parseServerDuration),
+		IsImplicit:      !slices.ContainsFunc([]text{e.StreamMode, e.Stream, e.Subject, e.Table}, text.isExplicit),
 	}
 }
 

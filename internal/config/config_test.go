@@ -145,7 +145,7 @@ func TestDefaults(t *testing.T) {
 		Stream: sink.StreamConfig{Name: "EVENTS", Create: true, Subjects: "events.*.*", Replicas: 1, DuplicateWindow: 2 * time.Minute,
 			OwnName:  "SHOP_EU",
 			Own:      "OUTBOX_STREAM=SHOP_EU and OUTBOX_SUBJECT='shop_eu.{aggregate_type}.{event_type}'",
-			SystemID: "7", Slot: "outbox_relay"},
+			SystemID: "7", Slot: "outbox_relay", IsImplicit: true},
 		Message: sink.MessageConfig{Table: "events", Subject: []sink.Token{{Literal: "events"}, {Column: "aggregate_type"}, {Column: "event_type"}},
 			CloudEvents: true, IDHeader: "Nats-Msg-Id", Source: "/shop%20eu/outbox_relay", Timeline: 3, Columns: columns},
 		MaxInflight: 8192,

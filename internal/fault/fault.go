@@ -69,6 +69,8 @@ const (
 	// StreamLostRemedy is for a stream that is missing, or lacks the checkpoint's message.
 	StreamLostRemedy = "check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM; if they are right, restore the stream, " +
 		"or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
+	// NameEnvFile is for a command or a start that seems to lack the relay's variables.
+	NameEnvFile = "name the relay's env file with OUTBOX_ENV_FILE or --env-file"
 	// RestartRepeats ends the remedy for an event that waits for its stream.
 	RestartRepeats = "a restart repeats the events that have overtaken the waiting one"
 	// AwaitLockHolder is for a locked table. Ending the transaction could roll back a migration.

@@ -32,6 +32,9 @@ type Facts struct {
 	Accepted Moment `json:"accepted,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
 	Missed time.Time `json:"missed,omitzero"`
+	// IsBackfillOrdered says that `adopt --start-over` has left missed rows to the start that creates the next slot.
+	// It stays set, since every later slot replaces a lost one, too.
+	IsBackfillOrdered bool `json:"backfill_ordered,omitempty"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.
@@ -258,6 +261,11 @@ func (f *Facts) OpenLosses() []Loss {
 
 // HasMissedRows reports whether the rows of Missed are neither repaired nor accepted.
 func (f *Facts) HasMissedRows() bool { return f.isOpen(f.Missed) }
+
+// KeepsRows reports whether the last relay had OUTBOX_AFTER_PUBLISH=keep.
+func (f *Facts) KeepsRows() bool {
+	return slices.ContainsFunc(f.listLastTables(), func(t Table) bool { return t.Keeps })
+}
 
 // WantsKeptRows reports whether the last start wanted the rows that the first has left out, in a table that can't show what became of them.
 func (f *Facts) WantsKeptRows() bool {

@@ -66,3 +66,11 @@ func (r *Record) ResolveAnnouncedLoss(ctx context.Context, isReal bool, after ui
 	}
 	return r.store(ctx, Facts{IsLossAnnounced: new(false)})
 }
+
+// NoteBackfillOrdered sets Facts.IsBackfillOrdered.
+func (r *Record) NoteBackfillOrdered(ctx context.Context) error {
+	if !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{IsBackfillOrdered: true})
+}

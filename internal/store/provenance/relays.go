@@ -1,18 +1,13 @@
 package provenance
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/outbox"
 )
 
 // Relay is one that has a checkpoint in the database.
@@ -20,6 +15,18 @@ type Relay struct {
 	Slot, Stream string
 	Schema       string // of its checkpoint
 	Table        string // its first one, quoted for SQL; empty: its release didn't record that
+
+	// tables are those of its last start. Their OIDs are 0 if the database was restored since.
+	tables []Table
+}
+
+// listLastTables returns the tables of the last start. After adopt, all tables are away, and any of them may be one.
+func (f *Facts) listLastTables() []Table {
+	present := slices.DeleteFunc(slices.Clone(f.Tables), func(t Table) bool { return t.Away })
+	if len(present) == 0 {
+		return f.Tables
+	}
+	return present
 }
 
 // ListRelays looks in every schema. It is for advice, so it leaves out the checkpoints that it can't read.
@@ -30,7 +37,7 @@ func ListRelays(ctx context.Context, conn *pgx.Conn) (relays []Relay) {
 			and pg_catalog.has_schema_privilege(n.oid, 'usage') and pg_catalog.has_table_privilege(c.oid, 'select') order by 1)`, postgres.CheckpointsTable)
 	for _, schema := range schemas {
 		// Anybody can have created this table. Its values are decoded here, since a cast in SQL could run that role's code.
-		rows, _ := conn.Query(ctx, `select * from `+postgres.Quote(schema, postgres.CheckpointsTable), pgx.QueryExecModeSimpleProtocol)
+		rows, _ := conn.Query(ctx, `select *, tableoid from `+postgres.Quote(schema, postgres.CheckpointsTable), pgx.QueryExecModeSimpleProtocol)
 		for rows.Next() {
 			row, facts := map[string]string{}, Facts{}
 			for i, field := range rows.FieldDescriptions() {
@@ -41,40 +48,12 @@ func ListRelays(ctx context.Context, conn *pgx.Conn) (relays []Relay) {
 			if i := slices.IndexFunc(facts.Tables, func(t Table) bool { return !t.Away }); i >= 0 {
 				relay.Table = facts.Tables[i].Name
 			}
+			if facts.Database != row["system_identifier"]+" "+row["tableoid"] { // as in postgres.CheckpointDatabase
+				facts.forgetDatabase()
+			}
+			relay.tables = facts.listLastTables()
 			relays = append(relays, relay)
 		}
 	}
 	return relays
-}
-
-// ErrSameSlot is the cause of a fault of CheckForgottenVariables if the other relay has the configured slot.
-var ErrSameSlot = errors.New("the slot is another outbox's")
-
-// CheckForgottenVariables returns a fault if the configuration has the default outbox, which isn't installed, while a relay has
-// a checkpoint for another one.
-func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found error) {
-	if t.Schema != "public" || t.Name != "events" || t.Columns.AsIs || t.Columns.Names != nil || t.Several() {
-		return nil
-	}
-	isAbsent, _ := postgres.Value[bool](ctx, conn, `select not exists (select from pg_catalog.pg_attribute
-		where attrelid = pg_catalog.to_regclass($1) and attname = 'failed_reasons')`, t.String()) // the caller's own checks report an error
-	if !isAbsent {
-		return nil
-	}
-	for _, relay := range ListRelays(ctx, conn) {
-		f := &fault.Error{
-			What: fmt.Sprintf("this command has the default OUTBOX_TABLE, but the database has a relay's checkpoint for %s (slot %s)",
-				cmp.Or(relay.Table, "another table"), relay.Slot),
-			Remedy: "check OUTBOX_POSTGRES_URL; if you mean that relay, run it with that relay's variables, such as with --env-file; " +
-				"for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION"}
-		switch {
-		case relay.Schema == t.Schema && cmp.Or(relay.Table, t.String()) == t.String():
-		case relay.Slot == t.Slot:
-			f.Cause = ErrSameSlot
-			return f
-		case t.Slot == "outbox_relay":
-			found = f
-		}
-	}
-	return found
 }

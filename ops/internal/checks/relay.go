@@ -35,7 +35,7 @@ func passOnReport(r facts.Report, _ facts.Settings) Result {
 
 // compareVariables returns a fault if the command seems to lack the variables of the relay's stream, and otherwise nil.
 func compareVariables(ctx context.Context, f *facts.Set) *fault.Error {
-	const remedy = "run this command with the relay's variables"
+	const remedy = fault.NameEnvFile + ", or run this command with the relay's variables"
 	progress, _ := f.Progress(ctx) // other checks report a failure
 	configured := f.Settings.Sink().Stream.Name
 	switch cp := progress.Checkpoint; {

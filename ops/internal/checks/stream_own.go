@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -72,7 +73,10 @@ func judgeMissingStream(ctx context.Context, f *facts.Set) (Result, error) {
 	missing := &fault.Error{What: "stream " + owner.Name + " does not exist", Cause: sink.ErrNoStream}
 	start, _ := f.Start(ctx) // without Postgres, this counts as a first run
 	_, refusal := recovery.Decide(start)
+	forgotten := provenance.CheckForgottenMode(start.Checkpoint, owner)
 	switch cp := start.Checkpoint; {
+	case forgotten != nil:
+		return reportAs(Fault, problem.StartRefused, forgotten), nil
 	case refusal != nil && hasEventsInStream(cp) && cp.Stream != owner.Name:
 		return reportAs(Fault, problem.StreamMismatch, fault.Of(refusal)), nil
 	case hasEventsInStream(cp):

@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/errclass"
@@ -193,8 +194,12 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
 	config := c.Config.Sink(c.System).Stream
 	known := NeedsStream(cp)
-	config.Create = config.Create && !known
+	forgotten := provenance.CheckForgottenMode(cp, config)
+	config.Create = config.Create && !known && forgotten == nil
 	c.Stream, err = c.Client.OpenStream(ctx, config)
+	if forgotten != nil && errors.Is(err, sink.ErrNoStream) {
+		return forgotten
+	}
 	if cp != nil && config.Name == route.AnyStream {
 		c.Stream.Created = cp.StreamCreated
 	}

@@ -13,7 +13,6 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
-	"outbox-relay/replication"
 )
 
 // Override is an operator's decision where a start refuses, because events could be lost or repeated. It returns the steps, which say so, and
@@ -28,6 +27,13 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	found, err := ReadFacts(ctx, a.conns, new(Past))
 	if err != nil {
 		return err
+	}
+	if found.Checkpoint != nil {
+		recorded, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+		if err != nil {
+			return err
+		}
+		found.Outbox.Keep = found.Outbox.Keep || recorded.KeepsRows() // this command may lack OUTBOX_AFTER_PUBLISH
 	}
 	steps, err := override(a, ctx, found)
 	if err != nil {
@@ -92,50 +98,6 @@ func (a *Adoption) recordMissed() change {
 		}
 		return facts.NoteMissed(ctx)
 	}}
-}
-
-// StartOver is the override for a slot that is lost or can't be read, or has no checkpoint.
-func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
-	e := a.conns
-	slot, err := replication.FindSlot(ctx, e.DB.SQL, f.Outbox.Slot)
-	if err != nil {
-		return nil, err
-	}
-	if slot != nil {
-		steps = append(steps, change{fmt.Sprintf("drop slot %s with %d bytes of unread WAL: its events of outbox_emit and of deleted rows are LOST FOR GOOD, "+
-			"and so is all that another program has yet to read from it", slot.Name, slot.Lag()), func(ctx context.Context) error {
-			_, err := e.DB.SQL.Exec(ctx, `select pg_catalog.pg_drop_replication_slot($1)`, slot.Name)
-			return fault.Wrap(err, "drop slot %s", slot.Name)
-		}})
-	}
-	if f.Checkpoint == nil && slot == nil {
-		return nil, nil
-	}
-	rows := "the rows that are pending then stay unpublished until you replay them, if OUTBOX_BACKFILL stays false"
-	switch {
-	case f.Outbox.Backfill && f.Outbox.Keep:
-		rows = "it publishes ALL ROWS AGAIN, unless you set OUTBOX_BACKFILL=false"
-	case f.Outbox.Backfill:
-		rows = "it publishes every pending row, even if the stream has it already"
-	}
-	if f.Checkpoint != nil {
-		if err := a.checkStreamKept(ctx, f); err != nil {
-			return nil, err
-		}
-		if f.Outbox.Unmarked() != "" {
-			steps = append(steps, a.recordMissed())
-		}
-	}
-	return append(steps, change{"let the next start create a new slot: " + rows, func(ctx context.Context) error {
-		if f.Checkpoint == nil {
-			return nil
-		}
-		if err := recordSlotGap(ctx, e, *f.Checkpoint); err != nil {
-			return err
-		}
-		return e.DB.Store.Renew(ctx, record.Checkpoint{Phase: record.Creating, SystemID: e.System.ID, Timeline: e.System.Timeline,
-			Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last})
-	}}), nil
 }
 
 // checkStreamKept opens the checkpoint's stream, and refuses another one, or one that has lost messages. Only StreamLost records that gap.

@@ -49,6 +49,11 @@ func (o *opening) recordGaps(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if facts.IsBackfillOrdered && o.claimed.Phase == record.Creating && !e.Config.Backfill {
+		if err := facts.NoteMissed(ctx); err != nil {
+			return err
+		}
+	}
 	isReplaced := !e.Stream.Created.Equal(o.claimed.StreamCreated) && e.Stream.First > o.claimed.Sequence
 	return facts.ResolveAnnouncedLoss(ctx, isReplaced, 0)
 }

@@ -21,7 +21,8 @@ func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 		return nil
 	}
 	return &fault.Error{What: "the last relay had OUTBOX_STREAM_MODE=any and didn't stop cleanly, so own would repeat events",
-		Remedy: "start the relay with OUTBOX_STREAM_MODE=any; to change the mode, then run `outbox-relay wait`, and stop the relay with SIGTERM"}
+		Remedy: fault.NameEnvFile + ", or start the relay with OUTBOX_STREAM_MODE=any; " +
+			"to change the mode, then run `outbox-relay wait`, and stop the relay with SIGTERM"}
 }
 
 // switchMode gives a claimed checkpoint the configured mode. Its position stays, so no event is lost.

@@ -1,0 +1,65 @@
+package provenance
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+	"outbox-relay/sink"
+)
+
+// This file compares a configuration with the records of earlier relays, to find variables that were forgotten.
+
+// ErrSameSlot is the cause of a fault of CheckForgottenVariables if the other relay has the configured slot.
+var ErrSameSlot = errors.New("the slot is another outbox's")
+
+// CheckForgottenVariables returns a fault if the configuration has the default outbox, which isn't installed, while a relay has
+// a checkpoint for another one.
+func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found error) {
+	if t.Schema != "public" || t.Name != "events" || t.Columns.AsIs || t.Columns.Names != nil || t.Several() {
+		return nil
+	}
+	isAbsent, _ := postgres.Value[bool](ctx, conn, `select not exists (select from pg_catalog.pg_attribute
+		where attrelid = pg_catalog.to_regclass($1) and attname = 'failed_reasons')`, t.String()) // the caller's own checks report an error
+	if !isAbsent {
+		return nil
+	}
+	for _, relay := range ListRelays(ctx, conn) {
+		f := &fault.Error{
+			What: fmt.Sprintf("this command has the default OUTBOX_TABLE, but the database has a relay's checkpoint for %s (slot %s)",
+				cmp.Or(relay.Table, "another table"), relay.Slot),
+			Remedy: "check OUTBOX_POSTGRES_URL; if you mean that relay, " + fault.NameEnvFile +
+				"; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION"}
+		switch {
+		case relay.Schema == t.Schema && cmp.Or(relay.Table, t.String()) == t.String():
+		case relay.Slot == t.Slot:
+			f.Cause = ErrSameSlot
+			return f
+		case t.Slot == "outbox_relay":
+			found = f
+		}
+	}
+	return found
+}
+
+// CheckForgottenMode returns the fault of a start that must not create its stream, or nil. The checkpoint may be nil.
+// Any variable that shows a choice is enough to pass, since a rollback or a spare must be able to take over.
+func CheckForgottenMode(cp *record.Checkpoint, stream sink.StreamConfig) *fault.Error {
+	if cp == nil || cp.Stream != route.AnyStream || !stream.IsImplicit {
+		return nil
+	}
+	return &fault.Error{
+		What: "the relay's variables seem to be missing: the last relay had OUTBOX_STREAM_MODE=any, and a start with the defaults " +
+			"would publish to a new stream " + stream.Name + ", which no consumer reads",
+		Remedy: fault.NameEnvFile + "; only if you want that new stream, set OUTBOX_STREAM_MODE=own",
+		Cause:  sink.ErrNoStream,
+	}
+}
