@@ -88,3 +88,8 @@ func (s *Server) hidesContent(r *http.Request) (bool, error) {
 	}
 	return false, s.authorize(r)
 }
+
+// hasToken is for answers that anybody gets. Another Authorization, such as a proxy's, is no error there.
+func (s *Server) hasToken(r *http.Request) bool {
+	return r.Header.Get("Authorization") != "" && s.authorize(r) == nil
+}

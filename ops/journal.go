@@ -3,24 +3,26 @@ package ops
 import (
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
+	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 )
 
-// The page shows so much of the log, whatever happens.
+// Limits on the log entries that are kept for the status page.
 const (
 	journalEntries = 30  // the oldest is dropped first
 	journalText    = 600 // bytes of one entry, the rest is cut off
 )
 
 // Journal is a slog.Handler that keeps the last warnings and errors for the status page, and hands every
-// record on. It shows what the log shows, and so no secret, but no row's values. Safe for concurrent use.
+// record on. It shows what the log shows, and so no secret; a row's values need the token. Safe for concurrent use.
 type Journal struct {
 	next  slog.Handler   // the log itself
-	attrs string         // what WithAttrs has added, as text
+	attrs []slog.Attr    // those of WithAttrs, with their groups in their keys
 	group string         // the prefix that WithGroup gives the keys that follow, with a dot at its end
 	kept  *recent[entry] // shared by all handlers that were derived from one Journal
 }
@@ -31,11 +33,28 @@ type entry struct {
 	At     time.Time `json:"at"`     // in UTC
 	Level  string    `json:"level"`  // warn or error
 	Text   string    `json:"text"`   // the message, then a line for each attribute
+	// Count is how many equal records the entry stands for. It has the number, time and text of the latest.
+	Count int `json:"count"`
+	// First is the number of the first of them. The page replaces an earlier entry with the same First.
+	First int64 `json:"first"`
+
+	textWithValues string
+	key            string // the same for equal records
+}
+
+// mergeEntries counts an earlier entry into a new one if they are equal.
+func mergeEntries(earlier entry, latest *entry) bool {
+	if earlier.key != latest.key {
+		return false
+	}
+	latest.Count += earlier.Count
+	latest.First = earlier.First
+	return true
 }
 
 // NewJournal returns a journal that has no entries and hands on to next.
 func NewJournal(next slog.Handler) *Journal {
-	kept := &recent[entry]{limit: journalEntries, number: func(e entry) int64 { return e.Number }}
+	kept := &recent[entry]{limit: journalEntries, number: func(e entry) int64 { return e.Number }, merge: mergeEntries}
 	return &Journal{next: next, kept: kept}
 }
 
@@ -58,29 +77,47 @@ func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
 
 // keep adds the record to the entries.
 func (j *Journal) keep(r slog.Record) {
-	var text strings.Builder
-	text.WriteString(r.Message + j.attrs)
-	r.Attrs(func(a slog.Attr) bool {
-		text.WriteString(written(j.group, a))
-		return true
-	})
+	level := strings.ToLower(r.Level.String())
+	text := r.Message
+	withValues := r.Message
+	key := level + r.Message
+	for _, a := range slices.Concat(j.attrs, flattenAttrs(j.group, slices.Collect(r.Attrs))) {
+		value := invocation.AddEnvFilesToAttr(a).Value.String()
+		line := "\n" + a.Key + ": " + quote.HideValues(value)
+		text += line
+		withValues += "\n" + a.Key + ": " + value
+		if a.Key != "count" && a.Value.Kind() != slog.KindDuration { // these grow while one cause lasts
+			key += line
+		}
+	}
 	j.kept.add(func(number int64) entry {
-		return entry{Number: number, At: r.Time.UTC(), Level: strings.ToLower(r.Level.String()), Text: short(text.String())}
+		return entry{Number: number, At: r.Time.UTC(), Level: level, Text: short(text), Count: 1, First: number,
+			textWithValues: short(withValues), key: short(key)}
 	})
 }
 
-// written is an attribute as the page shows it: on a line of its own. A group becomes a prefix of its
-// attributes' keys.
-func written(group string, a slog.Attr) string {
-	value := a.Value.Resolve()
-	if value.Kind() != slog.KindGroup {
-		return "\n" + group + a.Key + ": " + quote.HideValues(value.String())
+// listAfter returns the entries with a higher number.
+func (j *Journal) listAfter(number int64, hidesValues bool) []entry {
+	entries := j.kept.after(number)
+	if !hidesValues {
+		for i, e := range entries {
+			entries[i].Text = e.textWithValues
+		}
 	}
-	var text strings.Builder
-	for _, inner := range value.Group() {
-		text.WriteString(written(group+a.Key+".", inner))
+	return entries
+}
+
+// flattenAttrs turns each group into a prefix of its attributes' keys.
+func flattenAttrs(prefix string, attrs []slog.Attr) (flat []slog.Attr) {
+	for _, a := range attrs {
+		value := a.Value.Resolve()
+		if value.Kind() == slog.KindGroup {
+			flat = append(flat, flattenAttrs(prefix+a.Key+".", value.Group())...)
+		} else {
+			flat = append(flat, slog.Attr{Key: prefix + a.Key, Value: value})
+		}
 	}
-	return text.String()
+	return flat
 }
 
 // short cuts text to journalText bytes, not within a character. What is no UTF-8 is replaced, since JSON
@@ -97,9 +134,7 @@ func short(text string) string {
 func (j *Journal) WithAttrs(attrs []slog.Attr) slog.Handler {
 	with := *j
 	with.next = j.next.WithAttrs(attrs)
-	for _, a := range attrs {
-		with.attrs += written(j.group, a)
-	}
+	with.attrs = slices.Concat(j.attrs, flattenAttrs(j.group, attrs))
 	return &with
 }
 

@@ -9,8 +9,11 @@ import (
 	"io/fs"
 	"net/http"
 	"strconv"
+	"strings"
 	"time"
 
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/problem"
 	"outbox-relay/relay"
 )
 
@@ -44,6 +47,10 @@ type pageStatus struct {
 	Problems []Problem `json:"problems"`
 	History  []point   `json:"history"` // points that the caller does not have yet, oldest first
 	Log      []entry   `json:"log"`     // entries that the caller does not have yet, oldest first
+	// Rows is the last count, which is a few seconds old while somebody looks; null: there is none yet.
+	Rows *RowsStatus `json:"rows"`
+	// Hidden says that the texts have no values of rows, since the request lacks the token.
+	Hidden bool `json:"hidden"`
 }
 
 // about is what does not change while a process runs.
@@ -114,27 +121,45 @@ func (s Serving) about() about {
 
 // status answers with the present state, and with what was added to history and log since the caller's last
 // look: the parameters history and log are the highest numbers that it has. Somebody who looks gets fresh
-// results of the checks, unless the parameter survey is "no".
+// results of the checks and counts. A command has its own, and its own env files: it sets the parameter survey to "no".
 func (s *Server) status(w http.ResponseWriter, r *http.Request) {
-	if r.URL.Query().Get("survey") != "no" {
-		s.Relay.Board().AskForSurvey()
-	}
+	hidden := !s.hasToken(r)
 	at := s.Relay.Status()
 	status := pageStatus{
 		about: s.about,
 		wal:   wal{Behind: behind(at), slot: slotOf(at)},
 		events: events{InFlight: at.InFlight.Events, InFlightSize: at.InFlight.Bytes, Unrecorded: at.Unrecorded,
 			Published: at.Totals.Published, Recorded: at.Totals.Recorded, Parked: at.Totals.Parked, BackfillLeft: at.Backfill.Left, Oldest: oldest(at),
-			Scheduled: s.scheduled.get()},
+			Scheduled: s.rows.peekScheduled()},
 		State: string(at.State), Trouble: cmp.Or(at.Stalled, at.Trouble.Why), Reason: string(at.Trouble.Reason), Stalled: at.Stalled != "", Postgres: at.Postgres, NATS: at.NATS,
 		Problems: toProblems(s.Relay.Board().List()),
 		History:  s.history.after(number(r, "history")),
-		Log:      s.Journal.kept.after(number(r, "log")),
+		Log:      s.Journal.listAfter(number(r, "log"), hidden),
+		Hidden:   hidden,
+	}
+	if !hidden {
+		status.revealValues(s.Relay.Board().ListWithValues())
+	}
+	if r.URL.Query().Get("survey") != "no" {
+		s.Relay.Board().AskForSurvey()
+		status.Rows = s.rows.count.peek()
+		status.Problems = addEnvFiles(status.Problems)
 	}
 	if at.WAL.End != 0 {
 		status.End, status.Received, status.Confirmed = at.WAL.End.String(), at.WAL.Received.String(), at.WAL.Confirmed.String()
 	}
 	writeJSON(w, http.StatusOK, status)
+}
+
+// revealValues replaces the problems, and the trouble that repeats one of them, with their whole texts.
+func (s *pageStatus) revealValues(problems []problem.Problem) {
+	s.Problems = toProblems(problems)
+	for _, p := range problems {
+		if rest, isTrouble := strings.CutPrefix(s.Trouble, quote.HideValues(p.What)); isTrouble && p.Kind.Effect == problem.BlocksAll {
+			s.Trouble = p.What + rest
+			return
+		}
+	}
 }
 
 // number reads a parameter of the URL; 0 if it is missing or no number, which asks for everything.

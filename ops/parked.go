@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -36,16 +37,19 @@ func (a Admin) readParked(ctx context.Context) (list parkedList, validFor time.D
 	a.lockLimit = postgres.CheckLockLimit
 	list.err = a.useAndRetry(ctx, outbox.CensusSettings(), func(conn *pgx.Conn) (err error) {
 		list.Failed, list.Exact, list.Rows, err = a.Table.Failures(ctx, conn, parkedListed)
-		for i, row := range list.Rows {
-			list.Rows[i].Reason = quote.HideValues(row.Reason)
-		}
 		return err
 	})
 	return list, parkedFresh
 }
 
-// listParked needs no token: it shows types, ids and reasons of failed events, and no payload.
+// listParked shows types, ids and reasons of parked events. Only the values in a reason need the token.
 func (s *Server) listParked(_ http.ResponseWriter, r *http.Request) (any, error) {
 	list := s.parked.get(r.Context())
+	if !s.hasToken(r) {
+		list.Rows = slices.Clone(list.Rows) // all requests share the cached list
+		for i, row := range list.Rows {
+			list.Rows[i].Reason = quote.HideValues(row.Reason)
+		}
+	}
 	return list, list.err
 }

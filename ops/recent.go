@@ -1,6 +1,9 @@
 package ops
 
-import "sync"
+import (
+	"slices"
+	"sync"
+)
 
 // recent keeps the last entries of a series, at most limit. Safe for concurrent use.
 type recent[T any] struct {
@@ -8,6 +11,8 @@ type recent[T any] struct {
 	// number returns the number of an entry, by which a page asks for those that it does not have yet. Each
 	// entry must have a higher one than those before it.
 	number func(T) int64
+	// merge reports whether a new entry replaces an earlier one, and may change the new one. It may be nil.
+	merge func(earlier T, latest *T) bool
 
 	mu      sync.Mutex
 	entries []T   // oldest first
@@ -20,10 +25,14 @@ func (r *recent[T]) add(entry func(added int64) T) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.added++
+	latest := entry(r.added)
+	if r.merge != nil {
+		r.entries = slices.DeleteFunc(r.entries, func(earlier T) bool { return r.merge(earlier, &latest) })
+	}
 	if len(r.entries) == r.limit {
 		r.entries = append(r.entries[:0], r.entries[1:]...)
 	}
-	r.entries = append(r.entries, entry(r.added))
+	r.entries = append(r.entries, latest)
 }
 
 // after returns the entries with a higher number, oldest first. The result is never nil, so that its JSON

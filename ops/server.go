@@ -57,7 +57,7 @@ type Server struct {
 	parked    *cache[parkedList]
 	latest    *cache[latest]
 	consumers *consumerWatch
-	scheduled *scheduledWatch
+	rows      *rowsWatch
 	searching sync.Mutex // held during a search
 }
 
@@ -66,7 +66,7 @@ func NewServer(what Serving) *Server {
 	what.Admin.streams = newCache(what.Admin.readRoutes)
 	return &Server{Serving: what, about: what.about(), history: newHistory(),
 		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
-		consumers: newConsumerWatch(what.Admin, what.Relay), scheduled: newScheduledWatch(what.Admin)}
+		consumers: newConsumerWatch(what.Admin, what.Relay), rows: newRowsWatch(what.Admin)}
 }
 
 // Run serves on the listener until ctx ends. It returns when all requests have been answered, or after 2 s,
@@ -93,7 +93,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	var observer sync.WaitGroup
 	observer.Go(func() { observe(observing, s.Relay, s.history) })
 	observer.Go(func() { s.consumers.list.run(observing) })
-	observer.Go(func() { s.scheduled.count.run(observing) })
+	observer.Go(func() { s.rows.count.run(observing) })
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
@@ -108,7 +108,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 func (s *Server) routes() http.Handler {
 	mux := http.NewServeMux()
 	watches := prometheus.NewRegistry()
-	watches.MustRegister(s.consumers, s.scheduled)
+	watches.MustRegister(s.consumers, s.rows)
 	mux.Handle("GET /metrics", promhttp.HandlerFor(prometheus.Gatherers{s.Gatherer, watches}, promhttp.HandlerOpts{}))
 	mux.HandleFunc("GET /healthz", s.healthz)
 	mux.HandleFunc("GET /readyz", s.readyz)

@@ -256,6 +256,17 @@ function showState(s, last) {
   document.title = `${trouble ? trouble[1] : said[s.state]} · outbox-relay`;
 }
 
+// showCounts says how many events wait. A dash stands for a number that isn't known.
+function showCounts(s) {
+  const rows = s.rows ?? {};
+  const hedged = (n, isExact, hedge) => (Number.isFinite(n) ? `${isExact || n === 0 ? "" : hedge}${count(n)}` : "–");
+  // No row shows that an event of outbox_emit waits, or any event with keep. The relay knows those that it has sent.
+  const knowsMore = s.in_flight > (rows.pending ?? 0) || s.after_publish === "keep" && document.body.dataset.state === "well";
+  $("pending").textContent = knowsMore ? hedged(s.in_flight, false, "at least ") : hedged(rows.pending, rows.exact, "about ");
+  $("scheduled").textContent = hedged(s.scheduled, rows.exact, "about ");
+  $("parked-count").textContent = hedged(rows.failed, rows.failed_exact, "at least ");
+}
+
 // markCommands returns the parts of a text, with those between backquotes as code.
 const markCommands = (text) => text.split("`").map((part, i) => (i % 2 ? build("code", "", part) : part));
 
@@ -286,7 +297,6 @@ function showPipeline(s) {
   $("slot-note").textContent = s.wal_held === null ? "not known" : `of WAL held, ${s.wal_status}${s.wal_safe === null ? "" : `\nsafe for another ${size(s.wal_safe)}`}`;
   $("window-value").textContent = count(s.in_flight);
   $("window-note").textContent = `in flight\noldest event: ${s.oldest === null ? "–" : span(s.oldest)}`;
-  show("scheduled", s.scheduled ? `Scheduled for later: ${count(s.scheduled)}` : "");
   $("stream-value").textContent = count(s.published);
   $("recorder-value").textContent = count(s.unrecorded);
   $("recorder-fill").style.width = `${(100 * s.unrecorded) / s.recordable}%`;
@@ -308,7 +318,10 @@ function setTime(e, text) {
 
 function showLog(entries) {
   for (const entry of entries) {
+    $("log").querySelector(`[data-first="${entry.first}"]`)?.remove();
     const row = $("log-row").content.cloneNode(true);
+    row.querySelector("li").dataset.first = entry.first;
+    row.querySelector(".times").textContent = entry.count > 1 ? `· logged ${count(entry.count)} times` : "";
     const kind = row.querySelector(".kind");
     kind.textContent = entry.level === "warn" ? "warning" : entry.level;
     kind.className = `kind ${entry.level}`;
@@ -331,7 +344,7 @@ function showParked(list, canRetry) {
     const item = rows.get(row.id) ?? addParked(row);
     item.querySelector(".kind").textContent = `${row.aggregate_type} ${row.event_type}`;
     setTime(item.querySelector("time"), row.failed_at);
-    item.querySelector(".attempts").textContent = row.failed_attempts > 1 ? `failed ${count(row.failed_attempts)} times` : "";
+    item.querySelector(".attempts").textContent = row.failed_attempts > 1 ? `parked ${count(row.failed_attempts)} times` : "";
     item.querySelector(".reason").textContent = row.reason;
     item.querySelector("button").hidden = !canRetry;
     const there = $("parked").children[place];
@@ -543,6 +556,7 @@ $("latest-reveal").addEventListener("click", () => askToken(lookLatest, ""));
 // Looking
 
 let points = [], logged = 0, canRetry = false, server = "", answered = 0;
+let hidesValues = true;
 
 async function ask(path, headers = {}) {
   const answer = await fetch(path, { cache: "no-store", credentials: "omit", headers, signal: AbortSignal.timeout(10000) });
@@ -552,21 +566,28 @@ async function ask(path, headers = {}) {
 }
 
 async function look() {
-  const s = await ask(`/api/status?history=${points.at(-1)?.at ?? 0}&log=${logged}`);
+  const s = await ask(`/api/status?history=${points.at(-1)?.at ?? 0}&log=${logged}`, tokenHeaders());
   if (s.started !== server) { // another process: what it has is asked for from the beginning
     const first = server === "";
     [server, points, logged] = [s.started, [], 0];
     $("log").replaceChildren();
     if (!first) return look();
   }
+  if (s.hidden !== hidesValues) { // the token changes the texts of the log
+    hidesValues = s.hidden;
+    logged = 0;
+    return look();
+  }
   points = [...points, ...s.history].slice(-keep);
   logged = s.log.at(-1)?.number ?? logged;
   canRetry = s.can_retry;
   answered = Date.now();
   showState(s, points.at(-1));
+  showCounts(s);
   showProblems(s);
   showPipeline(s);
   showLog(s.log);
+  $("reasons-reveal").hidden = !canRetry || !s.hidden || !document.querySelector("main").textContent.includes('"…"');
   drawAll();
 }
 
@@ -576,12 +597,22 @@ function drawAll() {
 
 async function lookParked() {
   try {
-    showParked(await ask("/api/parked"), canRetry);
+    showParked(await ask("/api/parked", tokenHeaders()), canRetry);
   } catch (error) {
     $("parked-note").textContent = `Postgres can't be asked: ${error.message}`;
     $("parked-note").hidden = false;
   }
 }
+
+// revealReasons tries the token on a route that refuses a wrong one. The state and the parked events ignore it.
+async function revealReasons() {
+  const refusal = await ask("/api/latest", tokenHeaders()).catch((error) => error);
+  if (refusal.cause !== 401) return lookParked();
+  sessionStorage.removeItem(tokenKey);
+  askToken(revealReasons, refusal.message);
+}
+
+$("reasons-reveal").addEventListener("click", () => askToken(revealReasons, ""));
 
 function lost() {
   document.body.dataset.state = "bad";

@@ -1,0 +1,72 @@
+package ops
+
+import (
+	"context"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/ops/internal/facts"
+)
+
+// rowsWatch keeps the numbers of rows for the page and the metrics, as consumerWatch keeps its list. It
+// counts as status does, so its cost doesn't grow with the table. Safe for concurrent use.
+type rowsWatch struct {
+	hasDueColumn bool
+	count        *cache[*RowsStatus] // its value is nil before the first count
+}
+
+func newRowsWatch(admin Admin) *rowsWatch {
+	read := func(ctx context.Context) (*RowsStatus, time.Duration) {
+		began := time.Now()
+		rows := admin.countRows(ctx)
+		return rows, restAfter(began, minSurveyPause)
+	}
+	return &rowsWatch{hasDueColumn: admin.Table.Columns.DueAt != "", count: newCache(read)}
+}
+
+// countRows returns only an error's text if the rows can't be counted.
+func (a Admin) countRows(ctx context.Context) *RowsStatus {
+	if a.Postgres == nil { // Serving doesn't require an Admin
+		return &RowsStatus{Error: new("the page has no connection to Postgres")}
+	}
+	var status Status
+	err := a.inspect(ctx, surveySettings(), func(f *facts.Set) error {
+		progress, err := f.Progress(ctx)
+		if err != nil {
+			return err
+		}
+		status.At = progress.At
+		return status.readRows(ctx, f)
+	})
+	if err != nil {
+		return &RowsStatus{Error: new(quote.HideValues(err.Error()))}
+	}
+	return &status.Rows
+}
+
+// peekScheduled returns the last count of the scheduled rows, or nil, and asks for the next one.
+func (w *rowsWatch) peekScheduled() *int64 {
+	if !w.hasDueColumn {
+		return new(int64)
+	}
+	if rows := w.count.peek(); rows != nil {
+		return rows.Scheduled
+	}
+	return nil
+}
+
+var rowsScheduled = prometheus.NewDesc("outbox_relay_rows_scheduled", "Rows that are not due yet; an estimate for a large table.", nil, nil)
+
+// Describe implements prometheus.Collector.
+func (w *rowsWatch) Describe(descriptions chan<- *prometheus.Desc) {
+	descriptions <- rowsScheduled
+}
+
+// Collect implements prometheus.Collector.
+func (w *rowsWatch) Collect(metrics chan<- prometheus.Metric) {
+	if n := w.peekScheduled(); n != nil {
+		metrics <- prometheus.MustNewConstMetric(rowsScheduled, prometheus.GaugeValue, float64(*n))
+	}
+}
