@@ -22,10 +22,11 @@ var adoptDecisions = []struct{ flag, usage string }{
 func newAdoptCommand(std streams) *cobra.Command {
 	adopt := ops.Adopt{In: std.in, Out: std.out, Err: std.err}
 	cmd := &cobra.Command{
-		Use:   "adopt",
-		Short: "continue in the existing stream after a move",
-		Long:  "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.\nIt says what it will do, and asks.",
-		Args:  rejectArguments,
+		Use:     "adopt",
+		Short:   "continue in the existing stream after a move",
+		Long:    "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.\nIt says what it will do, and asks.",
+		Example: "outbox-relay adopt --dry-run\noutbox-relay adopt --stream-lost --dry-run",
+		Args:    rejectArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			for _, decision := range adoptDecisions {
 				switch isSet, _ := cmd.Flags().GetBool(decision.flag); {

@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -124,6 +125,18 @@ func TestParkTellsFlagsFromItsReason(t *testing.T) {
 		}
 		if got := fmt.Sprint(park.Flags().Args(), park.Flag("env-file").Value, park.Flag("gone").Value); got != want || err != nil {
 			t.Errorf("%s gives %s: %v", line, got, err)
+		}
+	}
+}
+
+// TestAdvisedCommandsAreAccepted runs the examples through the parser.
+func TestEachHelpEndsWithExamples(t *testing.T) {
+	for _, name := range listCommandNames(newRootCommand(Build{}, streams{})) {
+		ending := regexp.MustCompile(`\nExamples:\n(  .*outbox-relay ` + name + `.*\n){1,2}$`)
+		for _, help := range []string{captureOutput(t, "help", name), captureOutput(t, name, "--help")} {
+			if !ending.MatchString(help) {
+				t.Errorf("the help of %s is\n%s", name, help)
+			}
 		}
 	}
 }

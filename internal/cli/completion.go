@@ -11,8 +11,9 @@ import (
 // package bash-completion, or a zsh that has run compinit.
 func newCompletionCommand(std streams) *cobra.Command {
 	return &cobra.Command{
-		Use:   "completion SHELL",
-		Short: "print the completions for bash, zsh or fish",
+		Use:     "completion SHELL",
+		Short:   "print the completions for bash, zsh or fish",
+		Example: "outbox-relay completion fish | source\nsource <(outbox-relay completion bash)",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch strings.Join(args, " ") {
 			case "bash":

@@ -26,10 +26,11 @@ import (
 func newDevCommand(build Build, std streams) *cobra.Command {
 	var asJSON, yes bool
 	cmd := &cobra.Command{
-		Use:   "dev",
-		Short: "for development and tests: migrate, relay and print each event",
-		Long:  "It continues after tables, database or stream were reset, and leaves no slot behind.\nIt refuses a database or a stream that `outbox-relay run` has used.",
-		Args:  rejectArguments,
+		Use:     "dev",
+		Short:   "for development and tests: migrate, relay and print each event",
+		Long:    "It continues after tables, database or stream were reset, and leaves no slot behind.\nIt refuses a database or a stream that `outbox-relay run` has used.",
+		Example: "OUTBOX_POSTGRES_URL=postgres://localhost/app outbox-relay dev\noutbox-relay dev --json > events.jsonl",
+		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			cfg, err := loadConfig(std.err, false)
 			if err != nil {

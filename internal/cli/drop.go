@@ -11,8 +11,9 @@ import (
 func newDropCommand(std streams) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use:   "drop SLOT",
-		Short: "remove a relay for good: slot, publication and checkpoint",
+		Use:     "drop SLOT",
+		Short:   "remove a relay for good: slot, publication and checkpoint",
+		Example: "outbox-relay drop retired_slot --env-file retired.env",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// The configuration names the slot, too. The argument confirms which relay is meant.
 			if len(args) != 1 {

@@ -13,8 +13,9 @@ import (
 func newHelpCommand(build Build, std streams) *cobra.Command {
 	var asManual bool
 	cmd := &cobra.Command{
-		Use:   "help [COMMAND]",
-		Short: "show a command's flags; `help variables` shows the configuration",
+		Use:     "help [COMMAND]",
+		Short:   "show a command's flags; `help variables` shows the configuration",
+		Example: "outbox-relay help replay\noutbox-relay help variables",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			root := cmd.Root()
 			if asManual {
@@ -51,7 +52,18 @@ func formatOverview(root *cobra.Command) string {
 
 // formatCommandHelp returns the help of one command.
 func formatCommandHelp(cmd *cobra.Command) string {
-	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help variables\n"
+	return formatCommands(cmd) + "\nExit codes: " + exitCodesHelp + "For configuration variables, see: outbox-relay help variables\n" +
+		"\nExamples:\n" + formatExamples(cmd)
+}
+
+func formatExamples(commands ...*cobra.Command) string {
+	var b strings.Builder
+	for _, cmd := range commands {
+		for example := range strings.SplitSeq(cmd.Example, "\n") {
+			fmt.Fprintf(&b, "  %s\n", example)
+		}
+	}
+	return b.String()
 }
 
 // formatCommands lists commands and their flags in two columns.
@@ -96,5 +108,6 @@ func formatManual(root *cobra.Command, build Build) string {
 		".SH NAME\noutbox\\-relay \\- " + escape(root.Short) +
 		"\n.SH COMMANDS\n.nf\n" + escape(formatCommands(root.Commands()...)) +
 		".fi\n.SH ENVIRONMENT\n.nf\n" + escape(config.Usage()) +
+		".fi\n.SH EXAMPLES\n.nf\n" + escape(formatExamples(root.Commands()...)) +
 		".fi\n.SH EXIT STATUS\n" + exitCodesHelp
 }

@@ -26,10 +26,11 @@ import (
 func newInitCommand(std streams) *cobra.Command {
 	user := &initUser{std: std, answers: bufio.NewScanner(std.in)}
 	cmd := &cobra.Command{
-		Use:   "init",
-		Short: "find your outbox table, and print the variables for it",
-		Long:  "It only reads. With OUTBOX_NATS_URL, it finds the variables that give your poller's messages.",
-		Args:  rejectArguments,
+		Use:     "init",
+		Short:   "find your outbox table, and print the variables for it",
+		Long:    "It only reads. With OUTBOX_NATS_URL, it finds the variables that give your poller's messages.",
+		Example: "outbox-relay init > outbox.env\noutbox-relay init --table billing.outbox --yes > outbox.env",
+		Args:    rejectArguments,
 		// It changes nothing, so a signal may end the process, even in the middle of a question.
 		RunE: func(cmd *cobra.Command, _ []string) error { return proposeConfig(cmd.Context(), user, std) },
 	}

@@ -24,9 +24,10 @@ func newMigrateCommand(std streams) *cobra.Command {
 	var printOnly, partitioned bool
 	var roles outbox.Roles
 	cmd := &cobra.Command{
-		Use:   "migrate",
-		Short: "create or update the outbox and the relay's tables",
-		Args:  rejectArguments,
+		Use:     "migrate",
+		Short:   "create or update the outbox and the relay's tables",
+		Example: "outbox-relay migrate --grant-relay relay --grant-writer app\noutbox-relay migrate --print > outbox.sql",
+		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			cfg, err := loadConfig(std.err, printOnly)
 			if err != nil {

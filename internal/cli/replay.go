@@ -14,9 +14,10 @@ func newReplayCommand(std streams) *cobra.Command {
 	var replay ops.Replay
 	var times timeRange
 	cmd := &cobra.Command{
-		Use:   "replay",
-		Short: "republish rows that are still in the table",
-		Args:  rejectArguments,
+		Use:     "replay",
+		Short:   "republish rows that are still in the table",
+		Example: "outbox-relay replay --id 1042\noutbox-relay replay --from 2h --event-type placed --dry-run",
+		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				replay.From, replay.To = times.resolve(cfg.Relay.Table.Columns.Zone, std.err)

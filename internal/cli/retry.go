@@ -11,8 +11,9 @@ import (
 func newRetryCommand(std streams) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
-		Use:   "retry ID…",
-		Short: "retry parked events, after you fix the cause",
+		Use:     "retry ID…",
+		Short:   "retry parked events, after you fix the cause",
+		Example: "outbox-relay retry 1042 1043\noutbox-relay retry --all",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			// A script whose list of ids is empty must not retry every row.
 			if all == (len(ids) > 0) {

@@ -22,9 +22,10 @@ import (
 
 func newRunCommand(build Build, std streams) *cobra.Command {
 	return &cobra.Command{
-		Use:   "run",
-		Short: "relay until SIGTERM or SIGINT; this is the default command",
-		Args:  rejectArguments,
+		Use:     "run",
+		Short:   "relay until SIGTERM or SIGINT; this is the default command",
+		Example: "OUTBOX_POSTGRES_URL=postgres://relay@db/app outbox-relay run\nOUTBOX_ENV_FILE=outbox.env outbox-relay run",
+		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runRelay(build, std)
 		},

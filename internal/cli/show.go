@@ -12,8 +12,9 @@ import (
 func newShowCommand(std streams) *cobra.Command {
 	var show ops.Show
 	cmd := &cobra.Command{
-		Use:   "show ID",
-		Short: "show an event's row, its message, and how far each consumer is",
+		Use:     "show ID",
+		Short:   "show an event's row, its message, and how far each consumer is",
+		Example: "outbox-relay show 1042\noutbox-relay show --aggregate-id order-17",
 		RunE: func(cmd *cobra.Command, ids []string) error {
 			if len(ids) == 1 {
 				show.ID = ids[0]

@@ -14,10 +14,11 @@ func newVerifyCommand(std streams) *cobra.Command {
 	var verify ops.Verify
 	var times timeRange
 	cmd := &cobra.Command{
-		Use:   "verify",
-		Short: "compare the rows with the stream",
-		Long:  "The exit code is 1 if it finds a fault.",
-		Args:  rejectArguments,
+		Use:     "verify",
+		Short:   "compare the rows with the stream",
+		Long:    "The exit code is 1 if it finds a fault.",
+		Example: "outbox-relay verify --from 24h\noutbox-relay verify --repair --dry-run",
+		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {
 			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				collectGarbageRarely()

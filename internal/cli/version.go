@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"runtime"
 	"runtime/debug"
+	"slices"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
@@ -14,8 +15,12 @@ func newVersionCommand(build Build, std streams) *cobra.Command {
 	return &cobra.Command{
 		Use:                "version",
 		Short:              "show version, commit and Go version",
-		DisableFlagParsing: true, // it ignores all arguments
-		RunE: func(*cobra.Command, []string) error {
+		Example:            "outbox-relay version",
+		DisableFlagParsing: true, // it ignores all arguments but --help
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if slices.ContainsFunc(args, isHelpFlag) {
+				return cmd.Help()
+			}
 			return std.printResult(fmt.Sprintf("outbox-relay %s\ncommit %s\n%s %s/%s\n",
 				build.Version, build.Commit, runtime.Version(), runtime.GOOS, runtime.GOARCH))
 		},
