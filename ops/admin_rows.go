@@ -39,11 +39,11 @@ func (a Admin) RetryRows(ctx context.Context, ids []string) error {
 			case !there:
 				printLine(a.Err, "%s: there is no such row", id)
 			case row.Status != "failed":
-				printLine(a.Err, "%s is %s, not failed", id, quote.Cut(row.Status))
+				printLine(a.Err, "%s is %s, not parked", id, quote.Cut(row.Status))
 			}
 		}
 		if n == 0 {
-			return errors.New("no row was retried: none of them has failed")
+			return errors.New("no row was retried: none of them is parked")
 		}
 		a.tellRetried(n)
 		return nil
@@ -125,12 +125,14 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 			return err
 		case done == checkpoint.NoRow:
 			return fmt.Errorf("there is no row %s: correct the id; if a relay halted before an event whose row was deleted, pass --gone", quote.Line(id))
+		case done == checkpoint.NotPending && status == "failed":
+			return fmt.Errorf("%s is parked already: only a pending event can be parked", quote.Line(id))
 		case done == checkpoint.NotPending:
 			return fmt.Errorf("%s is %s already: only a pending event can be parked", quote.Line(id), quote.Line(quote.Cut(status)))
 		case done == checkpoint.ParkedGone:
-			printLine(a.Out, "%s has no row: the event is recorded as failed for slot %s", id, a.Table.Slot)
+			printLine(a.Out, "%s has no row: the event is recorded as parked for slot %s", id, a.Table.Slot)
 		default:
-			printLine(a.Out, "%s is now marked as failed: %s", id, text)
+			printLine(a.Out, "%s is now parked: %s", id, text)
 		}
 		if a.Table.Mode == outbox.Keep {
 			fmt.Fprintln(a.Err, "With OUTBOX_AFTER_PUBLISH=keep a row reads pending whether it is published or not: make sure that this one was not.")

@@ -304,7 +304,7 @@ func TestStatus(t *testing.T) {
 	if strings.Contains(out, "remove the relay") {
 		t.Errorf("it advises to drop a slot that was used a moment ago:\n%s", out)
 	}
-	d.says(out, "! no relay reads from the slot", "start a relay: `outbox-relay run`", "! 1 row is failed", "outbox-relay retry --all",
+	d.says(out, "! no relay reads from the slot", "start a relay: `outbox-relay run`", "! 1 row is parked", "outbox-relay retry --all",
 		"replay again: 1 of 3 rows done", ids[1], "too large", "1 row of parked events", "1 row is locked")
 	for line := range strings.Lines(out) {
 		if len([]rune(strings.TrimSuffix(line, "\n"))) > 80 {
@@ -358,7 +358,7 @@ func TestRetry(t *testing.T) {
 	if code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	d.says(out, "2 rows are pending again", "event_of_nobody: there is no such row", ids[4]+" is pending, not failed")
+	d.says(out, "2 rows are pending again", "event_of_nobody: there is no such row", ids[4]+" is pending, not parked")
 	asked := d.requests()
 	if len(asked) != 1 || len(asked[0].Retry) != 2 || asked[0].Retry[0].ID != ids[0] || asked[0].Retry[1].ID != ids[2] || asked[0].Retry[0].Attempt != 1 {
 		t.Errorf("asked for %+v", asked)
@@ -389,7 +389,7 @@ func TestPark(t *testing.T) {
 	if code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	d.says(out, ids[0]+" is now marked as failed: parked by hand: the customer knows")
+	d.says(out, ids[0]+" is now parked: parked by hand: the customer knows")
 	if got := ask[string](d, `select concat_ws(' ', status, failed_attempts, failed_reasons, failed_at is not null) from events where id = $1`, ids[0]); got != `failed 1 {"parked by hand: the customer knows"} t` {
 		t.Errorf("the row reads %s", got)
 	}
@@ -459,7 +459,7 @@ func TestReplayChooses(t *testing.T) {
 		}
 	}
 	d.must(d.admin.Replay(t.Context(), ops.Replay{Selection: outbox.Selection{IDs: []string{"event_x", failed[0]}}, DryRun: true}))
-	d.says(d.err.take(), "event_x: there is no such row", failed[0]+" has failed: `outbox-relay retry "+failed[0]+"`")
+	d.says(d.err.take(), "event_x: there is no such row", failed[0]+" is parked: `outbox-relay retry "+failed[0]+"`")
 
 	for _, args := range [][]string{{}, {"--dry-run"}, {"--all", "--event-type", "x"}, {"--from", "yesterday"}, {"--run", "a b", "--all"},
 		{"--from", "2020-01-02", "--to", "2020-01-01"}, {"order"}} {

@@ -110,7 +110,7 @@ func TestStatusOfFailedRowsBehindRetriedOnes(t *testing.T) {
 		select i, 'order', 'placed', '{}', case when i <= 3 then 'failed' else 'published' end, now(), now() - interval '7 d' + interval '1 s' * i, 1, '{"too large"}', 1
 		from generate_series(1, 10003) i`)
 	d.must(d.admin.Status(t.Context(), false))
-	d.says(d.out.take(), "at least 3 rows are failed")
+	d.says(d.out.take(), "at least 3 rows are parked")
 }
 
 // wait doesn't end because somebody else has made the slot, as Patroni does for permanent slots: the relay has published

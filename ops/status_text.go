@@ -182,7 +182,7 @@ func (s *Status) rowsText(r *report) {
 	about("scheduled", rows.Scheduled)
 	about("published", rows.Published)
 	about("kept", rows.Kept)
-	count("failed", rows.Failed, rows.FailedExact, "at least about ")
+	count("parked", rows.Failed, rows.FailedExact, "at least about ")
 	if rows.Exact {
 		return
 	}
@@ -190,7 +190,7 @@ func (s *Status) rowsText(r *report) {
 	if rows.PendingInNewest != nil {
 		among = fmt.Sprintf(" (%s pending)", figure.Grouped(*rows.PendingInNewest))
 	}
-	r.line("", "exact for the newest %s rows%s and for failed ones; of older rows, one page in %s was read",
+	r.line("", "exact for the newest %s rows%s and for parked ones; of older rows, one page in %s was read",
 		figure.Grouped(rows.CountedNewest), among, figure.Grouped(rows.SampledEachPages))
 }
 
@@ -219,7 +219,7 @@ func (s *Status) batchText(r *report) {
 
 // failuresText lists the newest failed rows, each with its last reason.
 func (s *Status) failuresText(r *report) {
-	label := "failures"
+	label := "parked id"
 	for _, f := range s.Failures {
 		times := ""
 		if f.Attempts > 1 {

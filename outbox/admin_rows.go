@@ -16,7 +16,7 @@ func (t Table) RetryAll(ctx context.Context, conn *pgx.Conn) (retried int64, err
 		n, err := m.retryParked(ctx, conn)
 		retried += n
 		if err != nil {
-			return retried, fmt.Errorf("retry all failed rows of %s: %w", m, err)
+			return retried, fmt.Errorf("retry all parked rows of %s: %w", m, err)
 		}
 	}
 	return retried, nil

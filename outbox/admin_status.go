@@ -159,7 +159,7 @@ func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (fail
 	var looked int
 	err = conn.QueryRow(ctx, `select count(*) filter (where status = 'failed'), count(*)`+seen, CensusFailed).Scan(&failed, &looked)
 	if err != nil {
-		return 0, false, nil, fmt.Errorf("count the failed rows of %s: %w", t, err)
+		return 0, false, nil, fmt.Errorf("count the parked rows of %s: %w", t, err)
 	}
 	newest, err = shown(func(text func(string) string) ([]FailedRow, error) {
 		// One character more than is shown leaves it to Cut to mark the end.
@@ -172,5 +172,5 @@ func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (fail
 	for i, row := range newest {
 		newest[i].AggregateType, newest[i].EventType, newest[i].Reason = quote.Cut(row.AggregateType), quote.Cut(row.EventType), quote.CutReason(row.Reason)
 	}
-	return failed, looked < CensusFailed, newest, fault.Wrap(err, "list the failed rows of %s", t)
+	return failed, looked < CensusFailed, newest, fault.Wrap(err, "list the parked rows of %s", t)
 }

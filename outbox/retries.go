@@ -43,7 +43,7 @@ func (r Retries) Due(ctx context.Context, conn *pgx.Conn, t Table, after Failure
 			and f.id <> all (coalesce(@except::text[], '{}'))
 		order by f.failed_at, %s limit %d%s`, m.WithFailures(), m.State(), behind, t.order(), limit, m.Lock("pending", "skip locked")), args)
 	due, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Failure])
-	return due, fault.Wrap(err, "look for failed rows of %s", t)
+	return due, fault.Wrap(err, "look for parked rows of %s", t)
 }
 
 // Retry sets failed rows back to pending and asks the relay to publish them, at most 1000 at once. It
@@ -53,7 +53,7 @@ func (t Table) Retry(ctx context.Context, conn *pgx.Conn, ids []string) (retried
 		n, err := part.Table.retryRows(ctx, conn, part.IDs)
 		retried += n
 		if err != nil {
-			return retried, fmt.Errorf("retry failed rows of %s: %w", part.Table, err)
+			return retried, fmt.Errorf("retry parked rows of %s: %w", part.Table, err)
 		}
 	}
 	return retried, nil

@@ -202,7 +202,7 @@ func TestNullColumns(t *testing.T) {
 	g.expect(0, "", "migrate --grant-relay "+g.role+" --grant-writer "+g.role, g.asOwner())
 	g.exec(`set role ` + g.role + `; insert into box (id, meta) values (default, null), (7, ` + badHeaders + `); reset role`)
 	g.streaming()
-	g.expect(0, "1 row is failed", "status")
+	g.expect(0, "1 row is parked", "status")
 	g.exec(`update box set meta = null`)
 	g.expect(0, "", "retry 7")
 	g.expect(0, "", "replay --all --run r --yes")

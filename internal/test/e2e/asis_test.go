@@ -139,7 +139,7 @@ func (s shape) testLifeCycle(g guest) {
 	want := s.insertRows(g, 1, 12, "null")
 	g.migrate()
 	byHand := s.insertRows(g, 20, 20, "null")
-	g.expect(0, "marked as failed", "park "+byHand[0])
+	g.expect(0, "parked", "park "+byHand[0])
 	r := g.streaming()
 	parked := s.insertRows(g, 21, 22, badHeaders)
 	want = append(want, s.insertRows(g, 13, 15, "null")...)
@@ -148,7 +148,7 @@ func (s shape) testLifeCycle(g guest) {
 	}
 	g.awaitRows(3, "outbox_relay.outbox_relay_failures")
 	g.awaitRows(3, "box where n >= 20 and "+s.failed)
-	g.expect(0, "3 rows are failed", "status")
+	g.expect(0, "3 rows are parked", "status")
 	g.expect(0, "", "doctor")
 
 	r.Terminate()

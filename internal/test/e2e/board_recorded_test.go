@@ -154,7 +154,7 @@ var recordedCases = []boardCase{
 	{name: "lost messages without rows", kinds: openGap, says: "their rows are deleted", edits: edits{loseMessages, deleteRows}},
 	{name: "missed rows", kinds: openGap, says: "replay --from", edits: edits{keepRows, func(w *world) { w.Record.Missed = w.Progress.At }}},
 	{name: "no repair finds emitted events", kinds: openGap, says: "from 2026-01-02 02:04:05.*to 2026-01-02 03:04:06", edits: edits{loseEmittedEvents, repairGaps}},
-	{name: "many parked rows", kinds: kinds{problem.Parked}, says: "at least 12,000 rows are failed.*outbox-relay retry",
+	{name: "many parked rows", kinds: kinds{problem.Parked}, says: "at least 12,000 rows are parked.*outbox-relay retry",
 		edits: edits{func(w *world) { w.Parked.Count = 12_000 }}},
 	{name: "parked without rows", kinds: kinds{problem.ParkedWithoutRow}, says: "2 rows of parked events.*delete", edits: edits{func(w *world) { w.Progress.Kept = 2 }}},
 	{name: "locked row", kinds: kinds{problem.RowsLocked}, says: "1 row is locked.*end the transactions",

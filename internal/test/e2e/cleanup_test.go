@@ -50,7 +50,7 @@ func TestDeletedParkedRowIsReported(t *testing.T) {
 			g.exec(`delete from box where id = 1`)
 			remedy := g.remedyFor(lostReport)
 			g.exec(remedy[strings.Index(remedy, "DELETE FROM"):])
-			if out := g.expect(0, "1 row is failed", "status --json"); strings.Contains(out, lostReport) {
+			if out := g.expect(0, "1 row is parked", "status --json"); strings.Contains(out, lostReport) {
 				t.Errorf("the report stays:\n%s", out)
 			}
 		})

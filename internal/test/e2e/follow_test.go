@@ -318,7 +318,7 @@ func TestParkedRowIsPublishedOnceCorrected(t *testing.T) {
 		f.run(`insert into {} (id, payload) values (1, repeat('x', 2000000))`)
 		f.run(`insert into {} (id, payload, due) values (2, 'swept', now() + '2.5 s')`)
 		f.requirePayloads("swept")
-		f.expect(0, "1 row is failed", "status")
+		f.expect(0, "1 row is parked", "status")
 		f.upsert(1, "corrected")
 		f.requirePayloads("swept", "corrected")
 		testenv.Eventually(f, "no problem", func() bool { return strings.Contains(f.expect(0, "", "status"), "Nothing is wrong") })

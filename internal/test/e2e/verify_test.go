@@ -234,7 +234,7 @@ func TestVerifySeveralTables(t *testing.T) {
 	for _, seen := range []string{replayed.id, replayed.Header.Get("ce-id")} {
 		requireWords(t, b.runToEnd(0, "replay", "--dry-run", "--id", seen), " 1  in all")
 		requireWords(t, b.runToEnd(0, "show", seen), "sequence 5 of")
-		requireWords(t, b.runToEnd(1, "retry", seen), "is published, not failed")
+		requireWords(t, b.runToEnd(1, "retry", seen), "is published, not parked")
 		requireWords(t, b.runToEnd(1, "park", seen), "is published already")
 	}
 	requireWords(t, b.runToEnd(1, "replay", "--id", "nobody's"), "there is no such row")

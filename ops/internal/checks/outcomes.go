@@ -38,7 +38,7 @@ func judgeParked(ctx context.Context, f *facts.Set) (Result, error) {
 	if parked.Count == 0 {
 		return report(), err
 	}
-	found := &fault.Error{What: figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Count) + " failed", Shell: "outbox-relay retry --all"}
+	found := &fault.Error{What: figure.AtLeast(parked.IsExact) + figure.RowsAre(parked.Count) + " parked", Shell: "outbox-relay retry --all"}
 	if len(parked.Newest) > 0 {
 		found.What += ", such as " + quote.Cut(parked.Newest[0].ID) + ": " + quote.Cut(parked.Newest[0].Reason)
 	}
