@@ -51,7 +51,7 @@ func TestPageWithAFullStream(t *testing.T) {
 	e.exec(t, `insert into events (aggregate_type, event_type, payload, headers) values ('order', 'placed', '{}', '{"ce-id": "x"}')`)
 	b.says("parked-count", `^1$`)
 	e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', to_jsonb(repeat('x', 10000)) from generate_series(1, 26)`)
-	b.says("counts", `^\s*25 pending\s+0 scheduled\s+1 parked`)
+	b.says("counts", `^\s*about 25 pending\s+0 scheduled\s+1 parked`) // the table is too large for an exact count
 
 	const reason = `no stream has subject "users.secret"`
 	e.exec(t, `update events set failed_reasons = array[$1::text] where status = 'failed'`, reason)
