@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/ops"
 	"outbox-relay/relay"
@@ -40,8 +41,8 @@ func TestPageWithAFullStream(t *testing.T) {
 		c.Stream.MaxBytes = 15_000
 		return c
 	}
-	var log *slog.Logger
-	s := serve(t, config, withToken, func(what *ops.Serving) { log = what.Log })
+	var serving ops.Serving
+	s := serve(t, config, withToken, func(what *ops.Serving) { serving = *what })
 	s.run()
 	s.await("/readyz", 200, "streaming")
 	b := newBrowser(t)
@@ -52,12 +53,14 @@ func TestPageWithAFullStream(t *testing.T) {
 	b.says("parked-count", `^1$`)
 	e.exec(t, `insert into events (aggregate_type, event_type, payload) select 'order', 'placed', to_jsonb(repeat('x', 10000)) from generate_series(1, 26)`)
 	b.says("counts", `^\s*about 25 pending\s+0 scheduled\s+1 parked`) // the table is too large for an exact count
+	b.await("the remedy's command as code", `/^nats stream edit/.test(document.querySelector("#advice code")?.textContent)`)
 
 	const reason = `no stream has subject "users.secret"`
 	e.exec(t, `update events set failed_reasons = array[$1::text] where status = 'failed'`, reason)
-	log.Warn("careful", "reason", reason)
+	serving.Relay.Board().Raise(problem.NoTakeover, "", "error", reason)
+	serving.Log.Warn("careful", "reason", reason)
 	b.says("log", `careful`)
-	log.Warn("careful", "reason", reason)
+	serving.Log.Warn("careful", "reason", reason)
 	b.says("log", `logged 2 timescareful`)
 	b.says("parked", `subject "…"`)
 	if text := eval[string](b, `document.body.textContent`); strings.Contains(text, "secret") || strings.Count(text, "careful") != 1 {
@@ -70,6 +73,7 @@ func TestPageWithAFullStream(t *testing.T) {
 	b.says("ask-error", `not the token`)
 	b.press(token + "\r")
 	b.says("parked", `users\.secret`)
+	b.says("problems", `users\.secret`)
 	b.says("log", `users\.secret`)
 	for _, path := range []string{"/api/status", "/api/parked"} {
 		if _, body := s.get(path); strings.Contains(body, "secret") {

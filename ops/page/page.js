@@ -248,7 +248,7 @@ function showState(s, last) {
   $("badge").textContent = document.body.dataset.state === "bad" && !flows ? "Not publishing" : said[s.state];
   $("state").textContent = trouble ? trouble[1] + (since ? ` for ${span(Math.round((last.at - since) / 1000))}` : "") : fine(s, last);
   show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
-  show("advice", trouble ? trouble[2].replaceAll("`", "") : "");
+  showAdvice(trouble ? trouble[2] : "");
   show("cause", headlineOf(s)?.what ?? s.trouble);
   if ((trouble || s.state === "standby") && !hasUnfolded) $("pipeline").open = hasUnfolded = true;
   for (const station of document.querySelectorAll(".rail li")) station.classList.toggle("failing", station.id === trouble?.[0]);
@@ -269,6 +269,12 @@ function showCounts(s) {
 
 // markCommands returns the parts of a text, with those between backquotes as code.
 const markCommands = (text) => text.split("`").map((part, i) => (i % 2 ? build("code", "", part) : part));
+
+// showAdvice leaves an unchanged remedy alone, so that its commands can be selected and copied.
+function showAdvice(text) {
+  if ($("advice").textContent !== text.replaceAll("`", "")) $("advice").replaceChildren(...markCommands(text));
+  $("advice").hidden = !text;
+}
 
 let listedProblems = "";
 
@@ -620,7 +626,7 @@ function lost() {
   $("badge").textContent = "No answer";
   $("state").textContent = "The relay does not answer";
   show("danger", answered ? `The figures below are ${span(Math.round((Date.now() - answered) / 1000))} old.` : "");
-  show("advice", "Check that it is running, and see its log.");
+  showAdvice("Check that it is running, and see its log.");
   show("cause", "");
   announce("The relay does not answer");
 }
