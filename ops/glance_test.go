@@ -57,7 +57,7 @@ func TestPageWithAFullStream(t *testing.T) {
 
 	const reason = `no stream has subject "users.secret"`
 	e.exec(t, `update events set failed_reasons = array[$1::text] where status = 'failed'`, reason)
-	serving.Relay.Board().Raise(problem.NoTakeover, "", "error", reason)
+	serving.Relay.Board().Raise(problem.SessionFailed, "", "error", reason)
 	serving.Log.Warn("careful", "reason", reason)
 	b.says("log", `careful`)
 	serving.Log.Warn("careful", "reason", reason)
@@ -73,7 +73,7 @@ func TestPageWithAFullStream(t *testing.T) {
 	b.says("ask-error", `not the token`)
 	b.press(token + "\r")
 	b.says("parked", `users\.secret`)
-	b.says("problems", `users\.secret`)
+	b.says("cause", `users\.secret`)
 	b.says("log", `users\.secret`)
 	for _, path := range []string{"/api/status", "/api/parked"} {
 		if _, body := s.get(path); strings.Contains(body, "secret") {

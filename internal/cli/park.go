@@ -17,9 +17,10 @@ const (
 func newParkCommand(std streams) *cobra.Command {
 	var gone bool
 	cmd := &cobra.Command{
-		Use:     parkCommand + " ID [REASON]",
-		Short:   "set aside the event at which the relay halts or waits",
-		Long:    "The event stays parked until you retry it. An id that begins with a hyphen must follow --.",
+		Use:   parkCommand + " ID [REASON]",
+		Short: "set aside the event at which the relay halts or waits",
+		Long: "The event stays parked until you retry it. An id that begins with a hyphen must follow --.\n" +
+			"After the id, every word but --gone and --env-file belongs to the reason.",
 		Example: "outbox-relay park 1042 'its stream was retired'",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 || args[0] == "" {

@@ -367,7 +367,7 @@ function noteParked(list, canRetry) {
   const parts = [];
   if (list.failed === 0) parts.push("None.");
   else if (list.failed > list.rows.length) parts.push(`${total} in all; the newest ${count(list.rows.length)}:`);
-  if (list.failed > 0 && !canRetry) parts.push("Read-only: set OUTBOX_HTTP_TOKEN to retry from here, or run outbox-relay retry ID.");
+  if (list.failed > 0 && !canRetry) parts.push("Read-only: set OUTBOX_HTTP_TOKEN to retry from here, or use the retry command.");
   $("parked-note").textContent = parts.join(" ");
   $("parked-note").hidden = parts.length === 0;
 }
@@ -503,7 +503,7 @@ function showFound({ events, notes, hidden }) {
   const buildFact = (fact) => [build("dt", "", fact.label), build("dd", "", fact.text)];
   $("found").replaceChildren(...events.map((facts) => build("li", "", build("dl", "", ...facts.flatMap(buildFact)))));
   const withheld = hidden && events.length > 0;
-  if (withheld && !canRetry) notes.push("Payloads and headers need OUTBOX_HTTP_TOKEN, or outbox-relay show.");
+  if (withheld && !canRetry) notes.push("Payloads and headers need OUTBOX_HTTP_TOKEN, or the show command.");
   $("search-note").textContent = [events.length ? `${events.length} found.` : "Not located.", ...notes].join(" ");
   $("reveal").hidden = !withheld || !canRetry;
 }

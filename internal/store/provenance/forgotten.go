@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
@@ -61,5 +63,18 @@ func CheckForgottenMode(cp *record.Checkpoint, stream sink.StreamConfig) *fault.
 			"would publish to a new stream " + stream.Name + ", which no consumer reads",
 		Remedy: fault.NameEnvFile + "; only if you want that new stream, set OUTBOX_STREAM_MODE=own",
 		Cause:  sink.ErrNoStream,
+	}
+}
+
+// WarnOfForgottenMode is CheckForgottenMode for a stream that exists. Such a start may be a rollback, so it only gets
+// a warning, and only if the last events have gone to another stream.
+func (f *Facts) WarnOfForgottenMode(cp *record.Checkpoint, stream sink.StreamConfig) *fault.Error {
+	others := slices.DeleteFunc(slices.Clone(f.Streams), func(name string) bool { return name == stream.Name })
+	if CheckForgottenMode(cp, stream) == nil || len(others) == 0 {
+		return nil
+	}
+	return &fault.Error{
+		What:   fmt.Sprintf("with OUTBOX_STREAM_MODE=any, events went to %s; with the defaults, they go only to stream %s", strings.Join(others, ", "), stream.Name),
+		Remedy: "if that is a mistake, " + fault.NameEnvFile + "; send events that went to the wrong stream again with " + fault.Replay,
 	}
 }

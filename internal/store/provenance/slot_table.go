@@ -68,5 +68,5 @@ func judgeTableOfSlot(slot string, table catalogTable, catalog []catalogTable, r
 	if otherSlot != "" {
 		what += ", which belongs to slot " + otherSlot
 	}
-	return &fault.Error{What: what, Remedy: fault.NameEnvFile + ", or set both OUTBOX_SLOT and OUTBOX_TABLE"}
+	return &fault.Error{What: what, Remedy: fault.NameEnvFile + ", or set both OUTBOX_SLOT and OUTBOX_TABLE; the environment overrides a file"}
 }

@@ -41,6 +41,9 @@ func (s *Set) keepRecordedFollows() {
 	}
 }
 
+// HasFollowedRows reports whether the last relay had OUTBOX_FOLLOW=rows.
+func (s *Set) HasFollowedRows() bool { return s.recorded.follows.Rows }
+
 // BeginsToFollowRows reports whether the session follows rows, and the checkpoint doesn't say so yet.
 func (s *Set) BeginsToFollowRows() bool {
 	return s.first.Columns.FollowsRows && !s.recorded.follows.Rows

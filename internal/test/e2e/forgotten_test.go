@@ -106,3 +106,35 @@ func TestStartOverKeepsItsDecision(t *testing.T) {
 		}
 	}
 }
+
+func TestStartOverWithoutTheRelaysTablesOrFollow(t *testing.T) {
+	for variable, c := range map[string]struct{ says, status string }{
+		"TABLE=events,bills": {"stay unpublished", "pending"},
+		"FOLLOW=rows":        {"with OUTBOX_FOLLOW=rows, it publishes", "published"},
+	} {
+		t.Run(variable, func(t *testing.T) {
+			g := guest{bundle: setupVerdict(t, testenv.NATSOptions{})}
+			g.expect(0, "", "migrate", variable)
+			requireLeaves(t, g.streaming(variable))
+			g.awaitFreeSlot()
+			missed := g.insert(1)
+			g.expect(0, c.says, "adopt --start-over --yes", "BACKFILL=false")
+			g.streaming(variable)
+			g.requireStatus("published", g.insert(1))
+			g.requireStatus(c.status, missed)
+		})
+	}
+}
+
+func TestRollbackToAnOldStreamWarns(t *testing.T) {
+	const warning = "events went to SHOP"
+	g := guest{bundle: setupVerdict(t, testenv.NATSOptions{})}
+	requireLeaves(t, g.streaming())
+	g.declareStream(jetstream.StreamConfig{Name: "SHOP", Subjects: []string{"shop.>"}})
+	r := g.streaming("STREAM_MODE=any", "SUBJECT=shop.{event_type}")
+	g.requireStatus("published", g.insert(1))
+	requireLeaves(t, r)
+	g.expect(0, warning, "doctor --json")
+	requireWords(t, g.streaming().Logs(), warning)
+	g.requireStream(g.insert(1))
+}

@@ -61,7 +61,20 @@ func judgeOwnStream(ctx context.Context, f *facts.Set) (Result, error) {
 	case errors.Is(stream.Err, sink.ErrNoStream):
 		return judgeMissingStream(ctx, f)
 	}
+	if warning := findForgottenMode(ctx, f); warning != nil {
+		return advise(warning), stream.Err
+	}
 	return pass("%s, last sequence %d", stream.Name, stream.Description.Stream.Last), stream.Err
+}
+
+// findForgottenMode returns the warning that a start would log, or nil. Other checks report a failure of Postgres.
+func findForgottenMode(ctx context.Context, f *facts.Set) *fault.Error {
+	progress, _ := f.Progress(ctx)
+	recorded, err := f.Record(ctx)
+	if err != nil {
+		return nil
+	}
+	return recorded.WarnOfForgottenMode(progress.Checkpoint, f.Settings.Sink().Stream)
 }
 
 // judgeMissingStream passes if the first run can create the stream.

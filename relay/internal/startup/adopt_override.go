@@ -91,7 +91,7 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 }
 
 func (a *Adoption) recordMissed() change {
-	return change{"record that rows stay unpublished: status reports that until you repair or accept it", func(ctx context.Context) error {
+	return change{"record that rows may stay unpublished: status reports that until you repair or accept it", func(ctx context.Context) error {
 		facts, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 		if err != nil {
 			return err

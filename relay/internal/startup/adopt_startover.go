@@ -25,6 +25,7 @@ func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []cha
 	if slot != nil {
 		steps = append(steps, a.dropSlot(slot))
 	}
+	f.Outbox.Backfill = f.Outbox.Backfill || a.followsRows()
 	if f.Checkpoint == nil {
 		last, err := a.planWithoutCheckpoint(ctx, f)
 		return append(steps, last), err
@@ -38,7 +39,7 @@ func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []cha
 	if !f.Outbox.Backfill {
 		return append(steps, a.beginWithoutOldRows(f.Checkpoint)), nil
 	}
-	return append(steps, change{describeNextStart(f.Outbox), func(ctx context.Context) error { return a.orderBackfill(ctx, *f.Checkpoint) }}), nil
+	return append(steps, change{a.describeNextStart(f.Outbox), func(ctx context.Context) error { return a.orderBackfill(ctx, *f.Checkpoint) }}), nil
 }
 
 func (a *Adoption) dropSlot(slot *replication.Slot) change {
@@ -50,9 +51,16 @@ func (a *Adoption) dropSlot(slot *replication.Slot) change {
 	}}
 }
 
-func describeNextStart(o recovery.Outbox) string {
+// followsRows reports whether the last or the next relay follows rows. Its sweep can't leave any row out.
+func (a *Adoption) followsRows() bool {
+	return a.conns.Config.Table.Columns.FollowsRows || a.conns.DB.Tables.HasFollowedRows()
+}
+
+func (a *Adoption) describeNextStart(o recovery.Outbox) string {
 	const start = "let the next start create a new slot: "
 	switch {
+	case a.followsRows():
+		return start + "with OUTBOX_FOLLOW=rows, it publishes every pending row, even if the stream has it already"
 	case !o.Backfill:
 		return start + "the rows that are pending then stay unpublished until you replay them, if OUTBOX_BACKFILL stays false"
 	case o.Keep:
@@ -65,7 +73,7 @@ func describeNextStart(o recovery.Outbox) string {
 // can repeat, and the next start is a first one. It creates no stream, since no checkpoint confirms its name.
 func (a *Adoption) planWithoutCheckpoint(ctx context.Context, f recovery.Facts) (_ change, err error) {
 	e := a.conns
-	firstStart := change{describeNextStart(f.Outbox), func(context.Context) error { return nil }}
+	firstStart := change{a.describeNextStart(f.Outbox), func(context.Context) error { return nil }}
 	if f.Outbox.Backfill {
 		return firstStart, nil
 	}
@@ -121,7 +129,10 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 		cp.Phase = record.Streaming
 		cp.Position = event.Position{Commit: created.Point}
 		cp.Confirmed = created.Point
-		cp.Publication = state.Publication
+		// If this command lacks the relay's other tables, its fingerprint would make the next start backfill.
+		if a.conns.Config.Table.Several() || a.conns.DB.Tables.Recorded() == nil {
+			cp.Publication = state.Publication
+		}
 		return pgx.BeginFunc(ctx, a.conns.DB.SQL, func(pgx.Tx) error { return a.replaceCheckpoint(ctx, old, cp) })
 	}}
 }

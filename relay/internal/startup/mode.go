@@ -47,6 +47,9 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 		if err != nil {
 			return err
 		}
+		if warning := facts.WarnOfForgottenMode(cp, e.Config.Sink(e.System).Stream); warning != nil {
+			e.Report.Log.Warn("the relay's variables seem to be missing", "reason", warning.What, "remedy", warning.Remedy)
+		}
 	}
 	e.Report.Log.Info("changing the stream mode", "old_stream", cp.Stream, "stream", e.Stream.Name)
 	return e.DB.Store.SwitchStream(ctx, cp, e.Stream.Name, e.Stream.Created, e.Stream.Last)
