@@ -18,18 +18,15 @@ type rowsWatch struct {
 }
 
 func newRowsWatch(admin Admin) *rowsWatch {
-	read := func(ctx context.Context) (*RowsStatus, time.Duration) {
-		began := time.Now()
-		rows := admin.countRows(ctx)
-		return rows, restAfter(began, minSurveyPause)
-	}
-	return &rowsWatch{hasDueColumn: admin.Table.Columns.DueAt != "", count: newCache(read)}
+	return &rowsWatch{hasDueColumn: admin.Table.Columns.DueAt != "", count: newCache(admin.countRows)}
 }
 
-// countRows returns only an error's text if the rows can't be counted.
-func (a Admin) countRows(ctx context.Context) *RowsStatus {
+// countRows returns only an error's text if the rows can't be counted. Only the time of counting prolongs the
+// rest, so that the numbers return soon after an outage.
+func (a Admin) countRows(ctx context.Context) (_ *RowsStatus, rest time.Duration) {
+	rest = minSurveyPause
 	if a.Postgres == nil { // Serving doesn't require an Admin
-		return &RowsStatus{Error: new("the page has no connection to Postgres")}
+		return &RowsStatus{Error: new("the page has no connection to Postgres")}, rest
 	}
 	var status Status
 	err := a.inspect(ctx, surveySettings(), func(f *facts.Set) error {
@@ -38,12 +35,15 @@ func (a Admin) countRows(ctx context.Context) *RowsStatus {
 			return err
 		}
 		status.At = progress.At
-		return status.readRows(ctx, f)
+		began := time.Now()
+		err = status.readRows(ctx, f)
+		rest = restAfter(began, minSurveyPause)
+		return err
 	})
 	if err != nil {
-		return &RowsStatus{Error: new(quote.HideValues(err.Error()))}
+		return &RowsStatus{Error: new(quote.HideValues(err.Error()))}, rest
 	}
-	return &status.Rows
+	return &status.Rows, rest
 }
 
 // peekScheduled returns the last count of the scheduled rows, or nil, and asks for the next one.

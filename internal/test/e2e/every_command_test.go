@@ -103,12 +103,14 @@ func TestEveryCommandHasOneWayIn(t *testing.T) {
 		"silent after login": {env: listenSilently(t, true), code: 1, says: "Postgres"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
+			isServerSilent := c.code == 1
+			if isServerSilent {
+				t.Parallel()
+			}
 			started := map[string]*testenv.Relay{}
 			for _, line := range lines {
 				started[line[0]] = testenv.StartRelay(t, c.env, slices.Concat(c.before, line, c.after)...)
 			}
-			isServerSilent := c.code == 1
 			for command, process := range started {
 				switch {
 				case slices.Contains([]string{"help", "version", "completion"}, command): // they need no variables
