@@ -393,7 +393,7 @@ func TestPark(t *testing.T) {
 	if got := ask[string](d, `select concat_ws(' ', status, failed_attempts, failed_reasons, failed_at is not null) from events where id = $1`, ids[0]); got != `failed 1 {"parked by hand: the customer knows"} t` {
 		t.Errorf("the row reads %s", got)
 	}
-	for id, status := range map[string]string{ids[0]: "failed", ids[1]: "published"} {
+	for id, status := range map[string]string{ids[0]: "parked", ids[1]: "published"} {
 		if code, out = d.command("park", id); code != 1 {
 			t.Errorf("exit code %d", code)
 		}

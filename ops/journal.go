@@ -22,7 +22,7 @@ const (
 // record on. It shows what the log shows, and so no secret; a row's values need the token. Safe for concurrent use.
 type Journal struct {
 	next  slog.Handler   // the log itself
-	attrs []slog.Attr    // those of WithAttrs, with their groups in their keys
+	attrs attrLines      // those that WithAttrs has added
 	group string         // the prefix that WithGroup gives the keys that follow, with a dot at its end
 	kept  *recent[entry] // shared by all handlers that were derived from one Journal
 }
@@ -78,21 +78,11 @@ func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
 // keep adds the record to the entries.
 func (j *Journal) keep(r slog.Record) {
 	level := strings.ToLower(r.Level.String())
-	text := r.Message
-	withValues := r.Message
-	key := level + r.Message
-	for _, a := range slices.Concat(j.attrs, flattenAttrs(j.group, slices.Collect(r.Attrs))) {
-		value := invocation.AddEnvFilesToAttr(a).Value.String()
-		line := "\n" + a.Key + ": " + quote.HideValues(value)
-		text += line
-		withValues += "\n" + a.Key + ": " + value
-		if a.Key != "count" && a.Value.Kind() != slog.KindDuration { // these grow while one cause lasts
-			key += line
-		}
-	}
+	lines := j.attrs
+	lines.add(j.group, slices.Collect(r.Attrs))
 	j.kept.add(func(number int64) entry {
-		return entry{Number: number, At: r.Time.UTC(), Level: level, Text: short(text), Count: 1, First: number,
-			textWithValues: short(withValues), key: short(key)}
+		return entry{Number: number, At: r.Time.UTC(), Level: level, Text: short(r.Message + lines.public), Count: 1, First: number,
+			textWithValues: short(r.Message + lines.withValues), key: short(level + r.Message + lines.constant)}
 	})
 }
 
@@ -107,17 +97,32 @@ func (j *Journal) listAfter(number int64, hidesValues bool) []entry {
 	return entries
 }
 
-// flattenAttrs turns each group into a prefix of its attributes' keys.
-func flattenAttrs(prefix string, attrs []slog.Attr) (flat []slog.Attr) {
+// attrLines has attributes as text, each on a line of its own.
+type attrLines struct {
+	withValues string
+	// public has no values of rows.
+	public string
+	// constant is public without the counts and durations, which grow while one cause lasts.
+	constant string
+}
+
+// add appends attributes. A group becomes a prefix of its attributes' keys.
+func (l *attrLines) add(prefix string, attrs []slog.Attr) {
 	for _, a := range attrs {
-		value := a.Value.Resolve()
-		if value.Kind() == slog.KindGroup {
-			flat = append(flat, flattenAttrs(prefix+a.Key+".", value.Group())...)
-		} else {
-			flat = append(flat, slog.Attr{Key: prefix + a.Key, Value: value})
+		a.Value = a.Value.Resolve()
+		if a.Value.Kind() == slog.KindGroup {
+			l.add(prefix+a.Key+".", a.Value.Group())
+			continue
+		}
+		label := "\n" + prefix + a.Key + ": "
+		value := invocation.AddEnvFilesToAttr(a).Value.String()
+		public := label + quote.HideValues(value)
+		l.withValues += label + value
+		l.public += public
+		if a.Key != "count" && a.Value.Kind() != slog.KindDuration {
+			l.constant += public
 		}
 	}
-	return flat
 }
 
 // short cuts text to journalText bytes, not within a character. What is no UTF-8 is replaced, since JSON
@@ -134,7 +139,7 @@ func short(text string) string {
 func (j *Journal) WithAttrs(attrs []slog.Attr) slog.Handler {
 	with := *j
 	with.next = j.next.WithAttrs(attrs)
-	with.attrs = slices.Concat(j.attrs, flattenAttrs(j.group, attrs))
+	with.attrs.add(j.group, attrs)
 	return &with
 }
 
