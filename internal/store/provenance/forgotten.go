@@ -67,7 +67,7 @@ func CheckForgottenMode(cp *record.Checkpoint, stream sink.StreamConfig) *fault.
 }
 
 // WarnOfForgottenMode is CheckForgottenMode for a stream that exists. Such a start may be a rollback, so it only gets
-// a warning, and only if the last events have gone to another stream.
+// a warning, and only if events have gone to another stream.
 func (f *Facts) WarnOfForgottenMode(cp *record.Checkpoint, stream sink.StreamConfig) *fault.Error {
 	others := slices.DeleteFunc(slices.Clone(f.Streams), func(name string) bool { return name == stream.Name })
 	if CheckForgottenMode(cp, stream) == nil || len(others) == 0 {

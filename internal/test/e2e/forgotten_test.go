@@ -99,8 +99,12 @@ func TestStartOverKeepsItsDecision(t *testing.T) {
 				g.exec(insert)
 				g.streaming("BACKFILL=" + c.start)
 				g.requireIDs(c.ids)
-				if c.loss != dropCheckpoint {
-					g.awaitStatusFromAfar("missed")
+				g.expect(0, "missed", "status")
+				if mode == "own" {
+					g.expect(0, "No findings", "verify --repair --all --yes", g.asOwner())
+					if n := int(g.last()); n != 4 {
+						t.Errorf("after the repair, the stream has %d messages", n)
+					}
 				}
 			})
 		}

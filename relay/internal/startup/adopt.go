@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
@@ -50,7 +51,7 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	if err := a.Stream.Faults.Kind; err != nil {
 		return err
 	}
-	if a.Facts, err = ReadFacts(ctx, e, new(Past)); err != nil {
+	if a.Facts, err = a.readFacts(ctx); err != nil {
 		return err
 	}
 	// The stream is read as its present owner, whoever that is.
@@ -80,6 +81,20 @@ func (a *Adoption) connect(ctx context.Context) error {
 		e.Client, err = sink.Connect(ctx, e.Config.Sink(e.System), e.Report.Log)
 	}
 	return err
+}
+
+// readFacts is ReadFacts for a command that may lack OUTBOX_AFTER_PUBLISH: rows also count as kept if the last relay kept them.
+func (a *Adoption) readFacts(ctx context.Context) (recovery.Facts, error) {
+	found, err := ReadFacts(ctx, a.conns, new(Past))
+	if err != nil || found.Checkpoint == nil {
+		return found, err
+	}
+	recorded, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	if err != nil {
+		return found, err
+	}
+	found.Outbox.Keep = found.Outbox.Keep || recorded.KeepsRows()
+	return found, nil
 }
 
 // Close closes the connections.
@@ -165,7 +180,7 @@ func (a *Adoption) steps() (all []change) {
 			add(a.createSlot, "create slot %s", slot)
 		}
 		rest := "the relay then publishes the rows that are still pending"
-		if a.conns.DB.Table.Mode == outbox.Keep {
+		if a.Facts.Outbox.Keep {
 			rest = "rows that were inserted here since the copy are not published: continue only if there are none"
 		}
 		add(a.renew, "write a new checkpoint for the slot; %s", rest)
@@ -275,7 +290,7 @@ func (a *Adoption) renew(ctx context.Context) error {
 	cp.SystemID, cp.Timeline, cp.Stream, cp.StreamCreated, cp.Publication = e.System.ID, e.System.Timeline, e.Stream.Name, e.Stream.Created, state.Publication
 	cp.Phase, cp.Position, cp.Confirmed = record.Creating, event.Position{}, 0
 	cp.Bound = 0 // the other relay's copies have landed
-	if e.DB.Table.Mode == outbox.Keep {
+	if a.Facts.Outbox.Keep {
 		cp.Phase, cp.Position.Commit, cp.Confirmed = record.Streaming, slot.Confirmed, slot.Confirmed
 	}
 	return e.DB.Store.Renew(ctx, cp)

@@ -24,16 +24,9 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	found, err := ReadFacts(ctx, a.conns, new(Past))
+	found, err := a.readFacts(ctx)
 	if err != nil {
 		return err
-	}
-	if found.Checkpoint != nil {
-		recorded, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
-		if err != nil {
-			return err
-		}
-		found.Outbox.Keep = found.Outbox.Keep || recorded.KeepsRows() // this command may lack OUTBOX_AFTER_PUBLISH
 	}
 	steps, err := override(a, ctx, found)
 	if err != nil {

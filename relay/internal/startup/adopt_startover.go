@@ -113,7 +113,7 @@ func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) err
 }
 
 // beginWithoutOldRows creates the slot and a checkpoint that is past the backfill, so the next start has nothing left
-// to decide. The checkpoint comes last: after an interruption, a start meets the same fault as before. old may be nil.
+// to decide. The checkpoint comes last, so that none is past the backfill without its slot. old may be nil.
 func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 	const text = "create a new slot: the rows that are pending now stay unpublished until you replay them, whatever OUTBOX_BACKFILL is later"
 	return change{text, func(ctx context.Context) error {
@@ -145,6 +145,9 @@ func (a *Adoption) replaceCheckpoint(ctx context.Context, old *record.Checkpoint
 			return err
 		}
 		if _, err := db.Store.Claim(ctx); err != nil {
+			return err
+		}
+		if err := a.recordMissed().do(ctx); err != nil {
 			return err
 		}
 	} else if err := recordSlotGap(ctx, a.conns, *old); err != nil {
