@@ -318,8 +318,9 @@ func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
 	small.Discard = jetstream.DiscardNew
 	b.declareStream(small)
 	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "all new events would wait", "BILLS is full")
-	b.insertOf("bill")
 	requireWords(t, b.runToEnd(0, "status"), "BILLS is full")
+	b.insertOf("bill")
+	b.awaitStatusCommand("stream BILLS refuses the message") // the relay's report replaces the prediction
 	b.must(b.js.DeleteStream(t.Context(), "BILLS"))
 	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "events.bill.created: no stream has the subject")
 }
