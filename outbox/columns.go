@@ -35,13 +35,17 @@ func remedy(c event.Columns, missing []string) string {
 		return "correct OUTBOX_COLUMN_ORDER"
 	}
 	for _, name := range c.Extra {
-		if slices.Contains(missing, name) {
-			return "add it, or leave it out of " + extraVariable(c, name)
+		switch {
+		case !slices.Contains(missing, name):
+		case isHeaderColumn(c, name):
+			return "add it, or leave it out of OUTBOX_HEADER_COLUMNS; " + constantHint
+		default:
+			return "add it, or leave it out of OUTBOX_SUBJECT"
 		}
 	}
 	switch {
 	case c.AsIs:
-		return "correct OUTBOX_PAYLOAD_COLUMNS"
+		return "correct OUTBOX_PAYLOAD_COLUMNS; " + constantHint
 	case c.Names != nil:
 		return "run `outbox-relay migrate`, which adds it"
 	}
@@ -92,6 +96,9 @@ func checkZone(ctx context.Context, conn *pgx.Conn, zone *time.Location) error {
 	}
 	return err
 }
+
+// constantHint is for a column that is missing because a shell has removed a constant's quotes.
+const constantHint = "a constant needs single quotes, and a shell or an env file keeps those only within double quotes"
 
 // isHeaderColumn reports whether OUTBOX_HEADER_COLUMNS names the column.
 func isHeaderColumn(c event.Columns, name string) bool {

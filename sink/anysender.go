@@ -56,7 +56,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 	owner := c.config.Stream
 	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
-		ids:       keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created, FollowsRows: from.Message.Columns.FollowsRows},
+		ids: keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created,
+			FollowsRows: from.Message.Columns.FollowsRows, HeaderConstants: from.Message.Columns.HeaderConstants},
 		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit, from.Trial),
 		finder:    newStreamFinder(c),
 		onMapping: onMapping,

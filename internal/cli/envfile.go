@@ -48,6 +48,10 @@ func loadEnvFiles(warnings io.Writer) error {
 		log.Warn("a variable's value includes its quotes", "variable", name,
 			"remedy", "`docker run --env-file` keeps quotes: remove them, or mount the file and pass it to the relay's --env-file")
 	}
+	if config.HasNumericSpecVersion() {
+		log.Warn("the payload's specversion is a number, and CloudEvents requires a string", "variable", "OUTBOX_PAYLOAD_COLUMNS",
+			"remedy", "a shell removes single quotes: "+config.QuotingRemedy)
+	}
 	return nil
 }
 

@@ -134,6 +134,7 @@ func (e *environment) config(f *faults) Config {
 	r.Halt = read(f, e.OnReject, oneOf("park", "halt")) == "halt"
 	onUnreadable := read(f, e.OnUnreadableHeader, oneOf("publish", "park", "encode"))
 	to.Message.ParkUnreadable, to.Message.EncodeHeaders = onUnreadable == "park", onUnreadable == "encode"
+	e.checkHeaderConstants(f, to.Message)
 	r.Housekeeping.Retries = outbox.Retries{
 		Attempts: read(f, e.RetryAttempts, between(0, 100)),
 		Backoff:  read(f, e.RetryBackoff, parseBackoff),

@@ -77,6 +77,8 @@ func readEnvFile(path string, variables map[string]string) error {
 		switch {
 		case skipped > 0:
 			i += skipped - 1
+		case losesQuotes(line, parsed):
+			return fmt.Errorf("line %d of %s begins its value with a constant, whose quotes an env file removes: %s", i+1, path, QuotingRemedy)
 		case err == nil:
 			maps.Copy(variables, parsed)
 		case len(line) > maxEnvLine:
@@ -151,11 +153,15 @@ func quoteBareValue(line string) string {
 // sqlNames matches the variables in which double quotes are SQL's.
 var sqlNames = regexp.MustCompile(`_TABLE$|_COLUMN|_SCHEMA$`)
 
+// quotedConstants matches a list that has a constant within its first double quotes.
+var quotedConstants = regexp.MustCompile(`^"(?:[^"]|\\")*':`)
+
 // Quoted returns the variables whose values are enclosed in quotes, which `docker run --env-file` leaves there.
 func Quoted() (names []string) {
 	for _, v := range Variables() {
 		value := strings.TrimSpace(os.Getenv(v.Name))
-		if len(value) >= 2 && value[0] == value[len(value)-1] && (value[0] == '\'' || value[0] == '"' && !sqlNames.MatchString(v.Name)) {
+		isSQLName := sqlNames.MatchString(v.Name) && !quotedConstants.MatchString(value)
+		if len(value) >= 2 && value[0] == value[len(value)-1] && (value[0] == '\'' || value[0] == '"' && !isSQLName) {
 			names = append(names, v.Name)
 		}
 	}

@@ -37,9 +37,9 @@ type environment struct {
 	ColumnCreatedAt       text `split_words:"true" desc:"name of the created_at column, if it isn't created_at"`
 	ColumnDueAt           text `split_words:"true" desc:"name of a column with the time before which a row isn't published; needs OUTBOX_FOLLOW=rows"`
 	ColumnOrder           text `split_words:"true" desc:"with as-is: column by which rows from the table are published, such as a sequence next to a uuid"`
-	HeaderColumns         text `split_words:"true" desc:"comma-separated columns that become headers: column, column:name, or column:* for each key of its JSON object"`
+	HeaderColumns         text `split_words:"true" desc:"comma-separated columns that become headers: column, column:name, or column:* for each key of its JSON object; 'text':name is a constant"`
 	TimeZone              text `split_words:"true" default:"UTC" desc:"zone of the table's columns of type timestamp, such as Europe/Berlin"`
-	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column: column, or column:name"`
+	PayloadColumns        text `split_words:"true" desc:"with as-is: comma-separated columns that make a JSON object, in place of a payload column: column, or column:name; 'text':name and 2:name are constants"`
 	ColumnPublishedAt     text `split_words:"true" desc:"with as-is: column for the time of publishing; without a status column, NULL is pending"`
 	ColumnStatus          text `split_words:"true" desc:"with as-is: column that shows whether a row is published"`
 	StatusPending         text `split_words:"true" desc:"comma-separated values of that column for a pending row; NULL is pending, too"`

@@ -1,6 +1,7 @@
 package mapping
 
 import (
+	"fmt"
 	"strings"
 
 	"outbox-relay/internal/mapping/binding"
@@ -24,7 +25,8 @@ func (t Table) WholeRow() string { return "*, " + t.Xmin() + " as xmin" }
 // Digest returns the row's rowversion.Digest in hex, in a session with postgres.OutputSettings.
 func (t Table) Digest() string {
 	var values []string
-	for _, field := range binding.New(t.Columns, &event.Event{}).Fields {
+	bound := binding.New(t.Columns, &event.Event{})
+	for _, field := range bound.Fields {
 		value := t.Value(field)
 		switch {
 		case !binding.IsVersioned(field):
@@ -35,6 +37,9 @@ func (t Table) Digest() string {
 			value = "pg_catalog.convert_to(" + value + ", 'UTF8')"
 		}
 		values = append(values, "coalesce("+value+` || E'\\x00'::bytea, E'\\x01')`) // also with standard_conforming_strings off
+	}
+	for _, constant := range bound.Constants { // in hex, since the database's encoding may lack its characters
+		values = append(values, fmt.Sprintf(`E'\\x%x00'::bytea`, constant.Value))
 	}
 	return "pg_catalog.encode(pg_catalog.substr(pg_catalog.sha256(" + strings.Join(values, " || ") + "), 1, 16), 'hex')"
 }

@@ -17,6 +17,8 @@ type Columns struct {
 	Extra []string // beyond the fields of Event: those that the subject names, and those of HeaderColumns
 	// HeaderColumns give headers, in addition to the column headers.
 	HeaderColumns []HeaderColumn
+	// HeaderConstants are further headers of every message.
+	HeaderConstants []Constant
 	// Zone is that of the columns of type timestamp; nil: UTC.
 	Zone *time.Location
 	// DueAtSecond makes an insert due at the second time, if the clocks show its due time twice. It is set only to match the
@@ -44,6 +46,8 @@ type Columns struct {
 	PayloadColumns []string
 	// PayloadNames has the names of the members that aren't named as their columns.
 	PayloadNames map[string]string
+	// PayloadConstants are further members of that object, in their order.
+	PayloadConstants []Constant
 	// Order is the column by which rows from such a table are published; empty: see mapping.Table.Rank.
 	Order string
 	// Types are those of the first table's columns, by their own names: Layout says them.
@@ -58,6 +62,14 @@ type Columns struct {
 
 // HeaderColumn is a column of Columns.Extra with the name of its header.
 type HeaderColumn struct{ Column, Name string }
+
+// Constant is a header, or a member of the payload, that has the same value in every message.
+type Constant struct {
+	Name     string
+	Value    []byte // never nil
+	IsNumber bool   // in a payload, it gets no quotes
+	After    int    // how many columns come before it in its list
+}
 
 // Statuses lists the values that mean each state. The relay writes the first of a list. An ignored row is no event.
 type Statuses struct{ Pending, Published, Failed, Ignored []string }

@@ -116,7 +116,7 @@ func (s *survey) choosePayload(context.Context) error {
 	}
 	list := s.chooseValue(listVariable, g)
 	named, _ := config.ParseColumnList(list) // init reports a fault when it loads the configuration
-	for _, member := range named {
+	for _, member := range named.Columns {
 		if c := s.table.findColumn(postgres.Quote(member.Column)); c != nil {
 			s.use(c, "payload member", "the body has it as "+member.Name)
 		}

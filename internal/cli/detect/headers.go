@@ -119,7 +119,7 @@ func (s *survey) takeGivenHeaders(given string) {
 	if given != None {
 		s.set(headersVariable, given, "as you set it")
 		list, _ := config.ParseColumnList(given) // init reports a fault when it loads the configuration
-		for _, h := range list {
+		for _, h := range list.Columns {
 			if c := s.table.findColumn(postgres.Quote(h.Column)); c != nil {
 				s.use(c, describeHeader(h.Name), "as you set it")
 			}

@@ -147,6 +147,10 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 
 // hasLifetime returns the condition that the row may have the header Nats-TTL, and that the stream takes it.
 func (r *rowReader) hasLifetime(m mapping.Table) string {
+	isTTL := func(c event.Constant) bool { return strings.EqualFold(c.Name, header.TTL) }
+	if r.allowsTTL && slices.ContainsFunc(m.Columns.HeaderConstants, isTTL) {
+		return "true"
+	}
 	conditions := []string{"false"}
 	for _, h := range append([]event.HeaderColumn{{Column: m.Columns.Name("headers"), Name: header.Members}}, m.Columns.HeaderColumns...) {
 		value := "e." + postgres.Quote(h.Column)

@@ -16,6 +16,8 @@ import (
 type Binding struct {
 	// Fields has the columns to read. A column with several uses has a field for each.
 	Fields []event.Field
+	// Constants are those of the headers and the payload. A row's version has their values after those of the fields.
+	Constants []event.Constant
 
 	columns                event.Columns
 	event                  *event.Event
@@ -32,7 +34,7 @@ const Member = "payload_member"
 
 // New binds the columns to the event.
 func New(c event.Columns, e *event.Event) *Binding {
-	b := &Binding{Fields: c.Fields(e), columns: c, event: e}
+	b := &Binding{Fields: c.Fields(e), Constants: slices.Concat(c.HeaderConstants, c.PayloadConstants), columns: c, event: e}
 	if !c.AsIs {
 		return b
 	}
@@ -105,6 +107,9 @@ func (b *Binding) Digest() rowversion.Digest {
 		case IsVersioned(field):
 			b.hasher.Add(*field.Value)
 		}
+	}
+	for _, constant := range b.Constants {
+		b.hasher.Add(constant.Value)
 	}
 	return b.hasher.Sum()
 }

@@ -19,13 +19,34 @@ var verbatimTypes = []string{"json", "jsonb", "smallint", "integer", "bigint", "
 // appendObject appends a JSON object with the members in their order. Its bytes are evidence after a crash, so no
 // release may change them.
 func appendObject(dst []byte, members []event.Field, c *event.Columns) []byte {
-	before := byte('{')
-	for _, member := range members {
-		dst = appendString(append(dst, before), []byte(cmp.Or(c.PayloadNames[member.Name], member.Name)))
-		dst, before = appendValue(append(dst, ':'), *member.Value, c.Types[member.Name], c.Zone), ','
+	dst = appendConstants(append(dst, '{'), c.PayloadConstants, 0)
+	for i, member := range members {
+		dst = appendName(dst, cmp.Or(c.PayloadNames[member.Name], member.Name))
+		dst = appendValue(dst, *member.Value, c.Types[member.Name], c.Zone)
+		dst = appendConstants(append(dst, ','), c.PayloadConstants, i+1)
 	}
-	return append(dst, '}')
+	dst[len(dst)-1] = '}' // in place of the last comma
+	return dst
 }
+
+// appendConstants appends the constants that come after so many columns, each with a comma.
+func appendConstants(dst []byte, constants []event.Constant, after int) []byte {
+	for _, constant := range constants {
+		if constant.After != after {
+			continue
+		}
+		dst = appendName(dst, constant.Name)
+		if constant.IsNumber {
+			dst = append(dst, constant.Value...)
+		} else {
+			dst = appendString(dst, constant.Value)
+		}
+		dst = append(dst, ',')
+	}
+	return dst
+}
+
+func appendName(dst []byte, name string) []byte { return append(appendString(dst, []byte(name)), ':') }
 
 // appendValue appends valid JSON even if the column had another type when the row was inserted.
 func appendValue(dst, text []byte, kind string, zone *time.Location) []byte {

@@ -1,4 +1,4 @@
-// Package header lists the headers that a row gives: the members of its column headers, and its header columns. It is pure.
+// Package header lists the headers that a row gives: the members of its column headers, its header columns, and the constants. It is pure.
 package header
 
 import (
@@ -40,12 +40,17 @@ func Each(c *event.Columns, e *event.Event, visit Visitor) error {
 			return err
 		}
 	}
+	for _, constant := range c.HeaderConstants {
+		if err := visit(constant.Name, constant.Value); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
 // AsObject returns the event with all its headers as one JSON object in Headers, for people and traces. Of two with one name, it has the first.
 func AsObject(c *event.Columns, e *event.Event) *event.Event {
-	if len(c.HeaderColumns) == 0 && c.Types[c.Name("headers")] != "bytea" {
+	if len(c.HeaderColumns)+len(c.HeaderConstants) == 0 && c.Types[c.Name("headers")] != "bytea" {
 		return e
 	}
 	headers := map[string]string{}

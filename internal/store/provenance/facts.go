@@ -116,6 +116,9 @@ func Content(t outbox.Table) string {
 	for _, name := range append([]string{c.Name("created_at"), c.Name("payload")}, c.PayloadColumns...) {
 		text += fmt.Sprintf(" %q %s %q", name, types[name], c.PayloadNames[name])
 	}
+	for _, constant := range c.PayloadConstants { // in ASCII, since the database's encoding may lack its characters
+		text += fmt.Sprintf(" %+q %+q %t %d", constant.Name, constant.Value, constant.IsNumber, constant.After)
+	}
 	return text
 }
 

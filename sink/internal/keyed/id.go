@@ -35,6 +35,8 @@ type IDMaker struct {
 	Origin      string    // names the outbox, and is the same after a failover
 	Backfill    time.Time // when the present backfill began; it takes the place of the commit LSN that its rows lack
 	FollowsRows bool      // otherwise only some events have a RowVersion, and not the same ones after a crash
+	// HeaderConstants count like columns. Those of the payload are in the event.
+	HeaderConstants []event.Constant
 
 	hasher rowversion.Hasher
 	place  []byte
@@ -56,6 +58,9 @@ func (m *IDMaker) MakeID(e *event.Event) ID {
 	}
 	for _, value := range e.Extra {
 		m.hasher.Add(value)
+	}
+	for _, constant := range m.HeaderConstants {
+		m.hasher.Add(constant.Value)
 	}
 	m.hasher.Add(e.Payload) // last, since only a payload can contain the byte that ends a value
 	id := ID(m.hasher.Sum())
