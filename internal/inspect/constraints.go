@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -29,6 +30,18 @@ type rule struct {
 // CheckMarkerValues refuses a marker value that the table's types or CHECK constraints refuse. It evaluates expressions of
 // the table's owner, as an update would.
 func CheckMarkerValues(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	return checkRules(ctx, conn, t, func(rule) string { return selectPendingRow(t) })
+}
+
+func selectPendingRow(t outbox.Table) string {
+	return skipped.NewestRows(t) + " where " + t.Mapping().Marker() + " = 'pending' limit 1"
+}
+
+// rowSource returns the end of a query, after FROM, that gives at most one pending row e to try a rule on.
+type rowSource func(rule) string
+
+// checkRules applies each rule to a row of the source, for each state that the relay writes.
+func checkRules(ctx context.Context, conn *pgx.Conn, t outbox.Table, source rowSource) error {
 	rows, _ := conn.Query(ctx, `select name, condition,
 			(select jsonb_object_agg(attname, format_type(atttypid, -1)) from pg_attribute where attrelid = to_regclass($1) and attnum = any (columns)),
 			exists (select from pg_trigger where tgrelid = to_regclass($1) and tgtype & 19 = 19) -- BEFORE UPDATE FOR EACH ROW
@@ -44,15 +57,15 @@ func CheckMarkerValues(ctx context.Context, conn *pgx.Conn, t outbox.Table) erro
 	}
 	for _, state := range states {
 		for i := 0; i < len(rules) && err == nil; i++ {
-			err = rules[i].check(ctx, conn, t, state)
+			err = rules[i].check(ctx, conn, t, state, source)
 		}
 	}
 	return err
 }
 
 // check applies the rule to a row that gets this state.
-func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state string) error {
-	row := r.selectMarkedRow(t, state)
+func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state string, source rowSource) error {
+	row := r.selectMarkedRow(t, state, source)
 	if row == "" {
 		return nil
 	}
@@ -67,13 +80,26 @@ func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state s
 	if t.Columns.AsIs {
 		remedy = "correct OUTBOX_STATUS_" + strings.ToUpper(state) + ", or OUTBOX_COLUMN_PUBLISHED_AT"
 	}
+	if others := r.listOtherColumns(t); len(others) > 0 && t.Columns.AsIs {
+		remedy = "the relay doesn't write " + strings.Join(others, ", ") + ": change the constraint, so that it needs no poller's value there; or " + remedy
+	}
 	first := t.Mapping().Assignments(state)[0]
 	return &fault.Error{What: fmt.Sprintf("%s of table %s refuses the marker %s = %s", r.Name, t, postgres.Quote(first.Column), first.Value), Remedy: remedy}
 }
 
+// listOtherColumns returns the rule's columns that aren't the marker, quoted.
+func (r rule) listOtherColumns(t outbox.Table) (others []string) {
+	for _, name := range slices.Sorted(maps.Keys(r.Types)) {
+		if name != t.Columns.Name("status") && name != t.Columns.Name("published_at") {
+			others = append(others, postgres.Quote(name))
+		}
+	}
+	return others
+}
+
 // selectMarkedRow returns a query for the rule's columns after the update. Those that the relay doesn't write come
-// from a pending row, if there is one. The result is empty if the rule doesn't apply, or can't be predicted.
-func (r rule) selectMarkedRow(t outbox.Table, state string) string {
+// from the source's row, if there is one. The result is empty if the rule doesn't apply, or can't be predicted.
+func (r rule) selectMarkedRow(t outbox.Table, state string, source rowSource) string {
 	m := t.Mapping()
 	set := m.Assignments(state)
 	var written, kept []string
@@ -93,5 +119,5 @@ func (r rule) selectMarkedRow(t outbox.Table, state string) string {
 	case r.Triggered, state == "failed" && !t.Columns.AsIs: // more than the marker is written
 		return ""
 	}
-	return selectFrom + skipped.NewestRows(t) + " where " + m.Marker() + " = 'pending' limit 1"
+	return selectFrom + source(r)
 }

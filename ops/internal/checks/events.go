@@ -28,8 +28,7 @@ var eventChecks = []*Check{
 		judge: searchTables(findSkips, "the relay has recorded no skipped row or message")},
 	{Name: "other_publisher", Scope: EachSurvey, Kind: problem.OtherMarks, needs: []string{"migrations"},
 		judge: searchTables(findOtherPublisher, "the relay has lately found no row that somebody else had marked")},
-	{Name: "marker", needs: []string{"migrations"},
-		judge: searchTables(findInEach(inspect.CheckMarkerValues), "no type or constraint refuses the values that the relay writes")},
+	{Name: "marker", needs: []string{"migrations"}, judge: judgeMarker},
 	{Name: "ids", needs: []string{"migrations"}, judge: searchTables(findInEach(checkUniqueIDs), "none is known to repeat")},
 	{Name: "unique_keys", needs: []string{"migrations"},
 		judge: searchForAdvice(findInEach(inspect.CheckUniqueKeys), "none lets a pending row absorb a later change")},
@@ -64,6 +63,15 @@ func searchForAdvice(find tableFinder, note string) judge {
 		}
 		return advise(fault.Join(found)), err
 	}
+}
+
+// judgeMarker predicts the marks of new rows only before the first start. Later, the relay reports those that are refused.
+func judgeMarker(ctx context.Context, f *facts.Set) (Result, error) {
+	check := inspect.CheckMarkerValues
+	if progress, err := f.Progress(ctx); err == nil && progress.Checkpoint == nil {
+		check = inspect.CheckFirstMarks
+	}
+	return searchTables(findInEach(check), "no type or constraint refuses the values that the relay writes")(ctx, f)
 }
 
 // judgeOldRows reports pending rows for which the next start would stop.

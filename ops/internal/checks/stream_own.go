@@ -131,6 +131,8 @@ func judgeStreamOwner(ctx context.Context, f *facts.Set, stream sink.Description
 	switch {
 	case err != nil:
 		return skip("the stream's metadata names no relay, and its messages can't be read: see may_read"), nil
+	case last == nil && stream.Stream.Last > 0 && !hasEventsInStream(start.Checkpoint): // a poller's, before the switch
+		return pass("as far as its metadata and last messages show, no relay has published there yet"), nil
 	case last == nil:
 		return advise(&fault.Error{What: "neither the stream's metadata nor its last messages name a relay: a second outbox could publish there",
 			Remedy: "if no other relay uses the stream, reserve it: " + owner.OwnCommand(), Shell: owner.OwnCommand()}), nil
