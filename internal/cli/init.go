@@ -85,11 +85,13 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))
 	}
 	writeColumns(&report, proposal.Columns)
+	var comparison detect.Comparison
 	if err == nil {
 		var preview strings.Builder
-		err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error {
+		err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
 			preview.Reset()
-			return previewTable(ctx, conn, cfg, proposal, &preview)
+			comparison, err = previewTable(ctx, conn, cfg, proposal, &preview)
+			return err
 		})
 		report.WriteString(preview.String())
 	}
@@ -100,32 +102,24 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	if err := std.printResult(file.String()); err != nil {
 		return err
 	}
-	_, err = io.WriteString(std.err, nextSteps)
+	_, err = io.WriteString(std.err, formatVerdict(proposal, comparison))
 	return err
 }
 
-// nextSteps ends the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
-const nextSteps = `
-Next, with these variables saved as outbox.env (see docs/switching.md):
-
-    export OUTBOX_ENV_FILE="$PWD/outbox.env"
-    outbox-relay migrate && outbox-relay doctor
-`
-
 // previewTable reports how a relay with the proposed variables would treat the table.
-func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) error {
+func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) (detect.Comparison, error) {
 	table := cfg.Relay.Table
-	if proposal.AsIs {
-		if err := describeFirstRun(ctx, conn, cfg, proposal, report); err != nil {
-			return err
-		}
+	if !proposal.AsIs {
+		return proposal.Compare(nil), warnOfUniqueKeys(ctx, conn, table, report)
 	}
-	if proposal.AsIs && table.Columns.FollowsRows {
-		if err := warnOfMissingIndex(ctx, conn, table, report); err != nil {
-			return err
-		}
+	comparison, err := describeFirstRun(ctx, conn, cfg, proposal, report)
+	if err == nil && table.Columns.FollowsRows {
+		err = warnOfMissingIndex(ctx, conn, table, report)
 	}
-	return warnOfUniqueKeys(ctx, conn, table, report)
+	if err != nil {
+		return comparison, err
+	}
+	return comparison, warnOfUniqueKeys(ctx, conn, table, report)
 }
 
 // localVariables matches the URLs, credentials, address and env file, which differ between the users of one file.

@@ -74,10 +74,10 @@ func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
 }
 
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message, next to the poller's if there is one.
-func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) error {
+func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) (detect.Comparison, error) {
 	sample, err := sampleTables(ctx, conn, cfg.Relay.Table)
 	if err != nil || postgres.HidesRows(ctx, conn, cfg.Relay.Table.String()) {
-		return err
+		return proposal.Compare(nil), err
 	}
 	backlog := proposal.Backlog
 	if !cfg.Relay.Backfill && (!cfg.Relay.Table.Columns.FollowsRows || !cfg.Relay.PublishPending) {
@@ -92,21 +92,19 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 	fmt.Fprintf(report, "\nRows that the first run would publish at once: %d\n", sample.Pending)
 	if sample.Event == nil {
 		report.WriteString("The table has no row to show as a message.\n")
-		return nil
+		return proposal.Compare(nil), nil
 	}
 	message := cfg.Relay.Sink(replication.System{Database: conn.Config().Database, Timeline: 1}).Message
 	message.Columns = sample.Columns
-	previews, err := previewRows(ctx, conn, cfg.Relay.Table.Exact()[0], message, proposal.PairedIDs())
-	if c := proposal.Compare(previews); c.ID != "" {
-		writeMessage(report, "Row "+c.ID+" as the poller's message in stream "+c.Stream, c.Poller)
-		writeMessage(report, "The same row as the relay's message", c.Relay)
-		if writeWarnings(report, c.Warnings); len(c.Warnings) == 0 {
-			fmt.Fprintf(report, "\nThe relay keeps the poller's subject, body and headers in the rows that were compared (%d).\n", len(previews))
-		}
+	previews, err := previewRows(ctx, conn, cfg.Relay.Table.Exact()[0], message, proposal.ComparedIDs())
+	comparison := proposal.Compare(previews)
+	if example := comparison.Example; comparison.Pairs > 0 {
+		writeMessage(report, "Row "+example.ID+" as the poller's message in stream "+example.Stream, example.Poller)
+		writeMessage(report, "The same row as the relay's message", example.Relay)
 	} else {
 		writeMessage(report, "Row "+string(sample.Event.ID)+" as a message", previewEvent(message, sample.Event))
 	}
-	return err
+	return comparison, err
 }
 
 // previewRows returns the messages of the rows by their ids.

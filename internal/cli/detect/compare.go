@@ -1,6 +1,7 @@
 package detect
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
 	"maps"
@@ -10,43 +11,70 @@ import (
 	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/mapping/header"
 )
 
-// Comparison is a message of the poller and the relay's for the same row, as text, with the differences among all pairs.
+// Comparison is the result of holding the relay's messages against the poller's.
 type Comparison struct {
-	ID, Stream    string
-	Poller, Relay string
-	Warnings      []string
+	Pairs       int      // how many messages were compared with the relay's for the same row
+	Example     Example  // the newest pair that differs, or else the newest of all
+	Differences []Advice // that consumers will notice
+	// Obstacle says why there are no pairs, or too few, and Remedy how to get more.
+	Obstacle, Remedy string
+
+	isReported map[string]bool
 }
 
-// PairedIDs returns the ids of the rows whose messages were found in NATS.
-func (p Proposal) PairedIDs() []string { return listValues(rowsOf(p.pairs), p.id) }
+// Example is a message of the poller and the relay's for the same row, as text.
+type Example struct {
+	ID, Stream    string
+	Poller, Relay string
+}
 
-// Compare takes the relay's messages by their rows' ids, as sink.Preview prints them, or else why the row would be parked. It
-// shows the newest pair that differs, or the newest of all. ID is empty if there is none.
-func (p Proposal) Compare(previews map[string]string) (result Comparison) {
-	isReported := map[string]bool{}
-	for _, m := range slices.Backward(p.pairs) {
-		preview, exists := previews[m.row[p.id]]
+// ComparedIDs returns the ids of the rows whose messages Compare needs.
+func (p Proposal) ComparedIDs() []string {
+	s := p.evidence
+	return listValues(append(rowsOf(s.pairs), s.sampleUnpairedRows()...), s.columnOf(idVariable))
+}
+
+// Compare takes the relay's messages by their rows' ids, as sink.Preview prints them, or else why the row would be parked.
+func (p Proposal) Compare(previews map[string]string) Comparison {
+	s := p.evidence
+	result := Comparison{isReported: map[string]bool{}}
+	for _, m := range slices.Backward(slices.Concat(s.copies, s.pairs)) {
+		id := m.row[s.columnOf(idVariable)]
+		preview, exists := previews[id]
 		if !exists { // the poller has deleted it meanwhile
 			continue
 		}
 		ours := parsePreview(preview)
-		differences := m.listDifferences(ours, preview)
-		if result.ID == "" || len(differences) > 0 && len(result.Warnings) == 0 {
-			result = Comparison{ID: m.row[p.id], Stream: m.stream.Config.Name, Poller: m.format(ours), Relay: preview}
+		differences := s.listDifferences(m, ours, preview)
+		if result.Pairs == 0 || len(differences) > 0 && len(result.Differences) == 0 {
+			result.Example = Example{ID: id, Stream: m.stream.Config.Name, Poller: m.format(ours), Relay: preview}
 		}
-		for _, d := range differences {
-			if key := m.stream.Config.Name + " " + d.kind; !isReported[key] && len(result.Warnings) < mostWarnings {
-				isReported[key] = true
-				result.Warnings = append(result.Warnings, fmt.Sprintf("consumers of %s in stream %s will notice: %s", m.Subject, m.stream.Config.Name, d.kind+d.detail))
-			}
-		}
+		result.Pairs++
+		result.add(m, differences...)
+	}
+	s.compareUnpaired(previews, &result)
+	if result.Pairs < fewestPairs {
+		result.Obstacle, result.Remedy = s.explainLackOfPairs(result.Pairs)
 	}
 	return result
 }
 
-const mostWarnings = 40
+// add reports each kind of difference once for each stream.
+func (c *Comparison) add(m *message, differences ...difference) {
+	const most = 40
+	for _, d := range differences {
+		key := m.stream.Config.Name + " " + d.kind
+		if c.isReported[key] || len(c.Differences) == most {
+			continue
+		}
+		c.isReported[key] = true
+		what := fmt.Sprintf("consumers of %s in stream %s will notice: %s", m.Subject, m.stream.Config.Name, d.kind+d.detail)
+		c.Differences = append(c.Differences, Advice{What: what, Steps: []string{d.remedy}})
+	}
+}
 
 // parsePreview returns nil for a row that would be parked.
 func parsePreview(preview string) *nats.Msg {
@@ -64,57 +92,142 @@ func parsePreview(preview string) *nats.Msg {
 	return m
 }
 
-// difference is reported once for each stream and kind, with the detail of one pair.
-type difference struct{ kind, detail string }
+// difference is one thing that consumers will notice. Its detail is that of one message.
+type difference struct{ kind, detail, remedy string }
 
-func (m *message) listDifferences(ours *nats.Msg, preview string) (found []difference) {
+const messageID = "Nats-Msg-Id"
+
+// The remedies of differences.
+const (
+	fillWithSQL   = "let a trigger fill a column: docs/switching.md#everything-else-is-sql"
+	subjectRemedy = "If no " + subjectVariable + " gives the poller's, " + fillWithSQL
+	bodyRemedy    = "If no columns or constants in OUTBOX_PAYLOAD_COLUMNS give the poller's, " + fillWithSQL
+	headerRemedy  = "If no column or constant in " + headersVariable + " gives the poller's, " + fillWithSQL
+)
+
+var anotherBody = difference{kind: "the relay sends another body", remedy: bodyRemedy}
+
+func anotherSubject(ours *nats.Msg) difference {
+	return difference{kind: "the relay sends such a row on another subject, ", detail: ours.Subject, remedy: subjectRemedy}
+}
+
+func (s *survey) listDifferences(m *message, ours *nats.Msg, preview string) (found []difference) {
 	if ours == nil {
-		return []difference{{"the relay doesn't publish such a row. ", preview}}
+		return []difference{{kind: "the relay doesn't publish such a row. ", detail: preview, remedy: "To send a corrected value, " + fillWithSQL}}
 	}
-	if m.stream.transform(ours.Subject) != m.Subject || !m.stream.has(ours.Subject) {
-		found = append(found, difference{"the relay sends such a row on another subject, ", ours.Subject})
+	if !m.hasSubject(ours.Subject) {
+		found = append(found, anotherSubject(ours))
 	}
 	const laterHeaders = 150 // bytes that a preview lacks, at most
-	if size, limit := len(preview)+laterHeaders, m.stream.Stream.MaxMsgSize; size > m.stream.maxPayload || limit > 0 && size > limit {
-		found = append(found, difference{kind: "with the relay's headers, such a row can exceed max_payload or max_msg_size, and is then parked"})
+	size := len(preview) + laterHeaders
+	if limit := m.stream.Stream.MaxMsgSize; size > m.stream.maxPayload || limit > 0 && size > limit {
+		found = append(found, difference{kind: "with the relay's headers, such a row can exceed max_payload or max_msg_size, and is then parked",
+			remedy: "Raise that limit by 1 KiB."})
 	}
-	if normalizeJSON(ours.Data) != normalizeJSON(m.Payload) {
+	if !isSameJSON(ours.Data, m.Payload) {
 		found = append(found, m.compareMembers(parseMembers(ours.Data))...)
 	}
-	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
-		switch other := filter(slices.Collect(maps.Keys(ours.Header)), func(n string) bool { return strings.EqualFold(n, name) }); {
-		case strings.HasPrefix(name, "Nats-Expected-"), slices.Equal(ours.Header[name], m.Header[name]): // the former are for the server
-		case ours.Header[name] != nil, name == "Nats-Msg-Id":
-			found = append(found, difference{kind: "the header " + name + " gets another value"})
-		case len(other) > 0:
-			found = append(found, difference{kind: "the header " + name + " is spelled " + other[0] + ", and NATS tells these apart"})
-		default:
-			found = append(found, difference{kind: "the relay doesn't send the header " + name})
+	for _, name := range m.listHeaders() {
+		if !slices.EqualFunc(ours.Header[name], m.Header[name], isSameText) {
+			found = append(found, s.describeHeaderChange(name, ours))
 		}
 	}
-	return found
+	return append(found, m.compareContentMode(ours)...)
+}
+
+// hasSubject reports whether a message that is published on the subject would be stored like this one.
+func (m *message) hasSubject(subject string) bool {
+	return m.stream.has(subject) && m.stream.transform(subject) == m.Subject
+}
+
+// listHeaders returns the names of the headers that aren't just for the server.
+func (m *message) listHeaders() []string {
+	return filter(slices.Sorted(maps.Keys(m.Header)), func(name string) bool { return !strings.HasPrefix(name, "Nats-Expected-") })
+}
+
+// describeHeaderChange describes a header of the poller that the relay's message doesn't have in the same way.
+func (s *survey) describeHeaderChange(name string, ours *nats.Msg) difference {
+	d := difference{kind: "the relay doesn't send the header " + name, remedy: s.adviseOnHeader(name)}
+	spellings := filter(slices.Collect(maps.Keys(ours.Header)), func(other string) bool { return strings.EqualFold(other, name) })
+	switch {
+	case ours.Header[name] != nil, name == messageID:
+		d.kind = "the header " + name + " gets another value"
+	case len(spellings) > 0:
+		d.kind = "the header " + name + " is spelled " + spellings[0] + ", and NATS tells these apart"
+	}
+	return d
+}
+
+func (s *survey) adviseOnHeader(name string) string {
+	switch {
+	case name == messageID && s.usesAnyStream():
+		return "That matters only to consumers that read it: give them Outbox-Id instead."
+	case name == messageID:
+		return "That matters only to consumers that read it. It has the value of " + idVariable + "; for another one, " + fillWithSQL
+	case name == "ce-source":
+		return "Set OUTBOX_SOURCE to the poller's value."
+	case header.IsReserved(name) && strings.HasPrefix(name, "ce-"):
+		return "It has the value of an OUTBOX_COLUMN_ variable; for another one, " + fillWithSQL
+	case header.IsReserved(name) && name != header.TTL:
+		return "No row can set this header: adapt the consumers first."
+	}
+	return headerRemedy
+}
+
+// compareContentMode finds the one additional header that changes what a message means.
+func (m *message) compareContentMode(ours *nats.Msg) []difference {
+	if !m.isStructuredEvent() || ours.Header.Get(specVersionHeader) == "" {
+		return nil
+	}
+	return []difference{{kind: "with the relay's ce- headers, an SDK takes the CloudEvent in the body for the data", remedy: "Set OUTBOX_HEADERS=minimal."}}
 }
 
 // compareMembers describes bodies that differ.
 func (m *message) compareMembers(ours map[string]json.RawMessage) (found []difference) {
 	var lacking []string
 	for _, name := range slices.Sorted(maps.Keys(m.members)) {
-		if value, theirs := ours[name], m.members[name]; value == nil {
+		switch theirs := m.members[name]; {
+		case ours[name] == nil:
 			lacking = append(lacking, name)
-		} else if normalizeJSON(value) != normalizeJSON(theirs) {
-			found = append(found, difference{"the body's member " + name, fmt.Sprintf(" is %.60s instead of %.60s", value, theirs)})
+		case !isSameJSON(ours[name], theirs):
+			detail := fmt.Sprintf(" is %.60s instead of %.60s", ours[name], m.hidePrivateMembers(theirs))
+			found = append(found, difference{kind: "the body's member " + name, detail: detail, remedy: bodyRemedy})
 		}
 	}
-	if len(lacking) > 0 {
-		found = append(found, difference{"the relay's body lacks ", quote.Cut(strings.Join(lacking, ", "))})
-	}
-	if added := filter(slices.Sorted(maps.Keys(ours)), func(name string) bool { return m.members[name] == nil }); len(added) > 0 && m.members != nil {
-		found = append(found, difference{"the relay's body also has ", quote.Cut(strings.Join(added, ", "))})
-	}
+	added := filter(slices.Sorted(maps.Keys(ours)), func(name string) bool { return m.members != nil && m.members[name] == nil })
+	found = append(found, describeMemberNames(lacking, added)...)
 	if len(found) == 0 {
-		return []difference{{kind: "the relay sends another body"}}
+		return []difference{anotherBody}
 	}
 	return found
+}
+
+// describeMemberNames returns at most one difference for the members that only the poller's body has, and only the relay's.
+func describeMemberNames(lacking, added []string) []difference {
+	d := difference{kind: "the relay's body lacks ", detail: quote.Cut(strings.Join(lacking, ", ")), remedy: bodyRemedy}
+	switch {
+	case len(lacking) == 0 && len(added) == 0:
+		return nil
+	case len(lacking) == 0:
+		d.kind = "the relay's body also has "
+	case len(added) > 0:
+		d.detail += "; it also has "
+	}
+	d.detail += quote.Cut(strings.Join(added, ", "))
+	return []difference{d}
+}
+
+const notShown = "(not shown)"
+
+// hidePrivateMembers returns a part of the body without the secrets that the poller has added to the row.
+func (m *message) hidePrivateMembers(part []byte) []byte {
+	stored := strings.Join(slices.Collect(maps.Values(m.row)), "\x00")
+	for name, quoted := range m.members {
+		if value := string(header.FormatJSON(quoted)); isPrivate(name, value) && !strings.Contains(stored, value) && value != "null" {
+			part = bytes.ReplaceAll(part, quoted, []byte(notShown))
+		}
+	}
+	return part
 }
 
 // format prints the message like sink.Preview. A header that the row doesn't explain can be a secret, so only its name is printed.
@@ -122,10 +235,10 @@ func (m *message) format(ours *nats.Msg) string {
 	text := "Subject: " + m.Subject + "\n"
 	for _, name := range slices.Sorted(maps.Keys(m.Header)) {
 		value := m.Header.Get(name)
-		if (ours == nil || ours.Header.Get(name) != value) && !slices.Contains(slices.Collect(maps.Values(m.row)), value) {
-			value = "(not shown)"
+		if (ours == nil || !isSameText(ours.Header.Get(name), value)) && !slices.Contains(slices.Collect(maps.Values(m.row)), value) {
+			value = notShown
 		}
 		text += name + ": " + value + "\n"
 	}
-	return text + "\n" + string(m.Payload)
+	return text + "\n" + string(m.hidePrivateMembers(m.Payload))
 }

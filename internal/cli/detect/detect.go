@@ -32,9 +32,15 @@ type Proposal struct {
 	Columns  []Use      // one for each column of such a table
 	Backlog  []string   // sentences about its rows that are pending and due
 	Open     []Question // that got no answer; the settings are incomplete if there is one
+	Handover Advice     // how to switch without losing or repeating rows; zero: the usual steps do
 
-	pairs []*message // the poller's messages whose rows were found
-	id    *column
+	evidence *survey // for Compare
+}
+
+// Advice is a warning with what to do about it.
+type Advice struct {
+	What  string
+	Steps []string // whole sentences
 }
 
 // Question is a decision that the table doesn't settle. Its answer is the value of Variable.
@@ -74,12 +80,14 @@ type survey struct {
 	natsErr       error      // why streams or their messages may be missing
 	rows          []row      // the recent ones, if there are streams
 	pairs, copies []*message // see pairUp
+	constants     headerList // that the pairs have given
 }
 
 // Propose returns the configuration for the database's outbox. Without one, it offers the built-in table. The connection
 // needs postgres.OutputSettings, but not as its parameters.
 func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	s := &survey{conn: conn, user: user, roles: map[*column]string{}, uses: map[*column]Use{}}
+	s.proposal.evidence = s
 	if err := s.chooseTable(ctx); err != nil || s.table == nil {
 		return s.proposal, err
 	}
@@ -98,14 +106,15 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.reserveGivenColumns()
 	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
-		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.offerEncoding, s.describeBacklog} {
+		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.keepStructuredEvents, s.offerEncoding,
+		s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}
 	}
 	s.warnOfMisreadRows()
+	s.warnOfConstants()
 	s.listUses()
-	s.proposal.pairs, s.proposal.id = slices.Concat(s.copies, s.pairs), s.columnOf(idVariable)
 	return s.proposal, nil
 }
 
@@ -166,6 +175,9 @@ func (s *survey) chooseColumn(variable string, g guess) (*column, error) {
 		return nil, nil
 	}
 	c := s.table.findColumn(g.value)
+	if c == nil && slices.Contains(s.table.Generated, g.value) {
+		return nil, fmt.Errorf("%s is %s, which is generated, so logical decoding doesn't send it: %s", variable, g.value, fillWithSQL)
+	}
 	if c == nil {
 		return nil, fmt.Errorf("%s is %q, and %s has no such column: choose one of %s", variable, g.value, s.table.SQL, listColumns(s.table.Columns))
 	}
@@ -230,6 +242,16 @@ func (s *survey) columnOf(variable string) *column {
 
 func (s *survey) set(variable, value, reason string) {
 	s.proposal.Settings = append(s.proposal.Settings, Setting{variable, value, reason})
+}
+
+// valueOf returns the value that is proposed for a variable so far, or else the user's.
+func (s *survey) valueOf(variable string) string {
+	for _, setting := range s.proposal.Settings {
+		if setting.Variable == variable {
+			return setting.Value
+		}
+	}
+	return s.user.Given(variable)
 }
 
 func (s *survey) warn(format string, args ...any) {

@@ -249,7 +249,7 @@ func TestProposals(t *testing.T) {
 			if got := strings.Join(got, " "); got != shape.want {
 				t.Errorf("got  %s\nwant %s", got, shape.want)
 			}
-			said := slices.Concat(proposal.Warnings, proposal.Backlog)
+			said := slices.Concat(proposal.Warnings, proposal.Backlog, []string{proposal.Handover.What})
 			for _, c := range proposal.Columns {
 				if said = append(said, c.Column+": "+c.Role+": "+c.Reason); c.Role == "" || c.Reason == "" {
 					t.Errorf("a column has the line %+v", c)

@@ -1,6 +1,7 @@
 package detect
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -16,7 +17,7 @@ const (
 )
 
 // chooseAfterPublish settles what happens to rows that the relay can't mark, and the variables that depend on that.
-func (s *survey) chooseAfterPublish(context.Context) error {
+func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	hasMarker := s.columnOf(statusVariable) != nil || s.columnOf(publishedAtVariable) != nil || s.isOpen(statusVariable, publishedAtVariable)
 	mode := s.chooseValue(afterVariable, s.guessAfterPublish(hasMarker))
 	followsRows, err := s.chooseFollow(mode == "delete" || s.isOpen(afterVariable) || hasMarker && mode != "keep")
@@ -30,11 +31,15 @@ func (s *survey) chooseAfterPublish(context.Context) error {
 		s.warn("the relay changes and deletes no rows: the table grows until you clean it up, and a lost slot needs your decision")
 	}
 	switch {
-	case old != "false":
+	case len(s.relays) > 0: // the first start is over
+	case !falseValues.has(old):
+		if hasMarker && len(s.pairs) > 0 && !s.mayHavePublished(ctx) {
+			s.proposal.Handover = Advice{"the poller has sent rows, and none is marked, so the relay would send them all again", []string{markSentRows, cursorPage}}
+		}
 	case followsRows:
 		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
 	default:
-		s.warn("the relay publishes no old rows, only those inserted after its first start")
+		s.proposal.Handover = s.adviseOnCursor(hasMarker)
 	}
 	return err
 }
@@ -93,12 +98,24 @@ func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) 
 		s.uses[c] = Use{Role: notSent, Reason: "is it a due time? To respect it: " + settings}
 	}
 	due, err := s.chooseColumn(dueVariable, g)
+	if due != nil {
+		s.warnOfSuffix(due)
+	}
 	leftover = filter(leftover, func(c *column) bool { return c != due && (followsRows || c.lead == level) })
 	if len(leftover) > 0 && s.user.Given(dueVariable) == "" {
 		s.warn("the relay doesn't wait for the time in %s. If that is a due time, name it in %s, which needs %s=rows",
 			listColumns(leftover), dueVariable, followVariable)
 	}
 	return followsRows, err
+}
+
+// warnOfSuffix says what no pair shows: the id of a row that the sweep publishes.
+func (s *survey) warnOfSuffix(due *column) {
+	name := cmp.Or(s.user.Given("OUTBOX_MESSAGE_ID"), messageID)
+	if s.usesAnyStream() {
+		name = "Outbox-Id"
+	}
+	s.warn("a row that waits for its time in %s gets a suffix in %s, as in ID:sweep-…. Consumers that take the row's id from there must cut it off", due.SQL, name)
 }
 
 // guessDue takes the column with the name of a due time, and asks about other times. Leaving out one that

@@ -59,15 +59,21 @@ func (s *survey) chooseHeaders(context.Context) error {
 	}
 	list := s.learnHeaders()
 	for _, h := range list {
-		s.use(h.column, describeHeader(h.name), "the poller sends it in the same way")
+		if !h.isConstant() {
+			s.use(h.column, describeHeader(h.name), "the poller sends it in the same way")
+		}
 	}
+	s.noteConstants(list)
 	var others []*column
 	for _, c := range s.unused() {
 		switch class := classOf(c); {
 		case list.has(c), s.uses[c].Role != "" && !s.isUsed(c):
-		case class != nil && c.Type != "xml" && !c.isBookkeeping() && !progressNames.has(c.Name):
+		case class != nil && c.Type != "xml" && !c.isBookkeeping() && !progressNames.has(c.Name) && (!s.isShownByPairs(c) || list.takesSafely(c)):
 			s.addHeader(&list, c, class.reason)
-		case !s.isUsed(c) && !s.dismiss(c):
+		case s.isUsed(c), s.dismiss(c):
+		case s.isShownByPairs(c):
+			s.uses[c] = Use{Role: notSent, Reason: "it is no header or member of the poller's messages"}
+		default:
 			others = append(others, c)
 		}
 	}
@@ -81,7 +87,7 @@ func (s *survey) chooseHeaders(context.Context) error {
 		}
 	}
 	for _, c := range declined {
-		with := append(slices.Clone(list), listedHeader{c, list.chooseName(c)})
+		with := append(slices.Clone(list), listedHeader{column: c, name: list.chooseName(c)})
 		s.uses[c] = Use{Role: notSent, Reason: "do consumers need it? To send it: " + headersVariable + "=" + quote.Shell(with.String())}
 	}
 	if len(declined) > 0 {
@@ -91,6 +97,16 @@ func (s *survey) chooseHeaders(context.Context) error {
 		s.set(headersVariable, list.String(), "consumers get these columns as headers; if a value can be outside ASCII, see "+unreadableVariable+"=encode")
 	}
 	return nil
+}
+
+// isShownByPairs reports whether a paired row has a value in the column. The comparison then shows whether consumers miss it.
+func (s *survey) isShownByPairs(c *column) bool {
+	return slices.ContainsFunc(s.pairs, func(m *message) bool { return m.row[c] != "" })
+}
+
+// takesSafely reports whether the column's headers would neither get a sampled row parked, nor trouble a client.
+func (l headerList) takesSafely(c *column) bool {
+	return c.checkAsHeader(l.chooseName(c)) == nil && !slices.ContainsFunc(c.samples, beyondASCII.MatchString)
 }
 
 // beyondASCII matches such a character, also as an escape of JSON.
@@ -164,7 +180,7 @@ func (s *survey) addHeader(list *headerList, c *column, reason string) {
 		}
 		return
 	}
-	*list = append(*list, listedHeader{c, name})
+	*list = append(*list, listedHeader{column: c, name: name})
 	s.use(c, describeHeader(name), reason)
 }
 
@@ -179,9 +195,12 @@ func describeHeader(name string) string {
 type headerList []listedHeader
 
 type listedHeader struct {
-	column *column
-	name   string
+	column  *column // nil for a constant
+	name    string
+	literal string // of a constant, as the list has it
 }
+
+func (h listedHeader) isConstant() bool { return h.column == nil }
 
 func (l headerList) has(c *column) bool {
 	return slices.ContainsFunc(l, func(h listedHeader) bool { return h.column == c })
@@ -190,8 +209,13 @@ func (l headerList) has(c *column) bool {
 func (l headerList) String() string {
 	items := make([]string, len(l))
 	for i, h := range l {
-		if items[i] = h.column.SQL; h.name != h.column.Name {
-			items[i] += ":" + h.name
+		switch {
+		case h.isConstant():
+			items[i] = h.literal + ":" + h.name
+		case h.name == h.column.Name:
+			items[i] = h.column.SQL
+		default:
+			items[i] = h.column.SQL + ":" + h.name
 		}
 	}
 	return strings.Join(items, ",")

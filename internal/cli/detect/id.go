@@ -41,7 +41,7 @@ func (c *column) isSequence() bool {
 	return c.is(kindInteger) && !c.Nullable && (c.InKey && c.Unique || c.Serial && !repeats && !versionNames.has(c.Name))
 }
 
-var uuidText = regexp.MustCompile(`^[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}$`)
+var uuidText = regexp.MustCompile("^" + anyUUID.String() + "$")
 
 // isEventID reports whether the column has an id that the application gave the event, and by which consumers know it.
 func (c *column) isEventID() bool {

@@ -1,6 +1,7 @@
 package detect
 
 import (
+	"encoding/json"
 	"maps"
 	"slices"
 	"strings"
@@ -49,7 +50,7 @@ func (s *survey) isSameValue(c *column, stored, sent string) bool {
 			return at.Sub(sentAt).Abs() < time.Millisecond || at.Truncate(time.Second).Equal(sentAt)
 		}
 	}
-	return stored == sent || !c.is(kindInteger) && normalizeJSON(stored) == normalizeJSON(sent)
+	return stored == sent || !c.is(kindInteger) && isSameJSON([]byte(stored), []byte(sent))
 }
 
 // learnPayload returns the columns that are the body in every pair.
@@ -59,7 +60,7 @@ func (s *survey) learnPayload() []*column {
 	})
 }
 
-// learnEnvelope returns the members of the body that columns explain. It returns none if they would leave out the table's payload.
+// learnEnvelope returns the members of the body that columns or constants explain. It returns none if they would leave out the table's payload.
 func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
 	var names []string
 	for _, m := range s.pairs {
@@ -73,16 +74,21 @@ func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
 			return ""
 		})
 		if c != nil {
-			members = append(members, listedHeader{c, name})
+			members = append(members, listedHeader{column: c, name: name})
+		} else if constant, ok := s.findConstant(name, func(m *message) []byte { return m.members[name] }); ok {
+			members = append(members, constant)
 		}
 	}
-	if len(payloads) > 0 && !slices.ContainsFunc(payloads, members.has) {
+	if len(payloads) == 0 {
+		payloads = s.table.Columns
+	}
+	if !slices.ContainsFunc(payloads, members.has) {
 		return nil
 	}
 	return members
 }
 
-// learnHeaders returns the columns that give the poller's headers, by their values or their members.
+// learnHeaders returns the columns that give the poller's headers, by their values or their members, and the constants.
 func (s *survey) learnHeaders() (list headerList) {
 	var names []string
 	for _, m := range s.pairs {
@@ -96,14 +102,27 @@ func (s *survey) learnHeaders() (list headerList) {
 			}) && c.checkAsHeader(header.Members) == nil
 		})
 		switch c := s.findSource(name, list, func(m *message) string { return m.Header.Get(name) }); {
-		case header.IsReserved(name), !header.IsLegalName(name), slices.Contains(holders, s.columnOf(headerObjectVariable)), slices.ContainsFunc(holders, list.has):
+		case header.IsReserved(name) && name != header.TTL, !header.IsLegalName(name), slices.Contains(holders, s.columnOf(headerObjectVariable)), slices.ContainsFunc(holders, list.has):
 		case len(holders) > 0:
-			list = append(list, listedHeader{holders[0], header.Members})
+			list = append(list, listedHeader{column: holders[0], name: header.Members})
 		case c != nil && c.checkAsHeader(name) == nil:
-			list = append(list, listedHeader{c, name})
+			list = append(list, listedHeader{column: c, name: name})
+		default:
+			if constant, ok := s.findConstant(name, func(m *message) []byte { return m.quoteHeader(name) }); ok {
+				list = append(list, constant)
+			}
 		}
 	}
 	return list
+}
+
+// quoteHeader returns a header's value as JSON; nil unless the message has it once.
+func (m *message) quoteHeader(name string) []byte {
+	if len(m.Header[name]) != 1 {
+		return nil
+	}
+	quoted, _ := json.Marshal(m.Header.Get(name)) // a string can't fail
+	return quoted
 }
 
 // markingTime is how long a running poller may take to mark a row that it has published.

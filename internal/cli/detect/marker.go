@@ -297,7 +297,7 @@ func (s *survey) warnOfMisreadRows() {
 		s.warn("the relay neither obeys nor writes %s. If your cleanup needs a time there in published rows, set OUTBOX_RETENTION instead", c.SQL)
 	}
 	for _, c := range filter(s.table.Columns, func(c *column) bool {
-		return listenerNames.has(c.Name) && !c.isBookkeeping() && !c.is(kindTime, kindBoolean, kindJSON)
+		return listenerNames.has(c.Name) && !c.isBookkeeping() && !c.is(kindTime, kindBoolean, kindJSON) && !s.pairsCover(c)
 	}) {
 		s.warn("the relay takes every row, whatever %s says. If some rows are for another listener or destination, they are published and never reach it", c.SQL)
 	}

@@ -51,22 +51,29 @@ func (s *survey) findPairs(ctx context.Context) (err error) {
 	// Some hosts revoke this function. The relay's own stream then looks like another relay's, unless there is a checkpoint.
 	owner.SystemID, _ = postgres.Value[string](ctx, s.conn, `select system_identifier::text from pg_catalog.pg_control_system()`)
 	s.natsErr = s.readStreams(ctx, owner)
-	if s.natsErr != nil {
+	if s.lacksJetStream() {
+		s.warn("NATS has no JetStream for this user, and the relay needs it: enable it on the server, and for the account")
+	} else if s.natsErr != nil {
 		s.warn("init couldn't read everything in NATS: %s. It needs a user that may list streams and consumers, and get messages", s.natsErr)
 	}
 	if _, isDenied := errors.AsType[*sink.DeniedError](s.natsErr); isDenied && len(s.streams) == 0 {
 		s.warn("%s", route.PublishOnly)
 	}
-	var messages []*message
-	for _, st := range s.streams {
-		messages = append(messages, filter(st.messages, (*message).isOriginal)...)
-	}
+	messages := s.listOriginals()
 	if len(s.streams) > 0 {
 		s.rows, err = s.table.readRecentRows(ctx, s.conn, messages)
 	}
 	payloads := slices.Concat(payloadCandidates(s.table.Columns), filter(s.table.Columns, func(c *column) bool { return s.roles[c] == payloadVariable }))
 	s.pairs, s.copies = pairUp(messages, s.rows, s.table.idCandidates(), payloads)
 	return err
+}
+
+// listOriginals returns the messages that can be a poller's.
+func (s *survey) listOriginals() (messages []*message) {
+	for _, st := range s.streams {
+		messages = append(messages, filter(st.messages, (*message).isOriginal)...)
+	}
+	return messages
 }
 
 // readStreams reads all streams side by side. It keeps what it has read before an error, and returns the first.

@@ -4,9 +4,10 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
-	"maps"
+	"fmt"
 	"regexp"
 	"slices"
+	"strings"
 
 	"outbox-relay/internal/mapping/header"
 	"outbox-relay/internal/streamview"
@@ -30,21 +31,6 @@ func (m *message) isOriginal() bool {
 		!deadLetters.MatchString(m.stream.Config.Name+"."+m.Subject)
 }
 
-func parseMembers(body []byte) (members map[string]json.RawMessage) {
-	_ = json.Unmarshal(body, &members) // any other body has none
-	return members
-}
-
-// normalizeJSON gives equal JSON values the same text, and returns any other text as it is.
-func normalizeJSON[T ~string | ~[]byte](text T) string {
-	var value any
-	if json.Unmarshal([]byte(text), &value) != nil {
-		return string(text)
-	}
-	normal, _ := json.Marshal(value)
-	return string(normal)
-}
-
 // ownIDNames name a message's own id. A reaction to an event has the event's id under another name, such as causation-id.
 var ownIDNames = words(`x?(nats|ce|mt)?` + noun + `*(id|uuid)|x?(idempotency|dedup(lication)?)(key|id)`)
 
@@ -60,7 +46,7 @@ func (m *message) listIDs(c *column, inBody bool) (ids []string) {
 			ids = append(ids, string(header.FormatJSON(value)))
 		}
 	}
-	return ids
+	return distinct(append(ids, findUUIDs(strings.Join(ids, " "))...)) // a poller can add a prefix
 }
 
 func (c *column) isNamed(name string) bool { return simplifyName(c.Name) == simplifyName(name) }
@@ -82,26 +68,48 @@ const weak, strong = 1, 2
 // pairUp gives messages their rows. pairs has the best message of each row, the oldest first, and copies those that are as good.
 func pairUp(messages []*message, rows []row, ids, payloads []*column) (pairs, copies []*message) {
 	index := newRowIndex(messages, rows, ids, payloads)
-	weights, rowOf := map[*message]int{}, map[*message]int{}
+	var matches []match
 	for _, m := range messages {
-		for i, weight := range index.weigh(m) {
-			if weight >= strong && weight > weights[m] {
-				weights[m], rowOf[m], m.row = weight, i, rows[i]
-			}
+		if best := index.findRow(m); best.weight >= strong {
+			matches = append(matches, best)
 		}
 	}
-	byAge := func(a, b *message) int { return a.Stored.Compare(b.Stored) }
-	best := map[int]int{} // the weight of each row's pair
-	for _, m := range slices.SortedFunc(maps.Keys(weights), func(a, b *message) int { return cmp.Or(weights[b]-weights[a], byAge(a, b)) }) {
-		switch best[rowOf[m]] {
+	slices.SortStableFunc(matches, func(a, b match) int { return cmp.Or(b.weight-a.weight, a.Stored.Compare(b.Stored)) })
+	bestWeights := map[int]int{} // by row
+	for _, m := range dropEchoes(matches) {
+		m.row = rows[m.rowAt]
+		switch bestWeights[m.rowAt] {
 		case 0:
-			pairs, best[rowOf[m]] = append(pairs, m), weights[m]
-		case weights[m]:
-			copies = append(copies, m)
+			pairs = append(pairs, m.message)
+			bestWeights[m.rowAt] = m.weight
+		case m.weight:
+			copies = append(copies, m.message)
 		}
 	}
-	slices.SortFunc(pairs, byAge)
+	slices.SortFunc(pairs, func(a, b *message) int { return a.Stored.Compare(b.Stored) })
 	return pairs, copies
+}
+
+// match is a message with the row for which it has the most evidence.
+type match struct {
+	*message
+	rowAt      int // in rowIndex.rows
+	weight     int
+	hasContent bool // it shares more than the id with the row
+}
+
+// dropEchoes leaves out the messages of consumers that reuse an event's id. Such a consumer shows when a row has two messages, of which
+// only one has its content. Then no message on the other one's subject counts by its id alone.
+func dropEchoes(matches []match) []match {
+	isSent := map[int]bool{}
+	for _, m := range matches {
+		isSent[m.rowAt] = isSent[m.rowAt] || m.hasContent
+	}
+	hasEchoes := map[string]bool{}
+	for _, m := range matches {
+		hasEchoes[m.Subject] = hasEchoes[m.Subject] || isSent[m.rowAt] && !m.hasContent
+	}
+	return filter(matches, func(m match) bool { return m.hasContent || !hasEchoes[m.Subject] })
 }
 
 // rowIndex finds the positions of rows by their ids and payloads.
@@ -117,56 +125,121 @@ func newRowIndex(messages []*message, rows []row, ids, payloads []*column) rowIn
 	for _, c := range ids {
 		index.byID[c] = map[string][]int{}
 	}
+	isBody := map[string]bool{}
+	for _, m := range messages {
+		isBody[normalizeJSON(m.Payload)] = true
+		for _, payload := range m.listPayloads() {
+			index.messages[payload]++
+		}
+	}
 	for i, r := range rows {
 		for c, value := range r {
 			if byID := index.byID[c]; byID != nil {
 				byID[value] = append(byID[value], i)
-			} else if slices.Contains(payloads, c) {
-				value = normalizeJSON(value)
+				continue
+			}
+			value = normalizeJSON(value)
+			isPayload := slices.Contains(payloads, c) || isBody[value] && c.is(kindJSON, kindText, kindBytes) && classOf(c) == nil
+			if isPayload && !slices.Contains(index.byPayload[value], i) {
 				index.byPayload[value] = append(index.byPayload[value], i)
 			}
-		}
-	}
-	for _, m := range messages {
-		for _, payload := range m.listPayloads() {
-			index.messages[payload]++
 		}
 	}
 	return index
 }
 
-// weigh returns the evidence for each row that the message may be made of. A payload is strong evidence only if it is rare and not
-// trivial, and an id only if it is too long to be counted up.
-func (x rowIndex) weigh(m *message) map[int]int {
-	const mostCopies, shortestPayload, shortestID = 2, len(`{"n":1}`), 16
-	weights, ofID := map[int]int{}, map[int]int{}
+func (x rowIndex) findRow(m *message) match {
+	best := match{message: m}
+	weights := x.weighPayloads(m)
+	for i, weight := range x.weighIDs(m) {
+		weights[i] += weight
+	}
+	for i, weight := range weights {
+		if weight > best.weight || weight == best.weight && i < best.rowAt {
+			best.rowAt = i
+			best.weight = weight
+		}
+	}
+	best.hasContent = best.weight >= strong && m.sharesContent(x.rows[best.rowAt])
+	return best
+}
+
+// weighPayloads returns the evidence for each row that has the message's payload. It is strong only if that is rare and not trivial.
+func (x rowIndex) weighPayloads(m *message) map[int]int {
+	const mostCopies = 2
+	const shortestPayload = len(`{"n":1}`)
+	weights := map[int]int{}
 	for _, payload := range m.listPayloads() {
 		for _, i := range x.byPayload[payload] {
-			weights[i], m.hasKnownPayload = max(weights[i], weak), true
+			m.hasKnownPayload = true
+			weights[i] = max(weights[i], weak)
 			if len(x.byPayload[payload]) == 1 && x.messages[payload] <= mostCopies && len(payload) >= shortestPayload {
 				weights[i] = strong
 			}
 		}
 	}
+	return weights
+}
+
+// shortestLongID is the length from which an id can't be counted up, so that no stranger has it by chance.
+const shortestLongID = 16
+
+// weighIDs returns the evidence for each row whose id the message has. A long id is strong evidence as the message's own id. Elsewhere
+// it may only name the message's cause, so there it counts only on a subject that the row names, and if nothing else is known.
+func (x rowIndex) weighIDs(m *message) map[int]int {
+	weights := map[int]int{}
 	for c, byID := range x.byID {
 		for _, id := range m.listIDs(c, x.byPayload[normalizeJSON(m.Payload)] == nil) {
 			if found := byID[id]; len(found) == 1 {
-				if ofID[found[0]] = max(ofID[found[0]], weak); len(id) >= shortestID && m.mayHaveContent(x.rows[found[0]]) || m.countColumns(x.rows[found[0]]) >= 3 {
-					ofID[found[0]] = strong
+				weights[found[0]] = max(weights[found[0]], weak)
+				if len(id) >= shortestLongID || m.countColumns(x.rows[found[0]]) >= 3 {
+					weights[found[0]] = strong
 				}
 			}
 		}
 	}
-	for i, weight := range ofID {
-		weights[i] += weight
+	if len(weights) > 0 || m.hasKnownPayload {
+		return weights
+	}
+	for _, word := range m.listLongWords() {
+		for _, byID := range x.byID {
+			if found := byID[word]; len(found) == 1 && x.rows[found[0]].namesEndOf(m.Subject) {
+				weights[found[0]] = strong
+			}
+		}
 	}
 	return weights
 }
 
-// mayHaveContent is false for a JSON body that shares no value or member's name with the row: a consumer can reuse an event's id.
-func (m *message) mayHaveContent(r row) bool {
-	for _, value := range r {
-		if bytes.Contains(m.Payload, []byte(`"`+value+`"`)) {
+var (
+	anyUUID  = regexp.MustCompile(`[[:xdigit:]]{8}(?:-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12}`)
+	longWord = regexp.MustCompile(fmt.Sprintf(`[\w-]{%d,}`, shortestLongID))
+)
+
+// listLongWords returns what could be a long id in the headers, or near the beginning of the body.
+func (m *message) listLongWords() []string {
+	const searchedBytes = 4 << 10
+	text := fmt.Sprintf("%v %s", m.Header, m.Payload[:min(len(m.Payload), searchedBytes)])
+	return append(longWord.FindAllString(text, -1), findUUIDs(text)...)
+}
+
+// findUUIDs returns the UUIDs in a text, as Postgres prints them.
+func findUUIDs(text string) []string { return anyUUID.FindAllString(strings.ToLower(text), -1) }
+
+// namesEndOf reports whether a value of the row is the subject, or its last tokens.
+func (r row) namesEndOf(subject string) bool {
+	for c, value := range r {
+		if c.is(kindText, kindEnum) && (subject == value || strings.HasSuffix(subject, "."+value)) {
+			return true
+		}
+	}
+	return false
+}
+
+// sharesContent reports whether the body has a value of the row besides an id, or the name of a member.
+func (m *message) sharesContent(r row) bool {
+	for c, value := range r {
+		if !c.mayBeID() && bytes.Contains(m.Payload, []byte(`"`+value+`"`)) {
 			return true
 		}
 		for name := range parseMembers([]byte(value)) {
@@ -175,7 +248,7 @@ func (m *message) mayHaveContent(r row) bool {
 			}
 		}
 	}
-	return m.members == nil || m.hasKnownPayload
+	return m.hasKnownPayload
 }
 
 // countColumns returns how many of the row's columns the body has, by name and value.
@@ -193,6 +266,11 @@ func (m *message) countColumns(r row) (count int) {
 // explainsAll reports whether there are pairs, and something holds for each.
 func (s *survey) explainsAll(holds func(*message) bool) bool {
 	return len(s.pairs) > 0 && !slices.ContainsFunc(s.pairs, func(m *message) bool { return !holds(m) })
+}
+
+// pairsCover reports whether the poller has sent rows with each value that recent rows have in the column.
+func (s *survey) pairsCover(c *column) bool {
+	return len(s.pairs) > 0 && slices.Equal(listValues(rowsOf(s.pairs), c), listValues(s.rows, c))
 }
 
 func rowsOf(pairs []*message) (rows []row) {

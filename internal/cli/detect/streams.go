@@ -1,7 +1,6 @@
 package detect
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,6 +21,8 @@ const (
 	subjectsVariable = "OUTBOX_STREAM_SUBJECTS"
 )
 
+func (s *survey) usesAnyStream() bool { return strings.EqualFold(s.valueOf(modeVariable), "any") }
+
 // findStream returns the stream that has the subject; nil if there is none.
 func (s *survey) findStream(subject string) *stream {
 	return append(filter(s.streams, func(st *stream) bool { return st.has(subject) }), nil)[0]
@@ -36,7 +37,8 @@ func listStreams(streams []*stream) string {
 }
 
 // chooseStreams decides the mode and the stream for the rows' subjects. Invented subjects aren't among these: they get the default stream.
-func (s *survey) chooseStreams(template string, subjects []string) {
+// topics are those that a poller has published without a stream.
+func (s *survey) chooseStreams(template string, subjects, topics []string) {
 	_, pattern, _ := config.ParseSubject(template)
 	targets := filter(s.streams, func(st *stream) bool {
 		isGiven := s.user.Given(streamVariable) == st.Config.Name && pattern == ">" || s.user.Given(subjectVariable) != "" && st.has(pattern)
@@ -66,8 +68,8 @@ func (s *survey) chooseStreams(template string, subjects []string) {
 		return
 	}
 	var patterns guess
-	if pattern == ">" && cmp.Or(s.user.Given(streamVariable), name.value) == "" {
-		patterns.question = "Which subjects does the stream have, such as orders.>,billing.>? A row with another subject is parked."
+	if pattern == ">" && name.value == "" {
+		patterns, name = s.guessNewStream(topics)
 	}
 	s.chooseValue(subjectsVariable, patterns)
 	switch chosen := s.chooseValue(streamVariable, name); {

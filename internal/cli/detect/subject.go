@@ -18,13 +18,21 @@ var templateColumn, templateToken = regexp.MustCompile(`^[\w-]+$`), regexp.MustC
 const subjectVariable = "OUTBOX_SUBJECT"
 
 // chooseSubject takes the poller's subjects if NATS shows them. Otherwise it invents some, and says so.
-func (s *survey) chooseSubject(ctx context.Context) (err error) {
+func (s *survey) chooseSubject(ctx context.Context) error {
+	topic := s.findTopicColumn(ctx)
+	coreTopics, err := s.readCoreTopics(ctx, topic)
+	if err != nil {
+		return err
+	}
 	g := s.learnSubject()
 	isLearned := g.value != "" || g.question != ""
 	if !isLearned {
-		g = s.guessSubject(ctx)
+		g = s.guessSubject(topic, len(coreTopics) > 0)
 	}
 	template := s.chooseValue(subjectVariable, g)
+	if topic != nil && template != "{"+topic.Name+">}" {
+		coreTopics = nil
+	}
 	isInvented := !isLearned && template == g.value && s.user.Given(subjectVariable) == "" && !strings.HasPrefix(template, "{")
 	columns, rows := s.listTemplateColumns(template), []row{nil}
 	for _, c := range columns {
@@ -43,12 +51,17 @@ func (s *survey) chooseSubject(ctx context.Context) (err error) {
 	if !isInvented {
 		subjects = s.renderSubjects(template, append(rows, s.rows...)...)
 	}
-	s.warnOfUnprovenSubjects(isInvented)
-	if len(s.pairs) > 0 && !isInvented {
+	if isInvented {
+		s.warnOfInventedSubjects()
+	} else if len(s.pairs) > 0 {
 		s.warnOfUnpairedRows(template)
 	}
-	s.warnOfUnexpectedSubjects(template, subjects)
-	s.chooseStreams(template, subjects)
+	s.chooseStreams(template, subjects, coreTopics)
+	if len(coreTopics) > 0 {
+		s.warnOfCoreSubscribers()
+	} else {
+		s.warnOfUnexpectedSubjects(template, subjects)
+	}
 	return err
 }
 
@@ -79,25 +92,19 @@ func (s *survey) learnSubject() (g guess) {
 
 const restExplained = "{column>} is the column's value with its dots"
 
-// warnOfUnprovenSubjects says what init doesn't know without pairs, or without a template for them.
-func (s *survey) warnOfUnprovenSubjects(isInvented bool) {
-	why := "no recent message could be paired with a row"
-	switch {
-	case len(s.pairs) > 0:
-		why = fmt.Sprintf("no template gives all the poller's subjects, such as %s in stream %s", s.pairs[0].Subject, s.pairs[0].stream.Config.Name)
-	case s.user.Given(natsVariable) == "":
-		why = natsVariable + " isn't set, so init can't look for a poller's messages"
-	case len(s.streams) > 0:
-		why += " (streams: " + quote.Cut(listStreams(s.streams)) + ")"
+func (s *survey) warnOfInventedSubjects() {
+	if len(s.pairs) > 0 {
+		s.warn("%s: no template gives all the poller's subjects, such as %s in stream %s", inventedSubjects, s.pairs[0].Subject, s.pairs[0].stream.Config.Name)
+		return
 	}
-	switch {
-	case isInvented:
-		s.warn("the subjects are init's own invention, and existing consumers will get nothing: %s. If you have consumers, set %s and %s; see docs/switching.md",
-			why, subjectVariable, streamVariable)
-	case len(s.pairs) == 0:
-		s.warn("%s. If you have consumers, check that they expect this subject, body and headers", why)
+	var streams string
+	if len(s.streams) > 0 {
+		streams = " (streams: " + quote.Cut(listStreams(s.streams)) + ")"
 	}
+	s.warn("%s. If you have consumers, set %s and %s%s; see docs/switching.md", inventedSubjects, subjectVariable, streamVariable, streams)
 }
+
+const inventedSubjects = "the subjects are init's own invention, and existing consumers will get nothing"
 
 // warnOfUnpairedRows names the kinds of rows for which the poller may have another rule than the pairs show.
 func (s *survey) warnOfUnpairedRows(template string) {
@@ -122,7 +129,7 @@ func (s *survey) warnOfUnexpectedSubjects(template string, subjects []string) {
 		}
 	}
 	warnOf(func(subject string, _ *stream) bool { return strings.Contains(subject, "=2E") },
-		"which no consumer's filter expects: a dot in a token becomes =2E. As the last token, "+restExplained)
+		"which no consumer's filter expects: a dot in a token becomes =2E. "+adviseOnDots(template))
 	warnOf(func(_ string, st *stream) bool { return st == nil && s.natsErr == nil && len(s.streams) > 0 },
 		"which are in none of the streams "+quote.Cut(listStreams(s.streams))+", so existing consumers won't get them")
 	for _, one := range s.streams {
@@ -132,24 +139,43 @@ func (s *survey) warnOfUnexpectedSubjects(template string, subjects []string) {
 	}
 }
 
-// guessSubject uses a topic column. Verbatim subjects are safe only if the user names the stream or its subjects:
-// the table doesn't show which topics are still to come.
-func (s *survey) guessSubject(ctx context.Context) guess {
-	topics := filter(topicNames.best(s.unused(), kindText, kindEnum), func(c *column) bool {
+// adviseOnDots says how to keep the dots that a template encodes.
+func adviseOnDots(template string) string {
+	if start, endsInColumn := strings.CutSuffix(template, "}"); endsInColumn && !strings.HasSuffix(start, ">") {
+		return "To keep the dots of the last value, write " + start + ">}"
+	}
+	return "Only the last value can keep its dots; for others, " + fillWithSQL
+}
+
+// findTopicColumn returns the column that is named like a subject, and that every row has; nil if there is none.
+func (s *survey) findTopicColumn(ctx context.Context) *column {
+	for _, c := range topicNames.best(s.unused(), kindText, kindEnum) {
 		isOptional := c.Nullable && (len(c.samples) == 0 && s.columnOf(eventTypeVariable) != nil || s.hasRow(ctx, c.SQL+" is null"))
-		return !isOptional && templateColumn.MatchString(c.Name)
-	})
-	if len(topics) == 0 {
+		if !isOptional && templateColumn.MatchString(c.Name) {
+			return c
+		}
+	}
+	return nil
+}
+
+// guessSubject uses the topic column, which may be nil. A prefix lets the stream take the topics that are still to come, so the
+// guess has one unless the user names the stream's subjects, or plain subscribers would lose their events.
+func (s *survey) guessSubject(topic *column, isCore bool) guess {
+	if topic == nil {
 		return s.guessTypeSubject()
 	}
-	verbatim := "{" + topics[0].Name + ">}"
+	verbatim := "{" + topic.Name + ">}"
+	g := guess{value: verbatim, reason: "the column is the subject, so consumers keep theirs", candidates: []*column{topic}, check: s.checkTemplate}
 	if s.user.Given(subjectsVariable) != "" {
-		return guess{value: verbatim, reason: "the column is the subject, so consumers keep theirs"}
+		return g
 	}
-	return guess{value: "events." + verbatim, candidates: topics[:1], check: s.checkTemplate,
-		reason: fmt.Sprintf("the stream takes any topic; to keep your consumers' subjects, set '%s' and %s. %s", verbatim, subjectsVariable, restExplained),
-		question: fmt.Sprintf("Which subject? %s is the value of the column %s with its dots, so consumers keep the subjects that they know. "+
-			"events.%[1]s gives the relay its own.", verbatim, topics[0].SQL)}
+	g.question = fmt.Sprintf("Which subject? %s is the value of the column %s with its dots, so consumers keep the subjects that they know. "+
+		"events.%[1]s gives the relay its own.", verbatim, topic.SQL)
+	if !isCore {
+		g.value = "events." + verbatim
+		g.reason = fmt.Sprintf("the stream takes any topic; to keep your consumers' subjects, set '%s' and %s. %s", verbatim, subjectsVariable, restExplained)
+	}
+	return g
 }
 
 // guessTypeSubject is the default subject, but keeps the dots of an event type. A stream that the user names may take no more

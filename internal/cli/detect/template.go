@@ -64,7 +64,7 @@ func (s *survey) learnTemplate() string {
 	for _, template := range append([]string{s.alignTokens()}, s.listUsualTemplates()...) { // a stream can transform its subjects
 		explains := s.explainsAll(func(m *message) bool {
 			subjects := s.renderSubjects(template, m.row)
-			return len(subjects) == 1 && m.stream.has(subjects[0]) && m.stream.transform(subjects[0]) == m.Subject
+			return len(subjects) == 1 && m.hasSubject(subjects[0])
 		})
 		if explains && s.checkLiterals(template) {
 			return template

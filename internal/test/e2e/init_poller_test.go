@@ -36,21 +36,70 @@ func (b *bundle) publishAsPoller(query string) {
 	b.must(err)
 }
 
-func TestInitLearnsFromPoller(t *testing.T) {
+// pollerCase is what a poller has left in polledTable and in NATS, and what init says of it.
+type pollerCase struct {
+	sql, sent, filter string
+	streams           []jetstream.StreamConfig // nil: SHOP with shop.>
+	given             []string
+	code              int
+	want, never       string // parts of the output, with | between them
+}
+
+const (
+	sentPlain         = `select 'shop.' || event_type, payload::text, null::json from box`
+	verdictSame       = "Verdict: consumers get the same"
+	verdictNoticed    = "Verdict: consumers will notice"
+	verdictUncompared = "Verdict: init couldn't compare"
+)
+
+func runPollerCases(t *testing.T, cases map[string]pollerCase) {
 	testenv.OneVersion(t)
 	t.Parallel()
-	const plain, same = `select 'shop.' || event_type, payload::text, null::json from box`, "The relay keeps the poller's"
+	for name, c := range cases {
+		t.Run(name, c.run)
+	}
+}
+
+func (c pollerCase) run(t *testing.T) {
+	g := setupGuest(t, polledTable+c.sql)
+	if c.streams == nil {
+		c.streams = []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}}}
+	}
+	for _, stream := range c.streams {
+		g.declareStream(stream)
+	}
+	if c.filter != "" {
+		_, err := g.js.CreateConsumer(t.Context(), "SHOP", jetstream.ConsumerConfig{Durable: "c", FilterSubject: c.filter})
+		g.must(err)
+	}
+	if c.sent != "" {
+		g.publishAsPoller(c.sent)
+	}
+	traffic := g.subscribeTo(">")
+	said := g.expect(c.code, "", "init --yes", append(c.given, g.asOwner())...)
+	requireWords(t, said, strings.Split(c.want, "|")...)
+	for never := range strings.SplitSeq(c.never, "|") {
+		if never != "" && strings.Contains(said, never) {
+			t.Errorf("init says %q:\n%s", never, said)
+		}
+	}
+	for _, subject := range traffic() {
+		if !readingSubjects.MatchString(subject) {
+			t.Errorf("init has published on %s", subject)
+		}
+	}
+	if _, end, _ := strings.Cut(said, "Verdict: "); c.code == 0 && (!strings.Contains(end, "\nNext") || strings.Contains(end, "Warning")) {
+		t.Errorf("init doesn't end with a verdict and the next step:\n%s", said)
+	}
+}
+
+func TestInitLearnsFromPoller(t *testing.T) {
+	const plain, same = sentPlain, verdictSame
 	const invented = "existing consumers will get nothing"
-	for name, c := range map[string]struct {
-		sql, sent, filter string
-		streams           []jetstream.StreamConfig // nil: SHOP with shop.>
-		given             []string
-		code              int
-		want, never       string // parts of the output, with | between them
-	}{
+	runPollerCases(t, map[string]pollerCase{
 		"prefix and type": {sent: plain, want: "SUBJECT='shop.{event_type>}'|OUTBOX_STREAM=SHOP|" + same, never: "STREAM_MODE|" + invented},
 		"envelope and headers": {
-			sent: `select concat('shop.', tenant, '.', event_type), json_build_object('type', event_type, 'data', payload, 'spec', 1)::text,
+			sent: `select concat('shop.', tenant, '.', event_type), json_build_object('type', event_type, 'data', payload, 'spec', true)::text,
 				json_build_object('X-Type', event_type, 'Authorization', 'hush') from box`,
 			want: "'shop.{tenant}.{event_type>}'|PAYLOAD_COLUMNS=payload:data,event_type:type|HEADER_COLUMNS=event_type:X-Type|" +
 				"in stream SHOP will notice: the relay's body lacks spec|doesn't send the header Authorization", never: "hush"},
@@ -73,8 +122,9 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		"type without a pair": {sent: plain + " where id = 2", want: "for some kinds of rows, which the relay sends on shop.bill.paid"},
 		"second table":        {sql: `create table other (like box including all)`, sent: plain, given: []string{"TABLE=box,other"}, want: "only the messages of public.box"},
 		"size limit":          {sent: plain, streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.>"}, MaxMsgSize: 200}}, want: "max_msg_size"},
-		"id that a consumer reuses": {sql: `alter table box add event_id uuid not null unique default gen_random_uuid()`, want: invented, never: "hush",
-			sent: `select 'shop.mail', '{"token": "hush"}', json_build_object('Nats-Msg-Id', event_id) from box`},
+		"id that a consumer reuses": {sql: addLongID, want: "'shop.{event_type>}'|" + same, never: "hush",
+			sent: `select 'shop.' || event_type, payload::text, json_build_object('Nats-Msg-Id', event_id) from box where id > 1
+				union all select 'shop.mail', '{"token": "hush"}', json_build_object('Message-Id', event_id) from box`},
 		"stray pair next to a work queue": {sent: `select 'ping', payload::text, null::json from box where id = 1`, filter: "shop.order.*",
 			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "A", Subjects: []string{"ping"}}},
 			code:    1, want: "Which subject does the poller use?|shop.{event_type>}"},
@@ -89,37 +139,7 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		"no permission": {sent: plain, given: []string{"NATS_USER=" + testenv.RelayName, "NATS_PASSWORD=" + testenv.RelayName},
 			want: "Warning: init couldn't read everything in NATS"},
 		"no login": {given: []string{"NATS_USER=a", "NATS_PASSWORD=hush"}, want: "Warning: init couldn't read|" + invented, never: "hush"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			g := setupGuest(t, polledTable+c.sql)
-			if c.streams == nil {
-				c.streams = []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}}}
-			}
-			for _, stream := range c.streams {
-				g.declareStream(stream)
-			}
-			if c.filter != "" {
-				_, err := g.js.CreateConsumer(t.Context(), "SHOP", jetstream.ConsumerConfig{Durable: "c", FilterSubject: c.filter})
-				g.must(err)
-			}
-			if c.sent != "" {
-				g.publishAsPoller(c.sent)
-			}
-			traffic := g.subscribeTo(">")
-			said := g.expect(c.code, "", "init --yes", append(c.given, g.asOwner())...)
-			requireWords(t, said, strings.Split(c.want, "|")...)
-			for never := range strings.SplitSeq(c.never, "|") {
-				if never != "" && strings.Contains(said, never) {
-					t.Errorf("init says %q:\n%s", never, said)
-				}
-			}
-			for _, subject := range traffic() {
-				if !readingSubjects.MatchString(subject) {
-					t.Errorf("init has published on %s", subject)
-				}
-			}
-		})
-	}
+	})
 }
 
 var readingSubjects = regexp.MustCompile(`^(_INBOX|\$SYS\.|\$JS\.EVENT\.|\$JS\.API\.(STREAM\.(NAMES|INFO|MSG\.GET)|CONSUMER\.LIST))`)

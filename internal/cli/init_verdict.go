@@ -1,0 +1,59 @@
+package cli
+
+import (
+	"fmt"
+	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/cli/detect"
+)
+
+// installSteps ends the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
+const installSteps = ` these variables saved as outbox.env (see docs/switching.md):
+
+    export OUTBOX_ENV_FILE="$PWD/outbox.env"
+    outbox-relay migrate && outbox-relay doctor
+`
+
+// formatVerdict returns the end of init's report: what can spoil the switch, one verdict, and the next step.
+func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
+	var text strings.Builder
+	hasHandover := proposal.Handover.What != ""
+	if hasHandover {
+		writeAdvice(&text, proposal.Handover)
+	}
+	for _, difference := range c.Differences {
+		writeAdvice(&text, difference)
+	}
+	verdict, next := judgeComparison(c)
+	fmt.Fprintf(&text, "\nVerdict: %s.\n", quote.Line(verdict))
+	if hasHandover {
+		text.WriteString("Don't just stop the poller and start the relay: follow the steps above, for a poller that marks no row.\n")
+	}
+	if next == "" {
+		return text.String() + "Next, with" + installSteps
+	}
+	return text.String() + "Next: " + quote.Line(next) + ".\nIf these messages will do, go on with" + installSteps
+}
+
+// judgeComparison returns the verdict, and the step that comes before migrate; empty if there is none.
+func judgeComparison(c detect.Comparison) (verdict, next string) {
+	switch {
+	case len(c.Differences) > 0:
+		next = "remove the differences, and run init again"
+		if c.Pairs > 0 && c.Obstacle != "" {
+			next += ". Since " + c.Obstacle + ", it may be enough to " + c.Remedy
+		}
+		return fmt.Sprintf("consumers will notice the switch (differences just above: %d)", len(c.Differences)), next
+	case c.Pairs > 0:
+		return fmt.Sprintf("consumers get the same. The relay keeps the poller's subject, body and headers in the messages that were compared (%d)", c.Pairs), ""
+	}
+	return "init couldn't compare the relay's messages with a poller's, since " + c.Obstacle, c.Remedy
+}
+
+func writeAdvice(text *strings.Builder, advice detect.Advice) {
+	writeWarnings(text, []string{advice.What})
+	for _, step := range advice.Steps {
+		fmt.Fprintf(text, "    %s\n", quote.Line(step))
+	}
+}
