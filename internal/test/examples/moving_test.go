@@ -27,15 +27,21 @@ import (
 // producingSQL returns the blocks of SQL in a section of docs/producing.md.
 func producingSQL(t testing.TB, section string) []string {
 	t.Helper()
-	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "producing.md"))
+	return manualSQL(t, "producing.md", "## "+section)
+}
+
+// manualSQL returns the blocks of SQL from a heading of a page to the next one of its level.
+func manualSQL(t testing.TB, name, heading string) []string {
+	t.Helper()
+	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", name))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, text, found := strings.Cut(string(page), "\n## "+section+"\n")
+	_, text, found := strings.Cut(string(page), "\n"+heading+"\n")
 	if !found {
-		t.Fatalf("docs/producing.md has no section %q", section)
+		t.Fatalf("docs/%s has no section %q", name, heading)
 	}
-	text, _, _ = strings.Cut(text, "\n## ")
+	text, _, _ = strings.Cut(text, "\n"+strings.Fields(heading)[0]+" ")
 	var blocks []string
 	for _, block := range regexp.MustCompile("(?ms)^ *```sql\n(.*?)^ *```$").FindAllStringSubmatch(text, -1) {
 		blocks = append(blocks, block[1])
@@ -214,12 +220,18 @@ func (s *shop) command(env map[string]string, args ...string) {
 // initialize returns the variables that init proposes, as Compose reads them.
 func (s *shop) initialize(given ...string) map[string]string {
 	s.Helper()
+	return s.initializeSaying("", given...)
+}
+
+// initializeSaying is initialize, and requires these words in init's report.
+func (s *shop) initializeSaying(words string, given ...string) map[string]string {
+	s.Helper()
 	var reasons strings.Builder
 	cmd := exec.CommandContext(s.Context(), testenv.Binary(s, "."), "init", "--yes")
 	cmd.Env, cmd.Stderr = append(given, "OUTBOX_POSTGRES_URL="+s.url), &reasons
 	out, err := cmd.Output()
-	if err != nil {
-		s.Fatalf("init: %v\n%s", err, &reasons)
+	if err != nil || !strings.Contains(reasons.String(), words) {
+		s.Fatalf("init ends with %v, and should say %q:\n%s", err, words, &reasons)
 	}
 	env, err := dotenv.Parse(bytes.NewReader(out))
 	s.must(err)

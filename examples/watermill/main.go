@@ -1,0 +1,138 @@
+// Command watermill is a shop that uses Watermill's outbox, and knows nothing of the relay. Run each part in a process of its own:
+//
+//	DATABASE_URL=postgres://… NATS_URL=nats://… watermill consume|forward|write
+//
+// To replace the forwarder, follow "A poller with a cursor" in docs/switching.md, with prepare.sql and handover.sql.
+package main
+
+import (
+	"context"
+	"database/sql"
+	"errors"
+	"fmt"
+	"log"
+	"os"
+	"os/signal"
+	"strconv"
+	"syscall"
+	"time"
+
+	"github.com/ThreeDotsLabs/watermill"
+	wnats "github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
+	wsql "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
+	"github.com/ThreeDotsLabs/watermill/components/forwarder"
+	"github.com/ThreeDotsLabs/watermill/message"
+	_ "github.com/jackc/pgx/v5/stdlib"
+)
+
+const (
+	outboxTopic = "outbox" // its table is watermill_outbox
+	ordersTopic = "orders" // the subject, and the name of its stream
+)
+
+var logger = watermill.NewStdLogger(false, false)
+
+func main() {
+	if err := run(); err != nil {
+		log.Fatal(err)
+	}
+}
+
+func run() error {
+	parts := map[string]func(context.Context, *sql.DB) error{"write": write, "forward": forward, "consume": consume}
+	if len(os.Args) != 2 || parts[os.Args[1]] == nil {
+		return errors.New("usage: watermill consume|forward|write")
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	db, err := sql.Open("pgx", os.Getenv("DATABASE_URL"))
+	if err != nil {
+		return err
+	}
+	return errors.Join(parts[os.Args[1]](ctx, db), db.Close())
+}
+
+// write places about 100 orders per second.
+func write(ctx context.Context, db *sql.DB) error {
+	for pace := time.Tick(10 * time.Millisecond); ctx.Err() == nil; <-pace {
+		if err := placeOrder(context.WithoutCancel(ctx), db); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func placeOrder(ctx context.Context, db *sql.DB) error {
+	tx, err := db.BeginTx(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = tx.Rollback() }()
+	eventID := watermill.NewUUID()
+	var order int
+	if err := tx.QueryRowContext(ctx, `insert into orders (event_id) values ($1) returning id`, eventID).Scan(&order); err != nil {
+		return err
+	}
+	table, err := wsql.NewPublisher(wsql.TxFromStdSQL(tx), wsql.PublisherConfig{SchemaAdapter: wsql.DefaultPostgreSQLSchema{}}, logger)
+	if err != nil {
+		return err
+	}
+	event := message.NewMessage(eventID, fmt.Appendf(nil, `{"order":%d,"product":"café"}`, order))
+	event.Metadata.Set("order", strconv.Itoa(order))
+	if err := forwarder.NewPublisher(table, forwarder.PublisherConfig{ForwarderTopic: outboxTopic}).Publish(ordersTopic, event); err != nil {
+		return err
+	}
+	return tx.Commit()
+}
+
+// forward is the poller that the relay replaces. It creates the outbox.
+func forward(ctx context.Context, db *sql.DB) error {
+	table, err := wsql.NewSubscriber(wsql.BeginnerFromStdSQL(db), wsql.SubscriberConfig{
+		SchemaAdapter:    wsql.DefaultPostgreSQLSchema{},
+		OffsetsAdapter:   wsql.DefaultPostgreSQLOffsetsAdapter{},
+		ConsumerGroup:    "forwarder",
+		InitializeSchema: true,
+		PollInterval:     100 * time.Millisecond,
+	}, logger)
+	if err != nil {
+		return err
+	}
+	stream, err := wnats.NewPublisher(wnats.PublisherConfig{URL: os.Getenv("NATS_URL")}, logger)
+	if err != nil {
+		return err
+	}
+	poller, err := forwarder.NewForwarder(table, stream, logger, forwarder.Config{ForwarderTopic: outboxTopic})
+	if err != nil {
+		return err
+	}
+	return poller.Run(ctx)
+}
+
+// consume records each message that it gets. It creates the stream, and the shop's tables.
+func consume(ctx context.Context, db *sql.DB) error {
+	_, err := db.ExecContext(ctx, `create table if not exists orders (id serial primary key, event_id text not null);
+		create table if not exists received (event_id text, order_id text, body text)`)
+	if err != nil {
+		return err
+	}
+	stream, err := wnats.NewSubscriber(wnats.SubscriberConfig{
+		URL:       os.Getenv("NATS_URL"),
+		JetStream: wnats.JetStreamConfig{AutoProvision: true, DurablePrefix: "shipping"},
+	}, logger)
+	if err != nil {
+		return err
+	}
+	events, err := stream.Subscribe(ctx, ordersTopic)
+	if err != nil {
+		return err
+	}
+	log.Print("consuming")
+	for event := range events {
+		_, err := db.ExecContext(context.WithoutCancel(ctx), `insert into received values ($1, $2, $3)`, event.UUID, event.Metadata.Get("order"), string(event.Payload))
+		if err != nil {
+			return err
+		}
+		event.Ack()
+	}
+	return stream.Close()
+}
