@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"github.com/ThreeDotsLabs/watermill"
-	wnats "github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
+	"github.com/ThreeDotsLabs/watermill-nats/v2/pkg/nats"
 	wsql "github.com/ThreeDotsLabs/watermill-sql/v4/pkg/sql"
 	"github.com/ThreeDotsLabs/watermill/components/forwarder"
 	"github.com/ThreeDotsLabs/watermill/message"
@@ -97,7 +97,7 @@ func forward(ctx context.Context, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	stream, err := wnats.NewPublisher(wnats.PublisherConfig{URL: os.Getenv("NATS_URL")}, logger)
+	stream, err := nats.NewPublisher(nats.PublisherConfig{URL: os.Getenv("NATS_URL")}, logger)
 	if err != nil {
 		return err
 	}
@@ -115,9 +115,9 @@ func consume(ctx context.Context, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	stream, err := wnats.NewSubscriber(wnats.SubscriberConfig{
+	stream, err := nats.NewSubscriber(nats.SubscriberConfig{
 		URL:       os.Getenv("NATS_URL"),
-		JetStream: wnats.JetStreamConfig{AutoProvision: true, DurablePrefix: "shipping"},
+		JetStream: nats.JetStreamConfig{AutoProvision: true, DurablePrefix: "shipping"},
 	}, logger)
 	if err != nil {
 		return err

@@ -223,13 +223,21 @@ func (s *shop) initialize(given ...string) map[string]string {
 	return s.initializeSaying("", given...)
 }
 
-// initializeSaying is initialize, and requires these words in init's report.
+// initializeSaying is initialize, and requires these words in init's report. If a verdict is wanted, it follows init's
+// advice to wait for a poller that is far behind.
 func (s *shop) initializeSaying(words string, given ...string) map[string]string {
 	s.Helper()
 	var reasons strings.Builder
-	cmd := exec.CommandContext(s.Context(), testenv.Binary(s, "."), "init", "--yes")
-	cmd.Env, cmd.Stderr = append(given, "OUTBOX_POSTGRES_URL="+s.url), &reasons
-	out, err := cmd.Output()
+	var out []byte
+	var err error
+	testenv.Eventually(s, "the poller to catch up", func() bool {
+		reasons.Reset()
+		cmd := exec.CommandContext(s.Context(), testenv.Binary(s, "."), "init", "--yes")
+		cmd.Env = append(given, "OUTBOX_POSTGRES_URL="+s.url)
+		cmd.Stderr = &reasons
+		out, err = cmd.Output()
+		return words != verdictSame || !strings.Contains(reasons.String(), "let the poller catch up")
+	})
 	if err != nil || !strings.Contains(reasons.String(), words) {
 		s.Fatalf("init ends with %v, and should say %q:\n%s", err, words, &reasons)
 	}
