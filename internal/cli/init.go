@@ -113,6 +113,9 @@ func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, propos
 		return proposal.Compare(nil), warnOfUniqueKeys(ctx, conn, table, report)
 	}
 	comparison, err := describeFirstRun(ctx, conn, cfg, proposal, report)
+	if err == nil && cfg.Relay.Backfill && !comparison.HasEmptyBody {
+		err = warnOfEmptyBodies(ctx, conn, table, &comparison, report)
+	}
 	if err == nil && table.Columns.FollowsRows {
 		err = warnOfMissingIndex(ctx, conn, table, report)
 	}

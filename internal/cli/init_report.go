@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"unicode/utf8"
 
 	"github.com/jackc/pgx/v5"
 
@@ -132,6 +133,9 @@ func previewEvent(message sink.MessageConfig, e *event.Event) string {
 
 func writeMessage(report *strings.Builder, title, text string) {
 	fmt.Fprintf(report, "\n%s:\n\n", quote.Line(title))
+	if head, body, _ := strings.Cut(text, "\n\n"); !utf8.ValidString(body) {
+		text = fmt.Sprintf("%s\n\n%.2000q", head, body)
+	}
 	for line := range strings.SplitSeq(fmt.Sprintf("%.2000s", text), "\n") {
 		fmt.Fprintf(report, "    %s\n", quote.Line(line))
 	}
@@ -152,13 +156,39 @@ func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table,
 	return err
 }
 
+// warnOfEmptyBodies reports pending rows without a payload. That is a difference if the poller's messages have one.
+func warnOfEmptyBodies(ctx context.Context, conn *pgx.Conn, configured outbox.Table, comparison *detect.Comparison, report *strings.Builder) error {
+	tables, err := configured.ToMigrate(ctx, conn)
+	for _, table := range tables {
+		table.OwnSchema = "" // it may not exist yet
+		layout, err := table.ReadLayout(ctx, conn)
+		if err != nil {
+			return err
+		}
+		err = inspect.CheckEmptyBodies(ctx, conn, table.As(layout))
+		switch warning, isWarning := errors.AsType[*fault.Error](err); {
+		case isWarning && comparison.Pairs > 0:
+			comparison.Differences = append(comparison.Differences, toAdvice(warning))
+		case isWarning:
+			writeAdvice(report, toAdvice(warning))
+		case err != nil:
+			return err
+		}
+	}
+	return err
+}
+
+func toAdvice(warning *fault.Error) detect.Advice {
+	return detect.Advice{What: warning.What, Steps: []string{warning.Remedy}}
+}
+
 // warnOfUniqueKeys names the keys through which a pending row can absorb a later change.
 func warnOfUniqueKeys(ctx context.Context, conn *pgx.Conn, configured outbox.Table, report *strings.Builder) error {
 	tables, err := configured.ToMigrate(ctx, conn)
 	for _, table := range tables {
 		err := inspect.CheckUniqueKeys(ctx, conn, table)
 		if warning, ok := errors.AsType[*fault.Error](err); ok {
-			fmt.Fprintf(report, "\nWarning: %s.\n    %s\n", quote.Line(warning.What), quote.Line(warning.Remedy))
+			writeAdvice(report, toAdvice(warning))
 		} else if err != nil {
 			return err
 		}

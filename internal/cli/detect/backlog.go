@@ -42,7 +42,7 @@ func (s *survey) describeBacklog(ctx context.Context) error {
 	}
 	advice := "The relay publishes these, too. If they need no event, mark or delete them before its first start."
 	if len(lines) == 1 {
-		advice = "Nothing shows that the poller has given up on any."
+		advice = "Nothing shows that the poller has given up on any of them."
 	}
 	s.proposal.Backlog = append(lines, advice)
 	return nil

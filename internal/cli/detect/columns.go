@@ -92,7 +92,7 @@ func (c *column) isBookkeeping() bool {
 }
 
 // choosePayload names the payload's column, or else the columns of which the relay makes a JSON object.
-func (s *survey) choosePayload(ctx context.Context) error {
+func (s *survey) choosePayload(context.Context) error {
 	const listVariable = "OUTBOX_PAYLOAD_COLUMNS"
 	candidates := payloadCandidates(s.unused())
 	g, envelope := onlyOne(candidates, "is the payload", "its name or content"), s.learnEnvelope(candidates)
@@ -103,9 +103,6 @@ func (s *survey) choosePayload(ctx context.Context) error {
 	}
 	if s.user.Given(listVariable) == "" {
 		payload, err := s.chooseColumn(payloadVariable, g)
-		if payload != nil && payload.Nullable && s.hasRow(ctx, payload.SQL+" is null and "+s.mapping().Marker()+" = 'pending'") {
-			s.warn("%s is NULL in pending rows, which get an empty body. If a trigger fills it, fill these rows, too, before the first start", payload.SQL)
-		}
 		if err != nil || payload != nil || s.isOpen(payloadVariable) {
 			return err
 		}

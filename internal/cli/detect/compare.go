@@ -19,6 +19,8 @@ type Comparison struct {
 	Pairs       int      // how many messages were compared with the relay's for the same row
 	Example     Example  // the newest pair that differs, or else the newest of all
 	Differences []Advice // that consumers will notice
+	// HasEmptyBody says that the poller has sent a row without a body.
+	HasEmptyBody bool
 	// Obstacle says why there are no pairs, or too few, and Remedy how to get more.
 	Obstacle, Remedy string
 
@@ -53,6 +55,7 @@ func (p Proposal) Compare(previews map[string]string) Comparison {
 			result.Example = Example{ID: id, Stream: m.stream.Config.Name, Poller: m.format(ours), Relay: preview}
 		}
 		result.Pairs++
+		result.HasEmptyBody = result.HasEmptyBody || len(m.Payload) == 0
 		result.add(m, differences...)
 	}
 	s.compareUnpaired(previews, &result)
@@ -131,6 +134,10 @@ func (s *survey) listDifferences(m *message, ours *nats.Msg, preview string) (fo
 		if !slices.EqualFunc(ours.Header[name], m.Header[name], isSameText) {
 			found = append(found, s.describeHeaderChange(name, ours))
 		}
+	}
+	if s.hasSeveralTables() && m.Header.Get(messageID) != "" && !s.usesAnyStream() {
+		found = append(found, difference{kind: "for rows of the other tables, " + messageID + " begins with the table's name",
+			remedy: "That matters only to consumers that read it: let them cut off the name, or give each table a relay and a stream of its own."})
 	}
 	return append(found, m.compareContentMode(ours)...)
 }

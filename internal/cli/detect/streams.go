@@ -131,7 +131,7 @@ func (s *survey) findOtherPublisher(st *stream, pattern string, subjects []strin
 	}
 	pairs := filter(s.pairs, func(m *message) bool { return m.stream == st })
 	foreign := filter(st.messages, func(m *message) bool {
-		if len(pairs) == 0 || s.user.Given(afterVariable) == "delete" {
+		if len(pairs) == 0 || s.user.Given(afterVariable) == "delete" || s.hasSeveralTables() {
 			return !route.Overlaps(st.transform(pattern), m.Subject)
 		}
 		return m.row == nil && !m.hasKnownPayload && (m.Sequence > pairs[0].Sequence || !slices.Contains(subjects, m.Subject))

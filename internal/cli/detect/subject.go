@@ -56,6 +56,9 @@ func (s *survey) chooseSubject(ctx context.Context) error {
 	} else if len(s.pairs) > 0 {
 		s.warnOfUnpairedRows(template)
 	}
+	if s.hasSeveralTables() && len(s.streams) > 0 {
+		s.warn("init compares only the messages of %s. Run it with --table for each other table that has rows: one relay has one subject for all", s.table.SQL)
+	}
 	s.chooseStreams(template, subjects, coreTopics)
 	if len(coreTopics) > 0 {
 		s.warnOfCoreSubscribers()
@@ -115,9 +118,6 @@ func (s *survey) warnOfUnpairedRows(template string) {
 	if subjects := s.renderSubjects(template, slices.Collect(maps.Values(kinds))...); len(subjects) > 0 {
 		s.warn("init found no message of the poller for some kinds of rows, which the relay sends on %s. Check that the poller treats them like the others",
 			quote.Cut(strings.Join(subjects, ", ")))
-	}
-	if strings.Contains(s.user.Given(TableVariable), ",") {
-		s.warn("init compares only the messages of %s. Run it for each other table with --table: one relay has one subject for all", s.table.SQL)
 	}
 }
 

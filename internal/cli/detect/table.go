@@ -65,6 +65,8 @@ func (s *survey) chooseTable(ctx context.Context) error {
 	return s.table.readSamples(ctx, s.conn)
 }
 
+func (s *survey) hasSeveralTables() bool { return s.valueOf(TableVariable) != s.table.SQL }
+
 func guessTable(candidates []*table, builtIn string) guess {
 	switch {
 	case len(candidates) == 0:
@@ -73,7 +75,8 @@ func guessTable(candidates []*table, builtIn string) guess {
 	case len(candidates) == 1 && !similarTables.has(candidates[0].Name):
 		return guess{value: candidates[0].SQL, reason: "the only table whose name and columns look like an outbox"}
 	}
-	return guess{question: fmt.Sprintf("Which table is the outbox: %s, or the built-in %s, which migrate creates?", listTables(candidates), builtIn)}
+	return guess{question: fmt.Sprintf("Which table is the outbox: %s, or the built-in %s, which migrate creates? For several, put commas between them.",
+		listTables(candidates), builtIn)}
 }
 
 // findTables returns the tables that a user can mean by a name. Without a schema, one in public comes first.

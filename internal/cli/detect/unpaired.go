@@ -134,6 +134,8 @@ func (s *survey) explainLackOfPairs(pairs int) (obstacle, remedy string) {
 		return "row level security hides the rows", "take a role with BYPASSRLS" + again
 	case len(s.findEmptiedStreams()) > 0:
 		return "stream " + quote.Cut(listStreams(s.findEmptiedStreams())) + " removes consumed messages", "pause a consumer until a few messages wait" + again
+	case len(s.streams) > 0 && len(s.rows) == 0 && s.hasSeveralTables() && len(s.relays) == 0:
+		return "the first table has no rows", "list a table with rows first" + again
 	case len(s.streams) > 0 && len(s.rows) == 0:
 		return "the table has no rows", "pause the poller until a few rows wait" + again
 	case len(s.streams) == 0, s.valueOf(subjectsVariable) != "" && len(s.findTargets()) == 0:

@@ -56,7 +56,9 @@ func TestInitWarnsOnlyOfDifferences(t *testing.T) {
 		"due column with any": {sql: addDueTime, sent: sentWithID, given: []string{"STREAM_MODE=any"}, want: "a suffix in Outbox-Id", never: sqlRecipe},
 		"column that a trigger fills": {sent: `select 'shop.' || event_type, wire, null::json from box where wire is not null`,
 			sql:  `alter table box add wire text; update box set wire = 'number=' || id; insert into box (event_type) values ('bill.paid')`,
-			want: "COLUMN_PAYLOAD=wire|wire is NULL in pending rows|" + verdictSame},
+			want: `COLUMN_PAYLOAD=wire|have NULL in "wire"|` + verdictNoticed},
+		"empty bodies of the poller": {sql: addLongID + `insert into box (event_type) values ('bill.paid')`, want: verdictSame, never: "have NULL",
+			sent: `select 'shop.' || event_type, coalesce(payload::text, ''), json_build_object('Nats-Msg-Id', event_id) from box`},
 		"generated column": {sql: `alter table box add wire jsonb generated always as (payload -> 'n') stored`, given: []string{"COLUMN_PAYLOAD=wire"},
 			code: 1, want: "is generated|" + sqlRecipe},
 	})
@@ -85,6 +87,20 @@ func TestInitComparesWithoutPairs(t *testing.T) {
 			want: verdictUncompared + "|pause a consumer until a few messages wait, and run init again"},
 		"emptied table": {sql: `delete from box`, want: verdictUncompared + "|pause the poller"},
 		"no NATS":       {given: []string{"NATS_URL="}, want: verdictUncompared + "|set OUTBOX_NATS_URL"},
+	})
+}
+
+func TestInitWithSeveralTables(t *testing.T) {
+	const addOther = addLongID + `create table other (like box including all);`
+	given := []string{"TABLE=box,other"}
+	runPollerCases(t, map[string]pollerCase{
+		"first is empty": {sql: addOther, sent: sentPlain, given: []string{"TABLE=other,box"}, want: "list a table with rows first", never: "pause the poller"},
+		"messages of the second": {sql: addOther, sent: sentPlain + ` union all select 'shop.mail.sent', '{"n": 9}', null`, given: given,
+			want: "only the messages of public.box|" + verdictSame, never: "other publishers"},
+		"ids of the second": {sql: addOther, sent: `select 'shop.' || event_type, payload::text, json_build_object('Nats-Msg-Id', event_id) from box`,
+			given: given, want: "Nats-Msg-Id begins with the table's name|" + verdictNoticed},
+		"second isn't filled": {sql: addOther + `insert into other (event_type) values ('a')`, sent: sentPlain, given: given,
+			want: `"other" have NULL in "payload"|` + verdictNoticed},
 	})
 }
 

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -40,4 +41,15 @@ func TestDoctorAcceptsStreamOfPoller(t *testing.T) {
 	g.expect(0, accepted, "doctor --json")
 	g.must(g.stream().Purge(t.Context())) // like an emptied work queue
 	g.expect(0, accepted, "doctor --json")
+}
+
+// A trigger fills the payload of new rows, and the user has forgotten the pending ones.
+func TestDoctorWarnsOfEmptyBodiesBeforeFirstStart(t *testing.T) {
+	g := setupTextbook(t, `insert into box (payload) values (null)`)
+	g.migrate()
+	g.expect(0, "get an empty body", "doctor --json")
+	g.exec(`update box set state = 'Sent'`)
+	if said := g.expect(0, "", "doctor --json"); strings.Contains(said, "empty body") {
+		t.Errorf("doctor warns of a published row:\n%s", said)
+	}
 }

@@ -34,6 +34,7 @@ var eventChecks = []*Check{
 		judge: searchForAdvice(findInEach(inspect.CheckUniqueKeys), "none lets a pending row absorb a later change")},
 	{Name: "old_rows", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"relay.parked"}, unread: startUnread, judge: judgeOldRows},
 	{Name: "payloads", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"relay.parked"}, unread: startUnread, judge: judgePayloads},
+	{Name: "empty_bodies", needs: []string{"migrations"}, applies: backfillsTableAsIs, judge: judgeEmptyBodies},
 	{Name: "time_zone", needs: []string{"migrations"}, judge: judgeTimeZone},
 	{Name: "backups", needs: []string{"migrations"},
 		judge: searchForAdvice(inspect.FindDumpRoles, "each role that can dump the application's tables can dump the relay's")},
@@ -102,6 +103,15 @@ func judgePayloads(ctx context.Context, f *facts.Set) (Result, error) {
 		return reportAs(Fault, nil, fault.Join(found)), err
 	}
 	return report(found...).withNote("none refers to a large object"), err
+}
+
+func backfillsTableAsIs(s facts.Settings) bool { return s.Relay.Table.Columns.AsIs && s.Relay.Backfill }
+
+func judgeEmptyBodies(ctx context.Context, f *facts.Set) (Result, error) {
+	if progress, err := f.Progress(ctx); err != nil || progress.Checkpoint != nil {
+		return pass("checked only before the first start"), err
+	}
+	return searchForAdvice(findInEach(inspect.CheckEmptyBodies), "each pending row has a payload")(ctx, f)
 }
 
 func judgeTimeZone(ctx context.Context, f *facts.Set) (Result, error) {
