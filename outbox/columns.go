@@ -98,7 +98,7 @@ func checkZone(ctx context.Context, conn *pgx.Conn, zone *time.Location) error {
 }
 
 // constantHint is for a column that is missing because a shell has removed a constant's quotes.
-const constantHint = "a constant needs single quotes, and a shell or an env file keeps those only within double quotes"
+const constantHint = "if you meant a constant, write 'text':name, with double quotes around the list in a shell or an env file"
 
 // isHeaderColumn reports whether OUTBOX_HEADER_COLUMNS names the column.
 func isHeaderColumn(c event.Columns, name string) bool {

@@ -44,7 +44,7 @@ func (l *ColumnList) addColumn(s string) (rest string, err error) {
 	name, rest, ok := cutName(rest)
 	if !ok || slices.ContainsFunc(l.Columns, func(c event.HeaderColumn) bool { return c.Column == column }) {
 		return "", errors.New("can't be read: list each column once, with commas between them and special characters in double quotes; " +
-			"column:name gives one another name, and 'text':name is a constant")
+			"column:name gives one another name, and 'text':name is a constant, which needs double quotes around the list in a shell")
 	}
 	l.Columns = append(l.Columns, event.HeaderColumn{Column: column, Name: cmp.Or(name, column)})
 	return rest, nil
@@ -59,6 +59,9 @@ func (l *ColumnList) addConstant(s string) (rest string, err error) {
 	name, rest, ok := cutName(rest)
 	if !ok || name == "" || strings.HasPrefix(name, ":") {
 		return "", errors.New("has a constant without a name: write 'text':name or 2:name, with no cast, and '' for a quote in the text")
+	}
+	if strings.Contains(name, "'") {
+		return "", errors.New("has a quote in a constant's name: put a comma between items, and write 'text':name")
 	}
 	constant.Name = name
 	constant.After = len(l.Columns)

@@ -49,7 +49,13 @@ func cutNumber(s string) (constant event.Constant, rest string, err error) {
 }
 
 // hideStrings returns a list for an error message. A constant can be a secret.
-func hideStrings(list string) string { return sqlString.ReplaceAllString(list, "'…$2") }
+func hideStrings(list string) string {
+	if strings.Count(list, "'")%2 != 0 { // so nothing shows which parts are strings
+		start, _, _ := strings.Cut(list, "'")
+		return start + "'…"
+	}
+	return sqlString.ReplaceAllString(list, "'…'")
+}
 
 // checkHeaderConstants refuses values for which every event would be parked.
 func (e *environment) checkHeaderConstants(f *faults, message sink.MessageConfig) {

@@ -10,6 +10,16 @@ const (
 	cursorPage = "The statements are in docs/switching.md#a-poller-with-a-cursor"
 )
 
+// unmarkedRows is the advice for a table whose marker the poller doesn't write.
+var unmarkedRows = Advice{
+	What: "the poller has sent rows, and none is marked, so the relay would send them all again",
+	Steps: []string{
+		"If it deletes rows instead, set " + afterVariable + "=delete, and run init again. Otherwise:",
+		markSentRows,
+		cursorPage,
+	},
+}
+
 // falseValues are the spellings that turn a variable off.
 var falseValues = words(`false|f|no|n|off|disabled|0`)
 

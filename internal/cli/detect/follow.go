@@ -34,7 +34,7 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	case len(s.relays) > 0: // the first start is over
 	case !falseValues.has(old):
 		if hasMarker && len(s.pairs) > 0 && !s.mayHavePublished(ctx) {
-			s.proposal.Handover = Advice{"the poller has sent rows, and none is marked, so the relay would send them all again", []string{markSentRows, cursorPage}}
+			s.proposal.Handover = unmarkedRows
 		}
 	case followsRows:
 		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")

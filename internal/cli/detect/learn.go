@@ -1,6 +1,7 @@
 package detect
 
 import (
+	"bytes"
 	"encoding/json"
 	"maps"
 	"slices"
@@ -29,16 +30,26 @@ func (s *survey) sendableColumns() []*column {
 }
 
 // findSource returns the column that has the value of a member or header in every pair; nil if there is none. valueOf returns
-// nothing for a value that is absent or null.
-func (s *survey) findSource(name string, taken headerList, valueOf func(*message) string) *column {
+// nothing for a value that is absent or null. Columns whose type fits come first.
+func (s *survey) findSource(name string, taken headerList, fits func(*column) bool, valueOf func(*message) string) *column {
 	isEmpty := s.explainsAll(func(m *message) bool { return valueOf(m) == "" })
 	found := filter(s.sendableColumns(), func(c *column) bool {
 		return !taken.has(c) && (!isEmpty || c.isNamed(name)) && s.explainsAll(func(m *message) bool { return s.isSameValue(c, m.row[c], valueOf(m)) })
 	})
-	if found = prefer(found, func(c *column) bool { return c.isNamed(name) }); len(found) == 0 || name == "" || strings.ContainsAny(name, ",*\r\n") {
+	isNamed := func(c *column) bool { return c.isNamed(name) }
+	if slices.ContainsFunc(found, isNamed) { // then a column with another role has the value only by chance
+		found = filter(found, func(c *column) bool { return isNamed(c) || s.roles[c] == "" })
+	}
+	found = prefer(prefer(found, fits), isNamed)
+	if len(found) == 0 || name == "" || strings.ContainsAny(name, ",*\r\n") {
 		return nil
 	}
 	return found[0]
+}
+
+// givesString reports whether the column becomes a string as a member of the payload.
+func (c *column) givesString() bool {
+	return c.is(kindText, kindEnum, kindUUID, kindTime, kindDate, kindBytes)
 }
 
 // isSameValue allows for another layout of JSON, and for a time with fewer digits.
@@ -67,7 +78,9 @@ func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
 		names = slices.AppendSeq(names, maps.Keys(m.members))
 	}
 	for _, name := range distinct(names) {
-		c := s.findSource(name, members, func(m *message) string {
+		isString := slices.ContainsFunc(s.pairs, func(m *message) bool { return bytes.HasPrefix(m.members[name], []byte(`"`)) })
+		fits := func(c *column) bool { return c.givesString() == isString }
+		c := s.findSource(name, members, fits, func(m *message) string {
 			if value := m.members[name]; value != nil && string(value) != "null" {
 				return string(header.FormatJSON(value))
 			}
@@ -101,11 +114,13 @@ func (s *survey) learnHeaders() (list headerList) {
 				return value == nil && m.Header[name] == nil || value != nil && string(header.FormatJSON(value)) == m.Header.Get(name)
 			}) && c.checkAsHeader(header.Members) == nil
 		})
-		switch c := s.findSource(name, list, func(m *message) string { return m.Header.Get(name) }); {
-		case header.IsReserved(name) && name != header.TTL, !header.IsLegalName(name), slices.Contains(holders, s.columnOf(headerObjectVariable)), slices.ContainsFunc(holders, list.has):
+		fits := func(c *column) bool { return c.checkAsHeader(name) == nil }
+		switch c := s.findSource(name, list, fits, func(m *message) string { return m.Header.Get(name) }); {
+		case header.IsReserved(name) && name != header.TTL, !header.IsLegalName(name):
+		case slices.Contains(holders, s.columnOf(headerObjectVariable)), slices.ContainsFunc(holders, list.has):
 		case len(holders) > 0:
 			list = append(list, listedHeader{column: holders[0], name: header.Members})
-		case c != nil && c.checkAsHeader(name) == nil:
+		case c != nil && fits(c):
 			list = append(list, listedHeader{column: c, name: name})
 		default:
 			if constant, ok := s.findConstant(name, func(m *message) []byte { return m.quoteHeader(name) }); ok {

@@ -78,7 +78,8 @@ func (s *survey) chooseStreams(template string, subjects, topics []string) {
 	case len(targets) > 0 && chosen != listStreams(targets):
 		s.warn("the rows' subjects are in stream %s, and %s is %s", listStreams(targets), streamVariable, chosen)
 	case sign != "":
-		s.warn("the stream may have other publishers: %s. They would slow the relay down, or stop it. If there are any, %s", sign, route.SetAny)
+		s.warn("the stream may have other publishers: %s. They would slow the relay down, or stop it, and plain subscribers would get repeats. "+
+			"If there are any, %s", sign, route.SetAny)
 	}
 }
 

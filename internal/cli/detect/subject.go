@@ -116,7 +116,7 @@ func (s *survey) warnOfUnpairedRows(template string) {
 		delete(kinds, m.row.join(s.routingColumns()))
 	}
 	if subjects := s.renderSubjects(template, slices.Collect(maps.Values(kinds))...); len(subjects) > 0 {
-		s.warn("init found no message of the poller for some kinds of rows, which the relay sends on %s. Check that the poller treats them like the others",
+		s.warn("init could pair no recent message for some kinds of rows, which the relay sends on %s. Check that the poller treats them like the others",
 			quote.Cut(strings.Join(subjects, ", ")))
 	}
 }

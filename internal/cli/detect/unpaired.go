@@ -61,13 +61,16 @@ func (s *survey) compareUnpaired(previews map[string]string, result *Comparison)
 }
 
 // compareSubject looks for a message whose subject ends in the row's topic or type, and isn't the relay's. If a stream takes the relay's
-// subject, only its messages count.
+// subject, or the user has named one, only its messages count.
 func (s *survey) compareSubject(r row, ours *nats.Msg, messages []*message, result *Comparison) {
-	target := s.findStream(ours.Subject)
+	target := s.user.Given(streamVariable)
+	if st := s.findStream(ours.Subject); st != nil {
+		target = st.Config.Name
+	}
 	for _, c := range s.routingColumns() {
 		for _, m := range messages {
 			prefix, endsInValue := strings.CutSuffix("."+m.Subject, "."+r[c])
-			if !endsInValue || target != nil && target != m.stream || s.differsOnlyInValues(m, ours) {
+			if !endsInValue || target != "" && target != m.stream.Config.Name || s.differsOnlyInValues(m, ours) {
 				continue
 			}
 			d := anotherSubject(ours)
@@ -140,6 +143,8 @@ func (s *survey) explainLackOfPairs(pairs int) (obstacle, remedy string) {
 		return "the table has no rows", "pause the poller until a few rows wait" + again
 	case len(s.streams) == 0, s.valueOf(subjectsVariable) != "" && len(s.findTargets()) == 0:
 		return "no stream keeps them", byHand + "; or create the stream, let the poller send a few events" + again
+	case s.valueOf(afterVariable) == "delete":
+		return "the poller deletes its rows, which leaves no pair", byHand
 	}
 	return "no recent message could be paired with a row", byHand + "; or let the poller catch up and send a few events" + again
 }

@@ -35,7 +35,20 @@ func TestConstantsGiveStructuredCloudEvents(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 	g.expect(0, "a shell removes single quotes", "status", "PAYLOAD_COLUMNS=1.0:specversion,id")
-	g.expect(1, "a constant needs single quotes", "run", "HEADER_COLUMNS=shop:Producer")
+	g.expect(1, "if you meant a constant", "run", "HEADER_COLUMNS=shop:Producer")
+}
+
+func TestConstantHeaderOfBuiltInTable(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	b.streaming("HEADER_COLUMNS='shop':Producer")
+	for _, m := range b.requireStream(append(b.insert(1), b.emitOne("'{}'"))) {
+		if got := m.Header["Producer"]; !slices.Equal(got, []string{"shop"}) {
+			t.Errorf("event %s has the producers %q", m.id, got)
+		}
+	}
 }
 
 func TestVerifyAfterConstantHasChanged(t *testing.T) {

@@ -59,6 +59,10 @@ func TestInitWarnsOnlyOfDifferences(t *testing.T) {
 			want: `COLUMN_PAYLOAD=wire|have NULL in "wire"|` + verdictNoticed},
 		"empty bodies of the poller": {sql: addLongID + `insert into box (event_type) values ('bill.paid')`, want: verdictSame, never: "have NULL",
 			sent: `select 'shop.' || event_type, coalesce(payload::text, ''), json_build_object('Nats-Msg-Id', event_id) from box`},
+		"number as a string": {sql: `alter table box add id_text text; update box set id_text = id`, sent: selectEnvelopes(`'id', id::text, 'n', id`, ``),
+			want: "id_text:id,id:n|" + verdictSame},
+		"aggregate id that equals the id": {sql: `alter table box add aggregate_id text; update box set aggregate_id = id`, sent: selectEnvelopes(`'id', id::text`, ``),
+			want: verdictNoticed, never: "aggregate_id:id"},
 		"generated column": {sql: `alter table box add wire jsonb generated always as (payload -> 'n') stored`, given: []string{"COLUMN_PAYLOAD=wire"},
 			code: 1, want: "is generated|" + sqlRecipe},
 	})
@@ -85,8 +89,10 @@ func TestInitComparesWithoutPairs(t *testing.T) {
 			want: verdictUncompared, never: "hush"},
 		"emptied work queue": {streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}},
 			want: verdictUncompared + "|pause a consumer until a few messages wait, and run init again"},
-		"emptied table": {sql: `delete from box`, want: verdictUncompared + "|pause the poller"},
-		"no NATS":       {given: []string{"NATS_URL="}, want: verdictUncompared + "|set OUTBOX_NATS_URL"},
+		"rows are deleted": {sent: sentBefore, given: append(given, "AFTER_PUBLISH=delete"), want: "the poller deletes its rows", never: "catch up"},
+		"new stream":       {sent: sentBefore, given: []string{"STREAM=NEW", "SUBJECT=new.{event_type>}"}, want: verdictUncompared},
+		"emptied table":    {sql: `delete from box`, want: verdictUncompared + "|pause the poller"},
+		"no NATS":          {given: []string{"NATS_URL="}, want: verdictUncompared + "|set OUTBOX_NATS_URL"},
 	})
 }
 
@@ -124,7 +130,7 @@ func TestInitGivesStepsForCursor(t *testing.T) {
 	runPollerCases(t, map[string]pollerCase{
 		"no marker":         {sql: dropMarker, sent: sentPlain, want: "BACKFILL=false|" + steps},
 		"no NATS":           {sql: dropMarker, given: []string{"NATS_URL="}, want: steps},
-		"marker was added":  {sql: `update box set sent_at = null`, sent: sentPlain, want: "surely sent", never: "BACKFILL=false|add a marker"},
+		"marker was added":  {sql: `update box set sent_at = null`, sent: sentPlain, want: "surely sent|If it deletes", never: "BACKFILL=false|add a marker"},
 		"earlier variables": {sql: `update box set sent_at = null`, given: []string{"AFTER_PUBLISH=keep", "BACKFILL=false"}, want: "stop the writers|unset"},
 		"poller marks":      {sent: sentPlain, never: steps},
 		"poller deletes":    {sql: dropMarker, sent: sentPlain, given: []string{"AFTER_PUBLISH=delete", "BACKFILL=true"}, never: steps},
