@@ -101,9 +101,9 @@ func TestRetryOfLargeRowsInFlatMemory(t *testing.T) {
 	b.exec(`alter table events enable trigger on_events_create`)
 	window := "MAX_INFLIGHT_BYTES=16MiB"
 	r := b.streaming(window)
-	announcing := b.barred("outbox_relay_batches")
+	announcing := b.barAnnouncements()
 	b.exec(`select outbox_retry(variadic $1)`, ids)
-	b.awaitBarred("outbox_relay_batches")
+	b.awaitBarred(announcementGate)
 	recording := b.barred("events")
 	announcing()
 	b.awaitBarred("events")

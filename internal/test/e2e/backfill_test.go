@@ -118,6 +118,22 @@ func (b *bundle) barred(table string) (release func()) {
 	return func() { b.must(tx.Rollback(context.Background())) }
 }
 
+// announcementGate is the table for which a relay waits after barAnnouncements.
+const announcementGate = "announcement_gate"
+
+// barAnnouncements holds a relay inside the statement that announces a batch, until it is released.
+//
+// A lock on outbox_relay_batches doesn't do that: the statement times out, and the relay then waits until it can write to
+// the outbox. A test that has locked the outbox meanwhile would mistake that for a batch that was sent.
+func (b *bundle) barAnnouncements() (release func()) {
+	b.Helper()
+	b.exec(`create table if not exists announcement_gate ();
+		create or replace function pass_announcement_gate() returns trigger language plpgsql security definer set lock_timeout = 0
+			as 'begin lock table public.announcement_gate in row exclusive mode; return null; end';
+		create or replace trigger gate before insert on outbox_relay_batches execute function pass_announcement_gate()`)
+	return b.barred(announcementGate)
+}
+
 // awaitBarred waits until a relay waits for a lock on the table.
 func (b *bundle) awaitBarred(table string) {
 	b.Helper()

@@ -287,14 +287,18 @@ func (b *bundle) consume(n int) []string {
 	consumer, err := b.js.CreateOrUpdateConsumer(b.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "worker", AckPolicy: jetstream.AckExplicitPolicy})
 	b.must(err)
 	var ids []string
-	for len(ids) < n {
+	testenv.Eventually(b, fmt.Sprintf("%d messages from the work queue", n), func() bool {
+		if n == 0 {
+			return true
+		}
 		batch, err := consumer.Fetch(n-len(ids), jetstream.FetchMaxWait(time.Second))
 		b.must(err)
 		for m := range batch.Messages() {
 			b.must(m.DoubleAck(b.Context()))
 			ids = append(ids, m.Headers().Get("Nats-Msg-Id"))
 		}
-	}
+		return len(ids) == n
+	})
 	return ids
 }
 

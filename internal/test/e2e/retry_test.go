@@ -245,10 +245,10 @@ func TestRetryKilledAtEachStep(t *testing.T) {
 			b.fix()
 			var want, got []string
 			for i, part := range slices.Collect(slices.Chunk(failed, 20)) {
-				announcing := b.barred("outbox_relay_batches")
+				announcing := b.barAnnouncements()
 				b.exec(`select outbox_retry(variadic $1)`, part)
 				want = append(append(want, part...), b.insert(3)...)
-				b.awaitBarred("outbox_relay_batches")
+				b.awaitBarred(announcementGate)
 				if i == 0 {
 					b.killUnrecorded(r, announcing)
 				} else {
