@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"testing"
 	"time"
 
@@ -20,6 +21,7 @@ type watched struct {
 	view     *Stream
 	consumer jetstream.Consumer
 	seen     map[string]time.Time
+	streams  int // how many were created
 }
 
 func (w *watched) must(err error) {
@@ -41,6 +43,33 @@ func (w *watched) call(ctx context.Context, request, body string, answer any) er
 		return err
 	}
 	return refusal.Error
+}
+
+// replaceStream gives each stream a new name. If streams of one name are deleted in quick succession, the files of the
+// second can stay, and the next stream of that name inherits them.
+//
+// Source: fileStore.Delete in server/filestore.go of nats-server 2.10.27.
+func (w *watched) replaceStream(retention jetstream.RetentionPolicy) jetstream.Stream {
+	if w.view != nil {
+		w.must(w.js.DeleteStream(w.Context(), w.view.Name))
+	}
+	w.streams++
+	name := fmt.Sprint("S", w.streams)
+	w.view = New(w.js.Conn(), "$JS.API.", name, w.call, nil)
+	stream, err := w.js.CreateStream(w.Context(), jetstream.StreamConfig{Name: name, Subjects: []string{"orders", "users"}, Retention: retention})
+	w.must(err)
+	return stream
+}
+
+// awaitConsumer returns the consumer, once the server lists it.
+func (w *watched) awaitConsumer() Consumer {
+	w.Helper()
+	var all []Consumer
+	testenv.Eventually(w, "the consumer", func() bool {
+		all, _, _ = w.view.Consumers(w.Context())
+		return len(all) == 1
+	})
+	return all[0]
 }
 
 // publish stores n orders, each followed by three other messages.
@@ -67,16 +96,16 @@ func (w *watched) answer(n int, answer string) {
 // requireStuckAt judges the server's info as if it came so much later, just after an ack if the server knows of any. 0: it isn't stuck.
 func (w *watched) requireStuckAt(want uint64, later time.Duration) {
 	w.Helper()
-	var all []Consumer
-	testenv.Eventually(w, "the consumer", func() bool { all, _, _ = w.view.Consumers(w.Context()); return len(all) == 1 })
-	info, sightings := all[0].info, Sightings{w.seen, map[string]time.Time{}}
+	consumer := w.awaitConsumer()
+	info := consumer.info
+	sightings := Sightings{w.seen, map[string]time.Time{}}
 	if info.TimeStamp = info.TimeStamp.Add(later); info.AckFloor.Last != nil {
 		info.AckFloor.Last = &info.TimeStamp
 	}
-	stuck, err := w.view.FindStuck(w.Context(), all[0], sightings)
+	stuck, err := w.view.FindStuck(w.Context(), consumer, sightings)
 	w.must(err)
 	if w.seen = sightings.Present; (stuck == nil) != (want == 0) || stuck != nil && stuck.Sequence != want {
-		w.Errorf("after %s: %+v, want message %d", later, stuck, want)
+		w.Errorf("after %s: %+v, want message %d; the consumer: %+v", later, stuck, want, *info)
 	}
 }
 
@@ -91,11 +120,8 @@ func TestFindStuck(t *testing.T) {
 			defer conn.Close()
 			w.js, err = jetstream.New(conn)
 			w.must(err)
-			w.view = New(conn, "$JS.API.", "S", w.call, nil)
 			begin := func(retention jetstream.RetentionPolicy, config jetstream.ConsumerConfig) {
-				_ = w.js.DeleteStream(t.Context(), "S")
-				stream, err := w.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "S", Subjects: []string{"orders", "users"}, Retention: retention})
-				w.must(err)
+				stream := w.replaceStream(retention)
 				w.publish(10)
 				config.Durable, config.FilterSubject, config.AckWait, w.seen = "c", "orders", 5*time.Minute, nil
 				w.consumer, err = stream.CreateConsumer(t.Context(), config)
@@ -122,10 +148,15 @@ func TestFindStuck(t *testing.T) {
 			w.requireStuckAt(41, 2*time.Minute)
 
 			for policy, answer := range map[jetstream.AckPolicy]string{jetstream.AckExplicitPolicy: "+ACK", jetstream.AckNonePolicy: ""} {
-				begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{AckPolicy: policy})
-				w.answer(2, answer)
-				server.Terminate()
-				server.Start()
+				// A server that stops while it writes a consumer's state loses that state.
+				// Source: consumerFileStore.Stop in server/filestore.go of nats-server 2.10.27.
+				testenv.Eventually(t, "a restart that keeps the consumer's position", func() bool {
+					begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{AckPolicy: policy})
+					w.answer(2, answer)
+					server.Terminate()
+					server.Start()
+					return w.awaitConsumer().info.AckFloor.Consumer == 2
+				})
 				w.requireStuckAt(0, time.Hour)
 				w.requireStuckAt(9, time.Hour+StuckAfter)
 			}
