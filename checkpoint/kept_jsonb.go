@@ -20,7 +20,9 @@ const (
 // fitsJSONB reports whether jsonb takes the text. It refuses some valid JSON, which events without a row and columns of the types json
 // and text can have: escapes of characters that the database lacks, numbers that are out of range, and deep nesting.
 func fitsJSONB(value []byte, text charset.Charset) bool {
-	depth, elements, fits := 0, 0, json.Valid(value)
+	depth := 0
+	elements := 0
+	fits := json.Valid(value)
 	for fits && len(value) > 0 {
 		size := 1
 		switch b := value[0]; {
@@ -29,13 +31,15 @@ func fitsJSONB(value []byte, text charset.Charset) bool {
 		case b >= '0' && b <= '9':
 			size, fits = scanNumber(value)
 		case b == '[' || b == '{':
-			depth, elements = depth+1, elements+1
+			depth++
+			elements++
 		case b == ']' || b == '}':
 			depth--
 		case b == ',':
 			elements++
 		}
-		value, fits = value[size:], fits && depth <= maxJSONDepth && elements <= maxJSONElements
+		value = value[size:]
+		fits = fits && depth <= maxJSONDepth && elements <= maxJSONElements
 	}
 	return fits
 }

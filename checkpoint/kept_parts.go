@@ -66,7 +66,8 @@ type partWriter struct {
 
 func (w *partWriter) Write(text []byte) (int, error) {
 	for some := range slices.Chunk(text, partSize/2) {
-		if w.rest = append(w.rest, some...); len(w.rest) < partSize+2*utf8.UTFMax {
+		w.rest = append(w.rest, some...)
+		if len(w.rest) < partSize+2*utf8.UTFMax {
 			continue
 		}
 		end := partSize

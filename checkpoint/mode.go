@@ -25,7 +25,12 @@ func (s *Store) chooseFormat(ofOwnStream string) string {
 // SwitchStream records a change of OUTBOX_STREAM_MODE, and updates c. The next event follows the sequence last of that stream.
 func (s *Store) SwitchStream(ctx context.Context, c *record.Checkpoint, stream string, created time.Time, last uint64) error {
 	s.stream = stream
-	c.Stream, c.StreamCreated, c.Sequence, c.MessageID, c.Foreign, c.Others = stream, created, last, "", false, ""
+	c.Stream = stream
+	c.StreamCreated = created
+	c.Sequence = last
+	c.MessageID = ""
+	c.Foreign = false
+	c.Others = ""
 	return s.change(ctx, "change the stream mode of the", `stream = @stream, stream_created_at = @created, stream_sequence = @last, message_id = null,
 			foreign_seen = false, others_subject = null, format = `+s.chooseFormat("2"),
 		`, older as (delete from {history} h using changed where h.slot = changed.slot)`, pgx.NamedArgs{"stream": stream, "created": created, "last": last})

@@ -109,21 +109,27 @@ func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 // retireRecords retires the records of earlier events with the ids of the arrivals. It lists these only if there is any record.
 func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error {
 	m := s.table.Mapping()
-	records, text, more := `select true from {leftovers} where slot = $1`, retireLeftovers, ""
+	records := `select true from {leftovers} where slot = $1`
+	text := retireLeftovers
+	more := ""
 	if m.Failures != "" {
-		records, text, more = records+` union all select true from {failures}`, text+retireFailures, retiredFailures
+		records += ` union all select true from {failures}`
+		text += retireFailures
+		more = retiredFailures
 	}
 	rows, _ := s.conn.Query(ctx, s.sql(records+` limit 1`, "{failures}", m.Failures), s.table.Slot)
 	found, err := pgx.CollectRows(rows, pgx.RowTo[bool])
 	if err != nil {
 		return fmt.Errorf("look for parked events of slot %s: %w", s.table.Slot, err)
 	}
-	if s.hasNoRecords = len(found) == 0 && m.Failures == ""; len(found) == 0 {
+	s.hasNoRecords = len(found) == 0 && m.Failures == ""
+	if len(found) == 0 {
 		return nil
 	}
 	q := s.begin(stay, s.arrivalArguments(list()))
 	q.text += s.sql(text+keepRetired, "{failures}", m.Failures, "{more}", more)
-	q.args["hidden"], q.args["lapses"] = m.HidesFailures(), m.Columns.FollowsRows
+	q.args["hidden"] = m.HidesFailures()
+	q.args["lapses"] = m.Columns.FollowsRows
 	return q.runClaimed(ctx)
 }
 
@@ -133,7 +139,9 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	var outboxes []uint32
 	var repeats []bool
 	for _, a := range arrivals {
-		ids, xids, reasons = append(ids, a.id), append(xids, strconv.FormatUint(uint64(a.xid), 10)), append(reasons, a.reason)
+		ids = append(ids, a.id)
+		xids = append(xids, strconv.FormatUint(uint64(a.xid), 10))
+		reasons = append(reasons, a.reason)
 		repeats = append(repeats, a.isRepeat)
 	}
 	type row struct {
@@ -147,7 +155,8 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 		}
 	}
 	for _, id := range ids {
-		outboxes, rowIDs = append(outboxes, rows[id].outbox), append(rowIDs, rows[id].id)
+		outboxes = append(outboxes, rows[id].outbox)
+		rowIDs = append(rowIDs, rows[id].id)
 	}
 	return pgx.NamedArgs{"ids": ids, "outboxes": outboxes, "row_ids": rowIDs, "xids": xids, "reasons": reasons, "repeats": repeats}
 }

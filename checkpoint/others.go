@@ -12,7 +12,8 @@ import (
 // TakeMarkedByOthers returns how many rows of stored events were neither pending nor failed when their outcomes were
 // to be written, since the last call.
 func (s *Store) TakeMarkedByOthers() (rows int) {
-	rows, s.markedByOthers = s.markedByOthers, 0
+	rows = s.markedByOthers
+	s.markedByOthers = 0
 	return rows
 }
 

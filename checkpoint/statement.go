@@ -30,7 +30,8 @@ type statement struct {
 
 // begin starts a statement with the expression "advanced", under our epoch.
 func (s *Store) begin(text string, args pgx.NamedArgs) *statement {
-	args["slot"], args["epoch"] = s.table.Slot, s.epoch
+	args["slot"] = s.table.Slot
+	args["epoch"] = s.epoch
 	return &statement{store: s, text: s.sql(text), args: args}
 }
 

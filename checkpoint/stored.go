@@ -40,7 +40,9 @@ const storedCounts = `, (select count(*) from sent_written where done), (select 
 
 // addStored adds the outcomes of the stored events with these ids. versions is nil unless the table checks them.
 func (q *statement) addStored(table outbox.Table, ids, versions []string) {
-	l, m, r := table.NewList(q.args, "sent", ids), table.Mapping(), &q.recorded
+	l := table.NewList(q.args, "sent", ids)
+	m := table.Mapping()
+	r := &q.recorded
 	_, misplaced := missingRows(table)
 	current := ""
 	if m.ChecksVersions() {

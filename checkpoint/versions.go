@@ -20,7 +20,8 @@ import (
 // that column.
 func (s *Store) prepareVersions(ctx context.Context) error {
 	m := s.table.Mapping()
-	if s.storesVersions = m.Columns.FollowsRows; s.storesVersions || !m.ChecksVersions() {
+	s.storesVersions = m.Columns.FollowsRows
+	if s.storesVersions || !m.ChecksVersions() {
 		return nil
 	}
 	err := s.conn.QueryRow(ctx, `select exists (select from pg_catalog.pg_attribute where attrelid = pg_catalog.to_regclass($1) and attname = 'version')`,
@@ -76,7 +77,10 @@ func (q *statement) addComparison(table outbox.Table, ids, versions []string) {
 }
 
 // maxChanged bounds the ids that TakeChanged returns, and maxWrites the transactions that HasWritten knows.
-const maxChanged, maxWrites = 100, 1 << 14
+const (
+	maxChanged = 100
+	maxWrites  = 1 << 14
+)
 
 // noteWrites keeps the results of a statement that are about versions.
 func (s *Store) noteWrites(q *statement) {
@@ -89,7 +93,8 @@ func (s *Store) noteWrites(q *statement) {
 // askForXID has the statement return its transaction, if the relay follows rows.
 func (q *statement) askForXID() {
 	if q.store.table.Columns.FollowsRows {
-		q.results, q.dest = q.results+`, coalesce(pg_catalog.pg_current_xact_id_if_assigned()::xid, '0')`, append(q.dest, &q.xid)
+		q.results += `, coalesce(pg_catalog.pg_current_xact_id_if_assigned()::xid, '0')`
+		q.dest = append(q.dest, &q.xid)
 	}
 }
 

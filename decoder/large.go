@@ -27,7 +27,8 @@ func (d *Decoder) DecodeLarge(source Source, limit int) (kind Kind, err error) {
 		return Nothing, m.in.err
 	}
 	if kind == Insert && len(m.leftOut) > 0 {
-		d.Defect, d.Event.LeftOut = event.TooLarge(m.size, limit), m.leftOut
+		d.Defect = event.TooLarge(m.size, limit)
+		d.Event.LeftOut = m.leftOut
 	}
 	return kind, err
 }
@@ -51,7 +52,8 @@ func (m *largeMessage) admit(field *[]byte, size int) bool {
 		m.room -= size
 		return true
 	}
-	*field, m.leftOut[m.columnName(field)] = nil, size
+	m.leftOut[m.columnName(field)] = size
+	*field = nil
 	return false
 }
 
@@ -65,7 +67,8 @@ func (m *largeMessage) readValue(field *[]byte, n int) {
 }
 
 func (m *largeMessage) decodeInsert() (Kind, error) {
-	d, head := m.decoder, m.in.take(insertHead)
+	d := m.decoder
+	head := m.in.take(insertHead)
 	rel, err := d.beginInsert(head)
 	if err != nil {
 		return Nothing, err
@@ -74,7 +77,8 @@ func (m *largeMessage) decodeInsert() (Kind, error) {
 	for _, slot := range rel.slots {
 		m.readColumn(slot)
 	}
-	if m.in.require(m.in.source.Len() == 0); m.in.err != nil {
+	m.in.require(m.in.source.Len() == 0)
+	if m.in.err != nil {
 		return Nothing, m.in.err
 	}
 	return d.endInsert(rel), nil
@@ -82,7 +86,8 @@ func (m *largeMessage) decodeInsert() (Kind, error) {
 
 // readColumn reads a column of a tuple into its field, which is nil if the column is not wanted.
 func (m *largeMessage) readColumn(field *[]byte) {
-	d, kind := m.decoder, m.in.take(1)[0]
+	d := m.decoder
+	kind := m.in.take(1)[0]
 	if field != nil {
 		*field = nil
 	}

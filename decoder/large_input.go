@@ -47,7 +47,8 @@ func (in *input) eachPart(n int, use func(part []byte)) {
 			in.tee(part)
 		}
 		use(part)
-		n, in.err = n-len(part), cmp.Or(in.err, in.source.Discard(len(part)))
+		n -= len(part)
+		in.err = cmp.Or(in.err, in.source.Discard(len(part)))
 	}
 }
 
@@ -63,7 +64,8 @@ func (in *input) take(n int) []byte {
 // takeLength reads the length of something that the rest of the message must contain.
 func (in *input) takeLength() int {
 	n := binary.BigEndian.Uint32(in.take(4))
-	if in.require(int64(n) <= int64(in.source.Len())); in.err != nil {
+	in.require(int64(n) <= int64(in.source.Len()))
+	if in.err != nil {
 		return 0
 	}
 	return int(n)

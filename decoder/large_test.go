@@ -14,7 +14,10 @@ type source struct{ rest []byte }
 
 func (s *source) Len() int                   { return len(s.rest) }
 func (s *source) Peek(n int) ([]byte, error) { return s.rest[:n], nil }
-func (s *source) Discard(n int) error        { s.rest = s.rest[n:]; return nil }
+func (s *source) Discard(n int) error {
+	s.rest = s.rest[n:]
+	return nil
+}
 
 func decoderInTransaction(t *testing.T, columns event.Columns) *decoder.Decoder {
 	d := decoder.New(table, columns, event.Proof{})
@@ -38,7 +41,8 @@ func TestDecodeLargeAgreesWithDecodeUpToItsLimit(t *testing.T) {
 		values := row("e1")
 		values[5] = text(c.payload)
 		message := insert(table, values...)
-		want, d := decoderInTransaction(t, c.columns), decoderInTransaction(t, c.columns)
+		want := decoderInTransaction(t, c.columns)
+		d := decoderInTransaction(t, c.columns)
 		decode(t, want, message, message)
 		kind, err := d.DecodeLarge(&source{message}, size-1)
 		if e := d.Event; err != nil || kind != decoder.Insert || string(e.ID) != "e1" || e.Payload != nil || e.LeftOut["payload"] != size || d.Defect == "" {

@@ -49,10 +49,13 @@ func readColumnFacts(ctx context.Context, conn *pgx.Conn, tables []Table, layout
 	var name string
 	var f columnFacts
 	_, err := pgx.ForEachRow(rows, []any{&i, &name, &f.notNull, &f.hasPlaceholder, &f.primaryKey, &f.indexed, &f.partitionKey, &f.maxLength, &f.labels}, func() error {
-		l, c := &layouts[i], catalogs[i]
+		l := &layouts[i]
+		c := catalogs[i]
 		c.facts[name] = f
 		if named := tables[i].Columns.Name("id"); name == named || named == "" && f.primaryKey {
-			l.idColumn, l.unindexed, l.ID = name, !f.indexed, mapping.WidestType(c.types[name])+c.collations[name]
+			l.idColumn = name
+			l.unindexed = !f.indexed
+			l.ID = mapping.WidestType(c.types[name]) + c.collations[name]
 		}
 		return nil
 	})
@@ -105,7 +108,8 @@ func (t Table) checkOrder(c catalog) error {
 }
 
 func (t Table) checkMarker(c catalog) error {
-	status, at := t.Columns.Name("status"), t.Columns.Name("published_at")
+	status := t.Columns.Name("status")
+	at := t.Columns.Name("published_at")
 	for _, name := range []string{status, at} {
 		if c.facts[name].partitionKey {
 			return &fault.Error{What: fmt.Sprintf("table %s is partitioned by its marker %s: a row that moves to another partition arrives as a new insert", t, postgres.Quote(name)),
@@ -121,7 +125,8 @@ func (t Table) checkMarker(c catalog) error {
 
 // checkStatusValues refuses a configured value that is not the text of any value of the status column.
 func (t Table) checkStatusValues(c catalog) error {
-	name, lists := t.Columns.Name("status"), t.Columns.Statuses
+	name := t.Columns.Name("status")
+	lists := t.Columns.Statuses
 	variables := []string{"OUTBOX_STATUS_PENDING", "OUTBOX_STATUS_PUBLISHED", "OUTBOX_STATUS_FAILED", "OUTBOX_STATUS_IGNORED"}
 	for i, values := range [][]string{lists.Pending, lists.Published, lists.Failed, lists.Ignored} {
 		for _, value := range values {

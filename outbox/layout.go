@@ -81,7 +81,8 @@ type catalog struct {
 // database's; whether it is the one column of a partition key by range; and whether logical decoding leaves
 // it out (see checkGenerated).
 func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout, []catalog, error) {
-	layouts, catalogs := make([]Layout, len(tables)), make([]catalog, len(tables))
+	layouts := make([]Layout, len(tables))
+	catalogs := make([]catalog, len(tables))
 	for i := range tables {
 		layouts[i] = Layout{Columns: map[string]bool{}, Charset: charset.Of(conn.PgConn().ParameterStatus("server_encoding"))}
 		catalogs[i] = catalog{map[string]string{}, map[string]bool{}, map[string]string{}, map[string]columnFacts{}}
@@ -103,9 +104,17 @@ func readColumns(ctx context.Context, conn *pgx.Conn, tables []Table) ([]Layout,
 	var column, kind, collate string
 	var key, unsent, partitioned, readable bool
 	_, err := pgx.ForEachRow(rows, []any{&i, &oid, &column, &kind, &collate, &key, &unsent, &partitioned, &readable}, func() error {
-		l, c, columns := &layouts[i], catalogs[i], tables[i].Columns
-		l.OID, l.Partitioned, l.noCTID, l.columnsOnly = oid, partitioned, partitioned || !readable, !readable
-		l.Columns[column], c.unsent[column], c.types[column], c.collations[column] = true, unsent, kind, collate
+		l := &layouts[i]
+		c := catalogs[i]
+		columns := tables[i].Columns
+		l.OID = oid
+		l.Partitioned = partitioned
+		l.noCTID = partitioned || !readable
+		l.columnsOnly = !readable
+		l.Columns[column] = true
+		c.unsent[column] = unsent
+		c.types[column] = kind
+		c.collations[column] = collate
 		switch column {
 		case columns.Name("id"):
 			l.ID = kind + collate
@@ -156,9 +165,15 @@ var (
 // checkTypes refuses columns of a type that the relay can't work with. A column that the table lacks is
 // judged by ReadLayout.
 func (t Table) checkTypes(types map[string]string) error {
-	ids, headers, statuses, times := idTypes, headerTypes, statusTypes, timeTypes
+	ids := idTypes
+	headers := headerTypes
+	statuses := statusTypes
+	times := timeTypes
 	if t.Columns.AsIs {
-		ids, headers, statuses, times = slices.Concat(ids, []string{"character"}), payloadTypes, nil, slices.Concat(times, []string{"bigint", "integer"})
+		ids = slices.Concat(ids, []string{"character"})
+		headers = payloadTypes
+		statuses = nil
+		times = slices.Concat(times, []string{"bigint", "integer"})
 	}
 	for _, c := range []struct {
 		usual string

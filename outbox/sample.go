@@ -51,7 +51,8 @@ func (t Table) checkLogged(ctx context.Context, conn *pgx.Conn) error {
 }
 
 func (t Table) readSample(ctx context.Context, conn *pgx.Conn) (Sample, error) {
-	s, m := Sample{Columns: t.Columns}, t.Mapping()
+	s := Sample{Columns: t.Columns}
+	m := t.Mapping()
 	var id *string
 	err := conn.QueryRow(ctx, `select count(*) filter (where `+m.IsDue()+`), coalesce(min(`+m.ID()+`), (select `+m.ID()+` from `+m.Name+` e limit 1))
 		from `+m.Name+` e where `+m.Marker()+` = 'pending'`).Scan(&s.Pending, &id)

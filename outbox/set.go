@@ -32,7 +32,8 @@ func (t Table) set() *set {
 
 // alone returns the first table without the additional ones.
 func (t Table) alone() Table {
-	t.More, t.joined = nil, nil
+	t.More = nil
+	t.joined = nil
 	return t
 }
 
@@ -71,7 +72,8 @@ func (s *set) split(stored []string) []Part {
 		row := s.identify(id)
 		place, found := places[row.table]
 		if !found {
-			place, places[row.table] = len(parts), len(parts)
+			place = len(parts)
+			places[row.table] = len(parts)
 			parts = append(parts, Part{Table: s.tableOf(row)})
 		}
 		parts[place].IDs = append(parts[place].IDs, row.id)

@@ -36,7 +36,8 @@ func (r *Relay) addTrouble(s *Status) {
 	case s.State == Halted: // Run has returned
 		s.Trouble = Trouble{Waiting, quote.HideValues(r.phase.Load().fatal)}
 	case p.Kind == problem.Halted: // also during an attempt to resume, unless that waits for something else
-		s.State, s.Trouble = Halted, Trouble{r.halt.reason.Load().(Reason), p.What}
+		s.State = Halted
+		s.Trouble = Trouble{r.halt.reason.Load().(Reason), p.What}
 	case s.State == Stopping:
 	case p.Kind == problem.SlowRecord:
 		s.Trouble = Trouble{Reason(p.Subject), p.What}
@@ -57,7 +58,8 @@ func (r *Relay) pollProblems(context.Context) (time.Duration, error) {
 func (r *Relay) refreshProblems() {
 	r.refreshing.Lock()
 	defer r.refreshing.Unlock()
-	board, state := r.report.Board, r.attemptState()
+	board := r.report.Board
+	state := r.attemptState()
 	if step, taken := r.starting.Current(); state == Starting && taken > slowAfter {
 		board.Raise(problem.SlowStart, "", "reason", fmt.Sprintf("%s has taken %s so far", step, rough(taken)))
 	} else {
@@ -69,7 +71,8 @@ func (r *Relay) refreshProblems() {
 	var interruption error
 	var slow Trouble
 	if s := r.session.Load(); s != nil {
-		interruption, slow = s.interruption(), s.slowRecord()
+		interruption = s.interruption()
+		slow = s.slowRecord()
 	}
 	if interruption != nil {
 		board.Raise(problem.Interrupted, "", "reason", interruption)

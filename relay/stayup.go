@@ -72,7 +72,10 @@ func (r *Relay) pauseAfterFatal(ctx context.Context, err error) error {
 	if client := r.client.Swap(nil); client != nil {
 		client.Close()
 	}
-	r.past.Unreadable, r.past.Trial, r.past.Transit, r.past.Replicated = nil, window.Trial{}, transit.History{}, false
+	r.past.Unreadable = nil
+	r.past.Trial = window.Trial{}
+	r.past.Transit = transit.History{}
+	r.past.Replicated = false
 	r.past.Halted = true
 	r.halt.delay = min(max(2*r.halt.delay, minHaltDelay), maxHaltDelay)
 	return wait.For(ctx, r.halt.delay)
@@ -100,7 +103,8 @@ func (r *Relay) runSupervisedSession(ctx context.Context) error {
 func (r *Relay) superviseSession(ctx context.Context) error {
 	workingSince := time.Now()
 	for wait.For(ctx, superviseEvery) == nil {
-		switch s, state := r.Status(), r.attemptState(); {
+		s := r.Status()
+		switch state := r.attemptState(); {
 		case s.Stalled != "" && s.Totals.Recorded >= r.halt.restartAt:
 			r.halt.restartAt = s.Totals.Recorded + 1
 			return errclass.ErrStalled

@@ -29,7 +29,8 @@ type feedback struct {
 func (f *feedback) compose(confirmed, handled pglogrepl.LSN, pause time.Duration, replyRequested bool, now time.Time) []byte {
 	f.buffer = f.buffer[:0]
 	if confirmed > f.flushed && now.Sub(f.flushedAt) >= pause {
-		f.flushed, f.flushedAt = confirmed, now
+		f.flushed = confirmed
+		f.flushedAt = now
 		f.appendStatus(pglogrepl.StandbyStatusUpdate{WALWritePosition: 1, WALFlushPosition: confirmed, WALApplyPosition: 1, ClientTime: now})
 	}
 	handled = max(handled, confirmed)

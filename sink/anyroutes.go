@@ -90,7 +90,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 
 // Fits asks NATS about a parked row, since all events would wait for its retry. Each request has a timeout of its own.
 func (s *anySender) Fits(e *event.Event) error {
-	b, limit := s.newBuilder(), int(s.maxPayload.Load())
+	b := s.newBuilder()
+	limit := int(s.maxPayload.Load())
 	if err := b.build(e, limit); err != nil || string(e.Status) != "failed" || e.Run != "" {
 		return err
 	}

@@ -54,7 +54,9 @@ const messageIDName = natsID + ": "
 
 func (c *Client) newAnySender(from Origin, listener senderListener, onMapping mappingFunc) *anySender {
 	owner := c.config.Stream
-	from.Message.origin, from.Message.inbox, from.Message.IDHeader = owner.Origin(), c.config.InboxPrefix, outboxID
+	from.Message.origin = owner.Origin()
+	from.Message.inbox = c.config.InboxPrefix
+	from.Message.IDHeader = outboxID
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
 		ids: keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created,
 			FollowsRows: from.Message.Columns.FollowsRows, HeaderConstants: from.Message.Columns.HeaderConstants},
@@ -62,7 +64,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 		finder:    newStreamFinder(c),
 		onMapping: onMapping,
 		copiesDue: make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
-	s.builder, s.changed.L = s.newBuilder(), &s.mu
+	s.builder = s.newBuilder()
+	s.changed.L = &s.mu
 	s.maxPayload.Store(int64(c.maxPayload()))
 	return s
 }
@@ -70,7 +73,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 // newBuilder leaves it to the stream to refuse a TTL. A server before 2.11 would ignore it instead.
 func (s *anySender) newBuilder() *builder {
 	b := newBuilder(s.message)
-	b.firstHeader, b.expires = len(messageIDName)+keyed.MaxIDLength, !strings.HasPrefix(s.client.nc.ConnectedServerVersion(), "2.10.")
+	b.firstHeader = len(messageIDName) + keyed.MaxIDLength
+	b.expires = !strings.HasPrefix(s.client.nc.ConnectedServerVersion(), "2.10.")
 	return b
 }
 
@@ -144,7 +148,8 @@ func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) e
 	m.Pattern = b.makePattern(m.Subject)
 	m.Headers = append(make([]byte, 0, len(b.headers)+e.Size()), b.headers...)
 	e.CopyTo(&m.Event, m.Headers[len(m.Headers):])
-	if s.gathered += m.Size; s.gathered >= writeSize {
+	s.gathered += m.Size
+	if s.gathered >= writeSize {
 		s.gathered = 0
 		defer s.Flush()
 	}
@@ -174,7 +179,8 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 	for ctx.Err() == nil {
 		var c keyed.Copy
 		var found bool
-		if s.do(func(w *keyed.Window) { c, found = w.NextCopy(time.Now()) }); !found {
+		s.do(func(w *keyed.Window) { c, found = w.NextCopy(time.Now()) })
+		if !found {
 			break
 		}
 		m := c.Message
@@ -239,7 +245,10 @@ func (s *anySender) Flush() { s.do(func(*keyed.Window) {}) }
 func (s *anySender) Drain(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.await(ctx, func() bool { events, _ := s.window.Len(); return events == 0 })
+	return s.await(ctx, func() bool {
+		events, _ := s.window.Len()
+		return events == 0
+	})
 }
 
 // PassedOver has nothing to wait for, since no event depends on another's sequence.

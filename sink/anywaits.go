@@ -22,7 +22,9 @@ import (
 func (s *anySender) watch(ctx context.Context) error {
 	var parkingWoken time.Time
 	for !s.client.Closed() {
-		now, arrived, pause := time.Now(), s.client.wire.arrived(), time.Second
+		now := time.Now()
+		arrived := s.client.wire.arrived()
+		pause := time.Second
 		s.do(func(w *keyed.Window) { w.Tick(now, arrived) })
 		wake(s.lookupsDue)
 		isFailing := s.reportFailure(now)
@@ -88,14 +90,16 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if errors.Is(cause, keyed.ErrSilence) {
 		cause = s.client.explain(cause)
 	}
-	reason, remedy := window.Unanswered, "check that the stream's servers are running, and that the relay's user has its permissions"
+	reason = window.Unanswered
+	remedy := "check that the stream's servers are running, and that the relay's user has its permissions"
 	blocksAll = s.awaited != nil
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason = window.Refused
 		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), "if the stream is full, raise its limits, or free space")
 		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull // all streams share these limits
 	}
-	f, id := fault.Of(cause), string(m.Event.ID)
+	f := fault.Of(cause)
+	id := string(m.Event.ID)
 	// Backquotes mark the command, so the event's own text must not contain any.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Subject(m.Subject), f.What), "`", `\x60`)
 	remedy = cmp.Or(f.Remedy, remedy)

@@ -19,12 +19,15 @@ func TestPermissionsInDomain(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort(t)
 	hub := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
-		o.JetStreamDomain, o.LeafNode.Host, o.LeafNode.Port = "hub", "127.0.0.1", port
+		o.JetStreamDomain = "hub"
+		o.LeafNode.Host = "127.0.0.1"
+		o.LeafNode.Port = port
 		o.Users = []*server.User{testenv.DomainUser(t), testenv.OtherUser(t), {Username: "leaf", Password: "leaf"}}
 	}})
 	leaf := testenv.NATS(t, testenv.NATSOptions{NoJetStream: true, Edit: func(o *server.Options) {
 		remote := &url.URL{Scheme: "nats", User: url.UserPassword("leaf", "leaf"), Host: fmt.Sprintf("127.0.0.1:%d", port)}
-		o.ServerName, o.LeafNode.Remotes = "leaf", []*server.RemoteLeafOpts{{URLs: []*url.URL{remote}}}
+		o.ServerName = "leaf"
+		o.LeafNode.Remotes = []*server.RemoteLeafOpts{{URLs: []*url.URL{remote}}}
 		o.Users = []*server.User{testenv.DomainUser(t), testenv.OtherUser(t)}
 	}})
 	config := StreamConfig{Name: "EVENTS", Create: true, Subjects: "events.*.*"}

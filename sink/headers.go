@@ -69,7 +69,8 @@ func (b *builder) checkTTL(value string) error {
 	}
 	lifetime, err := time.ParseDuration(value)
 	if seconds, notSeconds := strconv.ParseUint(value, 10, 33); notSeconds == nil { // a sign is refused
-		lifetime, err = time.Duration(seconds)*time.Second, nil
+		lifetime = time.Duration(seconds) * time.Second
+		err = nil
 	}
 	if value != "never" && (err != nil || lifetime < time.Second || lifetime > maxTTL) {
 		return rejected("the row's header Nats-TTL is %q: write a duration of at least a second and at most 200 years, such as 90s or 24h, or never", quote.Cut(value))

@@ -92,9 +92,11 @@ type declaredType struct {
 func (d *declaredType) note(name string, value []byte) []byte {
 	switch {
 	case strings.EqualFold(name, contentTypeHeader):
-		d.value, d.hasHeader = value, d.hasHeader || name == contentTypeHeader
+		d.value = value
+		d.hasHeader = d.hasHeader || name == contentTypeHeader
 	case strings.EqualFold(name, contentTypeAttribute):
-		d.value, d.hasAttribute = value, d.hasAttribute || name == contentTypeAttribute
+		d.value = value
+		d.hasAttribute = d.hasAttribute || name == contentTypeAttribute
 		return compactType(value)
 	}
 	return value
@@ -111,7 +113,8 @@ func (b *builder) addContentType() {
 		header = b.contentType()
 		attribute = header
 	} else {
-		header, attribute = b.declared.value, compactType(b.declared.value)
+		header = b.declared.value
+		attribute = compactType(b.declared.value)
 		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute)) // an SDK would refuse it
 	}
 	if !b.declared.hasHeader {

@@ -16,7 +16,11 @@ import (
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	const allowed, denied, unchecked = "allowed", "denied", "unchecked"
+	const (
+		allowed   = "allowed"
+		denied    = "denied"
+		unchecked = "unchecked"
+	)
 	users := map[string]struct{ publish, oldest, newest string }{
 		"all":          {`allow: [">"]`, allowed, allowed},
 		"listed":       {`allow: ["$SYS.>", "events.a.b", "events.a.c"]`, allowed, allowed},

@@ -27,11 +27,13 @@ func TestSharedSubject(t *testing.T) {
 		{"orders.> billing.*", "orders.> billing.> audit.login", "audit.login"},
 		{"", "orders.> billing.>", ""}, // the subject is a column, and rows may use all of the stream's subjects
 	} {
-		owner, subjects := StreamConfig{Subjects: c.patterns}, strings.Fields(c.subjects)
+		owner := StreamConfig{Subjects: c.patterns}
+		subjects := strings.Fields(c.subjects)
 		if got := owner.sharedSubject(subjects); got != c.want {
 			t.Errorf("%q in a stream with %q: got %q, want %q", c.patterns, c.subjects, got, c.want)
 		}
-		if owner.Exclusive = true; owner.sharedSubject(subjects) != "" {
+		owner.Exclusive = true
+		if owner.sharedSubject(subjects) != "" {
 			t.Errorf("an exclusive stream with %q is shared", c.subjects)
 		}
 	}

@@ -59,7 +59,8 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 			return nil, err
 		}
 		for _, m := range block {
-			tail, gone = window.Append(tail, c.seen.recall(s.Created, m)), gone || m.Gone
+			tail = window.Append(tail, c.seen.recall(s.Created, m))
+			gone = gone || m.Gone
 		}
 	}
 	if gone {
@@ -115,7 +116,8 @@ func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, bloc
 			defer room.Release(size)
 			block[i], err = c.message(ctx, s.Name, sequence)
 			if errors.Is(err, errGone) {
-				block[i], err = window.Message{Sequence: sequence, Gone: true}, nil
+				block[i] = window.Message{Sequence: sequence, Gone: true}
+				err = nil
 			}
 			return err
 		})
@@ -140,7 +142,8 @@ func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 		return m
 	}
 	known := *was // or it is one of those before
-	known.Sequence, known.Before = m.Sequence, 0
+	known.Sequence = m.Sequence
+	known.Before = 0
 	return known
 }
 
@@ -148,7 +151,8 @@ func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 func (s *seen) remember(stream time.Time, tail []window.Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stream, s.tail = stream, slices.Clone(tail)
+	s.stream = stream
+	s.tail = slices.Clone(tail)
 }
 
 // Gone reports whether the error says that there is no message at the sequence.
@@ -207,8 +211,10 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 		m.Other = subject
 	}
 	m.Timeline, m.Commit = parsePosition(position)
-	m.StoredAt, m.Version = storedAt, rowversion.ParseDigest(header(versionHeader))
-	if m.Origin = header(originHeader); m.Origin != "" { // a message of an older release matches whatever its headers are
+	m.StoredAt = storedAt
+	m.Version = rowversion.ParseDigest(header(versionHeader))
+	m.Origin = header(originHeader)
+	if m.Origin != "" { // a message of an older release matches whatever its headers are
 		m.Created = header("ce-time")
 	}
 	if m.Other == "" && (position == "" || m.Origin != "" && m.Origin != c.config.Stream.Origin()) {

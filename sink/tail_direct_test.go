@@ -32,7 +32,8 @@ func TestLongTail(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			config, log := chainConfig(c.serve(t), 1), &lines{}
+			config := chainConfig(c.serve(t), 1)
+			log := &lines{}
 			config.InboxPrefix = "_INBOX_outbox"
 			client, err := Connect(t.Context(), config, slog.New(slog.NewTextHandler(log, nil)))
 			requireNoError(t, err)
@@ -71,7 +72,8 @@ func requireNoError(t *testing.T, err error) {
 func serveWithoutDirectGets(t *testing.T) string {
 	return testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		denied := &server.SubjectPermission{Deny: []string{"$JS.API.DIRECT.>"}}
-		o.Users, o.NoAuthUser = []*server.User{{Username: "limited", Permissions: &server.Permissions{Publish: denied}}}, "limited"
+		o.Users = []*server.User{{Username: "limited", Permissions: &server.Permissions{Publish: denied}}}
+		o.NoAuthUser = "limited"
 	}}).URL()
 }
 

@@ -54,10 +54,12 @@ func (e *Event) ReadEmittedParts(line []byte, size int, read func(field *[]byte,
 		return errEmitted
 	}
 	for i, field := range e.beginEmitted() {
-		if *field = nil; lengths[i] == null {
+		*field = nil
+		if lengths[i] == null {
 			continue
 		}
-		if size -= lengths[i]; size < 0 {
+		size -= lengths[i]
+		if size < 0 {
 			return errEmitted
 		}
 		read(field, lengths[i])

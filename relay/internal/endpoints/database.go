@@ -64,9 +64,11 @@ func (d *Database) CompareColumns(ctx context.Context) ([]outbox.Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	tables, used := resolved.All(), usable.Columns.Required()
+	tables := resolved.All()
+	used := usable.Columns.Required()
 	for i, table := range usable.All() {
-		was, now := table.Mapping().Types, tables[i].Mapping().Types
+		was := table.Mapping().Types
+		now := tables[i].Mapping().Types
 		if slices.ContainsFunc(used, func(name string) bool { return was[name] != now[name] }) {
 			return nil, tableset.ErrChanged
 		}
@@ -103,7 +105,8 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 
 // NewDecoder returns a decoder for the events of the session's tables after a position.
 func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
-	first, columns := d.Table, d.Table.Columns
+	first := d.Table
+	columns := d.Table.Columns
 	if len(d.Tables.Members) > 1 { // an interim session can have more tables than are configured
 		columns.First = event.TableName{Schema: first.Schema, Table: first.Name}
 	}

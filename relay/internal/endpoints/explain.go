@@ -36,16 +36,18 @@ func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
 // If rows show their outcomes, the error is an *UnreadableSlot, and the next session recreates the slot and
 // publishes the pending rows. Otherwise it is final, and the operator has to choose.
 func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
-	what, before := "", ""
+	what := ""
+	before := ""
 	switch class := errclass.Of(err); {
 	case class.Is(errclass.NoPublication):
-		what, before = "events that were committed while the publication was missing can't be read from the slot", "create it with `outbox-relay migrate`, then"
+		what = "events that were committed while the publication was missing can't be read from the slot"
+		before = "create it with `outbox-relay migrate`, then"
 	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "": // outside a transaction: see AfterUnsendable
 		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
 			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
 	case class.Is(errclass.Unsendable):
-		what, before = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)",
-			"set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"
+		what = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)"
+		before = "set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"
 	case errors.Is(err, decoder.ErrNoID):
 		return c.Outbox().RestartFault(fmt.Sprintf("events of table %s came without an id: %s; they are in the table with status 'pending'", c.DB.Table, err),
 			"restore the column's name, then, ", err)

@@ -16,7 +16,8 @@ import (
 // CheckPrivileges refuses a role that could publish the events of the only table, but not mark or delete their rows. It warns
 // if one of several tables lacks that privilege, or if the housekeeping lacks one: neither stops publishing.
 func (c *Conns) CheckPrivileges(ctx context.Context, uses outbox.Uses) error {
-	conn, tables := c.DB.SQL, c.DB.Tables.Usable().All()
+	conn := c.DB.SQL
+	tables := c.DB.Tables.Usable().All()
 	role, denied, err := findUnwritable(ctx, conn, tables)
 	if err != nil {
 		return err

@@ -19,7 +19,8 @@ func (c *Conns) LoadTables(ctx context.Context) error {
 	if err != nil {
 		return cmp.Or(provenance.CheckForgottenVariables(ctx, db.SQL, c.Config.Table), err)
 	}
-	db.Tables, db.Table = tables, tables.Table
+	db.Tables = tables
+	db.Table = tables.Table
 	db.Store = checkpoint.NewStore(db.SQL, db.Table)
 	return InOrder(ctx, c.checkMissingTables, db.loadPredecessors)
 }

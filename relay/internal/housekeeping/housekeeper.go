@@ -27,13 +27,15 @@ const (
 	restShare = 4
 	dropShare = 100 // the same, after an attempt to drop partitions
 	// minPause and maxPause bound the pause between two passes: see passPause.
-	minPause, maxPause = time.Second, time.Minute
+	minPause = time.Second
+	maxPause = time.Minute
 	// unfitPause is how long a failed row that can't be published yet is left alone, since its whole
 	// payload must be read to find that out. At most maxUnfit rows are remembered.
-	unfitPause, maxUnfit = 10 * time.Minute, 10_000
-	logInterval          = 10 * time.Minute // between two log lines about removed rows
-	refreshLimit         = 10 * time.Second // for asking the stream for its limits
-	streamingPause       = time.Second      // between two checks whether the relay streams
+	unfitPause     = 10 * time.Minute
+	maxUnfit       = 10_000
+	logInterval    = 10 * time.Minute // between two log lines about removed rows
+	refreshLimit   = 10 * time.Second // for asking the stream for its limits
+	streamingPause = time.Second      // between two checks whether the relay streams
 )
 
 // Limits says which events can be published at present. sink.Chain implements it.

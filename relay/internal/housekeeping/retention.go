@@ -97,7 +97,8 @@ func (h *Housekeeper) retentionTable() outbox.Table { return h.tables[h.retentio
 // nextRetentionTable turns to the next table, and returns how long to rest before. The next round begins after a pause.
 func (h *Housekeeper) nextRetentionTable() time.Duration {
 	h.retention.table = (h.retention.table + 1) % len(h.tables)
-	h.retention.after, h.retention.byTime = "", nil
+	h.retention.after = ""
+	h.retention.byTime = nil
 	if h.retention.table != 0 {
 		return 0
 	}
@@ -125,7 +126,8 @@ func (h *Housekeeper) removeRows(ctx context.Context) (time.Duration, error) {
 	if step.Unchanged > 0 {
 		h.reportUnremoved(step.Last, errclass.ErrUnchanged)
 	}
-	if h.retention.step = 2 * limit; h.retention.step >= removeStep {
+	h.retention.step = 2 * limit
+	if h.retention.step >= removeStep {
 		h.retention.step = 0
 	}
 	h.retention.after = step.Last
@@ -167,5 +169,6 @@ func (h *Housekeeper) logRemoved() {
 		return
 	}
 	h.report.Log.Info("removed published rows", "rows", h.retention.removed, "older_than", h.config.Retention)
-	h.retention.removed, h.retention.lastLogged = 0, time.Now()
+	h.retention.removed = 0
+	h.retention.lastLogged = time.Now()
 }

@@ -49,7 +49,8 @@ func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 
 // nextRetryTable turns to the next table, and returns how long to rest before. The next round begins after a pause.
 func (h *Housekeeper) nextRetryTable() time.Duration {
-	h.retries.table, h.retries.place = (h.retries.table+1)%len(h.tables), outbox.Failure{}
+	h.retries.table = (h.retries.table + 1) % len(h.tables)
+	h.retries.place = outbox.Failure{}
 	if h.retries.table != 0 {
 		return 0
 	}

@@ -12,11 +12,14 @@ import (
 // A job keeps its pace while another is blocked, a wake-up ends its pause, and its error ends all jobs.
 func TestScheduler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		began, wake, failure := time.Now(), make(chan struct{}, 1), errors.New("failure")
+		began := time.Now()
+		wake := make(chan struct{}, 1)
+		failure := errors.New("failure")
 		time.AfterFunc(13*time.Second, func() { wake <- struct{}{} })
 		var steps []int
 		paced := Job{Wake: wake, Step: func(context.Context) (time.Duration, error) {
-			if steps = append(steps, int(time.Since(began).Seconds())); len(steps) == 4 {
+			steps = append(steps, int(time.Since(began).Seconds()))
+			if len(steps) == 4 {
 				return 0, failure
 			}
 			return 10 * time.Second, nil

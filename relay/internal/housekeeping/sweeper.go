@@ -19,10 +19,11 @@ const (
 	sweepEvery = time.Second
 	sweepLimit = 1 << 15 // rows of one request
 	// sweepShare is how much longer than a sweep with few rows the pause after it is, so that they take 1% of a core.
-	sweepShare, fewRows = 100, 1000
-	slowSweep           = sweepEvery / sweepShare // a table whose sweep takes longer doesn't slow down the quick ones
-	lateSweep           = 2 * time.Second         // a longer pause is a problem
-	planEvery           = time.Minute             // an index can be created or dropped at any time
+	sweepShare = 100
+	fewRows    = 1000
+	slowSweep  = sweepEvery / sweepShare // a table whose sweep takes longer doesn't slow down the quick ones
+	lateSweep  = 2 * time.Second         // a longer pause is a problem
+	planEvery  = time.Minute             // an index can be created or dropped at any time
 )
 
 // SweptRows publishes the rows that a sweep finds.
@@ -75,7 +76,8 @@ func (s *Sweeper) Close() {
 
 // Step sweeps the tables whose turn it is, and waits until their rows are published. So at most one request is outstanding.
 func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
-	began, board := time.Now(), s.conns.Report.Board
+	began := time.Now()
+	board := s.conns.Report.Board
 	published, err := s.sweepTables(ctx)
 	switch {
 	case ctx.Err() != nil:
@@ -113,7 +115,9 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 
 // findRows returns the ids of pending and due rows, by table. A table that fails is reported, and stops no other.
 func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
-	board, isAwaited, room := s.conns.Report.Board, s.rows.TakeMark(), sweepLimit
+	board := s.conns.Report.Board
+	isAwaited := s.rows.TakeMark()
+	room := sweepLimit
 	began := time.Now()
 	for _, t := range s.tables {
 		if room == 0 || s.conn.IsClosed() || !isAwaited && began.Add(sweepEvery/2).Before(t.next) {
@@ -128,8 +132,10 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 			continue
 		}
 		board.Clear(problem.RowsUnreadable, name)
-		if t.next = began; len(ids) > 0 {
-			found, room = append(found, ids), room-len(ids)
+		t.next = began
+		if len(ids) > 0 {
+			found = append(found, ids)
+			room -= len(ids)
 		}
 	}
 	s.scheduleTables(began)
@@ -146,7 +152,8 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 		if err != nil {
 			return nil, err
 		}
-		t.query, t.planned = query, time.Now()
+		t.query = query
+		t.planned = time.Now()
 	}
 	began := time.Now()
 	ids, work, err := t.query.Find(ctx, conn, limit)
@@ -181,7 +188,8 @@ func (s *Sweeper) scheduleTables(swept time.Time) {
 		if t.next.Equal(swept) {
 			t.next = swept.Add(pause)
 		}
-		if name := t.query.Table.String(); pause > lateSweep {
+		name := t.query.Table.String()
+		if pause > lateSweep {
 			late = append(late, name)
 			s.conns.Report.Board.Raise(problem.SweepLate, name, "table", name, "duration", pause.Round(time.Second))
 		}

@@ -135,7 +135,8 @@ func (p *standbyPrompter) promptAfterMove(ctx context.Context) error {
 		return fault.Wrap(err, "read slot %s", p.slot)
 	}
 	movedBefore := p.moved
-	p.moved, p.confirmed = confirmed == "" || confirmed != p.confirmed, confirmed
+	p.moved = confirmed == "" || confirmed != p.confirmed
+	p.confirmed = confirmed
 	if !p.moved && !movedBefore {
 		return nil
 	}

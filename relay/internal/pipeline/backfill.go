@@ -30,7 +30,8 @@ func (b *backfillProgress) add(rows int) {
 	p := b.shown
 	mustLog := p.Set(p.Done + rows)
 	b.report.Metrics.Totals.BackfillLeft.Store(int64(max(0, p.Total-p.Done)))
-	if perSecond, left := p.Rate(); mustLog {
+	perSecond, left := p.Rate()
+	if mustLog {
 		b.report.Log.Info("publishing the pending rows of the table", "done", p.Done, "rows", p.Total, "rows_per_second", perSecond, "left", left)
 	}
 }
@@ -90,7 +91,8 @@ func (t *tableRows) listBacklog() error {
 	if t.backlog == nil {
 		return nil
 	}
-	ctx, rows := t.publisher.ctx, 0
+	ctx := t.publisher.ctx
+	rows := 0
 	snapshot, err := t.backlog.Snapshot(ctx)
 	if err == nil {
 		err = t.list.AwaitSnapshot(ctx, snapshot)

@@ -14,7 +14,8 @@ func TestBackfillProgress(t *testing.T) {
 	p := newBackfillProgress(telemetry.Reporter{Log: slog.New(slog.DiscardHandler), Metrics: metrics}, nil, 5)
 	require := func(wantLeft int64) {
 		t.Helper()
-		if rows, left := metrics.Totals.Backfill.Load(), metrics.Totals.BackfillLeft.Load(); rows != 5 || left != wantLeft {
+		rows := metrics.Totals.Backfill.Load()
+		if left := metrics.Totals.BackfillLeft.Load(); rows != 5 || left != wantLeft {
 			t.Errorf("%d of %d rows are left, want %d of 5", left, rows, wantLeft)
 		}
 	}

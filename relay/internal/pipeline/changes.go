@@ -56,7 +56,8 @@ func (c *changes) mayBeInTransit(o origin) bool {
 
 // add notes a row that may be sent, unless a later session would know its version anyway.
 func (c *changes) add(o origin, row *outbox.Row) {
-	known, digest := c.sentVersion(o).Digest, row.Event.RowVersion.Digest
+	known := c.sentVersion(o).Digest
+	digest := row.Event.RowVersion.Digest
 	if known == (rowversion.Digest{}) || known == digest {
 		return
 	}
@@ -66,7 +67,8 @@ func (c *changes) add(o origin, row *outbox.Row) {
 	if c.next == nil {
 		c.next = rowread.Changes{}
 	}
-	c.next[o.position], c.last = digest, o
+	c.next[o.position] = digest
+	c.last = o
 }
 
 // write stores the changes that were added. recorded is how many events are recorded.
@@ -77,7 +79,8 @@ func (c *changes) write(ctx context.Context, recorded uint64) error {
 	var deleted rowread.Span
 	if c.waitsFor < recorded {
 		deleted = c.obsolete
-		c.obsolete, c.waitsFor = rowread.Span{After: deleted.Last, Last: c.last.position}, c.last.index
+		c.obsolete = rowread.Span{After: deleted.Last, Last: c.last.position}
+		c.waitsFor = c.last.index
 	}
 	defer clear(c.next)
 	return c.rows.WriteChanges(ctx, c.next, deleted)

@@ -52,11 +52,16 @@ func (in *insert) origin() origin {
 }
 
 // Limits of a page: its inserts, their bytes, and the bytes of the rows that are read at once.
-const pageInserts, pageBytes, pageRowBytes = 1024, 1 << 20, 16 << 20
+const (
+	pageInserts  = 1024
+	pageBytes    = 1 << 20
+	pageRowBytes = 16 << 20
+)
 
 // addInsert adds the held event to the tracker and to the page.
 func (f *follower) addInsert(held *heldEvent) error {
-	p, e := f.publisher, &held.event
+	p := f.publisher
+	e := &held.event
 	size := e.Size()
 	if len(f.page) == pageInserts || len(f.memory)+size > pageBytes {
 		if err := f.flush(); err != nil {
@@ -84,7 +89,8 @@ func (f *follower) addInsert(held *heldEvent) error {
 		f.memory = make([]byte, 0, pageBytes)
 	}
 	e.CopyTo(&next.event, f.memory[len(f.memory):])
-	f.page, f.memory = append(f.page, next), f.memory[:len(f.memory)+size]
+	f.page = append(f.page, next)
+	f.memory = f.memory[:len(f.memory)+size]
 	return nil
 }
 
@@ -142,7 +148,8 @@ func (f *follower) flushAllBut(kept int) error {
 			f.page = f.page[1:]
 		}
 	}
-	if f.page = slices.Delete(all, 0, len(all)-kept); kept == 0 {
+	f.page = slices.Delete(all, 0, len(all)-kept)
+	if kept == 0 {
 		f.memory = f.memory[:0]
 	}
 	f.awaitsCommit.Store(kept > 0)
@@ -180,7 +187,9 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 		}
 	}
 	readings := make([]reading, 0, len(inserts))
-	pages, taken, room := map[string]*rowread.Page{}, map[string]int{}, pageRowBytes
+	pages := map[string]*rowread.Page{}
+	taken := map[string]int{}
+	room := pageRowBytes
 	for i := range inserts {
 		in := &inserts[i]
 		if in.event.Emitted {
@@ -203,7 +212,8 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 			}
 			pages[table] = page
 		}
-		if taken[table]++; page == nil || taken[table] > page.Answered || !page.Unreadable && !page.Snapshot.Visible(in.event.XID) {
+		taken[table]++
+		if page == nil || taken[table] > page.Answered || !page.Unreadable && !page.Snapshot.Visible(in.event.XID) {
 			break
 		}
 		readings = append(readings, reading{insert: in, page: page})
@@ -214,8 +224,10 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 // publishInsert sends the row of an insert, or the insert itself if its row is gone, or nothing. later are the readings after it.
 // recorded is how many events were recorded before the rows were read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
-	p, e := f.publisher, &r.insert.event
-	row, was := r.row(), r.insert.origin()
+	p := f.publisher
+	e := &r.insert.event
+	row := r.row()
+	was := r.insert.origin()
 	if r.insert.foundAt != 0 {
 		f.noteGoneMessage(was, r.insert.id, row)
 		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
@@ -239,7 +251,10 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 		return f.sendWithoutRow(r.insert)
 	}
 	committed := &row.Event
-	committed.Position, committed.XID, committed.Commit, committed.Last = e.Position, e.XID, e.Commit, e.Last
+	committed.Position = e.Position
+	committed.XID = e.XID
+	committed.Commit = e.Commit
+	committed.Last = e.Last
 	return f.sendRow(was, row, r.page, recorded)
 }
 
@@ -257,7 +272,9 @@ func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 
 // sendRow sends a row that was read. If it has changed, that must be stored already.
 func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
-	p, e, index := f.publisher, &row.Event, was.index
+	p := f.publisher
+	e := &row.Event
+	index := was.index
 	if string(e.Status) == "published" { // the broker has forgotten its message; a second mark could undo a requeue
 		p.tracker.SetVersion(index, rowversion.None)
 	} else {

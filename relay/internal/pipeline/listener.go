@@ -15,7 +15,8 @@ import (
 // Stored implements sink.Listener: the stream has the event.
 func (p *publisher) Stored(s window.Stored) {
 	e := s.Event
-	if p.lastStored.Store(s.Sequence); s.EndsForeign && !p.HasRegularPublisher() {
+	p.lastStored.Store(s.Sequence)
+	if s.EndsForeign && !p.HasRegularPublisher() {
 		p.streamJournal.ForgetForeignAt(s.Sequence)
 	}
 	if s.Inferred && p.isDoubtful(s.Index) {

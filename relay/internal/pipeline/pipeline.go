@@ -103,7 +103,8 @@ func New(c Config) *Pipeline {
 // Read publishes the events of the slot until ctx ends or reading fails. stop must end ctx: the pipeline calls it when
 // the connection is lost, so that no wait outlasts that.
 func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
-	p.publisher.ctx, p.reader.stop = ctx, stop
+	p.publisher.ctx = ctx
+	p.reader.stop = stop
 	if p.reader.first.due {
 		wal.Ask() // the first message starts that work
 	} else {

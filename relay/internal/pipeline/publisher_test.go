@@ -64,7 +64,10 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	p.sender = chain
 	ended := make(chan error)
 	go func() { ended <- chain.Run(ctx) }()
-	defer func() { cancel(); <-ended }()
+	defer func() {
+		cancel()
+		<-ended
+	}()
 
 	link.Delay(50 * time.Millisecond)
 	e := &event.Event{ID: []byte("sent"), Payload: []byte("1"), Position: event.Position{Commit: 8, Ordinal: 1}}

@@ -22,7 +22,10 @@ type logicalMessage struct {
 
 // parseLogicalMessage parses a message of pgoutput, or its beginning. It returns the zero value for other kinds.
 func parseLogicalMessage(data []byte, partial bool) logicalMessage {
-	const head, length = 10, 4 // kind, flags and LSN; the content's length
+	const (
+		head   = 10 // bytes of kind, flags and LSN
+		length = 4  // bytes that hold the content's length
+	)
 	if len(data) < head || pglogrepl.MessageType(data[0]) != pglogrepl.MessageTypeMessage || data[1] != 1 {
 		return logicalMessage{}
 	}
@@ -94,7 +97,8 @@ func (r *reader) skipMessage(m logicalMessage, cause error) {
 		return
 	}
 	if emitted {
-		skip.Reason, skip.Body = skipped.Signature, m.content[len(head):]
+		skip.Reason = skipped.Signature
+		skip.Body = m.content[len(head):]
 		if e := new(event.Event); e.ReadEmitted(skip.Body) == nil {
 			skip.ID = r.storableID(e.ID)
 		}

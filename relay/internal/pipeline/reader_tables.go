@@ -18,7 +18,8 @@ type ignoredTables map[decoder.OtherTable]*outbox.Snapshot
 // handleUnknownTable carries out the tableset.Decision about an event that the decoder has no table for. Nothing
 // after the event is sent before, so the stream never lacks an event in front of others.
 func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
-	e, inWAL := &r.decoder.Event, tableset.Name(r.decoder.NameInWAL(other.OID))
+	e := &r.decoder.Event
+	inWAL := tableset.Name(r.decoder.NameInWAL(other.OID))
 	if !r.table.Several() && !other.Emitted && inWAL != (tableset.Name{Schema: r.table.Schema, Table: r.table.Name}) {
 		return nil
 	}
@@ -49,7 +50,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	case tableset.Ignore, tableset.LeavePending:
 	}
 	// No backfill finds emitted events, so ask again where the table may join, or more may be lost.
-	if r.ignored[other] = nil; other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
+	r.ignored[other] = nil
+	if other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = before
 	}
 	return nil

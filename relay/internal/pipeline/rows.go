@@ -60,7 +60,8 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	}
 	for i, id := range r.IDs {
 		if state, ok := states[id]; ok && (r.Run != "" || state.Status == "pending" && state.Attempts == r.Attempts[i]) {
-			batch.IDs, batch.Versions = append(batch.IDs, id), append(batch.Versions, state.Version)
+			batch.IDs = append(batch.IDs, id)
+			batch.Versions = append(batch.Versions, state.Version)
 		}
 	}
 	t.reportRequest(batch, len(r.IDs)-len(batch.IDs))
@@ -114,7 +115,8 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 		if err != nil {
 			return err
 		}
-		if place += n; progress != nil {
+		place += n
+		if progress != nil {
 			progress.add(n)
 		}
 	}
@@ -163,7 +165,9 @@ func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) 
 // trackRow adds a place of a batch to the tracker, and returns its message if the stream has one. Only the last place has the
 // batch's end as its position: the checkpoint must not pass the request before all of its rows are done.
 func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
-	p, at, id := t.publisher, t.publisher.position, []byte(event.MessageID(b.IDs[place], b.Run))
+	p := t.publisher
+	at := t.publisher.position
+	id := []byte(event.MessageID(b.IDs[place], b.Run))
 	if place == len(b.IDs)-1 {
 		at = b.End
 	}
@@ -207,7 +211,8 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) 
 		return p.skipEvent(index, p.position.Commit)
 	}
 	e := &row.Event
-	e.Run, e.Position = b.Run, position
+	e.Run = b.Run
+	e.Position = position
 	if row.Unprintable != "" {
 		return p.rejectEvent(index, e, row.Unprintable)
 	}

@@ -29,7 +29,8 @@ func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error
 	b.IDs = nil
 	for _, id := range ids {
 		if state := states[id]; state.Status == "pending" {
-			b.IDs, b.Versions = append(b.IDs, id), append(b.Versions, state.Version)
+			b.IDs = append(b.IDs, id)
+			b.Versions = append(b.Versions, state.Version)
 		}
 	}
 	return b, err
@@ -65,8 +66,11 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 
 // publishFollowedRow is publishRow for a row that is sent only if it is pending and due.
 func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *rowread.Page, recorded uint64) error {
-	p, f, id := t.publisher, t.follower, b.IDs[place]
-	row, position := page.Rows[id], t.messagePosition(b, place)
+	p := t.publisher
+	f := t.follower
+	id := b.IDs[place]
+	row := page.Rows[id]
+	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
 	announced := origin{position: position, index: index}
 	if place < len(b.Versions) {
@@ -95,7 +99,9 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	case isReverted:
 		return p.skipEvent(index, p.position.Commit)
 	}
-	e.Run, e.Swept, e.Position = b.Run, b.Source == record.Sweep, position
+	e.Run = b.Run
+	e.Swept = b.Source == record.Sweep
+	e.Position = position
 	f.changes.add(announced, row)
 	if err := f.changes.write(p.ctx, recorded); err != nil {
 		return err
@@ -108,7 +114,8 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 
 // holdIfReverted reports whether a swept row is pending only because the table has undone its mark.
 func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
-	f, id := t.follower, string(e.ID)
+	f := t.follower
+	id := string(e.ID)
 	last, wasSent := f.sent.find(id)
 	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
 		return false, nil

@@ -33,7 +33,9 @@ func (s *sentRows) add(id string, row sentRow, recorded uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.newer == nil || len(s.newer) >= sentGeneration && s.olderEnd <= recorded {
-		s.newer, s.older, s.olderEnd = make(map[string]sentRow, len(s.newer)), s.newer, row.index
+		s.older = s.newer
+		s.newer = make(map[string]sentRow, len(s.newer))
+		s.olderEnd = row.index
 	}
 	s.newer[id] = row
 }

@@ -47,7 +47,8 @@ func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write 
 	_, request.recorded = p.publisher.tracker.Progress()
 	if find != nil {
 		request.idsByTable = find()
-		if request.dropSent(p.reader.follower.sent); len(request.idsByTable) == 0 {
+		request.dropSent(p.reader.follower.sent)
+		if len(request.idsByTable) == 0 {
 			return 0, nil
 		}
 	}
@@ -93,7 +94,8 @@ func (r *reader) handleSweep(request *sweepRequest) error {
 	if err := r.publishWaiting(); err != nil {
 		return err
 	}
-	if request.dropSent(r.follower.sent); r.first.due {
+	request.dropSent(r.follower.sent)
+	if r.first.due {
 		request.idsByTable = nil // the slot is still to deliver events that the stream has
 	}
 	e := &r.decoder.Event

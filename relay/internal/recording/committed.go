@@ -58,7 +58,8 @@ func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uin
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
 		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
 		isInvisible := err == nil && !page.Unreadable && xid != 0 && !page.Snapshot.Visible(xid)
-		if c.recorder.shared.awaitsVisibility.Store(isInvisible); !isInvisible {
+		c.recorder.shared.awaitsVisibility.Store(isInvisible)
+		if !isInvisible {
 			return page, err
 		}
 		if err := wait.For(ctx, pause); err != nil {

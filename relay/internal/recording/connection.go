@@ -91,7 +91,8 @@ func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context
 		seen := false
 		err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 			state, err := db.Table.Now(ctx, db.SQL)
-			if seen = err == nil && state.Snapshot.Visible(xid); !seen {
+			seen = err == nil && state.Snapshot.Visible(xid)
+			if !seen {
 				return err
 			}
 			return f(ctx, db)

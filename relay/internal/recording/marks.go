@@ -56,7 +56,8 @@ func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 
 // withRowIDs returns the items of a replay or sweep with the ids of their rows, in place of those of their messages.
 func withRowIDs(items []tracker.Item, run string) []tracker.Item {
-	rows, suffix := make([]tracker.Item, len(items)), []byte(event.MessageID("", run))
+	rows := make([]tracker.Item, len(items))
+	suffix := []byte(event.MessageID("", run))
 	for i, item := range items {
 		item.ID = bytes.TrimSuffix(item.ID, suffix)
 		rows[i] = item

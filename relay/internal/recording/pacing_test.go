@@ -9,14 +9,16 @@ import (
 func TestPacingOfSteadyFlow(t *testing.T) {
 	var p pacing
 	began := time.Unix(1, 0)
-	now, rounds := began, 0
+	now := began
+	rounds := 0
 	for ; now.Sub(began) < time.Minute; rounds++ {
 		next := latest(now, p.nextRound(fewOutcomes))
 		if pause := next.Sub(now); pause >= time.Second || rounds < spareRounds && pause > gatherPause {
 			t.Fatalf("round %d comes after %s", rounds, pause)
 		}
 		p.begin(fewOutcomes, next)
-		now, p.last = next, next
+		now = next
+		p.last = next
 	}
 	if rounds > 75 {
 		t.Errorf("%d rounds in a minute", rounds)

@@ -168,7 +168,8 @@ func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc)
 		if err != nil {
 			return err
 		}
-		if r.pacing.last = time.Now(); full {
+		r.pacing.last = time.Now()
+		if full {
 			r.wake()
 		}
 	}
@@ -180,9 +181,11 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 	defer timer.Stop()
 	for {
 		w := r.findWork()
-		left, ready := time.Until(r.pacing.nextRound(w)), r.tracker.Ready()
+		left := time.Until(r.pacing.nextRound(w))
+		ready := r.tracker.Ready()
 		if w == fewOutcomes { // the tracker doesn't say when they are many
-			left, ready = min(left, gatherPause), nil
+			left = min(left, gatherPause)
+			ready = nil
 		}
 		timer.Reset(left)
 		select {
@@ -203,7 +206,8 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 
 // findWork returns the most pressing reason for a round.
 func (r *Recorder) findWork() work {
-	hasOutcomes, mark := r.tracker.Ended(), pglogrepl.LSN(r.mark.Load())
+	hasOutcomes := r.tracker.Ended()
+	mark := pglogrepl.LSN(r.mark.Load())
 	added, recorded := r.tracker.Progress()
 	switch {
 	case hasOutcomes && r.shared.outcomesInvisible.Load():
@@ -279,7 +283,8 @@ func (r *Recorder) mustEnd(err error) bool {
 // and that shows the publication unchanged. Otherwise inserts that the publication has skipped could be
 // confirmed, and the slot would not give them again.
 func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
-	db, began := r.conn.db, r.at.position
+	db := r.conn.db
+	began := r.at.position
 	state, err := r.confirmRecorded(ctx)
 	if err != nil {
 		return false, err

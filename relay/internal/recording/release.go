@@ -15,7 +15,8 @@ const (
 	// heldWAL is how far the slot's restart_lsn may stay behind its confirmed LSN while the database rests.
 	heldWAL = 1 << 20
 	// releaseTries checkpoints, releasePause apart, outlast two records of the running transactions, which come every 15 to 25 s.
-	releaseTries, releasePause = 6, 10 * time.Second
+	releaseTries = 6
+	releasePause = 10 * time.Second
 )
 
 // walRelease asks for checkpoints until the slot has let go of old WAL. Postgres moves restart_lsn one step for each confirmation, to a

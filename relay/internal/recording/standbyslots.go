@@ -27,7 +27,8 @@ type standbySlots struct {
 func (r *Recorder) watchStandbySlots(state outbox.State) {
 	s := &r.standbySlots
 	if s.since.IsZero() || state.Standbys != s.position || state.Standbys >= state.WALEnd-pageHeader {
-		s.position, s.since = state.Standbys, time.Now()
+		s.position = state.Standbys
+		s.since = time.Now()
 	}
 	if time.Since(s.since) > standbyPatience {
 		r.report.Board.Raise(problem.StandbySlotBehind, "")

@@ -31,7 +31,9 @@ func (r *Recorder) reportTableProblems(tables *tableset.Set) {
 	var unusable []string
 	unwritten := 0
 	for _, m := range tables.Members {
-		if e, name := tables.Entry(m), m.Table.String(); e.Problem != "" {
+		e := tables.Entry(m)
+		name := m.Table.String()
+		if e.Problem != "" {
 			unusable = append(unusable, name)
 			r.report.Board.Raise(problem.TableFailing, name, "table", name, "error", e.Problem, "remedy", e.Remedy)
 		} else if r.rows.isFailing(m.Table) {

@@ -41,10 +41,12 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	if err := a.connect(ctx); err != nil {
 		return err
 	}
-	e, sinkOf := a.conns, a.conns.Config.Sink
+	e := a.conns
+	sinkOf := a.conns.Config.Sink
 	a.owner = sinkOf(e.System).Stream
 	if usesAnyStream(e) {
-		a.Stream.Stream.Name, idsKept = route.AnyStream, true // no message shows the old ids
+		a.Stream.Stream.Name = route.AnyStream
+		idsKept = true // no message shows the old ids
 	} else if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
 		return err
 	}
@@ -60,7 +62,8 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 		c := sinkOf(e.System)
 		c.Stream.Create = false
 		if slot != "" {
-			c.Stream.SystemID, c.Stream.Slot = system, slot
+			c.Stream.SystemID = system
+			c.Stream.Slot = slot
 		}
 		return c
 	}
@@ -120,7 +123,8 @@ const sampled = 100
 // checkIDs refuses rows that got new ids when they were copied: all of them are pending, and the stream has
 // their events by the old ids. If the last events had no rows, and those of others are all deleted, that looks the same.
 func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error {
-	e, cp := a.conns, a.Facts.Checkpoint
+	e := a.conns
+	cp := a.Facts.Checkpoint
 	if e.DB.Table.Mode == outbox.Delete || retention > 0 && time.Since(cp.UpdatedAt) > retention || cp.Sequence == 0 {
 		return nil // the rows of these messages are deleted
 	}
@@ -164,7 +168,9 @@ func (a *Adoption) steps() (all []change) {
 	add := func(do func(context.Context) error, format string, args ...any) {
 		all = append(all, change{fmt.Sprintf(format, args...), do})
 	}
-	stream, slot, checkpoint := a.Stream.Stream, a.conns.DB.Table.Slot, a.Facts.Checkpoint
+	stream := a.Stream.Stream
+	slot := a.conns.DB.Table.Slot
+	checkpoint := a.Facts.Checkpoint
 	if a.Move.Owner {
 		add(a.own, "write into stream %s that it belongs to slot %s of this cluster, which stops the other relay", stream.Name, slot)
 	}
@@ -238,7 +244,8 @@ func (a *Adoption) createSlot(ctx context.Context) error {
 // awaitSilence waits until no event was published for a while. Others may publish on subjects of their own.
 func (a *Adoption) awaitSilence(ctx context.Context) error {
 	e := a.conns
-	last, began := e.Stream.Last, time.Now()
+	last := e.Stream.Last
+	began := time.Now()
 	for quiet := began; time.Since(quiet) < a.Silence; {
 		if err := wait.For(ctx, time.Second); err != nil {
 			return err
@@ -254,7 +261,8 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 		if !slices.ContainsFunc(tail, func(m window.Message) bool { return m.Other == "" }) {
 			continue
 		}
-		if quiet = time.Now(); quiet.Sub(began) > 3*a.Silence {
+		quiet = time.Now()
+		if quiet.Sub(began) > 3*a.Silence {
 			return &fault.Error{What: fmt.Sprintf("another relay still publishes events to stream %s: message %d is new", e.Stream.Name, last), Remedy: "stop the other relay, and run this again"}
 		}
 	}
@@ -263,7 +271,8 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 
 // recordRows records in the rows which events the stream has after the checkpoint.
 func (a *Adoption) recordRows(ctx context.Context) error {
-	e, cp := a.conns, a.Facts.Checkpoint
+	e := a.conns
+	cp := a.Facts.Checkpoint
 	cp.Bound = max(cp.Bound, 1) // the other relay published after the copy, so a message that is gone may have been an event
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
@@ -278,7 +287,8 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 // renew writes the checkpoint for this cluster. With Keep the relay begins after the slot's start: all rows
 // are pending in the table, whatever was published.
 func (a *Adoption) renew(ctx context.Context) error {
-	e, cp := a.conns, *a.Facts.Checkpoint
+	e := a.conns
+	cp := *a.Facts.Checkpoint
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
 		return err
@@ -287,11 +297,19 @@ func (a *Adoption) renew(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cp.SystemID, cp.Timeline, cp.Stream, cp.StreamCreated, cp.Publication = e.System.ID, e.System.Timeline, e.Stream.Name, e.Stream.Created, state.Publication
-	cp.Phase, cp.Position, cp.Confirmed = record.Creating, event.Position{}, 0
+	cp.SystemID = e.System.ID
+	cp.Timeline = e.System.Timeline
+	cp.Stream = e.Stream.Name
+	cp.StreamCreated = e.Stream.Created
+	cp.Publication = state.Publication
+	cp.Phase = record.Creating
+	cp.Position = event.Position{}
+	cp.Confirmed = 0
 	cp.Bound = 0 // the other relay's copies have landed
 	if a.Facts.Outbox.Keep {
-		cp.Phase, cp.Position.Commit, cp.Confirmed = record.Streaming, slot.Confirmed, slot.Confirmed
+		cp.Phase = record.Streaming
+		cp.Position.Commit = slot.Confirmed
+		cp.Confirmed = slot.Confirmed
 	}
 	return e.DB.Store.Renew(ctx, cp)
 }

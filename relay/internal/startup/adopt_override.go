@@ -64,13 +64,16 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 		return nil, err
 	}
 	_, refusal := recovery.Decide(f)
-	f.Outbox.Keep, f.Outbox.Backfill = false, true
+	f.Outbox.Keep = false
+	f.Outbox.Backfill = true
 	plan, err := recovery.Decide(f)
 	if refusal == nil || err != nil || plan.Action != recovery.Resume { // missed rows are not what stops the relay
 		return nil, refusal
 	}
 	cp := plan.Checkpoint
-	cp.Phase, cp.Publication, cp.Confirmed = record.Streaming, f.Publication, max(cp.Confirmed, plan.Confirmed)
+	cp.Phase = record.Streaming
+	cp.Publication = f.Publication
+	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
 	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0 // after a clean stop, no missed row is in the stream
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
@@ -114,7 +117,8 @@ func checkSameStream(f recovery.Facts) error {
 
 // StreamEnd is the override for a stream whose messages can't be matched with the checkpoint, or that has another name.
 func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
-	e, cp := a.conns, f.Checkpoint
+	e := a.conns
+	cp := f.Checkpoint
 	if cp == nil || cp.Stream == route.AnyStream || usesAnyStream(e) { // a start matches nothing then
 		return nil, nil
 	}

@@ -77,7 +77,8 @@ func (a *Adoption) continueAfterLoss(ctx context.Context, found recovery.Facts) 
 // describeLoss returns what becomes of the stream, which is nil if it doesn't exist, and of the checkpoint; empty: nothing is lost.
 func describeLoss(f recovery.Facts) (ofStream, ofCheckpoint string) {
 	const writeStream = "write the new stream into the checkpoint"
-	cp, s := f.Checkpoint, f.Stream
+	cp := f.Checkpoint
+	s := f.Stream
 	switch {
 	case s == nil:
 		return fmt.Sprintf("create stream %s, which continues at sequence %d, from the OUTBOX_STREAM_* settings "+

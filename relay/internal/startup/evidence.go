@@ -82,7 +82,8 @@ func (o *opening) compareWithRows(ctx context.Context, messages []window.Message
 		case m.Agrees(row):
 			stored[m.ID] = rowversion.Version{Digest: row.Version}
 		default:
-			messages[i].Undone, namesakes = true, append(namesakes, m.ID)
+			messages[i].Undone = true
+			namesakes = append(namesakes, m.ID)
 		}
 	}
 	o.reportNamesakes(namesakes)
@@ -112,7 +113,8 @@ func (o *opening) reportNamesakes(ids []string) {
 	var unreported []string
 	for _, id := range ids {
 		if !o.namesakes[id] {
-			o.namesakes[id], unreported = true, append(unreported, id)
+			o.namesakes[id] = true
+			unreported = append(unreported, id)
 		}
 	}
 	for some := range slices.Chunk(unreported, 100) {

@@ -110,7 +110,9 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 	f.Stream = s
 	if cp := f.Checkpoint; cp.MessageID != "" && cp.Sequence > 0 && cp.Sequence <= s.Last {
 		id, err := e.Client.MessageID(ctx, e.Stream.Name, cp.Sequence)
-		if s.ID, s.Gone = id, sink.Gone(err); err != nil && !s.Gone {
+		s.ID = id
+		s.Gone = sink.Gone(err)
+		if err != nil && !s.Gone {
 			return err
 		}
 	}

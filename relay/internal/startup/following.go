@@ -55,7 +55,8 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	if err := o.leaveToSlot(ctx, backlog); err != nil {
 		return err
 	}
-	rows, statements := 0, []string{}
+	rows := 0
+	statements := []string{}
 	for number := 1; ; number++ {
 		ids, err := backlog.Next(ctx, listPart)
 		switch {
@@ -74,7 +75,8 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err
 		}
-		rows, statements = rows+len(ids), append(statements, markListedRows(e.DB.Table.Parts(ids)[0].Table))
+		rows += len(ids)
+		statements = append(statements, markListedRows(e.DB.Table.Parts(ids)[0].Table))
 	}
 }
 

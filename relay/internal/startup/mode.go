@@ -58,11 +58,13 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 // beginAnyStream logs which events may repeat, and dates a backfill that begins. That time is part of the ids of its messages. The checkpoint
 // keeps it as the stream's creation time, which is written together with the phase.
 func (o *opening) beginAnyStream() {
-	e, cp := o.conns, &o.from.Checkpoint
+	e := o.conns
+	cp := &o.from.Checkpoint
 	if !usesAnyStream(e) {
 		return
 	}
-	if cp.Foreign = false; cp.Phase == record.Backfilling && o.claimed.Phase != record.Backfilling {
+	cp.Foreign = false
+	if cp.Phase == record.Backfilling && o.claimed.Phase != record.Backfilling {
 		e.Stream.Created = time.Now().UTC().Truncate(time.Microsecond)
 	}
 	if cp.Bound > 0 || o.plan.Left != 0 {

@@ -32,7 +32,8 @@ func (p *Past) carrySecrets(tables *tableset.Set) {
 	for _, m := range tables.Members {
 		layout := &m.Table.Layout
 		if last := p.tableSecrets[layout.OID]; layout.Proof.Secret == nil && last.Secret != nil {
-			layout.Proof, m.SecretHidden = last, false
+			layout.Proof = last
+			m.SecretHidden = false
 		}
 		secrets[layout.OID] = layout.Proof
 	}

@@ -12,7 +12,8 @@ import (
 // beginTables records the session's tables, and reports why it backfills. fingerprint is the publication's: a table
 // that joined after LoadTables would be part of it and not of the session, so that ends the start.
 func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
-	e, tables := o.conns, o.conns.DB.Tables
+	e := o.conns
+	tables := o.conns.DB.Tables
 	was := tables.Recorded()
 	nothingMissed := tables.KeptMemberships(fingerprint) && o.from.Confirmed <= o.from.Checkpoint.Confirmed
 	if err := tables.CheckCatalog(ctx); err != nil {

@@ -19,7 +19,8 @@ const takeoverMessages = 8 * tailPart
 // recordPredecessorsRows marks the rows that a poller has published and not marked before it was stopped. In the first
 // backfill into its stream, a message with a row's id and payload is that row's message.
 func (o *opening) recordPredecessorsRows(ctx context.Context) error {
-	e, cp := o.conns, o.from.Checkpoint
+	e := o.conns
+	cp := o.from.Checkpoint
 	o.from.TakesOver = cp.Phase == record.Backfilling && cp.Sequence > 0 && cp.MessageID == "" && cp.Backfilled == 0
 	if !o.from.TakesOver || e.DB.Table.Mode == outbox.Keep {
 		return nil
@@ -47,7 +48,8 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 
 // findPredecessorsRows returns the outcome "stored" for each pending row whose message another program has published.
 func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
-	db, byID := o.conns.DB, map[string][]window.Message{}
+	db := o.conns.DB
+	byID := map[string][]window.Message{}
 	for _, m := range messages {
 		if m.ID != "" && m.Origin == "" && db.CanBeID(m.ID) {
 			byID[m.ID] = append(byID[m.ID], m)

@@ -57,7 +57,10 @@ const (
 // resendReason says how a row that is sent again compares with its last message.
 type resendReason string
 
-const sameContent, changedContent resendReason = "same", "changed"
+const (
+	sameContent    resendReason = "same"
+	changedContent resendReason = "changed"
+)
 
 // streamMetrics count the differences between slot and stream.
 type streamMetrics struct {
@@ -140,7 +143,8 @@ func newByReason[R ~string](registry prometheus.Registerer, reasons []R, name, h
 
 // CountByTable adds counters for each table of a relay that has several.
 func (m *Metrics) CountByTable(first event.TableName) {
-	m.tables, m.first = newByTable(m.Registry), first
+	m.tables = newByTable(m.Registry)
+	m.first = first
 }
 
 // countersOfTable returns the counters of an event's table; nil: the relay has only one.

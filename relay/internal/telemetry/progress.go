@@ -33,7 +33,8 @@ func (p *Progress) Set(done int) (mustLog bool) {
 		p.bar.Set(done)
 		return false
 	}
-	if mustLog = time.Since(p.lastLogged) >= progressEvery; mustLog {
+	mustLog = time.Since(p.lastLogged) >= progressEvery
+	if mustLog {
 		p.lastLogged = time.Now()
 	}
 	return mustLog

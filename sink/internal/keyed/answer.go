@@ -14,7 +14,10 @@ import (
 const answerWait = 5 * time.Second
 
 // Source: nats-server, server/errors.json.
-const codeIDInProcess, codeTTLDisabled = 10158, 10166
+const (
+	codeIDInProcess = 10158
+	codeTTLDisabled = 10166
+)
 
 var (
 	// ErrSilence says that a copy got no answer.

@@ -382,7 +382,8 @@ func (h *history) park() {
 	m, reason := h.window.Oldest()
 	e := h.eventOf(m)
 	h.note("park %d: %v", e.number, reason)
-	if s := h.streamOf(e); !e.isTooLarge {
+	s := h.streamOf(e)
+	if !e.isTooLarge {
 		isHidden := s.isRemote || e.kind == "m" // lost answers look like a missing stream
 		h.require(!e.mustBeKept && (isHidden || !s.exists || !s.createdAt.Before(e.pushedAt)), "event %d has a stream, and is parked", e.number)
 		h.seen["parked without a stream"]++

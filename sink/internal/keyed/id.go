@@ -24,7 +24,8 @@ func (id ID) Append(dst []byte, suffix uint64) []byte {
 	for _, group := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10]} {
 		dst = append(hex.AppendEncode(dst, group), '-')
 	}
-	if dst = hex.AppendEncode(dst, id[10:]); suffix == 0 {
+	dst = hex.AppendEncode(dst, id[10:])
+	if suffix == 0 {
 		return dst
 	}
 	return strconv.AppendUint(append(dst, ':'), suffix, 10)
@@ -64,6 +65,8 @@ func (m *IDMaker) MakeID(e *event.Event) ID {
 	}
 	m.hasher.Add(e.Payload) // last, since only a payload can contain the byte that ends a value
 	id := ID(m.hasher.Sum())
-	id[6], id[8] = id[6]&0x0f|0x80, id[8]&0x3f|0x80 // version 8 and the variant of RFC 9562, for consumers that parse it
+	// Consumers may parse the id as a UUID, so it gets the version (8) and the variant of RFC 9562.
+	id[6] = id[6]&0x0f | 0x80
+	id[8] = id[8]&0x3f | 0x80
 	return id
 }

@@ -16,20 +16,34 @@ func TestMakeID(t *testing.T) {
 	}
 	const released = "5a7d2492-9206-8ff0-a90b-e2987d0bb6e3"
 	same := makeID(func(m *IDMaker, e *event.Event) {
-		m.Backfill, e.RowVersion.Digest[0], e.Last, e.XID, e.Position.Ordinal = time.Unix(2e9, 0), 1, true, 5, 1|event.AllTables
+		m.Backfill = time.Unix(2e9, 0)
+		e.RowVersion.Digest[0] = 1
+		e.Last = true
+		e.XID = 5
+		e.Position.Ordinal = 1 | event.AllTables
 	})
 	if plain := makeID(func(*IDMaker, *event.Event) {}); plain != released || same != released {
 		t.Errorf("the ids are %s and %s, want %s", plain, same, released)
 	}
-	seen, x := map[string]bool{released: true}, []byte("x")
+	seen := map[string]bool{released: true}
+	x := []byte("x")
 	for i, change := range []func(*IDMaker, *event.Event){
 		func(m *IDMaker, _ *event.Event) { m.Origin = "2/slot" },
 		func(_ *IDMaker, e *event.Event) { e.Position.Commit++ },
 		func(_ *IDMaker, e *event.Event) { e.Position.Ordinal++ },
 		func(_ *IDMaker, e *event.Event) { e.Position.Commit = 0 },
-		func(m *IDMaker, e *event.Event) { e.Position.Commit, m.Backfill = 0, time.Unix(2e9, 0) },
-		func(m *IDMaker, e *event.Event) { m.FollowsRows, e.RowVersion.Digest[0] = true, 1 },
-		func(m *IDMaker, e *event.Event) { m.FollowsRows, e.RowVersion.Digest[0] = true, 2 },
+		func(m *IDMaker, e *event.Event) {
+			e.Position.Commit = 0
+			m.Backfill = time.Unix(2e9, 0)
+		},
+		func(m *IDMaker, e *event.Event) {
+			m.FollowsRows = true
+			e.RowVersion.Digest[0] = 1
+		},
+		func(m *IDMaker, e *event.Event) {
+			m.FollowsRows = true
+			e.RowVersion.Digest[0] = 2
+		},
 		func(_ *IDMaker, e *event.Event) { e.Run = "x" },
 		func(_ *IDMaker, e *event.Event) { e.ID = x },
 		func(_ *IDMaker, e *event.Event) { e.Version = x },

@@ -65,16 +65,19 @@ func TestStories(t *testing.T) {
 				if line[0] == '>' {
 					continue
 				}
-				if got.WriteString(line); line[0] != '#' && line[0] != '\n' {
+				got.WriteString(line)
+				if line[0] != '#' && line[0] != '\n' {
 					s.output = nil
 					s.play(t, strings.Fields(line))
-					if s.carryOut(); s.output != nil {
+					s.carryOut()
+					if s.output != nil {
 						fmt.Fprintln(&got, ">", strings.Join(s.output, "; "))
 					}
 				}
 			}
 			if *rewrite && err == nil {
-				want, err = got.Bytes(), os.WriteFile(file, got.Bytes(), 0o644)
+				want = got.Bytes()
+				err = os.WriteFile(file, got.Bytes(), 0o644)
 			}
 			if err != nil || got.String() != string(want) {
 				t.Errorf("the story goes otherwise (%v):\n%s", err, &got)
@@ -183,7 +186,7 @@ func (s *story) lookUp(q Question) Result {
 // carryOut does what the sender's loops do, until they have no work left.
 func (s *story) carryOut() {
 	w := s.window
-	for hasCopies, hasQuestions := true, true; hasCopies || hasQuestions; hasCopies, hasQuestions = w.HasWork() {
+	for {
 		for _, q := range w.ListQuestions(s.now) {
 			for _, stored := range w.Resolve(q, s.lookUp(q), s.now) {
 				s.noteStored(stored)
@@ -204,6 +207,9 @@ func (s *story) carryOut() {
 			m, _ := w.Oldest()
 			s.note("park %s", m.Event.ID)
 			w.DropOldest()
+		}
+		if hasCopies, hasQuestions := w.HasWork(); !hasCopies && !hasQuestions {
+			break
 		}
 	}
 	if m, cause := w.Oldest(); cause != nil {

@@ -139,7 +139,8 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 func (w *Window) Admit(size int) bool {
 	limit := w.limits
 	if w.isFull {
-		limit.Messages, limit.Bytes = limit.Messages-limit.Messages/4, limit.Bytes-limit.Bytes/4
+		limit.Messages -= limit.Messages / 4
+		limit.Bytes -= limit.Bytes / 4
 	}
 	w.isFull = w.open > 0 && (len(w.entries) >= limit.Messages || w.bytes+size > limit.Bytes)
 	return !w.isFull
