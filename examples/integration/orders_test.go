@@ -47,7 +47,8 @@ func TestOrderEvents(t *testing.T) {
 func startRelay(t *testing.T, database string) jetstream.Stream {
 	js := connectJetStream(t)
 	relay := exec.Command("outbox-relay", "dev", "--json")
-	relay.Env, relay.Stderr = append(os.Environ(), "OUTBOX_POSTGRES_URL="+database), os.Stderr
+	relay.Env = append(os.Environ(), "OUTBOX_POSTGRES_URL="+database)
+	relay.Stderr = os.Stderr
 	output, err := relay.StdoutPipe()
 	must(t, err)
 	must(t, relay.Start())
@@ -69,7 +70,8 @@ func startRelay(t *testing.T, database string) jetstream.Stream {
 
 // createDatabase returns the URL of a database that lasts until the test ends.
 func createDatabase(t *testing.T) string {
-	name, admin := "test_"+strings.ToLower(rand.Text()), connect(t, os.Getenv("DATABASE_URL"))
+	name := "test_" + strings.ToLower(rand.Text())
+	admin := connect(t, os.Getenv("DATABASE_URL"))
 	_, err := admin.Exec(t.Context(), "CREATE DATABASE "+name)
 	must(t, err)
 	t.Cleanup(func() {

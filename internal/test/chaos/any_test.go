@@ -105,7 +105,8 @@ func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, ra
 	s.dial()
 	s.declareStream("events.*.*")
 	cluster := testenv.OwnPostgres(t, nil)
-	s.database, s.primary = database{cluster: cluster, url: cluster.URL("postgres")}, testenv.NewProxy(t, addressOf(cluster))
+	s.database = database{cluster: cluster, url: cluster.URL("postgres")}
+	s.primary = testenv.NewProxy(t, addressOf(cluster))
 	s.Cleanup(s.hangUp)
 	for i, schema := range anySchemas {
 		s.exec(`create schema ` + schema + `; create table ` + schema + `.events (id bigserial primary key, aggregate_type text default 'order',
@@ -143,11 +144,15 @@ func (s *anySeason) run(faults int, short bool) findings {
 	var load sync.WaitGroup
 	url := strings.Replace(s.database.url, addressOf(s.database.cluster), s.primary.Addr(), 1)
 	load.Go(func() { s.writeEvents(writing, url) })
-	stop := func() { cancel(); load.Wait() }
+	stop := func() {
+		cancel()
+		load.Wait()
+	}
 	defer stop()
 	kinds := s.listFaults(short)
 	for i := range faults {
-		f, began := kinds[i%len(kinds)], time.Now()
+		f := kinds[i%len(kinds)]
+		began := time.Now()
 		before := s.stream().State.LastSeq
 		s.random.Shuffle(2, func(i, j int) { s.seats[i], s.seats[j] = s.seats[j], s.seats[i] }) // faults strike the first one
 		if s.others == nil {
@@ -233,7 +238,8 @@ func (s *anySeason) compareWithRows(found findings) findings {
 	for _, fault := range faults {
 		s.Errorf("the stream: %s", fault)
 	}
-	firstArrival, allowed := map[digest]uint64{}, 0
+	firstArrival := map[digest]uint64{}
+	allowed := 0
 	for payload := range s.payloads.Load() {
 		firstArrival[digestOf(fmt.Append(nil, payload+1))] = 0
 	}

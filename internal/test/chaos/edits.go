@@ -106,9 +106,11 @@ func (e *editor) drawPayload() string { return fmt.Sprintf(`'{"nonce": %d}'`, e.
 
 // insert inserts a pending row. due is SQL for its due time, which only a table with that column takes.
 func (e *editor) insert(ctx context.Context, on execer, table, due string) (rowKey, error) {
-	columns, values := "aggregate_type, event_type, payload", `'order', '`+editable+`', `+e.drawPayload()
+	columns := "aggregate_type, event_type, payload"
+	values := `'order', '` + editable + `', ` + e.drawPayload()
 	if e.plan.due {
-		columns, values = columns+", due_at", values+", "+due
+		columns += ", due_at"
+		values += ", " + due
 	}
 	ids, err := e.write(ctx, on, `insert into `+table+` (`+columns+`) values (`+values+`)`, e.plan.marker().state)
 	if err != nil {

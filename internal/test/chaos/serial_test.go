@@ -140,7 +140,9 @@ func (s *serialSeason) restartIDs() {
 // startSecondOutbox starts the relay of another table with the same ids. It must stop, and leave its rows pending.
 func (s *serialSeason) startSecondOutbox() {
 	env := maps.Clone(s.env)
-	env["OUTBOX_TABLE"], env["OUTBOX_SLOT"], env["OUTBOX_PUBLICATION"] = "second.events", "second", "second"
+	env["OUTBOX_TABLE"] = "second.events"
+	env["OUTBOX_SLOT"] = "second"
+	env["OUTBOX_PUBLICATION"] = "second"
 	s.exec(`create schema if not exists second`)
 	s.createOutbox(env)
 	s.exec(`insert into second.events (payload) select 'second' from generate_series(1, 100)`)

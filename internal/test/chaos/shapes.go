@@ -126,8 +126,10 @@ func (s *season) runMigrate(schema string) {
 func (s *season) startAsOwner(tables []string, args ...string) *testenv.Process {
 	s.Helper()
 	env := s.mapping()
-	env["OUTBOX_POSTGRES_URL"], env["OUTBOX_SLOT"] = s.database.url, testenv.SlotName(s, s.database.url)
-	env["OUTBOX_TABLE"], env["OUTBOX_AFTER_PUBLISH"] = strings.Join(tables, ","), s.after
+	env["OUTBOX_POSTGRES_URL"] = s.database.url
+	env["OUTBOX_SLOT"] = testenv.SlotName(s, s.database.url)
+	env["OUTBOX_TABLE"] = strings.Join(tables, ",")
+	env["OUTBOX_AFTER_PUBLISH"] = s.after
 	return testenv.StartProgram(s.T, s.relay.program, env, args...)
 }
 

@@ -37,7 +37,8 @@ func (s *season) requireVerifyAgrees(h history, found findings) {
 	if s.retention == consumed || !found.clean() {
 		return
 	}
-	if least, most := countRowsInStream(unedited, after.FirstSeq), countRowsInStream(h, before.FirstSeq); report.Matched < least || report.Matched > most {
+	least := countRowsInStream(unedited, after.FirstSeq)
+	if most := countRowsInStream(h, before.FirstSeq); report.Matched < least || report.Matched > most {
 		s.Errorf("the stream has %d to %d of the rows, and verify reports %+v", least, most, report)
 	}
 }

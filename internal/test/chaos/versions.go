@@ -67,12 +67,15 @@ func splitEdited(h history) (history, map[string]*editedRow) {
 	}
 	edited := map[string]*editedRow{}
 	for id, all := range written {
-		if first, last := all[0], all[len(all)-1]; first.end != last.end || h.resent && len(all) > 1 || !first.isEvent() || !last.isEvent() {
+		first := all[0]
+		if last := all[len(all)-1]; first.end != last.end || h.resent && len(all) > 1 || !first.isEvent() || !last.isEvent() {
 			edited[id] = &editedRow{versions: committedVersions(all), mayRepeat: h.resent && len(all) > 1}
 		}
 	}
 	rest := h
-	rest.events, rest.messages, rest.rows = nil, nil, nil
+	rest.events = nil
+	rest.messages = nil
+	rest.rows = nil
 	for _, e := range h.events {
 		if all := written[e.id]; all != nil {
 			e.body = digestOf([]byte(all[len(all)-1].Payload))

@@ -62,7 +62,8 @@ func TestCheckEditedRows(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			h := flawless(10)
 			h.events = append(h.events, event{id: "x", table: "events", body: digestOf([]byte("a")), end: 1100, inserted: 1050, order: 11})
-			h.versions, h.messages = test.versions, slices.Concat(h.messages, test.messages)
+			h.versions = test.versions
+			h.messages = slices.Concat(h.messages, test.messages)
 			if test.row != deleted {
 				h.rows = append(h.rows, row{"x", test.row, at(never)})
 			}

@@ -84,7 +84,8 @@ func (s *survey) collectDefaultRelay() {
 
 // collectRelayWithOptions surveys the settings that bring additional metrics and headers.
 func (s *survey) collectRelayWithOptions() {
-	s.env["OUTBOX_MESSAGE_ID"], s.env["OUTBOX_TABLE"] = "Outbox-Id", "public.events,public.more_events"
+	s.env["OUTBOX_MESSAGE_ID"] = "Outbox-Id"
+	s.env["OUTBOX_TABLE"] = "public.events,public.more_events"
 	s.runCommand("migrate")
 	relay := s.startRelay()
 	defer relay.Kill()

@@ -78,7 +78,8 @@ func TestAnyStreamKnownOnlyByItsAcks(t *testing.T) {
 			requests := b.countAPIRequests()
 			ids := b.insertAggregates("order", 200)
 			b.requireStatus("published", ids)
-			if requests = b.countAPIRequests() - requests; requests >= 200 {
+			requests = b.countAPIRequests() - requests
+			if requests >= 200 {
 				t.Errorf("%d requests to JetStream for 200 aggregates", requests)
 			}
 			b.runToEnd(0, "doctor")

@@ -27,7 +27,8 @@ func (b *bundle) useAnyStream(streams ...jetstream.StreamConfig) {
 // declareStream does what an application does at each start. The default is EVENTS, with all of the relay's subjects.
 func (b *bundle) declareStream(config jetstream.StreamConfig) {
 	b.Helper()
-	if config.Name = cmp.Or(config.Name, "EVENTS"); config.Subjects == nil {
+	config.Name = cmp.Or(config.Name, "EVENTS")
+	if config.Subjects == nil {
 		config.Subjects = []string{"events", "events.>"}
 	}
 	testenv.Eventually(b, "the test's connection", b.nc.IsConnected)
@@ -56,7 +57,8 @@ func (b *bundle) insertOf(aggregate string) []string {
 
 // crashAfter kills the relay once the stream has n more events, which it hasn't recorded.
 func (b *bundle) crashAfter(r *testenv.Relay, n int) []string {
-	release, last := b.holdRecording(), b.last()
+	release := b.holdRecording()
+	last := b.last()
 	ids := b.insert(n)
 	testenv.Eventually(b, "the events in the stream", func() bool { return b.last() == last+uint64(n) })
 	b.killUnrecorded(r, release)
@@ -124,7 +126,8 @@ func TestAnyStreamInTheCommands(t *testing.T) {
 		_, err := b.js.CreateConsumer(t.Context(), stream, jetstream.ConsumerConfig{Durable: "worker"})
 		b.must(err)
 	}
-	order, bill := b.insertOf("order"), b.insertOf("bill")
+	order := b.insertOf("order")
+	bill := b.insertOf("bill")
 	_, err := b.js.PublishMsg(t.Context(), &nats.Msg{Subject: "events.bill.namesake",
 		Header: nats.Header{"Outbox-Id": order, "Outbox-Origin-Id": {"0badcafe"}, "Outbox-Position": {"1/0/1/1"}}})
 	b.must(err)
@@ -136,7 +139,8 @@ func TestAnyStreamInTheCommands(t *testing.T) {
 		b.runToEnd(0, "show", order[0]): {"sequence 1 of stream EVENTS"},
 		b.get("/api/latest"):            {order[0], bill[0]},
 	} {
-		if requireWords(t, output, words...); strings.Contains(output, "AUDIT") || strings.Contains(output, "namesake") {
+		requireWords(t, output, words...)
+		if strings.Contains(output, "AUDIT") || strings.Contains(output, "namesake") {
 			t.Errorf("this shows what isn't ours: %s", output)
 		}
 	}
@@ -154,7 +158,8 @@ func TestAnyStreamPassesAnEventParkedByHand(t *testing.T) {
 	_, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "orders", FilterSubject: "events.order.>"})
 	b.must(err)
 	b.streaming("MAX_INFLIGHT=4")
-	bill, orders := b.insertOf("bill"), b.insert(10)
+	bill := b.insertOf("bill")
+	orders := b.insert(10)
 	b.requireReady(b.env["OUTBOX_HTTP_ADDR"], http.StatusServiceUnavailable, bill[0])
 	b.requireStream(orders[:3])
 	requireWords(t, b.status(b.with("HTTP_ADDR=")), "events.bill.created", "interest retention")
@@ -186,7 +191,9 @@ func TestAnyStreamRetriesWhatItsStreamRefused(t *testing.T) {
 	testenv.Full(t)
 	b := setupAny(t, jetstream.StreamConfig{MaxMsgSize: 2000, MaxMsgs: 2, Discard: jetstream.DiscardNew})
 	r := b.streaming("RETRY_ATTEMPTS=1", "RETRY_BACKOFF=1s")
-	large, huge, small := b.insertRow("'{}'", "to_jsonb(repeat('x', 3000))"), b.insertTooLarge(), b.insert(3)
+	large := b.insertRow("'{}'", "to_jsonb(repeat('x', 3000))")
+	huge := b.insertTooLarge()
+	small := b.insert(3)
 	b.requireFailed(large, "10054")
 	b.requireFailed(huge, "max_payload")
 	r.WaitLog("maximum messages exceeded")
@@ -277,7 +284,8 @@ func TestStreamModeAfterACrash(t *testing.T) {
 func TestAnyStreamAdoptsOnlyTheCheckpoint(t *testing.T) {
 	testenv.Full(t)
 	b := setupAny(t, jetstream.StreamConfig{})
-	want, config := append(b.pastRun(3), b.insert(2)...), b.stream().CachedInfo().Config
+	want := append(b.pastRun(3), b.insert(2)...)
+	config := b.stream().CachedInfo().Config
 	moved := b.dumped()
 	requireEnd(t, moved.start(), 1, "outbox-relay adopt")
 	moved.adopt(0, moved.with())
@@ -311,7 +319,8 @@ func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
 	small.MaxMsgs = 1
 	b := setupAny(t, orderStream, small)
 	b.streaming()
-	order, bill := b.insertOf("order")[0], b.insertOf("bill")[0]
+	order := b.insertOf("order")[0]
+	bill := b.insertOf("bill")[0]
 	b.requireStatus("published", []string{order, bill})
 	b.runToEnd(0, "replay", "--id", order, "--yes")
 	requireWords(t, b.runToEnd(1, "replay", "--id", bill, "--yes"), "out of stream BILLS")
@@ -337,7 +346,8 @@ func TestAnyStreamIsFoundByTheRows(t *testing.T) {
 	g.exec(`insert into box (topic, sent) select 'events.order.paid', now() from generate_series(1, 5000);
 		insert into box (id, topic) values ('80000000-0000-4000-8000-000000000000', 'mails.sent')`)
 	output := g.runToEnd(1, "doctor")
-	if requireWords(t, output, `subject "mails.sent"`, "EVENTS: "); strings.Contains(output, "BILLS") {
+	requireWords(t, output, `subject "mails.sent"`, "EVENTS: ")
+	if strings.Contains(output, "BILLS") {
 		t.Errorf("doctor shows a stream that isn't ours: %s", output)
 	}
 }

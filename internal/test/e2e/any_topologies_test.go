@@ -131,7 +131,8 @@ func (b *bundle) requireWorkerGets(stream string, ids []string) {
 		last[m.Subject()] = slices.Index(ids, id)
 		got = append(got, id)
 	}
-	if slices.Sort(got); !slices.Equal(got, slices.Sorted(slices.Values(ids))) {
+	slices.Sort(got)
+	if !slices.Equal(got, slices.Sorted(slices.Values(ids))) {
 		b.Errorf("the consumer of %s gets %v, want %v", stream, got, ids)
 	}
 }

@@ -131,7 +131,8 @@ func TestAsIsLifeCycle(t *testing.T) {
 }
 
 func (s shape) testLifeCycle(g guest) {
-	mode, schema := g.env["OUTBOX_AFTER_PUBLISH"], g.describeSchema()
+	mode := g.env["OUTBOX_AFTER_PUBLISH"]
+	schema := g.describeSchema()
 	if s.done != "" {
 		s.insertRows(g, -2, 0, "null")
 		g.exec(`update box set ` + s.done)

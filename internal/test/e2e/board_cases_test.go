@@ -312,7 +312,8 @@ var liveCases = []boardCase{
 		b.requireStatus("published", ids)
 		b.exec(`update events set status = 'pending' where id = any ($1)`, ids)
 		return scene{b, r, func(remedy string) {
-			b.env["OUTBOX_NATS_USER"], b.env["OUTBOX_NATS_PASSWORD"] = "", ""
+			b.env["OUTBOX_NATS_USER"] = ""
+			b.env["OUTBOX_NATS_PASSWORD"] = ""
 			b.pasteCommand(remedy, "replay")
 			if n := len(b.messages()); n != 5 {
 				t.Errorf("the stream has %d messages after the remedy, want 5", n)
@@ -647,7 +648,8 @@ func causeFullStream(t stage) scene {
 	r := b.streaming()
 	limit := func(messages int64) {
 		config := b.stream().CachedInfo().Config
-		config.MaxMsgs, config.Discard = messages, jetstream.DiscardNew
+		config.MaxMsgs = messages
+		config.Discard = jetstream.DiscardNew
 		_, err := b.js.UpdateStream(t.Context(), config)
 		b.must(err)
 	}

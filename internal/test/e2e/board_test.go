@@ -226,7 +226,8 @@ func (s scene) requireShownByStatus(all kinds) (listed []ops.Problem) {
 			return indexOfKind(problems, k) >= 0
 		})
 		p := problems[indexOfKind(problems, k)]
-		if listed = append(listed, p); p.What == "" || p.Remedy == "" {
+		listed = append(listed, p)
+		if p.What == "" || p.Remedy == "" {
 			s.Errorf("status has %+v", p)
 		}
 	}

@@ -49,9 +49,12 @@ func TestInitKeepsEveryColumn(t *testing.T) {
 	testenv.Eventually(t, "11 messages", func() bool { return g.last() >= 11 })
 	g.expect(0, "", "wait")
 	for i, m := range g.messages() {
-		h, payload, contentType := m.Header, fmt.Sprint(i+1), "application/json"
+		h := m.Header
+		payload := fmt.Sprint(i + 1)
+		contentType := "application/json"
 		if i == 10 {
-			payload, contentType = "later", "text/plain;charset=utf-8"
+			payload = "later"
+			contentType = "text/plain;charset=utf-8"
 		}
 		created, err := time.Parse(time.RFC3339, h.Get("ce-time"))
 		got := fmt.Sprint(m.Subject, " ", string(m.Data), " ", h["tenant_id"], h["traceparent"], h["content-type"], h["last_error"], len(h.Get("ce-id")))
@@ -167,7 +170,8 @@ func TestBackupsAfterMigrate(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id serial primary key, payload text, sent timestamptz)`, "COLUMN_PUBLISHED_AT=sent")
-	app, backup := g.role+"_app", g.role+"_backup"
+	app := g.role + "_app"
+	backup := g.role + "_backup"
 	g.exec(fmt.Sprintf(`create role %[1]s login; create role %[2]s login; alter table box owner to %[1]s; grant select on box, box_id_seq to %[2]s;
 		do $$ begin execute format('alter database %%I owner to %[1]s', current_database()); end $$`, app, backup))
 	dump := func(role string, args ...string) error {

@@ -196,7 +196,10 @@ func TestOldSnapshotSlowsFewMarks(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	const versions, records = 40_000, 60
+	const (
+		versions = 40_000
+		records  = 60
+	)
 	m := setupMetered(t, startMeteredPostgres(t), scale{rows: 1}.createSQL()+"; create table box2 (like box including all)",
 		append([]string{"TABLE=box,box2"}, scaledVariables...)...)
 	m.migrate()

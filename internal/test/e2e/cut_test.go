@@ -15,7 +15,8 @@ func TestRowTextIsCut(t *testing.T) {
 		create trigger refuse before update on box for each row execute function refuse()`, "COLUMN_HEADERS=meta", "COLUMN_EVENT_TYPE=kind", "COLUMN_PUBLISHED_AT=sent")
 	g.migrate()
 	testenv.StartRelay(t, g.env).WaitLog("msg=streaming")
-	long, id := strings.Repeat("x", 50_000), strings.Repeat("i", 300)
+	long := strings.Repeat("x", 50_000)
+	id := strings.Repeat("i", 300)
 	g.exec(`insert into box values ($2, $1, jsonb_build_object('Nats-' || $1, 'v'), ''), ('name', $1, jsonb_build_object(' ' || $1, 'v'), ''),
 		('value', $1, jsonb_build_object($1, e'\n'), ''), ('refused', '', null, $1)`, long, id)
 	g.awaitRows(3, "outbox_relay.outbox_relay_failures")

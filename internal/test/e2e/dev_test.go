@@ -98,7 +98,8 @@ func (l *laptop) lines(kind string) (found []devLine) {
 		if !strings.HasSuffix(text, "\n") {
 			break
 		}
-		if l.must(json.Unmarshal([]byte(text), &line)); line.Type == kind {
+		l.must(json.Unmarshal([]byte(text), &line))
+		if line.Type == kind {
 			found = append(found, line)
 		}
 	}
@@ -255,7 +256,8 @@ func TestDevDropsSlotAfterInterruptedQuery(t *testing.T) {
 			return l.count(`select count(*) from pg_stat_activity where datname = current_database() and `+condition) > 0
 		})
 	}
-	cleaner, formerBackend := l.connect(), l.connect()
+	cleaner := l.connect()
+	formerBackend := l.connect()
 	_, err := cleaner.Exec(t.Context(), `begin; lock outbox_relay_secret`)
 	l.must(err)
 	awaitBackend(`wait_event = 'relation' and application_name = '` + slot + `'`)
@@ -295,12 +297,14 @@ func TestDevContinuesOnNewDatabaseAndServer(t *testing.T) {
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, nil)
 	l := setupLaptop(t, cluster, cluster.URL("postgres"), "built-in")
-	admin, forward := l.sql, testenv.NewProxy(t, fmt.Sprint("127.0.0.1:", cluster.Port()))
+	admin := l.sql
+	forward := testenv.NewProxy(t, fmt.Sprint("127.0.0.1:", cluster.Port()))
 	l.exec(`create database app`)
 	address, err := url.Parse(cluster.URL("app"))
 	l.must(err)
 	address.Host = forward.Addr()
-	l.url, l.env["OUTBOX_POSTGRES_URL"] = address.String(), address.String()
+	l.url = address.String()
+	l.env["OUTBOX_POSTGRES_URL"] = address.String()
 	l.sql = l.connect()
 	l.startDev()
 	l.publishOne()
@@ -377,7 +381,8 @@ func TestDevRefusesWhatRunHasUsed(t *testing.T) {
 // The second dev on one NATS server takes a stream of its own, and the commands follow it.
 func TestDevOfTwoDatabases(t *testing.T) {
 	t.Parallel()
-	first, second := setupSharedLaptop(t, "built-in"), setupSharedLaptop(t, "built-in")
+	first := setupSharedLaptop(t, "built-in")
+	second := setupSharedLaptop(t, "built-in")
 	_, err := first.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, Retention: jetstream.WorkQueuePolicy})
 	first.must(err)
 	second.env = first.with("POSTGRES_URL=" + second.url)

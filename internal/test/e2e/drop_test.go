@@ -61,7 +61,8 @@ func TestDropRemedy(t *testing.T) {
 		t.Run(role, func(t *testing.T) {
 			t.Parallel()
 			g := guest{bundle: setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})}
-			owner, relay := g.slot()+"owner", g.slot()+"relay"
+			owner := g.slot() + "owner"
+			relay := g.slot() + "relay"
 			address, err := url.Parse(g.url)
 			g.must(err)
 			as := func(role string) string {

@@ -55,8 +55,10 @@ func TestEmitWhileTheSlotIsCreated(t *testing.T) {
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`select pg_create_logical_replication_slot('another', 'pgoutput')`)
-	spanning, late := *b, *b
-	spanning.sql, late.sql = b.connect(), b.connect()
+	spanning := *b
+	late := *b
+	spanning.sql = b.connect()
+	late.sql = b.connect()
 	late.exec(`begin isolation level repeatable read; select 1`) // it will see no checkpoint
 	spanning.exec(`begin`)
 	ids := spanning.emitMany(1)

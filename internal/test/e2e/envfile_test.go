@@ -15,7 +15,8 @@ func TestEveryCommandReadsAnEnvFile(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
-	path, content := filepath.Join(t.TempDir(), "outbox.env"), `OUTBOX_STREAM='"EVENTS"'`+"\n"
+	path := filepath.Join(t.TempDir(), "outbox.env")
+	content := `OUTBOX_STREAM='"EVENTS"'` + "\n"
 	for name, value := range b.with("NATS_USER=", "NATS_PASSWORD=") {
 		content += name + "=" + value + "\n"
 	}
@@ -29,7 +30,8 @@ func TestEveryCommandReadsAnEnvFile(t *testing.T) {
 
 	b.must(os.WriteFile(path, []byte("\nOUTBOX_NATS_TOKEN='canary\n"), 0o600))
 	refused := testenv.StartRelay(t, nil, "doctor", "--env-file", path)
-	if requireEnd(t, refused, 2, "line 2"); strings.Contains(refused.Logs(), "canary") {
+	requireEnd(t, refused, 2, "line 2")
+	if strings.Contains(refused.Logs(), "canary") {
 		t.Error("the error shows a secret")
 	}
 }

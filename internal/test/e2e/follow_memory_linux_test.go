@@ -13,7 +13,10 @@ func TestPublishedPayloadsAreNotKept(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	const steps, stepBytes = 120, 900 << 10
+	const (
+		steps     = 120
+		stepBytes = 900 << 10
+	)
 	for name, c := range map[string]struct {
 		variables    string
 		tables, rows int

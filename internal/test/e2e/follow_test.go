@@ -107,7 +107,8 @@ func TestRowIsPublishedAsCommitted(t *testing.T) {
 		messages := f.requirePayloads("filled", "saved", "replaced", "plain")
 		versions := map[string]bool{}
 		for _, m := range messages {
-			if versions[m.Header.Get("Outbox-Version")] = true; m.id != m.Header.Get("Nats-Msg-Id") || strings.Contains(m.id, "sweep") {
+			versions[m.Header.Get("Outbox-Version")] = true
+			if m.id != m.Header.Get("Nats-Msg-Id") || strings.Contains(m.id, "sweep") {
 				f.Errorf("message %s doesn't come from the slot", m.id)
 			}
 		}
@@ -368,7 +369,8 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 				}
 				f.streaming()
 				f.awaitRows(0, "box where sent is null")
-				if want = append(want, "meanwhile"); before != "" {
+				want = append(want, "meanwhile")
+				if before != "" {
 					want = append(want, "in the slot")
 				} else {
 					f.requireFindings("")
@@ -380,7 +382,8 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 				for _, m := range f.messages() {
 					got = append(got, string(m.Data))
 				}
-				if slices.Sort(want); !slices.Equal(slices.Sorted(slices.Values(got)), want) {
+				slices.Sort(want)
+				if !slices.Equal(slices.Sorted(slices.Values(got)), want) {
 					t.Errorf("the stream has %q, want %q", got, want)
 				}
 			})

@@ -17,7 +17,10 @@ func TestFullStreamAdvice(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	const acksHelp, acksDont = "have the consumers acknowledge", "acknowledgements free no space"
+	const (
+		acksHelp = "have the consumers acknowledge"
+		acksDont = "acknowledgements free no space"
+	)
 	for name, c := range map[string]struct {
 		config jetstream.StreamConfig
 		advice string
@@ -29,7 +32,9 @@ func TestFullStreamAdvice(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			c.config.Name, c.config.Subjects, c.config.Discard = "EVENTS", []string{"events.>"}, jetstream.DiscardNew
+			c.config.Name = "EVENTS"
+			c.config.Subjects = []string{"events.>"}
+			c.config.Discard = jetstream.DiscardNew
 			b.makeStream(c.config)
 			r := b.streaming()
 			events := int(max(c.config.MaxMsgs+2, c.config.MaxBytes/4000))

@@ -80,11 +80,13 @@ func TestReturningPublisherIsRemembered(t *testing.T) {
 		}
 		return r
 	}
-	if requireLeaves(t, publishTwice()); !foreignSeen() {
+	requireLeaves(t, publishTwice())
+	if !foreignSeen() {
 		t.Fatal("the publisher is forgotten")
 	}
 	b.runToEnd(0, "adopt", "--forget-publishers", "--yes")
-	if b.consume(len(b.pastRun(40))); foreignSeen() {
+	b.consume(len(b.pastRun(40)))
+	if foreignSeen() {
 		t.Fatal("the publisher is still remembered")
 	}
 

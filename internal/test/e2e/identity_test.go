@@ -31,7 +31,8 @@ func setupSerial(t *testing.T, cluster *pgserver.Cluster) *bundle {
 	t.Helper()
 	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
 	b.exec(`create table events (id bigserial primary key, aggregate_type text default 'order', event_type text default 'created', payload text)`)
-	b.env["OUTBOX_TABLE"], b.env["OUTBOX_COLUMN_ID"] = "events", "id"
+	b.env["OUTBOX_TABLE"] = "events"
+	b.env["OUTBOX_COLUMN_ID"] = "id"
 	b.migrate()
 	return b
 }
@@ -80,8 +81,10 @@ func (b *bundle) startCopy(snapshot *pgserver.Cluster) *bundle {
 	b.Helper()
 	b.must(snapshot.Restart(b.Context()))
 	twin := *b
-	twin.cluster, twin.url = snapshot, snapshot.URL(b.database())
-	twin.env, twin.sql = b.with("POSTGRES_URL="+twin.url), twin.connect()
+	twin.cluster = snapshot
+	twin.url = snapshot.URL(b.database())
+	twin.env = b.with("POSTGRES_URL=" + twin.url)
+	twin.sql = twin.connect()
 	return &twin
 }
 

@@ -94,7 +94,10 @@ func (c pollerCase) run(t *testing.T) {
 }
 
 func TestInitLearnsFromPoller(t *testing.T) {
-	const plain, same = sentPlain, verdictSame
+	const (
+		plain = sentPlain
+		same  = verdictSame
+	)
 	const invented = "existing consumers will get nothing"
 	runPollerCases(t, map[string]pollerCase{
 		"prefix and type": {sent: plain, want: "SUBJECT='shop.{event_type>}'|OUTBOX_STREAM=SHOP|" + same, never: "STREAM_MODE|" + invented},
@@ -165,7 +168,10 @@ func TestInitAsksAgainAfterTypo(t *testing.T) {
 	g := setupGuest(t, `create table outbox (id int primary key, topic text not null, payload json, state int, colour text)`)
 	keyboard, terminal, err := pty.Open()
 	g.must(err)
-	defer func() { _, _ = keyboard.Close(), terminal.Close() }()
+	defer func() {
+		_ = keyboard.Close()
+		_ = terminal.Close()
+	}()
 	_, err = keyboard.WriteString("seven\nthis is no marker\n{topik>}\n\ndelte\ndelete\ntrue\n\nyse\ny\n\x04")
 	g.must(err)
 	file, said, err := g.runInit(terminal)
@@ -192,7 +198,8 @@ func TestDoctorChecksSubjectsOfRows(t *testing.T) {
 	t.Parallel()
 	g := setupGuest(t, polledTable, "COLUMN_PUBLISHED_AT=sent_at", "SUBJECT=events.{event_type>}")
 	g.migrate()
-	shipped, traffic := []string{"NATS_USER=" + testenv.RelayName, "NATS_PASSWORD=" + testenv.RelayName}, g.subscribeTo("events.>")
+	shipped := []string{"NATS_USER=" + testenv.RelayName, "NATS_PASSWORD=" + testenv.RelayName}
+	traffic := g.subscribeTo("events.>")
 	g.expect(0, "", "doctor", shipped...)
 	g.exec(`insert into box (event_type) values ('order.line.added')`)
 	const denied = "NATS denies publishing on events.order.line.added"
@@ -225,7 +232,8 @@ func TestCommandsWithoutVariables(t *testing.T) {
 		g.exec(change)
 		for _, command := range []string{"status", "doctor --json", "verify", "migrate", "run"} {
 			said := g.expect(1, "has a relay's checkpoint for", command, g.asOwner(), "TABLE=", "TABLE_LAYOUT=", "COLUMN_PUBLISHED_AT=", "STREAM_MODE=")
-			if requireWords(t, said, "box", "--env-file"); strings.Contains(said, "ALTER") || strings.Contains(said, "relay migrate") {
+			requireWords(t, said, "box", "--env-file")
+			if strings.Contains(said, "ALTER") || strings.Contains(said, "relay migrate") {
 				t.Errorf("%s advises a change:\n%s", command, said)
 			}
 		}

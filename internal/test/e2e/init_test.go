@@ -15,7 +15,9 @@ import (
 func (b *bundle) runInit(stdin io.Reader, args ...string) (file, reasons string, err error) {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(b.Context(), testenv.Binary(b, "."), append([]string{"init"}, args...)...)
-	cmd.Env, cmd.Stdin, cmd.Stderr = []string{"OUTBOX_POSTGRES_URL=" + b.url}, stdin, &stderr
+	cmd.Env = []string{"OUTBOX_POSTGRES_URL=" + b.url}
+	cmd.Stdin = stdin
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	return string(out), stderr.String(), err
 }
@@ -30,7 +32,9 @@ func (b *bundle) sourceFile(file string) {
 			b.env[name] = value
 		}
 	}
-	b.env["OUTBOX_NATS_USER"], b.env["OUTBOX_NATS_PASSWORD"] = "", "" // the shipped permissions have the default subjects
+	// The shipped permissions have the default subjects.
+	b.env["OUTBOX_NATS_USER"] = ""
+	b.env["OUTBOX_NATS_PASSWORD"] = ""
 }
 
 func TestInitAsksWhereItIsNotSure(t *testing.T) {
@@ -44,13 +48,17 @@ func TestInitAsksWhereItIsNotSure(t *testing.T) {
 	b.exec(`create table "Bob's Outbox" ("Id" serial primary key, "$(exit 1)" jsonb, state int, available_at timestamptz);
 		insert into "Bob's Outbox" values (1, '"done"', 7, null), (2, '"waiting"', 3, now()), (3, '"scheduled"', 3, now() + '1 day')`)
 	file, reasons, err := b.runInit(nil, "--yes")
-	if requireWords(t, reasons, "OUTBOX_STATUS_PENDING", `"7" (rows: 1)`); err == nil || file != "" {
+	requireWords(t, reasons, "OUTBOX_STATUS_PENDING", `"7" (rows: 1)`)
+	if err == nil || file != "" {
 		t.Fatalf("init guessed integer states:\n%s", file)
 	}
 
 	keyboard, terminal, err := pty.Open()
 	b.must(err)
-	defer func() { _, _ = keyboard.Close(), terminal.Close() }()
+	defer func() {
+		_ = keyboard.Close()
+		_ = terminal.Close()
+	}()
 	_, err = keyboard.WriteString("\n3\n7\n")
 	b.must(err)
 	file, reasons, err = b.runInit(terminal)

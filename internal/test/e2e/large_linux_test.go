@@ -45,7 +45,8 @@ func TestLargeInputIsNotHeld(t *testing.T) {
 		`true, 'outbox_event:' || 'events'::regclass::oid, repeat('0', 64) || E' 1 1 1 - - -\n' || ` + large} {
 		b.exec(`select pg_logical_emit_message(` + arguments + `)`)
 	}
-	row, emitted := b.insertOfSize(80), b.emitOne(`repeat('x', 64 << 20)`)
+	row := b.insertOfSize(80)
+	emitted := b.emitOne(`repeat('x', 64 << 20)`)
 	next := b.insert(1)
 	b.requireStatus("published", next)
 	b.requireStream(next)
@@ -60,9 +61,13 @@ func TestLargeInputIsNotHeld(t *testing.T) {
 func TestLargestEventsAreKeptWithinMemoryLimit(t *testing.T) {
 	b := setupLarge(t, testenv.NATSOptions{})
 	r := b.startCapped()
-	const bytes, text = `decode(repeat('ff', 32 << 20), 'hex')`, `repeat('x', 32 << 20)`
+	const (
+		bytes = `decode(repeat('ff', 32 << 20), 'hex')`
+		text  = `repeat('x', 32 << 20)`
+	)
 	b.exec(`begin`)
-	first, second := b.emitOne(bytes), b.emitOne(text)
+	first := b.emitOne(bytes)
+	second := b.emitOne(text)
 	row := b.insertOfSize(31)
 	b.emitOne(`'1', aggregate_id => repeat('%', 31 << 20)`)
 	next := b.insert(1)

@@ -74,7 +74,8 @@ func (l *life) poll(schema string) {
 func (l *life) createTable() {
 	l.stop()
 	schema := fmt.Sprint("s", l.names)
-	l.names, l.schemas = l.names+1, append(l.schemas, schema)
+	l.names++
+	l.schemas = append(l.schemas, schema)
 	l.exec(`create schema ` + schema + `; create table ` + schema + `.box (payload ` + l.payloadType + `, ` + l.columns + `)`)
 	l.poll(schema)
 }
@@ -114,9 +115,11 @@ var happenings = []struct {
 	}},
 	{"a rename", func(l *life) {
 		l.stop()
-		i, name := 1+l.IntN(len(l.schemas)-1), fmt.Sprint("s", l.names)
+		i := 1 + l.IntN(len(l.schemas)-1)
+		name := fmt.Sprint("s", l.names)
 		l.exec(`alter schema ` + l.schemas[i] + ` rename to ` + name)
-		l.schemas[i], l.names = name, l.names+1
+		l.schemas[i] = name
+		l.names++
 	}},
 	{"a late table", (*life).createTable},
 	{"another setting", func(l *life) {
@@ -150,7 +153,8 @@ func numberOf(m message) string {
 
 // deleteMessage deletes a message whose row is left, and returns it. Deleting the first would be a purge.
 func (l *life) deleteMessage() message {
-	messages, copies := l.messages(), map[string]int{}
+	messages := l.messages()
+	copies := map[string]int{}
 	for _, m := range messages {
 		copies[numberOf(m)]++
 	}
@@ -211,7 +215,8 @@ func TestVerifyLives(t *testing.T) {
 			t.Logf("message %d is deleted: %s", lost.Sequence, lost.id)
 			l.expect(1, "`outbox-relay verify --repair` replays", "verify")
 			repaired := l.requireRepair(numberOf(lost), "verify", "--repair", "--yes")
-			if was, now := lost.Header.Get("ce-id"), repaired.Header.Get("ce-id"); was != "" && now != "" && was != now {
+			was := lost.Header.Get("ce-id")
+			if now := repaired.Header.Get("ce-id"); was != "" && now != "" && was != now {
 				t.Errorf("the event had the id %s, and its repair has %s", was, now)
 			}
 			l.requireMistakeIsFound()

@@ -46,7 +46,10 @@ func (b *bundle) newEventGate(allowed int64) *eventGate {
 			running.Go(func() { g.forward(b.Context(), client, strings.TrimPrefix(b.nats.URL(), "nats://")) })
 		}
 	})
-	b.Cleanup(func() { _ = listener.Close(); running.Wait() })
+	b.Cleanup(func() {
+		_ = listener.Close()
+		running.Wait()
+	})
 	return g
 }
 
@@ -59,12 +62,18 @@ func (g *eventGate) forward(ctx context.Context, client net.Conn, address string
 	}
 	g.connections.Add(1)
 	defer g.connections.Add(-1)
-	context.AfterFunc(ctx, func() { _, _ = client.Close(), server.Close() })
+	context.AfterFunc(ctx, func() {
+		_ = client.Close()
+		_ = server.Close()
+	})
 	var running sync.WaitGroup
 	defer running.Wait()
 	commands := make(chan gatedCommand, 1024)
 	running.Go(func() { g.readCommands(client, commands) })
-	running.Go(func() { _, _ = io.Copy(client, server); _, _ = io.Copy(io.Discard, server) })
+	running.Go(func() {
+		_, _ = io.Copy(client, server)
+		_, _ = io.Copy(io.Discard, server)
+	})
 	for c := range commands {
 		if wait.Until(ctx, time.Millisecond, func() (bool, error) { return c.event <= g.allowed.Load(), nil }) == nil {
 			_, _ = server.Write(c.text)
@@ -119,7 +128,8 @@ func TestFailoverThatLosesAClaim(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			p := setupPair(t)
-			firstGate, secondGate := p.newEventGate(1), p.newEventGate(0)
+			firstGate := p.newEventGate(1)
+			secondGate := p.newEventGate(0)
 			first := p.streaming(p.standbyFirst(), firstGate.setting)
 			ids := p.insert(1)
 			p.requireStatus("published", ids)

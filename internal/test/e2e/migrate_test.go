@@ -29,7 +29,8 @@ func (b *bundle) runClient(program, input string, args ...string) string {
 	b.Helper()
 	cmd := exec.CommandContext(b.Context(), filepath.Join(b.cluster.Bin(), program), append(args, "--dbname", b.url)...)
 	var stderr strings.Builder
-	cmd.Stdin, cmd.Stderr = strings.NewReader(input), &stderr
+	cmd.Stdin = strings.NewReader(input)
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		b.Fatalf("%s: %v\n%s", program, err, &stderr)
@@ -109,7 +110,8 @@ func TestMigrateRepairs(t *testing.T) {
 			b.env["OUTBOX_TABLE"] = "shop.events"
 			b.migrate()
 			b.exec(c.damage)
-			schema, table := cmp.Or(c.schema, "shop"), cmp.Or(c.table, "events")
+			schema := cmp.Or(c.schema, "shop")
+			table := cmp.Or(c.table, "events")
 			b.env["OUTBOX_TABLE"] = postgres.Quote(schema, table)
 			requireEnd(t, b.startCommand("doctor"), 1, "outbox-relay migrate")
 			requireEnd(t, b.startCommand("migrate"), 0, "migration applied")

@@ -73,7 +73,10 @@ func TestTriggerThatNeedsASearchPath(t *testing.T) {
 		create function "Note DDL"() returns event_trigger language plpgsql as $$ begin insert into audit values (tg_tag); end $$;
 		create function note_update() returns trigger language plpgsql as $$ begin insert into audit values (new.id); return new; end $$;
 		create event trigger note on ddl_command_end execute function "Note DDL"()`)
-	const forDDL, forUpdate = `ALTER FUNCTION public."Note DDL"() SET search_path FROM CURRENT`, `ALTER FUNCTION public.note_update() SET search_path FROM CURRENT`
+	const (
+		forDDL    = `ALTER FUNCTION public."Note DDL"() SET search_path FROM CURRENT`
+		forUpdate = `ALTER FUNCTION public.note_update() SET search_path FROM CURRENT`
+	)
 	requireWords(t, b.runToEnd(1, "migrate"), forDDL)
 	b.exec(forDDL)
 	b.runToEnd(0, "migrate")

@@ -44,7 +44,8 @@ func (s *transcript) run(commands ...string) {
 
 func (s *transcript) requireGolden(name string) {
 	s.Helper()
-	got, file := strings.ReplaceAll(s.text.String(), s.database(), "shop"), "testdata/"+name+".golden"
+	got := strings.ReplaceAll(s.text.String(), s.database(), "shop")
+	file := "testdata/" + name + ".golden"
 	s.text.Reset()
 	for _, v := range varyingOutput {
 		got = v.pattern.ReplaceAllString(got, v.with)

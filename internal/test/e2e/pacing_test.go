@@ -25,14 +25,16 @@ func TestEvenFlowIsRecordedRarely(t *testing.T) {
 	b.streaming()
 	countRecords := b.watchRecords()
 	const events = 120
-	began, pace := time.Now(), time.NewTicker(25*time.Millisecond)
+	began := time.Now()
+	pace := time.NewTicker(25 * time.Millisecond)
 	defer pace.Stop()
 	for range events {
 		<-pace.C
 		b.insert(1)
 	}
 	testenv.Eventually(t, "the marks", func() bool { return b.count(`select count(*) from events where status = 'published'`) == events })
-	if records, most := countRecords(), 8+2*int(time.Since(began).Seconds()); records > most {
+	records := countRecords()
+	if most := 8 + 2*int(time.Since(began).Seconds()); records > most {
 		t.Errorf("%d records for %d events, want at most %d", records, events, most)
 	}
 }

@@ -132,7 +132,8 @@ func TestBusyRows(t *testing.T) {
 			g.exec(write)
 			g.awaitRows(1, "box where state = 'Sent'")
 			g.exec(write)
-			conn, stopped := g.connect(), make(chan struct{})
+			conn := g.connect()
+			stopped := make(chan struct{})
 			ctx, stop := context.WithCancel(t.Context())
 			go func() {
 				defer close(stopped)
@@ -140,7 +141,10 @@ func TestBusyRows(t *testing.T) {
 					_, _ = conn.Exec(ctx, write) // it fails only when the test ends
 				}
 			}()
-			defer func() { stop(); <-stopped }()
+			defer func() {
+				stop()
+				<-stopped
+			}()
 			for range 3 {
 				if problems := (scene{bundle: g.bundle}).statusProblems(); (indexOfKind(problems, problem.RowsPassed) >= 0) != isPassed {
 					t.Fatalf("status has %+v", problems)

@@ -77,7 +77,10 @@ func (n patroniNode) start(t testing.TB, partner patroniNode) {
 	must(os.Chown(dir, nobody, nobody))
 	var log child.Log
 	cmd := exec.Command(testenv.Program(t, "patroni"), "patroni.yml")
-	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = dir, []string{"PATH=/usr/bin:/bin", "HOME=" + dir}, &log, &log
+	cmd.Dir = dir
+	cmd.Env = []string{"PATH=/usr/bin:/bin", "HOME=" + dir}
+	cmd.Stdout = &log
+	cmd.Stderr = &log
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: nobody, Gid: nobody}}
 	process, err := child.Start(cmd, syscall.SIGTERM)
 	must(err)
@@ -91,7 +94,8 @@ func (n patroniNode) start(t testing.TB, partner patroniNode) {
 			}
 			return !process.Running()
 		})
-		if text, _ := log.Read(); t.Failed() {
+		text, _ := log.Read()
+		if t.Failed() {
 			t.Logf("output of Patroni %s:\n%s", n.name, text)
 		}
 	})
@@ -127,7 +131,8 @@ type patroniCluster struct {
 // setupPatroni follows docs/operating.md up to a running relay with a permanent slot. It returns the ids of some events.
 func setupPatroni(tb testing.TB) (*patroniCluster, *testenv.Relay, []string) {
 	ctx := tb.Context()
-	leader, standby := newPatroniNode(tb, "a"), newPatroniNode(tb, "b")
+	leader := newPatroniNode(tb, "a")
+	standby := newPatroniNode(tb, "b")
 	leader.start(tb, standby)
 	standby.start(tb, leader)
 	testenv.EventuallyWithin(tb, patroniLimit, "a leader and a standby", func() bool {
@@ -164,14 +169,17 @@ func (c *patroniCluster) switchOver() {
 	var requesting sync.WaitGroup
 	defer requesting.Wait()
 	defer cancel()
-	from, to := c.leader, c.standby
+	from := c.leader
+	to := c.standby
 	requesting.Go(func() {
 		_ = wait.Until(ctx, 200*time.Millisecond, func() (bool, error) {
 			return from.call(ctx, "POST", "/switchover", fmt.Sprintf(`{"leader": %q, "candidate": %q}`, from.name, to.name)), nil
 		})
 	})
 	c.awaitPatroni("the promotion", func() bool { return to.query(ctx, `select pg_is_in_recovery()::text`) == "false" })
-	c.leader, c.standby, c.sql = to, from, c.connect()
+	c.sql = c.connect()
+	c.leader = to
+	c.standby = from
 }
 
 // With the permanent slot of docs/operating.md, a switchover loses no emitted event, even if no relay has read it.

@@ -14,7 +14,8 @@ func TestEachEventOnceAndInOrder(t *testing.T) {
 	r := b.streaming(noWindow)
 	b.requireStatus("published", backlog)
 
-	oracle, writers := b.oracle(), b.write(2)
+	oracle := b.oracle()
+	writers := b.write(2)
 	for range 3 {
 		writers.await(200)
 		r.Kill()

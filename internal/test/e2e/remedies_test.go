@@ -113,7 +113,8 @@ func TestAdoptAfterMissedRows(t *testing.T) {
 			g.requireIDs(c.ids)
 			g.expect(0, "The slot has missed rows", "verify --repair --yes", g.asOwner())
 			g.awaitStatusFromAfar("verify --repair --all")
-			if g.expect(0, "No findings", "verify --repair --all --yes", g.asOwner()); g.last() != 4 {
+			g.expect(0, "No findings", "verify --repair --all --yes", g.asOwner())
+			if g.last() != 4 {
 				t.Errorf("after the repair, the stream has %d messages", g.last())
 			}
 			g.requireNothingWrong()

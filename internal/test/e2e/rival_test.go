@@ -23,9 +23,12 @@ func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	first, idle, late := setupSerial(t, testenv.Postgres(t)), setupSerial(t, testenv.Postgres(t)), setupSerial(t, testenv.Postgres(t))
+	first := setupSerial(t, testenv.Postgres(t))
+	idle := setupSerial(t, testenv.Postgres(t))
+	late := setupSerial(t, testenv.Postgres(t))
 	first.createUnownedStream()
-	idle.env["OUTBOX_NATS_URL"], late.env["OUTBOX_NATS_URL"] = first.nats.URL(), first.nats.URL()
+	idle.env["OUTBOX_NATS_URL"] = first.nats.URL()
+	late.env["OUTBOX_NATS_URL"] = first.nats.URL()
 	requireWords(t, first.output("doctor", "--json"), "a second outbox could publish there")
 	first.streaming("HEADERS=minimal")
 	refused := idle.streaming("HEADERS=minimal")
@@ -88,7 +91,8 @@ func TestCloneStopsBesideItsOriginal(t *testing.T) {
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
 	b.streaming()
 	b.insertAndWait("production")
-	promoted, snapshot := b.startCopy(b.takeSnapshot("standby.signal")), b.startCopy(b.takeSnapshot(""))
+	promoted := b.startCopy(b.takeSnapshot("standby.signal"))
+	snapshot := b.startCopy(b.takeSnapshot(""))
 	promoted.exec(`select pg_promote()`)
 	promoted.dropSlot()
 	b.insertAndWait("production")
@@ -111,7 +115,8 @@ func TestCloneStopsBesideItsOriginal(t *testing.T) {
 		})
 		requireEnd(t, r, 1, "another copy of this database still publishes")
 	}
-	if rows, messages := b.count(`select count(*) from events`), len(b.messages()); rows != messages {
+	rows := b.count(`select count(*) from events`)
+	if messages := len(b.messages()); rows != messages {
 		t.Errorf("production has %d rows and %d messages", rows, messages)
 	}
 }

@@ -36,7 +36,8 @@ func TestSameRowSameMessage(t *testing.T) {
 	columns := append([][]string{timesByType[random.IntN(len(timesByType))]}, valuesByType...)
 	var names, definitions, headers []string
 	for i, column := range columns {
-		names, definitions = append(names, fmt.Sprint("c", i)), append(definitions, fmt.Sprint("c", i, " ", column[0]))
+		names = append(names, fmt.Sprint("c", i))
+		definitions = append(definitions, fmt.Sprint("c", i, " ", column[0]))
 		if column[0] != "text" { // its line break would park the row
 			headers = append(headers, names[i]+[]string{"", ":h" + names[i], ":*"}[random.IntN(3)])
 		}
@@ -76,7 +77,8 @@ func TestSameRowSameMessage(t *testing.T) {
 		t.Fatalf("the stream has %d messages, want %d", len(messages), 2*rows)
 	}
 	for i := range rows {
-		if slot, table := describe(messages[i]), describe(messages[rows+i]); slot != table {
+		slot := describe(messages[i])
+		if table := describe(messages[rows+i]); slot != table {
 			t.Errorf("from the slot:  %s\nfrom the table: %s", slot, table)
 		}
 	}

@@ -109,7 +109,8 @@ func TestRowWithSeveralMessages(t *testing.T) {
 		if i > 0 {
 			g.exec(`update box set sent = null, payload = $1 where id = 0`, payload)
 		}
-		if g.runToEnd(0, "wait"); g.last() != uint64(i+1) {
+		g.runToEnd(0, "wait")
+		if g.last() != uint64(i+1) {
 			t.Fatalf("after wait, the stream has %d messages, want %d", g.last(), i+1)
 		}
 	}
@@ -117,7 +118,8 @@ func TestRowWithSeveralMessages(t *testing.T) {
 	messages := g.messages()
 	for id, sequence := range map[string]uint64{"0": 3, messages[1].id: 2} {
 		var found locate.Result
-		if g.runForJSON(0, &found, "show", id); found.Events[0].Message == nil || found.Events[0].Message.Sequence != sequence {
+		g.runForJSON(0, &found, "show", id)
+		if found.Events[0].Message == nil || found.Events[0].Message.Sequence != sequence {
 			t.Errorf("show %s has %+v, want sequence %d", id, found.Events[0].Message, sequence)
 		}
 	}
@@ -139,7 +141,8 @@ func TestCancelledRowsAreNoFindings(t *testing.T) {
 	g.requireNothingWrong()
 	g.requireNotJudged(g.requireFindings(""), verify.Scheduled, 3)
 	g.expect(0, "No findings", "verify --repair --yes", g.asOwner())
-	if g.requireIDs("3"); !strings.Contains(g.get("/metrics"), "outbox_relay_rows_not_sent_total{") {
+	g.requireIDs("3")
+	if !strings.Contains(g.get("/metrics"), "outbox_relay_rows_not_sent_total{") {
 		t.Error("the rows are not counted")
 	}
 }
@@ -195,7 +198,8 @@ func TestScheduledRowsOfSeveralBuiltInTables(t *testing.T) {
 		t.Errorf("%d rows are scheduled", *rows.Scheduled)
 	}
 	b.exec(`update tenant_1.events set due = now()`)
-	if b.runToEnd(0, "wait"); b.last() != 1 {
+	b.runToEnd(0, "wait")
+	if b.last() != 1 {
 		t.Fatalf("after wait, the stream has %d messages", b.last())
 	}
 	requireWords(t, b.output("show", b.messages()[0].id), "published, in tenant_1.events", "sequence 1 of")

@@ -41,7 +41,8 @@ func TestAcceptedSecretsAreHidden(t *testing.T) {
 			return []string{"NATS_URL=nats://canary@" + host}
 		},
 		"user and password in a list": func(_ *watched, o *server.Options, host string) []string {
-			o.Username, o.Password = "canary", "canary,"
+			o.Username = "canary"
+			o.Password = "canary,"
 			return []string{"NATS_URL=nats://canary:canary%2C@" + host + ", nats://canary:canary%2C@" + host, "LOG_FORMAT=json"}
 		},
 		"token in a file": func(w *watched, o *server.Options, _ string) []string {
@@ -61,7 +62,8 @@ func TestAcceptedSecretsAreHidden(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			w := setupWithSecrets(t)
 			w.nats.RestartWith(func(o *server.Options) {
-				o.Users, o.NoAuthUser = nil, ""
+				o.Users = nil
+				o.NoAuthUser = ""
 				w.env = w.with(configure(w, o, strings.TrimPrefix(w.nats.URL(), "nats://"))...)
 			})
 			r := w.start()
@@ -80,7 +82,8 @@ func TestRefusedSecretsAreHidden(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	w := setupWithSecrets(t)
-	valid, host := w.env, strings.TrimPrefix(w.nats.URL(), "nats://")
+	valid := w.env
+	host := strings.TrimPrefix(w.nats.URL(), "nats://")
 	database, _, _ := strings.Cut(w.url, "?")
 	creds := "-----BEGIN NATS USER JWT-----\ncanary.canary.canary\n------END NATS USER JWT------\n" +
 		"-----BEGIN USER NKEY SEED-----\n" + w.seed() + "\n------END USER NKEY SEED------\n"

@@ -20,7 +20,9 @@ func setupOwnTenants(t *testing.T) *ownTenants {
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := &ownTenants{bundle: setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})}
-	b.env["OUTBOX_POSTGRES_URL"], b.env["OUTBOX_TABLE"], b.env["OUTBOX_COLUMN_ID"] = b.url, "public.ob,t_*.ob*", "id"
+	b.env["OUTBOX_POSTGRES_URL"] = b.url
+	b.env["OUTBOX_TABLE"] = "public.ob,t_*.ob*"
+	b.env["OUTBOX_COLUMN_ID"] = "id"
 	b.create("public", "t_a", "t_b")
 	return b
 }

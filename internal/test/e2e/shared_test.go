@@ -36,7 +36,8 @@ func TestNeighbourKeepsTheOrder(t *testing.T) {
 			r := b.streaming()
 			seen := 0
 			_, err := b.nc.Subscribe("events.>", func(*nats.Msg) {
-				if seen++; seen == 50 {
+				seen++
+				if seen == 50 {
 					_ = b.nc.Publish("audit.login", nil) // the test waits for it in the relay's log
 				}
 			})

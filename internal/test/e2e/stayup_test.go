@@ -75,7 +75,9 @@ func TestSidecarOutlastsDeletedStream(t *testing.T) {
 func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
 	b := setupSidecar(t)
 	r := b.streaming("ON_REJECT=halt")
-	before, rejected, after := b.insert(1), b.traced(`{"ce-id": "no"}`, "x"), b.insert(1)
+	before := b.insert(1)
+	rejected := b.traced(`{"ce-id": "no"}`, "x")
+	after := b.insert(1)
 	b.requireStaysUp(r, "halted_event", "outbox-relay park "+rejected)
 	testenv.Eventually(t, "three attempts", func() bool { return b.metric("outbox_relay_sessions_lost_total") >= 3 })
 	if log := r.Logs(); strings.Count(log, "msg=streaming") > 2+2*strings.Count(log, "no longer halted") {
@@ -135,7 +137,8 @@ func TestHaltedSidecarsLeaveTheSlotFree(t *testing.T) {
 	t.Parallel()
 	b, _ := setupCluster(t)
 	b.env["OUTBOX_ON_FATAL"] = "wait"
-	first, second := b.streaming(), b.start("HTTP_ADDR=")
+	first := b.streaming()
+	second := b.start("HTTP_ADDR=")
 	b.requireStatus("published", b.insert(5))
 	config := b.stream().CachedInfo().Config
 	whileFrozen(first, func() {

@@ -44,7 +44,8 @@ func (b *bundle) setStandbyNames(names string) {
 
 // beginCommit inserts an event in the background, and returns a function that reports whether its commit has returned.
 func (b *bundle) beginCommit() (returned func() bool) {
-	conn, done := b.connect(), make(chan struct{})
+	conn := b.connect()
+	done := make(chan struct{})
 	var err error
 	go func() {
 		defer close(done)

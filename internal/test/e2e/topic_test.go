@@ -17,7 +17,8 @@ func TestSubjectIsAColumn(t *testing.T) {
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
 	b.exec(`alter table events add topic text, alter event_type drop default`)
-	b.env["OUTBOX_SUBJECT"], b.env["OUTBOX_NATS_INBOX_PREFIX"] = "{topic>}", "replies"
+	b.env["OUTBOX_SUBJECT"] = "{topic>}"
+	b.env["OUTBOX_NATS_INBOX_PREFIX"] = "replies"
 	b.migrate()
 	requireEnd(t, b.start(), 1, "OUTBOX_STREAM_SUBJECTS")
 	requireLeaves(t, b.streaming("STREAM_SUBJECTS=orders.>, /queue/mail"))

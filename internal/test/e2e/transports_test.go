@@ -20,7 +20,8 @@ func TestWebSocket(t *testing.T) {
 	for _, scheme := range []string{"ws", "wss"} {
 		t.Run(scheme, func(t *testing.T) {
 			t.Parallel()
-			port, authority := testenv.FreePort(t), testenv.NewAuthority(t)
+			port := testenv.FreePort(t)
+			authority := testenv.NewAuthority(t)
 			b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
 				o.Websocket = server.WebsocketOpts{Host: "127.0.0.1", Port: port, NoTLS: scheme == "ws"}
 				if scheme == "wss" {
@@ -62,12 +63,14 @@ func TestAuthCallout(t *testing.T) {
 	gate.Creds(sentinel)
 	url := testenv.NATS(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		operator.Trust(o)
-		o.Users, o.AuthTimeout = []*server.User{}, 30
+		o.Users = []*server.User{}
+		o.AuthTimeout = 30
 	}}).URL()
 	serve(url)
 
 	b := setup(t)
-	b.env["OUTBOX_NATS_USER"], b.env["OUTBOX_NATS_PASSWORD"] = "", ""
+	b.env["OUTBOX_NATS_USER"] = ""
+	b.env["OUTBOX_NATS_PASSWORD"] = ""
 	requireEnd(t, b.start("NATS_URL="+url, "NATS_CREDS="+sentinel), 1, "connect to NATS")
 	b.streaming("NATS_URL="+url, "NATS_CREDS="+sentinel, "NATS_TOKEN=sesame")
 	b.requireStatus("published", b.insert(3))

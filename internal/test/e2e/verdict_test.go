@@ -73,13 +73,17 @@ func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
 }
 
 func TestFullServerFailsDoctorOnAnyMachine(t *testing.T) {
-	b := setupVerdict(t, testenv.NATSOptions{Edit: func(o *server.Options) { o.JetStreamMaxStore, o.JetStreamMaxMemory = 1<<20, 1<<20 }})
+	b := setupVerdict(t, testenv.NATSOptions{Edit: func(o *server.Options) {
+		o.JetStreamMaxStore = 1 << 20
+		o.JetStreamMaxMemory = 1 << 20
+	}})
 	r := b.streaming()
 	b.insert(4000)
 	requireWords(t, b.awaitStatusFromAfar("-> raise the server's storage limit"), "BLOCKED publishing")
 	guest{bundle: b}.expect(1, "interrupted", "doctor", "HTTP_ADDR=")
 	waiting := b.startCommand("wait")
-	if waiting.WaitLog("got nowhere"); strings.Count(waiting.Logs(), "max_file_store") != 1 {
+	waiting.WaitLog("got nowhere")
+	if strings.Count(waiting.Logs(), "max_file_store") != 1 {
 		t.Errorf("wait says:\n%s", waiting.Logs())
 	}
 	r.Kill()
@@ -128,7 +132,8 @@ func TestDeniedSubjectIsNamedOnlyByCommands(t *testing.T) {
 					t.Errorf("%s has %s", path, body)
 				}
 			}
-			if said += r.Logs(); strings.Contains(said, "outbox_relay_doctor") || strings.Contains(said, "disk") {
+			said += r.Logs()
+			if strings.Contains(said, "outbox_relay_doctor") || strings.Contains(said, "disk") {
 				t.Errorf("status and log say:\n%s", said)
 			}
 			b.nats.RestartWith(func(o *server.Options) {

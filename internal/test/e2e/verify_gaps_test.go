@@ -19,7 +19,9 @@ func setupStream(t *testing.T, config jetstream.StreamConfig, changes ...string)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
-	config.Name, config.Subjects, b.env = "EVENTS", []string{"events.*.*"}, b.with(changes...)
+	config.Name = "EVENTS"
+	config.Subjects = []string{"events.*.*"}
+	b.env = b.with(changes...)
 	b.makeStream(config)
 	b.streaming()
 	return b
@@ -79,7 +81,8 @@ func TestVerifyWithoutFacts(t *testing.T) {
 
 	g.exec(`update outbox_relay.outbox_relay_checkpoints set facts = '{}'`)
 	report := g.requireFindings("")
-	if g.requireNotJudged(report, verify.Uncertain, 1); !strings.Contains(strings.Join(report.Notes, " "), "Nothing records when") {
+	g.requireNotJudged(report, verify.Uncertain, 1)
+	if !strings.Contains(strings.Join(report.Notes, " "), "Nothing records when") {
 		t.Errorf("the notes are %q", report.Notes)
 	}
 	g.must(g.stream().DeleteMsg(t.Context(), 2))

@@ -42,7 +42,8 @@ func (b *bundle) requireFindings(want string, args ...string) (r verify.Report) 
 			got = append(got, name+" "+e.ID)
 		}
 	}
-	if slices.Sort(got); strings.Join(got, ", ") != want {
+	slices.Sort(got)
+	if strings.Join(got, ", ") != want {
 		b.Fatalf("verify finds %q, want %q", got, want)
 	}
 	return r
@@ -141,7 +142,8 @@ func TestVerifyAfterPurge(t *testing.T) {
 	t.Parallel()
 	b := setupPartitioned(t)
 	r := b.streaming()
-	began, ids := b.now().Format(time.RFC3339Nano), b.insert(1500)
+	began := b.now().Format(time.RFC3339Nano)
+	ids := b.insert(1500)
 	b.requireStatus("published", ids)
 	b.must(b.stream().Purge(t.Context(), jetstream.WithPurgeSequence(1101)))
 	b.must(b.stream().DeleteMsg(t.Context(), 1200))
@@ -248,7 +250,8 @@ func TestWithoutConsumerPermissions(t *testing.T) {
 	b := setupFreshOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
 		relay := testenv.RelayUser(t)
 		relay.Permissions.Publish.Deny = []string{"$JS.API.CONSUMER.>"}
-		o.Users, o.NoAuthUser = []*server.User{relay, {Username: "anybody"}}, "anybody"
+		o.Users = []*server.User{relay, {Username: "anybody"}}
+		o.NoAuthUser = "anybody"
 	}})
 	b.serveMetrics()
 	r := b.streaming()

@@ -16,7 +16,8 @@ func TestIntegrationExample(t *testing.T) {
 	programs := t.TempDir()
 	s.must(os.Symlink(testenv.RelayBinary(t), filepath.Join(programs, "outbox-relay")))
 	cmd := exec.CommandContext(t.Context(), "go", "test", "-count=1", "-vet=off", "-parallel=3", "./integration")
-	cmd.Dir, cmd.Env = folder, append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "PATH="+programs+":"+os.Getenv("PATH"),
+	cmd.Dir = folder
+	cmd.Env = append(os.Environ(), "GOWORK=off", "CGO_ENABLED=0", "PATH="+programs+":"+os.Getenv("PATH"),
 		"DATABASE_URL="+s.url, "OUTBOX_NATS_URL="+s.nats.URL(), "OUTBOX_HTTP_ADDR=127.0.0.1:0")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

@@ -34,7 +34,8 @@ func TestSchemaToolsStayQuiet(t *testing.T) {
 				t.Helper()
 				args := command(s)
 				cmd := exec.CommandContext(t.Context(), args[0], args[1:]...)
-				cmd.Dir, cmd.Env = dir, append(os.Environ(), "DATABASE_URL="+s.url, fmt.Sprint("WIDTH=", width))
+				cmd.Dir = dir
+				cmd.Env = append(os.Environ(), "DATABASE_URL="+s.url, fmt.Sprint("WIDTH=", width))
 				if out, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(out), "No changes detected") == wantChanges {
 					t.Fatalf("width %d: %v\n%s", width, err, out)
 				}

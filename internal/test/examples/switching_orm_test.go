@@ -14,7 +14,12 @@ import (
 func TestSwitchingFromAPollerUnderAnORM(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	const marked, unmarked, waiting, streamed = 50, 20, 30, 200
+	const (
+		marked   = 50
+		unmarked = 20
+		waiting  = 30
+		streamed = 200
+	)
 	s := setupWithoutOutbox(t)
 	s.exec(`create table outbox (id bigint generated always as identity primary key, topic text not null, payload jsonb not null, processed_at timestamptz);
 		create index on outbox (id) where processed_at is null`)

@@ -7,7 +7,8 @@ import (
 
 // testChartNames has the API server check the names and labels of unusual releases and tags.
 func (c *cluster) testChartNames() {
-	long, digest := strings.Repeat("a", 53), "sha256:"+strings.Repeat("0", 64)
+	long := strings.Repeat("a", 53)
+	digest := "sha256:" + strings.Repeat("0", 64)
 	values := c.write("names.yaml", everything)
 	for _, one := range []struct{ release, tag, keptName string }{
 		{long, "1.0.0@" + digest, "service/" + long[:50]},

@@ -65,7 +65,10 @@ func boardLines(t *testing.T) (lines []logLine) {
 // docs/problems.md has each kind with the words of its declaration. After a change:
 // go test ./internal/test/repo -run TestProblemsPage -update
 func TestProblemsPage(t *testing.T) {
-	const page, begin = "docs/problems.md", "## Kinds\n"
+	const (
+		page  = "docs/problems.md"
+		begin = "## Kinds\n"
+	)
 	var want strings.Builder
 	var effect problem.Effect
 	for _, k := range problem.Kinds {

@@ -57,7 +57,8 @@ func (s script) loseTakeover() {
 
 	w.tell("the standby is promoted, and relay %d doesn't notice", second.name)
 	w.beginTimeline(standby)
-	first.db, first.asleep = standby, w.now
+	first.db = standby
+	first.asleep = w.now
 	s.await(w.between(0, 5*time.Second), func() bool { return first.session != nil && first.session.chain != nil })
 	second.link.until = w.now
 	s.await(3*time.Second, func() bool { return len(second.link.out) > 1 })
@@ -95,8 +96,11 @@ func (s script) restoreCleanStop() {
 		return
 	}
 	r = w.stopCleanly(r)
-	snapshot, last, keepsEvents := w.postgres.copy(), w.stream.last(), w.one(2)
-	if w.commit(9); keepsEvents {
+	snapshot := w.postgres.copy()
+	last := w.stream.last()
+	keepsEvents := w.one(2)
+	w.commit(9)
+	if keepsEvents {
 		snapshot = w.postgres.copy()
 	}
 	if !s.await(5*time.Second, func() bool { return w.stream.last() > last && len(r.link.out) > 2 }) {
@@ -145,10 +149,13 @@ func (s script) awaitIdleRelay() *relay {
 
 // killWithLateCopies kills a relay and returns its successor. All its copies land, mostly between those of another session.
 func (s script) killWithLateCopies(r *relay) *relay {
-	link, copies := r.link, r.link.out
+	link := r.link
+	copies := r.link.out
 	s.w.tell("relay %d is killed", r.name)
 	next := s.w.kill(r)
-	link.out, link.lands, link.until = copies, behindPublish, s.w.now.Add(8*time.Second)
+	link.out = copies
+	link.lands = behindPublish
+	link.until = s.w.now.Add(8 * time.Second)
 	return next
 }
 

@@ -30,7 +30,8 @@ var Releases = []Release{
 // cached across runs, and must not be changed. It places the test in the last tier.
 func ReleaseSource(tb testing.TB, revision string) string {
 	tb.Helper()
-	git, tar := Program(tb, "git"), Program(tb, "tar")
+	git := Program(tb, "git")
+	tar := Program(tb, "tar")
 	root, err := moduleRoot()
 	if err != nil {
 		tb.Fatal(err)

@@ -54,7 +54,8 @@ func (s *servers) compareBacklogs(ctx context.Context, p plan, round int, sheet 
 				return fmt.Errorf("%s, %s: %w", in.name, modes[i], err)
 			}
 		}
-		poller, keep := runs[0], runs[2]
+		poller := runs[0]
+		keep := runs[2]
 		for i, run := range runs {
 			took := run.fromFirst.Seconds()
 			sheet.Add(in.name+", "+modes[i], float64(p.backlog)/took, poller.fromFirst.Seconds()/took, poller.fromStart.Seconds()/run.fromStart.Seconds(),
@@ -83,7 +84,8 @@ func (p publisher) measureDraining(ctx context.Context, events int) (run drained
 		return run, err
 	}
 	_, first, err := p.broker.storing(ctx, stream, events)
-	run.fromFirst, run.nats = run.fromStart-first.Sub(began), run.nats-natsBefore
+	run.fromFirst = run.fromStart - first.Sub(began)
+	run.nats -= natsBefore
 	return run, err
 }
 
@@ -115,7 +117,8 @@ func (p publisher) measureRates(ctx context.Context, name string, length time.Du
 		if err != nil {
 			return err
 		}
-		t, began := paced(float64(rate), length), time.Now()
+		t := paced(float64(rate), length)
+		began := time.Now()
 		if err := t.drive(ctx, p.db, p.broker, stream, len(t.inserts)); err != nil {
 			return err
 		}

@@ -50,16 +50,28 @@ func (f floor) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer func() { _, _, _ = broker.Close(), wal.Close(ctx), sql.Close(ctx) }()
+	defer func() {
+		_ = broker.Close()
+		_ = wal.Close(ctx)
+		_ = sql.Close(ctx)
+	}()
 
-	sent, stored := make(chan string, floorWindow), make(chan []string, f.Events/floorBatch+1)
+	sent := make(chan string, floorWindow)
+	stored := make(chan []string, f.Events/floorBatch+1)
 	group, running := errgroup.WithContext(ctx)
-	context.AfterFunc(running, func() { _, _ = broker.Close(), wal.Conn().Close() })
+	context.AfterFunc(running, func() {
+		_ = broker.Close()
+		_ = wal.Conn().Close()
+	})
 	group.Go(func() error { return f.publish(running, wal.Frontend(), bufio.NewWriterSize(broker, 64<<10), sent) })
 	group.Go(func() error { return f.countAcks(bufio.NewReaderSize(broker, 64<<10), sent, stored) })
 	group.Go(func() error { return f.mark(running, sql, stored) })
-	group.Go(func() error { <-running.Done(); return nil })
-	if err := group.Wait(); ctx.Err() == nil {
+	group.Go(func() error {
+		<-running.Done()
+		return nil
+	})
+	err = group.Wait()
+	if ctx.Err() == nil {
 		return err
 	}
 	return nil
@@ -126,7 +138,8 @@ func (f floor) countAcks(broker *bufio.Reader, sent <-chan string, stored chan<-
 		case line[0] != '{':
 			continue
 		}
-		ids, left = append(ids, <-sent), left-1
+		ids = append(ids, <-sent)
+		left--
 		if len(ids) == floorBatch || left == 0 {
 			stored <- ids
 			ids = nil
@@ -162,7 +175,10 @@ func (r *insertedRow) value(column string) []byte { return r.values[slices.Index
 
 // receive reads one message of the slot.
 func (r *insertedRow) receive(wal *pgproto3.Frontend) (isInsert bool, err error) {
-	const walHeader, insertHeader = 25, 8 // bytes
+	const (
+		walHeader    = 25 // bytes
+		insertHeader = 8  // bytes
+	)
 	message, err := wal.Receive()
 	data, ok := message.(*pgproto3.CopyData)
 	if err != nil || !ok || data.Data[0] != pglogrepl.XLogDataByteID {
@@ -193,10 +209,13 @@ func (r *insertedRow) describe(message []byte) error {
 func (r *insertedRow) split(tuple []byte) {
 	r.values = r.values[:0]
 	for len(tuple) > 0 {
-		start, end := 1, 1
+		start := 1
+		end := 1
 		if tuple[0] == pglogrepl.TupleDataTypeText {
-			start, end = 5, 5+int(binary.BigEndian.Uint32(tuple[1:]))
+			start = 5
+			end = 5 + int(binary.BigEndian.Uint32(tuple[1:]))
 		}
-		r.values, tuple = append(r.values, tuple[start:end]), tuple[end:]
+		r.values = append(r.values, tuple[start:end])
+		tuple = tuple[end:]
 	}
 }

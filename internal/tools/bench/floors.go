@@ -78,7 +78,10 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 	}
 	defer func() { err = errors.Join(err, b.close()) }()
 	w := base
-	w.AfterPublish, w.OwnID, w.History, w.Events = "mark", c.ownID, 10*events, events
+	w.AfterPublish = "mark"
+	w.OwnID = c.ownID
+	w.History = 10 * events
+	w.Events = events
 	d, err := s.newDatabase(ctx, w)
 	if err != nil {
 		return err
@@ -98,7 +101,9 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 
 // newFloorPublisher makes the floor's slot and stream. It fills in where they are.
 func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f floor) (publisher, error) {
-	f.PostgresURL, f.Slot, f.NATSURL = d.URL, d.Slot("floor"), b.url()
+	f.PostgresURL = d.URL
+	f.Slot = d.Slot("floor")
+	f.NATSURL = b.url()
 	p := publisher{db: d, broker: b, recorded: `select last_value >= $1 from marked`, start: f.start}
 	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}})
 	return p, errors.Join(err, postgres.Each(ctx, d.SQL, `create sequence marked`), d.CreateSlot(ctx, "floor"))

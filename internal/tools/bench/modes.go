@@ -105,7 +105,10 @@ func delayAnswers(listener net.Listener, address string, delay time.Duration) {
 			continue
 		}
 		answers := make(chan chunk, 4096)
-		links.Go(func() { _, _ = io.Copy(server, client); _ = server.Close() })
+		links.Go(func() {
+			_, _ = io.Copy(server, client)
+			_ = server.Close()
+		})
 		links.Go(func() {
 			defer close(answers)
 			buffer := make([]byte, 64<<10)

@@ -62,7 +62,8 @@ func publishBatch(ctx context.Context, tx pgx.Tx, js jetstream.JetStream) (int, 
 		where processed_at is null order by id limit $1 for update skip locked`, pollBatch)
 	_, err := pgx.ForEachRow(rows, []any{&id, &subject, &payload}, func() error {
 		ack, err := js.PublishAsync(subject, payload, jetstream.WithMsgID(strconv.FormatInt(id, 10)))
-		ids, acks = append(ids, id), append(acks, ack)
+		ids = append(ids, id)
+		acks = append(acks, ack)
 		return err
 	})
 	if err != nil || len(ids) == 0 {

@@ -30,7 +30,8 @@ type follower struct {
 
 func (f follower) settings() []string {
 	w := base
-	w.AfterPublish, w.OwnID = "mark", "bigint"
+	w.AfterPublish = "mark"
+	w.OwnID = "bigint"
 	if f.follow == "inserts" {
 		return w.settings()
 	}

@@ -107,7 +107,8 @@ func (p publisher) measureSteadyCosts(ctx context.Context, follow string, walsen
 		if err != nil {
 			return err
 		}
-		took, used := after.at.Sub(before.at).Seconds(), (after.relay - before.relay).Seconds()
+		took := after.at.Sub(before.at).Seconds()
+		used := (after.relay - before.relay).Seconds()
 		commits := after.transactions - before.transactions - int64(len(t.inserts)+writers) // each writer rehearses once
 		sheet.Add(fmt.Sprintf("%d/s, %s", rate, follow), used/(after.limit-before.limit).Seconds(), 100*used/took, float64(commits)/took, float64(after.wal-before.wal)/took)
 	}

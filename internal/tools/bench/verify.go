@@ -85,7 +85,8 @@ func (s *servers) measureCommands(ctx context.Context, env []string, events int,
 func (s *servers) measureCommand(ctx context.Context, env []string, out io.Writer, result any, args ...string) error {
 	var log bytes.Buffer
 	cmd := exec.CommandContext(ctx, s.path("relay"), append(args, "--json")...)
-	cmd.Env, cmd.Stderr = env, &log
+	cmd.Env = env
+	cmd.Stderr = &log
 	began := time.Now()
 	document, err := cmd.Output()
 	if err != nil {

@@ -13,7 +13,10 @@ import (
 )
 
 // Statuses that only the application gives.
-const cancelled, deleted = "cancelled", "deleted"
+const (
+	cancelled = "cancelled"
+	deleted   = "deleted"
+)
 
 // content is the part of a row that the application changes.
 type content struct {
@@ -52,14 +55,19 @@ func (w *world) editNewRow(r *row) {
 	case 0, 1:
 		r.payload = w.nextPayload()
 	case 2:
-		r.payload, r.xmin, r.unproven = w.nextPayload(), w.nextXID(), true
+		r.payload = w.nextPayload()
+		r.xmin = w.nextXID()
+		r.unproven = true
 	case 3:
-		r.status, r.touched = []string{cancelled, deleted}[w.IntN(2)], true
+		r.status = []string{cancelled, deleted}[w.IntN(2)]
+		r.touched = true
 	case 4:
-		r.due, r.touched = w.soon(), true
+		r.due = w.soon()
+		r.touched = true
 		r.inserted.due = r.due
 	case 5:
-		r.due, r.touched = w.soon(), true
+		r.due = w.soon()
+		r.touched = true
 	}
 	if r.status == "pending" {
 		r.offers = []content{r.content}
@@ -74,7 +82,9 @@ func (w *world) editRow() {
 	case r.status != "pending" && r.status != "published", r.id == large:
 		return
 	case r.status == "published":
-		if r.status, r.requeued = "pending", len(w.stream.messages); kind > 1 {
+		r.status = "pending"
+		r.requeued = len(w.stream.messages)
+		if kind > 1 {
 			r.payload = w.nextPayload()
 		}
 	case kind == 0:
@@ -91,7 +101,9 @@ func (w *world) editRow() {
 
 // commitEdit ends the transaction that has written a row.
 func (w *world) commitEdit(r *row) {
-	if r.xmin, r.touched = w.nextXID(), true; r.status == "pending" {
+	r.xmin = w.nextXID()
+	r.touched = true
+	if r.status == "pending" {
 		r.offers = append(slices.Clip(r.offers), r.content)
 	}
 	w.rare["a row was edited"]++
@@ -117,7 +129,8 @@ func (w *world) judgeEditedRow(r row) string {
 	if r.status == deleted && !slices.Contains(r.offers, r.inserted) { // it may be sent as it was inserted
 		r.offers = append(slices.Clip(r.offers), r.inserted)
 	}
-	sent, hasFinal := 0, false
+	sent := 0
+	hasFinal := false
 	for i, m := range w.stream.messages {
 		if id, _ := sweep.RowID(originalName(m.id)); m.foreign || id != r.id {
 			continue
@@ -126,7 +139,8 @@ func (w *world) judgeEditedRow(r row) string {
 		if !slices.ContainsFunc(r.offers, wasDue) {
 			return fmt.Sprintf("message %d has %s, with which %s was never pending and due", i+1, m.payload, r.id)
 		}
-		sent, hasFinal = sent+1, hasFinal || i >= r.requeued && string(m.payload) == r.payload
+		sent++
+		hasFinal = hasFinal || i >= r.requeued && string(m.payload) == r.payload
 	}
 	allowed := len(r.offers)
 	if r.unproven && w.mix.Consumers {

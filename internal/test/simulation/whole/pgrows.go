@@ -32,7 +32,8 @@ func (r row) isDue() bool { return !r.due.After(time.Now()) }
 func (s *statementCall) sweep() [][]any {
 	ids := [][]byte{}
 	for _, r := range s.rows() {
-		if _, id := r.own(); s.pending(r) && r.isDue() {
+		_, id := r.own()
+		if s.pending(r) && r.isDue() {
 			ids = append(ids, []byte(id))
 		}
 	}
@@ -131,7 +132,8 @@ func (s *statementCall) disturbStart(before []row) {
 	}
 	for i, was := range before {
 		if r := &w.postgres.rows[i]; was.status == "pending" && r.status == "published" && w.one(2) {
-			r.status, r.requeued = "pending", len(w.stream.messages)
+			r.status = "pending"
+			r.requeued = len(w.stream.messages)
 			w.commitEdit(r)
 		}
 	}

@@ -18,7 +18,9 @@ func (h *history) snapshotOrRestore() {
 		h.restore()
 	case p.slot != nil:
 		h.w.tell("a snapshot is taken with %d events", len(p.rows))
-		p.rows, p.slot, p.checkpoint = slices.Clone(p.rows), new(*p.slot), new(*p.checkpoint)
+		p.rows = slices.Clone(p.rows)
+		p.slot = new(*p.slot)
+		p.checkpoint = new(*p.checkpoint)
 		h.snapshot = &snapshot{postgres: p, tables: h.tables}
 		h.snapshot.tables.parts = slices.Clone(h.tables.parts)
 	}
@@ -41,7 +43,10 @@ func (h *history) restore() {
 	for i := range h.snapshot.postgres.rows { // a row that came from the table meanwhile keeps its place in the stream
 		h.snapshot.postgres.rows[i].healed = h.w.postgres.rows[i].healed
 	}
-	h.w.postgres, h.tables, h.reader, h.snapshot = h.snapshot.postgres, h.snapshot.tables, nil, nil
+	h.w.postgres = h.snapshot.postgres
+	h.tables = h.snapshot.tables
+	h.reader = nil
+	h.snapshot = nil
 	h.w.commit(1 + h.w.IntN(5))
 	h.moved.Broadcast()
 }
