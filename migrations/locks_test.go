@@ -50,7 +50,8 @@ func TestMigrationNamesItsBlocker(t *testing.T) {
 	config, conn := newDatabase(t)
 	execute(t, conn, `create table events (id serial primary key, aggregate_type text, event_type text, payload jsonb)`)
 	execute(t, conn, `set application_name = 'report'; begin; select from events`)
-	lines, ended := make(chan string, 100), make(chan error, 1)
+	lines := make(chan string, 100)
+	ended := make(chan error, 1)
 	go func() {
 		ended <- Up(t.Context(), config, Target{Schema: "public", Table: "events", Publication: "outbox_relay", Names: map[string]string{"id": "id"}},
 			slog.New(slog.NewTextHandler(writer(func(line []byte) { lines <- string(line) }), nil)))

@@ -55,7 +55,8 @@ func (t Target) adoptionRefusals() []step {
 	var variables, names []string
 	for _, usual := range messageColumns {
 		if t.Names[usual] != "" || slices.Contains(essentialColumns, usual) {
-			variables, names = append(variables, "OUTBOX_COLUMN_"+strings.ToUpper(usual)), append(names, t.columnName(usual))
+			variables = append(variables, "OUTBOX_COLUMN_"+strings.ToUpper(usual))
+			names = append(names, t.columnName(usual))
 		}
 	}
 	return []step{{

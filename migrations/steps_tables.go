@@ -73,16 +73,20 @@ func ownTableNames() []string {
 
 // tableSteps returns the steps of one table; oid is an expression for it.
 func tableSteps(o postgres.OwnTable, oid string) []step {
-	definition, table := readSQL("tables/"+o.Name), "{schema}."+o.Name
+	definition := readSQL("tables/" + o.Name)
+	table := "{schema}." + o.Name
 	var columns, required, additions []string
 	var constraints []step
 	for _, element := range tableElement.FindAllStringSubmatch(definition, -1) {
-		whole, isConstraint, name := element[1], element[2] != "", element[3]
+		whole := element[1]
+		isConstraint := element[2] != ""
+		name := element[3]
 		if isConstraint {
 			constraints = append(constraints, constraintStep(oid, table, name, whole))
 			continue
 		}
-		columns, additions = append(columns, name), append(additions, "\n    add column if not exists "+whole)
+		columns = append(columns, name)
+		additions = append(additions, "\n    add column if not exists "+whole)
 		if !slices.Contains(o.OptionalColumns, name) {
 			required = append(required, name)
 		}

@@ -20,8 +20,9 @@ var (
 	plainTriggerBody       = functionBody(readSQL("001_events"))
 	partitionedTriggerBody = functionBody(readSQL("partitioned/events"))
 
-	ulidBodies                        = regexp.MustCompile(`(?s)\$ulid\$(.*?)\$ulid\$`).FindAllStringSubmatch(readSQL("001_events"), -1)
-	ulidBodySince18, ulidBodyBefore18 = ulidBodies[0][1], ulidBodies[1][1]
+	ulidBodies       = regexp.MustCompile(`(?s)\$ulid\$(.*?)\$ulid\$`).FindAllStringSubmatch(readSQL("001_events"), -1)
+	ulidBodySince18  = ulidBodies[0][1]
+	ulidBodyBefore18 = ulidBodies[1][1]
 )
 
 const (

@@ -74,7 +74,8 @@ func (s *Server) authorize(r *http.Request) error {
 		return err
 	}
 	scheme, given, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	a, b := sha256.Sum256([]byte(given)), sha256.Sum256([]byte(want))
+	a := sha256.Sum256([]byte(given))
+	b := sha256.Sum256([]byte(want))
 	if !strings.EqualFold(scheme, "Bearer") || subtle.ConstantTimeCompare(a[:], b[:]) != 1 {
 		return refusal(http.StatusUnauthorized, "this is not the token of OUTBOX_HTTP_TOKEN")
 	}

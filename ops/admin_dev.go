@@ -26,7 +26,8 @@ func (a *Admin) followDev(ctx context.Context, conn *pgx.Conn) {
 	if err != nil || !slices.Contains(running, slot) {
 		return
 	}
-	a.Table.Slot, a.Sink.Stream.Slot = slot, slot
+	a.Table.Slot = slot
+	a.Sink.Stream.Slot = slot
 	stream, err := postgres.Value[string](ctx, conn, `select stream from `+a.Table.Kept(postgres.CheckpointsTable)+` where slot = $1`, slot)
 	if stream == route.AnyStream {
 		a.Sink.Stream.Name = stream
@@ -46,11 +47,15 @@ func (d Doctor) followDev(ctx context.Context) Doctor {
 		return d
 	}
 	defer hangUp(conn)
-	if a.followDev(ctx, conn); a.Table.Slot != d.Config.Table.Slot {
+	a.followDev(ctx, conn)
+	if a.Table.Slot != d.Config.Table.Slot {
 		d.Config.Table.Slot = a.Table.Slot
 		d.Config.Sink = func(system replication.System) sink.Config {
 			c := configure(system)
-			c.Stream.Name, c.Stream.Subjects, c.Stream.Slot, c.Message.Subject = a.Sink.Stream.Name, a.Sink.Stream.Subjects, a.Table.Slot, a.Sink.Message.Subject
+			c.Stream.Name = a.Sink.Stream.Name
+			c.Stream.Subjects = a.Sink.Stream.Subjects
+			c.Stream.Slot = a.Table.Slot
+			c.Message.Subject = a.Sink.Message.Subject
 			return c
 		}
 	}

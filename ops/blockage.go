@@ -33,13 +33,16 @@ func listBlockage(r *relay.Relay) []problem.Problem {
 func (a Admin) shareBlockage(ctx context.Context, r *relay.Relay) {
 	var began, next time.Time // of the present blockage, and of the next write
 	for wait.For(ctx, time.Second) == nil {
-		isBlocked, now := len(listBlockage(r)) > 0, time.Now()
+		isBlocked := len(listBlockage(r)) > 0
+		now := time.Now()
 		if isBlocked && now.Before(next) || !isBlocked && began.IsZero() {
 			continue
 		}
 		err := a.writeBlockage(ctx, r) // the relay and its survey report a database that fails
-		if began = cmp.Or(began, now); !isBlocked && (err == nil || now.After(next.Add(surveyInterval))) {
-			began, next = time.Time{}, time.Time{}
+		began = cmp.Or(began, now)
+		if !isBlocked && (err == nil || now.After(next.Add(surveyInterval))) {
+			began = time.Time{}
+			next = time.Time{}
 		} else if isBlocked {
 			next = now.Add(min(now.Sub(began)/4, surveyInterval))
 		}

@@ -21,7 +21,10 @@ func newCountingCache() *cache[int] {
 
 func TestCacheSharesAReading(t *testing.T) {
 	readings := 0
-	c := newCache(func(context.Context) (int, time.Duration) { readings++; return readings, time.Hour })
+	c := newCache(func(context.Context) (int, time.Duration) {
+		readings++
+		return readings, time.Hour
+	})
 	var viewers sync.WaitGroup
 	for range 20 {
 		viewers.Go(func() { c.get(t.Context()) })
@@ -56,7 +59,8 @@ func TestRequestsShortenTheDelayButNotTheRest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		began, wanted := time.Now(), make(chan struct{}, 1)
+		began := time.Now()
+		wanted := make(chan struct{}, 1)
 		time.AfterFunc(11*time.Second, func() { wanted <- struct{}{} })
 		var runs []float64
 		schedule{wanted: wanted, first: 10 * time.Second, then: 30 * time.Second}.run(ctx, func(context.Context) time.Duration {

@@ -55,10 +55,13 @@ func (a Admin) resolveReplay(ctx context.Context, conn *pgx.Conn, r *Replay) (ou
 			if isFixed {
 				return table, fmt.Errorf("%w: %s is in table %s: replay one table at a time", ErrUsage, id, name)
 			}
-			table, r.Of = part.Table, name
+			table = part.Table
+			r.Of = name
 		}
-		ids[i], isFixed = part.IDs[0], true
+		ids[i] = part.IDs[0]
+		isFixed = true
 	}
-	r.IDs, r.After = unique(ids[:len(ids)-1]), ids[len(ids)-1]
+	r.IDs = unique(ids[:len(ids)-1])
+	r.After = ids[len(ids)-1]
 	return table, nil
 }

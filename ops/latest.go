@@ -38,7 +38,9 @@ func newLatestCache(admin Admin) *cache[latest] {
 		all.err = admin.useEachStream(ctx, func(stream *streamview.Stream) error {
 			l := byStream[stream.Name]
 			err := l.readNew(ctx, stream.Keeping(latestPayload))
-			byStream[stream.Name], all.last, all.messages = l, max(all.last, l.last), append(all.messages, l.messages...)
+			byStream[stream.Name] = l
+			all.last = max(all.last, l.last)
+			all.messages = append(all.messages, l.messages...)
 			return err
 		})
 		slices.SortStableFunc(all.messages, func(a, b *streamview.Message) int { return a.Stored.Compare(b.Stored) })
@@ -58,7 +60,9 @@ func (l *latest) readNew(ctx context.Context, stream *streamview.Stream) error {
 	}
 	last := info.State.LastSeq
 	if !info.Created.Equal(l.created) || last < l.last {
-		l.created, l.last, l.messages = info.Created, 0, nil
+		l.created = info.Created
+		l.last = 0
+		l.messages = nil
 	}
 	err = stream.Scan(ctx, info.Config, max(l.last, last-min(last, latestScanned))+1, last, func(m *streamview.Message) error {
 		if _, isEvent := m.Position(); isEvent && stream.IsSought(m) {
@@ -102,8 +106,11 @@ func (s *Server) listLatest(_ http.ResponseWriter, r *http.Request) (any, error)
 		e := latestEvent{ID: m.EventID(), Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC()}
 		if hidden {
 			e.Subject = locate.HideSubject(s.Admin.Sink.Message, m.Subject, m.Header.Get("ce-subject"))
-		} else if e.Payload = strings.ToValidUTF8(string(m.Payload[:min(len(m.Payload), latestPayload)]), "\ufffd"); len(m.Payload) > latestPayload {
-			e.Payload += "…"
+		} else {
+			e.Payload = strings.ToValidUTF8(string(m.Payload[:min(len(m.Payload), latestPayload)]), "\ufffd")
+			if len(m.Payload) > latestPayload {
+				e.Payload += "…"
+			}
 		}
 		answer.Events = append(answer.Events, e)
 	}

@@ -78,7 +78,8 @@ func TestPageOpensOnLatestEvents(t *testing.T) {
 	configure := config.Sink
 	config.Sink = func(system replication.System) sink.Config {
 		c := configure(system)
-		c.Message.Subject, c.Stream.Subjects = []sink.Token{{Literal: "events"}, {Column: "aggregate_id"}, {Column: "event_type"}}, "events.*.*"
+		c.Message.Subject = []sink.Token{{Literal: "events"}, {Column: "aggregate_id"}, {Column: "event_type"}}
+		c.Stream.Subjects = "events.*.*"
 		return c
 	}
 	s := serve(t, config, withToken)

@@ -35,7 +35,8 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 	if err != nil {
 		return false, err
 	}
-	if isConsumed = info.Config.Retention != jetstream.LimitsPolicy; isConsumed {
+	isConsumed = info.Config.Retention != jetstream.LimitsPolicy
+	if isConsumed {
 		printLine(a.Err, "Stream %s is a work queue or keeps messages by interest: its consumers get up to %s again, also events that they have acknowledged.", stream.Name, figure.Rows(n))
 	}
 	unread, limit := stream.CountEvicted(ctx, info, uint64(n))
@@ -50,7 +51,8 @@ func (a Admin) checkRoom(ctx context.Context, stream *streamview.Stream, n int64
 		if err != nil {
 			return isConsumed, err
 		}
-		unread, limit = stream.CountEvictedBySubject(ctx, info, added), "max_msgs_per_subject"
+		unread = stream.CountEvictedBySubject(ctx, info, added)
+		limit = "max_msgs_per_subject"
 	}
 	if unread == 0 {
 		return isConsumed, nil

@@ -37,7 +37,8 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if answer.Notes = result.Notes; answer.Hidden {
+	answer.Notes = result.Notes
+	if answer.Hidden {
 		result.HideContent(s.Admin.Sink.Message)
 	}
 	for _, e := range result.Events {

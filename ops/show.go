@@ -98,7 +98,8 @@ func (f *details) addTime(label string, at time.Time) {
 }
 
 func describeEvent(e *locate.Event) (f details) {
-	row, m := e.Row, e.Message
+	row := e.Row
+	m := e.Message
 	if row == nil {
 		f.add("row", "none found: it was deleted, or the event never had one")
 	} else {

@@ -37,12 +37,16 @@ func (s *Status) readRows(ctx context.Context, f *facts.Set) error {
 
 // take fills in the census. now is Postgres's time, with which created_at is compared.
 func (r *RowsStatus) take(c outbox.Census, mode outbox.Mode, now time.Time) {
-	r.Exact, r.CountedNewest, r.SampledEachPages = c.Exact, c.Newest, c.Step
+	r.Exact = c.Exact
+	r.CountedNewest = c.Newest
+	r.SampledEachPages = c.Step
 	if mode == outbox.Keep {
 		r.Kept = new(c.Pending + c.Published)
 		return
 	}
-	r.Pending, r.Published, r.PendingInNewest = &c.Pending, &c.Published, &c.NewestPending
+	r.Pending = &c.Pending
+	r.Published = &c.Published
+	r.PendingInNewest = &c.NewestPending
 	r.LagSeconds = new(0.0)
 	if c.OldestPending != nil {
 		r.OldestPendingAt = new(c.OldestPending.UTC())

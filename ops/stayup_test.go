@@ -16,7 +16,9 @@ func TestStalledSidecarStaysHealthy(t *testing.T) {
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
-	config.StallAfter, config.Grace, config.StayUp = time.Second, time.Second, true
+	config.StallAfter = time.Second
+	config.Grace = time.Second
+	config.StayUp = true
 	s := serve(t, config, func(s *ops.Serving) { s.Admin.StayUp = true })
 	s.run()
 	s.await("/readyz", http.StatusOK, "streaming")

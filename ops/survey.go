@@ -52,7 +52,8 @@ type surveyor struct {
 // surveySettings lets no write of an observation wait for a standby.
 func surveySettings() map[string]string {
 	settings := outbox.CensusSettings()
-	settings["application_name"], settings["synchronous_commit"] = "outbox-relay survey", "local"
+	settings["application_name"] = "outbox-relay survey"
+	settings["synchronous_commit"] = "local"
 	return settings
 }
 

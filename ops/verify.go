@@ -162,7 +162,8 @@ func (a Admin) findTable(name string) (outbox.Table, error) {
 
 // catchUp waits until the relay has confirmed every commit so far. It returns false if no relay runs, or after the limit.
 func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration) (caughtUp bool, err error) {
-	relay, began := inspect.WatchRelay(conn, a.Table), time.Now()
+	relay := inspect.WatchRelay(conn, a.Table)
+	began := time.Now()
 	mark, err := relay.Mark(ctx)
 	if err != nil {
 		return false, err

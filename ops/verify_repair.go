@@ -59,7 +59,8 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 		}
 	}
 	plain := v
-	plain.Repair, plain.All = false, false
+	plain.Repair = false
+	plain.All = false
 	second, err := a.compare(ctx, conn, stream, plain)
 	if err != nil {
 		return err
@@ -156,7 +157,8 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 }
 
 func (a Admin) describeRepair(result *verify.Result, v Verify) {
-	missing, doubts := result.Report.Missing.Count, result.Report.NotJudged
+	missing := result.Report.Missing.Count
+	doubts := result.Report.NotJudged
 	if result.Unconfirmed {
 		printLine(a.Err, "To replay: nothing, since more rows seem missing (%s) than messages are gone (%s).", figure.Grouped(missing), figure.Grouped(result.Report.Gone))
 		return
@@ -180,7 +182,8 @@ func (a Admin) replayRepairs(ctx context.Context, conn *pgx.Conn, result *verify
 	r := &replaying{Admin: a, Replay: Replay{Run: newRun(now)}, conn: conn, total: result.Repairs, began: now, told: now, relay: inspect.WatchRelay(conn, a.Table)}
 	var ids []string
 	err := result.EachRepair(func(id string) error {
-		if ids = append(ids, id); len(ids) < replayRows && r.asked+int64(len(ids)) < r.total {
+		ids = append(ids, id)
+		if len(ids) < replayRows && r.asked+int64(len(ids)) < r.total {
 			return nil
 		}
 		for _, part := range a.Table.Parts(ids) {

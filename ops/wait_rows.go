@@ -84,7 +84,8 @@ func (w *waiter) awaitPending(ctx context.Context) error {
 			if err != nil {
 				return false, fault.Wrap(err, "count the pending rows of %s", table)
 			}
-			if w.pending[0].ids = left; len(left) > 0 {
+			w.pending[0].ids = left
+			if len(left) > 0 {
 				found, err := w.findFailures(ctx)
 				if slices.ContainsFunc(found, func(p problem.Problem) bool { return p.Kind.EndsWait }) {
 					return true, w.fail(found)

@@ -40,7 +40,8 @@ func newAdoptCommand(std streams) *cobra.Command {
 				if adopt.Override == "forget-publishers" {
 					return newAdmin(cfg, std).ForgetPublishers(ctx, adopt.DryRun, adopt.Yes)
 				}
-				adopt.Config, adopt.Log = cfg.Relay, newLogger(cfg.Log, std.err)
+				adopt.Config = cfg.Relay
+				adopt.Log = newLogger(cfg.Log, std.err)
 				return adopt.Run(ctx)
 			})
 		},

@@ -65,7 +65,8 @@ func TestReleasedSpellings(t *testing.T) {
 		if err := flags.Parse(normalizeFlags(flags, c.args)); err != nil {
 			t.Fatalf("%q: %v", c.args, err)
 		}
-		ids, all := flags.Lookup("id").Value.(pflag.SliceValue).GetSlice(), flags.Lookup("all").Value.String() == "true"
+		ids := flags.Lookup("id").Value.(pflag.SliceValue).GetSlice()
+		all := flags.Lookup("all").Value.String() == "true"
 		if !slices.Equal(ids, c.ids) || !slices.Equal(flags.Args(), c.operands) || all != c.all {
 			t.Errorf("%q gives ids %q, arguments %q and --all=%t", c.args, ids, flags.Args(), all)
 		}

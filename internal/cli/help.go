@@ -68,7 +68,10 @@ func formatExamples(commands ...*cobra.Command) string {
 
 // formatCommands lists commands and their flags in two columns.
 func formatCommands(commands ...*cobra.Command) string {
-	const commandWidth, flagWidth = 32, 34
+	const (
+		commandWidth = 32
+		flagWidth    = 34
+	)
 	var b strings.Builder
 	writeRow := func(width int, term, description string) {
 		for line := range strings.SplitSeq(description, "\n") {

@@ -82,7 +82,8 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 	}
 	backlog := proposal.Backlog
 	if !cfg.Relay.Backfill && (!cfg.Relay.Table.Columns.FollowsRows || !cfg.Relay.PublishPending) {
-		sample.Pending, backlog = 0, nil
+		sample.Pending = 0
+		backlog = nil
 	}
 	if backlog != nil {
 		report.WriteString("\n")
@@ -99,7 +100,8 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 	message.Columns = sample.Columns
 	previews, err := previewRows(ctx, conn, cfg.Relay.Table.Exact()[0], message, proposal.ComparedIDs())
 	comparison := proposal.Compare(previews)
-	if example := comparison.Example; comparison.Pairs > 0 {
+	example := comparison.Example
+	if comparison.Pairs > 0 {
 		writeMessage(report, "Row "+example.ID+" as the poller's message in stream "+example.Stream, example.Poller)
 		writeMessage(report, "The same row as the relay's message", example.Relay)
 	} else {

@@ -97,14 +97,16 @@ func relayEvents(ctx context.Context, cfg config.Config, p process) error {
 // serveRelay runs the relay and its HTTP server until ctx ends or one of them fails, and returns when both
 // have ended.
 func serveRelay(ctx context.Context, cfg config.Config, journal *ops.Journal, p process) error {
-	log, build := slog.New(journal), p.build
+	log := slog.New(journal)
+	build := p.build
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}),
 		collectors.NewBuildInfoCollector())
 	registry.MustRegister(newBuildMetric(build))
 	r := relay.New(cfg.Relay, log, relay.NewMetrics(registry))
 	p.created(r)
-	admin, table := newAdmin(cfg, p.std), cfg.Relay.Table
+	admin := newAdmin(cfg, p.std)
+	table := cfg.Relay.Table
 	log.Info("outbox-relay", "version", build.Version, "table", postgres.Name(table.Schema, table.Name), "slot", table.Slot,
 		"stream", admin.Sink.Stream.Name, "after_publish", string(table.Mode))
 	if len(cfg.Ignored) > 0 {

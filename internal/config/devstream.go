@@ -18,6 +18,7 @@ func WithDevStream(c sink.Config, database string) sink.Config {
 		template = template[1:]
 	}
 	c.Message.Subject = slices.Concat([]sink.Token{{Literal: token}}, template)
-	c.Stream.Name, c.Stream.Subjects = strings.ToUpper(token), strings.TrimSuffix(token+"."+rest, ".")
+	c.Stream.Name = strings.ToUpper(token)
+	c.Stream.Subjects = strings.TrimSuffix(token+"."+rest, ".")
 	return c
 }

@@ -53,7 +53,10 @@ func isSameFile(path, other string) bool {
 }
 
 // maxEnvFile is the size above which a file is taken for the wrong one. maxEnvLine is the limit of the parser.
-const maxEnvFile, maxEnvLine = 1 << 20, 60 << 10
+const (
+	maxEnvFile = 1 << 20
+	maxEnvLine = 60 << 10
+)
 
 func readEnvFile(path string, variables map[string]string) error {
 	content, err := smallfile.Read(path)

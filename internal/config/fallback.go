@@ -22,7 +22,8 @@ func Fallback(cause error) (cfg Config, ok bool) {
 	}
 	env.name()
 	partial := env.config(new(faults))
-	table, stream := partial.Relay.Table, env.stream(new(faults))
+	table := partial.Relay.Table
+	stream := env.stream(new(faults))
 	return Config{HTTP: HTTP{Addr: partial.HTTP.Addr}, Log: partial.Log, Relay: relay.Config{
 		Postgres: func() (string, error) { return "", cause },
 		Table:    outbox.Table{Schema: table.Schema, Name: table.Name, Slot: table.Slot, Mode: table.Mode},

@@ -21,7 +21,8 @@ func (e *environment) readLayout(f *faults, t *outbox.Table) {
 		t.OwnSchema = cmp.Or(read(f, e.Schema, parseSchema), "outbox_relay")
 		t.Columns = event.Columns{AsIs: true, Order: read(f, e.ColumnOrder, parseColumn)}
 		e.readPayloadColumns(f, &t.Columns)
-		t.Columns.Names, t.Columns.Statuses = e.readMappedNames(f), e.readStatuses(f)
+		t.Columns.Names = e.readMappedNames(f)
+		t.Columns.Statuses = e.readStatuses(f)
 		e.checkPayload(f, t.Columns)
 		e.fitDefaultSubject(t.Columns)
 	default:
@@ -37,7 +38,8 @@ func (e *environment) readLayout(f *faults, t *outbox.Table) {
 // readMappedNames reads the columns of a table that is used as it is. One column can have several uses, unless the
 // relay writes it.
 func (e *environment) readMappedNames(f *faults) map[string]string {
-	names, usedBy := map[string]string{}, map[string]string{}
+	names := map[string]string{}
+	usedBy := map[string]string{}
 	if !e.PayloadColumns.given() {
 		e.ColumnPayload.value = cmp.Or(strings.TrimSpace(e.ColumnPayload.value), "payload")
 	}
@@ -48,7 +50,8 @@ func (e *environment) readMappedNames(f *faults) map[string]string {
 			f.add(v.text.name, "is the column %s, which is already %s: the relay writes the marker, so name another", name, other)
 		}
 		if name != "" {
-			names[v.usual], usedBy[name] = name, v.text.name
+			names[v.usual] = name
+			usedBy[name] = v.text.name
 		}
 	}
 	return names
@@ -176,7 +179,8 @@ func parseZone(s string) (*time.Location, error) {
 func parseStatusList(s string) ([]string, error) {
 	values := strings.Split(s, ",")
 	for i := range values {
-		if values[i] = strings.TrimSpace(values[i]); values[i] == "" {
+		values[i] = strings.TrimSpace(values[i])
+		if values[i] == "" {
 			return nil, fmt.Errorf("is %q, which has an empty value: remove the extra comma", s)
 		}
 	}

@@ -7,7 +7,8 @@ func (e *environment) readStreamMode(f *faults) (isAny bool, ignored []string) {
 	}
 	for _, t := range []*text{&e.Stream, &e.StreamCreate, &e.StreamSubjects, &e.StreamExclusive, &e.StreamReplicas, &e.StreamMaxAge, &e.StreamMaxBytes,
 		&e.StreamDuplicateWindow, &e.MessageID} {
-		if t.value = ""; t.isExplicit() {
+		t.value = ""
+		if t.isExplicit() {
 			ignored = append(ignored, t.name)
 		}
 	}

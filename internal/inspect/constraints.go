@@ -71,7 +71,8 @@ func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state s
 	}
 	refused, err := postgres.Value[bool](ctx, conn, `select exists (select from (`+row+` offset 0) as marked where not (`+r.Condition+`))`)
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && postgres.InClass(pgErr.Code, pgerrcode.DataException, pgerrcode.CheckViolation) {
-		refused, err = true, nil
+		refused = true
+		err = nil
 	}
 	if !refused {
 		return fault.Wrap(err, "evaluate %s of table %s", r.Name, t)

@@ -68,9 +68,11 @@ func FindDumpRoles(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*faul
 	}
 	var names, grants []string
 	for _, r := range roles {
-		names, grants = append(names, r.Name), append(grants, r.Grants)
+		names = append(names, r.Name)
+		grants = append(grants, r.Grants)
 	}
-	exclusion, sql := "--exclude-table='*.outbox_relay_*'", strings.Join(grants, "; ")
+	exclusion := "--exclude-table='*.outbox_relay_*'"
+	sql := strings.Join(grants, "; ")
 	return []*fault.Error{{What: fmt.Sprintf("pg_dump fails for %s, which can read the application's tables but not the relay's", strings.Join(names, ", ")),
 		Remedy: "if such a role makes backups, pass " + exclusion + "; or, if it may read the secret that signs events, " + quote.Statement(sql)}}, nil
 }

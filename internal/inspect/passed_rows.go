@@ -36,7 +36,8 @@ const (
 	// usualDelay is how long most rows are pending. Only rows that take longer cost a mark in WAL.
 	usualDelay = 250 * time.Millisecond
 	// A row that is written again and again must be pending at so many readings, at this interval.
-	busyReadings, busyInterval = 20, 50 * time.Millisecond
+	busyReadings = 20
+	busyInterval = 50 * time.Millisecond
 	// patience is how long the relay may take to pass the mark, and maxLag how much WAL it can read in that time.
 	patience = 7 * time.Second
 	maxLag   = 256 << 20
@@ -69,7 +70,8 @@ func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, ma
 	all := tables.All()
 	for _, table := range all {
 		// The relay's settings count, since this command may lack its variables.
-		known, condition := cmp.Or(facts.Find(table), &provenance.Table{}), cmp.Or(isNewer, "true")
+		known := cmp.Or(facts.Find(table), &provenance.Table{})
+		condition := cmp.Or(isNewer, "true")
 		if known.Keeps {
 			continue
 		}
@@ -143,7 +145,8 @@ func (rows *pendingRows) list(ctx context.Context, conn *pgx.Conn, condition str
 // keepPending returns those of the rows that are still pending, and whether some of these were written since they were listed.
 func keepPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows) (kept []pendingRows, written bool, err error) {
 	for _, rows := range pending {
-		t, differs := rows.table, false
+		t := rows.table
+		differs := false
 		among := t.Mapping().IsAmong(`array(select pg_catalog.convert_from(unnest($2::bytea[]), pg_catalog.getdatabaseencoding()))`)
 		err := conn.QueryRow(ctx, `with present as materialized (`+selectPending(t, t.String()+" e", among)+`)
 			select array_agg(id order by id), array_agg(listed.xmin order by id), coalesce(bool_or(listed.xmin <> present.xmin), false)
@@ -153,7 +156,8 @@ func keepPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows) (ke
 			return nil, false, fault.Wrap(err, "read the pending rows of %s", t)
 		}
 		if len(rows.ids) > 0 {
-			kept, written = append(kept, rows), written || differs
+			kept = append(kept, rows)
+			written = written || differs
 		}
 	}
 	return kept, written, nil
@@ -174,7 +178,8 @@ func keepPassed(ctx context.Context, conn *pgx.Conn, pending []pendingRows) ([]p
 
 // awaitMark writes a mark, and returns the checkpoint once that is past it, or says that a backfill comes first.
 func awaitMark(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (cp record.Checkpoint, err error) {
-	relay, deadline := WatchRelay(conn, tables), time.Now().Add(patience)
+	relay := WatchRelay(conn, tables)
+	deadline := time.Now().Add(patience)
 	mark, err := relay.Mark(ctx)
 	if err != nil {
 		return cp, err
@@ -217,7 +222,8 @@ func dropAwaitingBackfill(ctx context.Context, conn *pgx.Conn, tables outbox.Tab
 
 // describePassedRows returns a fault whose command publishes the first of the rows.
 func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (*fault.Error, error) {
-	t, n := rows.table, len(rows.ids)
+	t := rows.table
+	n := len(rows.ids)
 	ids, err := postgres.Value[[]string](ctx, conn, `select array(select pg_catalog.convert_from(unnest($1::bytea[]), pg_catalog.getdatabaseencoding()))`, rows.ids[:min(n, namedRows)])
 	if err != nil {
 		return nil, fault.Wrap(err, "read the ids of pending rows of %s", t)
@@ -226,10 +232,13 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 		ids[i] = quote.Shell(t.Naming.Name(id))
 	}
 	chosen := strings.Join(ids, " --id ")
-	count, them, publish := fmt.Sprintf("%d rows are", n), "them", "to publish them"
+	count := fmt.Sprintf("%d rows are", n)
+	them := "them"
+	publish := "to publish them"
 	switch {
 	case n == 1:
-		count, them = "1 row is", "it"
+		count = "1 row is"
+		them = "it"
 	case n >= maxRows:
 		count = "at least " + count
 	}
@@ -237,7 +246,8 @@ func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (
 		publish = fmt.Sprintf("to publish a range of them, use replay with --from and --to; for the first %d", namedRows)
 	}
 	const future = "to have such rows published in future, "
-	cause, prevention := "only inserts are published, and not rows that an update makes pending", future+"set OUTBOX_FOLLOW=rows"
+	cause := "only inserts are published, and not rows that an update makes pending"
+	prevention := future + "set OUTBOX_FOLLOW=rows"
 	switch {
 	case t.Columns.FollowsRows:
 		cause = "the sweep looks only for the usual value of the marker, which an index finds"

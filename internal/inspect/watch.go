@@ -20,7 +20,8 @@ import (
 
 const (
 	// The pause between two looks grows from the first to the last: a relay that has caught up answers within milliseconds.
-	firstPause, lastPause = 4 * time.Millisecond, 25 * time.Millisecond
+	firstPause = 4 * time.Millisecond
+	lastPause  = 25 * time.Millisecond
 	// markPause is the pause before another mark. A relay that has started since may begin after the first one, and one of an
 	// older release can take a mark for WAL of its own.
 	markPause = time.Second
@@ -44,7 +45,8 @@ func WatchRelay(conn *pgx.Conn, table outbox.Table) *RelayWatch {
 
 // Look reads the checkpoint and the slot.
 func (r *RelayWatch) Look(ctx context.Context) (err error) {
-	before, wasStreaming := r.Progress, r.IsStreaming()
+	before := r.Progress
+	wasStreaming := r.IsStreaming()
 	err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
 		r.Progress, err = checkpoint.NewStore(r.conn, r.table).Progress(ctx)
 		return err
@@ -93,7 +95,8 @@ func (r *RelayWatch) Mark(ctx context.Context) (pglogrepl.LSN, error) {
 
 // Await looks at the relay until isDone says so, or fails. It repeats the mark while a relay runs.
 func (r *RelayWatch) Await(ctx context.Context, isDone func() (bool, error)) error {
-	for pause, marked := firstPause, time.Now(); ; pause = min(pause+pause/4, lastPause) {
+	marked := time.Now()
+	for pause := firstPause; ; pause = min(pause+pause/4, lastPause) {
 		if err := r.Look(ctx); err != nil {
 			return err
 		}

@@ -12,7 +12,8 @@ type Assignment struct{ Column, Value string }
 // Assignments returns the writes that make the marker show a state. There are none if it can't, or needn't.
 func (t Table) Assignments(state string) (set []Assignment) {
 	values := []string{state}
-	if lists := t.Columns.Statuses; t.Columns.AsIs {
+	lists := t.Columns.Statuses
+	if t.Columns.AsIs {
 		values = map[string][]string{"pending": lists.Pending, "published": lists.Published, "failed": lists.Failed}[state]
 		if t.ReadOnly || state == "pending" && lists.Failed == nil {
 			return nil
@@ -116,7 +117,9 @@ func (t Table) Fail(name, where, reasons, versions string) string {
 	}
 	var column, value, update string
 	if t.Columns.FollowsRows {
-		column, value, update = ", version", ", "+versions+" ->> id", ", version = excluded.version"
+		column = ", version"
+		value = ", " + versions + " ->> id"
+		update = ", version = excluded.version"
 	}
 	return name + " as (" + t.mark("failed", where) + "), " + name + "_noted as (insert into " + t.Failures + ` as f (outbox, id, status, failed_at, failed_attempts, failed_reasons` + column + `)
 		select distinct on (id) ` + t.regclass() + ", id, 'failed', now(), 1, array[" + reasons + " ->> id]" + value + " from " + name + ` where done

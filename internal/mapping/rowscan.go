@@ -68,7 +68,8 @@ func (s *RowScanner) Columns(present map[string]bool, attempts string) string {
 // Select returns the query for a FROM list whose item r has these columns. Postgres sends only the small values of an event that
 // is too large. OFFSET 0 has it compute the size once.
 func (s *RowScanner) Select(from string) string {
-	results, size := "r.status, r.retried_attempts, r.written_by", []string{"0::bigint"}
+	results := "r.status, r.retried_attempts, r.written_by"
+	size := []string{"0::bigint"}
 	for i, field := range s.binding.Fields {
 		value := fmt.Sprintf("r.value%d", i)
 		results += fmt.Sprintf(", case when r.event_size <= %d or octet_length(%s) <= %d then %[2]s end as %[4]s",
@@ -88,7 +89,8 @@ func (s *RowScanner) Scan(r pgx.CollectableRow) (*Row, error) {
 		return row, err
 	}
 	s.binding.Finish()
-	s.event.Status, row.Attempts = s.state, s.attempts
+	s.event.Status = s.state
+	row.Attempts = s.attempts
 	s.event.CopyTo(&row.Event, nil)
 	if s.size > s.maxBytes {
 		row.Unprintable = event.TooLarge(s.size, s.maxBytes)
@@ -96,7 +98,8 @@ func (s *RowScanner) Scan(r pgx.CollectableRow) (*Row, error) {
 	if !s.table.ChecksVersions() {
 		return row, nil
 	}
-	if row.Event.RowVersion.Xmin = s.xmin.Uint32; row.Unprintable == "" {
+	row.Event.RowVersion.Xmin = s.xmin.Uint32
+	if row.Unprintable == "" {
 		row.Event.RowVersion.Digest = s.binding.Digest()
 	}
 	return row, nil
@@ -117,7 +120,8 @@ func (s *RowScanner) ScanFirst(rows pgx.Rows, ids []string, bytes int, take func
 		if at < 0 {
 			return 0, 0, fmt.Errorf("row %s is out of order, or several rows have this id (OUTBOX_COLUMN_ID)", quote.Cut(string(row.Event.ID)))
 		}
-		n, size = n+at+1, size+row.Event.Size()
+		n += at + 1
+		size += row.Event.Size()
 		take(ids[n-1], row)
 	}
 	if size < bytes {

@@ -16,7 +16,8 @@ func (t Table) Marker() string {
 	case !t.Columns.AsIs:
 		return "e.status"
 	case t.Has("status"):
-		value, lists := "pg_catalog.rtrim("+t.column("status")+"::text)", t.Columns.Statuses
+		value := "pg_catalog.rtrim(" + t.column("status") + "::text)"
+		lists := t.Columns.Statuses
 		// The quotes keep an unknown status apart from the names of the states.
 		return "case " + value + mapValues(lists.Pending, "pending") + mapValues(lists.Published, "published") + mapValues(lists.Failed, "failed") +
 			mapValues(lists.Ignored, "ignored") + " else coalesce('''' || " + value + " || '''', 'pending') end"

@@ -19,7 +19,8 @@ func ApplyOutputSettings(ctx context.Context, conn *pgx.Conn) error {
 	}
 	var names, values []string
 	for name, value := range OutputSettings() {
-		names, values = append(names, name), append(values, value)
+		names = append(names, name)
+		values = append(values, value)
 	}
 	_, err := conn.Exec(ctx, `select pg_catalog.set_config(name, value, true) from unnest($1::text[], $2::text[]) as s(name, value)`, names, values)
 	return err

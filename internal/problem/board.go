@@ -168,7 +168,8 @@ func (b *Board) Cause(k *Kind) *repeat.Cause { return b.causes[k] }
 // Replace makes the problems that a survey has found the only ones of their kind. It logs them if the kind had none.
 func (b *Board) Replace(k *Kind, found []Problem) {
 	b.mu.Lock()
-	before, since := b.present(k), time.Now()
+	before := b.present(k)
+	since := time.Now()
 	if len(before) > 0 {
 		since = before[0].Since
 	}
@@ -201,7 +202,8 @@ func (b *Board) Has(k *Kind) bool {
 func (b *Board) List() []Problem {
 	problems := b.ListWithValues()
 	for i, p := range problems {
-		problems[i].What, problems[i].Remedy = quote.HideValues(p.What), quote.HideValues(p.Remedy)
+		problems[i].What = quote.HideValues(p.What)
+		problems[i].Remedy = quote.HideValues(p.Remedy)
 	}
 	return problems
 }

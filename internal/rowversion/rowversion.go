@@ -70,7 +70,10 @@ type Hasher struct {
 	sum  [sha256.Size]byte
 }
 
-var endOfValue, null = []byte{0}, []byte{1}
+var (
+	endOfValue = []byte{0}
+	null       = []byte{1}
+)
 
 // Add adds the next value. nil is NULL.
 func (h *Hasher) Add(value []byte) {

@@ -54,7 +54,8 @@ func SortConsumers(consumers []Consumer) {
 
 // listConsumers also lists ephemeral consumers.
 func (s *Stream) listConsumers(ctx context.Context) (all []Consumer, complete bool, err error) {
-	offset, byName := 0, map[string]bool{}
+	offset := 0
+	byName := map[string]bool{}
 	for range maxConsumerPages {
 		var page struct {
 			Total, Limit int
@@ -79,7 +80,8 @@ func (s *Stream) listConsumers(ctx context.Context) (all []Consumer, complete bo
 			}
 			byName[info.Name] = true
 		}
-		if offset += page.Limit; offset >= page.Total {
+		offset += page.Limit
+		if offset >= page.Total {
 			complete = len(byName) >= page.Total
 			break
 		}
@@ -179,27 +181,36 @@ type Delivery struct {
 func (c Consumer) DeliveryOf(m *Message, subjects map[string]uint64) Delivery {
 	d := Delivery{Consumer: c.Name}
 	if c.Missing {
-		d.State, d.Text = "unknown", "unknown: NATS lists the consumer as missing"
+		d.State = "unknown"
+		d.Text = "unknown: NATS lists the consumer as missing"
 		return d
 	}
 	switch delivered := c.info.Delivered.Stream; {
 	case m.Sequence > delivered:
-		d.State, d.Behind = "waiting", min(m.Sequence-delivered, max(c.Pending, 1))-1+uint64(c.Unacknowledged)
+		d.State = "waiting"
+		d.Behind = min(m.Sequence-delivered, max(c.Pending, 1)) - 1 + uint64(c.Unacknowledged)
 		d.Text = fmt.Sprintf("waiting behind at most %d messages", d.Behind)
 	case c.mayStartAfter(m):
-		d.State, d.Text = "passed", "passed: the consumer may have started after this message"
+		d.State = "passed"
+		d.Text = "passed: the consumer may have started after this message"
 	case c.hasSkippedMessages(subjects):
-		d.State, d.Text = "passed", "passed: the consumer has skipped messages that its filter matches now, and this may be one"
+		d.State = "passed"
+		d.Text = "passed: the consumer has skipped messages that its filter matches now, and this may be one"
 	case c.info.Config.AckPolicy == jetstream.AckNonePolicy:
-		d.State, d.Text = "delivered", "delivered; the consumer sends no acks"
+		d.State = "delivered"
+		d.Text = "delivered; the consumer sends no acks"
 	case m.Sequence > c.AckFloor && c.Unacknowledged > 0:
-		d.State, d.Text = "delivered", "delivered; this or an earlier message waits for its ack"
+		d.State = "delivered"
+		d.Text = "delivered; this or an earlier message waits for its ack"
 	case c.info.Config.MaxDeliver > 0:
-		d.State, d.Text = "acknowledged", "acknowledged, or given up after max_deliver attempts"
+		d.State = "acknowledged"
+		d.Text = "acknowledged, or given up after max_deliver attempts"
 	case !slices.Equal(c.filters(), []string{AnySubject}) && c.info.Delivered.Consumer != c.countPassed(subjects):
-		d.State, d.Text = "acknowledged", "acknowledged, or skipped by an earlier filter"
+		d.State = "acknowledged"
+		d.Text = "acknowledged, or skipped by an earlier filter"
 	default:
-		d.State, d.Text = "acknowledged", "acknowledged"
+		d.State = "acknowledged"
+		d.Text = "acknowledged"
 	}
 	return d
 }

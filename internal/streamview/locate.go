@@ -58,7 +58,8 @@ func (s *Stream) Locate(ctx context.Context, info jetstream.StreamInfo, deadline
 	err := near.Wait()
 	found := make([]*Message, len(clues))
 	for i := range slices.Backward(searches) {
-		if q := &searches[i]; err == nil {
+		q := &searches[i]
+		if err == nil {
 			err = q.try(ctx, q.searchFar)
 			found[i] = q.found
 		}
@@ -72,7 +73,8 @@ func (q *search) try(ctx context.Context, part func(context.Context) error) erro
 		return nil
 	}
 	err := part(ctx)
-	if q.isOver = errors.Is(err, errSearchOver); q.isOver {
+	q.isOver = errors.Is(err, errSearchOver)
+	if q.isOver {
 		return nil
 	}
 	return err
@@ -181,12 +183,15 @@ func (q *search) guessByOrder(ctx context.Context) (uint64, error) {
 // followSubject inspects the first messages of the subject since the row was created, and returns where they begin.
 func (q *search) followSubject(ctx context.Context) (uint64, error) {
 	place, err := q.stream.SequenceAt(ctx, q.info.State, q.clues.Created)
-	for step, next := 0, place; err == nil && q.clues.Subject != "" && step < subjectSteps; step++ {
+	next := place
+	for step := 0; err == nil && q.clues.Subject != "" && step < subjectSteps; step++ {
 		var m *Message
-		if m, err = q.stream.Next(ctx, next, q.clues.Subject); m == nil {
+		m, err = q.stream.Next(ctx, next, q.clues.Subject)
+		if m == nil {
 			break
 		}
-		next, err = m.Sequence+1, q.inspect(m)
+		next = m.Sequence + 1
+		err = q.inspect(m)
 	}
 	return place, err
 }

@@ -14,10 +14,12 @@ const recentMessages = 200
 // VisitRecent visits the stream's last messages, newest first, and in turns the last message of each subject, since busy
 // publishers hide the others. It creates no consumer, visits no message twice, and ends when visit returns false.
 func (s *Stream) VisitRecent(ctx context.Context, info jetstream.StreamInfo, visit func(*Message) bool) error {
-	subjects, seen := slices.Sorted(maps.Keys(s.CountBySubject(ctx, info))), map[uint64]bool{}
+	subjects := slices.Sorted(maps.Keys(s.CountBySubject(ctx, info)))
+	seen := map[uint64]bool{}
 	var requests []map[string]any
 	for i := range min(recentMessages, info.State.Msgs) {
-		if requests = append(requests, map[string]any{"seq": info.State.LastSeq - i}); i < uint64(len(subjects)) {
+		requests = append(requests, map[string]any{"seq": info.State.LastSeq - i})
+		if i < uint64(len(subjects)) {
 			requests = append(requests, map[string]any{"last_by_subj": subjects[i]})
 		}
 	}

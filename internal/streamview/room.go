@@ -10,11 +10,13 @@ import (
 // CountEvicted estimates how many unread messages the stream discards if it gets n more of its average size, and names the limit. A
 // message is unread unless there are durable consumers, and all are known to be done with it.
 func (s *Stream) CountEvicted(ctx context.Context, info jetstream.StreamInfo, n uint64) (unread uint64, limit string) {
-	config, state := info.Config, info.State
+	config := info.Config
+	state := info.State
 	var evicted uint64
 	exceed := func(name string, messages uint64, most int64) {
 		if over := messages + n - min(messages+n, uint64(most)); most > 0 && over > evicted {
-			evicted, limit = over, name
+			evicted = over
+			limit = name
 		}
 	}
 	if config.Discard == jetstream.DiscardOld {
@@ -33,16 +35,20 @@ func (s *Stream) CountEvicted(ctx context.Context, info jetstream.StreamInfo, n 
 // subject. Unlike the other limits, that one removes the oldest messages of a subject, which can be the newest of the stream.
 func (s *Stream) CountEvictedBySubject(ctx context.Context, info jetstream.StreamInfo, added map[string]uint64) (evicted uint64) {
 	consumers, complete, _ := s.Consumers(ctx)
-	limit, stored, lookups := uint64(info.Config.MaxMsgsPerSubject), s.CountBySubject(ctx, info), 0
+	limit := uint64(info.Config.MaxMsgsPerSubject)
+	stored := s.CountBySubject(ctx, info)
+	lookups := 0
 	for subject, n := range added {
-		unread, floor := limit, uint64(0)
+		unread := limit
+		floor := uint64(0)
 		if stored != nil {
 			unread = stored[subject]
 		}
 		if complete && slices.ContainsFunc(consumers, func(c Consumer) bool { return c.Accepts(subject) }) {
 			floor = findFloor(slices.DeleteFunc(slices.Clone(consumers), func(c Consumer) bool { return !c.Accepts(subject) }), info.State)
 		}
-		if unread = min(unread, info.State.LastSeq-floor); unread > 0 && unread+n > limit && lookups < maxListed {
+		unread = min(unread, info.State.LastSeq-floor)
+		if unread > 0 && unread+n > limit && lookups < maxListed {
 			lookups++
 			if m, err := s.Next(ctx, floor+1, subject); m == nil && err == nil {
 				unread = 0

@@ -84,7 +84,8 @@ func (c *cursor) readFromLeader(ctx context.Context, end uint64) error {
 // readByConsumer advances for as long as a consumer delivers. A consumer that fails is no error.
 func (c *cursor) readByConsumer(ctx context.Context) error {
 	s := c.stream
-	inbox, consumer := s.conn.NewInbox(), s.Name+"."+consumerName
+	inbox := s.conn.NewInbox()
+	consumer := s.Name + "." + consumerName
 	// The description is unique, so the server refuses to share the consumer of another command.
 	config := jetstream.ConsumerConfig{Name: consumerName, Description: inbox, DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: c.next,
 		AckPolicy: jetstream.AckNonePolicy, InactiveThreshold: 15 * time.Second, MemoryStorage: true, Replicas: 1}

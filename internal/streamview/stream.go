@@ -54,7 +54,10 @@ func New(conn *nats.Conn, api, name string, call CallFunc, send SendFunc) *Strea
 }
 
 // Bounds of the requests for messages that are open at once. NATS cuts off a client for which 64 MiB wait.
-const maxGets, getBytes = 16, 16 << 20
+const (
+	maxGets  = 16
+	getBytes = 16 << 20
+)
 
 // Keeping returns a reader that keeps only so many bytes of each payload, and a few more to end a character.
 func (s *Stream) Keeping(bytes int) *Stream {
@@ -139,7 +142,8 @@ func (s *Stream) callJSON(ctx context.Context, request string, body, answer any)
 
 // Bisect returns the sequence after the last message for which isBefore is true, if all such messages come first.
 func (s *Stream) Bisect(ctx context.Context, state jetstream.StreamState, isBefore func(*Message) bool) (uint64, error) {
-	low, high := max(state.FirstSeq, 1), state.LastSeq+1
+	low := max(state.FirstSeq, 1)
+	high := state.LastSeq + 1
 	for low < high {
 		middle := low + (high-low)/2
 		switch m, err := s.Next(ctx, middle, AnySubject); {

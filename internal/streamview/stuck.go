@@ -65,7 +65,8 @@ func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings)
 		return nil, nil
 	}
 	isOld := func(t time.Time) bool { return c.info.TimeStamp.Sub(t) >= StuckAfter }
-	since, mayLoop := c.lastProgress(), c.Redelivered > 0 && c.Unacknowledged > 0
+	since := c.lastProgress()
+	mayLoop := c.Redelivered > 0 && c.Unacknowledged > 0
 	if !isOld(c.info.Created) || !isOld(since) && !mayLoop {
 		return nil, nil
 	}
@@ -113,7 +114,8 @@ func (s *Stream) findOldest(ctx context.Context, info jetstream.StreamInfo, c Co
 	}
 	for _, filter := range c.filters() {
 		m, unread := s.Next(ctx, max(start, c.AckFloor+1), filter)
-		if err = cmp.Or(err, unread); m != nil && (oldest == nil || m.Sequence < oldest.Sequence) {
+		err = cmp.Or(err, unread)
+		if m != nil && (oldest == nil || m.Sequence < oldest.Sequence) {
 			oldest = m
 		}
 	}
@@ -121,7 +123,10 @@ func (s *Stream) findOldest(ctx context.Context, info jetstream.StreamInfo, c Co
 }
 
 // Bounds of the work for one consumer with a filter, whose messages are read one by one.
-const maxCountedMessages, maxCountingTime = 1000, 2 * time.Second
+const (
+	maxCountedMessages = 1000
+	maxCountingTime    = 2 * time.Second
+)
 
 // loops reports whether the consumer is known to get messages again and again. JetStream counts deliveries, so those since the ack floor that
 // exceed its messages since then are redeliveries. Which messages were its own shows only while the stream has them all.

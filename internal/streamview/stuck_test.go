@@ -39,7 +39,8 @@ func (w *watched) call(ctx context.Context, request, body string, answer any) er
 		return err
 	}
 	var refusal struct{ Error *jetstream.APIError }
-	if err := errors.Join(json.Unmarshal(reply.Data, &refusal), json.Unmarshal(reply.Data, answer)); refusal.Error == nil {
+	err = errors.Join(json.Unmarshal(reply.Data, &refusal), json.Unmarshal(reply.Data, answer))
+	if refusal.Error == nil {
 		return err
 	}
 	return refusal.Error
@@ -86,7 +87,8 @@ func (w *watched) publish(n int) {
 func (w *watched) answer(n int, answer string) {
 	for range n {
 		m, err := w.consumer.Next()
-		if w.must(err); answer != "" {
+		w.must(err)
+		if answer != "" {
 			_, err = w.js.Conn().Request(m.Reply(), []byte(answer), time.Minute)
 			w.must(err)
 		}
@@ -99,12 +101,14 @@ func (w *watched) requireStuckAt(want uint64, later time.Duration) {
 	consumer := w.awaitConsumer()
 	info := consumer.info
 	sightings := Sightings{w.seen, map[string]time.Time{}}
-	if info.TimeStamp = info.TimeStamp.Add(later); info.AckFloor.Last != nil {
+	info.TimeStamp = info.TimeStamp.Add(later)
+	if info.AckFloor.Last != nil {
 		info.AckFloor.Last = &info.TimeStamp
 	}
 	stuck, err := w.view.FindStuck(w.Context(), consumer, sightings)
 	w.must(err)
-	if w.seen = sightings.Present; (stuck == nil) != (want == 0) || stuck != nil && stuck.Sequence != want {
+	w.seen = sightings.Present
+	if (stuck == nil) != (want == 0) || stuck != nil && stuck.Sequence != want {
 		w.Errorf("after %s: %+v, want message %d; the consumer: %+v", later, stuck, want, *info)
 	}
 }
@@ -123,7 +127,10 @@ func TestFindStuck(t *testing.T) {
 			begin := func(retention jetstream.RetentionPolicy, config jetstream.ConsumerConfig) {
 				stream := w.replaceStream(retention)
 				w.publish(10)
-				config.Durable, config.FilterSubject, config.AckWait, w.seen = "c", "orders", 5*time.Minute, nil
+				config.Durable = "c"
+				config.FilterSubject = "orders"
+				config.AckWait = 5 * time.Minute
+				w.seen = nil
 				w.consumer, err = stream.CreateConsumer(t.Context(), config)
 				w.must(err)
 			}

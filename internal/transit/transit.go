@@ -25,7 +25,8 @@ func (h *History) Epoch() int64 { return h.epoch }
 // such a relay either: its first copy can land after the stream was read, and it then sends many more.
 func (h *History) Claim(epoch int64, timeline int32) (followsOther bool) {
 	followsOther = epoch != h.epoch+1 || timeline != h.timeline
-	h.epoch, h.timeline = epoch, timeline
+	h.epoch = epoch
+	h.timeline = timeline
 	return followsOther
 }
 

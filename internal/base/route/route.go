@@ -39,16 +39,19 @@ func matches(pattern, subject string) bool {
 		case !patternContinues:
 			return true
 		}
-		pattern, subject = patternRest, subjectRest
+		pattern = patternRest
+		subject = subjectRest
 	}
 	return true
 }
 
 // Overlaps reports whether some subject matches both patterns.
 func Overlaps(a, b string) bool {
-	first, second := strings.Split(a, "."), strings.Split(b, ".")
+	first := strings.Split(a, ".")
+	second := strings.Split(b, ".")
 	for i := range min(len(first), len(second)) {
-		switch x, y := first[i], second[i]; {
+		x := first[i]
+		switch y := second[i]; {
 		case x == ">" || y == ">":
 			return true
 		case x != y && x != "*" && y != "*":

@@ -8,7 +8,10 @@ import (
 
 func TestCheckOfInterest(t *testing.T) {
 	renames := Transform{Source: "shop.>", Destination: "kept.>"}
-	const noConsumer, unknown = "no consumer for the subject", "no consumer's filter is known to match"
+	const (
+		noConsumer = "no consumer for the subject"
+		unknown    = "no consumer's filter is known to match"
+	)
 	for name, c := range map[string]struct {
 		stream  Stream
 		subject string

@@ -26,7 +26,8 @@ func (t Transform) Apply(subject string) string {
 		return subject
 	}
 	pattern := strings.Split(source, ".")
-	tokens, wildcards := strings.SplitN(subject, ".", len(pattern)), map[string]string{}
+	tokens := strings.SplitN(subject, ".", len(pattern))
+	wildcards := map[string]string{}
 	for i, token := range pattern {
 		if token == "*" {
 			wildcards[strconv.Itoa(len(wildcards)+1)] = tokens[i]

@@ -29,7 +29,8 @@ func (s *survey) ask(q Question, check func(answer string) error) string {
 		case answer == "", answer == q.Safe:
 		case q.Choices != nil:
 			answer = strings.ToLower(answer)
-			if answer = cmp.Or(shortAnswers[answer], answer); !slices.Contains(q.Choices, answer) {
+			answer = cmp.Or(shortAnswers[answer], answer)
+			if !slices.Contains(q.Choices, answer) {
 				err = fmt.Errorf("answer %s", strings.Join(q.Choices, " or "))
 			}
 		case check != nil:

@@ -14,13 +14,16 @@ func (s *survey) describeBacklog(ctx context.Context) error {
 	if len(s.proposal.Open) > 0 || s.table.HidesRows {
 		return nil
 	}
-	m, signs := s.mapping(), s.signsOfGivingUp()
+	m := s.mapping()
+	signs := s.signsOfGivingUp()
 	var rows int64
 	var oldest, newest *float64 // ages in seconds
-	counts, columns := make([]int64, len(signs)), ""
+	counts := make([]int64, len(signs))
+	columns := ""
 	targets := []any{&rows, &oldest, &newest}
 	for i, sign := range signs {
-		columns, targets = columns+", count(*) filter (where "+sign.condition+")", append(targets, &counts[i])
+		columns += ", count(*) filter (where " + sign.condition + ")"
+		targets = append(targets, &counts[i])
 	}
 	err := s.conn.QueryRow(ctx, fmt.Sprintf(`select count(*), max(age), min(age)%s from %s e,
 		lateral (select case when %[3]s >= '1971-01-01' and %[3]s < '9999-01-01' then extract(epoch from now() - %[3]s)::float8 end as age) as created where %s = 'pending' and %s`,

@@ -120,7 +120,8 @@ const (
 func (t *table) readSamples(ctx context.Context, conn *pgx.Conn) error {
 	var list []string
 	for _, c := range t.Columns {
-		c.samples, c.nulls = nil, 0
+		c.samples = nil
+		c.nulls = 0
 		list = append(list, fmt.Sprintf("left(%s::text, %d)", c.SQL, sampleCharacters))
 	}
 	var values []*string

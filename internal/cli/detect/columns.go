@@ -95,7 +95,8 @@ func (c *column) isBookkeeping() bool {
 func (s *survey) choosePayload(context.Context) error {
 	const listVariable = "OUTBOX_PAYLOAD_COLUMNS"
 	candidates := payloadCandidates(s.unused())
-	g, envelope := onlyOne(candidates, "is the payload", "its name or content"), s.learnEnvelope(candidates)
+	g := onlyOne(candidates, "is the payload", "its name or content")
+	envelope := s.learnEnvelope(candidates)
 	if bodies := s.learnPayload(); len(bodies) > 0 {
 		g = guess{value: bodies[0].SQL, reason: "it is the body of the poller's messages"}
 	} else if len(envelope) > 0 {
@@ -140,7 +141,8 @@ func payloadCandidates(columns []*column) []*column {
 	documents := filter(columns, func(c *column) bool {
 		return (c.holdsJSON() || c.is(kindBytes)) && !c.isBookkeeping() && !headerNames.has(c.Name) && !aggregateIDNames.has(c.Name) && !traceNames.has(c.Name)
 	})
-	if found = payloadNames.best(documents, kindJSON, kindText, kindBytes); len(found) > 0 {
+	found = payloadNames.best(documents, kindJSON, kindText, kindBytes)
+	if len(found) > 0 {
 		return found
 	}
 	return prefer(append(documents, payloadNames.best(columns, kindText)...), func(c *column) bool { return classOf(c) == nil })

@@ -158,7 +158,8 @@ func (s *survey) isOpen(variables ...string) bool {
 
 // chooseValue decides and sets a variable. An empty value sets nothing.
 func (s *survey) chooseValue(variable string, g guess) string {
-	if g = s.decide(variable, g); g.value != "" {
+	g = s.decide(variable, g)
+	if g.value != "" {
 		s.set(variable, g.value, g.reason)
 	}
 	return g.value
@@ -167,7 +168,8 @@ func (s *survey) chooseValue(variable string, g guess) string {
 // chooseColumn decides and sets a variable that names a column. It returns nil if no column has that role.
 func (s *survey) chooseColumn(variable string, g guess) (*column, error) {
 	g.check = s.checkColumnAnswer
-	switch g = s.decide(variable, g); {
+	g = s.decide(variable, g)
+	switch {
 	case g.value == "":
 		return nil, nil
 	case noneAnswers.has(g.value):

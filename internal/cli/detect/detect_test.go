@@ -251,7 +251,8 @@ func TestProposals(t *testing.T) {
 			}
 			said := slices.Concat(proposal.Warnings, proposal.Backlog, []string{proposal.Handover.What})
 			for _, c := range proposal.Columns {
-				if said = append(said, c.Column+": "+c.Role+": "+c.Reason); c.Role == "" || c.Reason == "" {
+				said = append(said, c.Column+": "+c.Role+": "+c.Reason)
+				if c.Role == "" || c.Reason == "" {
 					t.Errorf("a column has the line %+v", c)
 				}
 			}

@@ -81,7 +81,8 @@ func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) 
 		isTime := !c.is(kindInteger) || !counterNames.has(c.Name) && !versionNames.has(c.Name) && len(filter(c.samples, pgtime.IsSet)) > 0
 		return isTime && c.mayBeDue() && !dueNames.has(c.Name) && !givenUpNames.has(c.Name)
 	})
-	if g = guessDue(byName, append(filter(leftover, func(c *column) bool { return c.lead == level }), others...)); !followsRows {
+	g = guessDue(byName, append(filter(leftover, func(c *column) bool { return c.lead == level }), others...))
+	if !followsRows {
 		g = guess{}
 	}
 	for _, c := range slices.Concat(byName, others) {
@@ -129,9 +130,13 @@ func guessDue(byName, others []*column) guess {
 	asked := askColumn(slices.Concat(byName, others), role)
 	switch {
 	case len(byName) == 1:
-		asked.value, asked.reason, asked.optional = g.value, g.reason, true
+		asked.value = g.value
+		asked.reason = g.reason
+		asked.optional = true
 	case len(byName) == 0 && !slices.ContainsFunc(others, func(c *column) bool { return c.lead == ahead }):
-		asked.value, asked.reason, asked.optional = None, "no pending row has a time in the future", true
+		asked.value = None
+		asked.reason = "no pending row has a time in the future"
+		asked.optional = true
 	}
 	return asked
 }

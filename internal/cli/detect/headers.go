@@ -17,7 +17,10 @@ import (
 	"outbox-relay/sink"
 )
 
-const headersVariable, unreadableVariable = "OUTBOX_HEADER_COLUMNS", "OUTBOX_ON_UNREADABLE_HEADER"
+const (
+	headersVariable    = "OUTBOX_HEADER_COLUMNS"
+	unreadableVariable = "OUTBOX_ON_UNREADABLE_HEADER"
+)
 
 // class is a kind of column that consumers need next to the payload.
 type class struct {
@@ -25,7 +28,10 @@ type class struct {
 	reason string // why it becomes a header
 }
 
-var traceClass, metadataClass = &class{traceNames, "it links the event to a trace"}, &class{metadataNames, "it holds the event's metadata"}
+var (
+	traceClass    = &class{traceNames, "it links the event to a trace"}
+	metadataClass = &class{metadataNames, "it holds the event's metadata"}
+)
 
 var classes = []*class{traceClass, {tenantNames, "it names the event's tenant"}, {correlationNames, "it relates the event to a request or to other events"},
 	{contentTypeNames, "it names the payload's format"}, {versionNames, "it holds a version, which consumers may need"},
@@ -35,7 +41,10 @@ var classes = []*class{traceClass, {tenantNames, "it names the event's tenant"},
 // Source: https://www.w3.org/TR/trace-context/#traceparent-header
 const traceparent = `[[:xdigit:]]{2}-[[:xdigit:]]{32}-[[:xdigit:]]{16}-[[:xdigit:]]{2}`
 
-var isTraceparent, hasTraceparent = regexp.MustCompile(`^` + traceparent + `$`), regexp.MustCompile(traceparent + `|` + hex.EncodeToString([]byte("traceparent")))
+var (
+	isTraceparent  = regexp.MustCompile(`^` + traceparent + `$`)
+	hasTraceparent = regexp.MustCompile(traceparent + `|` + hex.EncodeToString([]byte("traceparent")))
+)
 
 // classOf returns the class that a column's name or values show; nil if they show none.
 func classOf(c *column) *class {
@@ -267,7 +276,8 @@ func (c *column) checkSamples(columns event.Columns) error {
 		}
 		e := &event.Event{ID: []byte("1"), Headers: []byte(value)}
 		if columns.Extra != nil {
-			e.Headers, e.Extra = nil, [][]byte{e.Headers}
+			e.Extra = [][]byte{e.Headers}
+			e.Headers = nil
 		}
 		if _, err := sink.Preview(sink.MessageConfig{Columns: columns}, e); err != nil {
 			return err

@@ -157,7 +157,8 @@ func (s *survey) learnStates(status *column, tallies []tally) map[string]state {
 	if len(others) != 1 {
 		return states
 	}
-	other, newestSent := others[0].Value, slices.IndexFunc(s.rows, func(r row) bool { return r[status] == sent[0] })
+	other := others[0].Value
+	newestSent := slices.IndexFunc(s.rows, func(r row) bool { return r[status] == sent[0] })
 	switch {
 	case s.table.insertOrder() == "ctid":
 	case slices.Contains(listValues(s.rows[newestSent:], status), other):

@@ -97,7 +97,8 @@ func (s *survey) guessPublishedAt(hasStatus bool) guess {
 		return c.holdsTimes() && c.beginsUnset() && !c.isBookkeeping() && !createdNames.has(c.Name) && (c.is(kindTime) || !c.isFlag())
 	})
 	found := publishedAtNames.best(unset, kindTime, kindInteger)
-	switch unset = filter(unset, func(c *column) bool { return c.is(kindTime) }); {
+	unset = filter(unset, func(c *column) bool { return c.is(kindTime) })
+	switch {
 	case len(found) == 1 && s.mayBeLease(found[0]):
 		if len(found[0].samples) > 0 {
 			return askColumn(found, role)
@@ -112,7 +113,10 @@ func (s *survey) guessPublishedAt(hasStatus bool) guess {
 	return guess{}
 }
 
-var deliveredNames, queueNames = words(`delivered` + when), words(`queue(name)?`)
+var (
+	deliveredNames = words(`delivered` + when)
+	queueNames     = words(`queue(name)?`)
+)
 
 // mayBeLease reports whether the column is a job queue's time of delivery to a worker, which deletes the row when it is done.
 func (s *survey) mayBeLease(c *column) bool {
@@ -163,7 +167,10 @@ const (
 	ignored
 )
 
-var yesValues, noValues = words(`true|1|y|yes`), words(`false|0|n|no`)
+var (
+	yesValues = words(`true|1|y|yes`)
+	noValues  = words(`false|0|n|no`)
+)
 
 // classify returns what a value of the status means, as far as the table shows it.
 func classify(c *column, t tally) state {
@@ -171,7 +178,8 @@ func classify(c *column, t tally) state {
 	meaning := unknown
 	switch yes := yesValues.has(t.Value); {
 	case c.isFlag() && (yes || noValues.has(t.Value)) && !strings.HasPrefix(t.Value, "-"):
-		if meaning = pending; yes == doneFlagNames.has(c.Name) {
+		meaning = pending
+		if yes == doneFlagNames.has(c.Name) {
 			meaning = published
 		}
 	case isDefault, pendingValues.has(t.Value): // a new row isn't done, whatever its status is called
@@ -193,7 +201,8 @@ func classify(c *column, t tally) state {
 
 // chooseStates sorts the values of the status. The relay writes the first value of each list.
 func (s *survey) chooseStates(status *column, tallies []tally) {
-	byState, learned := map[state][]tally{}, s.learnStates(status, tallies)
+	byState := map[state][]tally{}
+	learned := s.learnStates(status, tallies)
 	for _, t := range tallies {
 		meaning := classify(status, t)
 		if meaning == unknown && t.Timed == 0 {

@@ -97,8 +97,10 @@ func (s *survey) readStreams(ctx context.Context, owner sink.StreamConfig) error
 	var reading errgroup.Group
 	view := client.View()
 	for _, name := range slices.Sorted(slices.Values(names)) {
-		st, owner := &stream{maxPayload: int(client.Server().MaxPayload)}, owner
-		s.streams, owner.Name = append(s.streams, st), name
+		st := &stream{maxPayload: int(client.Server().MaxPayload)}
+		owner := owner
+		s.streams = append(s.streams, st)
+		owner.Name = name
 		reading.Go(func() (err error) {
 			if st.Description, err = client.Describe(ctx, owner); err != nil {
 				return err

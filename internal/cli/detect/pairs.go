@@ -63,7 +63,10 @@ func (m *message) listPayloads() []string {
 }
 
 // Weights of the evidence that a message was made of a row. A pair needs strong evidence, or two weak ones.
-const weak, strong = 1, 2
+const (
+	weak   = 1
+	strong = 2
+)
 
 // pairUp gives messages their rows. pairs has the best message of each row, the oldest first, and copies those that are as good.
 func pairUp(messages []*message, rows []row, ids, payloads []*column) (pairs, copies []*message) {

@@ -18,7 +18,10 @@ import (
 type row map[*column]string
 
 // Limits of each statement that reads rows.
-const recentRows, recentBytes = 1000, 16 << 20
+const (
+	recentRows  = 1000
+	recentBytes = 16 << 20
+)
 
 // readRows returns these columns of the rows that a statement selects.
 func (t *table) readRows(ctx context.Context, conn *pgx.Conn, columns []*column, selection string, args ...any) ([]row, error) {
@@ -50,7 +53,8 @@ func (t *table) readRows(ctx context.Context, conn *pgx.Conn, columns []*column,
 // readRecentRows returns the newest rows, newest first. Since a backlog can hide the published ones, it adds those that were
 // published last, and those whose ids the messages have.
 func (t *table) readRecentRows(ctx context.Context, conn *pgx.Conn, messages []*message) (recent []row, err error) {
-	clauses, ids := []string{"order by " + t.insertOrder() + " desc nulls last"}, []string{}
+	clauses := []string{"order by " + t.insertOrder() + " desc nulls last"}
+	ids := []string{}
 	for _, c := range publishedAtNames.best(t.Columns, kindTime, kindInteger, kindBoolean) {
 		clauses = append(clauses, "order by "+c.SQL+" desc nulls last, "+t.insertOrder()+" desc")
 	}
@@ -68,7 +72,8 @@ func (t *table) readRecentRows(ctx context.Context, conn *pgx.Conn, messages []*
 		}
 		for _, r := range rows {
 			if key := r.join(prefer(t.Columns, (*column).mayBeID)); !seen[key] {
-				recent, seen[key] = append(recent, r), true
+				recent = append(recent, r)
+				seen[key] = true
 			}
 		}
 	}

@@ -48,7 +48,8 @@ func (s *survey) chooseStreams(template string, subjects, topics []string) {
 	var sign string
 	obstacle := findOwnObstacle(targets, pattern)
 	if len(targets) > 0 {
-		name, sign = guess{value: targets[0].Config.Name, reason: "it has the rows' subjects"}, s.findOtherPublisher(targets[0], pattern, subjects)
+		name = guess{value: targets[0].Config.Name, reason: "it has the rows' subjects"}
+		sign = s.findOtherPublisher(targets[0], pattern, subjects)
 	}
 	const recorded = "the relay's checkpoint has it"
 	switch used := s.relays; {

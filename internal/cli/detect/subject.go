@@ -13,7 +13,10 @@ import (
 )
 
 // templateColumn matches the names that a subject's template can have, and templateToken a column in a template.
-var templateColumn, templateToken = regexp.MustCompile(`^[\w-]+$`), regexp.MustCompile(`\{([^}>]+)`)
+var (
+	templateColumn = regexp.MustCompile(`^[\w-]+$`)
+	templateToken  = regexp.MustCompile(`\{([^}>]+)`)
+)
 
 const subjectVariable = "OUTBOX_SUBJECT"
 
@@ -34,7 +37,8 @@ func (s *survey) chooseSubject(ctx context.Context) error {
 		coreTopics = nil
 	}
 	isInvented := !isLearned && template == g.value && s.user.Given(subjectVariable) == "" && !strings.HasPrefix(template, "{")
-	columns, rows := s.listTemplateColumns(template), []row{nil}
+	columns := s.listTemplateColumns(template)
+	rows := []row{nil}
 	for _, c := range columns {
 		if s.roles[c] == "" {
 			s.roles[c] = subjectVariable
@@ -87,7 +91,8 @@ func (s *survey) learnSubject() (g guess) {
 	if g.value == "" || s.user.Given(subjectsVariable) != "" && !strings.HasPrefix(g.value, "{") { // that variable needs a subject that is a column
 		return guess{}
 	}
-	if g.value = s.fitLastToken(g.value); strings.HasSuffix(g.value, ">}") {
+	g.value = s.fitLastToken(g.value)
+	if strings.HasSuffix(g.value, ">}") {
 		g.reason += "; " + restExplained
 	}
 	return g

@@ -38,10 +38,13 @@ func (s *survey) chooseTable(ctx context.Context) error {
 		}
 		return nil
 	}
-	if g = s.decide(TableVariable, g); g.value == "" {
+	g = s.decide(TableVariable, g)
+	if g.value == "" {
 		return nil
 	}
-	first, others, several := g.value, "", false
+	first := g.value
+	others := ""
+	several := false
 	if len(findTables(tables, first)) == 0 {
 		first, others, several = strings.Cut(g.value, ",")
 	}
@@ -58,7 +61,8 @@ func (s *survey) chooseTable(ctx context.Context) error {
 	default:
 		s.table = found[0]
 	}
-	if g.value = s.table.SQL; several { // the others have the columns of the first
+	g.value = s.table.SQL
+	if several { // the others have the columns of the first
 		g.value += "," + others
 	}
 	s.set(TableVariable, g.value, g.reason)
@@ -171,7 +175,8 @@ func listTables(tables []*table) string {
 // A checkpoint for that name shows a copy of a database, whose relay must not start as a new one.
 func (s *survey) chooseSlot(ctx context.Context) error {
 	const usual = "outbox_relay"
-	relays, g := provenance.ListRelays(ctx, s.conn), guess{reason: "another database of this cluster has the slot " + usual}
+	relays := provenance.ListRelays(ctx, s.conn)
+	g := guess{reason: "another database of this cluster has the slot " + usual}
 	err := s.conn.QueryRow(ctx, `select coalesce(min(left(regexp_replace(lower(current_database()), '[^a-z0-9]', '_', 'g'), 50) || '_relay'), '')
 		from pg_replication_slots where slot_name = $1 and database <> current_database() and not $2`,
 		usual, slices.ContainsFunc(relays, func(r provenance.Relay) bool { return r.Slot == usual })).Scan(&g.value)

@@ -42,7 +42,8 @@ func (s *survey) renderSubjects(template string, rows ...row) (subjects []string
 	tokens, _, _ := config.ParseSubject(template)
 	message := sink.MessageConfig{Subject: slices.Clone(tokens)}
 	for i, token := range tokens {
-		if message.Columns.Extra = append(message.Columns.Extra, strconv.Itoa(i)); token.Column != "" {
+		message.Columns.Extra = append(message.Columns.Extra, strconv.Itoa(i))
+		if token.Column != "" {
 			message.Subject[i].Column = strconv.Itoa(i)
 		}
 	}
@@ -92,18 +93,23 @@ func (s *survey) alignTokens() string {
 			return strings.Join(append(tokens[:i], "{"+found[0].Name+">}"), ".")
 		}
 		if found := findColumns(i, -1); len(found) > 0 && i > 0 {
-			tokens[i], columns = "{"+found[0].Name+"}", filter(columns, func(c *column) bool { return c != found[0] })
+			tokens[i] = "{" + found[0].Name + "}"
+			columns = filter(columns, func(c *column) bool { return c != found[0] })
 		}
 	}
 	return strings.Join(tokens, ".")
 }
 
-var lastWord, columnToken = regexp.MustCompile(`([A-Z]?[a-z]+|[A-Z]+)(?:Event|[._-]?[vV]\d+)*$`), regexp.MustCompile(`\{.*?\}`)
+var (
+	lastWord    = regexp.MustCompile(`([A-Z]?[a-z]+|[A-Z]+)(?:Event|[._-]?[vV]\d+)*$`)
+	columnToken = regexp.MustCompile(`\{.*?\}`)
+)
 
 // checkLiterals warns of literal tokens that the poller may compute from a column, which few pairs don't show. It returns false
 // if that is likely, as for OrderPlaced and orders.placed, and rows have other values: those would get a wrong subject.
 func (s *survey) checkLiterals(template string) bool {
-	used, literals := s.listTemplateColumns(template), simplifyName(columnToken.ReplaceAllString(template, ""))
+	used := s.listTemplateColumns(template)
+	literals := simplifyName(columnToken.ReplaceAllString(template, ""))
 	hasType := slices.ContainsFunc(s.routingColumns(), func(c *column) bool { return slices.Contains(used, c) && s.roles[c] != aggregateTypeVariable })
 	id := s.pairs[0].Header.Get("Nats-Msg-Id") // one pair with a foreign id and a constant subject has only its payload in common with the row
 	isStray := len(s.pairs) == 1 && len(used) == 0 && id != "" && !strings.Contains(id, s.pairs[0].row[s.columnOf(idVariable)])
@@ -166,7 +172,8 @@ func (s *survey) matchTemplate() (best string) {
 		})
 		switch {
 		case len(known) > len(bestSubjects):
-			best, bestSubjects = template, known
+			best = template
+			bestSubjects = known
 		case len(known) == len(bestSubjects) && best != "" && !strings.HasPrefix(best, "{") && s.findStream(known[0]) != s.findStream(bestSubjects[0]):
 			best = ""
 		}
@@ -186,7 +193,8 @@ func (s *survey) findRivalTemplate() string {
 
 // indexByRouting returns one recent row for each combination of the routing columns.
 func (s *survey) indexByRouting() map[string]row {
-	rows, columns := map[string]row{}, s.routingColumns()
+	rows := map[string]row{}
+	columns := s.routingColumns()
 	for _, r := range s.rows {
 		rows[r.join(columns)] = r
 	}
@@ -211,7 +219,8 @@ func (s *survey) fitLastToken(template string) string {
 	narrow := strings.Replace(template, ">}", "}", 1)
 	_, pattern, _ := config.ParseSubject(template)
 	if s.findStream(pattern) == nil && slices.Equal(s.renderSubjects(narrow, s.rows...), s.renderSubjects(template, s.rows...)) {
-		if _, pattern, _ = config.ParseSubject(narrow); s.findStream(pattern) != nil {
+		_, pattern, _ = config.ParseSubject(narrow)
+		if s.findStream(pattern) != nil {
 			return narrow
 		}
 	}

@@ -46,7 +46,8 @@ func (s *survey) guessZone(ctx context.Context, timestamps []*column) (guess, er
 	var byDefault *column
 	for _, c := range prefer(timestamps, func(c *column) bool { return createdNames.has(c.Name) && c.Default != "" }) {
 		if written := pgtime.ZoneOfDefault(c.Default, name); written != "" && byDefault == nil {
-			name, byDefault = written, c
+			name = written
+			byDefault = c
 		}
 	}
 	due := dueNames.best(timestamps, kindTime, kindDate)
@@ -68,7 +69,9 @@ func (s *survey) guessZone(ctx context.Context, timestamps []*column) (guess, er
 	}
 	g := guess{question: fmt.Sprintf("In which time zone does the application write %s: UTC, or another? The database's is %s.", listColumns(timestamps), name)}
 	if _, offset := time.Now().In(cmp.Or(zone, time.UTC)).Zone(); offset >= 0 || len(due) == 0 { // otherwise UTC can send rows too early
-		g.value, g.reason, g.optional = "UTC", "nothing shows that the application writes local times", true
+		g.value = "UTC"
+		g.reason = "nothing shows that the application writes local times"
+		g.optional = true
 		s.warn("%s can have the times of the database's time zone, %s, and are read as UTC unless you set %s", listColumns(timestamps), name, zoneVariable)
 	}
 	return g, nil

@@ -8,7 +8,8 @@ const notSent = "not sent"
 // use records a role of a column, which can have several.
 func (s *survey) use(c *column, role, reason string) {
 	if s.isUsed(c) {
-		role, reason = s.uses[c].Role+", "+role, s.uses[c].Reason
+		role = s.uses[c].Role + ", " + role
+		reason = s.uses[c].Reason
 	}
 	s.uses[c] = Use{Role: role, Reason: reason}
 }

@@ -96,7 +96,8 @@ func (db *database) readSnapshot(ctx context.Context) (snapshot, error) {
 	if err != nil {
 		return now, err
 	}
-	checkpoints, secret := db.table.Kept(postgres.CheckpointsTable), db.table.Kept(secretTable)
+	checkpoints := db.table.Kept(postgres.CheckpointsTable)
+	secret := db.table.Kept(secretTable)
 	err = db.conn.QueryRow(ctx, `select d.oid::text, coalesce(pg_catalog.to_regclass(($1::text[])[1])::oid::text, ''),
 			array(select pg_catalog.to_regclass(unnest(($1::text[])[2:]))::oid)::text,
 			coalesce(p.oid::text, ''), exists (select from pg_catalog.pg_replication_slots where slot_name = $3),

@@ -100,7 +100,8 @@ func (s *supervisor) supervise(ctx context.Context) error {
 		case !s.wasReady && failures+1 == firstAttempts:
 			return err
 		default:
-			if failures++; failures >= firstAttempts {
+			failures++
+			if failures >= firstAttempts {
 				s.Out.printWaiting(err)
 				pause = time.Second
 			}
@@ -122,10 +123,12 @@ func (s *supervisor) runRelay(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cfg, log := s.configureRelay(now), s.Out.newHeldLog()
+	cfg := s.configureRelay(now)
+	log := s.Out.newHeldLog()
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	created, ended := make(chan *relay.Relay, 1), make(chan struct{})
+	created := make(chan *relay.Relay, 1)
+	ended := make(chan struct{})
 	var failure error
 	go func() {
 		defer close(ended)
@@ -183,10 +186,13 @@ func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, 
 	switch change := cmp.Or(now.describeChange(s.last), s.halt); {
 	case change != "", !now.hasSlot, now.checkpoint == "" && s.last.checkpoint == "":
 		report(change, "migrated, and started over with a new slot")
-		now.checkpoint, now.hasSlot, err = "", false, s.db.dropRelay(ctx)
+		now.checkpoint = ""
+		now.hasSlot = false
+		err = s.db.dropRelay(ctx)
 	case now.checkpoint == "":
 		report("the relay's tables were emptied", "restored them; events that were not published by then may be gone")
-		now.checkpoint, err = s.last.checkpoint, s.db.restoreCheckpoint(ctx, s.last.checkpoint, s.stream)
+		now.checkpoint = s.last.checkpoint
+		err = s.db.restoreCheckpoint(ctx, s.last.checkpoint, s.stream)
 	}
 	if err == nil && !found.isTaken {
 		report("stream "+taken.Name+" was deleted", "continued in a new one")
@@ -195,7 +201,9 @@ func (s *supervisor) prepare(ctx context.Context, found streamState) (snapshot, 
 		}
 	}
 	if err == nil {
-		s.last, s.halt, s.isReady = now, "", false
+		s.last = now
+		s.halt = ""
+		s.isReady = false
 	}
 	return now, err
 }
@@ -230,26 +238,31 @@ func (s *supervisor) migrate(ctx context.Context) error {
 
 // configureRelay returns the configuration of the next relay.
 func (s *supervisor) configureRelay(now snapshot) config.Config {
-	cfg, target := s.Config, s.stream.config
+	cfg := s.Config
+	target := s.stream.config
 	r := &cfg.Relay
-	r.Table.Slot, r.OnDone = s.db.table.Slot, s.Out.printEvent
+	r.Table.Slot = s.db.table.Slot
+	r.OnDone = s.Out.printEvent
 	r.Grace = stopGrace
 	r.ConfirmDelay = 0
 	r.Halt = false
 	r.StayUp = false
 	// A port-forward can lead to another server at any moment. A stream that only dev creates, and whose owner is this cluster,
 	// keeps the relay from starting there.
-	target.Stream.Create, target.Development = false, true
+	target.Stream.Create = false
+	target.Development = true
 	r.Sink = func(system replication.System) sink.Config {
 		c := target
-		c.Stream.SystemID, c.Message.Timeline = system.ID, system.Timeline
+		c.Stream.SystemID = system.ID
+		c.Message.Timeline = system.Timeline
 		return c
 	}
 	switch {
 	case now.table == s.published: // with keep, a backfill would publish its rows again
 		r.Backfill = r.Backfill && r.Table.Mode != outbox.Keep
 	case s.wasReady: // the table is new, and so are its rows
-		r.Backfill, r.PublishPending = true, true
+		r.Backfill = true
+		r.PublishPending = true
 	}
 	return cfg
 }
@@ -267,7 +280,8 @@ func (s *supervisor) watch(ctx context.Context, backfills bool, created <-chan *
 			hasEnded = true
 		case <-time.After(lookPause):
 		}
-		held, isStreaming := log.take(), starting != nil && starting.Status().State == relay.Streaming
+		held := log.take()
+		isStreaming := starting != nil && starting.Status().State == relay.Streaming
 		if isReset, err := s.needsReset(ctx); isReset || err != nil {
 			return isReset, err
 		}
@@ -277,7 +291,9 @@ func (s *supervisor) watch(ctx context.Context, backfills bool, created <-chan *
 			}
 			s.published = s.last.table
 			s.Out.printReady(s.db, s.stream.config.Stream, s.Page, !backfills && !s.wasReady)
-			starting, s.wasReady, s.isReady = nil, true, true
+			starting = nil
+			s.wasReady = true
+			s.isReady = true
 		}
 		s.Out.print(held...)
 	}

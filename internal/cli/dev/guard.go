@@ -45,7 +45,8 @@ func (s *supervisor) checkAllowed(ctx context.Context) (streamState, error) {
 			return found, refusedError{err}
 		}
 	}
-	if s.approved = s.db.key(); found.outbox == s.approved {
+	s.approved = s.db.key()
+	if found.outbox == s.approved {
 		s.published = found.table
 	}
 	if columns := s.db.table.Columns; now.table == "" && (columns.AsIs || columns.Names != nil) { // the application creates it

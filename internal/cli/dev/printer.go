@@ -73,7 +73,8 @@ func (p *Printer) Run(ctx context.Context, out io.Writer) error {
 		}
 		p.mu.Lock()
 		lines := p.queue
-		if p.queue = nil; hasEnded {
+		p.queue = nil
+		if hasEnded {
 			lines = append(lines, p.early...)
 		}
 		p.mu.Unlock()
@@ -93,7 +94,8 @@ func (p *Printer) format(l line) string {
 	text := l.Message + l.text
 	switch l.Type {
 	case "event":
-		if text = l.Subject + "  " + string(l.body); !utf8.Valid(l.body) {
+		text = l.Subject + "  " + string(l.body)
+		if !utf8.Valid(l.body) {
 			text = l.Subject + `  \x` + hex.EncodeToString(l.body)
 		}
 	case "parked":
@@ -103,8 +105,10 @@ func (p *Printer) format(l line) string {
 }
 
 func (l line) formatJSON() string {
-	if l.Payload = l.body; !json.Valid(l.body) || !utf8.Valid(l.body) {
-		l.Payload, l.Base64 = nil, base64.StdEncoding.EncodeToString(l.body)
+	l.Payload = l.body
+	if !json.Valid(l.body) || !utf8.Valid(l.body) {
+		l.Payload = nil
+		l.Base64 = base64.StdEncoding.EncodeToString(l.body)
 	}
 	var document strings.Builder
 	encoder := json.NewEncoder(&document)
@@ -121,7 +125,10 @@ func (p *Printer) print(lines ...line) {
 	for _, l := range lines {
 		switch {
 		case l.Type == "ready":
-			p.queue, p.early, p.wasReady, p.waiting = append(append(p.queue, l), p.early...), nil, true, ""
+			p.queue = append(append(p.queue, l), p.early...)
+			p.early = nil
+			p.wasReady = true
+			p.waiting = ""
 		case l.ID != "" && !p.wasReady:
 			p.early = append(p.early, l)
 		default:
@@ -138,7 +145,10 @@ func (p *Printer) print(lines ...line) {
 func (p *Printer) printEvent(d relay.Done) {
 	l := line{Time: d.At, Type: "parked", ID: string(d.Event.ID), Subject: d.Subject, Message: d.Reason}
 	if d.Reason == "" {
-		l.Type, l.Stream, l.Sequence, l.body = "event", d.Stream, d.Sequence, bytes.Clone(d.Event.Payload)
+		l.Type = "event"
+		l.Stream = d.Stream
+		l.Sequence = d.Sequence
+		l.body = bytes.Clone(d.Event.Payload)
 	}
 	p.print(l)
 }
@@ -197,7 +207,8 @@ func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 		l := line{Time: r.Time, Type: "problem", Message: r.Message, Details: map[string]string{}}
 		r.Attrs(func(a slog.Attr) bool {
 			value := quote.Shorten(invocation.AddEnvFilesToAttr(a).Value.Resolve().String())
-			l.Details[a.Key], l.text = value, l.text+"; "+a.Key+": "+value
+			l.Details[a.Key] = value
+			l.text += "; " + a.Key + ": " + value
 			return true
 		})
 		h.add(l)

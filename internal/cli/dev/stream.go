@@ -80,7 +80,8 @@ type streamState struct {
 func (s *stream) choose(ctx context.Context, db *database, isNamed bool) (streamState, error) {
 	configured := s.configure(replication.System{ID: db.system, Database: db.name})
 	configured.Stream.Slot = db.table.Slot
-	if s.config = configured; s.isAny() {
+	s.config = configured
+	if s.isAny() {
 		return s.inspectAny(ctx)
 	}
 	own := config.WithDevStream(configured, db.name)
@@ -141,14 +142,17 @@ func (s *stream) inspect(ctx context.Context, db *database) (found streamState, 
 	case err != nil:
 		return found, err
 	}
-	metadata, last := info.Config.Metadata, info.State.LastSeq
-	system, slot := metadata[streamview.OwnerSystemKey], metadata[streamview.OwnerSlotKey]
+	metadata := info.Config.Metadata
+	last := info.State.LastSeq
+	system := metadata[streamview.OwnerSystemKey]
+	slot := metadata[streamview.OwnerSlotKey]
 	found = streamState{exists: true, holder: metadata[devSlotKey], outbox: metadata[devOutboxKey], table: metadata[devTableKey]}
 	if devname.IsSlot(slot) {
 		if slot == db.table.Slot && system != db.system && s.taken.SystemID == db.system {
 			return found, refusedError{explainOtherDev(info.Config.Name)}
 		}
-		found.holder, found.isTaken = slot, slot == db.table.Slot
+		found.holder = slot
+		found.isTaken = slot == db.table.Slot
 		return found, nil
 	}
 	devLast, _ := strconv.ParseUint(metadata[devLastKey], 10, 64) // 0 if dev has never used it
@@ -158,7 +162,8 @@ func (s *stream) inspect(ctx context.Context, db *database) (found streamState, 
 		return found, err
 	}
 	hasSlot, err := db.hasSlot(ctx, slot)
-	isDropped, isUntouched := system == db.system && !hasSlot, found.holder != "" && found.foreign == 0 && system != db.system
+	isDropped := system == db.system && !hasSlot
+	isUntouched := found.holder != "" && found.foreign == 0 && system != db.system
 	if err != nil || isDropped && (slot == s.runSlot || found.foreign == 0) || isUntouched {
 		return found, err
 	}

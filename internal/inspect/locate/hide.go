@@ -13,10 +13,14 @@ func (r *Result) HideContent(config sink.MessageConfig) {
 	for _, e := range r.Events {
 		if m := e.Message; m != nil {
 			m.Subject = HideSubject(config, m.Subject, strings.Join(m.Headers["ce-subject"], ""))
-			m.Headers, m.Payload = nil, ""
+			m.Headers = nil
+			m.Payload = ""
 		}
 		if e.Row != nil {
-			e.Row.Headers, e.Row.Payload, e.Row.AggregateID, e.Row.Reason = "", "", "", quote.HideValues(e.Row.Reason)
+			e.Row.Headers = ""
+			e.Row.Payload = ""
+			e.Row.AggregateID = ""
+			e.Row.Reason = quote.HideValues(e.Row.Reason)
 		}
 	}
 }
@@ -24,7 +28,8 @@ func (r *Result) HideContent(config sink.MessageConfig) {
 // HideSubject puts a wildcard in place of each value in a subject, except the event's types and its table. Of a subject that is a
 // column, or that an earlier template has made, it keeps the first token, which the stream's subjects have, too. aggregateID may be empty.
 func HideSubject(config sink.MessageConfig, subject, aggregateID string) string {
-	tokens, template := strings.Split(subject, "."), config.Subject
+	tokens := strings.Split(subject, ".")
+	template := config.Subject
 	unknown := tokens[0] + ".>"
 	if len(template) == 0 || template[0].Column != "" || len(tokens) < len(template) || len(tokens) > len(template) && !template[len(template)-1].Rest {
 		return unknown

@@ -7,7 +7,9 @@ import (
 )
 
 func TestHideSubject(t *testing.T) {
-	events, kind, id := sink.Token{Literal: "events"}, sink.Token{Column: "event_type"}, sink.Token{Column: "aggregate_id"}
+	events := sink.Token{Literal: "events"}
+	kind := sink.Token{Column: "event_type"}
+	id := sink.Token{Column: "aggregate_id"}
 	for _, c := range []struct {
 		template      []sink.Token
 		subject, want string

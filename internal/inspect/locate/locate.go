@@ -68,9 +68,11 @@ const (
 
 // formatContent returns text as it is, and other bytes in hex. It cuts long content.
 func formatContent(content []byte) string {
-	shown, ellipsis := content, ""
+	shown := content
+	ellipsis := ""
 	if len(content) > maxShown {
-		shown, ellipsis = content[:maxShown], "…"
+		shown = content[:maxShown]
+		ellipsis = "…"
 	}
 	if !utf8.Valid(content) {
 		return `\x` + hex.EncodeToString(shown) + ellipsis

@@ -56,7 +56,8 @@ func (f Rows) FindByID(ctx context.Context, given string) (*Result, error) {
 			return r, r.noteTimeout(err)
 		}
 		if e != nil {
-			e.clues.Run, r.Events = reading.run, []*Event{e}
+			r.Events = []*Event{e}
+			e.clues.Run = reading.run
 			break
 		}
 	}
@@ -94,7 +95,8 @@ func (f Rows) FindByAggregate(ctx context.Context, aggregateID string) (*Result,
 }
 
 func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) error {
-	m, name := table.Mapping(), table.Columns.Name("aggregate_id")
+	m := table.Mapping()
+	name := table.Columns.Name("aggregate_id")
 	if !table.Layout.Columns[name] {
 		r.Notes = append(r.Notes, fmt.Sprintf("Table %s has no aggregate ids (OUTBOX_COLUMN_AGGREGATE_ID).", table))
 		return nil
@@ -104,7 +106,8 @@ func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) e
 	if err != nil {
 		return fmt.Errorf("read the indexes of %s: %w", table, err)
 	}
-	source, column := m.Name, table.Column("aggregate_id")
+	source := m.Name
+	column := table.Column("aggregate_id")
 	if !indexed {
 		var extent string
 		source, extent, err = selectRecentRows(ctx, f.Conn, table)
@@ -135,7 +138,8 @@ func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
 	if err != nil || found[id] == nil {
 		return nil, err
 	}
-	part, e := f.Table.Parts([]string{id})[0], &found[id].Event
+	part := f.Table.Parts([]string{id})[0]
+	e := &found[id].Event
 	m := part.Table.Mapping()
 	var created, due, marked pgtype.Timestamptz
 	var isDue bool
@@ -156,7 +160,8 @@ func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
 	case row.State == "pending" && !isDue:
 		row.State = "scheduled"
 	case row.State == "failed":
-		row.State, row.Reason = "parked", quote.CutReason(reason)
+		row.State = "parked"
+		row.Reason = quote.CutReason(reason)
 	case row.State == "pending" && f.Table.Mode == outbox.Keep:
 		row.State = "kept"
 	}

@@ -35,7 +35,9 @@ func readDuty(ctx context.Context, c *Check, record *provenance.Record) (*duty, 
 	for _, table := range c.Table.All() {
 		t := &tableDuty{Table: provenance.Table{Began: provenance.Moment{At: record.StartedAt}, LeftOut: !c.Backfill}, followsRows: table.Columns.FollowsRows}
 		if known := record.Find(table); known != nil {
-			t.Table, t.hasFacts, t.remapped = *known, true, known.Remapped
+			t.Table = *known
+			t.hasFacts = true
+			t.remapped = known.Remapped
 			t.noteUnrecordedChanges(table)
 		}
 		var err error
@@ -73,7 +75,8 @@ func (d *duty) tableOf(id string) *tableDuty {
 func (d *duty) sequences() (first, last uint64) {
 	first = 1<<64 - 1
 	for _, t := range d.tables {
-		first, last = min(first, t.Began.Sequence), max(last, t.Since.Sequence)
+		first = min(first, t.Began.Sequence)
+		last = max(last, t.Since.Sequence)
 	}
 	return first, last
 }
@@ -88,7 +91,8 @@ func (d *duty) traces(row entry) provenance.Row {
 
 // explainAbsence returns why the relay may not have had to publish a row. It is empty if the relay had to.
 func (d *duty) explainAbsence(row entry) Doubt {
-	t, traces := d.tableOf(row.id), d.traces(row)
+	t := d.tableOf(row.id)
+	traces := d.traces(row)
 	doubt := d.explainDone(row, t, traces)
 	if row.kind == pendingRow {
 		doubt = d.explainPending(row, t, traces)
@@ -125,7 +129,8 @@ func (d *duty) explainPending(row entry, t *tableDuty, traces provenance.Row) Do
 
 // mayStayPending reports whether a pending row was left out, or is from a time when the relay kept its rows.
 func (d *duty) mayStayPending(row entry) bool {
-	t, traces := d.tableOf(row.id), d.traces(row)
+	t := d.tableOf(row.id)
+	traces := d.traces(row)
 	wasKept := !t.KeptUntil.At.IsZero() && !t.followsRows && t.clock.CompareWrite(traces, t.KeptUntil) != provenance.After && t.clock.Compare(traces, t.KeptUntil) != provenance.After
 	return wasKept || d.explainAbsence(row) != ""
 }

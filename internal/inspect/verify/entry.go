@@ -78,8 +78,10 @@ func decodeEntry(encoded string) entry {
 	b = b[19:]
 	for _, field := range [...]*int64{&e.created, &e.finished, &e.order, &e.attempts} {
 		n, size := binary.Varint(b)
-		*field, b = n, b[size:]
+		*field = n
+		b = b[size:]
 	}
-	e.finished, e.doubt = e.finished+e.created, Doubt(b)
+	e.finished += e.created
+	e.doubt = Doubt(b)
 	return e
 }

@@ -34,15 +34,20 @@ type subjectCount struct {
 }
 
 // Bounds of the memory.
-const maxHoles, maxSubjects = 100_000, 100_000
+const (
+	maxHoles    = 100_000
+	maxSubjects = 100_000
+)
 
 func (g *gaps) addHole(first, last uint64) (counts bool) {
-	switch first = max(first, g.counted+1); {
+	first = max(first, g.counted+1)
+	switch {
 	case first > last:
 		return false
 	case len(g.holes) == maxHoles:
 		end := &g.holes[maxHoles-1]
-		end.last, end.count = last, end.count+last-first+1
+		end.last = last
+		end.count += last - first + 1
 	default:
 		g.holes = append(g.holes, hole{first, last, last - first + 1})
 	}
@@ -67,7 +72,8 @@ func (g *gaps) noteMessage(m *streamview.Message) {
 
 // settle takes the stream's state from after the last read. tookOver is the last message before the relay's first.
 func (g *gaps) settle(info jetstream.StreamInfo, record *provenance.Record, tookOver uint64) {
-	g.info, g.begin = info, max(streamview.FirstSequence(info.Config), tookOver+1)
+	g.info = info
+	g.begin = max(streamview.FirstSequence(info.Config), tookOver+1)
 	g.intactFrom = max(info.State.FirstSeq, g.lastExplainedHole()+1)
 	g.holes = slices.DeleteFunc(g.holes, func(h hole) bool { return h.last < g.intactFrom })
 	if len(g.holes) > 0 && g.holes[0].first < g.intactFrom { // messages have expired during the reading
@@ -144,7 +150,8 @@ func (g *gaps) finding(count int64) Finding {
 	for _, h := range g.holes {
 		f.add(entry{sequence: h.first})
 	}
-	if f.Count = count; count == 0 {
+	f.Count = count
+	if count == 0 {
 		return Finding{}
 	}
 	return f

@@ -69,7 +69,8 @@ func (a *holeAccount) addAbsent(row entry, doubt Doubt) {
 		if s.low.id == "" || s.compare(row, s.low) < 0 || s.compare(row, s.high) > 0 && !a.atEnd {
 			continue
 		}
-		if s.absent++; doubt != "" && s.absent <= a.holes && len(s.doubted) < maxDoubted {
+		s.absent++
+		if doubt != "" && s.absent <= a.holes && len(s.doubted) < maxDoubted {
 			s.doubted = append(s.doubted, doubted{row, doubt})
 		}
 	}

@@ -23,7 +23,8 @@ type horizon struct {
 }
 
 const (
-	always, never = math.MinInt64 / 2, math.MaxInt64 / 2
+	always = math.MinInt64 / 2
+	never  = math.MaxInt64 / 2
 
 	// roundedBy allows for columns that keep whole seconds.
 	roundedBy = time.Second
@@ -41,7 +42,8 @@ func findHorizon(ctx context.Context, stream *streamview.Stream, g *gaps) (*hori
 	}
 	// Every message that was removed is older than this one.
 	first, err := stream.Next(ctx, g.intactFrom, streamview.AnySubject)
-	if h.retained = never; first != nil {
+	h.retained = never
+	if first != nil {
 		h.retained = toMicros(first.Stored.Add(roundedBy))
 	}
 	return h, err
@@ -60,7 +62,8 @@ func (h *horizon) noteMatch(row, m entry) {
 
 // settleLead takes the median, which no single row with a wrong time moves.
 func (h *horizon) settleLead() {
-	if slices.Sort(h.leads); len(h.leads) > 2 {
+	slices.Sort(h.leads)
+	if len(h.leads) > 2 {
 		h.lead = max(0, h.leads[(len(h.leads)-1)/2])
 	}
 }

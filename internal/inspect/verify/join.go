@@ -43,11 +43,13 @@ func (j *joiner) add(e entry) error {
 	}
 	switch g := &j.group; {
 	case e.has(isForeign):
-		g.hasForeignID, g.hasForeignCopy = true, g.hasForeignCopy || g.hasRow && e.payload == g.row.payload
+		g.hasForeignID = true
+		g.hasForeignCopy = g.hasForeignCopy || g.hasRow && e.payload == g.row.payload
 	case e.kind == message:
 		j.addMessage(e)
 	case !g.hasRow:
-		g.row, g.hasRow = e, true
+		g.row = e
+		g.hasRow = true
 		g.row.flags |= isAbsent | isDifferent
 	}
 	return nil
@@ -126,7 +128,8 @@ func (j *joiner) finishGroup() error {
 	}
 	j.report.Rows++
 	if g.hasForeignCopy && g.row.has(isAbsent) { // a poller was first
-		g.row.flags, g.hasOriginal = g.row.flags&^(isAbsent|isDifferent), true
+		g.row.flags &^= isAbsent | isDifferent
+		g.hasOriginal = true
 	}
 	if !g.row.has(isDifferent) {
 		j.report.Matched++

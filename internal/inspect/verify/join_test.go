@@ -22,7 +22,9 @@ func TestSecondMessageOfAnID(t *testing.T) {
 	} {
 		r := Report{NotJudged: map[Doubt]int64{}}
 		j := joiner{report: &r, horizon: &horizon{}, isSelected: func(int64) bool { return true }, suspect: func(e entry) error { return fmt.Errorf("suspects %+v", e) }}
-		test.row.id, test.second.id, test.second.kind = "7", "7", message
+		test.row.id = "7"
+		test.second.id = "7"
+		test.second.kind = message
 		for _, e := range []entry{test.row, first, test.second, {id: "8"}} {
 			if err := j.add(e); err != nil {
 				t.Errorf("%s: %v", name, err)
@@ -47,7 +49,8 @@ func TestSorterSpillsToDisk(t *testing.T) {
 			}
 		}
 		err = s.drain(func(e entry) error {
-			if seen++; e != makeEntry(seen) {
+			seen++
+			if e != makeEntry(seen) {
 				return fmt.Errorf("entry %d is %+v", seen, e)
 			}
 			return nil

@@ -47,7 +47,8 @@ func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 		if row.kind == publishedRow || j.Table.Mode == outbox.Keep && !j.result.CaughtUp {
 			return j.judgeRow(row)
 		}
-		if j.pending = append(j.pending, row); len(j.pending) < recheckedRows {
+		j.pending = append(j.pending, row)
+		if len(j.pending) < recheckedRows {
 			return nil
 		}
 		return j.recheckPending(ctx)
@@ -173,7 +174,9 @@ func (j *judge) addToHoles(row entry, explanation, doubt Doubt) {
 
 // addUp holds the rows without a message against the messages that are gone.
 func (j *judge) addUp() {
-	result, report, gone := j.result, &j.result.Report, j.gaps.countGone()
+	result := j.result
+	report := &j.result.Report
+	gone := j.gaps.countGone()
 	for _, d := range j.holes.findDeleted() {
 		report.NotJudged[d.doubt]--
 		report.Missing.add(d.row)
@@ -183,14 +186,17 @@ func (j *judge) addUp() {
 	isWhole := j.Only == nil && j.From.IsZero() && j.To.IsZero()
 	result.doubts = []Doubt{""}
 	if n := j.uncertain.Count; isWhole && n > 0 && len(result.promoted) == 0 && report.Missing.Count+n == report.Gone-j.replayed[Uncertain] {
-		report.NotJudged[Uncertain], report.Missing.Count, result.doubts = 0, report.Missing.Count+n, append(result.doubts, Uncertain)
+		report.NotJudged[Uncertain] = 0
+		report.Missing.Count += n
+		result.doubts = append(result.doubts, Uncertain)
 		report.Missing.Events = append(report.Missing.Events, j.uncertain.Events[:min(len(j.uncertain.Events), maxExamples-len(report.Missing.Events))]...)
 	}
 	unexplained := report.Gone - report.Missing.Count - j.replayed[Uncertain] - j.replayed[Removed] - j.replayed[WithoutRow]
 	if len(j.gaps.losses) > 0 && !j.gaps.isConsumed() { // their messages had expired before the loss
 		unexplained -= report.NotJudged[Removed]
 	}
-	if unexplained = max(0, unexplained); isWhole && !j.gaps.usesTTL {
+	unexplained = max(0, unexplained)
+	if isWhole && !j.gaps.usesTTL {
 		report.Gaps = j.gaps.finding(unexplained)
 	} else {
 		report.NotJudged[Hole] = unexplained
@@ -200,7 +206,8 @@ func (j *judge) addUp() {
 
 // chooseRepairs decides which rows a repair sends. Unasked, it sends only rows for which as many messages are gone.
 func (j *judge) chooseRepairs() {
-	result, report := j.result, &j.result.Report
+	result := j.result
+	report := &j.result.Report
 	var unjudged []Doubt
 	switch {
 	case !j.From.IsZero():
@@ -208,10 +215,12 @@ func (j *judge) chooseRepairs() {
 	case j.All:
 		unjudged = []Doubt{Uncertain, Removed}
 	case report.Missing.Count > report.Gone:
-		result.Unconfirmed, result.doubts = true, nil
+		result.Unconfirmed = true
+		result.doubts = nil
 		return
 	}
-	result.Repairs, result.doubts = report.Missing.Count, append(result.doubts, unjudged...)
+	result.Repairs = report.Missing.Count
+	result.doubts = append(result.doubts, unjudged...)
 	for _, doubt := range unjudged {
 		result.Repairs += report.NotJudged[doubt]
 	}

@@ -62,7 +62,8 @@ func (r *messageReader) skipTo(sequence uint64) {
 	if r.firstOwn.IsZero() { // others may have deleted their messages before the relay began
 		first = max(first, r.tookOver+1)
 	}
-	if r.next = sequence; r.gaps.addHole(first, sequence-1) {
+	r.next = sequence
+	if r.gaps.addHole(first, sequence-1) {
 		r.lastHole = sequence - 1
 		r.held.flags |= isBesideHole
 	}
@@ -84,7 +85,8 @@ func (r *messageReader) visit(m *streamview.Message) error {
 		e.flags |= isIncomparable
 	}
 	origin := m.Header.Get("Outbox-Origin-Id")
-	if r.sawOrigin = r.sawOrigin || origin == r.origin; r.sawOrigin && origin != "" && origin != r.origin {
+	r.sawOrigin = r.sawOrigin || origin == r.origin
+	if r.sawOrigin && origin != "" && origin != r.origin {
 		e.flags |= hasOtherOrigin
 	}
 	if m.HasVersion() {
@@ -102,7 +104,8 @@ func (r *messageReader) visit(m *streamview.Message) error {
 	if streamview.CompareIDs(e.id, r.held.id) > 0 {
 		r.ascending++
 	}
-	e.order, r.firstOwn = int64(position.Commit), cmp.Or(r.firstOwn, m.Stored)
+	e.order = int64(position.Commit)
+	r.firstOwn = cmp.Or(r.firstOwn, m.Stored)
 	err := r.flush()
 	r.held = e
 	return err
@@ -130,7 +133,8 @@ func (r *messageReader) noteForeign(e entry, stored time.Time) error {
 	default:
 		r.foreign.add(e)
 	}
-	if e.flags = isForeign; e.id == "" {
+	e.flags = isForeign
+	if e.id == "" {
 		return nil
 	}
 	return r.entries.add(e, 0)

@@ -42,7 +42,8 @@ type Example struct {
 }
 
 func (f *Finding) add(e entry) {
-	if f.Count++; len(f.Events) < maxExamples {
+	f.Count++
+	if len(f.Events) < maxExamples {
 		f.Events = append(f.Events, Example{e.id, e.sequence})
 	}
 }

@@ -43,19 +43,23 @@ func (r *rowReader) readTable(ctx context.Context, table outbox.Table) error {
 	if err := retryLocked(ctx, func() error { return r.readAttachments(ctx, table) }); err != nil {
 		return err
 	}
-	page, step := int64(0), int64(16)
+	page := int64(0)
+	step := int64(16)
 	for range 2 { // the second round reads the pages that were added during the first
 		var pages int64
 		err := retryLocked(ctx, func() error {
 			return r.Conn.QueryRow(ctx, `select longest from `+postgres.TableSize("$1::text::pg_catalog.regclass")+` size`, table.String()).Scan(&pages)
 		})
 		for err == nil && page < pages {
-			began, end := time.Now(), min(page+step, pages)
+			began := time.Now()
+			end := min(page+step, pages)
 			err = retryLocked(ctx, func() error { return r.readPages(ctx, table, page, end, `'published', 'pending'`) })
 			if outbox.Unprintable(err) { // the relay will park that row
 				err = retryLocked(ctx, func() error { return r.readPages(ctx, table, page, end, `'published'`) })
 			}
-			if page, step = end, min(2*step, 1024); time.Since(began) > statementAim {
+			page = end
+			step = min(2*step, 1024)
+			if time.Since(began) > statementAim {
 				step = max(step/4, 1)
 			}
 		}
@@ -88,7 +92,8 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		partition, xmin                     uint32
 		attempts, parked, unread, scheduled int64
 	)
-	m, bound := table.Mapping(), binding.New(table.Columns, &row)
+	m := table.Mapping()
+	bound := binding.New(table.Columns, &row)
 	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.tableoid", "e.xmin", m.Attempts(), "s.is_large", r.hasLifetime(m)}
 	targets := []any{&state, &created, &marked, &due, &partition, &xmin, &attempts, &isLarge, &hasTTL}
 	sizes := []string{"0"}
@@ -102,7 +107,8 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		default:
 			continue
 		}
-		columns, targets = append(columns, "case when "+isRead+" then "+m.Value(field)+" end"), append(targets, field.Value)
+		columns = append(columns, "case when "+isRead+" then "+m.Value(field)+" end")
+		targets = append(targets, field.Value)
 	}
 	// CASE keeps the planner from walking an index of the time for each range.
 	rows, _ := r.Conn.Query(ctx, fmt.Sprintf(`select %s from %s e, lateral (select %s::text as state, %[5]s > %[6]d as is_large offset 0) s where e.ctid >= $1::text::tid and e.ctid < $2::text::tid
@@ -126,7 +132,9 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 		e := entry{id: table.Naming.Name(string(row.ID)), payload: hashPayload(row.Payload), created: provenance.Micros(created.Time), finished: provenance.Micros(marked.Time),
 			order: int64(int32(xmin - r.baseXID)), attempts: attempts}
 		if state == "pending" {
-			e.kind, e.finished, r.sawPending = pendingRow, max(e.created, provenance.Micros(due.Time)), true
+			e.kind = pendingRow
+			e.finished = max(e.created, provenance.Micros(due.Time))
+			r.sawPending = true
 		}
 		if isLarge {
 			e.flags |= isIncomparable
@@ -135,12 +143,15 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 			e.flags |= isAttached
 		}
 		if hasTTL {
-			e.flags, r.sawTTL = e.flags|mayExpire, true
+			e.flags |= mayExpire
+			r.sawTTL = true
 		}
 		return r.entries.add(e, 0)
 	})
 	if err == nil {
-		r.parked, r.unread, r.scheduled = r.parked+parked, r.unread+unread, r.scheduled+scheduled
+		r.parked += parked
+		r.unread += unread
+		r.scheduled += scheduled
 	}
 	return err
 }

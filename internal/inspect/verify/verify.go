@@ -111,8 +111,12 @@ func (r *run) readFacts(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	r.result.Facts, r.result.Began, r.rows.baseXID = record, record.Now, m.duty.baseXID
-	m.started, m.namer, m.gaps = record.StartedAt, record.NewNamer(r.Table.All()), &gaps{counted: record.AcceptedSequence()}
+	r.result.Facts = record
+	r.result.Began = record.Now
+	r.rows.baseXID = m.duty.baseXID
+	m.started = record.StartedAt
+	m.namer = record.NewNamer(r.Table.All())
+	m.gaps = &gaps{counted: record.AcceptedSequence()}
 	m.tookOver, m.hadAll = m.duty.sequences()
 	return nil
 }
@@ -121,10 +125,12 @@ func (r *run) findStart(ctx context.Context) (err error) {
 	if r.before, err = r.Stream.Info(ctx); errors.Is(err, jetstream.ErrStreamNotFound) {
 		return fmt.Errorf("nothing to verify: stream %s does not exist: %s", r.Stream.Name, fault.StreamLostRemedy)
 	}
-	if r.messages.next = max(r.before.State.FirstSeq, 1); err == nil && !r.From.IsZero() {
+	r.messages.next = max(r.before.State.FirstSeq, 1)
+	if err == nil && !r.From.IsZero() {
 		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-provenance.MaxSkew)) // the column may be in any time zone
 	}
-	r.result.Began.Sequence, r.rows.allowsTTL = r.before.State.LastSeq, r.before.Config.AllowMsgTTL
+	r.result.Began.Sequence = r.before.State.LastSeq
+	r.rows.allowsTTL = r.before.Config.AllowMsgTTL
 	if r.before.Config.MaxMsgsPerSubject > 0 && r.From.IsZero() {
 		r.messages.gaps.subjects = map[string]*subjectCount{}
 	}
@@ -168,7 +174,8 @@ func (r *run) readRest(ctx context.Context) error {
 }
 
 func (r *run) compare(ctx context.Context) error {
-	gaps, allHoles := r.messages.gaps, r.messages.gaps.countHoles()
+	gaps := r.messages.gaps
+	allHoles := r.messages.gaps.countHoles()
 	gaps.usesTTL = gaps.usesTTL || r.rows.sawTTL
 	gaps.settle(r.after, r.result.Facts, r.messages.tookOver)
 	horizon, err := findHorizon(ctx, r.Stream, gaps)
@@ -176,7 +183,8 @@ func (r *run) compare(ctx context.Context) error {
 		return err
 	}
 	r.reportReading()
-	suspects, holes := startSorter(ctx), r.openHoleAccount(allHoles)
+	suspects := startSorter(ctx)
+	holes := r.openHoleAccount(allHoles)
 	defer suspects.close()
 	join := joiner{report: &r.result.Report, holes: holes, horizon: horizon, isSelected: r.isSelected, marks: r.Table.Mode != outbox.Keep, lastBefore: r.before.State.LastSeq,
 		suspect: func(row entry) error { return suspects.add(row, 0) }}
@@ -229,7 +237,9 @@ func (r *run) reportJudged(messagesInFlight int64) {
 // reportReading starts the report with the readers' counts.
 func (r *run) reportReading() {
 	report := &r.result.Report
-	report.Rows, report.Messages, report.Foreign = r.rows.parked+r.rows.unread+r.rows.scheduled, r.messagesRead.Load(), r.messages.foreign
+	report.Rows = r.rows.parked + r.rows.unread + r.rows.scheduled
+	report.Messages = r.messagesRead.Load()
+	report.Foreign = r.messages.foreign
 	report.NotJudged = map[Doubt]int64{Parked: r.rows.parked, InFlight: r.rows.unread, EarlierMessage: r.messages.earlier, Restart: r.messages.restarts,
 		Scheduled: r.rows.scheduled, BeforeRelay: 0, Uncertain: 0, Accepted: 0, Removed: 0, WithoutRow: 0, Hole: 0}
 	if r.rows.sawPending && !r.result.CaughtUp {

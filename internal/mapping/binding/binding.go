@@ -57,12 +57,14 @@ const keptMemory = 1 << 20
 // the next call.
 func (b *Binding) Finish() {
 	e := b.event
-	b.rawCreatedAt, b.rawDueAt = e.CreatedAt, e.DueAt
+	b.rawCreatedAt = e.CreatedAt
+	b.rawDueAt = e.DueAt
 	convertDueTime := pgtime.ToFirstUTC
 	if b.columns.DueAtSecond {
 		convertDueTime = pgtime.ToUTC
 	}
-	e.CreatedAt, e.DueAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone), convertDueTime(pgtime.ToTimestamp(e.DueAt), b.columns.Zone)
+	e.CreatedAt = pgtime.ToUTC(e.CreatedAt, b.columns.Zone)
+	e.DueAt = convertDueTime(pgtime.ToTimestamp(e.DueAt), b.columns.Zone)
 	if !b.columns.AsIs {
 		return
 	}
@@ -73,11 +75,14 @@ func (b *Binding) Finish() {
 		e.ID = bytes.TrimRight(e.ID, " ")
 	}
 	e.Status = b.readMarker()
-	if b.createdAt, e.CreatedAt = pgtime.AppendUTC(b.createdAt[:0], e.CreatedAt), nil; len(b.createdAt) > 0 {
+	b.createdAt = pgtime.AppendUTC(b.createdAt[:0], e.CreatedAt)
+	e.CreatedAt = nil
+	if len(b.createdAt) > 0 {
 		e.CreatedAt = b.createdAt
 	}
 	if b.members != nil {
-		if e.Payload = appendObject(b.payload[:0], b.members, &b.columns); cap(e.Payload) <= keptMemory {
+		e.Payload = appendObject(b.payload[:0], b.members, &b.columns)
+		if cap(e.Payload) <= keptMemory {
 			b.payload = e.Payload
 		}
 	}
@@ -88,7 +93,10 @@ func (b *Binding) Release() {
 	for _, field := range b.Fields {
 		*field.Value = nil
 	}
-	b.rawCreatedAt, b.rawDueAt, b.payload, b.event.Payload = nil, nil, nil, nil
+	b.rawCreatedAt = nil
+	b.rawDueAt = nil
+	b.payload = nil
+	b.event.Payload = nil
 }
 
 // IsVersioned reports whether a field's value is part of a row's version.
@@ -114,14 +122,20 @@ func (b *Binding) Digest() rowversion.Digest {
 	return b.hasher.Sum()
 }
 
-var pending, published, failed, ignored = []byte("pending"), []byte("published"), []byte("failed"), []byte("ignored")
+var (
+	pending   = []byte("pending")
+	published = []byte("published")
+	failed    = []byte("failed")
+	ignored   = []byte("ignored")
+)
 
 // readMarker applies the rule of mapping.Table.Marker.
 func (b *Binding) readMarker() []byte {
 	if b.columns.Name("status") == "" && b.publishedAt != nil && pgtime.IsSet(string(b.publishedAt)) {
 		return published
 	}
-	value, lists := bytes.TrimRight(b.status, " "), &b.columns.Statuses
+	value := bytes.TrimRight(b.status, " ")
+	lists := &b.columns.Statuses
 	isValue := func(listed string) bool { // Postgres prints a boolean as t or f
 		return listed == string(value) || (listed == "true" || listed == "false") && listed[:1] == string(value)
 	}

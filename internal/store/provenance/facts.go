@@ -111,7 +111,8 @@ func Prefix(t outbox.Table) string {
 
 // Content describes the settings and types on which a row's payload and creation time depend.
 func Content(t outbox.Table) string {
-	c, types := t.Columns, t.Mapping().Types
+	c := t.Columns
+	types := t.Mapping().Types
 	text := pgtime.ZoneName(c.Zone)
 	for _, name := range append([]string{c.Name("created_at"), c.Name("payload")}, c.PayloadColumns...) {
 		text += fmt.Sprintf(" %q %s %q", name, types[name], c.PayloadNames[name])
@@ -136,7 +137,10 @@ func (f *Facts) forgetDatabase() {
 	f.Accepted.XID = 0
 	for i := range f.Tables {
 		t := &f.Tables[i]
-		t.OID, t.Began.XID, t.Since.XID, t.KeptUntil.XID = 0, 0, 0, 0
+		t.OID = 0
+		t.Began.XID = 0
+		t.Since.XID = 0
+		t.KeptUntil.XID = 0
 		t.Names = slices.Clone(t.Names)
 		for j := range t.Names {
 			t.Names[j].Since.XID = 0
@@ -180,18 +184,23 @@ func (f *Facts) noteStart(s Start) {
 
 func (known *Table) noteMember(t outbox.Table, s Start) {
 	if isNew := known.Since.At.IsZero(); isNew || known.Away {
-		known.Since, known.LeftOut = s.Now, s.LeftOut
+		known.Since = s.Now
+		known.LeftOut = s.LeftOut
 	} else if known.OID == 0 {
 		known.Since = s.Now
 	}
-	known.OID, known.Name, known.Backfills = t.Layout.OID, t.String(), !s.LeftOut
+	known.OID = t.Layout.OID
+	known.Name = t.String()
+	known.Backfills = !s.LeftOut
 	if known.Names[len(known.Names)-1].Prefix != Prefix(t) {
 		known.Names = append(known.Names, Name{Prefix(t), s.Now})
 	}
 }
 
 func (known *Table) noteMapping(t outbox.Table, s Start) {
-	id, content, keeps := t.Columns.Name("id"), Content(t), t.Mode == outbox.Keep
+	id := t.Columns.Name("id")
+	content := Content(t)
+	keeps := t.Mode == outbox.Keep
 	if known.IDColumn != "" && known.IDColumn != id {
 		known.Since = s.Now
 	}
@@ -201,7 +210,9 @@ func (known *Table) noteMapping(t outbox.Table, s Start) {
 	if known.Keeps && !keeps {
 		known.KeptUntil = s.Now
 	}
-	known.IDColumn, known.Content, known.Keeps = id, content, keeps
+	known.IDColumn = id
+	known.Content = content
+	known.Keeps = keeps
 }
 
 // Namer gives the ids of messages the prefixes that their tables have now.
@@ -214,7 +225,8 @@ type formerName struct {
 
 // NewNamer returns the namer of these tables. It is empty if no table has had another prefix.
 func (f *Facts) NewNamer(tables []outbox.Table) Namer {
-	namer, hasRenames := Namer{}, false
+	namer := Namer{}
+	hasRenames := false
 	for _, t := range tables {
 		known := f.Find(t)
 		if known == nil {

@@ -39,7 +39,8 @@ func ListRelays(ctx context.Context, conn *pgx.Conn) (relays []Relay) {
 		// Anybody can have created this table. Its values are decoded here, since a cast in SQL could run that role's code.
 		rows, _ := conn.Query(ctx, `select *, tableoid from `+postgres.Quote(schema, postgres.CheckpointsTable), pgx.QueryExecModeSimpleProtocol)
 		for rows.Next() {
-			row, facts := map[string]string{}, Facts{}
+			row := map[string]string{}
+			facts := Facts{}
 			for i, field := range rows.FieldDescriptions() {
 				row[field.Name] = string(rows.RawValues()[i])
 			}

@@ -57,7 +57,10 @@ func ReadClock(ctx context.Context, conn *pgx.Conn, t outbox.Table, now Moment) 
 }
 
 // maxXIDAge is how old a moment's transaction id may be, since a row's wraps around. maxXIDLead allows for transactions since now.
-const maxXIDAge, maxXIDLead = 1 << 30, 1 << 28
+const (
+	maxXIDAge  = 1 << 30
+	maxXIDLead = 1 << 28
+)
 
 // CompareWrite places the row's last write by its transaction alone.
 func (c Clock) CompareWrite(r Row, m Moment) Order {
@@ -74,7 +77,8 @@ func (c Clock) CompareWrite(r Row, m Moment) Order {
 
 // Compare places the time at which the row was finished, or else inserted.
 func (c Clock) Compare(r Row, m Moment) Order {
-	at, written := m.At.UnixMicro(), c.CompareWrite(r, m)
+	at := m.At.UnixMicro()
+	written := c.CompareWrite(r, m)
 	latest := max(r.Created, r.Finished)
 	switch {
 	case written == Before, r.Finished != 0 && r.Finished < at:
@@ -119,7 +123,8 @@ func FormerIDs(ctx context.Context, conn *pgx.Conn, tables, t outbox.Table, ids 
 	var id string
 	var xmin pgtype.Uint32
 	var created, finished pgtype.Timestamptz
-	m, former := t.Mapping(), map[string]string{}
+	m := t.Mapping()
+	former := map[string]string{}
 	rows, _ := conn.Query(ctx, `select `+m.ID()+`, `+m.Xmin()+`, `+m.Time("created_at")+`::timestamptz, `+m.Time("published_at")+`::timestamptz
 		from `+m.Name+` e where `+m.IsAmong("$1"), m.Argument(ids...))
 	_, err = pgx.ForEachRow(rows, []any{&id, &xmin, &created, &finished}, func() error {

@@ -41,7 +41,8 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	if err != nil {
 		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
 	}
-	if r.StartedAt = started.Time; r.Database != database {
+	r.StartedAt = started.Time
+	if r.Database != database {
 		r.forgetDatabase()
 		r.Database = database
 	}

@@ -25,7 +25,9 @@ func (c Changes) Write(ctx context.Context, conn *pgx.Conn, tables outbox.Table,
 	var commits, versions []string
 	var ordinals []uint64
 	for at, version := range c {
-		commits, ordinals, versions = append(commits, at.Commit.String()), append(ordinals, at.Ordinal), append(versions, string(version.Append(nil)))
+		commits = append(commits, at.Commit.String())
+		ordinals = append(ordinals, at.Ordinal)
+		versions = append(versions, string(version.Append(nil)))
 	}
 	table := tables.Kept(postgres.ChangesTable)
 	var batch pgx.Batch
@@ -46,7 +48,8 @@ func (c Changes) Write(ctx context.Context, conn *pgx.Conn, tables outbox.Table,
 
 // ReadChanges returns the stored changes.
 func ReadChanges(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (Changes, error) {
-	changes, table := Changes{}, tables.Kept(postgres.ChangesTable)
+	changes := Changes{}
+	table := tables.Kept(postgres.ChangesTable)
 	var at event.Position
 	var commit, version string
 	rows, _ := conn.Query(ctx, `select commit_lsn::text, ordinal, version from `+table+` where slot = $1`, tables.Slot)

@@ -69,11 +69,15 @@ type Reader struct {
 }
 
 // Limits of Reader.step.
-const firstStep, lastStep = 16, 1 << 16
+const (
+	firstStep = 16
+	lastStep  = 1 << 16
+)
 
 // NewReader returns the reader of one table. The readers of a connection share plans.
 func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
-	m, waiting := table.Mapping(), table.Kept("outbox_relay_leftovers")+" where slot = $1 and waiting"
+	m := table.Mapping()
+	waiting := table.Kept("outbox_relay_leftovers") + " where slot = $1 and waiting"
 	r := &Reader{table: table, mapping: m, scanner: mapping.NewRowScanner(m), plans: plans, step: firstStep,
 		facts:     `select pg_catalog.pg_current_snapshot()::text as before_rows, pg_catalog.clock_timestamp(), exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
 		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
@@ -87,7 +91,8 @@ func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
 
 // selectRows returns the query for the rows of the ids $1.
 func selectRows(table outbox.Table, m mapping.Table) string {
-	l, scanner := table.NewList(pgx.NamedArgs{}, "listed", nil), mapping.NewRowScanner(m)
+	l := table.NewList(pgx.NamedArgs{}, "listed", nil)
+	scanner := mapping.NewRowScanner(m)
 	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
 }
 
@@ -102,14 +107,16 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, wanted Wanted, bytes 
 	page := &Page{Rows: make(map[string]*outbox.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
 	take := func(id string, row *outbox.Row) {
 		if known := r.table.Naming.Name(id); known != id {
-			id, row.Event.ID = known, []byte(known)
+			id = known
+			row.Event.ID = []byte(known)
 		}
 		page.Rows[id] = row
 	}
 	var batch pgx.Batch
 	r.plans.QueueDiscard(&batch, time.Now())
 	r.queueFacts(&batch, ids, page)
-	query, hadRecords := r.plainRows, r.hasRecords
+	query := r.plainRows
+	hadRecords := r.hasRecords
 	if hadRecords {
 		query = r.rows
 	}

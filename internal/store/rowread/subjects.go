@@ -27,7 +27,11 @@ type SubjectSample struct {
 }
 
 // Bounds of a sample of one table, so that its cost doesn't grow with the table.
-const sampledRows, sampledPages, sampledSubjects = 2000, 64, 200
+const (
+	sampledRows     = 2000
+	sampledPages    = 64
+	sampledSubjects = 200
+)
 
 // SampleSubjects returns the subjects of the rows with the highest and the lowest ids, and of those on the table's last pages, where new rows
 // with random ids are. Of the lowest ids, only pending rows count. A table that can't be read adds to the error, and the others are still read.
@@ -46,7 +50,8 @@ func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, me
 // VisitChosenSubjects visits all subjects of the rows that a replay has chosen. None counts as pending.
 func VisitChosenSubjects(ctx context.Context, conn *pgx.Conn, t outbox.Table, chosen outbox.Selection, message sink.MessageConfig,
 	visit func(SubjectSample) error) error {
-	r, m := newSubjectReader(t, message), t.Mapping()
+	r := newSubjectReader(t, message)
+	m := t.Mapping()
 	values := strings.Join(r.values, ", ")
 	condition, args := t.ChosenCondition(chosen)
 	return postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() error { // a lock conflict comes before the first row
@@ -71,7 +76,8 @@ func newSubjectReader(t outbox.Table, message sink.MessageConfig) *subjectReader
 	r.dest = []any{&r.sample.ID, &r.sample.IsPending, &r.sample.IsParked, &r.sample.Rows, nil}
 	for _, field := range binding.New(t.Columns, &r.event).Fields {
 		if slices.ContainsFunc(message.Subject, func(token sink.Token) bool { return t.Columns.Find(&r.event, token.Column) == field.Value }) {
-			r.values, r.dest = append(r.values, "left("+t.Mapping().Value(field)+", 4096)"), append(r.dest, field.Value)
+			r.values = append(r.values, "left("+t.Mapping().Value(field)+", 4096)")
+			r.dest = append(r.dest, field.Value)
 		}
 	}
 	return r
@@ -82,7 +88,8 @@ func (r *subjectReader) visitRows(rows pgx.Rows, visit func(SubjectSample) error
 	_, err := pgx.ForEachRow(rows, r.dest, func() error {
 		r.sample.ID = r.table.Naming.Name(r.sample.ID)
 		r.event.ID = []byte(r.sample.ID)
-		if r.sample.Subject = sink.Subject(r.message, &r.event); r.sample.Subject == "" {
+		r.sample.Subject = sink.Subject(r.message, &r.event)
+		if r.sample.Subject == "" {
 			return nil
 		}
 		return visit(r.sample)
@@ -92,7 +99,8 @@ func (r *subjectReader) visitRows(rows pgx.Rows, visit func(SubjectSample) error
 
 // selectSample returns the statement of SampleSubjects for one table.
 func selectSample(t outbox.Table, values []string) string {
-	m, names := t.Mapping(), make([]string, len(values))
+	m := t.Mapping()
+	names := make([]string, len(values))
 	for i := range names {
 		names[i] = fmt.Sprint("value_", i)
 	}

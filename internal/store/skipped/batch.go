@@ -40,8 +40,11 @@ func (b *Batch) Add(s Skip) {
 		b.excess++
 		return
 	}
-	b.commits, b.ordinals = append(b.commits, s.Position.Commit.String()), append(b.ordinals, int64(s.Position.Number()))
-	b.ids, b.bodies, b.bytes = append(b.ids, s.ID), append(b.bodies, bytes.Clone(s.Body)), b.bytes+size
+	b.commits = append(b.commits, s.Position.Commit.String())
+	b.ordinals = append(b.ordinals, int64(s.Position.Number()))
+	b.ids = append(b.ids, s.ID)
+	b.bodies = append(b.bodies, bytes.Clone(s.Body))
+	b.bytes += size
 }
 
 // Write records the batch in one statement. A skip that is read again after a crash keeps its one row; only the

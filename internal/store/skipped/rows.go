@@ -24,7 +24,8 @@ func NewestRows(t outbox.Table) string {
 // CountUnknownStatuses counts the newest rows whose status the relay doesn't know, and quotes one such status. If ids
 // don't show which rows are new, thorough makes it read the whole table.
 func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table, thorough bool) (n int64, example string, err error) {
-	m, rows := t.Mapping(), NewestRows(t)
+	m := t.Mapping()
+	rows := NewestRows(t)
 	if !m.Has("status") {
 		return 0, "", nil
 	}

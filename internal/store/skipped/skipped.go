@@ -65,7 +65,8 @@ func ReadTotals(ctx context.Context, conn *pgx.Conn, table, slot string) ([]Tota
 func (t Total) Describe(table, slot string) *fault.Error {
 	explanation, known := explanations[t.Reason]
 	if !known { // a newer release wrote it
-		explanation.subject, explanation.remedy = "events for the reason "+string(t.Reason), "see the relay's log"
+		explanation.subject = "events for the reason " + string(t.Reason)
+		explanation.remedy = "see the relay's log"
 	}
 	sql := fmt.Sprintf("DELETE FROM %s WHERE slot = %s AND reason = %s", table, postgres.Literal(slot), postgres.Literal(string(t.Reason)))
 	if t.Reason == Signature { // a record with both can be the only copy of an event

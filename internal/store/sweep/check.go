@@ -46,7 +46,8 @@ func (q Query) ListAll(ctx context.Context, conn *pgx.Conn) ([][]byte, error) {
 
 const (
 	// Between two sweeps, the relay pauses for minPause, or for pauseFactor times the duration of an empty sweep.
-	minPause, pauseFactor = time.Second, 100
+	minPause    = time.Second
+	pauseFactor = 100
 	// maxTrial is how long FindUnindexed tries the sweep.
 	maxTrial = 2 * time.Second
 )
@@ -62,7 +63,9 @@ func FindUnindexed(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]
 			return nil, err
 		}
 		if !q.Indexed {
-			unindexed, names, statements = append(unindexed, q), append(names, table.String()), append(statements, q.CreateIndex())
+			unindexed = append(unindexed, q)
+			names = append(names, table.String())
+			statements = append(statements, q.CreateIndex())
 		}
 	}
 	if len(unindexed) == 0 {
@@ -80,7 +83,8 @@ func FindUnindexed(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]
 
 // timeSweep returns how long Postgres works for one sweep. It gives up after maxTrial.
 func timeSweep(ctx context.Context, conn *pgx.Conn, queries []Query) (took time.Duration, err error) {
-	began, settings := time.Now(), outbox.LookupSettings()
+	began := time.Now()
+	settings := outbox.LookupSettings()
 	settings["statement_timeout"] = maxTrial.String()
 	err = withSettings(ctx, conn, settings, func() (err error) {
 		for i := 0; i < len(queries) && err == nil && took < maxTrial; i++ {

@@ -15,7 +15,8 @@ import (
 // readMarkers returns the rule of mapping.Table.Marker as conditions that an index can serve. Each begins with its column of
 // the row e. usual has only the condition for the value that the application writes; nil: that is not known, or there is no other.
 func readMarkers(ctx context.Context, conn *pgx.Conn, t outbox.Table) (complete, usual []string, err error) {
-	m, marker := t.Mapping(), "status"
+	m := t.Mapping()
+	marker := "status"
 	switch {
 	case !t.Columns.AsIs:
 		return []string{"e.status = 'pending'"}, nil, nil

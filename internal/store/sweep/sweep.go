@@ -32,14 +32,16 @@ func Prepare(ctx context.Context, conn *pgx.Conn, table outbox.Table) (Query, er
 	complete, usual, err := readMarkers(ctx, conn, table)
 	// A partial index serves all markers as one condition, and an index on the marker's column serves each by itself.
 	asOne := []string{anyOf(complete)}
-	q, hasIndex := Query{Table: table, markers: asOne, complete: complete}, false
+	q := Query{Table: table, markers: asOne, complete: complete}
+	hasIndex := false
 	for _, markers := range [][]string{asOne, complete, usual} {
 		if err != nil || markers == nil || q.Indexed {
 			break
 		}
 		var findsPending bool
 		if findsPending, q.Indexed, err = explain(ctx, conn, table, markers); q.Indexed || findsPending && !hasIndex {
-			q.markers, hasIndex = markers, true
+			q.markers = markers
+			hasIndex = true
 		}
 	}
 	return q, fault.Wrap(err, "plan the sweep of %s", table)
@@ -93,7 +95,8 @@ func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, t outbox.Tabl
 // Find lists the first rows that are pending and due, and that are not parked and have no outcome waiting. They are ordered by
 // due time, and then as in a backfill. The ids are those that the relay knows. The duration is how long Postgres has worked.
 func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, time.Duration, error) {
-	t, m := q.Table, q.Table.Mapping()
+	t := q.Table
+	m := q.Table.Mapping()
 	isFree := m.IsLocalTimeDue() + ` and ` + m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
 		where l.slot = $1 and l.id = (` + t.Known(m.ID()) + `) collate "default" and l.waiting offset 0)`
 	columns := "e." + t.Column("id") + " as id, " + m.DueTime() + " as due, " + m.Rank() + " as at"

@@ -31,7 +31,8 @@ func connect(t *testing.T) *pgx.Conn {
 		t.Fatal(err)
 	}
 	maps.Copy(config.RuntimeParams, outbox.LookupSettings())
-	config.RuntimeParams["TimeZone"], config.RuntimeParams["plan_cache_mode"] = "UTC", "force_custom_plan"
+	config.RuntimeParams["TimeZone"] = "UTC"
+	config.RuntimeParams["plan_cache_mode"] = "force_custom_plan"
 	conn, err := pgx.ConnectConfig(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)
@@ -46,7 +47,8 @@ func createBox(t *testing.T, conn *pgx.Conn, m marker, due dueTime, partitioned 
 	b := box{T: t, conn: conn, table: outbox.Table{Schema: "public", Name: "box", Slot: "slot", Mode: outbox.Delete,
 		Columns: event.Columns{AsIs: true, FollowsRows: true, Names: map[string]string{"id": "id", "payload": "payload"}, Statuses: m.statuses}}}
 	if m.role != "" {
-		b.table.Mode, b.table.Columns.Names[m.role] = outbox.Mark, "m"
+		b.table.Mode = outbox.Mark
+		b.table.Columns.Names[m.role] = "m"
 	}
 	if due != noDueTime {
 		b.table.Columns.DueAt = "due"
@@ -85,7 +87,8 @@ func (b box) insert(n int, marker, due string) {
 func (b box) prepare(isIndexed bool) Query {
 	b.Helper()
 	q, err := Prepare(b.Context(), b.conn, b.table)
-	if b.must(err); q.Indexed != isIndexed {
+	b.must(err)
+	if q.Indexed != isIndexed {
 		b.Fatalf("Indexed is %t; the index would be %s", q.Indexed, q.CreateIndex())
 	}
 	return q
@@ -94,7 +97,8 @@ func (b box) prepare(isIndexed bool) Query {
 func (b box) requireFound(q Query, limit int, want string) {
 	b.Helper()
 	ids, _, err := q.Find(b.Context(), b.conn, limit)
-	if b.must(err); strings.Join(ids, " ") != want {
+	b.must(err)
+	if strings.Join(ids, " ") != want {
 		b.Errorf("the sweep finds %v, want %s", ids, want)
 	}
 }
@@ -180,7 +184,9 @@ func TestProposedIndexServesTheSweep(t *testing.T) {
 // A poller's index has only the marker that the application writes, and not the due time. The proposed one must win against it.
 func TestIndexOfAPoller(t *testing.T) {
 	t.Parallel()
-	conn, m, due := connect(t), markers["timestamptz"], dueTimes["timestamptz"]
+	conn := connect(t)
+	m := markers["timestamptz"]
+	due := dueTimes["timestamptz"]
 	b := createBox(t, conn, m, noDueTime, false)
 	b.exec(`create index on box (id) where m is null; insert into box (m) values (null), ('epoch'), (now())`)
 	q := b.prepare(true)
@@ -225,10 +231,12 @@ func TestIndexThatIsReadWhole(t *testing.T) {
 		{"none", "timestamptz", "(id, due)", false},
 	} {
 		t.Run(c.marker+" "+c.index, func(t *testing.T) {
-			m, due := markers[c.marker], dueTimes[c.due]
+			m := markers[c.marker]
+			due := dueTimes[c.due]
 			b := createBox(t, conn, m, due, c.marker == "enum")
 			b.exec(`create index on box ` + c.index)
-			if q := b.prepare(c.serves); !c.serves {
+			q := b.prepare(c.serves)
+			if !c.serves {
 				b.exec(q.CreateIndex())
 				b.prepare(true)
 			}
@@ -248,7 +256,8 @@ func TestIndexThatIsReadWhole(t *testing.T) {
 // Of many rows that fall due at once, a sweep reads only those that it returns.
 func TestRowsThatFallDueAtOnce(t *testing.T) {
 	t.Parallel()
-	m, due := markers["timestamptz"], dueTimes["timestamptz"]
+	m := markers["timestamptz"]
+	due := dueTimes["timestamptz"]
 	b := createBox(t, connect(t), m, due, false)
 	b.exec(b.prepare(false).CreateIndex())
 	b.insert(20_000, m.pending, due.past)

@@ -28,9 +28,11 @@ const matchesPattern = `exists (select from unnest(@schemas::text[], @names::tex
 func withPatterns(first outbox.Table, args pgx.NamedArgs) pgx.NamedArgs {
 	var schemas, names []string
 	for _, p := range first.More {
-		schemas, names = append(schemas, p.Schema), append(names, p.Name)
+		schemas = append(schemas, p.Schema)
+		names = append(names, p.Name)
 	}
-	args["schemas"], args["names"] = schemas, names
+	args["schemas"] = schemas
+	args["names"] = names
 	return args
 }
 

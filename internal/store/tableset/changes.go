@@ -59,7 +59,8 @@ func (s *Set) checkAgain(ctx context.Context, m *Member) error {
 // additional tables since the checkpoint was written. Then the slot has missed nothing of the tables that stay.
 // Call it before Begin.
 func (s *Set) KeptMemberships(fingerprint string) bool {
-	was, now := strings.Fields(s.recorded.fingerprint), strings.Fields(fingerprint)
+	was := strings.Fields(s.recorded.fingerprint)
+	now := strings.Fields(fingerprint)
 	if min(len(was), len(now)) < firstTableWords || !slices.Equal(was[:firstTableWords], now[:firstTableWords]) {
 		return false
 	}
@@ -79,7 +80,8 @@ func (s *Set) NeedsBackfill() bool {
 // Postpone records that pending rows of a table are skipped for this cause. A later session backfills them.
 func (s *Set) Postpone(ctx context.Context, table outbox.Table, cause error) error {
 	s.update(&Member{Table: table}, func(e *Entry) {
-		if e.BacklogDue = true; e.Problem == "" {
+		e.BacklogDue = true
+		if e.Problem == "" {
 			e.Problem, e.Remedy = explainFault(cause)
 		}
 	})

@@ -17,7 +17,8 @@ import (
 func FindDeferring(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (found []outbox.Table, err error) {
 	var schemas, functions []string
 	for _, t := range tables {
-		schemas, functions = append(schemas, t.Schema), append(functions, postgres.FunctionName("outbox_emit", t.Name))
+		schemas = append(schemas, t.Schema)
+		functions = append(functions, postgres.FunctionName("outbox_emit", t.Name))
 	}
 	places, err := postgres.Value[[]int](ctx, conn, `select array(
 		select place - 1 from unnest($1::name[], $2::name[]) with ordinality as given (schema, function, place)

@@ -25,7 +25,8 @@ type follows struct {
 func followsOf(t outbox.Table) follows {
 	f := follows{Rows: t.Columns.FollowsRows, DueAt: t.Columns.DueAt}
 	if f.DueAt != "" && t.Columns.Zone != nil {
-		f.Zone, f.DueAtFirst = pgtime.ZoneName(t.Columns.Zone), !t.Columns.DueAtSecond
+		f.Zone = pgtime.ZoneName(t.Columns.Zone)
+		f.DueAtFirst = !t.Columns.DueAtSecond
 	}
 	return f
 }
@@ -33,11 +34,15 @@ func followsOf(t outbox.Table) follows {
 // keepRecordedFollows makes the session an interim one with its predecessor's settings, if events may be unrecorded.
 func (s *Set) keepRecordedFollows() {
 	if was := s.recorded; was.unrecorded && was.follows != followsOf(s.first) {
-		s.first.Columns.FollowsRows, s.first.Columns.DueAt = was.follows.Rows, was.follows.DueAt
+		s.first.Columns.FollowsRows = was.follows.Rows
+		s.first.Columns.DueAt = was.follows.DueAt
 		if zone, err := pgtime.LoadZone(was.follows.Zone); err == nil && was.follows.DueAt != "" {
-			s.first.Columns.Zone, s.first.Columns.DueAtSecond = zone, !was.follows.DueAtFirst
+			s.first.Columns.Zone = zone
+			s.first.Columns.DueAtSecond = !was.follows.DueAtFirst
 		}
-		s.Table, s.Members[0].Table, s.Interim = s.first, s.first, true
+		s.Table = s.first
+		s.Members[0].Table = s.first
+		s.Interim = true
 	}
 }
 
@@ -52,7 +57,8 @@ func (s *Set) BeginsToFollowRows() bool {
 // RecordFollows records the session's settings under an epoch. Older checkpoints go, since other events follow them.
 // A relay that has published nothing takes over only now: the operator may have marked old rows since its first attempt.
 func (s *Set) RecordFollows(ctx context.Context, epoch int64) error {
-	now, t := followsOf(s.first), s.first
+	now := followsOf(s.first)
+	t := s.first
 	if now == s.recorded.follows {
 		return nil
 	}

@@ -87,7 +87,8 @@ func (m *Member) inspectForDecoding(ctx context.Context, conn *pgx.Conn, first o
 	if layout.OID != m.Table.Layout.OID {
 		return ErrChanged
 	}
-	m.Table, m.Fault = m.Table.As(layout), cmp.Or(unfit, m.Fault)
+	m.Table = m.Table.As(layout)
+	m.Fault = cmp.Or(unfit, m.Fault)
 	m.undecodable = unfit != nil || layout.ID != first.Layout.ID || layout.Payload != first.Layout.Payload
 	return m.readSecret(ctx, conn)
 }

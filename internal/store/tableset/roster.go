@@ -79,7 +79,8 @@ func (r Roster) hasWorkLeft() bool {
 // nextRoster returns the roster that follows the recorded one. wasOurs says which of the recorded names match
 // OUTBOX_TABLE: a table that was taken out of that variable leaves at once.
 func nextRoster(was record, now catalog, wasOurs map[uint32]bool) Roster {
-	next, taken := Roster{}, map[Name]bool{}
+	next := Roster{}
+	taken := map[Name]bool{}
 	for oid, table := range now {
 		if table.isMember() {
 			e, known := was.roster[oid]

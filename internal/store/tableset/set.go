@@ -70,7 +70,8 @@ const firstTableWords = 5
 
 // chooseRoster takes the tables of the catalog, or the recorded ones if events that they name may be unrecorded.
 func (s *Set) chooseRoster(ctx context.Context) (err error) {
-	was, first := s.recorded, s.first.Layout.OID
+	was := s.recorded
+	first := s.first.Layout.OID
 	if was.roster == nil && len(strings.Fields(was.fingerprint)) == firstTableWords {
 		was.roster = Roster{first: {Name: s.catalog[first].name, BacklogDue: true}} // the change causes a backfill
 	}
@@ -99,7 +100,8 @@ func (s *Set) chooseRoster(ctx context.Context) (err error) {
 
 // loadMembers makes the roster's tables those of the set.
 func (s *Set) loadMembers(ctx context.Context, roster Roster) (err error) {
-	s.Roster, s.Members = roster, []*Member{{Table: join(s.first, nil).All()[0]}}
+	s.Roster = roster
+	s.Members = []*Member{{Table: join(s.first, nil).All()[0]}}
 	var published, existing []*Member
 	for _, oid := range roster.OIDs() {
 		if oid == s.first.Layout.OID || roster[oid].Left {
@@ -113,9 +115,11 @@ func (s *Set) loadMembers(ctx context.Context, roster Roster) (err error) {
 		case roster[oid].Dropped:
 			err = m.readSecret(ctx, s.conn)
 		case s.catalog[oid].isMember():
-			published, existing = append(published, m), append(existing, m)
+			published = append(published, m)
+			existing = append(existing, m)
 		default:
-			existing, err = append(existing, m), m.inspectForDecoding(ctx, s.conn, s.first)
+			existing = append(existing, m)
+			err = m.inspectForDecoding(ctx, s.conn, s.first)
 		}
 		if err != nil {
 			return err

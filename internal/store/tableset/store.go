@@ -90,9 +90,11 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 	for oid, old := range was {
 		switch e, stays := next[oid]; {
 		case e.Dropped && !old.Dropped:
-			before, after = append(before, old.Name.Prefix()), append(after, nil)
+			before = append(before, old.Name.Prefix())
+			after = append(after, nil)
 		case stays && !e.Left && e.Name != old.Name:
-			before, after = append(before, old.Name.Prefix()), append(after, new(e.Name.Prefix()))
+			before = append(before, old.Name.Prefix())
+			after = append(after, new(e.Name.Prefix()))
 		}
 	}
 	words := []string{"{renamed}", strings.ReplaceAll(renamedID, "id", "moved.id"), "{rename ids}", renameIDs}

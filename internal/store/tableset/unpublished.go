@@ -21,7 +21,8 @@ func Unpublished(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (
 	var schemas, names []string
 	exact := configured.Exact()
 	for _, t := range exact {
-		schemas, names = append(schemas, t.Schema), append(names, t.Name)
+		schemas = append(schemas, t.Schema)
+		names = append(names, t.Name)
 	}
 	places, err := postgres.Value[[]int](ctx, conn, `select array(
 		select place - 1 from unnest($1::name[], $2::name[]) with ordinality as given (schema, name, place)
