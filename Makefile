@@ -40,6 +40,7 @@ NEW_SEED := $(shell date +%s)000000
 ## test: the main job on real servers, as any user. The programs that the tests start are
 ## compiled first, not by several tests at once
 test:
+	@$(GO) run ./internal/tools/findpostgres
 	$(GO) build ./...
 	$(TEST) $(E2E) ./...
 

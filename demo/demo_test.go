@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
 	"outbox-relay/internal/test/testenv/pgserver/child"
 )
 
@@ -87,6 +88,21 @@ func TestDemo(t *testing.T) {
 	}
 	if t.Failed() || strings.Contains(d.said(), "\x1b[") {
 		t.Errorf("its output:\n%s", d.said())
+	}
+}
+
+// The README's reader has no psql, and waits for the "ready" of another command.
+func TestShellHasPsql(t *testing.T) {
+	testenv.NotShort(t)
+	installation, err := pgserver.Find(t.Context(), pgserver.Options{Logf: t.Logf})
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), testenv.Binary(t, "./demo"), "/bin/sh", "-c", `psql -XAt -c "show wal_level" "$OUTBOX_POSTGRES_URL"`)
+	cmd.Env = append(os.Environ(), "PATH="+t.TempDir(), "POSTGRES_BIN="+installation.Bin)
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "\nlogical\n") || strings.Contains(string(out), "ready") {
+		t.Fatalf("%v:\n%s", err, out)
 	}
 }
 

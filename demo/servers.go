@@ -49,7 +49,7 @@ func startServers(ctx context.Context, out *printer) (*servers, error) {
 	// When a transaction was committed is told by Postgres: the latencies are exact.
 	settings := map[string]string{"track_commit_timestamp": "on"}
 	if s.postgres, err = pgserver.Start(ctx, pgserver.Options{Settings: settings, Logf: tell}); err != nil {
-		return s, fmt.Errorf("start Postgres: %w", err)
+		return s, err
 	}
 	if s.sql, err = pgx.Connect(ctx, s.postgres.URL("postgres")); err != nil {
 		return s, err
@@ -74,14 +74,34 @@ func (s *servers) prepare(ctx context.Context, out *printer) error {
 	return s.migrate(ctx)
 }
 
-// lend runs a command that finds the servers in its environment.
+// lend runs a command that finds the servers in its environment, and their psql in its PATH.
 func (s *servers) lend(ctx context.Context, out *printer, command []string) error {
+	if err := s.addPsqlToPath(); err != nil {
+		return err
+	}
 	cmd := exec.CommandContext(ctx, command[0], command[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
 	cmd.Env = append(os.Environ(), "OUTBOX_POSTGRES_URL="+s.postgres.URL("postgres"),
 		"OUTBOX_NATS_URL="+s.nats.ClientURL(), "NATS_URL="+s.nats.ClientURL())
-	out.step("ready", "the servers stop when you exit %s", command[0])
+	out.step("running", "%s; the servers stop when it exits", command[0])
 	return cmd.Run()
+}
+
+// addPsqlToPath puts the server's psql first in PATH. It uses a link, since the server's folder
+// can be /usr/bin, whose other programs would hide the user's.
+func (s *servers) addPsqlToPath() error {
+	bin := s.path("bin")
+	if err := os.Mkdir(bin, 0o755); err != nil {
+		return err
+	}
+	psql, err := filepath.Abs(filepath.Join(s.postgres.Bin(), "psql"))
+	if err != nil {
+		return err
+	}
+	if err := os.Symlink(psql, filepath.Join(bin, "psql")); err != nil {
+		return err
+	}
+	return os.Setenv("PATH", bin+string(os.PathListSeparator)+os.Getenv("PATH"))
 }
 
 func (s *servers) startNATS() error {

@@ -69,7 +69,7 @@ var guideBuild = []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath -buildvcs=false", 
 
 func startShell(t *testing.T) *guideShell {
 	t.Helper()
-	testenv.Program(t, "psql")
+	testenv.Full(t)
 	if _, err := machine.RunGo(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
 		t.Fatal(err)
 	}

@@ -2,7 +2,9 @@ package pgserver
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os/exec"
 	"path/filepath"
 
 	"outbox-relay/internal/test/testenv/cache"
@@ -12,6 +14,27 @@ import (
 var packaged = map[int]string{15: "15.18", 16: "16.14", 17: "17.10", 18: "18.6"}
 
 const newestPackaged = 18
+
+// download returns the bin folder of a server in the cache. It takes conda-forge's if the host has micromamba,
+// and otherwise that of Debian or Ubuntu. An error says how to install Postgres.
+func download(ctx context.Context, major int, logf logFunc) (string, error) {
+	host := readSystem()
+	bin, err := Fetch(ctx, major, logf)
+	if err == nil {
+		return bin, nil
+	}
+	if !errors.Is(err, exec.ErrNotFound) {
+		logf("%v", err)
+	}
+	if !host.isLike("debian") {
+		return "", host.explainMissingServer(major, nil)
+	}
+	bin, err = fetchWithApt(ctx, host, major, logf)
+	if err != nil {
+		return "", host.explainMissingServer(major, err)
+	}
+	return bin, nil
+}
 
 // Fetch returns the bin folder of conda-forge's server. Any number of processes
 // may fetch at the same time. major 0: the newest.

@@ -24,8 +24,8 @@ type Installation struct {
 
 // Find looks for a Postgres server: in the folder named by the environment
 // variable POSTGRES_BIN and nowhere else if that is set; in PATH; in the usual
-// folders of distributions, newest first; and at last conda-forge's, which
-// micromamba downloads into a cache. Options.Major, otherwise the environment variable
+// folders of distributions, newest first; and at last one that it
+// downloads into a cache. Options.Major, otherwise the environment variable
 // POSTGRES_VERSION, asks for one major version; without it the first one found
 // that is 15 or newer will do.
 func Find(ctx context.Context, o Options) (Installation, error) {
@@ -45,9 +45,9 @@ func Find(ctx context.Context, o Options) (Installation, error) {
 			return found, nil
 		}
 	}
-	bin, err := Fetch(ctx, major, o.logf())
+	bin, err := download(ctx, major, o.logf())
 	if err != nil {
-		return Installation{}, fmt.Errorf("no Postgres %s here: install it or set POSTGRES_BIN to its bin folder (%w)", wanted(major), err)
+		return Installation{}, err
 	}
 	return inspect(ctx, bin, major)
 }

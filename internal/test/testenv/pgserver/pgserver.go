@@ -66,7 +66,7 @@ type Cluster struct {
 func Start(ctx context.Context, o Options) (*Cluster, error) {
 	found, err := Find(ctx, o)
 	if err != nil {
-		return nil, fmt.Errorf("find Postgres: %w", err)
+		return nil, err
 	}
 	user, err := serverUser()
 	if err != nil {
