@@ -10,6 +10,10 @@ test test-all lint: export GOGC ?= 300
 test test-all: export GOFLAGS := -ldflags=-w $(GOFLAGS)
 VERSIONS ?= 15 16 17 18
 
+# .ci/install reads this version. Where the linter isn't installed, go builds it.
+LINTER_VERSION = 2.12.2
+LINTER ?= $(shell command -v golangci-lint || echo $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(LINTER_VERSION))
+
 # The packages whose tests run the product's goroutines in their own process. The pure packages have no
 # goroutines, and the other suites start the binary: see RELAY_RACE.
 RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
@@ -35,7 +39,8 @@ FULL = $(TEST) -tags full
 NEW_SEED := $(shell date +%s)000000
 
 .PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions chaos \
-	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants lint bench bench-quick build release release-check demo pictures docs
+	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants lint govulncheck \
+	bench bench-quick build release release-check release-publish demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
 ## compiled first, not by several tests at once
@@ -152,8 +157,12 @@ mutants:
 lint:
 	GOOS=linux $(GO) vet ./...
 	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
-	golangci-lint run ./... ./ops/testdata/recorded
-	cd examples && $(GO) vet ./... && golangci-lint run ./...
+	$(LINTER) run ./... ./ops/testdata/recorded
+	cd examples && $(GO) vet ./... && $(LINTER) run ./...
+
+## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database
+govulncheck:
+	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
 ## bench: throughput next to the limits, latency and idling, in about half an hour;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
@@ -194,3 +203,7 @@ release-check: release
 	cd dist/check/clone && GOCACHE=$(CURDIR)/dist/check/cache $(GO) run ./internal/tools/release
 	cmp dist/SHA256SUMS dist/check/clone/dist/SHA256SUMS
 	rm -rf dist/check
+
+## release-publish: attaches the files of `make release` to a new GitHub release of TAG; needs gh
+release-publish:
+	gh release create "$${TAG:?set it to the tag of the release}" --verify-tag --notes "See CHANGELOG.md." dist/*.tar.gz dist/*.cdx.json dist/SHA256SUMS
