@@ -1,6 +1,6 @@
 apiVersion: v2
 name: outbox-relay
-description: Publishes a Postgres outbox table to NATS JetStream, exactly once and in order
+description: Publishes a Postgres outbox table to NATS JetStream
 type: application
 version: 0.1.0
 appVersion: "1.0.0"

@@ -7,7 +7,9 @@ metadata:
     {{- include "outbox-relay.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  {{- if semverCompare ">=1.27.0-0" .Capabilities.KubeVersion.Version }}
   unhealthyPodEvictionPolicy: AlwaysAllow
+  {{- end }}
   selector:
     matchLabels:
       {{- include "outbox-relay.selector" . | nindent 6 }}
