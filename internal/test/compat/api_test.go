@@ -10,7 +10,6 @@ import (
 	"testing"
 
 	"golang.org/x/exp/apidiff"
-	"golang.org/x/tools/go/packages"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -34,30 +33,6 @@ func TestExportedAPIStays(t *testing.T) {
 			}
 		}
 	}
-}
-
-// loadExportedAPI returns the types of the packages in dir that another module can import.
-func loadExportedAPI(t *testing.T, dir string) *apidiff.Module {
-	t.Helper()
-	load := func(mode packages.LoadMode, patterns ...string) []*packages.Package {
-		loaded, err := packages.Load(&packages.Config{Context: t.Context(), Dir: dir, Mode: packages.NeedName | mode}, patterns...)
-		requireNoError(t, err)
-		if packages.PrintErrors(loaded) > 0 || len(loaded) == 0 {
-			t.Fatalf("the packages in %s don't load", dir)
-		}
-		return loaded
-	}
-	var importable []string
-	for _, p := range load(packages.NeedFiles, "./...") {
-		if p.Name != "main" && len(p.GoFiles) > 0 && !slices.Contains(strings.Split(p.PkgPath, "/"), "internal") {
-			importable = append(importable, p.PkgPath)
-		}
-	}
-	module := &apidiff.Module{Path: "outbox-relay"}
-	for _, p := range load(packages.NeedTypes, importable...) {
-		module.Packages = append(module.Packages, p.Types)
-	}
-	return module
 }
 
 // An internal package whose type is in an exported signature can never move, since apidiff compares paths.

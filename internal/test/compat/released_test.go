@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-var record = flag.Bool("record", false, "write the lists in testdata from the releases' binaries")
+var record = flag.Bool("record", false, "write the lists in testdata instead of comparing with them")
 
 // The running product offers every entry of every release's list.
 func TestReleasedInterfaceStays(t *testing.T) {
