@@ -226,7 +226,7 @@ func TestProposals(t *testing.T) {
 			if _, err := owner.Exec(t.Context(), `drop schema public cascade; create schema public; `+shape.sql); err != nil {
 				t.Fatal(err)
 			}
-			conn := connect(t, url+"&timezone="+cmp.Or(shape.zone, "UTC"))
+			conn := connect(t, url+"&jit=off&timezone="+cmp.Or(shape.zone, "UTC"))
 			if err := postgres.ApplyOutputSettings(t.Context(), conn); err != nil {
 				t.Fatal(err)
 			}
