@@ -37,6 +37,7 @@ func (b *bundle) publishAsPoller(query string) {
 }
 
 // pollerCase is what a poller has left in polledTable and in NATS, and what init says of it.
+// These cases check the command's output and its own checks. A case for a guess or a comparison belongs in internal/cli/detect.
 type pollerCase struct {
 	sql, sent, filter string
 	streams           []jetstream.StreamConfig // nil: SHOP with shop.>
@@ -109,36 +110,11 @@ func TestInitLearnsFromPoller(t *testing.T) {
 		"several streams": {sent: plain, given: []string{"STREAM=A", "RETENTION=7d", "HTTP_TOKEN=hush-hush-hush-hush"},
 			streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.order.>"}}, {Name: "B", Subjects: []string{"shop.bill.>"}}},
 			want:    "\nOUTBOX_STREAM_MODE=any|A, B|one event per round trip|OUTBOX_RETENTION=7d", never: "OUTBOX_STREAM=|hush|_URL="},
-		"mode that is set": {sent: plain, given: []string{"STREAM_MODE=own"},
-			streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.>"}, Storage: jetstream.MemoryStorage}},
-			want:    "\nOUTBOX_STREAM_MODE=own|Warning: the mode own refuses"},
-		"consumed messages": {filter: "shop.order.*",
-			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.InterestPolicy}},
-			want:    "'shop.{event_type>}'|\nOUTBOX_STREAM_MODE=any|shop.bill.paid, which match no consumer's filter"},
-		"other publisher":          {sent: plain + ` union all select 'shop.hush', 'hush', null`, want: "STREAM_MODE=own|may have other publishers", never: "hush"},
-		"serial ids of a stranger": {sent: `select 'shop.hush', 'hush', json_build_object('Nats-Msg-Id', id::text) from box`, want: invented, never: "hush"},
-		"common payload":           {sql: `update box set payload = '{"ok": true}'`, sent: plain + " limit 1", want: invented},
-		"key-value bucket":         {sent: plain, streams: []jetstream.StreamConfig{{Name: "KV_a", Subjects: []string{"shop.>"}}}, want: invented, never: "KV_a"},
-		"computed subject": {sent: `select 'shop.paid', payload::text, null::json from box where id = 1`,
-			want: invented + "|consumers of shop.paid in stream SHOP will notice"},
-		"dead letters":        {sent: `select 'shop.dlq.' || event_type, payload::text, null::json from box`, want: invented},
-		"type without a pair": {sent: plain + " where id = 2", want: "for some kinds of rows, which the relay sends on shop.bill.paid"},
-		"second table":        {sql: `create table other (like box including all)`, sent: plain, given: []string{"TABLE=box,other"}, want: "only the messages of public.box"},
-		"size limit":          {sent: plain, streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.>"}, MaxMsgSize: 200}}, want: "max_msg_size"},
-		"id that a consumer reuses": {sql: addLongID, want: "'shop.{event_type>}'|" + same, never: "hush",
-			sent: `select 'shop.' || event_type, payload::text, json_build_object('Nats-Msg-Id', event_id) from box where id > 1
-				union all select 'shop.mail', '{"token": "hush"}', json_build_object('Message-Id', event_id) from box`},
 		"stray pair next to a work queue": {sent: `select 'ping', payload::text, null::json from box where id = 1`, filter: "shop.order.*",
 			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "A", Subjects: []string{"ping"}}},
 			code:    1, want: "Which subject does the poller use?|shop.{event_type>}"},
-		"stray pair":    {sent: `select 'shop.ping', payload::text, '{"Nats-Msg-Id": "x"}'::json from box where id = 1`, want: invented},
-		"given subject": {sent: plain, given: []string{"SUBJECT=shop.{event_type}"}, want: "shop.order=2Eplaced|another subject"},
-		"NULL in the subject": {sql: `insert into box (event_type) values ('a')`,
-			sent: `select 'shop.' || tenant, payload::text, null::json from box where id < 5`, want: "tenant is NULL in some rows"},
 		"refused header": {sql: `alter table box add headers json default '{"Nats-Rollup": "sub"}'`, sent: plain, given: []string{"COLUMN_HEADERS=headers"},
 			want: "in stream SHOP will notice: the relay doesn't publish such a row|Nats-Rollup"},
-		"marker's values": {sql: `alter table box drop sent_at, add state int; update box set state = case when id < 4 then 7 else 3 end`,
-			sent: plain + " where state = 7", want: "STATUS_PENDING=3|STATUS_PUBLISHED=7|" + same},
 		"no permission": {sent: plain, given: []string{"NATS_USER=" + testenv.RelayName, "NATS_PASSWORD=" + testenv.RelayName},
 			want: "Warning: init couldn't read everything in NATS"},
 		"no login": {given: []string{"NATS_USER=a", "NATS_PASSWORD=hush"}, want: "Warning: init couldn't read|" + invented, never: "hush"},
