@@ -129,12 +129,17 @@ func (r *run) findStart(ctx context.Context) (err error) {
 	if err == nil && !r.From.IsZero() {
 		r.messages.next, err = r.Stream.SequenceAt(ctx, r.before.State, r.From.Add(-provenance.MaxSkew)) // the column may be in any time zone
 	}
+	r.noteStreamInfo()
+	return err
+}
+
+// noteStreamInfo records the stream's end, and tells the readers which of its options can remove messages.
+func (r *run) noteStreamInfo() {
 	r.result.Began.Sequence = r.before.State.LastSeq
 	r.rows.allowsTTL = r.before.Config.AllowMsgTTL
 	if r.before.Config.MaxMsgsPerSubject > 0 && r.From.IsZero() {
 		r.messages.gaps.subjects = map[string]*subjectCount{}
 	}
-	return err
 }
 
 func (r *run) readBoth(ctx context.Context) error {
