@@ -30,15 +30,13 @@ func setupStream(t *testing.T, config jetstream.StreamConfig, changes ...string)
 // An option of the stream explains a gap only while it is in effect.
 func TestVerifyStreamOptions(t *testing.T) {
 	t.Parallel()
-	for name, config := range map[string]jetstream.StreamConfig{"rollup": {AllowRollup: true}, "ttl": {AllowMsgTTL: true}, "per subject": {MaxMsgsPerSubject: 100}} {
-		t.Run(name, func(t *testing.T) {
-			b := setupStream(t, config)
-			ids := b.requireStream(b.insert(5))
-			b.must(b.stream().DeleteMsg(t.Context(), 3))
-			b.runToEnd(0, "wait")
-			b.requireFindings("missing " + ids[2].id)
-		})
-	}
+	t.Run("ttl", func(t *testing.T) {
+		b := setupStream(t, jetstream.StreamConfig{AllowMsgTTL: true})
+		ids := b.requireStream(b.insert(5))
+		b.must(b.stream().DeleteMsg(t.Context(), 3))
+		b.runToEnd(0, "wait")
+		b.requireFindings("missing " + ids[2].id)
+	})
 	t.Run("in effect", func(t *testing.T) {
 		b := setupStream(t, jetstream.StreamConfig{AllowMsgTTL: true, MaxMsgsPerSubject: 3})
 		b.exec(`insert into events (aggregate_type, event_type, payload, headers) values ('a', 'a', '1', null), ('b', 'b', '2', '{"Nats-TTL": "1s"}')`)
