@@ -10,9 +10,11 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// writeKeptEvent writes a parked event as a JSON object of its columns that jsonb takes in the database's encoding. A payload of
-// another type than jsonb, or one that jsonb refuses, becomes a string with exactly its text. Bytes that are no text of the database
-// are in hex, as Postgres writes bytea. "left_out" has the sizes of values that are too large to keep. No value is copied as a whole.
+// writeKeptEvent writes a parked event as a JSON object with one member per column, which Postgres can store as jsonb. It
+// streams the values instead of copying them.
+//
+// A payload that is not jsonb, or that jsonb would refuse, is written as a string. Bytes that the database's encoding can't
+// store are written in hex, like bytea. Values that are too large are omitted, and the member "left_out" has their sizes.
 func writeKeptEvent(to io.Writer, e *event.Event, columns event.Columns) error {
 	w := keptWriter{bufio.NewWriter(to)}
 	w.printf(`{"commit_lsn":"%s","ordinal":%d`, e.Position.Commit, e.Position.Number())

@@ -10,15 +10,18 @@ import (
 	"outbox-relay/internal/charset"
 )
 
-// These limits are well within those of Postgres.
+// These limits for JSON values are well below those of Postgres's jsonb.
 const (
-	maxJSONDepth    = 200     // its parser recurses up to max_stack_depth
-	maxJSONElements = 1 << 20 // each takes some dozen bytes of its memory, and an array at most 1 GiB
+	// Postgres's parser is recursive, and fails at max_stack_depth.
+	maxJSONDepth = 200
+	// Postgres needs a few dozen bytes per element, and allows an array at most 1 GiB.
+	maxJSONElements = 1 << 20
 	maxJSONDigits   = 1000
 )
 
-// fitsJSONB reports whether jsonb takes the text. It refuses some valid JSON, which events without a row and columns of the types json
-// and text can have: escapes of characters that the database lacks, numbers that are out of range, and deep nesting.
+// fitsJSONB reports whether Postgres can store value as jsonb. jsonb refuses some valid JSON: escapes of characters that the
+// database's encoding lacks, numbers that are out of range, and deep nesting. Such JSON can come from outbox_emit, or from a
+// json or text column.
 func fitsJSONB(value []byte, text charset.Charset) bool {
 	depth := 0
 	elements := 0
@@ -44,15 +47,15 @@ func fitsJSONB(value []byte, text charset.Charset) bool {
 	return fits
 }
 
-// scanNumber returns the size of the number with which value begins, and whether jsonb takes it.
+// scanNumber returns the length of the number at the start of value, and whether jsonb accepts it.
 func scanNumber(value []byte) (size int, fits bool) {
 	size = len(value) - len(bytes.TrimLeft(value, "0123456789.eE+-"))
 	exponent := bytes.IndexAny(value[:size], "eE")
 	return size, size <= maxJSONDigits && (exponent < 0 || size-exponent <= len("e+999"))
 }
 
-// scanString returns the size of the valid string with which value begins, and whether jsonb takes its escapes.
-// Source: pg_unicode_to_server in src/backend/utils/mb/mbutils.c.
+// scanString returns the length of the valid JSON string at the start of value, and whether jsonb accepts its escapes. Source:
+// pg_unicode_to_server in src/backend/utils/mb/mbutils.c.
 func scanString(value []byte, text charset.Charset) (size int, fits bool) {
 	for size = 1; value[size] != '"'; {
 		switch {

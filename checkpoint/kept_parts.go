@@ -13,13 +13,15 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// An argument of a statement is copied several times on its way to Postgres. So a large parked event is sent ahead in parts, which
-// wait in settings of the session, and the statement that records it gets their names.
+// An argument of a statement is copied several times on its way to Postgres. To save memory, a large parked event is first sent
+// in parts, each of which is stored in a session setting (set_config). The statement that records the event gets only the names
+// of these settings.
 
 // partSize is about the size of one part, in bytes.
 const partSize = 1 << 20
 
-// eventArgument returns the event as JSON, or sends it ahead and returns the names of its parts.
+// eventArgument returns the statement's argument for a parked event. For a small event, that is its JSON. A large event is
+// first sent in parts, and the argument lists their names.
 func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event.Columns) (string, error) {
 	columns.Charset = s.table.Columns.Charset
 	first := len(s.parts)
@@ -34,7 +36,7 @@ func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event
 	return strings.Join(s.parts[first:], ","), fault.Wrap(err, "send parked event %s", quote.Cut(string(e.ID)))
 }
 
-// eventExpression returns the SQL that makes jsonb of the column event, which has results of eventArgument.
+// eventExpression returns the SQL that converts a result of eventArgument, in the column "event", to jsonb.
 func (s *Store) eventExpression() string {
 	if len(s.parts) == 0 {
 		return `event::jsonb`
@@ -61,7 +63,8 @@ func (s *Store) dropParts(ctx context.Context) {
 // partWriter cuts UTF-8 text into parts that Postgres can convert one by one.
 type partWriter struct {
 	send func(part []byte) error
-	rest []byte // not sent yet
+	// rest is the text that has not been sent yet.
+	rest []byte
 }
 
 func (w *partWriter) Write(text []byte) (int, error) {
@@ -74,7 +77,8 @@ func (w *partWriter) Write(text []byte) (int, error) {
 		for !utf8.RuneStart(w.rest[end]) {
 			end++
 		}
-		if r, size := utf8.DecodeRune(w.rest[end:]); unicode.IsMark(r) { // EUC_JIS_2004 has some marks only with their letter
+		// Keep a combining mark with its letter: EUC_JIS_2004 can encode some marks only as such a pair.
+		if r, size := utf8.DecodeRune(w.rest[end:]); unicode.IsMark(r) {
 			end += size
 		}
 		if err := w.send(w.rest[:end]); err != nil {

@@ -7,8 +7,9 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// AwaitWritable waits without a limit until no lock prevents writes to the checkpoints, and then to the first outbox.
-// The connection must be outside a transaction: it then holds no lock while it waits, and so can't deadlock anybody.
+// AwaitWritable waits, without a timeout, until no lock prevents writes to the checkpoints table. Then it does the same for the
+// first outbox table. The connection must be outside a transaction, so that it holds no lock while it waits and can't cause a
+// deadlock.
 func (s *Store) AwaitWritable(ctx context.Context) error {
 	for _, table := range []string{s.table.Kept(postgres.CheckpointsTable), s.table.String()} {
 		// Parsing a write locks only the table, and none of its partitions or indexes. Unlike LOCK TABLE, it needs no privilege.

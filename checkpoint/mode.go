@@ -11,10 +11,11 @@ import (
 	"outbox-relay/internal/base/route"
 )
 
-// anyStreamFormat is the format of every row whose stream is route.AnyStream, so that older releases refuse it.
+// anyStreamFormat is the checkpoint's format version with OUTBOX_STREAM_MODE=any. Releases without that mode refuse this version.
 const anyStreamFormat = 3
 
-// chooseFormat returns the SQL for the format of the row that was created or claimed last. ofOwnStream is that for a stream of the relay's own.
+// chooseFormat returns the SQL expression for the checkpoint's format version: anyStreamFormat with OUTBOX_STREAM_MODE=any, and
+// otherwise ofOwnStream.
 func (s *Store) chooseFormat(ofOwnStream string) string {
 	if s.stream == route.AnyStream {
 		return strconv.Itoa(anyStreamFormat)
@@ -22,7 +23,7 @@ func (s *Store) chooseFormat(ofOwnStream string) string {
 	return ofOwnStream
 }
 
-// SwitchStream records a change of OUTBOX_STREAM_MODE, and updates c. The next event follows the sequence last of that stream.
+// SwitchStream records a change of OUTBOX_STREAM_MODE in the checkpoint, and updates c. last is the new stream's last sequence.
 func (s *Store) SwitchStream(ctx context.Context, c *record.Checkpoint, stream string, created time.Time, last uint64) error {
 	s.stream = stream
 	c.Stream = stream

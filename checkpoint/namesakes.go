@@ -1,8 +1,10 @@
 package checkpoint
 
-// Ids repeat: the application can delete a row and insert another one with its id. The records of the old row, in the leftovers
-// and among the failures, must then not apply to the new one. So before the relay records an event, it retires the records of
-// earlier events with that id. The record of a parked event stays among the leftovers, with a suffix after its id, where status
+// The application can delete a row and insert another one with the same id. The tables of leftovers and failures may still have
+// records of the old row, which must not apply to the new one. So before the relay records an event, it removes ("retires") the
+// records of earlier events with that id.
+//
+// If the earlier event was parked, its record is kept in the leftovers table with a suffix after its id. The status command
 // reports it until an operator deletes it.
 
 import (
@@ -17,26 +19,33 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// arrival is an event of a row, before its outcome is recorded.
+// arrival describes an event whose outcome is about to be recorded, and whose id an earlier event may have had.
 type arrival struct {
-	id     string // as the relay knows it
-	xid    uint32 // of the row's insert; 0: a backfill has found the row
-	reason string // why the event is parked, as it is stored; empty: it isn't, or that isn't known yet
-	// isRepeat says that the event had an outcome before, since the relay has gone back.
+	// id is the event's id, with its table's prefix if it has one.
+	id string
+	// xid is the transaction that inserted the row, or 0 if a backfill found the row.
+	xid uint32
+	// reason is the stored reason for parking the event. It is empty if the event is not known to be parked.
+	reason string
+	// isRepeat is true if the event was recorded before, and the relay has since returned to an older checkpoint.
 	isRepeat bool
 }
 
-// predatesInsert is the condition that a record r was written before the transaction of the arrival a began.
+// predatesInsert is the SQL condition that the record r is older than the transaction that inserted the new event a.
 const predatesInsert = `(a.xid <> '0' and pg_catalog.age(r.xmin) not between 0 and pg_catalog.age(a.xid))`
 
-// isOfEarlierEvent returns the condition that a failure r with this reason is not that of the arrival a. One that was written
-// after the insert can still be an earlier event's, if the relay was behind. It is the arrival's own if an operator has parked
-// the event before the relay read it, or if the relay went back and parks the event again for the same reason.
+// isOfEarlierEvent returns the SQL condition that the failure record r belongs to an earlier event, and not to the new event a.
+// reason is the SQL expression for the record's reason.
+//
+// A record from before the insert always belongs to an earlier event. So does a later one, written while the relay was behind,
+// with two exceptions: an operator parked the new event before the relay read it, or the relay is parking the same event a
+// second time.
 func isOfEarlierEvent(reason string) string {
 	return `(` + predatesInsert + ` or not ` + fault.ParkedByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
 }
 
-// retireLeftovers removes the leftovers of earlier events. One that would mark the row of a parked event as published goes, too.
+// retireLeftovers deletes the leftovers of earlier events that had the new events' ids. If the new event is parked, it also
+// deletes an earlier "published" outcome, which would otherwise mark the new row as published.
 var retireLeftovers = `,
 	arrivals as materialized (select u.* from advanced,
 		unnest(@ids::text[], @outboxes::oid[], @row_ids::text[], @xids::text[]::xid[], @reasons::text[], @repeats::bool[])
@@ -46,8 +55,8 @@ var retireLeftovers = `,
 				and case outcome when 'failed' then ` + isOfEarlierEvent("r.reason") + ` else a.reason <> '' end offset 0) r))
 		returning id, reason, event, recorded_at, outcome = 'failed' as is_lost)`
 
-// retireFailures removes the failures of earlier rows. Such a row's event counts as lost, unless the row was retried, or showed
-// its failure, before it was replaced.
+// retireFailures deletes the failure records of earlier rows that had the new events' ids. The earlier event counts as lost,
+// unless its row was retried or was visibly marked as failed before the application replaced it.
 var retireFailures = `,
 	found_failures as materialized (select r.* from arrivals a, lateral (
 		select r.ctid as address, a.id, not ` + predatesInsert + ` or status = 'failed' and @hidden::bool as is_lost from {failures} r
@@ -58,13 +67,14 @@ var retireFailures = `,
 
 const retiredFailures = ` union all select distinct on (address) id, reason, null, failed_at, is_lost from old_failures join found_failures using (address)`
 
-// keepRetired keeps the records of lost events under ids that no event has. LEFT keeps these within the limit of an index.
+// keepRetired stores the deleted records of lost events again, with a unique suffix after each id. It cuts long ids so that
+// they fit into the index.
 const keepRetired = `,
 	retired as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
 		select @slot, concat(left(id, 500), '@', pg_catalog.pg_current_xact_id(), '.', row_number() over ()), 'failed', reason, event, false, recorded_at
 		from (select * from old_leftovers{more}) as old where is_lost on conflict (slot, id) do nothing)`
 
-// retireBeforeOutcomes retires the records of earlier events with the ids of those items that the slot has delivered.
+// retireBeforeOutcomes removes old records that have the same ids as the inserts among items. It runs before their outcomes are written.
 func (s *Store) retireBeforeOutcomes(ctx context.Context, items []tracker.Item) error {
 	parks := slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Outcome == tracker.Parked })
 	if parks {
@@ -95,8 +105,9 @@ func isInsert(item tracker.Item) bool {
 	return item.XID != 0 && !item.Emitted && item.Outcome != tracker.Skipped
 }
 
-// retireBeforeBatch retires the records of earlier rows with the ids of a backfill or sweep. The backlog has a row with a failure only if
-// mapping.Table.IsReplacement holds. If the relay follows rows, the failure has lapsed instead, and no event is lost.
+// retireBeforeBatch removes old records that have the same ids as the rows of a backfill or sweep. A backfill lists a row with
+// a failure record only if it has replaced the failed row (mapping.Table.IsReplacement). With OUTBOX_FOLLOW=rows, such a row
+// counts as a new version instead, so no event is reported as lost.
 func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	return s.retireRecords(ctx, func() (arrivals []arrival) {
 		for _, id := range ids {
@@ -106,7 +117,7 @@ func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	})
 }
 
-// retireRecords retires the records of earlier events with the ids of the arrivals. It lists these only if there is any record.
+// retireRecords removes old records that have the same ids as the new events. It calls list for these events only if any record exists.
 func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error {
 	m := s.table.Mapping()
 	records := `select true from {leftovers} where slot = $1`
@@ -133,7 +144,7 @@ func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error 
 	return q.runClaimed(ctx)
 }
 
-// arrivalArguments returns the arrays of the expression "arrivals".
+// arrivalArguments returns the array arguments that retireLeftovers unnests.
 func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	var ids, rowIDs, xids, reasons []string
 	var outboxes []uint32
@@ -161,15 +172,16 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	return pgx.NamedArgs{"ids": ids, "outboxes": outboxes, "row_ids": rowIDs, "xids": xids, "reasons": reasons, "repeats": repeats}
 }
 
-// separateNamesakes gives a parked event a suffix after its id if a later one of the items is parked with the same id. No row
-// has that id, so the event is kept whole.
+// separateNamesakes handles parked items that share an id: all but the last get a suffix after their id. Since no row has such
+// an id, the whole event is then stored in the leftovers table.
 func separateNamesakes(items []tracker.Item) []tracker.Item {
 	last := map[string]int{}
 	for i, item := range items {
 		if item.Outcome != tracker.Parked || !isInsert(item) {
 			continue
 		}
-		if len(last) == 0 { // the tracker owns the items
+		// Copy the items before changing them, since the tracker owns the slice.
+		if len(last) == 0 {
 			items = slices.Clone(items)
 		}
 		if earlier, found := last[string(item.ID)]; found {

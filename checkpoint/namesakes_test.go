@@ -6,8 +6,8 @@ import (
 	"outbox-relay/checkpoint"
 )
 
-// parkTwice parks an event, and then one with the same id and reason, whose transaction is older than the first record.
-// between changes the second one. It returns how many records are kept.
+// parkTwice records two parked events with the same id and reason, and returns how many records are kept. Both were inserted
+// before the first record was written. between runs after the first record, and can change the second event.
 func parkTwice(t *testing.T, between func(*bundle, *checkpoint.Store, checkpoint.Outcomes)) string {
 	b := setup(t)
 	store, _ := b.begun("relay")
@@ -22,7 +22,7 @@ func parkTwice(t *testing.T, between func(*bundle, *checkpoint.Store, checkpoint
 	return b.text(`select count(*)::text from outbox_relay_leftovers`)
 }
 
-// A session that has gone back parks an event again. Its record is no namesake's.
+// After returning to an older checkpoint, a session parks the same event again. That must not leave a second record.
 func TestEventParkedAgainKeepsItsRecord(t *testing.T) {
 	kept := parkTwice(t, func(b *bundle, store *checkpoint.Store, _ checkpoint.Outcomes) {
 		_, err := store.Claim(t.Context())

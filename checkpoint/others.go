@@ -9,15 +9,15 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// TakeMarkedByOthers returns how many rows of stored events were neither pending nor failed when their outcomes were
-// to be written, since the last call.
+// TakeMarkedByOthers returns how many rows somebody else had already marked when the relay came to mark them, and resets the count.
 func (s *Store) TakeMarkedByOthers() (rows int) {
 	rows = s.markedByOthers
 	s.markedByOthers = 0
 	return rows
 }
 
-// NoteMarkedByOthers records that there were such rows just now. Before migrate has added the column, it does nothing.
+// NoteMarkedByOthers records in the checkpoint that another publisher has just marked rows. It does nothing if migrate hasn't
+// added the column yet.
 func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
 	err := s.change(ctx, "record another publisher's marks in the", `others_marked_at = now()`, ``, pgx.NamedArgs{})
 	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {
@@ -26,7 +26,7 @@ func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
 	return err
 }
 
-// MarkedByOthersLately reports whether that was recorded in the last two minutes.
+// MarkedByOthersLately reports whether NoteMarkedByOthers was called in the last two minutes.
 func (s *Store) MarkedByOthersLately(ctx context.Context) (lately bool, err error) {
 	err = s.row(ctx, `select (select (pg_catalog.to_jsonb(c) ->> 'others_marked_at')::timestamptz > now() - interval '2 minutes'
 		from {checkpoints} c`+postgres.WhereSlot("$1")+`) is true`, s.table.Slot).Scan(&lately)

@@ -13,35 +13,44 @@ import (
 	"outbox-relay/outbox"
 )
 
-// statement is a statement that is put together. It begins with the expression "advanced".
+// statement builds one SQL statement from common table expressions. The first is named "advanced", and returns the checkpoint's
+// row only if this relay still owns it.
 type statement struct {
-	store   *Store
-	text    string        // of WITH
-	results string        // of SELECT, each behind a comma
-	args    pgx.NamedArgs // of both
-	dest    []any         // where the results go
-	rows    string        // the table whose rows it writes, if the relay has several: see TableError
+	store *Store
+	// text is the WITH clause.
+	text string
+	// results lists the additional columns of the final SELECT, each preceded by a comma.
+	results string
+	// args has the named arguments of text and results.
+	args pgx.NamedArgs
+	// dest has a scan target for each column in results.
+	dest []any
+	// rows names the outbox table that the statement writes, for TableError. It is empty if the relay has only one.
+	rows string
 
-	recorded       Recorded // what it did with outcomes, once it has run
-	markedByOthers int      // see Store.TakeMarkedByOthers
-	changed        []string // see Store.TakeChanged
-	xid            uint32   // see Store.HasWritten; 0: it wasn't asked for
+	// recorded counts the outcomes that the statement wrote. It is valid after the statement has run.
+	recorded Recorded
+	// markedByOthers counts the rows that somebody else had already marked.
+	markedByOthers int
+	// changed has the ids of rows that were changed after their events were sent.
+	changed []string
+	// xid is the statement's transaction id, or 0 if askForXID didn't request it.
+	xid uint32
 }
 
-// begin starts a statement with the expression "advanced", under our epoch.
+// begin starts a statement with text, which must define "advanced". It adds the arguments @slot and @epoch.
 func (s *Store) begin(text string, args pgx.NamedArgs) *statement {
 	args["slot"] = s.table.Slot
 	args["epoch"] = s.epoch
 	return &statement{store: s, text: s.sql(text), args: args}
 }
 
-// run runs the statement, and returns the version of the checkpoint's row; empty: "advanced" had no row, so
-// nothing was done.
+// run runs the statement, and returns the ctid of the checkpoint's row. If that is empty, the row didn't match and nothing was written.
 func (q *statement) run(ctx context.Context) (version string, err error) {
 	return q.read(q.store.conn.QueryRow(ctx, q.sql(), q.args))
 }
 
-// read takes the results from their row.
+// read scans the statement's result row. If the relay has several tables, an error names the table.
 func (q *statement) read(row pgx.Row) (version string, err error) {
 	err = row.Scan(append([]any{&version}, q.dest...)...)
 	if err != nil && q.rows != "" {
@@ -50,11 +59,13 @@ func (q *statement) read(row pgx.Row) (version string, err error) {
 	return version, err
 }
 
-// fewOutcomes is how many outcomes a generic plan may write. It expects ten.
+// fewOutcomes is the most outcomes that a statement writes with a generic plan. Such a plan assumes arrays of ten elements.
 const fewOutcomes = 100
 
-// beginBatch returns the batch for an advance with so many outcomes. A relay that follows rows writes a few at a time, so that
-// planning would be half of the work: it uses generic plans. With partitions by time, only a plan for the ids leaves the others out.
+// beginBatch returns a batch for recording that number of outcomes.
+//
+// With OUTBOX_FOLLOW=rows, the relay records a few outcomes at a time, and planning would be half of the work. So the batch
+// asks for generic plans, unless a table is partitioned by time: only a custom plan skips the other partitions.
 func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	batch := &pgx.Batch{}
 	if s.table.Columns.FollowsRows && outcomes <= fewOutcomes && !slices.ContainsFunc(s.table.All(), func(t outbox.Table) bool { return t.ByTime }) {
@@ -64,8 +75,8 @@ func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	return batch
 }
 
-// runAll adds the statements to the batch, and runs that in one transaction, which Postgres begins with its first statement and
-// commits after the last: all are sent together. It returns the version of the first that it adds.
+// runAll adds the statements to the batch, and runs it in one round trip and one implicit transaction. It returns the
+// checkpoint row's ctid, as the first of these statements reports it.
 func (s *Store) runAll(ctx context.Context, batch *pgx.Batch, all []*statement) (version string, err error) {
 	if len(all) == 1 && batch.Len() == 0 {
 		return all[0].run(ctx)
@@ -85,15 +96,16 @@ func (s *Store) runAll(ctx context.Context, batch *pgx.Batch, all []*statement) 
 	return version, nil
 }
 
-// attribute adds the table to an error with which Postgres refused to prepare one of the statements. All are prepared before any
-// runs, so the error doesn't say which one it was.
+// attribute wraps an error of a batch in a TableError that names the table at fault. A batch prepares all statements before it
+// runs any, and its error doesn't say which one failed. So attribute prepares each again.
 func (s *Store) attribute(ctx context.Context, all []*statement, err error) error {
 	var pgErr *pgconn.PgError
 	var known *TableError
 	switch {
 	case !errors.As(err, &pgErr), errors.As(err, &known), all[0].rows == "":
 		return err
-	case len(all) == 1: // a commit can fail, too
+	case len(all) == 1:
+		// There is only one table to blame, even if the error came from the commit.
 		return &TableError{all[0].rows, err}
 	}
 	for _, q := range all {

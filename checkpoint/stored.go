@@ -1,8 +1,7 @@
 package checkpoint
 
-// Nearly every outcome is that of a stored event whose row is free, so this part of the statement is made for that
-// case. One index scan locks the rows, and the write finds them by their addresses. Only the other rows are looked up
-// one by one.
+// This file marks or deletes the rows of stored events. It is optimized for the usual case, in which nobody else has locked a
+// row: one index scan locks the rows, and the write finds them by ctid. Only the remaining rows are looked up one by one.
 
 import (
 	"strconv"
@@ -12,16 +11,16 @@ import (
 	"outbox-relay/outbox"
 )
 
-// writeStored marks or deletes the rows of stored events. SKIP LOCKED keeps it from waiting for the application.
+// writeStored marks or deletes the rows of stored events. SKIP LOCKED keeps it from waiting for the application. It also marks
+// a row that somebody has parked meanwhile, since a retry would publish that event twice.
 //
-// unwritten has the other events. status is that of the row, or null if none was found. free says that this statement
-// has locked the row, so a trigger has ignored or reverted the write. A row that was updated after the statement's
-// snapshot has a new address, and counts as locked. These outcomes become leftovers, unless the row is gone, published
-// or changed (see versions.go).
+// "unwritten" lists the events whose rows were not written. Its column "status" is null if no row was found. Its column "free"
+// is true if the statement got the row's lock, so a trigger must have ignored or reverted the write. A row that was updated
+// after the statement's snapshot counts as locked. These outcomes become leftovers, unless the row is gone, published or
+// changed (see versions.go).
 //
-// An event in the stream is published even if somebody has parked it meanwhile: otherwise a retry would publish it
-// again. IS TRUE keeps the planner from using an index on the status, which would read the whole backlog. It takes
-// an unnested array to be small, and so hashes it whatever the statistics say.
+// Two details steer the planner. IS TRUE keeps it from using an index on the status, which would read the whole backlog. An
+// unnested array looks small to it, so it uses a hash whatever the statistics say.
 const writeStored = `,
 	{first lock},
 	sent_listed as materialized (select u.* from advanced, {unnested}),
@@ -38,7 +37,8 @@ const writeStored = `,
 const storedCounts = `, (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
 	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed', 'ignored'))`
 
-// addStored adds the outcomes of the stored events with these ids. versions is nil unless the table checks them.
+// addStored extends the statement to mark or delete the rows with these ids. versions has the version of each row that was
+// sent, or is nil if the table doesn't compare versions.
 func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	l := table.NewList(q.args, "sent", ids)
 	m := table.Mapping()
@@ -68,11 +68,12 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	q.askForXID()
 }
 
-// narrowingPause is how long all partitions are searched after a row was missing from its own.
+// narrowingPause is how long the store searches all partitions after it has missed a row in the expected partition.
 const narrowingPause = 5 * time.Second
 
-// narrowTo returns the table for marking rows with these creation times. A row that is missing there becomes a leftover. So an
-// application that deletes its rows at once is served faster without the times.
+// narrowTo restricts the table to the partitions for these creation times. A row that isn't found there costs a second search
+// later. So narrowTo returns the whole table for a while after a miss, which is faster if the application deletes its rows at
+// once.
 func (s *Store) narrowTo(table outbox.Table, created pgtime.Span) outbox.Table {
 	if time.Since(s.misplacedAt) < narrowingPause {
 		return table

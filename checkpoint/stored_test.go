@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// A child table's rows have the same addresses as the outbox's.
+// A row of an inheriting table can have the same ctid as a row of the outbox, and must not be marked with it.
 func TestRowOfAChildIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -23,7 +23,7 @@ func TestRowOfAChildIsLeftAlone(t *testing.T) {
 	}
 }
 
-// The row that the statement locks is newer than its snapshot.
+// If the application updates a row after the statement's snapshot, the row counts as locked, and is marked later.
 func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -55,7 +55,7 @@ func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	}
 }
 
-// Privileges on columns don't include ctid.
+// A role with only column privileges can't read ctid, and must still be able to mark rows.
 func TestRoleWithColumnPrivileges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -1,7 +1,8 @@
 package checkpoint
 
-// A row can change between its message and its outcome. If the relay follows rows, or deletes them, an outcome therefore
-// carries the row's version, and lapses if the row has another one: the row stays pending.
+// The application can change a row after its event was sent and before the row is marked. With OUTBOX_FOLLOW=rows or
+// OUTBOX_AFTER_PUBLISH=delete, an outcome therefore carries the version of the row that was sent. If the row now has another
+// version, the outcome is not written, and the row stays pending.
 
 import (
 	"context"
@@ -16,8 +17,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// prepareVersions finds out whether leftovers can have a version. A relay that follows inserts also runs before migrate has added
-// that column.
+// prepareVersions checks whether the leftovers table has the column "version". With OUTBOX_FOLLOW=inserts, the relay must also
+// run before migrate has added it.
 func (s *Store) prepareVersions(ctx context.Context) error {
 	m := s.table.Mapping()
 	s.storesVersions = m.Columns.FollowsRows
@@ -29,8 +30,8 @@ func (s *Store) prepareVersions(ctx context.Context) error {
 	return fault.Wrap(err, "read the columns of %s", s.table.Kept("outbox_relay_leftovers"))
 }
 
-// withVersion fills in the words of a statement that inserts into the leftovers l. version is that of the new leftover, which replaces
-// a waiting one with its id: that belongs to an older version of the row.
+// withVersion fills in the version placeholders of a statement that inserts leftovers. version is the SQL expression for the
+// row's version. A new leftover replaces a waiting one with the same id, which belongs to an older version of the row.
 func (s *Store) withVersion(text, version string) string {
 	if !s.storesVersions {
 		return s.sql(text, "{, version}", "", "{, its version}", "", "{on conflict}", "do nothing")
@@ -39,8 +40,8 @@ func (s *Store) withVersion(text, version string) string {
 		"do update set version = excluded.version, outcome = excluded.outcome, reason = excluded.reason, event = excluded.event where l.waiting")
 }
 
-// beginAhead starts a statement that writes outcomes without moving the checkpoint. If the relay follows rows, it also lists the
-// sequences of their messages: see rowread.Marked.
+// beginAhead starts a statement that writes outcomes without moving the checkpoint. With OUTBOX_FOLLOW=rows, it also adds the
+// messages' sequences to marked_ahead, so that a later start doesn't mark these rows again.
 func (s *Store) beginAhead(items []tracker.Item) *statement {
 	var sequences []uint64
 	for _, item := range items {
@@ -56,11 +57,11 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 
-// afterOwnWrite is the version of a leftover whose row this statement has written in vain. A trigger that reverts the marker
-// can change other columns, which makes no new event.
+// afterOwnWrite is the SQL for a leftover's version after a trigger has reverted this statement's mark. It includes our
+// transaction id, so that any other change by that trigger doesn't count as a new event.
 const afterOwnWrite = `case when version <> '' then pg_catalog.split_part(version, '/', 1) || '/' || pg_catalog.pg_current_xact_id()::xid end`
 
-// stateForList returns a state of the row e, which is mapping.Changed if the row lacks the version of its line u in a list.
+// stateForList wraps the SQL expression for a row's state. The result is mapping.Changed if the row no longer has the version u.version.
 func stateForList(m mapping.Table, state string) string {
 	if !m.ChecksVersions() {
 		return state
@@ -68,7 +69,7 @@ func stateForList(m mapping.Table, state string) string {
 	return mapping.StateUnless(state, m.HasVersion("u.version"))
 }
 
-// addComparison has the statement report which of the rows lacked these versions before it wrote them.
+// addComparison makes the statement return the ids of the rows that no longer had these versions when it began.
 func (q *statement) addComparison(table outbox.Table, ids, versions []string) {
 	l := table.NewList(q.args, "compared", ids)
 	l.Add("version", versions)
@@ -76,13 +77,13 @@ func (q *statement) addComparison(table outbox.Table, ids, versions []string) {
 	q.dest = append(q.dest, &q.changed)
 }
 
-// maxChanged bounds the ids that TakeChanged returns, and maxWrites the transactions that HasWritten knows.
+// maxChanged limits the ids that TakeChanged returns. maxWrites limits the transactions that HasWritten remembers.
 const (
 	maxChanged = 100
 	maxWrites  = 1 << 14
 )
 
-// noteWrites keeps the results of a statement that are about versions.
+// noteWrites remembers a finished statement's changed rows for TakeChanged, and its transaction id for HasWritten.
 func (s *Store) noteWrites(q *statement) {
 	s.changed = append(s.changed, q.changed[:min(len(q.changed), maxChanged-len(s.changed))]...)
 	if q.xid != 0 {
@@ -90,7 +91,7 @@ func (s *Store) noteWrites(q *statement) {
 	}
 }
 
-// askForXID has the statement return its transaction, if the relay follows rows.
+// askForXID makes the statement return its transaction id. That is needed only with OUTBOX_FOLLOW=rows.
 func (q *statement) askForXID() {
 	if q.store.table.Columns.FollowsRows {
 		q.results += `, coalesce(pg_catalog.pg_current_xact_id_if_assigned()::xid, '0')`
@@ -98,12 +99,12 @@ func (q *statement) askForXID() {
 	}
 }
 
-// TakeChanged returns the ids of some rows that no longer gave the messages of their stored events, since the last call.
+// TakeChanged returns the ids of up to maxChanged rows that were changed after their events were sent, and resets the list.
 func (s *Store) TakeChanged() []string {
 	changed := s.changed
 	s.changed = nil
 	return changed
 }
 
-// HasWritten reports whether a transaction is one of the latest in which this store has marked rows that the relay follows.
+// HasWritten reports whether xid is one of this store's recent transactions that marked rows. It works only with OUTBOX_FOLLOW=rows.
 func (s *Store) HasWritten(xid uint32) bool { return slices.Contains(s.writes, xid) }

@@ -10,7 +10,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// tryLink checks that a request gets through behind all copies. If JetStream is unreadable, that shows only the way to the nearest server.
+// tryLink tests the connection with a JetStream request, which it sends after all buffered messages. If the relay may not use
+// JetStream's API, this tests only the way to the nearest server.
 func (s *anySender) tryLink(ctx context.Context) error {
 	s.client.wire.flush()
 	if _, err := s.client.View().NewLookup().ListNames(ctx, streamview.TestToken); route.IsTransient(err) {
@@ -19,7 +20,7 @@ func (s *anySender) tryLink(ctx context.Context) error {
 	return nil
 }
 
-// finishTrial finds out whether the copy that was just sent has cut the connection: see window.Trial.
+// finishTrial checks whether the message that was just sent alone made a server close the connection, and tells the window.
 func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	s.client.wire.flush()
 	isCut := s.client.isLinkCut(ctx, s.tryLink)
@@ -29,9 +30,9 @@ func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	}
 }
 
-// Trial names a suspect for the next session. The client library has no error value for a control line that is too long.
-//
-// Source: overMaxControlLineLimit in nats-server's server/parser.go.
+// Trial tells the next session which event may have made NATS close the connection. It recognizes a subject that is too long by
+// the error's text, since the client library has no error value for that. Source: overMaxControlLineLimit in nats-server's
+// server/parser.go.
 func (s *anySender) Trial() (trial window.Trial) {
 	closed := s.client.closed.Load()
 	isLineTooLong := closed != nil && strings.Contains(strings.ToLower((*closed).Error()), "maximum control line")

@@ -13,30 +13,31 @@ import (
 )
 
 const (
-	// requestRest is the pause before a request is repeated that has never worked. NATS logs each denial, and silence takes long.
+	// requestRest is the pause before repeating a request that has never succeeded. NATS logs each denied request, and an
+	// unanswered one costs a timeout.
 	requestRest = time.Minute
 	// maxCandidates bounds the streams that readCandidates reads.
 	maxCandidates = 32
-	// namesRequest is the key of the request for names, which no stream can have.
+	// namesRequest is the key in streamFinder.requests for the request that lists stream names. It is not a valid stream name.
 	namesRequest = route.AnyStream
 )
 
-// streamFinder answers the questions of a keyed.Window. Only isSilent is safe for concurrent use.
+// streamFinder looks up streams in JetStream on behalf of a keyed.Window. Only isSilent is safe for concurrent use.
 type streamFinder struct {
 	client *Client
-	// requests has the history of namesRequest, and of the request for each stream.
+	// requests remembers the results of earlier requests. Its keys are stream names, and namesRequest.
 	requests map[string]requestHistory
 	// hasReadCandidates says that readCandidates has run.
 	hasReadCandidates bool
 	// isSilent says that the latest request for names got no answer, so the next one may take long.
 	isSilent atomic.Bool
-	// warned has the unreadable streams that the log has named.
+	// warned has the unreadable streams for which a warning was already logged.
 	warned map[string]bool
 }
 
 type requestHistory struct {
 	hasWorked bool
-	// failure stands in for the request's answer until restsUntil.
+	// failure is the request's last error. Until restsUntil, it is returned instead of sending the request again.
 	failure    error
 	restsUntil time.Time
 }
@@ -45,7 +46,8 @@ func newStreamFinder(client *Client) *streamFinder {
 	return &streamFinder{client: client, requests: map[string]requestHistory{}, warned: map[string]bool{}}
 }
 
-// try makes a request unless it rests. If interest is ignored, no failure is a reason to hold events.
+// try runs a request, or returns its last error during requestRest. With OUTBOX_ON_NO_CONSUMER=publish, it marks a transient
+// error as "unreadable", so that events don't wait for the lookup.
 func (f *streamFinder) try(key string, request func() error) error {
 	history := f.requests[key]
 	if time.Now().Before(history.restsUntil) {
@@ -94,10 +96,12 @@ func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup
 	return reading
 }
 
-// readCandidates returns the streams with interest retention that would keep a mapped event. Unless the window knows such a
-// stream before the first copy, it must assume that the copy was dropped, and the consumer gets that event twice.
+// readCandidates reads in advance the streams with interest retention to which a subject mapping could lead an event, and that
+// would keep it. If such a stream is unknown when it acknowledges an event, the relay must assume that it dropped the event,
+// and sends a duplicate.
 func (f *streamFinder) readCandidates(ctx context.Context, lookup *streamview.Lookup) (candidates []keyed.Reading) {
-	names, _ := lookup.ListNames(ctx, streamview.AnySubject) // a failure costs only that repeat
+	// Ignore an error. At worst, one event is sent twice.
+	names, _ := lookup.ListNames(ctx, streamview.AnySubject)
 	for _, name := range names[:min(len(names), maxCandidates)] {
 		reading := f.readStream(ctx, lookup, name)
 		if route.IsTransient(reading.Err) {

@@ -10,10 +10,11 @@ import (
 	"outbox-relay/sink/internal/keyed"
 )
 
-// surveyEvery is how often the streams are read again. One with interest retention drops the events of a consumer that was deleted since.
+// surveyEvery is how often known streams are read again, to notice deleted consumers. Until then, a stream with interest
+// retention drops their events.
 const surveyEvery = 5 * time.Second
 
-// lookUpStreams answers the window's questions, and then reads its streams again if that is due.
+// lookUpStreams runs the lookups that the window asks for. Once per surveyEvery, it also reads all known streams again.
 func (s *anySender) lookUpStreams(ctx context.Context) error {
 	if !s.client.Connected() {
 		return nil
@@ -58,7 +59,8 @@ type othersCheck struct {
 	haveStream bool
 }
 
-// othersCheckValid spares the table and NATS while many events are parked.
+// othersCheckValid is how long the result of othersHaveStream is cached, so that parking many events doesn't query Postgres and
+// NATS for each.
 const othersCheckValid = 5 * time.Second
 
 // othersHaveStream reports whether NATS has a stream for any subject of the outbox. It is false if that can't be found out.
@@ -67,7 +69,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 		return s.others.haveStream
 	}
 	patterns := s.client.config.Stream.patterns()
-	if len(patterns) == 0 { // a column has the whole subject
+	// The whole subject comes from a column, so there is no pattern. Use the subjects of recent rows instead.
+	if len(patterns) == 0 {
 		patterns, _ = s.listener.RecentSubjects(ctx)
 		s.do(func(w *keyed.Window) {
 			for _, known := range w.Streams() {
@@ -88,7 +91,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 	return s.others.haveStream
 }
 
-// Fits asks NATS about a parked row, since all events would wait for its retry. Each request has a timeout of its own.
+// Fits returns nil if the event could be published now. For a parked row it also looks up the stream in NATS, since a retry
+// that can't be stored would block all other events.
 func (s *anySender) Fits(e *event.Event) error {
 	b := s.newBuilder()
 	limit := int(s.maxPayload.Load())
@@ -99,7 +103,8 @@ func (s *anySender) Fits(e *event.Event) error {
 	var mappings []route.Mapping
 	s.do(func(w *keyed.Window) { mappings = w.ListMappings(b.makePattern(subject)) })
 	streams, err := s.client.View().NewLookup().FindStreams(context.Background(), subject, mappings)
-	if err != nil && !route.IsUnreadable(err) { // only a copy can try a stream that is unreadable
+	// An unreadable stream is no reason to refuse: only sending the event can test it.
+	if err != nil && !route.IsUnreadable(err) {
 		return rejected("%s", err)
 	}
 	for _, stream := range streams {

@@ -19,37 +19,49 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// anySender is the Sender for streams that the relay doesn't own. Package keyed decides, and four loops do the I/O, so that none waits for
-// another: they send copies, look up streams, park events, and watch the time. No I/O happens while mu is held.
+// anySender is the Sender for OUTBOX_STREAM_MODE=any. Package keyed makes the decisions. Four goroutines do the I/O, so that
+// none blocks another: they send messages, look up streams, park events, and watch for timeouts. No I/O happens while mu is
+// held.
 type anySender struct {
 	client    *Client
 	listener  senderListener
 	onMapping mappingFunc
 	message   MessageConfig
-	inbox     string // as in Chain
+	// inbox is the prefix of the reply subjects on which acks arrive.
+	inbox string
 
-	// These belong to the goroutine that publishes.
-	builder  *builder
-	ids      keyed.IDMaker
-	gathered int // bytes that were published since sendCopies was last woken for them
+	// Only the goroutine that calls Publish uses builder, ids and gathered.
+	builder *builder
+	ids     keyed.IDMaker
+	// gathered counts the bytes that Publish has queued since it last flushed.
+	gathered int
 
-	maxPayload atomic.Int64  // the server's, as of the last lookup or Refresh
-	finder     *streamFinder // belongs to lookUpStreams
-	surveyedAt time.Time     // belongs to lookUpStreams
-	others     othersCheck   // belongs to parkOldest
+	// maxPayload is the server's max_payload, as of the last lookup or Refresh.
+	maxPayload atomic.Int64
+	// finder is used by the goroutine of lookUpStreams.
+	finder *streamFinder
+	// surveyedAt is when lookUpStreams last read all known streams.
+	surveyedAt time.Time
+	// others caches the result of othersHaveStream. Only the goroutine of parkOldest uses it.
+	others othersCheck
 
-	mu        sync.Mutex // guards the fields below
-	changed   sync.Cond  // awaited holds
-	window    *keyed.Window
-	judged    *keyed.Message // the failing oldest event for which parkOldest was woken; nil: there is none
-	awaited   func() bool    // the room or the drain that the publisher waits for, so that no event overtakes any more; nil: it doesn't wait
-	failingAt time.Time      // since when the connection or the oldest event fails; zero: neither does
+	// mu guards the fields below.
+	mu sync.Mutex
+	// changed is signalled when awaited returns true.
+	changed sync.Cond
+	window  *keyed.Window
+	// judged is the failing event for which parkOldest was last woken, or nil.
+	judged *keyed.Message
+	// awaited is the condition that Publish or Drain is blocked on, or nil. While it is set, no new event enters the window.
+	awaited func() bool
+	// failingAt is when the connection or the oldest event began to fail, or zero if neither is failing.
+	failingAt time.Time
 
-	// Each of these wakes a loop, and has room for one.
+	// Each of these channels wakes one of the four goroutines, and has a buffer of one.
 	copiesDue, lookupsDue, parkingDue, watchDue chan struct{}
 }
 
-// messageIDName begins the first header of each copy.
+// messageIDName is the start of the Nats-Msg-Id line, which is each message's first header.
 const messageIDName = natsID + ": "
 
 func (c *Client) newAnySender(from Origin, listener senderListener, onMapping mappingFunc) *anySender {
@@ -70,7 +82,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 	return s
 }
 
-// newBuilder leaves it to the stream to refuse a TTL. A server before 2.11 would ignore it instead.
+// newBuilder returns a message builder that allows Nats-TTL, since a stream that doesn't support it refuses the message. On
+// nats-server 2.10, which would silently ignore the header, the builder refuses it itself.
 func (s *anySender) newBuilder() *builder {
 	b := newBuilder(s.message)
 	b.firstHeader = len(messageIDName) + keyed.MaxIDLength
@@ -78,7 +91,8 @@ func (s *anySender) newBuilder() *builder {
 	return b
 }
 
-// Run ends with ctx, ErrClosed or an error of the listener. A lookup precedes the first copy, so the server has the subscription by then.
+// Run sends events until ctx ends, the connection is closed, or the listener returns an error. It needn't flush its
+// subscription for acks: a stream lookup makes a round trip before the first event is sent.
 func (s *anySender) Run(ctx context.Context) error {
 	detach, err := s.client.attach(s.inbox, s)
 	if err != nil {
@@ -106,7 +120,7 @@ func runWhenWoken(ctx context.Context, woken <-chan struct{}, step func(context.
 	}
 }
 
-// do uses the window, and wakes those who have work then.
+// do calls use with the window locked, and then wakes the goroutines that have new work.
 func (s *anySender) do(use func(*keyed.Window)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,7 +143,8 @@ func (s *anySender) do(use func(*keyed.Window)) {
 	}
 }
 
-// Publish asks for the server's limit again before it rejects an event for its size. A stream's limits show in its answer.
+// Publish adds an event to the window, and blocks while that is full. Before it rejects an event as too large, it reads the
+// server's max_payload again. It leaves a stream's own size limit to that stream.
 func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) error {
 	b := s.builder
 	err := b.build(e, int(s.maxPayload.Load()))
@@ -164,7 +179,7 @@ func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) e
 	return nil
 }
 
-// await blocks the publisher until isDone holds. s.mu is held.
+// await blocks until isDone returns true or ctx ends. The caller holds s.mu.
 func (s *anySender) await(ctx context.Context, isDone func() bool) error {
 	wake(s.copiesDue)
 	s.awaited = isDone
@@ -172,7 +187,7 @@ func (s *anySender) await(ctx context.Context, isDone func() bool) error {
 	return awaitChange(ctx, &s.changed, isDone)
 }
 
-// sendCopies sends every copy that is due.
+// sendCopies sends all messages that the window has ready, both first attempts and retries.
 func (s *anySender) sendCopies(ctx context.Context) error {
 	defer s.client.wire.flush()
 	var subject, reply, id []byte
@@ -184,11 +199,12 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 			break
 		}
 		m := c.Message
-		if limit := s.maxPayload.Load(); int64(m.Size) > limit { // another server has taken over, and would close the connection
+		// After a reconnect, the server can have a lower max_payload. It would close the connection at this message.
+		if limit := s.maxPayload.Load(); int64(m.Size) > limit {
 			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
 			continue
 		}
-		// Only this loop sends copies, so a suspect one is alone between the two requests.
+		// Test the connection before and after a suspect message. Only this goroutine publishes, so no other message can be to blame.
 		isOnTrial := c.IsSuspect && !s.finder.isSilent.Load() && s.tryLink(ctx) == nil
 		subject = append(subject[:0], m.Subject...)
 		reply = appendReply(reply[:0], s.inbox, c.Reply)
@@ -221,7 +237,8 @@ func (s *anySender) answer(msg *nats.Msg) {
 	}
 }
 
-// reportAnswers reports new mappings, and then the stored events, except for zero values. s.mu is held.
+// reportAnswers passes newly found subject mappings to onMapping, and then the stored events to the listener. It ignores zero
+// values in all. The caller holds s.mu.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
 		s.onMapping(mapping.Subject, mapping.Stream, mapping.IsRemote)
@@ -251,10 +268,10 @@ func (s *anySender) Drain(ctx context.Context) error {
 	})
 }
 
-// PassedOver has nothing to wait for, since no event depends on another's sequence.
+// PassedOver does nothing in this mode. Messages carry no expected sequence, so skipping an event doesn't affect later ones.
 func (s *anySender) PassedOver(context.Context, uint64, pglogrepl.LSN) error { return nil }
 
-// Refresh waits for the connection.
+// Refresh waits until NATS is connected, and reads its max_payload again.
 func (s *anySender) Refresh(ctx context.Context) error {
 	if err := wait.Until(ctx, keyed.RetryPause, func() (bool, error) { return s.client.Connected(), nil }); err != nil {
 		return err
@@ -264,7 +281,7 @@ func (s *anySender) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// SharedSubject is empty, since other publishers make no difference.
+// SharedSubject returns an empty string, since other publishers don't affect this mode.
 func (s *anySender) SharedSubject() string { return "" }
 
 func (s *anySender) LargestEvent() int { return max(event.MaxKept, s.client.maxPayload()) }
@@ -291,7 +308,8 @@ func (s *anySender) readOldest() (m *keyed.Message, cause error) {
 	return m, cause
 }
 
-// Underway also holds while the oldest event fails: that has a problem of its own, and a restart wouldn't help.
+// Underway reports whether a lack of progress has a known cause: the link is slow, or the oldest event is failing. Restarting
+// the session would help with neither.
 func (s *anySender) Underway() bool {
 	_, cause := s.readOldest()
 	return cause != nil || time.Since(s.client.wire.arrived()) > slowAfter

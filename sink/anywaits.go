@@ -18,7 +18,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// watch finds overdue answers, wakes the loops that retry, and reports failures. It looks once per second while nothing fails.
+// watch times out unanswered messages, wakes the goroutines that retry, and reports failures. It runs once per second, and more
+// often during a failure.
 func (s *anySender) watch(ctx context.Context) error {
 	var parkingWoken time.Time
 	for !s.client.Closed() {
@@ -31,7 +32,8 @@ func (s *anySender) watch(ctx context.Context) error {
 		if isFailing {
 			pause = 0
 		}
-		if isFailing && now.Sub(parkingWoken) >= time.Second { // each look costs a query
+		// Wake parkOldest at most once per second, since it queries Postgres.
+		if isFailing && now.Sub(parkingWoken) >= time.Second {
 			parkingWoken = now
 			wake(s.parkingDue)
 		}
@@ -47,7 +49,8 @@ func (s *anySender) watch(ctx context.Context) error {
 	return *s.client.closed.Load()
 }
 
-// reportAfter is how long events may fail before that is a problem. The first cause is often only a symptom, which the lookup explains.
+// reportAfter is how long a failure must last before it is reported. That leaves time for a stream lookup, which often finds
+// the real cause.
 const reportAfter = 500 * time.Millisecond
 
 // reportFailure begins, continues or ends the report of a failure, and returns whether there is one.
@@ -57,7 +60,8 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	why, reason, blocksAll := s.describeFailure()
 	switch {
 	case why == nil:
-		if !s.failingAt.IsZero() || s.client.denied.Load() == nil { // a denial comes some seconds before its event fails
+		// Clear a permission error only once a failure has ended. NATS reports it some seconds before the denied event times out.
+		if !s.failingAt.IsZero() || s.client.denied.Load() == nil {
 			s.client.denied.Store(nil)
 			s.client.publishes()
 		}
@@ -75,10 +79,10 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	return why != nil
 }
 
-// smallMessage is a size in bytes that hardly any server's max_payload is below.
+// smallMessage is a size in bytes that practically every server accepts. Only for larger events does a remedy mention max_payload.
 const smallMessage = 32 << 10
 
-// describeFailure returns why the connection or the oldest event fails; nil: neither does. s.mu is held.
+// describeFailure returns why the connection or the oldest event is failing, or nil if neither is. The caller holds s.mu.
 func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, blocksAll bool) {
 	if !s.client.Connected() {
 		return fault.Of(s.client.explain(nats.ErrDisconnected)), window.Disconnected, true
@@ -96,7 +100,8 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason = window.Refused
 		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), "if the stream is full, raise its limits, or free space")
-		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull // all streams share these limits
+		// A full server or account blocks all its streams.
+		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull
 	}
 	f := fault.Of(cause)
 	id := string(m.Event.ID)
@@ -122,7 +127,8 @@ func (s *anySender) Interrupted() (since time.Time, why error) {
 	return time.Time{}, nil
 }
 
-// parkOldest parks the oldest event if its stream refuses it, if it has lacked one for too long, or if an operator has parked it.
+// parkOldest parks the oldest event if its stream has refused it for good, if it has had no stream for too long, or if an
+// operator has parked it.
 func (s *anySender) parkOldest(ctx context.Context) error {
 	m, cause := s.readOldest()
 	if cause == nil {
@@ -132,7 +138,8 @@ func (s *anySender) parkOldest(ctx context.Context) error {
 		othersHaveStream := s.othersHaveStream(ctx)
 		s.do(func(w *keyed.Window) { w.JudgeMissingStream(othersHaveStream, time.Now()) })
 	}
-	// A table that can't be read now is asked again within a second. If the connection has failed, the recorder ends the session.
+	// Ignore an error, since this check is repeated within a second. If the connection to Postgres has failed, the recorder
+	// ends the session.
 	isParked, _ := s.listener.IsParked(ctx, &m.Event)
 	var isRefused bool
 	s.do(func(w *keyed.Window) {

@@ -9,10 +9,9 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// ContinueStream is OpenStream, and moves a stream that never had a message to owner.FirstSequence. It purges up to
-// there, because nats-server 2.10.27 empties a stream with the setting first_seq at each restart.
-//
-// Source: newFileStoreWithCreated in nats-server's server/filestore.go.
+// ContinueStream opens the stream like OpenStream. If that has never had a message, it makes it continue at
+// owner.FirstSequence, by a purge up to there. It avoids the setting first_seq, with which nats-server 2.10.27 empties the
+// stream at each restart. Source: newFileStoreWithCreated in nats-server's server/filestore.go.
 func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream, error) {
 	s, err := c.OpenStream(ctx, owner)
 	if err != nil || s.Last > 0 || owner.FirstSequence <= 1 {
@@ -20,7 +19,7 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 	}
 	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		// The administrator's shell may reach another NATS, where the stream still has its messages.
+		// The printed command purges only an empty stream, in case the administrator's shell is connected to a different NATS server.
 		shell := quote.StreamCommand("info", owner.Name, "--json") + " | jq -e '.state.last_seq == 0' && " +
 			quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,

@@ -14,7 +14,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// A server of the domain checks a request's subject without the domain, and a leaf node checks it with the domain.
+// The shipped permissions must work in a JetStream domain. The domain's own server checks an API subject without the domain's
+// name, and a leaf node checks it with that name.
 func TestPermissionsInDomain(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort(t)

@@ -11,7 +11,7 @@ import (
 	"outbox-relay/internal/mapping/header"
 )
 
-// rowHeaders adds the headers that the row gives.
+// rowHeaders adds the row's own headers to the message.
 func (b *builder) rowHeaders() error {
 	err := header.Each(&b.config.Columns, &b.event, b.rowHeader)
 	if errors.Is(err, header.ErrNoObject) {
@@ -20,7 +20,7 @@ func (b *builder) rowHeaders() error {
 	return err
 }
 
-// rowHeader adds one of them.
+// rowHeader validates one of the row's headers, and adds it to the message.
 func (b *builder) rowHeader(name string, value []byte) error {
 	attribute := len(name) > 3 && strings.EqualFold(name[:3], "ce-")
 	switch {
@@ -30,7 +30,8 @@ func (b *builder) rowHeader(name string, value []byte) error {
 		if err := b.checkTTL(string(value)); err != nil {
 			return err
 		}
-		name = header.TTL // the server knows it by this name only
+		// The server recognizes this header only in its canonical case.
+		name = header.TTL
 	case header.IsReserved(name):
 		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
 	case !header.IsLegalValue(value):
@@ -60,15 +61,15 @@ func (b *builder) rowHeader(name string, value []byte) error {
 // expires at once.
 const maxTTL = 200 * 365 * 24 * time.Hour
 
-// checkTTL refuses a lifetime that the stream wouldn't take: a server that doesn't know the header ignores it.
-//
-// Source: nats-server, server/stream.go (parseMessageTTL).
+// checkTTL refuses an invalid Nats-TTL, or any if the stream doesn't support it. It can't leave that to the server, since an
+// old one silently ignores the header. Source: parseMessageTTL in nats-server's server/stream.go.
 func (b *builder) checkTTL(value string) error {
 	if !b.expires {
 		return rejected("the row's header Nats-TTL needs a stream that allows it: set allow_msg_ttl (nats-server 2.11 or newer)")
 	}
 	lifetime, err := time.ParseDuration(value)
-	if seconds, notSeconds := strconv.ParseUint(value, 10, 33); notSeconds == nil { // a sign is refused
+	// A plain number without a sign means seconds.
+	if seconds, notSeconds := strconv.ParseUint(value, 10, 33); notSeconds == nil {
 		lifetime = time.Duration(seconds) * time.Second
 		err = nil
 	}

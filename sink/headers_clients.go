@@ -1,6 +1,6 @@
 package sink
 
-// This file has the headers that client libraries act on. Those of the server begin with Nats-: see reserved.
+// This file handles the headers that have a special meaning to client libraries. For those of the server, see header.IsReserved.
 
 import (
 	"bytes"
@@ -48,13 +48,15 @@ func (b *builder) findClientProblem(name string, value []byte) string {
 	return ""
 }
 
-// beyondASCII is no reason to park, since such values are ordinary data. Seen with nats.java 2.26 and nats.py 2.14.
+// beyondASCII is the warning for a header value outside ASCII. Such events are not parked, since these values are ordinary
+// data. The faults were seen with nats.java 2.26 and nats.py 2.14.
 const beyondASCII = "at a character outside ASCII, nats.java stops reading its connection, and nats.py drops all headers"
 
 var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
 
-// encodeOrWarn returns the value to send for a header that is no attribute of CloudEvents. With EncodeHeaders, percent-decoding gives the row's
-// value back, except for the headers that libraries parse, in which only the characters outside ASCII change.
+// encodeOrWarn returns the value to send for a header other than a CloudEvents attribute. With EncodeHeaders, it
+// percent-encodes a value that has "%" or characters outside ASCII. In headers that libraries parse, such as baggage, it
+// encodes only the latter. Without EncodeHeaders, it notes a warning instead.
 func (b *builder) encodeOrWarn(name string, value []byte) []byte {
 	switch isASCII := header.IsASCII(value); {
 	case !b.config.EncodeHeaders && !isASCII:
@@ -75,20 +77,22 @@ func findTypeProblem(value []byte) string {
 	return ""
 }
 
-// The payload's type is in two headers: the NATS binding of CloudEvents names the second, and its SDKs and plain
-// consumers read the first, in lower case.
+// The payload's media type is sent in two headers. The CloudEvents binding for NATS specifies ce-datacontenttype, but its SDKs
+// and plain consumers read content-type, in lower case.
 const (
 	contentTypeHeader    = "content-type"
 	contentTypeAttribute = "ce-datacontenttype"
 )
 
-// declaredType is the payload's type as a row's headers give it.
+// declaredType is the media type that a row declares in its own headers.
 type declaredType struct {
-	value                   []byte // nil: they give none
-	hasHeader, hasAttribute bool   // they have it under exactly that name
+	// value is nil if the row declares no type.
+	value []byte
+	// hasHeader and hasAttribute say whether the row has content-type and ce-datacontenttype, in exactly that case.
+	hasHeader, hasAttribute bool
 }
 
-// note takes a header of the row, and returns the value to send.
+// note remembers the media type if this header declares one, and returns the value to send.
 func (d *declaredType) note(name string, value []byte) []byte {
 	switch {
 	case strings.EqualFold(name, contentTypeHeader):
@@ -115,7 +119,8 @@ func (b *builder) addContentType() {
 	} else {
 		header = b.declared.value
 		attribute = compactType(b.declared.value)
-		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute)) // an SDK would refuse it
+		// Omit the attribute if it would need percent-encoding, since the SDKs would refuse it.
+		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute))
 	}
 	if !b.declared.hasHeader {
 		b.plain(contentTypeHeader, header)

@@ -9,12 +9,12 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// originHeader names the outbox that a message comes from. It has two hyphens, since Outbox-<column> carries
-// a value that is too long for the subject.
+// originHeader identifies the outbox that a message comes from. It isn't named Outbox-Origin, which could collide with the
+// headers Outbox-<column> that carry values too long for the subject.
 const originHeader = "Outbox-Origin-Id"
 
-// Origin returns the name that the owner's messages carry. It is short, since every message has it, and it
-// is the same after a failover.
+// Origin returns this outbox's value for the header Outbox-Origin-Id. It is short, since every message has it, and stays the
+// same after a failover.
 func (c StreamConfig) Origin() string {
 	sum := sha256.Sum256([]byte(c.SystemID + "/" + c.Slot))
 	return hex.EncodeToString(sum[:4])
@@ -23,7 +23,7 @@ func (c StreamConfig) Origin() string {
 // originSample is how many messages at the end of a stream LastWithOrigin reads.
 const originSample = 32
 
-// LastWithOrigin returns the newest message that names its outbox; nil if none of the stream's last messages does.
+// LastWithOrigin returns the newest message that has the header Outbox-Origin-Id, or nil if none of the last originSample messages has it.
 func (c *Client) LastWithOrigin(ctx context.Context, s Stream) (*window.Message, error) {
 	messages := make([]window.Message, min(s.Last, originSample))
 	if err := c.completeBlock(ctx, s, s.Last-uint64(len(messages)), messages); err != nil {

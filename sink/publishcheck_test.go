@@ -12,7 +12,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// The oldest server can't trace a message, and the newest needs a permission for the trace's report.
+// Checking the permission to publish must not deliver any message. The results depend on the server's version: the oldest has
+// no message tracing, and the newest needs a permission to report a trace.
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

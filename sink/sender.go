@@ -15,7 +15,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Sender takes the events of one session to JetStream. Chain has the contracts of its methods.
+// Sender publishes the events of one session to JetStream. Its methods are documented at Chain.
 type Sender interface {
 	Run(context.Context) error
 	Publish(ctx context.Context, index uint64, e *event.Event) error
@@ -40,14 +40,15 @@ type SessionSender interface {
 	SharedSubject() string
 }
 
-// senderListener adds the methods for streams that the relay doesn't own. Of Listener, these need only Rejected and Resync.
+// senderListener is the Listener for both stream modes. With OUTBOX_STREAM_MODE=any, the only methods of Listener itself that
+// are called are Rejected and Resync.
 type senderListener interface {
 	Listener
-	// HasRegularPublisher, which is for the chain, reports whether another publisher has come back after it was first seen.
+	// HasRegularPublisher reports whether another client publishes to the stream repeatedly. Only Chain calls it.
 	HasRegularPublisher() bool
-	// StoredIn takes the place of Stored. It is called in the order of each aggregate only.
+	// StoredIn replaces Stored with OUTBOX_STREAM_MODE=any. Calls are ordered only within each aggregate.
 	StoredIn(stream string, s window.Stored)
-	// Waiting says why the oldest event isn't stored, while others may overtake it; nil: that is over.
+	// Waiting reports why the oldest event isn't stored yet, while other events continue. A nil argument clears the report.
 	Waiting(why *fault.Error)
 	// IsParked reports whether an operator has parked the event.
 	IsParked(context.Context, *event.Event) (bool, error)
@@ -55,7 +56,7 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
-// mappingFunc takes the fields of a route.Mapping, which stays out of the exported API.
+// mappingFunc receives a subject mapping. It takes separate fields, to keep the internal type route.Mapping out of the exported API.
 type mappingFunc func(subject, stream string, isRemote bool)
 
 // NewSender is NewSessionSender for a caller that ignores mappings.
@@ -63,8 +64,8 @@ func (c *Client) NewSender(from Origin, listener senderListener) Sender {
 	return c.NewSessionSender(from, listener, func(string, string, bool) {})
 }
 
-// NewSessionSender returns a Chain or, with OUTBOX_STREAM_MODE=any, a sender for whichever streams have the events' subjects.
-// That calls onMapping when a stream answers a subject that it isn't known to have, before the event's StoredIn.
+// NewSessionSender returns the sender for the configured stream mode: a Chain for "own". In the mode "any", the sender calls
+// onMapping, before StoredIn, when a stream answers for a subject that is not in its configuration.
 func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping mappingFunc) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener, onMapping)
@@ -72,18 +73,19 @@ func (c *Client) NewSessionSender(from Origin, listener senderListener, onMappin
 	return c.NewChain(from, listener)
 }
 
-// receiver is the side of a running sender that the connection calls.
+// receiver has the callbacks through which the connection notifies the running sender.
 type receiver interface {
 	answer(*nats.Msg)
 	fail(error)
 	reconnected()
 }
 
-// attach passes the answers below an inbox, and the changes of the connection, to a sender.
+// attach makes r receive the replies on subjects that start with inbox, and the notices of disconnects and reconnects.
 func (c *Client) attach(inbox string, r receiver) (detach func(), err error) {
 	acks, err := c.nc.Subscribe(inbox+">", r.answer)
 	if err == nil {
-		err = acks.SetPendingLimits(-1, -1) // fails only if the subscription has ended
+		// Never drop acks as a slow consumer. This call fails only if the subscription has ended.
+		err = acks.SetPendingLimits(-1, -1)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to acks: %w", err)
@@ -95,7 +97,7 @@ func (c *Client) attach(inbox string, r receiver) (detach func(), err error) {
 	}, nil
 }
 
-// awaitChange blocks until isDone holds or ctx ends. The condition's lock is held.
+// awaitChange blocks until isDone returns true or ctx ends. The caller holds changed.L.
 func awaitChange(ctx context.Context, changed *sync.Cond, isDone func() bool) error {
 	stop := context.AfterFunc(ctx, func() {
 		changed.L.Lock()

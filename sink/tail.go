@@ -29,29 +29,30 @@ import (
 )
 
 const (
-	tailReaders = 32      // messages that tail asks for at the same time, at most
-	tailBytes   = 4 << 20 // that their answers may have together, since a server cuts a connection that is slow to take them
-	tailBlock   = 8 << 10 // messages that it holds before it drops those of others
+	// tailReaders is the most messages that tail requests concurrently.
+	tailReaders = 32
+	// tailBytes limits the total size of outstanding replies, since a server disconnects a client that reads too slowly.
+	tailBytes = 4 << 20
+	// tailBlock is how many messages tail reads before it condenses those of other publishers, to save memory.
+	tailBlock = 8 << 10
 )
 
-// tail reads the ids of the messages behind the sequence after, up to the stream's last one. Only the
-// leader can say that a message is gone, since a replica may be behind.
+// tail reads the stream's messages from the sequence after+1 to its end, for matching with events. Only the leader can say that
+// a message is gone, since a replica may be behind. Of a long purged range at the start, it lists only limit+1 messages: that
+// is already more than the caller's limit events can explain.
 //
-// If a purge has removed many messages at the beginning, it lists only the last limit+1 of them: that is
-// already more than limit events can account for.
+// A message that was consumed since the previous call is returned as it was then. So a session that ends with ErrUnmatched
+// passes what it has seen to the next one.
 //
-// A message that has gone since the tail was last read is listed as it was. So a session that ends with
-// ErrUnmatched leaves what it has seen to the next one, even if a consumer is quick.
-//
-// If the stream has forgotten its end since s was read, the error is window.ErrForgotten: no event was stored and
-// consumed there.
+// If the stream now ends before s.Last, it has lost messages, and the error is window.ErrForgotten.
 func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([]window.Message, error) {
 	if first := min(s.First, s.Last+1); first > after+1+uint64(limit+1) {
 		after = first - 1 - uint64(limit+1)
 	}
 	var tail []window.Message
 	direct := s.allowsDirect
-	gone := false // any of its messages
+	// gone is true if any of the messages is missing from the stream.
+	gone := false
 	for ; after < s.Last; after = min(after+tailBlock, s.Last) {
 		block := make([]window.Message, min(tailBlock, s.Last-after))
 		direct = direct && c.prefetch(ctx, s.Name, after+1, block)
@@ -72,8 +73,9 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 	return tail, nil
 }
 
-// explainGone checks that the stream still reaches as far as it did, and marks the gone messages that none of
-// its limits can have removed. It reads the stream's state again, since messages expire while the tail is read.
+// explainGone looks at why messages are missing. It fails if the stream has lost its end. It sets Deleted on missing messages
+// that no retention limit can have removed. It reads the stream's state again, since messages can expire while the tail is
+// read.
 func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Message) error {
 	info, err := c.info(ctx, was.Name)
 	if err != nil {
@@ -95,7 +97,7 @@ func removesOldestOnly(c jetstream.StreamConfig) bool {
 	return c.Retention == jetstream.LimitsPolicy && c.MaxMsgsPerSubject <= 0 && !c.AllowMsgTTL && !c.AllowRollup
 }
 
-// completeBlock asks the leader for the messages that the block lacks. The block follows the sequence after.
+// completeBlock fills the empty elements of block from the stream's leader. block[0] is the message at the sequence after+1.
 func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, block []window.Message) error {
 	room := semaphore.NewWeighted(tailBytes)
 	g, ctx := errgroup.WithContext(ctx)
@@ -109,7 +111,8 @@ func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, bloc
 			continue
 		}
 		size := min(max(c.seen.size.Load(), tailBytes/tailReaders), tailBytes)
-		if err := room.Acquire(ctx, size); err != nil { // a read has failed, or the caller has left
+		// Acquire fails if another read has failed, or if the caller's context has ended.
+		if err := room.Acquire(ctx, size); err != nil {
 			return cmp.Or(g.Wait(), err)
 		}
 		g.Go(func() (err error) {
@@ -127,13 +130,16 @@ func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, bloc
 
 // seen has the tail of the stream as it was last read. Safe for concurrent use.
 type seen struct {
-	size   atomic.Int64 // bytes of the latest answers to reads of messages, about; 0: there was none
-	mu     sync.Mutex   // guards the fields below
-	stream time.Time    // creation time of the stream that it is from
+	// size estimates the bytes of one reply, from the recent ones. It is 0 before the first.
+	size atomic.Int64
+	// mu guards the fields below.
+	mu sync.Mutex
+	// stream is the creation time of the stream that tail was read from.
+	stream time.Time
 	tail   []window.Message
 }
 
-// recall returns the message as it was when the tail was last read, if it has gone since.
+// recall returns m, or the remembered message at its sequence if m has left the stream since the tail was last read.
 func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -141,7 +147,8 @@ func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	if !m.Gone || !s.stream.Equal(stream) || was == nil {
 		return m
 	}
-	known := *was // or it is one of those before
+	// One remembered entry can stand for a run of other publishers' messages, so make a copy for this sequence alone.
+	known := *was
 	known.Sequence = m.Sequence
 	known.Before = 0
 	return known
@@ -178,7 +185,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 		Error   *jetstream.APIError `json:"error"`
 		Message struct {
 			Subject string    `json:"subject"`
-			Headers string    `json:"hdrs"` // base64
+			Headers string    `json:"hdrs"` // encoded in base64
 			Data    []byte    `json:"data"`
 			Time    time.Time `json:"time"`
 		} `json:"message"`
@@ -199,11 +206,10 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	return c.describeMessage(sequence, answer.Message.Subject, answer.Message.Time, parseHeaders(block).Get, answer.Message.Data), nil
 }
 
-// describeMessage returns the facts by which a stored message is matched. header returns a header's value.
+// describeMessage returns the properties by which a stored message is matched with an event. header looks up a header's value.
 //
-// The relay's messages have Outbox-Position. So a message without it, on a subject that the relay doesn't
-// use, is another publisher's, even if its id is that of an event. One with it may be from before a change
-// of OUTBOX_SUBJECT.
+// A message is certainly another publisher's only if it lacks Outbox-Position and has a subject that the relay doesn't use. The
+// subject alone is not enough, since OUTBOX_SUBJECT may have changed.
 func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.Time, header func(name string) string, payload []byte) window.Message {
 	m := window.Message{Sequence: sequence, ID: cmp.Or(header(outboxID), header(natsID)), Payload: window.DigestOf(payload)}
 	position := header("Outbox-Position")
@@ -214,7 +220,8 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 	m.StoredAt = storedAt
 	m.Version = rowversion.ParseDigest(header(versionHeader))
 	m.Origin = header(originHeader)
-	if m.Origin != "" { // a message of an older release matches whatever its headers are
+	// Compare the creation time only for releases that send the origin header. Older messages match without it.
+	if m.Origin != "" {
 		m.Created = header("ce-time")
 	}
 	if m.Other == "" && (position == "" || m.Origin != "" && m.Origin != c.config.Stream.Origin()) {
@@ -223,7 +230,7 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 	return m
 }
 
-// parsePosition reads the timeline and the commit LSN from Outbox-Position (see builder.position); zero: there is none.
+// parsePosition returns the timeline and the commit LSN in the header Outbox-Position, or zeros if that is missing or malformed.
 func parsePosition(position string) (timeline int32, commit pglogrepl.LSN) {
 	first, rest, _ := strings.Cut(position, "/")
 	number, err := strconv.ParseInt(first, 10, 32)
@@ -236,7 +243,7 @@ func parsePosition(position string) (timeline int32, commit pglogrepl.LSN) {
 
 // parseHeaders reads a block of headers, as the publisher sent it.
 func parseHeaders(block []byte) textproto.MIMEHeader {
-	_, lines, _ := bytes.Cut(block, []byte("\r\n")) // behind NATS/1.0
+	_, lines, _ := bytes.Cut(block, []byte("\r\n")) // skip the line "NATS/1.0"
 	headers, _ := textproto.NewReader(bufio.NewReader(bytes.NewReader(lines))).ReadMIMEHeader()
 	return headers
 }

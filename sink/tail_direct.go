@@ -19,13 +19,16 @@ import (
 )
 
 const (
-	directGet   = "DIRECT.GET." // an optional permission
-	directLeast = 256           // fewer messages are read from the leader
-	directBytes = 1 << 20       // of one batch
+	// directGet is the API subject of direct gets. The relay also works without the permission for it.
+	directGet = "DIRECT.GET."
+	// directLeast is the smallest number of messages for which a direct get is worthwhile.
+	directLeast = 256
+	// directBytes limits the size of one batch.
+	directBytes = 1 << 20
 )
 
-// prefetch fills in those of a block's messages that direct gets deliver. The block begins at the sequence first.
-// It returns false if they have failed, which can take a timeout.
+// prefetch fills as much of block as it can by direct gets. block[0] is the message at the sequence first. It returns false if
+// direct gets fail. The caller should then stop using them, since each failure can cost a timeout.
 func (c *Client) prefetch(ctx context.Context, stream string, first uint64, block []window.Message) bool {
 	end := first + uint64(len(block))
 	for next := first; next+directLeast <= end; {
@@ -45,8 +48,8 @@ func (c *Client) prefetch(ctx context.Context, stream string, first uint64, bloc
 	return true
 }
 
-// readBatch returns the relay's messages of one direct get, from the sequence first on and below end. After any
-// failure it returns none.
+// readBatch makes one direct get for the sequences from first up to end, exclusive. It returns only messages that a relay has
+// published, and none after a failure.
 func (c *Client) readBatch(ctx context.Context, stream string, first, end uint64) (batch []window.Message) {
 	ctx, cancel := c.patient(ctx, true)
 	defer cancel()
@@ -71,10 +74,11 @@ func (c *Client) readBatch(ctx context.Context, stream string, first, end uint64
 	}
 }
 
-// parseDirect returns a message of a batch. ok is false for the end of the batch, and for the answer of a
-// mirror or of a server that knows no batches.
+// parseDirect parses one reply to a direct get. ok is false at the end of the batch, and for a reply from a mirror or from a
+// server that doesn't support batches.
 func (c *Client) parseDirect(stream string, reply *nats.Msg) (m window.Message, ok bool) {
-	added := func(name string) string { // by the server; empty if the publisher has set it, too
+	// added returns a header that the server has added. It is empty if the publisher has set that header, too.
+	added := func(name string) string {
 		if values := reply.Header.Values(name); len(values) == 1 {
 			return values[0]
 		}
@@ -86,6 +90,7 @@ func (c *Client) parseDirect(stream string, reply *nats.Msg) (m window.Message, 
 	if badSequence != nil || badTime != nil || subject == "" || added(jetstream.StreamHeader) != stream || added("Nats-Num-Pending") == "" {
 		return m, false
 	}
-	copyHeader := func(name string) string { return strings.Clone(reply.Header.Get(name)) } // a value would keep all headers alive
+	// Copy each value, since a substring would keep the whole header block in memory.
+	copyHeader := func(name string) string { return strings.Clone(reply.Header.Get(name)) }
 	return c.describeMessage(sequence, strings.Clone(subject), storedAt, copyHeader, reply.Data), true
 }

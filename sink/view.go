@@ -21,7 +21,7 @@ func (c *Client) View() *streamview.Stream {
 	return view
 }
 
-// callForView is a streamview.CallFunc. It applies route.MarkUnreadable to the failures that waiting won't end.
+// callForView makes a JetStream API request for package streamview. It marks permanent failures with route.MarkUnreadable.
 func (c *Client) callForView(ctx context.Context, request, body string, answer any) error {
 	conn := c.wire.dialed.Load()
 	err := c.call(ctx, request, body, answer)
@@ -29,21 +29,24 @@ func (c *Client) callForView(ctx context.Context, request, body string, answer a
 	switch {
 	case err == nil:
 		c.apiAnsweredOn.Store(conn)
-	case isDenied && strings.HasPrefix(denied.Subject, c.config.InboxPrefix+"."): // no ack would arrive either
+	case isDenied && strings.HasPrefix(denied.Subject, c.config.InboxPrefix+"."):
+		// The relay can't receive any reply, so publishing would fail, too.
 		return &fault.Error{What: "NATS denies subscribing to replies on " + c.config.InboxPrefix + ".>", Remedy: grantInbox, Cause: streamview.ErrDenied}
 	case isDenied:
 		return route.MarkUnreadable(fmt.Errorf("%w: grant %s to the relay's user", streamview.ErrDenied, denied.Subject))
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return route.MarkUnreadable(err)
-	case errors.Is(err, nats.ErrNoResponders) && c.apiAnsweredOn.Load() != conn: // otherwise a leaf node has lost its hub
+	case errors.Is(err, nats.ErrNoResponders) && c.apiAnsweredOn.Load() != conn:
+		// JetStream has never answered on this connection, so it isn't available here. If it had, this would be a temporary outage.
 		return route.MarkUnreadable(err)
 	case errors.Is(err, context.DeadlineExceeded) && c.config.IgnoresInterest && c.apiAnsweredOn.Load() != conn && c.Connected():
-		return route.MarkUnreadable(err) // a hub denies by silence, and no event depends on the answer
+		// Behind a leaf node, a denied request just times out. With OUTBOX_ON_NO_CONSUMER=publish, no event needs the answer.
+		return route.MarkUnreadable(err)
 	}
 	return err
 }
 
-// sendForView is a streamview.SendFunc.
+// sendForView sends a request for package streamview, and returns the subscription for its replies.
 func (c *Client) sendForView(ctx context.Context, request *nats.Msg) (*nats.Subscription, error) {
 	ctx, cancel := c.patient(ctx, false)
 	defer cancel()

@@ -1,7 +1,7 @@
 package sink
 
-// A WebSocket carries the same bytes in the same order as a plain connection, so the chain's guarantees hold over it.
-// The wire frames them itself, as it does TLS, and the client library sees a plain connection.
+// A WebSocket carries the same bytes in the same order as a TCP connection, so the ordering guarantees hold over it. The type
+// wire handles the WebSocket itself, as it does TLS, and the NATS client library sees a plain connection.
 
 import (
 	"cmp"
@@ -35,8 +35,8 @@ func websocketAddress(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), websocketPorts[u.Scheme]))
 }
 
-// find returns the URL to request at an address; nil if the servers are no WebSockets. A server that a cluster
-// has announced is reached like the first configured one.
+// find returns the WebSocket URL for a server's address, or nil if no WebSocket is configured. For a server that the cluster
+// has announced, it uses the scheme and path of the first configured one.
 func (s websockets) find(address string) *url.URL {
 	if len(s) == 0 {
 		return nil
@@ -47,7 +47,7 @@ func (s websockets) find(address string) *url.URL {
 	return &url.URL{Scheme: s[0].Scheme, Host: address, Path: s[0].Path}
 }
 
-// libraryURLs returns the servers as the client library must see them.
+// libraryURLs rewrites WebSocket URLs to nats:// URLs, so that the client library doesn't add a second WebSocket layer.
 func libraryURLs(servers []string) []string {
 	var plain []string
 	for _, u := range findWebsockets(servers) {

@@ -10,34 +10,38 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// Digest stands for a payload. The zero value means that the payload is not known.
+// Digest is the SHA-256 hash of a payload. The zero value means that the payload is not known.
 type Digest [sha256.Size]byte
 
 // DigestOf returns the digest of a payload.
 func DigestOf(payload []byte) Digest { return sha256.Sum256(payload) }
 
-// Evidence tells an event from others with the same id: a restored sequence gives ids again, and so does
-// another outbox. The subject and the other headers are no evidence, since they follow the configuration.
-// A field's zero value means that it is not known.
+// Evidence has the properties that distinguish an event from others with the same id. Ids can recur after a database is
+// restored, or in another outbox. The subject and the other headers are not included, since they change with the configuration.
+// A zero field is unknown.
 type Evidence struct {
 	Payload Digest
-	Commit  pglogrepl.LSN // zero for a row that is read from the table
-	Origin  string        // names the outbox
-	Created string        // in RFC 3339; it still differs where a restored snapshot repeats id, payload and LSN
+	// Commit is the commit LSN, or zero for a row that is read from the table.
+	Commit pglogrepl.LSN
+	// Origin identifies the outbox.
+	Origin string
+	// Created is the row's creation time, in RFC 3339. It differs even if a restored database repeats id, payload and LSN.
+	Created string
 	Version rowversion.Digest
 }
 
 // EvidenceOf returns the evidence that the event's message carries if the outbox with this origin publishes it.
 func EvidenceOf(e *event.Event, origin string) Evidence {
 	evidence := Evidence{Commit: e.Position.Commit, Origin: origin, Created: string(pgtime.AppendRFC3339(nil, e.CreatedAt)), Version: e.RowVersion.Digest}
-	if e.LeftOut == nil { // otherwise it was too large to read
+	// If a value was too large to read, the payload stays unknown.
+	if e.LeftOut == nil {
 		evidence.Payload = DigestOf(e.Payload)
 	}
 	return evidence
 }
 
-// Agrees reports whether the message can be that of an event with its id and this evidence: everything that
-// both have is equal.
+// Agrees reports whether the message can belong to an event with this evidence: each property that is known on both sides is
+// equal. The caller compares the ids.
 func (m Message) Agrees(e Evidence) bool {
 	return equalIfKnown(m.Payload, e.Payload) && equalIfKnown(m.Commit, e.Commit) &&
 		equalIfKnown(m.Origin, e.Origin) && equalIfKnown(m.Created, e.Created) && equalIfKnown(m.Version, e.Version)

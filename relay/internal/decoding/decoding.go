@@ -1,5 +1,5 @@
-// Package decoding has the rules by which both readers of the slot, the start and the pipeline, draw events from it.
-// Matching after a crash needs them to draw the same ones.
+// Package decoding decides which messages of the slot are events. Packages startup and pipeline both read the slot, and must
+// agree on that, or recovery after a crash would pair events with the wrong stream messages.
 package decoding
 
 import (
@@ -15,20 +15,20 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Decode decodes and checks the message whose walStart is start.
+// Decode decodes a replication message and checks its LSNs. start is the WAL position in the message's header.
 func Decode(d *decoder.Decoder, start pglogrepl.LSN, data []byte) (decoder.Kind, error) {
 	kind, err := d.Decode(data)
 	return Check(d, start, kind, err)
 }
 
-// Check checks the LSNs that will be recorded or confirmed: a number that arrived damaged must not become the checkpoint. A
-// Commit's start is the end of its transaction, so the two must be equal.
+// Check validates the LSNs of a decoded message, so that a corrupted LSN can't become the checkpoint. For a Commit, the WAL
+// position in the header (start) must equal the end of the transaction.
 func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error) (decoder.Kind, error) {
 	if err == nil && kind == decoder.Commit && d.End != start {
 		err = fmt.Errorf("%w: Commit says that its transaction ends at %s", decoder.ErrMalformed, d.End)
 	}
-	// A record begins at a multiple of MAXIMUM_ALIGNOF, at least 4. Another LSN would
-	// be recorded before the Commit shows that it is wrong.
+	// WAL records are aligned to at least 4 bytes (MAXIMUM_ALIGNOF). Check that now, since the event can be recorded before its
+	// Commit message arrives.
 	if at := d.Event.Position.Commit; err == nil && kind == decoder.Insert && at%4 != 0 {
 		err = fmt.Errorf("%w: Insert: its transaction commits at %s, where no WAL record can begin", decoder.ErrMalformed, at)
 	}
@@ -38,22 +38,23 @@ func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error
 	return kind, nil
 }
 
-// IsPending reports whether an inserted row is an event. A row without a status is one, too: the column had
-// another name when it was inserted, so that it was not published.
+// IsPending reports whether an inserted row is still to be published. A row without a status counts as pending. That happens if
+// the status column had another name at the time of the insert.
 func IsPending(e *event.Event) bool { return e.Status == nil || string(e.Status) == "pending" }
 
-// dueMargin is how early a row may be published. An application that writes its own present time as the due time can have a
-// clock that is ahead of Postgres's.
+// dueMargin is how long before its due time a row may be published. It allows for an application that sets the due time to
+// "now" by a clock that is ahead of Postgres's.
 const dueMargin = time.Second
 
-// IsDue reports whether an event is due at a time.
+// IsDue reports whether an event may be published at the given time.
 func IsDue(e *event.Event, at time.Time) bool { return !pgtime.IsAfter(e.DueAt, at.Add(dueMargin)) }
 
-// IsEvent reports whether an insert is an event. Only WAL decides that. An insert that isn't due at its commit is left to the sweep.
+// IsEvent reports whether an insert is to be published from the slot. The answer depends only on WAL, so it is the same after a
+// crash. A row that isn't due at its commit is published later, by a sweep.
 func IsEvent(e *event.Event) bool { return IsPending(e) && IsDue(e, e.Commit) }
 
-// EvidenceOf returns the evidence of an event of the slot. If the relay follows rows, a message has the content that its row had
-// when it was read, so only the position shows whose it is.
+// EvidenceOf returns the properties by which an event's message can be recognized in the stream. With OUTBOX_FOLLOW=rows, the
+// payload is not among them, since the row may have changed between its insert and the publish.
 func EvidenceOf(e *event.Event, columns event.Columns, origin string) window.Evidence {
 	if columns.FollowsRows && !e.Emitted {
 		return window.Evidence{Commit: e.Position.Commit, Origin: origin}
@@ -61,8 +62,8 @@ func EvidenceOf(e *event.Event, columns event.Columns, origin string) window.Evi
 	return window.EvidenceOf(e, origin)
 }
 
-// CollectGarbageFor makes room for a very large allocation. Go lets garbage grow up to GOMEMLIMIT, and then exceeds that limit by the
-// size of the next allocation, which can be more than a container has left.
+// CollectGarbageFor frees memory before a very large allocation. Otherwise garbage can fill GOMEMLIMIT, and the allocation on
+// top of it can exceed the container's limit.
 func CollectGarbageFor(size int) {
 	if size > 8<<20 {
 		debug.FreeOSMemory()

@@ -32,12 +32,17 @@ type Conns struct {
 	Config Config
 	Report telemetry.Reporter
 
-	DB        *Database          // the recorder's, once a session runs
-	Walsender *replication.Conn  // reads from the slot, once that is started
-	System    replication.System // the server, as the walsender identifies it
+	// DB is the SQL connection. While a session runs, only the recorder uses it.
+	DB *Database
+	// Walsender is the replication connection, which reads from the slot.
+	Walsender *replication.Conn
+	// System identifies the Postgres server, as the replication connection reports it.
+	System replication.System
 
-	Client *sink.Client // the supervisor closes it: it outlives a session
-	Stream sink.Stream  // as the leader had it when it was last asked
+	// Client is the connection to NATS. It outlives the session, and the supervisor closes it.
+	Client *sink.Client
+	// Stream is the stream's state at the time of the last request to its leader.
+	Stream sink.Stream
 }
 
 // New returns connections that are not connected yet.
@@ -74,7 +79,8 @@ func InOrder(ctx context.Context, steps ...func(context.Context) error) error {
 	return nil
 }
 
-// ConnectAs returns a step that opens the SQL connection of a relay's own, for statements that look up rows.
+// ConnectAs returns a step for InOrder that opens the SQL connection, with this application_name and with planner settings for
+// lookups by id.
 func (c *Conns) ConnectAs(application string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		config, err := c.Config.SQLConfig(application, outbox.LookupSettings())
@@ -89,9 +95,8 @@ func (c *Conns) ConnectAs(application string) func(context.Context) error {
 // only by its configured names: LoadTables replaces it.
 func (c *Conns) ConnectSQL(ctx context.Context, config *pgx.ConnConfig) (err error) {
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		// "The transaction has already committed locally, but might not have
-		// been replicated to the standby." (syncrep.c) Triggers raise warnings
-		// of the same SQLSTATE, and texts are translated.
+		// Postgres warns here that a commit "might not have been replicated to the standby" (syncrep.c). Only the routine's
+		// name identifies this warning: triggers can use the same SQLSTATE, and the text may be translated.
 		if notice.Routine == "SyncRepWaitForLSN" && c.DB.Store != nil {
 			c.DB.Store.NotReplicated()
 		}
@@ -112,8 +117,8 @@ func (c *Conns) CheckServer(ctx context.Context) error {
 	return cmp.Or(server.CheckVersion(), server.CheckRecovery(), server.CheckWALLevel())
 }
 
-// NoteUnlogged records in the checkpoint that events were missed if err says that a partition is unlogged. Once that is
-// logged, the next start publishes them from the table.
+// NoteUnlogged checks whether err reports an unlogged partition, whose inserts bypass the slot. If so, it records in the
+// checkpoint that events were missed. Once the partition is set to LOGGED, the next start publishes them from the table.
 func (c *Conns) NoteUnlogged(ctx context.Context, err error) error {
 	if !errors.Is(err, outbox.ErrUnlogged) {
 		return err
@@ -121,8 +126,7 @@ func (c *Conns) NoteUnlogged(ctx context.Context, err error) error {
 	return cmp.Or(c.DB.Store.NoteMissed(ctx), err)
 }
 
-// ConnectReplication opens the replication connection, which takes a walsender, and reads which server
-// answers.
+// ConnectReplication opens the replication connection, and checks that it leads to the same server as the SQL connection.
 func (c *Conns) ConnectReplication(ctx context.Context) error {
 	config, err := c.Config.connConfig()
 	if err != nil {
@@ -181,7 +185,8 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 	case err != nil:
 		return err
 	}
-	database, err := postgres.Value[string](ctx, c.DB.SQL, `select pg_catalog.current_database()`) // the URL may not name it
+	// Ask the server for the database's name, since the URL may omit it.
+	database, err := postgres.Value[string](ctx, c.DB.SQL, `select pg_catalog.current_database()`)
 	if err != nil {
 		return fmt.Errorf("read slot %s: %w", slot.Name, err)
 	}
@@ -211,8 +216,8 @@ func NeedsStream(cp *record.Checkpoint) bool {
 	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
 }
 
-// ExplainStream adds the remedy if the error says that the stream doesn't exist. known says that the
-// checkpoint has events in it.
+// ExplainStream adds a remedy if err says that the stream is missing or has another owner. known is true if the checkpoint says
+// that this relay has published to the stream.
 func (c *Conns) ExplainStream(err error, known bool) error {
 	switch {
 	case known && errors.Is(err, sink.ErrOwner):
@@ -226,8 +231,9 @@ func (c *Conns) ExplainStream(err error, known bool) error {
 		Shell: c.Config.Sink(c.System).Stream.Command()}
 }
 
-// ExplainOwner replaces the remedy where the stream is the one that the checkpoint knows: the outbox was moved,
-// or the relay of another cluster has taken the stream over. It returns any other error as it is.
+// ExplainOwner gives sink.ErrOwner the remedy for a stream that this relay has published to before. In that case, either the
+// outbox has moved to another cluster, or another cluster's relay has taken the stream over. Other errors are returned
+// unchanged.
 func ExplainOwner(err error) error {
 	if !errors.Is(err, sink.ErrOwner) {
 		return err

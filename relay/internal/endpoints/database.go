@@ -17,21 +17,25 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// Database is an SQL connection, with the tables that its statements are about. One goroutine uses it at a time.
+// Database is an SQL connection together with the relay's outbox tables. One goroutine uses it at a time.
 type Database struct {
-	SQL   *pgx.Conn
-	Store *checkpoint.Store // uses sql
-	Table outbox.Table      // as configured; once it was inspected, as the catalog has it
+	SQL *pgx.Conn
+	// Store reads and writes the checkpoint over the connection SQL.
+	Store *checkpoint.Store
+	// Table has only the configured names until LoadTables adds the details from the catalog.
+	Table outbox.Table
 
-	Tables       *tableset.Set       // nil before LoadTables
-	predecessors map[uint32][]uint32 // by the OID of their successor: see loadPredecessors
+	// Tables is the set of all outbox tables. It is nil before LoadTables.
+	Tables *tableset.Set
+	// predecessors maps a table's OID to the OIDs of the earlier tables that it has replaced.
+	predecessors map[uint32][]uint32
 }
 
 // CanBeID reports whether a row can have the id of a message. Other publishers' ids can be any bytes, which Postgres refuses to look up.
 func (d *Database) CanBeID(id string) bool { return d.Table.Columns.Charset.CanStore([]byte(id)) }
 
-// ExplainSchema replaces an error about a missing table, column or privilege by the fault of the table or
-// its publication, if there is one.
+// ExplainSchema looks for the cause of an error about a missing table, column or privilege. If the outbox table or its
+// publication fails a check, it returns that more helpful error instead.
 func (d *Database) ExplainSchema(ctx context.Context, err error) error {
 	if errclass.Of(err).Is(errclass.SchemaMismatch) {
 		return cmp.Or(d.CheckSchema(ctx), err)
@@ -39,7 +43,7 @@ func (d *Database) ExplainSchema(ctx context.Context, err error) error {
 	return d.ExplainTypes(ctx, err)
 }
 
-// CheckSchema returns the present fault of the first table or of the publication, or nil.
+// CheckSchema checks the first table and the publication against the catalog, and returns the first problem that it finds.
 func (d *Database) CheckSchema(ctx context.Context) error {
 	first := d.Table.All()[0]
 	if _, err := first.Inspect(ctx, d.SQL); err != nil {
@@ -48,13 +52,13 @@ func (d *Database) CheckSchema(ctx context.Context) error {
 	return first.CheckPublication(ctx, d.SQL)
 }
 
-// FailsAlone reports whether the error concerns one table of several, for which the others don't wait.
+// FailsAlone reports whether err affects only one of several tables, so that the relay can continue with the others.
 func (d *Database) FailsAlone(err error) bool {
 	return d.Table.Several() && errclass.Of(err).Is(errclass.TableUnreadable)
 }
 
-// CompareColumns returns the tables that are used as they are, as the catalog has them now. The error is
-// tableset.ErrChanged if the type of a column that the relay uses has changed.
+// CompareColumns reads the tables from the catalog again, and returns them. It returns tableset.ErrChanged if a column that the
+// relay uses has a new type. It does nothing unless OUTBOX_TABLE_LAYOUT is as-is.
 func (d *Database) CompareColumns(ctx context.Context) ([]outbox.Table, error) {
 	if !d.Table.Columns.AsIs {
 		return nil, nil
@@ -86,8 +90,8 @@ func (d *Database) ExplainTypes(ctx context.Context, err error) error {
 	return err
 }
 
-// loadPredecessors finds the tables that the relay's have replaced. An emitted event names its table by OID, and
-// can still be in the slot.
+// loadPredecessors reads the OIDs of earlier tables that the current ones have replaced. The slot can still hold events of
+// outbox_emit that name such an OID.
 func (d *Database) loadPredecessors(ctx context.Context) error {
 	tables, err := tableset.FindDeferring(ctx, d.SQL, d.Tables.Signers())
 	if err != nil {
@@ -95,7 +99,7 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 	}
 	d.predecessors = map[uint32][]uint32{}
 	for _, table := range tables {
-		// A missing table or privilege stops nothing: deferredEvents and the doctor report it.
+		// Ignore a missing table or privilege here. The recorder and the doctor command report it.
 		if d.predecessors[table.Layout.OID], err = tableset.ReadPredecessors(ctx, d.SQL, table); err != nil && errclass.Of(err).Is(errclass.Transient) {
 			return err
 		}
@@ -107,7 +111,8 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
 	first := d.Table
 	columns := d.Table.Columns
-	if len(d.Tables.Members) > 1 { // an interim session can have more tables than are configured
+	// Count the session's tables, not the configured ones: right after a crash, it still has those that were removed from OUTBOX_TABLE.
+	if len(d.Tables.Members) > 1 {
 		columns.First = event.TableName{Schema: first.Schema, Table: first.Name}
 	}
 	events := decoder.New(first.Layout.OID, columns, first.Layout.Proof)

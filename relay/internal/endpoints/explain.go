@@ -15,8 +15,10 @@ import (
 // confirmed LSN exist, but the walsender or the decoder fails at one of them. The catalog doesn't show
 // that, so the supervisor keeps the error for the next session.
 type UnreadableSlot struct {
-	confirmed pglogrepl.LSN // identifies the slot: see IsSameSlot
-	Why       string        // the reason, for the log and for recovery.Slot.Lost
+	// confirmed is the slot's confirmed LSN, which distinguishes it from a recreated slot.
+	confirmed pglogrepl.LSN
+	// Why explains why the slot can't be read, for the log and for recovery.Slot.Lost.
+	Why string
 }
 
 func (u *UnreadableSlot) Error() string { return fmt.Sprintf("%s: %s", errclass.ErrSlotLost, u.Why) }
@@ -29,12 +31,12 @@ func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
 	return u != nil && u.confirmed == confirmed
 }
 
-// ExplainReading adds the remedy to an error of reading if the slot can never be read past it. That happens
-// since Postgres looks up the publication and the names of columns as they were when the events were
-// inserted: to correct them now doesn't help. confirmed is the slot's confirmed LSN when reading began.
+// ExplainReading handles errors that would recur at every attempt to read the slot. Postgres decodes with the publication and
+// the column names of the time of the insert, so correcting them now doesn't help. confirmed is the slot's confirmed LSN when
+// reading began.
 //
-// If rows show their outcomes, the error is an *UnreadableSlot, and the next session recreates the slot and
-// publishes the pending rows. Otherwise it is final, and the operator has to choose.
+// If the table shows which rows are published, the result is an *UnreadableSlot: the next session recreates the slot and
+// publishes the pending rows. Otherwise the result is a fatal error with a remedy for the operator.
 func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	what := ""
 	before := ""
@@ -42,7 +44,8 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	case class.Is(errclass.NoPublication):
 		what = "events that were committed while the publication was missing can't be read from the slot"
 		before = "create it with `outbox-relay migrate`, then"
-	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "": // outside a transaction: see AfterUnsendable
+	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "":
+		// The change is outside a transaction. AfterUnsendable has already handled those inside one.
 		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
 			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
 	case class.Is(errclass.Unsendable):
@@ -60,11 +63,9 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	return &UnreadableSlot{confirmed: confirmed, Why: fmt.Sprintf("%s: %s", err, what)}
 }
 
-// AfterUnsendable returns the LSN at which reading can continue if err says that Postgres can't send the rest of the decoder's open
-// transaction. It is 0 for other errors, and if the rows of that transaction can't be published from the table instead.
-//
-// Postgres skips the transactions whose commit record begins before that LSN. Source: DecodeTXNNeedSkip in
-// src/backend/replication/logical/decode.c.
+// AfterUnsendable returns the LSN at which to resume if Postgres can't send the rest of the current transaction. Resuming there
+// skips that transaction, so its rows must be published from the table. The result is 0 if that is impossible, or if err is
+// another error. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
 func (c *Conns) AfterUnsendable(err error, d *decoder.Decoder) pglogrepl.LSN {
 	if !errclass.Of(err).Is(errclass.Unsendable) || !d.InTransaction() || c.Outbox().Unmarked() != "" {
 		return 0

@@ -13,8 +13,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// CheckPrivileges refuses a role that could publish the events of the only table, but not mark or delete their rows. It warns
-// if one of several tables lacks that privilege, or if the housekeeping lacks one: neither stops publishing.
+// CheckPrivileges checks that the role may mark or delete published rows. With one table, a missing privilege is an error. With
+// several, it is a warning, as is a missing privilege for retention or automatic retries.
 func (c *Conns) CheckPrivileges(ctx context.Context, uses outbox.Uses) error {
 	conn := c.DB.SQL
 	tables := c.DB.Tables.Usable().All()
@@ -42,7 +42,8 @@ func (c *Conns) warnOfPrivilege(reason, remedy string) {
 	c.Report.Log.Warn("a setting needs a privilege that the role lacks", "reason", reason, "remedy", remedy)
 }
 
-// findUnwritable returns the session's role, and the tables whose published rows it may not mark or delete. Locking a row takes UPDATE.
+// findUnwritable returns the current role, and the tables in which it may not mark or delete rows. Even deleting needs the
+// UPDATE privilege, to lock the rows first.
 func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (role string, denied []string, err error) {
 	var oids []uint32
 	var columns []string
@@ -61,7 +62,7 @@ func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) 
 	return role, denied, fault.Wrap(err, "read the role's privileges")
 }
 
-// findHousekeepingGrants returns the missing grants that only these uses need.
+// findHousekeepingGrants returns the missing grants that retention and automatic retries need, but publishing doesn't.
 func findHousekeepingGrants(ctx context.Context, conn *pgx.Conn, table outbox.Table, uses outbox.Uses) ([]string, error) {
 	if uses == (outbox.Uses{}) {
 		return nil, nil

@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/store/tableset"
 )
 
-// LoadTables reads the tables from the catalog. It refuses a first table or a publication from which events can't come.
+// LoadTables reads the tables from the catalog. It fails if the first table or the publication can't deliver events.
 func (c *Conns) LoadTables(ctx context.Context) error {
 	db := c.DB
 	tables, err := tableset.Load(ctx, db.SQL, c.Config.Table)
@@ -25,8 +25,8 @@ func (c *Conns) LoadTables(ctx context.Context) error {
 	return InOrder(ctx, c.checkMissingTables, db.loadPredecessors)
 }
 
-// checkMissingTables reports a table that OUTBOX_TABLE names in full and that doesn't exist. That
-// is a mistake in the configuration only at the first start with several tables.
+// checkMissingTables checks that each table exists that OUTBOX_TABLE names without a wildcard. At the first start with several
+// tables, a missing one is a fatal error. Later it may have been dropped on purpose, so it is only reported.
 func (c *Conns) checkMissingTables(ctx context.Context) error {
 	_, _, err := c.Config.Table.Join(ctx, c.DB.SQL)
 	if absent := (*fault.Error)(nil); errors.As(err, &absent) && c.DB.Tables.Recorded() != nil {

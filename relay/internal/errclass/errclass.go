@@ -22,24 +22,24 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Class is a set of an error's properties. An error without any is fatal. In particular, a message that was read and
-// not understood has none, since skipping it could lose an event.
+// Class is a set of an error's properties. An error without any is fatal. That includes a message that can't be decoded, since
+// skipping it could lose an event.
 type Class uint32
 
 const (
-	// Transient errors can pass by themselves, so the relay starts a new session.
+	// Transient errors can go away by themselves, so the relay starts a new session.
 	Transient Class = 1 << iota
-	// EndsSession marks the transient errors after which the present session must not record any more.
+	// EndsSession marks the transient errors after which the current session must not write the checkpoint again.
 	EndsSession
-	// PlannedRestart ends a session only so that the next one starts from new facts.
+	// PlannedRestart is no failure: the session ends so that the next one reads the tables and the checkpoint again.
 	PlannedRestart
 	// PrimaryAway says that no server takes connections as the primary, as during a restart or a switchover.
 	PrimaryAway
-	// Stopped only says that a part was told to end.
+	// Stopped is no failure: a goroutine has ended because it was asked to.
 	Stopped
 
-	// Environment concerns the relay's surroundings: who may connect, where the secrets are, whether replication and
-	// JetStream are enabled. Nothing is lost or sent twice while the relay waits for a correction.
+	// Environment errors need a fix outside the relay, such as a password, a secret's file, or enabling replication or
+	// JetStream. The relay can safely wait for that fix.
 	Environment
 	// BadConfig is a *ConfigError.
 	BadConfig
@@ -67,11 +67,11 @@ const (
 	TableUnreadable
 	// SchemaMismatch says that a table, a column or a privilege is missing.
 	SchemaMismatch
-	// TypeMismatch can follow from a column's new type.
+	// TypeMismatch marks the errors that a statement can get after a column's type was altered.
 	TypeMismatch
 	// Unprintable says that Postgres can't convert a value to text.
 	Unprintable
-	// Unsendable is Unprintable in the walsender, which fails at the same value each time.
+	// Unsendable says that the walsender can't convert a value to text. It fails at the same value on every attempt.
 	Unsendable
 	// NoPublication says that the walsender finds no publication.
 	NoPublication
@@ -80,7 +80,7 @@ const (
 // Is reports whether the class has at least one of these properties.
 func (c Class) Is(properties Class) bool { return c&properties != 0 }
 
-// sentinels has the errors that are classified by their identity.
+// sentinels lists the errors of each class that errors.Is recognizes.
 var sentinels = map[Class][]error{
 	Transient: {
 		replication.ErrSlotInUse, replication.ErrNoSlot, replication.ErrEnded, pace.ErrLost, ErrSlotFree, ErrSlotLost, ErrStalled, ErrTwoServers,
@@ -130,7 +130,7 @@ func Of(err error) (class Class) {
 	return class
 }
 
-// isUnreachable reports whether the network or JetStream has failed, and nothing says that the stream is unfit.
+// isUnreachable reports whether err is a failure of the network or of JetStream, rather than a misconfigured stream.
 func isUnreachable(err error) bool {
 	return !errors.Is(err, sink.ErrStream) &&
 		(has[net.Error](err) || has[*pgconn.ConnectError](err) || has[*jetstream.APIError](err) || pgconn.SafeToRetry(err))

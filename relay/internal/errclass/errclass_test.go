@@ -25,8 +25,7 @@ import (
 
 func postgresError(code string) error { return &pgconn.PgError{Code: code} }
 
-// What can pass is waited for; what was read and not understood, or cannot be
-// fixed by waiting, ends the relay. Errors come wrapped.
+// The relay retries after errors that can go away, and stops at those that waiting can't fix. Wrapping an error doesn't change its class.
 func TestTransient(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -37,7 +36,7 @@ func TestTransient(t *testing.T) {
 		{"commit only local", checkpoint.ErrNotReplicated, true},
 		{"slot in use", fmt.Errorf("%w: %w", replication.ErrSlotInUse, postgresError("55006")), true},
 		{"slot made by another", fmt.Errorf("%w: %w", replication.ErrSlotInUse, postgresError("42710")), true},
-		{"no slot any more", replication.ErrNoSlot, true}, // it is recreated
+		{"no slot any more", replication.ErrNoSlot, true}, // the next session recreates the slot
 		{"server shuts down", replication.ErrEnded, true},
 		{"connection found broken", pace.ErrLost, true},
 		{"slot's creator ended", fmt.Errorf("%w: %w", outbox.ErrSnapshotGone, postgresError("22023")), true},

@@ -13,23 +13,23 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// WithGrantHint adds the remedy if Postgres says that the role lacks a privilege. If the error was raised inside a
-// function, it names that function instead: the privilege may be one that a trigger of the application needs,
-// and the relay's grants don't cover it.
+// WithGrantHint adds a remedy to a "permission denied" error. For an error inside a function, it adds the function's name
+// instead: a trigger of the application may need a privilege that the usual remedy doesn't grant.
 func WithGrantHint(err error) error {
 	var pgErr *pgconn.PgError
 	if errors.As(err, &pgErr) && pgErr.Where != "" {
 		return fmt.Errorf("%w, in %s", err, raisedIn(pgErr))
 	}
 	var connect *pgconn.ConnectError
-	if Of(err).Is(PermissionDenied) && !errors.As(err, &connect) { // ExplainConnect has said it
+	// Errors of connecting already have a remedy, from ExplainConnect.
+	if Of(err).Is(PermissionDenied) && !errors.As(err, &connect) {
 		return fmt.Errorf("%w: as the table's owner, run `outbox-relay migrate --grant-relay ROLE` with the same variables, or grant the privileges in deploy/postgres/roles.sql", err)
 	}
 	return err
 }
 
-// RefusingTable returns the table whose rows Postgres refuses to change; refused is false if err says something else. With one table,
-// and where nothing tells which one it was, the name stands for all.
+// RefusingTable reports whether err says that Postgres refuses to change rows, and in which table. The name is empty if the
+// relay has only one table, or if the error doesn't name one.
 func RefusingTable(err error) (table string, refused bool) {
 	var of *checkpoint.TableError
 	if errors.As(err, &of) {
@@ -38,8 +38,8 @@ func RefusingTable(err error) (table string, refused bool) {
 	return table, Of(err).Is(RowsRefused)
 }
 
-// Summarize returns Postgres's message for an error in one line, with the function that raised it. It leaves out details
-// that can have the whole row, and so the payload.
+// Summarize returns Postgres's message for an error in one line, with the function that raised it. It omits details that can
+// quote the whole row, to keep payloads out of logs.
 func Summarize(err error) string {
 	var pgErr *pgconn.PgError
 	if !errors.As(err, &pgErr) {
@@ -67,5 +67,5 @@ func raisedIn(pgErr *pgconn.PgError) string {
 	return where
 }
 
-// ErrUnchanged is the reason for a leftover whose write no error has refused.
+// ErrUnchanged says that a write to a row raised no error, but didn't change the row.
 var ErrUnchanged = errors.New("the write to the row had no effect: a trigger or policy of the table ignores or reverts it")

@@ -21,16 +21,16 @@ var (
 	byCode = map[string]Class{
 		pgerrcode.IdleInTransactionSessionTimeout: Transient,
 		transactionTimeout:                        Transient,
-		pgerrcode.ObjectInUse:                     Transient, // the slot is another relay's
+		pgerrcode.ObjectInUse:                     Transient, // another relay holds the slot
 		pgerrcode.LockNotAvailable:                Transient | TableLocked,
 		pgerrcode.QueryCanceled:                   Transient,
-		pgerrcode.AdminShutdown:                   Transient, // also pg_terminate_backend
+		pgerrcode.AdminShutdown:                   Transient, // pg_terminate_backend causes this code, too
 		pgerrcode.CrashShutdown:                   Transient,
 		pgerrcode.CannotConnectNow:                Transient | PrimaryAway,
 		pgerrcode.IdleSessionTimeout:              Transient,
-		pgerrcode.ReadOnlySQLTransaction:          Transient, // a server that is not yet the primary, or no longer
+		pgerrcode.ReadOnlySQLTransaction:          Transient, // the server is not the primary at the moment
 
-		pgerrcode.InsufficientPrivilege: PermissionDenied | SchemaMismatch, // also row level security
+		pgerrcode.InsufficientPrivilege: PermissionDenied | SchemaMismatch, // row-level security causes this code, too
 		pgerrcode.UndefinedTable:        SchemaMismatch,
 		pgerrcode.UndefinedColumn:       SchemaMismatch,
 		pgerrcode.UndefinedObject:       NoPublication,
@@ -39,7 +39,8 @@ var (
 		pgerrcode.CannotCoerce:          TypeMismatch,
 		pgerrcode.FeatureNotSupported:   TypeMismatch,
 
-		// Another publication needs a replica identity, or doesn't publish its columns.
+		// Updates fail with these codes if another publication has the table, and the replica identity is missing or not in its
+		// column list.
 		pgerrcode.ObjectNotInPrerequisiteState: RowsRefused,
 		pgerrcode.InvalidColumnReference:       RowsRefused,
 	}
@@ -49,12 +50,12 @@ var (
 		pgerrcode.InsufficientResources:             Transient,
 		pgerrcode.SystemError:                       Transient,
 		pgerrcode.InvalidAuthorizationSpecification: LoginRefused,
-		pgerrcode.FeatureNotSupported:               RowsRefused, // a rule
-		pgerrcode.DataException:                     RowsRefused, // a generated column, a counter that overflows
+		pgerrcode.FeatureNotSupported:               RowsRefused, // a rule on the table prevents the statement
+		pgerrcode.DataException:                     RowsRefused, // a generated column fails, or a counter overflows
 		pgerrcode.IntegrityConstraintViolation:      RowsRefused,
 		pgerrcode.TriggeredDataChangeViolation:      RowsRefused,
 		pgerrcode.WithCheckOptionViolation:          RowsRefused,
-		pgerrcode.ProgramLimitExceeded:              RowsRefused, // the row of an index
+		pgerrcode.ProgramLimitExceeded:              RowsRefused, // an index entry would be too large
 		pgerrcode.PLpgSQLError:                      RowsRefused,
 	}
 )
@@ -68,12 +69,13 @@ func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 		}
 	}
 	if !class.Is(Transient) {
-		// An error with a Where was raised inside a function, such as a trigger. A *checkpoint.TableError is about
-		// one of several tables, and the others don't wait for its privileges.
+		// Two more errors count as refused rows, and so don't stop the relay: one that was raised inside a function, such as a
+		// trigger, and a missing privilege on one of several tables.
 		if pgErr.Where != "" || class.Is(PermissionDenied) && has[*checkpoint.TableError](err) {
 			class |= RowsRefused
 		}
-		if has[*pgconn.ConnectError](err) { // no REPLICATION, no such database, or one that is closed
+		// The role lacks REPLICATION, or the database is missing or accepts no connections.
+		if has[*pgconn.ConnectError](err) {
 			class |= Environment
 		}
 	}

@@ -18,74 +18,100 @@ import (
 )
 
 const (
-	// removeStep is how many rows one statement of the retention looks at. A commit that needs one of them
-	// can have to wait for as long as that takes.
+	// removeStep is how many rows one retention statement examines. It is small, since the application may have to wait for
+	// these rows' locks.
 	removeStep = 200
-	retryStep  = 100 // failed rows that are looked at before any is retried
-	// restShare is how much longer than its work the housekeeper rests after each step. So it never uses
-	// more than a fifth of a connection's time.
+	// retryStep is how many failed rows one step examines.
+	retryStep = 100
+	// restShare is the pause after a step, as a multiple of the step's duration. So housekeeping is busy at most a fifth of the time.
 	restShare = 4
-	dropShare = 100 // the same, after an attempt to drop partitions
+	// dropShare is the pause after an attempt to drop partitions, as a multiple of the attempt's duration.
+	dropShare = 100
 	// minPause and maxPause bound the pause between two passes: see passPause.
 	minPause = time.Second
 	maxPause = time.Minute
-	// unfitPause is how long a failed row that can't be published yet is left alone, since its whole
-	// payload must be read to find that out. At most maxUnfit rows are remembered.
-	unfitPause     = 10 * time.Minute
-	maxUnfit       = 10_000
-	logInterval    = 10 * time.Minute // between two log lines about removed rows
-	refreshLimit   = 10 * time.Second // for asking the stream for its limits
-	streamingPause = time.Second      // between two checks whether the relay streams
+	// unfitPause is how long retries skip a failed row that still can't be published. Checking it is expensive, since its whole
+	// payload must be read. At most maxUnfit such rows are remembered.
+	unfitPause = 10 * time.Minute
+	maxUnfit   = 10_000
+	// logInterval is the minimum time between two log lines about removed rows.
+	logInterval = 10 * time.Minute
+	// refreshLimit is the timeout for reading the stream's size limits.
+	refreshLimit = 10 * time.Second
+	// streamingPause is the time between two checks of whether the relay has begun streaming.
+	streamingPause = time.Second
 )
 
 // Limits says which events can be published at present. sink.Chain implements it.
 type Limits interface {
-	Refresh(context.Context) error // asks for the limits as they are now
-	Fits(*event.Event) error       // nil: by the limits of the last answer it can be sent
-	LargestEvent() int             // a larger event is not read
+	// Refresh reads the current size limits from NATS.
+	Refresh(context.Context) error
+	// Fits returns nil if the event can be sent under the limits of the last Refresh.
+	Fits(*event.Event) error
+	// LargestEvent returns the size in bytes above which an event is not worth reading.
+	LargestEvent() int
 }
 
 // Housekeeper removes old rows and retries failed ones while the relay streams. It has its own connection,
 // which it opens when there is something to do, and it never delays publishing or recording: a step that fails is
 // logged and tried again, and ends no session. mu guards all fields except Activity, which Status reads.
 type Housekeeper struct {
-	config       Config
-	report       telemetry.Reporter
-	tables       []outbox.Table // each chore goes round them, one pass after the other
-	limits       Limits         // which failed rows fit by now
-	recorderIdle sync.Locker    // while this is locked, the recorder does nothing and has no lock in Postgres
-	streaming    func() bool    // whether the session streams; otherwise there is no housekeeping
+	config Config
+	report telemetry.Reporter
+	// tables are the outbox tables. Each task works through them in turn.
+	tables []outbox.Table
+	// limits tells whether a failed event could be published now.
+	limits Limits
+	// recorderIdle pauses the recorder. While it is locked, the recorder holds no lock in Postgres.
+	recorderIdle sync.Locker
+	// streaming reports whether the session is streaming. Housekeeping runs only then.
+	streaming func() bool
 
-	mu        sync.Mutex         // held during a step, since the chores share the connection
-	chores    []*chore           // those that are enabled
-	conn      *pgx.Conn          // nil: not connected
-	failed    int                // attempts to connect in a row that failed
-	Activity  telemetry.Activity // the step that is in progress
-	retention retention          // how far the present pass over the published rows is
-	retries   retries            // how far the present pass over the failed rows is
+	// mu is held during a step, since all tasks share one connection.
+	mu sync.Mutex
+	// chores lists the enabled tasks.
+	chores []*chore
+	// conn is nil while the housekeeper is not connected.
+	conn *pgx.Conn
+	// failed counts consecutive failures to connect.
+	failed int
+	// Activity names the step that is in progress, for Status.
+	Activity telemetry.Activity
+	// retention is the progress of the current pass over the published rows.
+	retention retention
+	// retries is the progress of the current pass over the failed rows.
+	retries retries
 }
 
-// connectChore names the opening of the connection in reports, which all chores need.
+// connectChore is the task name under which a failure to connect is reported.
 const connectChore = "connect"
 
 // chore is a task that the housekeeper repeats.
 type chore struct {
-	name   string                                                // for logs and Status
-	do     func(context.Context) (rest time.Duration, err error) // makes one step, and returns how long to rest before the next
-	failed int                                                   // steps in a row that failed
+	// name identifies the task in logs and in Status.
+	name string
+	// do runs one step, and returns the pause before the next.
+	do func(context.Context) (rest time.Duration, err error)
+	// failed counts consecutive failed steps.
+	failed int
 }
 
 // Config has the settings of a housekeeper, and the parts that it uses.
 type Config struct {
 	Endpoints endpoints.Config
 	Report    telemetry.Reporter
-	Tables    []outbox.Table // those that can be used
-	Retention time.Duration  // how long published rows stay; 0: forever
-	Retries   outbox.Retries // without attempts: none
+	// Tables lists the outbox tables that are usable at present.
+	Tables []outbox.Table
+	// Retention is how long published rows are kept. 0 keeps them forever.
+	Retention time.Duration
+	// Retries configures automatic retries. They are off if its Attempts is 0.
+	Retries outbox.Retries
 
-	Limits       Limits
-	RecorderIdle sync.Locker // while this is locked, the recorder does nothing and has no lock in Postgres
-	IsStreaming  func() bool // there is no housekeeping while this is false
+	Limits Limits
+	// RecorderIdle pauses the recorder. While it is locked, the recorder holds no lock in Postgres.
+	RecorderIdle sync.Locker
+	// IsStreaming reports whether the session is streaming. Housekeeping runs only then.
+	IsStreaming func() bool
 }
 
 // NewHousekeeper returns the housekeeper of a session. The caller runs its Jobs, and then closes it.
@@ -130,7 +156,8 @@ func (h *Housekeeper) attemptChore(ctx context.Context, c *chore) time.Duration 
 	h.Activity.Begin(c.name)
 	rest, err := c.do(ctx)
 	h.Activity.End()
-	if len(h.tables) > 1 && errclass.Of(err).Is(errclass.TableUnreadable) { // the chore has turned to the next table
+	// The task has already moved on to the next table, so it needs no backoff.
+	if len(h.tables) > 1 && errclass.Of(err).Is(errclass.TableUnreadable) {
 		h.report.Board.Raise(problem.HousekeepingSkipsTable, c.name, "chore", c.name, "error", errclass.WithGrantHint(err))
 		return rest
 	}
@@ -164,7 +191,7 @@ func (h *Housekeeper) connect(ctx context.Context) error {
 		return err
 	}
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		// Before schema 13, all notices of the function that drops partitions had the code of success.
+		// The function that drops partitions reports a lock conflict as a notice. Before schema 13, that notice had SQLSTATE 00000.
 		h.retention.inUse = h.retention.inUse || notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion
 		h.report.HousekeepingNotices.Mention("Postgres notice about housekeeping", "notice", notice.Message)
 		h.report.HousekeepingNotices.Lapse("no more Postgres notices about housekeeping")

@@ -12,20 +12,26 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// retention is how far the present pass over the published rows is. The zero value is the beginning of the
-// first one.
+// retention is the progress of a pass over the published rows. The zero value starts at the first row of the first table.
 type retention struct {
-	table      int       // whose rows the pass is about, in housekeeper.tables
-	byTime     *bool     // whether whole partitions can be dropped instead of rows; nil: not known yet
-	after      string    // the id up to which this pass has looked; empty: none
-	step       int       // how many rows the next step looks at; 0: removeStep. It shrinks after a refusal, to find the row
-	removed    int       // rows removed since the last line in the log
-	lastLogged time.Time // when the log last said so
-	inUse      bool      // the last attempt to drop partitions met a lock: see dropPartitions
+	// table is the index of the current table in Housekeeper.tables.
+	table int
+	// byTime says whether the table is partitioned by time. It is nil until that has been checked.
+	byTime *bool
+	// after is the last id that this pass has examined, or empty at its start.
+	after string
+	// step is how many rows the next step examines; 0 means removeStep. It shrinks after an error, to isolate the row that caused it.
+	step int
+	// removed counts the rows that were removed since lastLogged.
+	removed int
+	// lastLogged is when the number of removed rows was last logged.
+	lastLogged time.Time
+	// inUse is true if the last attempt to drop partitions failed to get a lock.
+	inUse bool
 }
 
-// stepRetention removes the rows that are older than the retention: whole partitions if the table is partitioned by time,
-// rows otherwise. After an error the next table is next.
+// stepRetention removes rows that are older than the retention. If the table is partitioned by time, it drops whole partitions.
+// After an error, it moves on to the next table.
 func (h *Housekeeper) stepRetention(ctx context.Context) (rest time.Duration, err error) {
 	defer func() {
 		if err != nil {
@@ -39,21 +45,20 @@ func (h *Housekeeper) stepRetention(ctx context.Context) (rest time.Duration, er
 		}
 		h.retention.byTime = &byTime
 	}
-	if *h.retention.byTime && !h.retentionTable().Columns.AsIs { // the partitions of such a table are the application's
+	// With OUTBOX_TABLE_LAYOUT=as-is, the partitions belong to the application, so the relay never drops them.
+	if *h.retention.byTime && !h.retentionTable().Columns.AsIs {
 		return h.dropPartitions(ctx)
 	}
 	return h.removeRows(ctx)
 }
 
-// dropPartitions drops old partitions. The function in the database locks a partition, reads it, and then locks the
-// table. If the recorder holds a lock on the table meanwhile and waits for the partition, the two would
-// block each other, and with steady events they always would. The function then gives up with a notice. The
-// next attempt therefore first waits until the recorder is idle and keeps it so: an idle recorder has no
-// lock at all. That would hold up the recorder for nothing while somebody else, such as pg_dump, has the table locked for
-// long.
+// dropPartitions calls the SQL function that drops old partitions, and returns the pause before the next step.
 //
-// The function reads each partition whose time is over, also one that a failed event keeps for ever. So the longer it took,
-// the longer the pause.
+// That function locks a partition and then the table, while the recorder locks them in the opposite order. Under steady load,
+// the function therefore always gives up. So after such a failure, the next attempt pauses the recorder first. It doesn't if
+// somebody else, such as pg_dump, holds a lock for long: the pause would not help.
+//
+// The function reads every old partition, even one that a failed event keeps forever. So the pause grows with the time that it took.
 func (h *Housekeeper) dropPartitions(ctx context.Context) (time.Duration, error) {
 	if h.retention.inUse {
 		switch used, err := h.isLockedForLong(ctx); {
@@ -94,7 +99,7 @@ func (h *Housekeeper) isLockedForLong(ctx context.Context) (bool, error) {
 // retentionTable returns the table whose old rows are being removed.
 func (h *Housekeeper) retentionTable() outbox.Table { return h.tables[h.retention.table] }
 
-// nextRetentionTable turns to the next table, and returns how long to rest before. The next round begins after a pause.
+// nextRetentionTable moves on to the next table, and returns the pause before it. There is a pause only after the last table.
 func (h *Housekeeper) nextRetentionTable() time.Duration {
 	h.retention.table = (h.retention.table + 1) % len(h.tables)
 	h.retention.after = ""
@@ -115,7 +120,8 @@ func (h *Housekeeper) removeRows(ctx context.Context) (time.Duration, error) {
 	limit := cmp.Or(h.retention.step, removeStep)
 	step, err := h.retentionTable().RemovePublished(ctx, h.conn, h.retention.after, h.config.Retention, limit)
 	switch {
-	case errclass.Of(err).Is(errclass.RowsRefused) && limit > 1: // some row of these
+	case errclass.Of(err).Is(errclass.RowsRefused) && limit > 1:
+		// One of these rows can't be removed. Take fewer, to find it.
 		h.retention.step = max(1, limit/8)
 		return restShare * time.Since(began), nil
 	case errclass.Of(err).Is(errclass.RowsRefused):

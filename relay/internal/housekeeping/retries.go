@@ -11,21 +11,24 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// retries is how far the present pass over the failed rows is.
+// retries is the progress of a pass over the failed rows.
 type retries struct {
-	table int                 // whose rows the pass is about, in housekeeper.tables
-	place outbox.Failure      // the last failure that the pass has looked at; zero: it begins
-	unfit map[unfit]time.Time // failed rows that can't be published yet, and when that was found out
+	// table is the index of the current table in Housekeeper.tables.
+	table int
+	// place is the last failure that this pass has examined, or zero at its start.
+	place outbox.Failure
+	// unfit has the failed rows that still can't be published, each with the time of its last check.
+	unfit map[unfit]time.Time
 }
 
-// unfit is a failed row that is left alone for a while.
+// unfit identifies a failed row that retries skip for a while.
 type unfit struct {
-	table int // in housekeeper.tables
+	// table is an index in Housekeeper.tables.
+	table int
 	id    string
 }
 
-// stepRetries looks at the next failures that are due for a retry, and asks for those that can be published by
-// now.
+// stepRetries examines the next failures that are due for a retry, and retries those that can be published now.
 func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	due, err := h.config.Retries.Due(ctx, h.conn, h.retryTable(), h.retries.place, h.postponedIDs(), retryStep)
@@ -47,7 +50,7 @@ func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 	return h.nextRetryTable(), nil
 }
 
-// nextRetryTable turns to the next table, and returns how long to rest before. The next round begins after a pause.
+// nextRetryTable moves on to the next table, and returns the pause before it. There is a pause only after the last table.
 func (h *Housekeeper) nextRetryTable() time.Duration {
 	h.retries.table = (h.retries.table + 1) % len(h.tables)
 	h.retries.place = outbox.Failure{}
@@ -89,7 +92,8 @@ func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failur
 			return nil, err
 		}
 		switch row := rows[failure.ID]; {
-		case row == nil: // gone
+		case row == nil:
+			// The row has been deleted.
 		case row.Unprintable == "" && h.limits.Fits(&row.Event) == nil:
 			ids = append(ids, failure.ID)
 		default:
@@ -99,7 +103,7 @@ func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failur
 	return ids, nil
 }
 
-// postponeRetry has a failed row left alone for a while.
+// postponeRetry excludes a failed row from retries for unfitPause.
 func (h *Housekeeper) postponeRetry(id string) {
 	if len(h.retries.unfit) < maxUnfit {
 		h.retries.unfit[unfit{h.retries.table, id}] = time.Now()
@@ -123,7 +127,8 @@ func (h *Housekeeper) requestRetry(ctx context.Context, ids []string) error {
 	}
 	retried, err := h.retryTable().Retry(ctx, h.conn, ids)
 	switch {
-	case errclass.Of(err).Is(errclass.RowsRefused) && len(ids) > 1: // one of them
+	case errclass.Of(err).Is(errclass.RowsRefused) && len(ids) > 1:
+		// At least one row can't be changed, so try each alone.
 		for _, id := range ids {
 			if err := h.requestRetry(ctx, []string{id}); err != nil {
 				return err

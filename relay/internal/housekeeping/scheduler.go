@@ -1,5 +1,5 @@
-// Package housekeeping has the scheduler of a relay's periodic work, and the jobs that need no state of the recorder.
-// None of this work guards the promise: a job that is late delays no event of the slot.
+// Package housekeeping schedules the relay's periodic work, and has the jobs that are independent of the recorder. A job that
+// is late neither loses nor delays an event from the slot.
 package housekeeping
 
 import (
@@ -13,7 +13,7 @@ import (
 type Job struct {
 	// Step does the work once, and returns the pause before the next step. An error ends all jobs.
 	Step func(context.Context) (pause time.Duration, err error)
-	// Wake ends a pause early; nil: nothing does.
+	// Wake ends a pause early. It may be nil.
 	Wake <-chan struct{}
 }
 

@@ -17,46 +17,57 @@ import (
 
 const (
 	sweepEvery = time.Second
-	sweepLimit = 1 << 15 // rows of one request
-	// sweepShare is how much longer than a sweep with few rows the pause after it is, so that they take 1% of a core.
+	// sweepLimit is the most rows that one sweep finds, in all tables together.
+	sweepLimit = 1 << 15
+	// sweepShare is the pause after a sweep that finds few rows, as a multiple of its duration. So such sweeps use 1% of a core.
 	sweepShare = 100
 	fewRows    = 1000
-	slowSweep  = sweepEvery / sweepShare // a table whose sweep takes longer doesn't slow down the quick ones
-	lateSweep  = 2 * time.Second         // a longer pause is a problem
-	planEvery  = time.Minute             // an index can be created or dropped at any time
+	// slowSweep is the duration above which a table counts as slow. Slow tables are scheduled separately from quick ones.
+	slowSweep = sweepEvery / sweepShare
+	// lateSweep is the pause between two sweeps above which the relay reports a problem.
+	lateSweep = 2 * time.Second
+	// planEvery is how often a table's query is planned again, since indexes can be created or dropped at any time.
+	planEvery = time.Minute
 )
 
 // SweptRows publishes the rows that a sweep finds.
 type SweptRows interface {
-	// SweepRows calls find, and publishes those of its rows that are still pending once all earlier inserts are handled. It calls
-	// write with a logical message to put into WAL, and returns when the rows are recorded, with their number. Without find, it
-	// only waits for the earlier inserts.
+	// SweepRows publishes the rows that find returns, and returns their number once they are recorded. It first uses write to
+	// put a logical message into WAL. When that arrives, all earlier inserts are handled, and only the rows that are still
+	// pending are published. If find is nil, it only waits for that message.
 	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
 	// TakeMark reports whether a command has begun to wait for the relay since the last call.
 	TakeMark() bool
 }
 
-// Sweeper has the rows published that are pending and due, and that the slot doesn't deliver: they fell due, or are pending again. It
-// owns a connection. A step that fails is reported and tried again, and ends no session.
+// Sweeper periodically queries the tables for pending rows that the slot doesn't deliver, and passes them to the pipeline.
+// These are scheduled rows that have become due, and rows that were set back to pending. It has its own connection. A failed
+// step is reported and repeated, and doesn't end the session.
 type Sweeper struct {
 	conns  *endpoints.Conns
 	rows   SweptRows
 	tables []*sweptTable
-	conn   *pgx.Conn // nil: not connected
-	// hasCaughtUp says that the relay has read its first request. Before, most pending rows are still in the slot.
+	// conn is nil while the sweeper is not connected.
+	conn *pgx.Conn
+	// hasCaughtUp is true once the relay has read the slot up to the sweeper's first message. An earlier sweep would mostly
+	// find rows that the slot is about to deliver.
 	hasCaughtUp bool
 }
 
 // sweptTable is the state of one table's sweep.
 type sweptTable struct {
-	query   sweep.Query
-	planned time.Time        // when the query was prepared
-	next    time.Time        // when the next sweep is due
-	took    [3]time.Duration // Postgres's work for the latest sweeps with few rows
-	trips   [3]time.Duration // the rest of the latest sweeps' time, which is their round trip
+	query sweep.Query
+	// planned is when the query was last prepared.
+	planned time.Time
+	// next is when the next sweep is due.
+	next time.Time
+	// took has the time that Postgres spent on each of the last three sweeps. A sweep that finds many rows resets it.
+	took [3]time.Duration
+	// trips has the network round trip of each of the last three sweeps.
+	trips [3]time.Duration
 }
 
-// cost returns the duration of a sweep. One slow sweep can be the machine's fault, so the quickest counts.
+// cost estimates the duration of a sweep by the quickest recent one, since a single slow one may be due to other load.
 func (t *sweptTable) cost() time.Duration { return slices.Min(t.took[:]) }
 
 // NewSweeper returns the sweeper of a session's usable tables. The caller runs its Step, and then closes it.
@@ -88,7 +99,8 @@ func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 		return sweepEvery, nil
 	}
 	board.Clear(problem.RowsUnreadable, "")
-	if !s.hasCaughtUp || published >= fewRows { // more may be waiting
+	// Sweep again at once, since more rows may be waiting.
+	if !s.hasCaughtUp || published >= fewRows {
 		s.hasCaughtUp = true
 		return 0, nil
 	}
@@ -126,7 +138,8 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 		name := t.query.Table.String()
 		ids, err := t.find(ctx, s.conn, room)
 		if err != nil {
-			if !s.conn.IsClosed() { // otherwise the next step connects, or reports why it can't
+			// A lost connection is not this table's problem. The next step reconnects.
+			if !s.conn.IsClosed() {
 				board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(err))
 			}
 			continue
@@ -142,10 +155,11 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	return found
 }
 
-// find sweeps the table, and measures that.
+// find returns the ids of up to limit pending and due rows, and records how long the query took.
 func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
 	if time.Since(t.planned) >= planEvery {
-		if _, err := conn.Exec(ctx, "discard plans"); err != nil { // see postgres.PlanExpiry
+		// A cached plan gets slow if the table has grown since it was made.
+		if _, err := conn.Exec(ctx, "discard plans"); err != nil {
 			return nil, err
 		}
 		query, err := sweep.Prepare(ctx, conn, t.query.Table)
@@ -168,8 +182,8 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 	return ids, err
 }
 
-// scheduleTables sets the next turn of the tables that were swept at this time, and reports those whose rows are late. The quick
-// tables share one budget, and the slow ones another.
+// scheduleTables sets the next sweep time of the tables that were just swept, and reports tables that are swept too rarely. A
+// table's pause is proportional to the total cost of its group: the quick tables, or the slow ones.
 func (s *Sweeper) scheduleTables(swept time.Time) {
 	costs := map[bool]time.Duration{}
 	var trips time.Duration

@@ -16,42 +16,45 @@ import (
 )
 
 const (
-	// guardEvery is the pause between two checks of the guard, and so about the longest delay of a commit.
+	// guardEvery is the pause between two checks of the guard. An application's commit is delayed by about this much at most.
 	guardEvery = 200 * time.Millisecond
-	// guardedConfirmPause is the shortest pause between two moves of the slot while the setting matches. Postgres logs each of them
-	// as the arrival of a synchronous standby.
+	// guardedConfirmPause is the minimum pause between two confirmations while synchronous_standby_names matches the relay.
+	// Postgres logs each of them as the arrival of a synchronous standby.
 	guardedConfirmPause = 5 * time.Second
 )
 
-// SyncGuard protects the application's commits while synchronous_standby_names matches the relay.
+// SyncGuard keeps the relay from delaying the application's commits if synchronous_standby_names matches it, as "*" does.
 //
-// While the walsender moves the slot, it counts as a standby, and Postgres ignores the replies of a real standby of lower rank. On a
-// quiet server the next reply can take wal_receiver_status_interval. So the guard writes to WAL after each move, which makes the
-// standbys reply. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
+// While the relay confirms an LSN, Postgres counts it as a synchronous standby, and ignores replies from real standbys of lower
+// priority. On a quiet server, their next reply can take wal_receiver_status_interval. So the guard writes to WAL after each
+// confirmation, which makes them reply at once. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
 //
-// The recorder's commit may be the one that waits, so the guard has its own connection. That is open only while the setting matches,
-// or while the recorder is blocked and can't read the setting.
+// The recorder's own commit may be the one that waits, so the guard has a separate connection. That is open only while the
+// setting matches, or while the recorder is blocked and can't read the setting.
 type SyncGuard struct {
-	config    endpoints.Config
-	report    telemetry.Reporter
-	wal       *replication.Session
-	recording *telemetry.Activity // the recorder's present statement
-	needed    chan struct{}       // receives when the guard has to connect; has room for one
+	config endpoints.Config
+	report telemetry.Reporter
+	wal    *replication.Session
+	// recording tells how long the recorder's current statement has been running.
+	recording *telemetry.Activity
+	// needed signals that the guard must connect. It has a buffer of one.
+	needed chan struct{}
 }
 
-// NewSyncGuard returns the guard of a session. recorder shows the recorder's present statement.
+// NewSyncGuard returns the guard of a session. It watches recorder to notice when the recorder is blocked.
 func NewSyncGuard(config endpoints.Config, report telemetry.Reporter, wal *replication.Session, recorder *telemetry.Activity) *SyncGuard {
 	return &SyncGuard{config: config, report: report, wal: wal, recording: recorder, needed: make(chan struct{}, 1)}
 }
 
-// WakeIfRecorderBlocked makes the guard read the setting while the recorder can't. Safe for concurrent use.
+// WakeIfRecorderBlocked makes the guard check synchronous_standby_names if the recorder is blocked and can't. Safe for concurrent use.
 func (g *SyncGuard) WakeIfRecorderBlocked() {
 	if g.isRecorderBlocked() {
 		g.wake()
 	}
 }
 
-// CheckSetting reads the setting over the caller's connection, and wakes the guard if it matches. Safe for concurrent use.
+// CheckSetting reads synchronous_standby_names over the caller's connection, and wakes the guard if it matches the relay. Safe
+// for concurrent use.
 func (g *SyncGuard) CheckSetting(ctx context.Context, conn *pgx.Conn) (matches bool, err error) {
 	matches, err = endpoints.ReportStandbyNames(ctx, conn, g.report)
 	if matches {
@@ -71,13 +74,14 @@ func (g *SyncGuard) wake() {
 	}
 }
 
-// isRecorderBlocked reports whether the recorder has missed a check of the setting. Safe for concurrent use.
+// isRecorderBlocked reports whether the recorder's current statement has run for more than a second. Safe for concurrent use.
 func (g *SyncGuard) isRecorderBlocked() bool {
 	_, taken := g.recording.Current()
 	return taken > time.Second
 }
 
-// Guard is the step of the guard's job. It waits until the guard is needed. Its failures don't end the session.
+// Guard is a Job.Step. It blocks until the guard is woken, and then runs it for as long as it is needed. A failure is reported,
+// and doesn't end the session.
 func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	select {
 	case <-ctx.Done():
@@ -90,8 +94,8 @@ func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	return guardEvery, nil
 }
 
-// guardWhileNeeded connects, and prompts the standbys after each move of the slot. When ctx ends, it makes one more check, since a
-// session moves the slot as it stops.
+// guardWhileNeeded connects, and makes the standbys reply whenever the slot has advanced. When ctx ends, it checks one last
+// time, since a stopping session confirms a final LSN.
 func (g *SyncGuard) guardWhileNeeded(ctx context.Context) error {
 	config, err := g.config.SQLConfig("outbox-relay guard", map[string]string{"synchronous_commit": "local"})
 	if err != nil {
@@ -120,10 +124,13 @@ func (g *SyncGuard) guardWhileNeeded(ctx context.Context) error {
 
 // standbyPrompter makes the standbys reply after the slot has moved.
 type standbyPrompter struct {
-	conn      *pgx.Conn // its commits wait for no standby
-	slot      string
-	confirmed string // the slot's LSN at the last check; empty if the walsender was saving the slot
-	moved     bool   // the last check found a move, which may not have been complete
+	// conn has synchronous_commit = local, so its commits don't wait for a standby.
+	conn *pgx.Conn
+	slot string
+	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was saving the slot just then.
+	confirmed string
+	// moved is true if the slot had advanced at the last check. That confirmation may still have been in progress.
+	moved bool
 }
 
 // promptAfterMove writes to WAL if this check or the last one found that the slot has moved.

@@ -13,25 +13,25 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// Pauses between two checks of a TableWatch.
+// These are the intervals of TableWatch's checks.
 const (
 	columnsInterval     = 10 * time.Second
 	partitionsInterval  = 10 * time.Second
 	unpublishedInterval = time.Minute
 )
 
-// Recorder lends the SQL connection of a session. Safe for concurrent use.
+// Recorder gives housekeeping jobs access to the session's SQL connection. Safe for concurrent use.
 type Recorder interface {
 	// Maintain runs a step of the named job on the connection. It returns only errors that must end the session.
 	// After tableset.ErrChanged, the session drains and restarts.
 	Maintain(ctx context.Context, job string, step func(context.Context, *endpoints.Database) error) error
-	// Skip notes rows that are neither published nor parked.
+	// Skip records that rows were neither published nor parked, so that the status command reports them.
 	Skip(skipped.Skip)
 	// Recorded returns the LSN up to which all WAL is read and recorded.
 	Recorded() pglogrepl.LSN
 }
 
-// TableWatch follows the changes of the tables and of the slot that the slot itself doesn't show.
+// TableWatch polls the catalog for changes that replication doesn't report: the slot's size, column types, partitions and new tables.
 type TableWatch struct {
 	recorder  Recorder
 	report    telemetry.Reporter
@@ -44,7 +44,7 @@ func NewTableWatch(recorder Recorder, report telemetry.Reporter, slotStats *tele
 	return &TableWatch{recorder: recorder, report: report, slotStats: slotStats}
 }
 
-// Jobs returns the checks.
+// Jobs returns one periodic job for each check.
 func (w *TableWatch) Jobs() []Job {
 	every := func(pause time.Duration, name string, step func(context.Context, *endpoints.Database) error) Job {
 		return Job{Step: func(ctx context.Context) (time.Duration, error) { return pause, w.recorder.Maintain(ctx, name, step) }}
@@ -61,8 +61,8 @@ func (w *TableWatch) readSlot(ctx context.Context, db *endpoints.Database) error
 	return w.slotStats.Refresh(ctx, db.Table, db.SQL, w.recorder.Recorded)
 }
 
-// checkColumns returns tableset.ErrChanged if a column has another type by now, and reports an index that was dropped.
-// Nothing keeps the application from altering a table that is used as it is. An interim session ends by itself.
+// checkColumns returns tableset.ErrChanged if a column's type has changed, and reports an id column that has lost its index. It
+// skips an interim session (see tableset.Set), which is about to restart anyway.
 func (w *TableWatch) checkColumns(ctx context.Context, db *endpoints.Database) error {
 	if db.Tables.Interim {
 		return nil
@@ -82,15 +82,16 @@ func (w *TableWatch) checkColumns(ctx context.Context, db *endpoints.Database) e
 	return nil
 }
 
-// checkPublished reports the tables that match OUTBOX_TABLE and aren't published: nothing in the slot shows them.
-// A relay of one table runs no statement for it, since its session ends without that table.
+// checkPublished reports tables that match OUTBOX_TABLE but are not in the publication, so that their inserts never reach the
+// slot. It does nothing for a relay with one table, whose session ends if that table leaves the publication.
 func (w *TableWatch) checkPublished(ctx context.Context, db *endpoints.Database) error {
 	if db.Tables.Interim || !db.Table.Several() {
 		return nil
 	}
 	unpublished, err := tableset.Unpublished(ctx, db.SQL, db.Table)
 	if err != nil {
-		return nil // the recorder reports a broken connection
+		// Try again at the next check. If the connection is broken, the recorder reports that.
+		return nil
 	}
 	for _, table := range unpublished {
 		w.report.Board.Raise(problem.TableUnpublished, table, "table", table, "publication", db.Table.Publication)

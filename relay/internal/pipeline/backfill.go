@@ -8,7 +8,7 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// backfillRows is the size of one part of the backlog's list, which becomes one batch.
+// backfillRows is how many rows a backfill publishes in one batch.
 const backfillRows = 8192
 
 // backfillProgress reports the progress of a backfill to the terminal or the log, and to Status.
@@ -44,7 +44,7 @@ func (b *backfillProgress) end() {
 	}
 }
 
-// publishBacklog publishes the rows of the backlog's list, part by part, and then ends the backfilling phase.
+// publishBacklog publishes the rows that listBacklog has listed, batch by batch, and then records that the backfill is finished.
 func (t *tableRows) publishBacklog() error {
 	ctx := t.publisher.ctx
 	if err := t.publisher.drain(); err != nil {
@@ -84,9 +84,8 @@ func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err err
 	return true, t.publishBatch(batch, progress)
 }
 
-// listBacklog records which rows the backfill publishes, and then closes the snapshot that defines them.
-// The list depends only on that snapshot, and it counts only once it is complete, so a crash in between
-// does no harm. The start has deleted the list of an earlier backfill.
+// listBacklog stores the ids of the rows that the backfill must publish, and then closes the snapshot in which it found them. A
+// crash in between does no harm: an incomplete list is never used, and the next start deletes it.
 func (t *tableRows) listBacklog() error {
 	if t.backlog == nil {
 		return nil

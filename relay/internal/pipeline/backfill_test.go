@@ -22,7 +22,7 @@ func TestBackfillProgress(t *testing.T) {
 	require(5)
 	p.add(2)
 	require(3)
-	p.add(4) // rows that were inserted meanwhile
+	p.add(4) // more rows than the total must not make the rest negative
 	require(0)
 	p.end()
 	require(0)

@@ -11,40 +11,49 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// changes knows which version of a row an earlier session has sent, also if the message is gone. That is the version of the
-// insert, or the one that a batch has announced, unless the session has stored another before it sent the row. The row itself
-// can't tell: it may have been changed back, and a savepoint's xmin looks like that of a later transaction.
+// changes tracks which version of a row was sent, so that a session after a crash knows it even if the message has left the stream.
+//
+// By default, that is the version in the insert, or the one recorded with the row's batch. Before a session sends any other
+// version, it writes that to outbox_relay_changes. The row itself can't give the answer: it may have been changed back, and the
+// xmin of a savepoint looks like that of a later transaction.
 type changes struct {
 	rows    CommittedRows
 	earlier window.InTransit
-	stored  rowread.Changes // by earlier sessions
-	next    rowread.Changes // of the rows that are about to be sent
+	// stored has the versions that earlier sessions wrote.
+	stored rowread.Changes
+	// next has the versions that must be written before their rows are sent.
+	next rowread.Changes
 
-	// Once the event with the index waitsFor is recorded, the changes of the span obsolete can be deleted.
+	// obsolete is a range of written versions that can be deleted once the event with the tracker index waitsFor is recorded.
 	obsolete rowread.Span
 	waitsFor uint64
-	last     origin // of the last change
+	// last is the event of the version that was added last.
+	last origin
 }
 
-// origin is an event before any session has read its row.
+// origin describes an event as its insert or its batch has it, regardless of later changes to the row.
 type origin struct {
-	position event.Position     // of its message
-	index    uint64             // in the tracker
-	version  rowversion.Version // of its insert, or in its batch
-	xid      uint32             // of its insert; 0: it is part of a batch
+	// position is the position that the event's message carries.
+	position event.Position
+	// index is the event's index in the tracker.
+	index uint64
+	// version is the row's version at its insert, or when its batch was recorded.
+	version rowversion.Version
+	// xid is the inserting transaction, or 0 for a row of a batch.
+	xid uint32
 }
 
-// sentVersion returns the version with which an earlier session has sent the event, if one has.
+// sentVersion returns the version of the row that an earlier session sent, assuming that it sent the event at all.
 func (c *changes) sentVersion(o origin) rowversion.Version {
 	return rowversion.Version{Digest: cmp.Or(c.stored[o.position], o.version.Digest), Xmin: cmp.Or(o.xid, o.version.Xmin)}
 }
 
-// isAsSent reports whether no earlier session can have sent another version of the row.
+// isAsSent reports whether the row still has the version that an earlier session would have sent.
 func (c *changes) isAsSent(o origin, row *outbox.Row) bool {
 	return c.sentVersion(o).Proves(row.Event.RowVersion)
 }
 
-// isDoubtful reports whether a late message of an earlier session can have another version of the row.
+// isDoubtful reports whether an earlier session may have sent a different version of the row, which could still reach the stream.
 func (c *changes) isDoubtful(o origin, row *outbox.Row) bool {
 	return c.mayBeInTransit(o) && !c.isAsSent(o, row)
 }
@@ -54,7 +63,7 @@ func (c *changes) mayBeInTransit(o origin) bool {
 	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End
 }
 
-// add notes a row that may be sent, unless a later session would know its version anyway.
+// add queues the row's version for the next write, if it differs from the one that a later session would assume.
 func (c *changes) add(o origin, row *outbox.Row) {
 	known := c.sentVersion(o).Digest
 	digest := row.Event.RowVersion.Digest
@@ -71,7 +80,7 @@ func (c *changes) add(o origin, row *outbox.Row) {
 	c.last = o
 }
 
-// write stores the changes that were added. recorded is how many events are recorded.
+// write stores the queued versions, and deletes some that are no longer needed. recorded is the tracker's count of recorded events.
 func (c *changes) write(ctx context.Context, recorded uint64) error {
 	if len(c.next) == 0 {
 		return nil

@@ -16,8 +16,9 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// follower sends the rows of inserts as they are committed, if the relay follows rows. The slot gives ids and order. Each insert
-// is added to the tracker at once, and waits in a page until that is full or the slot is idle. It runs in the reader's goroutine.
+// follower publishes inserts with OUTBOX_FOLLOW=rows. The slot supplies only ids and order: the content is read from the table.
+// To read many rows with one query, it collects inserts in a page until that is full or the slot is idle. It runs in the
+// reader's goroutine.
 type follower struct {
 	publisher *publisher
 	rows      CommittedRows
@@ -25,25 +26,35 @@ type follower struct {
 	sent      *sentRows
 	changes   changes
 
-	duplicateWindow time.Duration  // for how long the stream refuses a row's id; 0: it doesn't
-	recordedBefore  event.Position // see startup.Point
+	// duplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
+	duplicateWindow time.Duration
+	// recordedBefore is the checkpoint's position before the relay went back to an older one, because the stream had lost messages.
+	recordedBefore event.Position
 
-	page   []insert
-	memory []byte // of the page's events; its length is the part in use
+	page []insert
+	// memory is the buffer for the values of the page's events. Its length is the part in use.
+	memory []byte
 	hasher rowversion.Hasher
 
-	hasNamedPause bool // see reportNotSent
+	// hasNamedPause is true once reportNotSent has logged its message, which it does once per session.
+	hasNamedPause bool
 
-	awaitsCommit atomic.Bool // the page waits for the rest of a transaction; other goroutines read it
+	// awaitsCommit is true while the page waits for the rest of a transaction. Other goroutines read it.
+	awaitsCommit atomic.Bool
 }
 
-// insert is an event of the slot that waits for its row.
+// insert is an event from the slot whose row has not been read yet.
 type insert struct {
-	event   event.Event // as WAL has it
-	id      string
-	index   uint64   // in the tracker
-	foundAt uint64   // the sequence of its message, which an earlier session has sent and which is gone; 0: it is still to be sent
-	missing []string // as in heldEvent
+	// event has the inserted values, from WAL.
+	event event.Event
+	id    string
+	// index is the event's index in the tracker.
+	index uint64
+	// foundAt is the stream sequence at which an earlier session stored the event, if that message is gone. It is 0 if the
+	// event must be sent.
+	foundAt uint64
+	// missing lists the columns that WAL lacks for this insert.
+	missing []string
 	defect  string
 }
 
@@ -51,7 +62,7 @@ func (in *insert) origin() origin {
 	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
 }
 
-// Limits of a page: its inserts, their bytes, and the bytes of the rows that are read at once.
+// A page holds at most pageInserts inserts with pageBytes of values. At most pageRowBytes of rows are read for it at once.
 const (
 	pageInserts  = 1024
 	pageBytes    = 1 << 20
@@ -80,7 +91,8 @@ func (f *follower) addInsert(held *heldEvent) error {
 		return nil
 	}
 	next.foundAt = m.sequence
-	if size > pageBytes { // it is sent before the reader holds the next one
+	// Send a large event at once instead of copying it, before the reader reuses its memory.
+	if size > pageBytes {
 		next.event = *e
 		f.page = append(f.page, next)
 		return f.flush()
@@ -94,23 +106,24 @@ func (f *follower) addInsert(held *heldEvent) error {
 	return nil
 }
 
-// noteFound has the row of an earlier session's message marked only if it has the message's version.
+// noteFound notes which version of a row an earlier session has stored in the stream. The row is marked only if it still has that version.
 func (f *follower) noteFound(index uint64, id string, version rowversion.Digest) {
 	_, recorded := f.publisher.tracker.Progress()
 	f.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
 	f.sent.add(id, sentRow{index: index, digest: version}, recorded)
 }
 
-// holdsFound reports whether the page has an event that the stream has, too.
+// holdsFound reports whether the page has an event that an earlier session has already stored in the stream.
 func (f *follower) holdsFound() bool {
 	return slices.ContainsFunc(f.page, func(in insert) bool { return in.foundAt != 0 })
 }
 
-// flush gives each insert of the page its message or its outcome, in order. After an error, the page has those that are left.
+// flush reads the rows of the page's inserts, and sends, skips or parks each in order. After an error, the unfinished inserts
+// stay in the page.
 func (f *follower) flush() error { return f.flushAllBut(0) }
 
-// flushBefore is flush for the transactions before one that isn't read to its end. Only the later rows of that one
-// show which of its messages is the last.
+// flushBefore flushes the page except for the inserts of the open transaction, which commits at open. These must wait, since it
+// is not known yet which of them gets the header Outbox-Last.
 func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	first := slices.IndexFunc(f.page, func(in insert) bool { return in.event.Position.Commit == open })
 	if first < 0 {
@@ -119,15 +132,17 @@ func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	return f.flushAllBut(len(f.page) - first)
 }
 
-// flushAllBut is flush, but leaves the last inserts in the page.
+// flushAllBut flushes the page except for its last kept inserts.
 func (f *follower) flushAllBut(kept int) error {
 	f.awaitsCommit.Store(false)
 	all := f.page
 	for len(f.page) > kept {
-		if err := context.Cause(f.publisher.ctx); err != nil { // the end of a session reads on, and must send nothing
+		// A stopping session still reads from the slot, but must not send any more.
+		if err := context.Cause(f.publisher.ctx); err != nil {
 			return err
 		}
-		f.publisher.sender.Flush() // published events don't wait for Postgres
+		// Send buffered messages now, so that they don't wait for the query.
+		f.publisher.sender.Flush()
 		_, recorded := f.publisher.tracker.Progress()
 		readings, err := f.readRows(f.page[:len(f.page)-kept])
 		if err != nil {
@@ -156,11 +171,11 @@ func (f *follower) flushAllBut(kept int) error {
 	return nil
 }
 
-// reading is an insert with the page of rows that answers it. An emitted event has none.
+// reading pairs an insert with the result of the query for its row. page is nil for an event of outbox_emit, which has no row.
 type reading struct {
 	insert *insert
 	page   *rowread.Page
-	// isSendable says that the insert before it has judged it already, and that it is to be sent.
+	// isSendable is true if endsTransaction has already found that this insert will be sent, so it needs no second check.
 	isSendable bool
 }
 
@@ -172,8 +187,8 @@ func (r reading) row() *outbox.Row {
 	return r.page.Rows[r.insert.id]
 }
 
-// readRows reads the rows of the first inserts, with one reading for each table. It returns at least one, and ends
-// before the first that is not visible yet, or for which there is no room.
+// readRows reads the rows of a prefix of inserts, with one query per table. The prefix has at least one insert. It ends before
+// the first insert whose transaction isn't visible yet, or whose row would exceed pageRowBytes.
 func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	wantedByTable := map[string]rowread.Wanted{}
 	for i := range inserts {
@@ -199,7 +214,8 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 		table, _ := event.CutTable(in.id)
 		page := pages[table]
 		if page == nil && room > 0 {
-			var awaited uint32 // only the first insert waits, so that the visible ones before it are sent
+			// Wait only for the first insert's transaction. Waiting for a later one would delay rows that are already visible.
+			var awaited uint32
 			if i == 0 {
 				awaited = in.event.XID
 			}
@@ -221,8 +237,9 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	return readings, nil
 }
 
-// publishInsert sends the row of an insert, or the insert itself if its row is gone, or nothing. later are the readings after it.
-// recorded is how many events were recorded before the rows were read.
+// publishInsert sends the current row of an insert, or skips it if judgeInsert says so. If the row was deleted, it sends the
+// inserted values. later has the following inserts. recorded is the tracker's count of recorded events from before the rows
+// were read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
 	p := f.publisher
 	e := &r.insert.event
@@ -258,7 +275,8 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	return f.sendRow(was, row, r.page, recorded)
 }
 
-// noteGoneMessage decides whether the row of a message that is gone takes its outcome. A row that may have changed stays pending.
+// noteGoneMessage handles an event that an earlier session stored, and whose message has since left the stream. Its row is
+// marked only if it is known to be unchanged. Otherwise the row stays pending, and a sweep sends it again.
 func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	if row != nil && f.changes.isAsSent(was, row) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
@@ -270,12 +288,14 @@ func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	}
 }
 
-// sendRow sends a row that was read. If it has changed, that must be stored already.
+// sendRow sends a row that was read from the table. The caller must have passed it to changes.add and called changes.write.
 func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
 	p := f.publisher
 	e := &row.Event
 	index := was.index
-	if string(e.Status) == "published" { // the broker has forgotten its message; a second mark could undo a requeue
+	// A published row is sent again only because NATS lost its message. Don't mark it again: the application may set it back to
+	// pending meanwhile.
+	if string(e.Status) == "published" {
 		p.tracker.SetVersion(index, rowversion.None)
 	} else {
 		p.tracker.SetVersion(index, e.RowVersion)
@@ -290,7 +310,7 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	return p.sendEvent(index, e)
 }
 
-// sendWithoutRow sends an event as WAL has it. Its outcome is for no row that gets its id later.
+// sendWithoutRow sends an event with its values from WAL. No row is marked for it, even if one with the same id is inserted later.
 func (f *follower) sendWithoutRow(in *insert) error {
 	e := &in.event
 	if e.RowVersion == (rowversion.Version{}) {

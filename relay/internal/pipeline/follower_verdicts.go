@@ -9,8 +9,8 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// reportNotSent counts a row that is left out. It names the first one that an earlier session may have sent, since the chain
-// then waits for that session's messages.
+// reportNotSent counts a skipped row. If an earlier session may have sent that row, the sender pauses to wait for late copies.
+// The first such row is logged, to explain the pause.
 func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent) {
 	f.report.Metrics.NotSent[reason].Inc()
 	if !f.hasNamedPause && f.changes.mayBeInTransit(was) {
@@ -19,7 +19,7 @@ func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent
 	}
 }
 
-// judgeInsert returns why nothing is sent for an insert; empty: its row is sent, or the insert if the row is nil.
+// judgeInsert returns the reason for skipping an insert, or an empty string if it is to be sent.
 func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
 	e := &r.insert.event
 	if e.Emitted || r.isSendable {
@@ -27,20 +27,23 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	}
 	row := r.row()
 	last, wasSent := f.sent.find(r.insert.id)
-	// A stream that has forgotten messages needs them again, although the relay has marked or deleted their rows.
+	// After the stream has lost messages, their events must be sent again, although the relay has already marked or deleted their rows.
 	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
 	switch {
 	case r.page.Unreadable:
 		return telemetry.Unreadable, nil
-	case wasSent && last.read != nil && last.read.Visible(e.XID): // it was read for an earlier insert with this id
+	case wasSent && last.read != nil && last.read.Visible(e.XID):
+		// This row was already read and sent, for an earlier insert with the same id.
 		return telemetry.Done, nil
-	case row == nil: // it was due at its insert, so its deletion may be a cleanup
+	case row == nil:
+		// Send the inserted values. The event was due, so deleting its row may be a cleanup rather than a cancellation.
 		return "", nil
 	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
 		return telemetry.Done, nil
 	case isRepeat && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
 		return "", nil
-	case string(row.Event.Status) == "failed": // the failure can be that of an earlier row with this id
+	case string(row.Event.Status) == "failed":
+		// The failure may belong to an earlier row with the same id.
 		if failed, err := f.publisher.rows.HasFailed(f.publisher.ctx, e); err != nil || failed {
 			return telemetry.Cancelled, err
 		}
@@ -53,7 +56,8 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	return reason, nil
 }
 
-// judgeRow returns why a row is no event at present; empty: it is one. knownDue is a due time that has come, and needs no parsing.
+// judgeRow returns the reason for not sending a row now, or an empty string if it is to be sent. knownDue is a due time that is
+// known to have passed, so a row with that time needs no check.
 func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
 	switch {
 	case page.Unreadable:
@@ -70,14 +74,16 @@ func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.No
 	return ""
 }
 
-// endsTransaction reports whether no event of the insert's transaction follows it, as far as the readings show.
+// endsTransaction reports whether sent is the last event of its transaction that will be published. It looks ahead only as far
+// as later goes.
 func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
 	isLast := sent.event.Last
 	for i := 0; !isLast && i < len(later); i++ {
 		next := later[i]
 		if isSameRow := next.insert.id == sent.id && next.row() != nil && !sent.event.Emitted; !isSameRow {
 			if reason, err := f.judgeInsert(next, recorded); reason == "" || err != nil {
-				later[i].isSendable = i == 0 && err == nil // only this send comes in between, and it changes no other row's verdict
+				// Remember the result for the very next insert. Sending the current row can't change it.
+				later[i].isSendable = i == 0 && err == nil
 				return false, err
 			}
 		}

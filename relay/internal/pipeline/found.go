@@ -11,24 +11,26 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// foundEvents are the first events of a session, which the stream may already have.
+// foundEvents tells the publisher which of a session's first events an earlier session has already stored in the stream.
 //
-// An example: events 1 to 4 follow the checkpoint, and the stream has 1, 3 and 4. Another client's message
-// took the place of 2, and 3 and 4 then overtook it. All four are proved to have been sent, and 1, 3 and 4
-// are stored; 2 is sent again, after them. The checkpoint can be at 1 or at 4, but not at 2 or 3: it says
-// that everything up to a position, and nothing after it, is stored up to a sequence.
+// They can be out of order. Suppose that events 1 to 4 follow the checkpoint, and another client's message took the sequence
+// meant for 2. The stream then has 1, 3 and 4, and 2 is sent again after them. The checkpoint may be at event 1 or 4, but not
+// at 2 or 3: it must name a sequence up to which the stream has exactly the events up to its position.
 type foundEvents struct {
-	found     window.Found // the result of matching them with the stream
-	overtaken int          // the place of the first one that a later one overtook; -1: none was
-	passed    int64        // how many of them the publisher already got; the chain's goroutine reads it, too, so atomically
-	// unmatched has the messages that belong to none of them, by id. A standby can lack the relay's latest
-	// progress: after a failover the slot can deliver events, committed before end, that had come from the table.
+	// found is the result of matching these events with the stream's messages.
+	found window.Found
+	// overtaken is the index of the first event that a later one overtook, or -1 if they are in order.
+	overtaken int
+	// passed counts the found events that the publisher has handled. Access it atomically: the sender's goroutine reads it.
+	passed int64
+	// unmatched has the stream's messages that matched no event, by id. After a failover, the slot can deliver events that the
+	// old primary's relay had published from the table. So events that committed before end are looked up here.
 	unmatched map[string]window.Message
 	end       pglogrepl.LSN
 	columns   event.Columns
 }
 
-// allPassed reports whether no more events are known to be in the stream. Safe for concurrent use.
+// allPassed reports whether the publisher has handled all events that were found in the stream. Safe for concurrent use.
 func (f *foundEvents) allPassed() bool { return atomic.LoadInt64(&f.passed) >= int64(f.found.Proved) }
 
 // foundMessage is the message that an earlier session has sent for an event.
@@ -37,12 +39,11 @@ type foundMessage struct {
 	version  rowversion.Digest
 }
 
-// hasVersion is false if the message is gone, or the relay follows inserts.
+// hasVersion reports whether the message's row version is known. That needs OUTBOX_FOLLOW=rows, and a message that is still in the stream.
 func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{} }
 
-// takeNext advances to the next event, and returns its message if the stream has one. Otherwise the event
-// must be sent: it is not in the stream, or later events overtook it there. e is nil for a row of the
-// table, which the start has compared already.
+// takeNext advances to the next event, and returns its message if the stream already has it. Otherwise the event must be sent.
+// e is nil for a row of a batch, whose content was compared at startup.
 func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
 	if f.allPassed() {
 		if len(f.unmatched) == 0 || commit >= f.end {

@@ -27,12 +27,13 @@ func (p *publisher) Stored(s window.Stored) {
 	p.reportStored(p.stream, s)
 }
 
-// Reached records a mapping for the commands, which can't look it up.
+// Reached records that a message on subject arrived in stream, as through a subject mapping in NATS. Commands can't look that
+// up themselves.
 func (p *publisher) Reached(subject, stream string, isRemote bool) {
 	p.streamJournal.NoteMapping(route.Mapping{Subject: subject, Stream: stream, IsRemote: isRemote})
 }
 
-// StoredIn is Stored for a stream that the relay doesn't own. The checkpoint has no sequence then.
+// StoredIn replaces Stored with OUTBOX_STREAM_MODE=any. In that mode, the checkpoint doesn't track a sequence.
 func (p *publisher) StoredIn(stream string, s window.Stored) {
 	p.streamJournal.NoteStream(stream)
 	p.reportStored(stream, s)
@@ -42,7 +43,8 @@ func (p *publisher) StoredIn(stream string, s window.Stored) {
 func (p *publisher) reportStored(stream string, s window.Stored) {
 	e := s.Event
 	var source record.Source
-	if e.Commit.IsZero() { // it came from the table: nothing else is under way then
+	// An event without a commit time belongs to the current batch of rows from the table.
+	if e.Commit.IsZero() {
 		source = p.source
 	}
 	if s.Sent.IsZero() {
@@ -71,14 +73,16 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // Foreign implements sink.Listener. It records in the checkpoint that foreign messages were seen, before
 // the chain sends anything after them.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	if err := p.streamJournal.NoteForeign(ctx); err != nil { // they may be a successor's
+	// Record before reporting. This fails if another relay has taken over, and then the messages are probably that relay's.
+	if err := p.streamJournal.NoteForeign(ctx); err != nil {
 		return err
 	}
 	p.report.ForeignMessages(messages)
 	return p.notePublisher(ctx)
 }
 
-// notePublisher finds out whether another publisher has come back.
+// notePublisher records that another client has published to the stream. If that has happened before, the client counts as a
+// regular publisher.
 func (p *publisher) notePublisher(ctx context.Context) error {
 	if p.HasRegularPublisher() {
 		return nil
@@ -91,7 +95,8 @@ func (p *publisher) notePublisher(ctx context.Context) error {
 	return p.streamJournal.NoteForeign(ctx)
 }
 
-// HasRegularPublisher tells the chain that a message which is gone can be another publisher's, however long ago one was seen.
+// HasRegularPublisher reports whether another client publishes to the stream repeatedly. If so, the sender can never assume
+// that a message which has left the stream was ours.
 func (p *publisher) HasRegularPublisher() bool { return p.hasRegularPublisher.Load() }
 
 // Others implements sink.Listener. It records in the checkpoint, and reports, that others begin or cease to
@@ -100,7 +105,8 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	if seen.Messages > 0 {
 		p.report.OtherMessages(seen)
 	}
-	if seen.Messages > 0 && p.isWorkQueue { // their next message may be consumed before its subject is seen
+	// In a work queue, the other client's next message may be consumed before we see its subject, and could be mistaken for ours.
+	if seen.Messages > 0 && p.isWorkQueue {
 		if err := p.notePublisher(ctx); err != nil {
 			return err
 		}
@@ -115,8 +121,8 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	return err
 }
 
-// Accounted implements sink.Listener. While the slot is still to deliver events that the stream has, the checkpoint can't
-// pass them.
+// Accounted implements sink.Listener. It lets the checkpoint's sequence advance past other clients' messages, but only once all
+// events that were found in the stream at startup have been handled.
 func (p *publisher) Accounted(sequence uint64) {
 	if p.found.allPassed() && len(p.found.unmatched) == 0 {
 		p.tracker.Pass(sequence)
@@ -131,7 +137,7 @@ func (p *publisher) Claimed(ctx context.Context, read func(context.Context) erro
 // Resync implements sink.Listener.
 func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }
 
-// Waiting raises or clears the problem of an event that no stream stores at present.
+// Waiting reports why an event can't be stored at present. If why is nil, it clears that report.
 func (p *publisher) Waiting(why *fault.Error) {
 	if why == nil {
 		p.report.Board.Clear(problem.EventWaits, "")
@@ -140,7 +146,8 @@ func (p *publisher) Waiting(why *fault.Error) {
 	p.report.Board.Raise(problem.EventWaits, "", "reason", why.What, "remedy", why.Remedy)
 }
 
-// IsParked reports whether an operator has parked an event that waits. A replay is meant to publish its row even then.
+// IsParked reports whether an operator has parked an event that is waiting to be stored. It is always false for a replay, which
+// also publishes parked rows.
 func (p *publisher) IsParked(ctx context.Context, e *event.Event) (bool, error) {
 	if e.Run != "" && !e.Swept {
 		return false, nil

@@ -1,5 +1,5 @@
-// Package pipeline takes events from the slot, and rows from the table, and publishes them in order. Their outcomes
-// go to the tracker, from where the recorder takes them.
+// Package pipeline reads events from the slot and rows from the table, and publishes them in order. It passes each event's
+// outcome (stored, parked or skipped) to the tracker. Package recording then writes the outcomes to Postgres.
 package pipeline
 
 import (
@@ -29,42 +29,59 @@ type Config struct {
 	Journal       Journal
 	StreamJournal StreamJournal
 	Rows          Rows
-	CommittedRows CommittedRows // used only if the tables' rows are followed
+	// CommittedRows is used only with OUTBOX_FOLLOW=rows.
+	CommittedRows CommittedRows
 	BacklogList   BacklogList
 	Catalog       Catalog
 	Tracer        Tracer
 	Tracker       *checkpoint.Tracker
 	Decoder       *decoder.Decoder
 	Report        telemetry.Reporter
-	NewBar        telemetry.NewBar      // nil: the log shows the progress of a backfill
-	NewSender     func(Listener) Sender // called once, by New; the caller runs the sender
-	Message       sink.MessageConfig
-	OnStreaming   func(after event.Position) // called once, when events are published as they come
+	// NewBar creates the progress bar of a backfill. If it is nil, progress is logged.
+	NewBar telemetry.NewBar
+	// NewSender is called once, by New. The caller must run the sender that it returns.
+	NewSender func(Listener) Sender
+	Message   sink.MessageConfig
+	// OnStreaming is called once, when any backfill is done and the pipeline begins to publish from the slot.
+	OnStreaming func(after event.Position)
 
-	Tables  outbox.Table   // stands for the tables that can be used
-	Signers []outbox.Table // the tables whose requests and emitted events are taken from the slot
-	Interim bool           // the session ends once the events in the stream are recorded: see tableset.Set
-	Halt    bool           // stop before an event that can't be published, instead of parking it
+	// Tables describes all outbox tables that are usable at present.
+	Tables outbox.Table
+	// Signers lists the tables whose signed logical messages are accepted: retry requests and events of outbox_emit.
+	Signers []outbox.Table
+	// Interim makes the session end as soon as it has recorded the events that the stream already has. See tableset.Set.
+	Interim bool
+	// Halt makes the pipeline stop before an event that can't be published, instead of parking it.
+	Halt bool
 
-	Checkpoint record.Checkpoint // as the session has claimed it
-	Batch      record.TableBatch // a batch that an earlier session has not finished
-	Backlog    *outbox.Backlog   // the rows of a backfill, if they are still to be listed
-	// Found says which of the next events the stream has. Unmatched has its other messages by id. The slot may deliver
-	// their events again if they committed before Earlier.End.
+	// Checkpoint is the checkpoint at the start of the session.
+	Checkpoint record.Checkpoint
+	// Batch is a batch of table rows that an earlier session left unfinished, if any.
+	Batch record.TableBatch
+	// Backlog yields the rows of a backfill. It is nil if there is no backfill, or its rows are already listed.
+	Backlog *outbox.Backlog
+	// Found says which of the next events the stream already has. Unmatched has the stream's other new messages, by id: see foundEvents.
 	Found     window.Found
 	Unmatched map[string]window.Message
 
-	Earlier             window.InTransit // the events that earlier sessions may have sent
-	RecordedBefore      event.Position   // see startup.Point
-	Stream              sink.Stream      // as it was matched
-	HasRegularPublisher bool             // see startup.Point
-	TakesOver           bool             // see startup.Point
-	Changes             rowread.Changes  // see startup.Point
-	DuplicateWindow     time.Duration    // for how long the stream refuses the id of a row; 0: it doesn't
+	// Earlier bounds the events that earlier sessions may have sent, and that could still reach the stream.
+	Earlier window.InTransit
+	// RecordedBefore is the checkpoint's position before the relay went back to an older one, because the stream had lost messages.
+	RecordedBefore event.Position
+	// Stream is the stream's state at the time when Found was computed.
+	Stream sink.Stream
+	// HasRegularPublisher is true if another client publishes to the stream repeatedly.
+	HasRegularPublisher bool
+	// TakesOver is true if this session makes the first backfill into a stream that another program, such as a poller, has published to.
+	TakesOver bool
+	// Changes has the versions that earlier sessions sent of rows that had changed since their inserts.
+	Changes rowread.Changes
+	// DuplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
+	DuplicateWindow time.Duration
 }
 
-// Pipeline is the way of a session's events to the stream. One goroutine calls Read, and Finish after it. The other
-// methods are safe for concurrent use.
+// Pipeline carries one session's events to the stream. One goroutine calls Read and then Finish. The other methods are safe for
+// concurrent use.
 type Pipeline struct {
 	reader    *reader
 	publisher *publisher
@@ -100,13 +117,14 @@ func New(c Config) *Pipeline {
 	}}
 }
 
-// Read publishes the events of the slot until ctx ends or reading fails. stop must end ctx: the pipeline calls it when
-// the connection is lost, so that no wait outlasts that.
+// Read publishes the slot's events until ctx ends or reading fails. stop must cancel ctx. The pipeline calls it when the
+// replication connection is lost, to interrupt its own waits.
 func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
 	p.publisher.ctx = ctx
 	p.reader.stop = stop
 	if p.reader.first.due {
-		wal.Ask() // the first message starts that work
+		// A backfill or unfinished batch starts at the first replication message, so request a keepalive.
+		wal.Ask()
 	} else {
 		p.reader.streaming()
 	}

@@ -19,7 +19,7 @@ import (
 	"outbox-relay/sink"
 )
 
-// Sender takes events to JetStream, and reports their outcomes to a Listener. sink.Chain has the contracts of its methods.
+// Sender publishes events to JetStream, and reports their outcomes to a Listener. Its methods are documented at sink.Chain.
 type Sender interface {
 	Publish(ctx context.Context, index uint64, e *event.Event) error
 	PassedOver(ctx context.Context, index uint64, commit pglogrepl.LSN) error
@@ -30,19 +30,20 @@ type Sender interface {
 	LargestEvent() int
 }
 
-// Listener is the side of the pipeline that sink.Client.NewSessionSender needs.
+// Listener receives the sender's results. Pass it to sink.Client.NewSessionSender.
 type Listener = *publisher
 
-// The pipeline runs no statement itself. It uses these interfaces, which must be safe for concurrent use. If ctx ends
-// during a call, the call may still take effect.
+// The pipeline runs no SQL itself. It uses the interfaces below, which must be safe for concurrent use. If ctx ends during a
+// call, the call may still take effect.
 
-// Journal makes the pipeline's decisions durable. The outcomes of events reach it through the tracker.
+// Journal writes the pipeline's decisions to Postgres. The outcomes of events are not passed here: it reads them from the tracker.
 type Journal interface {
 	// Hurry asks for the outcomes to be recorded at once, and doesn't wait for that.
 	Hurry()
-	// AnswerMark says that the tracker covers a mark of postgres.WriteMark, for which a command waits.
+	// AnswerMark reports that the pipeline has read a marker that a waiting command wrote to WAL (postgres.WriteMark). The
+	// checkpoint should pass end as soon as possible.
 	AnswerMark(end pglogrepl.LSN)
-	// Skip notes a row or message that is neither published nor parked. The tracker must not know a later position yet.
+	// Skip records a row or message that is neither published nor parked. Call it before passing any later position to the tracker.
 	Skip(skipped.Skip)
 	// CheckCommit refuses a commit LSN that is far past the end of WAL.
 	CheckCommit(context.Context, pglogrepl.LSN) error
@@ -52,19 +53,20 @@ type Journal interface {
 	ResumeBatch(context.Context, record.TableBatch) error
 }
 
-// StreamJournal records the streams and their other publishers.
+// StreamJournal records in Postgres which streams the relay uses, and whether other clients publish to them.
 type StreamJournal interface {
 	// NoteForeign records that the stream has foreign messages.
 	NoteForeign(context.Context) error
-	// NotePublisher records that another publisher has followed the event at a sequence, and reports whether it has come back.
+	// NotePublisher records that another client published after our event at the given sequence. hasReturned is true if that
+	// also happened after an earlier event.
 	NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error)
 	// ForgetForeignAt clears the record of NoteForeign once the checkpoint has reached the sequence.
 	ForgetForeignAt(sequence uint64)
-	// NoteOthers records the subject of their own on which others publish; empty: they have stopped.
+	// NoteOthers records a subject on which other clients publish and the relay doesn't. An empty subject says that they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
-	// NoteStream has it recorded that a stream has acknowledged an event. It doesn't wait for that.
+	// NoteStream notes that a stream has acknowledged an event. It returns before that is written.
 	NoteStream(name string)
-	// NoteMapping is NoteStream for a stream that has answered a subject that it isn't known to have.
+	// NoteMapping notes that a stream has acknowledged a subject that is not in its configuration, as after a subject mapping in NATS.
 	NoteMapping(route.Mapping)
 	// WhileClaimed runs read, and then returns an error if another session has claimed the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
@@ -77,15 +79,16 @@ type Rows interface {
 	AwaitVisible(ctx context.Context, xid uint32) error
 	// States returns the states of the rows that exist.
 	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// Read reads the rows of the first n ids. An id without a row, or whose event is known to be stored, is missing.
+	// Read reads the rows of a prefix of ids, and returns the prefix's length n. The map omits deleted rows, and those whose
+	// events are already stored.
 	Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (rows map[string]*outbox.Row, n int, err error)
-	// Columns returns those of the names that are columns of an event's table.
+	// Columns filters names down to the columns that exist in the table of the event with this id.
 	Columns(id string, names []string) []string
 	// Fill reads columns of an event from its row, once that is visible.
 	Fill(ctx context.Context, e *event.Event, columns []string) error
 	// HasFailed reports whether an event is recorded as failed.
 	HasFailed(ctx context.Context, e *event.Event) (bool, error)
-	// IsParkedByHand reports whether an operator has recorded that.
+	// IsParkedByHand reports whether an operator has parked the event with the park command.
 	IsParkedByHand(ctx context.Context, e *event.Event) (bool, error)
 	// SampleSubjects returns the subjects of some recent and pending rows.
 	SampleSubjects(context.Context, sink.MessageConfig) ([]rowread.SubjectSample, error)
@@ -93,15 +96,15 @@ type Rows interface {
 	FailsAlone(error) bool
 }
 
-// CommittedRows reads rows for a relay that follows them. Only the reader's goroutine calls it.
+// CommittedRows reads the current content of rows, for OUTBOX_FOLLOW=rows. Only the reader's goroutine calls it.
 type CommittedRows interface {
-	// Read reads rows of the first ids, which belong to one table, until they have so many bytes. It waits until the
-	// transaction xid is visible; 0: it doesn't wait.
+	// Read reads the wanted rows of one table in order, until their size reaches bytes. Unless xid is 0, it first waits until
+	// that transaction is visible.
 	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
 	// WriteChanges stores the versions of changed rows before they are sent, and deletes those of recorded events.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
-	// HoldIfReverted reports whether a row is pending only because the table has undone the relay's mark. It then keeps
-	// the sweep from finding the row.
+	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it
+	// excludes the row from sweeps.
 	HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error)
 }
 
@@ -110,9 +113,9 @@ type BacklogList interface {
 	// AwaitSnapshot waits until the recorder sees every row that the snapshot sees. Otherwise a row could seem to be
 	// missing when its outcome is recorded.
 	AwaitSnapshot(context.Context, outbox.Snapshot) error
-	// Add adds a part. The list counts only after Complete.
+	// Add appends a batch of ids to the list. The list is not used before Complete.
 	Add(context.Context, checkpoint.BacklogPart) error
-	// Complete records that the list has all rows, except those of the unread tables.
+	// Complete records that the list is complete. unread names the tables that couldn't be read, and need a later backfill.
 	Complete(ctx context.Context, rows int, unread []string) error
 	// RowsLeft counts the rows that are still to be published.
 	RowsLeft(context.Context) (int, error)
@@ -122,18 +125,18 @@ type BacklogList interface {
 	Finish(context.Context) error
 }
 
-// Catalog answers questions about tables, as they are once the transaction xid is visible. A snapshot in a result was
-// taken before the answer was read, so the answer holds for all transactions that it sees.
+// Catalog answers questions about tables. Each method first waits until the transaction xid is visible. Some also return a
+// snapshot: the answer can be reused for every transaction that is visible in it.
 type Catalog interface {
-	// Decide decides about an event of a table that the session doesn't have.
+	// Decide returns how to handle an event from a table that this session doesn't know.
 	Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)
-	// Secrets returns the readable secrets of the tables, by OID.
+	// Secrets returns the keys with which the tables' logical messages are signed, by table OID. It omits those that it can't read.
 	Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error)
-	// MarkDeferred has the events emitted that the transaction has deferred for a table.
+	// MarkDeferred reports that outbox_emit has put events for the table into outbox_relay_deferred, so that they get moved to WAL.
 	MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error
 }
 
-// Tracer gets each event that was sent and stored, or parked for a reason. It must not block or keep the event.
+// Tracer is told of each event that this session has stored or parked. It must not block, or keep a reference to the event.
 type Tracer interface {
 	Done(e *event.Event, stream string, sequence uint64, sent, at time.Time, reason string)
 }

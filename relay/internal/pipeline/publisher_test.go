@@ -18,7 +18,7 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-// eagerJournal records the outcomes that are there when it is hurried, and requires that to be all.
+// eagerJournal records all finished events as soon as Hurry is called. It fails the test if any event is still unfinished then.
 type eagerJournal struct {
 	Journal
 	t       *testing.T
@@ -36,7 +36,8 @@ type noTracer struct{}
 
 func (noTracer) Done(*event.Event, string, uint64, time.Time, time.Time, string) {}
 
-// A round that begins before the acks have come is in vain, and the recorder pauses before the next one.
+// After a skipped event, the publisher must wait for the earlier acks before it calls Hurry. Otherwise recording takes two
+// rounds, with a pause between them.
 func TestSkippedEventTakesOneRound(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

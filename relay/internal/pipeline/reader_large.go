@@ -10,7 +10,7 @@ import (
 	"outbox-relay/relay/internal/decoding"
 )
 
-// LargeData is Data for a message that is read in parts.
+// LargeData handles a replication message like Data, but reads it in parts, because it is too large to buffer.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	if r.failed != nil {
 		return r.failed
@@ -24,12 +24,14 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 		err = r.handleUndecoded(kind, head)
 	}
 	err = r.handleDecoded(decoding.Check(r.decoder, start, kind, err))
-	r.decoder.Event.Payload = nil // the held event is a copy
+	// Release the large payload. The reader has its own copy by now.
+	r.decoder.Event.Payload = nil
 	return err
 }
 
-// prepareForLarge frees the memory of parked events. It also reads the secrets, since the message can't be decoded a second time.
-// It returns the beginning of a logical message.
+// prepareForLarge makes room for a large message, by waiting until parked events are recorded and freeing their memory. For a
+// logical message, it returns the beginning. It then also refreshes the signing secrets, since a large message can't be decoded
+// a second time.
 func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
 	if err := r.publisher.awaitBarrier(); err != nil {
 		return logicalMessage{}, err

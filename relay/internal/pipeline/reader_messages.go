@@ -14,17 +14,20 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// logicalMessage is a transactional logical message, which the decoder has not taken for an event or a request.
+// logicalMessage is a transactional message of pg_logical_emit_message that is neither an event nor a valid retry request.
 type logicalMessage struct {
 	prefix, content []byte
-	partial         bool // content is only the beginning
+	// partial is true if content has only the beginning of the message.
+	partial bool
 }
 
-// parseLogicalMessage parses a message of pgoutput, or its beginning. It returns the zero value for other kinds.
+// parseLogicalMessage parses a transactional logical message in pgoutput's format. For any other message it returns the zero value.
 func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	const (
-		head   = 10 // bytes of kind, flags and LSN
-		length = 4  // bytes that hold the content's length
+		// head is the size in bytes of the fields for kind, flags and LSN.
+		head = 10
+		// length is the size in bytes of the field for the content's length.
+		length = 4
 	)
 	if len(data) < head || pglogrepl.MessageType(data[0]) != pglogrepl.MessageTypeMessage || data[1] != 1 {
 		return logicalMessage{}
@@ -33,11 +36,11 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	return logicalMessage{prefix, rest[min(length, len(rest)):], partial}
 }
 
-// noticePrefix begins the prefix of a notice: the table whose OID follows has deferred events, or, with 0, a secret
-// was rotated. A notice needs no signature, since it only makes the relay read the database.
+// noticePrefix and a number form the prefix of a logical message that tells the relay to read the database. The number is the
+// OID of a table that has deferred events, or 0 if a secret was rotated. Such a notice is harmless, so it needs no signature.
 const noticePrefix = "outbox_notice:"
 
-// notice identifies the notices of one transaction for one table.
+// notice identifies a notice by its transaction and table, so that repeats within one transaction are handled once.
 type notice struct {
 	commit pglogrepl.LSN
 	table  uint32
@@ -53,7 +56,8 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	}
 	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {
-		oid, _ := strconv.ParseUint(string(number), 10, 32) // 0 is no table
+		// A malformed number gives 0, which only refreshes the secrets.
+		oid, _ := strconv.ParseUint(string(number), 10, 32)
 		return r.handleNotice(notice{r.decoder.Event.Position.Commit, uint32(oid)})
 	}
 	return nil
@@ -75,7 +79,7 @@ func (r *reader) handleNotice(n notice) error {
 	return nil
 }
 
-// markDeferred has the events emitted that the open transaction has deferred.
+// markDeferred tells the recorder that the current transaction has put events for the table into outbox_relay_deferred.
 func (r *reader) markDeferred(table outbox.Table) error {
 	r.publisher.sender.Flush()
 	return r.catalog.MarkDeferred(r.publisher.ctx, r.decoder.Event.XID, table)
@@ -84,7 +88,8 @@ func (r *reader) markDeferred(table outbox.Table) error {
 // signature matches the beginning of a message that looks signed.
 var signature = regexp.MustCompile(`^[0-9a-f]{64} `)
 
-// skipMessage reports a message that can't be verified or read. One that looks signed may be genuine, so it is recorded.
+// skipMessage logs a logical message that has a bad signature or can't be parsed. If it has a signature at all, it may be a
+// real event or request, so it is also recorded for the operator.
 func (r *reader) skipMessage(m logicalMessage, cause error) {
 	skip := skipped.Skip{Reason: skipped.Request, Position: r.decoder.Event.Position}
 	_, emitted, _ := event.TableOfPrefix(string(m.prefix))
@@ -103,7 +108,8 @@ func (r *reader) skipMessage(m logicalMessage, cause error) {
 			skip.ID = r.storableID(e.ID)
 		}
 	} else {
-		skip.Position.Ordinal = 0 // it has none, so the requests of a transaction share a record
+		// An unreadable request has no ordinal, so all such requests of a transaction share one record.
+		skip.Position.Ordinal = 0
 	}
 	if m.partial {
 		skip.Body = nil

@@ -12,15 +12,16 @@ import (
 // keptSecrets is how many replaced secrets of a table a session remembers.
 const keptSecrets = 20
 
-// secrets are those that a session has seen. A secret can be replaced while the slot still holds messages that
-// it has signed. The database keeps it after a rotation; after any other change, only the session does.
+// secrets has the keys with which logical messages are signed, including earlier ones: the slot can still hold messages that
+// were signed with a replaced key. After a proper rotation the database keeps the old key, too. After any other change only
+// this session knows it.
 type secrets struct {
-	// tables are those whose signed messages the decoder takes.
+	// tables lists the tables whose signed messages the decoder accepts.
 	tables []outbox.Table
-	// proofs has, by OID, the proofs that were read since the start.
+	// proofs has the keys that were read again during this session, by table OID.
 	proofs map[uint32]event.Proof
-	// readAfter was taken before the secrets were last read; nil: they were read only at the start. A transaction
-	// that it sees has signed with no newer secret.
+	// readAfter is a snapshot from just before the keys were last read, or nil if they were read only at startup. A transaction
+	// that is visible in it can't have used a newer key.
 	readAfter *outbox.Snapshot
 }
 
@@ -31,7 +32,7 @@ func (s *secrets) proofOf(table outbox.Table) event.Proof {
 	return table.Layout.Proof
 }
 
-// mergeProofs adds those secrets of the earlier proof to the present one that it doesn't list.
+// mergeProofs returns present with the secrets of earlier added to its retired ones, up to keptSecrets.
 func mergeProofs(present, earlier event.Proof) event.Proof {
 	for _, old := range append([]event.Proof{{Secret: earlier.Secret}}, earlier.Retired...) {
 		isSame := func(p event.Proof) bool { return bytes.Equal(p.Secret, old.Secret) }
@@ -63,7 +64,7 @@ func (r *reader) refreshSecrets() error {
 	return nil
 }
 
-// decodeWithPresentSecrets decodes a message again that none of the decoder's secrets has signed.
+// decodeWithPresentSecrets refreshes the secrets and decodes a message again, after its signature matched none of the known ones.
 func (r *reader) decodeWithPresentSecrets(data []byte) (decoder.Kind, error) {
 	if err := r.refreshSecrets(); err != nil {
 		return decoder.Nothing, err

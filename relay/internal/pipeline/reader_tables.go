@@ -11,12 +11,12 @@ import (
 	"outbox-relay/outbox"
 )
 
-// ignoredTables has the tables whose events the reader passes without asking again: for the transactions that the
-// snapshot sees, or with nil for the whole session.
+// ignoredTables caches the decision to ignore a table's events. It holds for the transactions that are visible in the snapshot,
+// or for the whole session if the snapshot is nil.
 type ignoredTables map[decoder.OtherTable]*outbox.Snapshot
 
-// handleUnknownTable carries out the tableset.Decision about an event that the decoder has no table for. Nothing
-// after the event is sent before, so the stream never lacks an event in front of others.
+// handleUnknownTable handles an event from a table that the decoder doesn't know. No later event is sent until that is decided,
+// so commit order holds if the table turns out to be ours.
 func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	e := &r.decoder.Event
 	inWAL := tableset.Name(r.decoder.NameInWAL(other.OID))
@@ -24,7 +24,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		return nil
 	}
 	if err := r.publishFirstWork(); err != nil || r.first.due || e.Position.Commit < r.done.Commit {
-		return err // without an error, an earlier session has passed the event
+		// If err is nil, an earlier session has already handled this event.
+		return err
 	}
 	if seen, ok := r.ignored[other]; ok && (seen == nil || seen.Visible(e.XID)) {
 		return nil
@@ -49,7 +50,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.report.Skips.Lapse("no more events of tables that have left")
 	case tableset.Ignore, tableset.LeavePending:
 	}
-	// No backfill finds emitted events, so ask again where the table may join, or more may be lost.
+	// Ignored rows can be backfilled later, but events of outbox_emit can't. So check again for those if the table could still
+	// be added, or if each loss must be reported.
 	r.ignored[other] = nil
 	if other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = before
@@ -57,7 +59,7 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	return nil
 }
 
-// awaitTable blocks until the reading ends. The recorder ends it once the table can be used, or is gone.
+// awaitTable blocks until the session is stopped. The recorder stops it once the table becomes usable or is dropped.
 func (r *reader) awaitTable(oid uint32) error {
 	defer r.report.Board.Clear(problem.EventAwaitsTable, "")
 	return wait.Until(r.publisher.ctx, time.Second, func() (bool, error) {

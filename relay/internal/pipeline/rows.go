@@ -20,19 +20,22 @@ import (
 // be in the stream after the checkpoint.
 type tableRows struct {
 	publisher *publisher
-	follower  *follower // nil: the relay follows inserts
-	journal   Journal
-	rows      Rows
-	list      BacklogList
-	report    telemetry.Reporter
-	bar       telemetry.NewBar // shows a backfill on a terminal; nil: the log does
-	backlog   *outbox.Backlog  // the rows that are still to be listed; nil: the list is complete, or there is no backlog
-	number    uint64           // rows that the backfill has published so far: the ordinal in their messages
+	// follower is nil with OUTBOX_FOLLOW=inserts.
+	follower *follower
+	journal  Journal
+	rows     Rows
+	list     BacklogList
+	report   telemetry.Reporter
+	// bar creates the progress bar of a backfill. If it is nil, progress is logged.
+	bar telemetry.NewBar
+	// backlog yields the rows of a backfill. It is nil if there is no backfill, or its rows are already listed.
+	backlog *outbox.Backlog
+	// number counts the rows that the backfill has published. It is the ordinal in their messages.
+	number uint64
 }
 
-// publishRequest publishes the rows that a request names, and returns when that is recorded. It leaves out a row
-// whose state has changed since it was asked for: somebody may have retried it again, and the later request
-// counts. end is the position of the last row in the order of commits.
+// publishRequest publishes the rows of a retry or replay request, and returns when they are recorded. A retry skips rows whose
+// state has changed since the request, since a later request may cover them. end is the position that the last row gets.
 func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Request) error {
 	p := t.publisher
 	if err := p.drain(); err != nil {
@@ -45,7 +48,8 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
-	// An id may be no text of this database, and the others don't wait for the replay of a table that isn't granted.
+	// Skip the request instead of blocking all events if an id is invalid in the database's encoding, or if one of several
+	// tables can't be read.
 	if errclass.Of(err).Is(errclass.Unprintable) || t.rows.FailsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
@@ -68,13 +72,15 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if len(batch.IDs) == 0 {
 		return p.skipRequest(end, xid)
 	}
-	if err := p.sender.Refresh(p.ctx); err != nil { // an event that was too large may fit now
+	// Read the size limits again: an event that was too large may fit now.
+	if err := p.sender.Refresh(p.ctx); err != nil {
 		return err
 	}
 	if err := t.journal.BeginBatch(p.ctx, batch); err != nil {
 		return err
 	}
-	defer t.report.Board.AskForSurvey() // the request may have ended a problem
+	// Run the health checks again afterwards, since a retry can clear the problem of parked events.
+	defer t.report.Board.AskForSurvey()
 	return t.publishBatch(batch, nil)
 }
 
@@ -97,7 +103,7 @@ func (t *tableRows) ignoreRequest(err error, at event.Position) {
 	t.report.Log.Warn("ignored a request to publish rows", "error", err, "commit_lsn", at.Commit.String())
 }
 
-// resumeBatch publishes the rest of a batch that an earlier session has announced.
+// resumeBatch publishes the rest of a batch that an earlier session left unfinished.
 func (t *tableRows) resumeBatch(b record.TableBatch) error {
 	if err := t.journal.ResumeBatch(t.publisher.ctx, b); err != nil {
 		return err
@@ -106,8 +112,8 @@ func (t *tableRows) resumeBatch(b record.TableBatch) error {
 	return t.publishBatch(b, nil)
 }
 
-// publishBatch publishes the rest of an announced batch, and returns when all of it is recorded. In addition to
-// the window it holds one page of rows. progress may be nil.
+// publishBatch publishes the remaining rows of a batch that BeginBatch has recorded, and returns when their outcomes are
+// recorded. It reads one page of rows at a time. progress may be nil.
 func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress) error {
 	t.publisher.source = b.Source
 	for place := b.Done; place < len(b.IDs); {
@@ -123,19 +129,21 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 	if err := t.publisher.drain(); err != nil {
 		return err
 	}
-	t.publisher.source = "" // nothing of it is under way any more
+	t.publisher.source = "" // all of the batch's events are finished
 	return nil
 }
 
-// publishPage publishes the next page of a batch, from a place on, and returns how many places that was.
+// publishPage publishes the next page of a batch, starting at the index place in b.IDs. It returns how many ids it has handled.
 func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
-	if parked := t.publisher.barrier.bytes; parked > barrierBytes { // the next row may be as large
+	// Free the memory of large parked events first, since the next row may be just as large.
+	if parked := t.publisher.barrier.bytes; parked > barrierBytes {
 		if err := t.publisher.awaitBarrier(); err != nil {
 			return 0, err
 		}
 		decoding.CollectGarbageFor(parked)
 	}
-	t.publisher.sender.Flush() // published events don't wait for Postgres
+	// Send buffered messages now, so that they don't wait for the query.
+	t.publisher.sender.Flush()
 	if t.follower != nil && b.Source != record.Replay {
 		return t.publishFollowedPage(b, place)
 	}
@@ -146,8 +154,8 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	return n, err
 }
 
-// readRows reads the rows of the first ids, one page, and returns for how many ids it did.
-// An id without a row, or whose event is known to be stored, is missing in the map.
+// readRows reads one page of rows, for a prefix of ids, and returns the prefix's length. The map omits deleted rows, and those
+// whose events are already stored.
 func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) {
 	isReplay := t.publisher.source == record.Replay
 	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
@@ -156,14 +164,15 @@ func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) 
 		t.ignoreRequest(err, t.publisher.position)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
 		return nil, len(ids), nil
-	case errors.Is(err, errclass.ErrPostponed): // a batch has rows of only one table
+	case errors.Is(err, errclass.ErrPostponed):
+		// All rows of a batch belong to the unreadable table, so skip the whole rest.
 		return nil, len(ids), nil
 	}
 	return rows, n, err
 }
 
-// trackRow adds a place of a batch to the tracker, and returns its message if the stream has one. Only the last place has the
-// batch's end as its position: the checkpoint must not pass the request before all of its rows are done.
+// trackRow adds the row b.IDs[place] to the tracker, and returns its message if the stream already has one. Only the last row
+// advances the position, so that the checkpoint doesn't pass the request before all its rows are done.
 func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
 	p := t.publisher
 	at := t.publisher.position
@@ -185,20 +194,21 @@ func aggregateTypeOf(row *outbox.Row) []byte {
 	return row.Event.AggregateType
 }
 
-// publishRow publishes the row at one place of a batch. It skips a row that was deleted or changed since
-// the batch was announced.
+// publishRow publishes the row b.IDs[place]. It skips a deleted row, and outside a replay also one that is no longer pending.
 func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) error {
 	p := t.publisher
-	position := t.messagePosition(b, place) // counted also where the stream has the event already
+	// Call this even for an event that is already stored, since it counts the backfill's rows.
+	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
 	if err != nil {
 		return err
 	}
 	switch {
-	// A message that was made before the row became pending again must not mark it.
+	// Don't mark the row for this message. The application may have set it back to pending since, and that is a new event.
 	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.None)
-	case isStored && t.follower != nil: // a replay that an earlier session has sent
+	case isStored && t.follower != nil:
+		// An earlier session has sent this replay. Mark the row only if it still has the version that was sent.
 		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.None.Digest)})
 	case row != nil:
 		p.tracker.SetVersion(index, row.Event.RowVersion)
@@ -219,7 +229,7 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) 
 	return p.sendEvent(index, e)
 }
 
-// messagePosition returns the position that the message shows. Rows of the backlog have no LSN, and are numbered.
+// messagePosition returns the position for the message's headers. Rows of a backfill have no commit LSN, and get only a running number.
 func (t *tableRows) messagePosition(b record.TableBatch, place int) event.Position {
 	if b.Source == record.Backfill {
 		t.number++

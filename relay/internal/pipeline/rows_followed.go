@@ -11,9 +11,9 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// This file has the parts of tableRows for a relay that follows rows.
+// This file has the methods of tableRows that are used only with OUTBOX_FOLLOW=rows.
 
-// readStates reads the states of rows of one table. A table that can't be read at present has no rows.
+// readStates reads the states of rows of one table. If the table can't be read at present, the result is empty.
 func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error) {
 	states, err := t.rows.States(t.publisher.ctx, ids, false)
 	if errors.Is(err, errclass.ErrPostponed) {
@@ -36,8 +36,8 @@ func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error
 	return b, err
 }
 
-// addVersions gives a batch the present versions of its rows. After a crash they show whether a row has changed since
-// it was sent, if its message is gone.
+// addVersions stores the current versions of a batch's rows in it. After a crash, they show whether a row has changed since it
+// was sent, even if its message has left the stream.
 func (t *tableRows) addVersions(b *record.TableBatch) error {
 	if t.follower == nil {
 		return nil
@@ -49,7 +49,7 @@ func (t *tableRows) addVersions(b *record.TableBatch) error {
 	return err
 }
 
-// publishFollowedPage publishes the next page of a batch, from a place on, and returns how many places that was.
+// publishFollowedPage publishes the next page of a batch, starting at the index place in b.IDs. It returns how many ids it has handled.
 func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
@@ -64,7 +64,7 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 	return page.Answered, nil
 }
 
-// publishFollowedRow is publishRow for a row that is sent only if it is pending and due.
+// publishFollowedRow publishes the row b.IDs[place] if it is still pending and due, and the stream doesn't have it yet.
 func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *rowread.Page, recorded uint64) error {
 	p := t.publisher
 	f := t.follower
@@ -112,7 +112,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	return f.sendRow(announced, row, page, recorded)
 }
 
-// holdIfReverted reports whether a swept row is pending only because the table has undone its mark.
+// holdIfReverted reports whether a swept row was already sent, and is pending only because a trigger has reverted the relay's update.
 func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
 	f := t.follower
 	id := string(e.ID)
@@ -120,6 +120,7 @@ func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded
 	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
 		return false, nil
 	}
-	f.sent.add(id, last, recorded) // it is remembered for as long as that lasts
+	// Refresh the entry, so that the row isn't forgotten while sweeps keep finding it.
+	f.sent.add(id, last, recorded)
 	return f.rows.HoldIfReverted(t.publisher.ctx, id, e.RowVersion)
 }

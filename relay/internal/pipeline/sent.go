@@ -8,21 +8,27 @@ import (
 	"outbox-relay/outbox"
 )
 
-// sentRows remembers the rows that were sent lately, and among them all that aren't recorded yet. The table doesn't show these:
-// such a row is still pending, or was deleted by the relay. Safe for concurrent use.
+// sentRows remembers recently sent rows, so that they aren't sent twice. It always includes those whose outcomes aren't
+// recorded yet, which still look pending in the table. Safe for concurrent use.
 type sentRows struct {
-	mu           sync.Mutex
-	newer, older map[string]sentRow // two generations, by id
-	olderEnd     uint64             // one past the highest index in older
+	mu sync.Mutex
+	// newer and older map ids to rows. When newer is full, it replaces older.
+	newer, older map[string]sentRow
+	// olderEnd is one more than the highest tracker index in older.
+	olderEnd uint64
 }
 
-// sentRow is the latest message of a row.
+// sentRow describes the last message that was sent for a row.
 type sentRow struct {
-	index      uint64 // in the tracker
-	digest     rowversion.Digest
-	readAt     time.Time        // by Postgres's clock; zero: an earlier session has sent it
-	read       *outbox.Snapshot // that the reading saw; nil: it isn't known
-	isRejected bool             // the stream hasn't stored it
+	// index is the event's index in the tracker.
+	index  uint64
+	digest rowversion.Digest
+	// readAt is when the row was read, by Postgres's clock. It is zero if an earlier session sent the row.
+	readAt time.Time
+	// read is the snapshot in which the row was read, or nil if that is unknown.
+	read *outbox.Snapshot
+	// isRejected is true if the event was parked instead of stored.
+	isRejected bool
 }
 
 // sentGeneration is how many rows are remembered at least.

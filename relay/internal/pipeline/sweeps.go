@@ -12,25 +12,32 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// A sweep asks for its rows through WAL, so that every earlier insert has been handled when the request arrives. The message has only
-// a random token, and the ids stay in memory. So it needs neither a signature nor a privilege, and a later session ignores it.
+// A sweep must not publish a pending row whose insert is still in the slot. So it writes a logical message to WAL, and its rows
+// are published only when the reader reaches that message. The message has only a random token, and the ids stay in memory. It
+// therefore needs no signature, and a later session ignores it.
 
-// sweepPrefix is that of a request's logical message.
+// sweepPrefix is the prefix of a sweep's logical message.
 const sweepPrefix = "outbox-relay sweep"
 
 // sweeps connects the sweeper's goroutine with the reader's.
 type sweeps struct {
-	outstanding atomic.Pointer[sweepRequest] // nil: there is none
-	hasMark     atomic.Bool                  // see TakeMark
-	wake        chan struct{}                // see SweepWanted; has room for one
+	// outstanding is the request that waits for its logical message, or nil.
+	outstanding atomic.Pointer[sweepRequest]
+	// hasMark is true if a command has begun to wait for the relay since the last TakeMark.
+	hasMark atomic.Bool
+	// wake tells the sweeper to sweep now. It has a buffer of one.
+	wake chan struct{}
 }
 
 // sweepRequest has the rows that a sweep has found.
 type sweepRequest struct {
 	token      string
 	idsByTable [][]string
-	recorded   uint64   // how many events of the tracker were recorded before the sweep: it can't judge the rows of later ones
-	done       chan int // receives how many rows were published; has room for one
+	// recorded is the tracker's count of recorded events before the sweep. The rows of later events may look pending although
+	// they were sent.
+	recorded uint64
+	// done receives the number of published rows. It has a buffer of one.
+	done chan int
 }
 
 // dropSent removes the rows that were in flight during the sweep, or were sent since.
@@ -68,10 +75,10 @@ func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write 
 // TakeMark implements housekeeping.SweptRows.
 func (p *Pipeline) TakeMark() bool { return p.reader.sweeps.hasMark.Swap(false) }
 
-// SweepWanted receives when a command waits for the relay.
+// SweepWanted returns a channel that signals when a command waits for the relay, so that a sweep should run now.
 func (p *Pipeline) SweepWanted() <-chan struct{} { return p.reader.sweeps.wake }
 
-// noteMark has all tables swept at once.
+// noteMark wakes the sweeper and makes it sweep all tables, because a command is waiting.
 func (s *sweeps) noteMark() {
 	s.hasMark.Store(true)
 	select {
@@ -80,7 +87,7 @@ func (s *sweeps) noteMark() {
 	}
 }
 
-// takeRequest returns the outstanding request if the message is its own, and otherwise nil.
+// takeRequest removes and returns the outstanding request if the message has its token. Otherwise it returns nil.
 func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	request := s.outstanding.Load()
 	if request == nil || string(m.prefix) != sweepPrefix || string(m.content) != request.token || !s.outstanding.CompareAndSwap(request, nil) {
@@ -89,14 +96,15 @@ func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	return request
 }
 
-// handleSweep publishes the rows of a request. Its transaction has no events, and the rows take their positions from it.
+// handleSweep publishes a sweep's rows when its logical message arrives. Their positions use the commit LSN of that message.
 func (r *reader) handleSweep(request *sweepRequest) error {
 	if err := r.publishWaiting(); err != nil {
 		return err
 	}
 	request.dropSent(r.follower.sent)
 	if r.first.due {
-		request.idsByTable = nil // the slot is still to deliver events that the stream has
+		// Recovery after the last session isn't finished, so leave these rows to a later sweep.
+		request.idsByTable = nil
 	}
 	e := &r.decoder.Event
 	published, err := r.fromTable.publishSwept(request.idsByTable, event.Position{Commit: e.Position.Commit}, e.Commit)
@@ -104,7 +112,8 @@ func (r *reader) handleSweep(request *sweepRequest) error {
 	return err
 }
 
-// publishSwept publishes those of the rows that are still pending, in batches that follow the position, and returns their number.
+// publishSwept publishes the rows that are still pending, in batches, and returns their number. They are numbered within the
+// commit LSN of at.
 func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked time.Time) (published int, err error) {
 	for _, all := range idsByTable {
 		for ids := range slices.Chunk(all, backfillRows) {

@@ -28,12 +28,12 @@ func (l BacklogList) AwaitSnapshot(ctx context.Context, snapshot outbox.Snapshot
 	})
 }
 
-// Add adds a part to the list.
+// Add appends a batch of ids to the list.
 func (l BacklogList) Add(ctx context.Context, part checkpoint.BacklogPart) error {
 	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.AddBacklog(ctx, part) })
 }
 
-// Complete records that the list has all rows, except those of the unread tables.
+// Complete records that the list is complete. unread names the tables that couldn't be read, and need a later backfill.
 func (l BacklogList) Complete(ctx context.Context, rows int, unread []string) error {
 	return l.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		if err := db.Tables.NoteListed(ctx, unread); err != nil {

@@ -17,7 +17,7 @@ type Catalog struct{ recorder *Recorder }
 // NewCatalog returns the catalog of the recorder's database.
 func NewCatalog(r *Recorder) Catalog { return Catalog{r} }
 
-// Decide decides about an event of a table that the session doesn't have.
+// Decide returns how to handle an event from a table that this session doesn't know.
 func (c Catalog) Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error) {
 	var decision tableset.Decision
 	var before outbox.State
@@ -27,13 +27,14 @@ func (c Catalog) Decide(ctx context.Context, xid uint32, table decoder.OtherTabl
 		}
 		return err
 	})
-	if err != nil { // the recorder may still be deciding
+	// After an error, the callback may still be running, so its results must not be read.
+	if err != nil {
 		return tableset.Ignore, nil, err
 	}
 	return decision, &before.Snapshot, nil
 }
 
-// Secrets reads the secrets of the tables. One that is missing or unreadable is left out, and stops nothing.
+// Secrets reads the tables' signing secrets. It omits those that are missing or unreadable, without an error.
 func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
 	proofs := map[uint32]event.Proof{}
 	var before outbox.State
@@ -51,13 +52,14 @@ func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table)
 		}
 		return nil
 	})
-	if err != nil { // the recorder may still be reading
+	// After an error, the callback may still be running, so its results must not be read.
+	if err != nil {
 		return nil, nil, err
 	}
 	return proofs, &before.Snapshot, nil
 }
 
-// MarkDeferred has the events emitted that a transaction has deferred for a table.
+// MarkDeferred schedules the table's deferred events to be moved to WAL, once the transaction xid is visible.
 func (c Catalog) MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error {
 	return c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) error {
 		return c.recorder.deferred.markDue(ctx, db, table)

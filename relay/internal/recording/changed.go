@@ -8,14 +8,15 @@ import (
 	"outbox-relay/internal/rowversion"
 )
 
-// changedRows has the rows that differed from their messages, if the relay follows inserts. Such a row can also be a later insert with
-// the same id, so it is reported only if the slot hasn't delivered one by then. The value is where WAL ended at the comparison.
+// changedRows has the ids of rows that no longer matched their messages when they were marked, with OUTBOX_FOLLOW=inserts. Such
+// a row may be a later insert with the same id, which is no problem. So each id maps to the end of WAL at that time, and is
+// reported only if the slot reaches that LSN without such an insert.
 type changedRows map[string]pglogrepl.LSN
 
-// maxChangedRows bounds these rows. More of them would say nothing new.
+// maxChangedRows limits the size of changedRows. A few examples are enough to report the problem.
 const maxChangedRows = 100
 
-// note adds the rows that differed when the items were recorded, and removes those for which the items have a later insert.
+// note adds the ids in changed. It removes the ids for which items has a later insert, since that explains the difference.
 func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogrepl.LSN) {
 	if len(changed)+len(c) == 0 {
 		return
@@ -34,7 +35,7 @@ func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogre
 	}
 }
 
-// report raises the problem for the rows whose comparison is older than an LSN up to which everything is recorded.
+// report raises problem.RowsDiffer for each row whose LSN the relay has passed, and then forgets the row.
 func (c changedRows) report(board *problem.Board, recorded pglogrepl.LSN) {
 	for id, compared := range c {
 		if compared <= recorded {

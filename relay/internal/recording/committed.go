@@ -26,14 +26,17 @@ type CommittedRows struct {
 	recorder *Recorder
 	conns    *endpoints.Conns
 	tables   outbox.Table
-	epoch    int64     // of the session's claim
-	conn     *pgx.Conn // nil: not connected
-	plans    postgres.PlanExpiry
-	readers  map[tableKey]*rowread.Reader
-	paused   map[string]time.Time // until when tables count as unreadable, by the prefix of their ids
+	// epoch identifies this session's claim of the checkpoint.
+	epoch int64
+	// conn is nil until the first read.
+	conn    *pgx.Conn
+	plans   postgres.PlanExpiry
+	readers map[tableKey]*rowread.Reader
+	// paused maps the id prefix of an unreadable table to the time of the next attempt.
+	paused map[string]time.Time
 }
 
-// tableKey has all that a table's reader depends on.
+// tableKey is the cache key for a table's rowread.Reader.
 type tableKey struct {
 	oid      uint32
 	prefix   string
@@ -52,8 +55,8 @@ func (c *CommittedRows) Close() {
 	c.conn = nil
 }
 
-// Read reads the rows of the first ids once the transaction xid is visible. That usually takes a moment at most, so the pauses
-// begin short.
+// Read reads the wanted rows in order, until their size reaches bytes. It polls until the transaction xid is visible. That is
+// usually very soon, so the first pauses are short.
 func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
 		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
@@ -107,8 +110,8 @@ func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() 
 	})
 }
 
-// explainFailure returns the error with which the session ends; nil if only one of several tables is concerned. After a rename
-// the session ends, too, and the next one sends the table's events in their order.
+// explainFailure decides whether a failed read ends the session, and returns the error if so. It returns nil if only one of
+// several tables is affected. A renamed table does end the session, so that the next one can send its events in order.
 func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -130,8 +133,10 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, wante
 		}
 	}
 	settings := outbox.LookupSettings()
-	settings["synchronous_commit"] = "local" // no event waits for a standby a second time
-	// Planning costs more than reading one row. Only the ids of a statement tell which partitions it can leave out.
+	// Writes on this connection delay publishing, so they must not wait for a standby.
+	settings["synchronous_commit"] = "local"
+	// Use generic plans, since planning costs more than reading one row. A table with partitions by time needs custom plans,
+	// which skip the other partitions.
 	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"
 	}
@@ -149,13 +154,13 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 	return c.readers[key]
 }
 
-// WriteChanges implements pipeline.CommittedRows. It follows a read, so there is a connection.
+// WriteChanges implements pipeline.CommittedRows. It must be called after Read, which opens the connection.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
 }
 
-// HoldIfReverted reports whether the relay's own mark was the last write to a row that is still pending, as after a trigger
-// that undoes it. The mark then waits among the leftovers, as one that Postgres refuses.
+// HoldIfReverted reports whether a pending row was last written by the relay's own attempt to mark it, which a trigger must
+// have reverted. If so, it stores the outcome as a leftover, which keeps sweeps from sending the row again.
 func (c *CommittedRows) HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
 	r := c.recorder
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {

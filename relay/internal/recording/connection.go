@@ -15,22 +15,27 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// connection is the SQL connection of a session. The recorder owns it and uses it in its own goroutine;
-// other parts send it a loan, so that no two statements of a session ever run at the same time.
+// connection is a session's SQL connection, which only the recorder's goroutine uses. Other goroutines send it functions to run
+// (see loan), so two statements never run on it at the same time.
 type connection struct {
-	db    *endpoints.Database
-	loans chan loan // unbuffered: a loan that was accepted is carried out
+	db *endpoints.Database
+	// loans is unbuffered, so a function that was sent successfully always runs.
+	loans chan loan
 	// working is held while the connection is in use. While it is free, the recorder has no transaction
 	// open, and so no lock in Postgres: the housekeeper locks it to drop partitions.
-	working  sync.Mutex
-	activity *telemetry.Activity // how long the present use has taken, for Status
-	rounds   atomic.Uint64       // how many uses have ended: the watch sees by it that Postgres answers
+	working sync.Mutex
+	// activity tells Status how long the current use of the connection has taken.
+	activity *telemetry.Activity
+	// rounds counts the completed uses. While it grows, Postgres is answering.
+	rounds atomic.Uint64
 }
 
 // loan is a piece of work that another goroutine wants done on the connection.
 type loan struct {
-	do   func(context.Context, *endpoints.Database) error // runs in the recorder's goroutine
-	done chan error                                       // receives the result of do; buffered, since the borrower may have left
+	// do runs in the recorder's goroutine.
+	do func(context.Context, *endpoints.Database) error
+	// done receives the result of do. It is buffered, since the sender may have stopped waiting.
+	done chan error
 }
 
 // serveLoan carries out a loan and reports its result.
@@ -38,7 +43,7 @@ func (c *connection) serveLoan(ctx context.Context, l loan) {
 	l.done <- c.use(ctx, func() error { return l.do(ctx, c.db) })
 }
 
-// use runs do with the connection, and counts it as one answer of Postgres.
+// use runs do with exclusive use of the connection, and updates activity and rounds.
 func (c *connection) use(ctx context.Context, do func() error) error {
 	c.activity.Begin("recording")
 	defer c.activity.End()
@@ -58,15 +63,16 @@ func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 		err := do()
 		if postgres.IsLockConflict(err) {
 			// Waiting here keeps a long migration from filling Postgres's log with our timeouts.
-			_ = c.db.Store.AwaitWritable(ctx) // the next attempt meets any other fault
+			// Ignore its error: the next attempt reports any lasting one.
+			_ = c.db.Store.AwaitWritable(ctx)
 		}
 		return err
 	})
 }
 
-// Do lends the connection to f, which runs in the recorder's goroutine, and returns its error. If ctx ends
-// first, do returns and f may still be running: the caller must not read the results of f then. f must not
-// call Do, and must be safe to repeat after a lock conflict. Safe for concurrent use.
+// Do runs f on the recorder's connection, in the recorder's goroutine, and returns its error. If ctx ends first, f may still be
+// running when Do returns, and the caller must not read its results. f must not call Do, and must be safe to repeat after a
+// lock conflict. Safe for concurrent use.
 func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Database) error) error {
 	l := loan{do: f, done: make(chan error, 1)}
 	select {
@@ -117,7 +123,8 @@ func query[T any](ctx context.Context, r *Recorder, f func(context.Context, *end
 		result, err = f(ctx, db)
 		return err
 	})
-	if err != nil { // f may still be running
+	// After an error, f may still be running, so its result must not be read.
+	if err != nil {
 		return zero, err
 	}
 	return result, nil

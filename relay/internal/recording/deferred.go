@@ -12,25 +12,29 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// deferredPause is the delay after a failed attempt, which may have delayed outbox_emit while it waited for a lock.
+// deferredPause is the pause after a failed attempt to move deferred events. Each attempt can delay the application's
+// outbox_emit while it waits for a lock.
 const deferredPause = 5 * time.Second
 
-// deferredEvents moves the events that outbox_emit has deferred to WAL, from where the reader gets them. A table is
-// due at the start of a session, and after a notice from a transaction that commits later. So an idle relay doesn't
-// poll. Only the recorder's goroutine uses it.
+// deferredEvents moves events from outbox_relay_deferred to WAL, where the reader gets them. outbox_emit puts events into that
+// table while no slot is ready for them. The table is read at the start of a session and after a notice in WAL, so an idle
+// relay doesn't poll. Only the recorder's goroutine uses it.
 type deferredEvents struct {
 	report telemetry.Reporter
-	due    map[uint32]dueTable // by OID
-	added  chan struct{}       // receives when a table has become due; has room for one
+	// due has the tables that may have deferred events, by OID.
+	due map[uint32]dueTable
+	// added signals that a table was added to due. It has a buffer of one.
+	added chan struct{}
 }
 
 // dueTable is a table that may have deferred events.
 type dueTable struct {
-	table   outbox.Table
-	retryAt time.Time // zero: the last attempt didn't fail
+	table outbox.Table
+	// retryAt is when to try again after a failure, or zero if there was none.
+	retryAt time.Time
 }
 
-// markDue has the next call of emitDue read those of the tables that can defer events.
+// markDue schedules the tables for the next emitDue. It ignores those that can't have deferred events.
 func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
 	tables, err := tableset.FindDeferring(ctx, db.SQL, tables)
 	for _, table := range tables {
@@ -43,10 +47,10 @@ func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, ta
 	return err
 }
 
-// DeferredAdded receives when EmitDeferred has new work.
+// DeferredAdded returns a channel that signals when EmitDeferred has new work.
 func (r *Recorder) DeferredAdded() <-chan struct{} { return r.deferred.added }
 
-// EmitDeferred is the step of the job that emits deferred events. It runs no statement while no table is due.
+// EmitDeferred is the housekeeping step that moves deferred events to WAL. It runs no SQL unless markDue has scheduled a table.
 func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
 	var more bool
 	err := r.Maintain(ctx, "deferred", func(ctx context.Context, db *endpoints.Database) (err error) {
@@ -86,7 +90,8 @@ func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (m
 	return more, nil
 }
 
-// RegisterSlot registers the slot for all tables, and begins to emit the events that were deferred before the session.
+// RegisterSlot tells outbox_emit that this slot is ready for the events of all tables, and begins to move those that it has
+// deferred so far.
 func (r *Recorder) RegisterSlot(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		err := r.deferred.markDue(ctx, db, db.Tables.Usable().All()...)

@@ -8,7 +8,8 @@ import (
 	"outbox-relay/internal/store/provenance"
 )
 
-// noteEmitted records once that the outbox has events without a row. A later start then knows that a lost slot has lost events.
+// noteEmitted records, once per session, that the application uses outbox_emit. Such events exist only in WAL, so a later start
+// knows that losing the slot may have lost events.
 func (r *Recorder) noteEmitted(ctx context.Context, items []tracker.Item) error {
 	if r.hasNotedEmitted || !slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Emitted }) {
 		return nil

@@ -11,12 +11,13 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// The methods in this file implement pipeline.Journal, which has their contracts.
+// The methods in this file implement pipeline.Journal and pipeline.StreamJournal, where they are documented.
 
-// Skip notes a skip, which is written before the checkpoint passes it.
+// Skip queues the record of a skipped row or message. It is written before the checkpoint passes its position.
 func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 
-// AnswerMark records and confirms up to a mark's end at once, and has refused outcomes tried again.
+// AnswerMark makes the recorder advance the checkpoint to end at once, because a command is waiting. It also retries outcomes
+// that Postgres has refused.
 func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
 	r.mark.Store(uint64(end))
@@ -45,7 +46,8 @@ func (r *Recorder) NoteForeign(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
-// NotePublisher records that another publisher has followed the event at a sequence, and reports whether it has come back.
+// NotePublisher records that another client published after our event at the given sequence. hasReturned is true if that also
+// happened after an earlier event.
 func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 		facts, err := provenance.Read(ctx, db.SQL, db.Table)

@@ -22,10 +22,11 @@ type otherMarks struct {
 	// ownUntil is the LSN before which the relay itself may have marked rows: after an unclean stop, the slot can
 	// deliver their events again.
 	ownUntil pglogrepl.LSN
-	unnoted  atomic.Bool // such rows were found since the checkpoint last got a note of it
+	// unnoted is true if such rows were found and NoteOtherMarks hasn't recorded that yet.
+	unnoted atomic.Bool
 }
 
-// noteMarksEvery is the least time between two such notes.
+// noteMarksEvery is the minimum time between two writes by NoteOtherMarks.
 const noteMarksEvery = 10 * time.Second
 
 func newOtherMarks(report telemetry.Reporter, earlier window.InTransit) *otherMarks {
@@ -35,7 +36,7 @@ func newOtherMarks(report telemetry.Reporter, earlier window.InTransit) *otherMa
 	return &otherMarks{report: report, ownUntil: earlier.End}
 }
 
-// countNew reports the rows that the store has found since the checkpoint was at this position.
+// countNew reports the rows that the last round found already marked. since is the checkpoint's position before that round.
 func (m *otherMarks) countNew(db *endpoints.Database, since event.Position) {
 	rows := db.Store.TakeMarkedByOthers()
 	if rows == 0 || since.Commit < m.ownUntil {
@@ -46,7 +47,7 @@ func (m *otherMarks) countNew(db *endpoints.Database, since event.Position) {
 	m.unnoted.Store(true)
 }
 
-// NoteOtherMarks is the step of the job that notes such rows in the checkpoint, where the commands find them.
+// NoteOtherMarks is the housekeeping step that records in the checkpoint that somebody else marks rows, so that commands can report it.
 func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 	if !r.marks.unnoted.Swap(false) {
 		return checkEvery, nil
@@ -54,7 +55,8 @@ func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 	return noteMarksEvery, r.Maintain(ctx, "marks", func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteMarkedByOthers(ctx) })
 }
 
-// withRowIDs returns the items of a replay or sweep with the ids of their rows, in place of those of their messages.
+// withRowIDs returns a copy of the items with their rows' ids. The message ids of a replay or sweep have the run as a suffix,
+// which it removes.
 func withRowIDs(items []tracker.Item, run string) []tracker.Item {
 	rows := make([]tracker.Item, len(items))
 	suffix := []byte(event.MessageID("", run))

@@ -3,14 +3,15 @@ package recording
 import "time"
 
 const (
-	// restPause is the pause between two records while events keep coming and nobody waits. A record costs Postgres as much as
-	// decoding several events. Rows are still marked within a second.
+	// restPause is the pause between two checkpoint writes while events keep coming and nobody waits. Each write costs Postgres
+	// as much as decoding several events. Rows are still marked within a second.
 	restPause = 900 * time.Millisecond
-	// spareRounds is how many records may come sooner after a quiet time, so that a few events are marked at once.
+	// spareRounds is how many writes may skip restPause after a quiet time, so that occasional events are marked at once.
 	spareRounds = 4
-	// gatherPause is the pause before such a record, and before one of manyEvents.
+	// gatherPause is the short pause that replaces restPause in a spare round, or when manyEvents are waiting.
 	gatherPause = 50 * time.Millisecond
-	// manyEvents are worth a record of their own. So a start after a crash has few more messages to match.
+	// manyEvents is the number of unrecorded events at which a write doesn't wait for restPause. That limits the work of
+	// recovery after a crash.
 	manyEvents = 256
 	// awaitedPause is the pause between two rounds while somebody waits.
 	awaitedPause = 5 * time.Millisecond
@@ -22,19 +23,24 @@ const (
 type work int
 
 const (
-	noWork      work = iota
-	fewOutcomes      // they can wait for restPause
-	dueWork          // many outcomes, or a look that must follow the last round soon
-	awaitedWork      // a command or the pipeline waits for it
+	noWork work = iota
+	// fewOutcomes means that some outcomes are ready, and can wait for restPause.
+	fewOutcomes
+	// dueWork means that many outcomes are ready, or that the last round needs a quick follow-up.
+	dueWork
+	// awaitedWork means that a command or the pipeline is waiting for the round.
+	awaitedWork
 )
 
 // pacing decides when the next round begins. It is pure.
 type pacing struct {
-	// marksSoon says that few outcomes wait only for gatherPause. If the relay follows rows, the application's writes to a row
-	// that is sent and still pending decide which events there are.
+	// marksSoon replaces restPause by gatherPause, with OUTBOX_FOLLOW=rows. In that mode, a sent row should not stay pending
+	// for long: an update by the application during that time can make it a new event.
 	marksSoon bool
-	last      time.Time // when the last round ended
-	// paidUntil advances by restPause with each round for few outcomes. It is at most spareRounds ahead of the present.
+	// last is when the last round ended.
+	last time.Time
+	// paidUntil works like a token bucket. Each round for few outcomes adds restPause to it, and it may run ahead of the clock
+	// by at most spareRounds such pauses.
 	paidUntil time.Time
 }
 
@@ -54,7 +60,7 @@ func (p *pacing) nextRound(w work) time.Time {
 	return p.last.Add(checkEvery)
 }
 
-// nextSpare returns from when a round for few outcomes is within the budget.
+// nextSpare returns the earliest time at which paidUntil allows another round for few outcomes.
 func (p *pacing) nextSpare() time.Time { return p.paidUntil.Add(-(spareRounds - 1) * restPause) }
 
 // begin notes the start of a round.

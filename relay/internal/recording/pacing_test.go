@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Under a steady flow, the first rounds come at once, the others about once a second, and none takes longer.
+// Under a steady flow, the first rounds come at once, and the later ones just under a second apart.
 func TestPacingOfSteadyFlow(t *testing.T) {
 	var p pacing
 	began := time.Unix(1, 0)

@@ -29,12 +29,13 @@ import (
 )
 
 const (
-	recordLimit  = 4096            // events recorded by one statement, at most
-	idleInterval = 5 * time.Second // between two checkpoints that record no event and only confirm an LSN
-	// ownNoise is how much WAL follows from our own checkpoint: the background writer logs the running
-	// transactions, and Postgres writes checkpoints of its own. So little WAL is no reason to confirm again
-	// while the outbox is idle: each confirmation would cause the next, and an idle database would never
-	// come to rest.
+	// recordLimit is the most events that one statement records.
+	recordLimit = 4096
+	// idleInterval is the minimum time between two checkpoints that only advance the LSN, without any event.
+	idleInterval = 5 * time.Second
+	// ownNoise is how many bytes of WAL Postgres's background processes write in response to our own checkpoint. The recorder
+	// doesn't confirm so little WAL on an idle outbox. Otherwise each confirmation would cause the next, and the database would
+	// never be idle.
 	ownNoise = 1 << 10
 )
 
@@ -43,20 +44,26 @@ const (
 // session and lends it to the other parts. Its fields belong to that goroutine, or to whoever has borrowed
 // the connection, except urgent, awaitedEvents, mark, foreignUntil, skips, streams and shared.
 type Recorder struct {
-	conn      connection // lent by do
-	report    telemetry.Reporter
-	outbox    recovery.Outbox      // says whether rows show their outcomes
-	tracker   *checkpoint.Tracker  // has the outcomes to record, and says which LSN is safe then
-	wal       Slot                 // sends the confirmed LSN
-	guard     StandbyGuard         // checks synchronous_standby_names before each confirmation
-	slotStats *telemetry.SlotStats // dates WAL
+	// conn is the SQL connection. Other goroutines use it through Do.
+	conn   connection
+	report telemetry.Reporter
+	// outbox tells whether the table shows which rows are published.
+	outbox recovery.Outbox
+	// tracker has the outcomes to record, and says which LSN is safe to confirm afterwards.
+	tracker *checkpoint.Tracker
+	// wal sends confirmed LSNs to Postgres.
+	wal Slot
+	// guard checks synchronous_standby_names before each confirmation.
+	guard StandbyGuard
+	// slotStats estimates the age of unread WAL.
+	slotStats *telemetry.SlotStats
 
-	// at is where the checkpoint is.
+	// at is the position of the checkpoint in Postgres.
 	at recordedAt
-	// earlierEnd is the LSN before which events may have copies of earlier sessions on their way; 0: none may.
+	// earlierEnd is the LSN below which an earlier session may have sent events that could still reach the stream. It is 0 if
+	// there are none.
 	earlierEnd pglogrepl.LSN
-	// batch is the batch from the table that is being published, or was last. Its Done counts the rows that are
-	// recorded.
+	// batch is the current or last batch of rows from the table. Its field Done counts the rows that are recorded.
 	batch record.TableBatch
 	// confirms holds the LSNs that are recorded and not confirmed yet.
 	confirms confirmations
@@ -71,21 +78,22 @@ type Recorder struct {
 	skips *skipLog
 	// streams has the streams that have acknowledged events. The sender adds to it.
 	streams streamNames
-	// hasNotedEmitted says that noteEmitted has done its work.
+	// hasNotedEmitted is true once this session has recorded that the application uses outbox_emit.
 	hasNotedEmitted bool
 	// deferred drains the table in which outbox_emit keeps events.
 	deferred     deferredEvents
 	publication  publication
 	standbySlots standbySlots
-	// stop ends the reading, with a cause; set by Run.
+	// stop makes the pipeline stop reading from the slot. Run sets it.
 	stop context.CancelCauseFunc
-	// urgent receives when a round is wanted at once. It has room for one, so nobody waits to ask.
+	// urgent signals that a round is wanted at once. It has a buffer of one.
 	urgent chan struct{}
-	// foreignUntil is the sequence at which the checkpoint may forget foreign messages; 0: there is none. The chain sets it.
+	// foreignUntil is the stream sequence at which the checkpoint's flag for foreign messages is cleared, or 0 to keep it. The
+	// sender sets it.
 	foreignUntil atomic.Uint64
 	// awaitedEvents is the tracker's count of events at the last Hurry.
 	awaitedEvents atomic.Uint64
-	// mark is the end of the last mark that was read. A checkpoint passes it at once, however little WAL that confirms.
+	// mark is the end LSN of the last marker that a waiting command wrote to WAL. The checkpoint passes it without the usual pauses.
 	mark   atomic.Uint64
 	pacing pacing
 	// shared is read by other goroutines.
@@ -94,21 +102,25 @@ type Recorder struct {
 
 // recordedAt is where the durable checkpoint is.
 type recordedAt struct {
-	position event.Position // every event up to it is recorded
-	confirm  pglogrepl.LSN  // the highest LSN in the checkpoint: the slot is never confirmed beyond it
-	ownEnd   pglogrepl.LSN  // where WAL ended in the first round after our last write; 0: there was none yet
-	written  time.Time      // when we last wrote the checkpoint; zero: not in this session
+	// position is the position up to which every event is recorded.
+	position event.Position
+	// confirm is the checkpoint's LSN. The slot is never confirmed beyond it.
+	confirm pglogrepl.LSN
+	// ownEnd is the end of WAL in the first round after our last write, or 0 before that round.
+	ownEnd pglogrepl.LSN
+	// written is when this session last wrote the checkpoint, or zero if it hasn't.
+	written time.Time
 }
 
 // Slot is the session that reads from the replication slot.
 type Slot interface {
 	// Confirm lets Postgres remove the WAL before an LSN.
 	Confirm(pglogrepl.LSN)
-	// ReportHandled tells Postgres that the relay doesn't lag before an LSN.
+	// ReportHandled tells Postgres that the relay has processed WAL up to an LSN, without releasing that WAL.
 	ReportHandled(pglogrepl.LSN)
 }
 
-// StandbyGuard protects the application's commits while the slot moves.
+// StandbyGuard keeps the relay's confirmations from delaying the application's synchronous commits. See housekeeping.SyncGuard.
 type StandbyGuard interface {
 	// CheckSetting reads synchronous_standby_names over the connection, and reports whether it matches the relay.
 	CheckSetting(context.Context, *pgx.Conn) (matches bool, err error)
@@ -116,25 +128,32 @@ type StandbyGuard interface {
 
 // Config has the parts that a recorder uses, and the point at which its session starts.
 type Config struct {
-	DB        *endpoints.Database // the recorder owns it while it runs
+	// DB belongs to the recorder while that runs.
+	DB        *endpoints.Database
 	Report    telemetry.Reporter
 	Outbox    recovery.Outbox
 	Tracker   *checkpoint.Tracker
 	Slot      Slot
 	Guard     StandbyGuard
 	SlotStats *telemetry.SlotStats
-	Activity  *telemetry.Activity // shows the present use of the connection
+	// Activity is where the recorder reports that it is using the connection.
+	Activity *telemetry.Activity
 
-	Checkpoint   record.Checkpoint // as the session has claimed it
-	Earlier      window.InTransit  // the events that earlier sessions may have sent
-	ConfirmDelay time.Duration     // between recording an LSN and confirming it
+	// Checkpoint is the checkpoint at the start of the session.
+	Checkpoint record.Checkpoint
+	// Earlier bounds the events that earlier sessions may have sent, and that could still reach the stream.
+	Earlier window.InTransit
+	// ConfirmDelay is the time between recording an LSN and confirming it to the slot.
+	ConfirmDelay time.Duration
 }
 
 // New returns the recorder of a session. Nothing runs before Run.
 func New(c Config) *Recorder {
-	c.DB.Store.TakeMarkedByOthers() // the start can record an outcome twice
+	// Reset the count. Startup can mark a row twice, which would look like another publisher's mark.
+	c.DB.Store.TakeMarkedByOthers()
 	var earlierEnd pglogrepl.LSN
-	if c.Earlier.Events > 0 && !c.DB.Tables.Interim { // an interim session has waited for them
+	// An interim session has already waited for earlier sessions' messages at startup.
+	if c.Earlier.Events > 0 && !c.DB.Tables.Interim {
 		earlierEnd = c.Earlier.End
 	}
 	return &Recorder{
@@ -153,9 +172,8 @@ func New(c Config) *Recorder {
 	}
 }
 
-// Run records until ctx ends. An error ends the session, which closes the replication connection without
-// confirming any more; a Postgres that is shutting down waits for that. The recorder calls stopReading if the session
-// is to drain and then to restart.
+// Run records outcomes until ctx ends. An error ends the session, which then closes the replication connection without another
+// confirmation. Run calls stopReading if the session should finish its events in flight and then restart.
 func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc) error {
 	r.stop = stopReading
 	for {
@@ -175,7 +193,7 @@ func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc)
 	}
 }
 
-// awaitRound lends the connection until the next round is due, and returns the reason for it.
+// awaitRound runs other goroutines' functions on the connection until the next round is due, and returns the reason for that round.
 func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -183,7 +201,8 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 		w := r.findWork()
 		left := time.Until(r.pacing.nextRound(w))
 		ready := r.tracker.Ready()
-		if w == fewOutcomes { // the tracker doesn't say when they are many
+		// Poll, since the tracker doesn't signal when the number of outcomes reaches manyEvents.
+		if w == fewOutcomes {
 			left = min(left, gatherPause)
 			ready = nil
 		}
@@ -224,7 +243,7 @@ func (r *Recorder) findWork() work {
 	return noWork
 }
 
-// isMarkUnrecorded reports whether the checkpoint is before the mark, and can move toward it.
+// isMarkUnrecorded reports whether a command waits for the checkpoint to reach mark, and the checkpoint can advance.
 func (r *Recorder) isMarkUnrecorded(mark, safe pglogrepl.LSN) bool {
 	return r.at.confirm < mark && r.at.confirm < safe
 }
@@ -247,9 +266,8 @@ func (r *Recorder) wake() {
 	}
 }
 
-// attemptRound makes one round. An error that may pass doesn't end the session while the connection holds:
-// publishing continues, and only the confirmed LSN stays where it is. full says that there may be more to
-// record.
+// attemptRound runs one round. A transient error doesn't end the session as long as the connection is open: publishing
+// continues, but no LSN is confirmed. full is true if there may be more to record.
 func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 	err = r.conn.use(ctx, func() (err error) {
 		full, err = r.runRound(ctx)
@@ -299,7 +317,8 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	if err := r.skips.write(ctx, db); err != nil { // after nextBatch, so that it has every skip that the batch passes
+	// Write the skips after nextBatch, so that they include every skip before the batch's end.
+	if err := r.skips.write(ctx, db); err != nil {
 		return false, err
 	}
 	if err := r.noteEmitted(ctx, batch.Items); err != nil {
@@ -344,8 +363,8 @@ func (r *Recorder) nextBatch(state outbox.State) (b tracker.Batch, full bool) {
 	return b, n >= limit
 }
 
-// isWorthConfirming reports whether to write a checkpoint only to confirm an LSN: rarely, and not for WAL
-// that our own checkpoints have caused.
+// isWorthConfirming reports whether to write a checkpoint without events, only to release WAL. That happens at most once per
+// idleInterval, and never for WAL that our own checkpoint has caused.
 func (r *Recorder) isWorthConfirming(b tracker.Batch) bool {
 	return b.Safe > r.at.confirm && b.Safe > r.at.ownEnd+ownNoise && time.Since(r.at.written) >= idleInterval
 }
@@ -363,7 +382,8 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		advance.Batch = r.batchStep(items)
 	}
 	if advance.Batch.Rows > 0 && r.batch.Run != "" {
-		items = withRowIDs(items, r.batch.Run) // a replay, too, publishes a row that was still pending
+		// A replay also marks its rows, in case they were still pending.
+		items = withRowIDs(items, r.batch.Run)
 	}
 	written, err := r.rows.recordOutcomes(ctx, advance, items)
 	if err != nil {
@@ -373,12 +393,14 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		r.wake()
 		return nil
 	}
-	if db := r.conn.db; !db.Table.Columns.FollowsRows { // otherwise the sweep publishes them
+	// With OUTBOX_FOLLOW=rows, a changed row is no problem: a sweep publishes it again.
+	if db := r.conn.db; !db.Table.Columns.FollowsRows {
 		r.changed.note(db.Store.TakeChanged(), items, pglogrepl.LSN(r.shared.walEnd.Load()))
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, b.Safe), written: now}
-	if r.pacing.nextSpare().After(now) { // events keep coming, so no round is spent on finding the end of this write
+	// Under steady load, take the last known end of WAL instead of spending a round on reading it.
+	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = pglogrepl.LSN(r.shared.walEnd.Load())
 	}
 	r.batch.Done += advance.Batch.Rows
@@ -390,7 +412,7 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 	return r.forgetForeign(ctx, b.Sequence)
 }
 
-// forgetForeign clears the checkpoint's note of foreign messages if they have lapsed at its sequence.
+// forgetForeign clears the checkpoint's flag for foreign messages once its sequence has reached foreignUntil.
 func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 	until := r.foreignUntil.Load()
 	if until == 0 || sequence < until {
@@ -426,8 +448,8 @@ func (r *Recorder) CheckCommit(ctx context.Context, commit pglogrepl.LSN) error 
 	})
 }
 
-// batchStep returns how far the items take the batch from the table. Nothing of the slot is published before the whole batch is
-// recorded.
+// batchStep returns the progress that the items make in the current batch of table rows. While a batch is unfinished, all items
+// belong to it, since nothing else is published meanwhile.
 func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	left := len(r.batch.Left())
 	if left == 0 {
@@ -436,21 +458,22 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	return checkpoint.BatchStep{Source: r.batch.Source, Rows: len(items), Last: len(items) == left}
 }
 
-// Flush records and confirms everything that has an outcome, for a stop. drained says that nothing else is
-// in flight. If the session has also passed all that earlier ones may have sent, nothing can be stored beyond the checkpoint,
-// and the stop is marked as clean.
+// Flush records and confirms all finished events before a stop. drained says that no event is in flight. If so, and if no
+// message of an earlier session can still arrive, it records a clean stop: the stream has no event beyond the checkpoint.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
 		left := 0
 		err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 			if !r.publication.changed {
-				r.publication.compared = time.Time{} // a stop doesn't wait for that
+				// Check the publication in this round, instead of waiting for its interval.
+				r.publication.compared = time.Time{}
 			}
 			if _, err := r.runRound(ctx); err != nil {
 				return err
 			}
 			left = len(r.tracker.Batch(1, func(uint32) bool { return true }).Items)
-			if r.confirms.delay == 0 && !r.publication.changed { // otherwise the slot stays back, also over a stop
+			// Wait for pending confirmations, unless OUTBOX_CONFIRM_DELAY or a changed publication must hold the slot back.
+			if r.confirms.delay == 0 && !r.publication.changed {
 				left += len(r.confirms.pending)
 			}
 			if left == 0 && drained && r.tracker.Safe() >= r.earlierEnd {

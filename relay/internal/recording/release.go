@@ -12,25 +12,26 @@ import (
 )
 
 const (
-	// heldWAL is how far the slot's restart_lsn may stay behind its confirmed LSN while the database rests.
+	// heldWAL is how many bytes the slot's restart_lsn may trail its confirmed LSN on an idle database.
 	heldWAL = 1 << 20
-	// releaseTries checkpoints, releasePause apart, outlast two records of the running transactions, which come every 15 to 25 s.
+	// The recorder writes up to releaseTries checkpoints, releasePause apart. That spans two of Postgres's running-transactions
+	// records, which come every 15 to 25 s.
 	releaseTries = 6
 	releasePause = 10 * time.Second
 )
 
-// walRelease asks for checkpoints until the slot has let go of old WAL. Postgres moves restart_lsn one step for each confirmation, to a
-// record of the running transactions that was decoded after the last step. A quiet database writes such a record only after a commit.
-//
-// Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
+// walRelease asks for extra checkpoints until the slot has released old WAL. Each confirmation advances restart_lsn by only one
+// step, to a running-transactions record that was decoded after the previous step. An idle database writes such a record only
+// after a commit. Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
 type walRelease struct {
 	tries  int
 	looked time.Time
-	oldest uint64 // the oldest open or next transaction when the tries ended; 0: they haven't
+	// oldest is the snapshot's oldest transaction when the last series of tries ended, or 0 during a series.
+	oldest uint64
 }
 
-// isDue reports whether to write a checkpoint for that. An open transaction can hold the WAL for good, so after some tries it waits for
-// a transaction to end.
+// isDue reports whether to write an extra checkpoint now. An open transaction can hold WAL indefinitely, so after releaseTries
+// it waits until the oldest transaction has ended.
 func (w *walRelease) isDue(ctx context.Context, db *endpoints.Database, state outbox.State, at recordedAt) (bool, error) {
 	oldest := state.Snapshot.Oldest()
 	if time.Since(at.written) < releasePause || time.Since(w.looked) < releasePause || oldest == w.oldest {

@@ -15,13 +15,14 @@ import (
 	"outbox-relay/sink"
 )
 
-// pageBytes is how much one statement reads of rows, so that large payloads don't add up.
+// pageBytes limits the total size of the rows that one statement reads.
 const pageBytes = 16 << 20
 
 // Rows implements pipeline.Rows on the recorder's connection.
 type Rows struct {
-	recorder  *Recorder
-	backfills bool // a later backfill can publish pending rows that are skipped now
+	recorder *Recorder
+	// backfills is true if pending rows that are skipped now can be published by a later backfill.
+	backfills bool
 }
 
 // NewRows returns the rows of the recorder's tables. backfills is OUTBOX_BACKFILL.
@@ -42,13 +43,14 @@ func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[stri
 		states, err = db.Table.RowStates(ctx, db.SQL, ids)
 		return err
 	})
-	if err != nil { // the recorder may still be reading
+	// After an error, the callback may still be running, so its results must not be read.
+	if err != nil {
 		return nil, err
 	}
 	return states, nil
 }
 
-// Read reads the rows of the first ids, as many as pageBytes allows, and returns for how many ids it did.
+// Read reads the rows of a prefix of ids, up to pageBytes in total, and returns the prefix's length.
 func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
 	var rows map[string]*outbox.Row
 	var n int
@@ -60,20 +62,21 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 		if err != nil || t.recorder.rows.leftovers.waiting == 0 {
 			return err
 		}
-		// A copy may have landed since the batch was announced, and its row be locked.
+		// Omit rows whose events are stored but that still look pending, because they were locked when the relay tried to mark them.
 		stored, err := db.Store.StoredLeftovers(ctx, ids[:n])
 		for _, id := range stored {
 			delete(rows, id)
 		}
 		return err
 	})
-	if err != nil { // the recorder may still be reading
+	// After an error, the callback may still be running, so its results must not be read.
+	if err != nil {
 		return nil, 0, err
 	}
 	return rows, n, nil
 }
 
-// addFormerIDs lets consumers recognize the replayed rows of a table that was renamed.
+// addFormerIDs gives each replayed row the id that it had before its table was renamed, so that consumers can recognize it.
 func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, rows map[string]*outbox.Row) error {
 	if len(rows) == 0 {
 		return nil
@@ -86,9 +89,9 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 	return err
 }
 
-// readOrPostpone runs read, which reads rows of the table of this id. If that one of several tables can't be read, its
-// pending rows are left to a later backfill, and the error is errclass.ErrPostponed. No backfill finds the rows of a
-// replay, so a replay waits for a lock.
+// readOrPostpone runs read, which reads from the table that id belongs to. If that is one of several tables and can't be read,
+// it schedules a backfill for it and returns errclass.ErrPostponed. A replay waits for a locked table instead, since a backfill
+// would not find its rows.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {
@@ -114,7 +117,7 @@ func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read
 	}
 }
 
-// Columns returns those of the names that are columns of an event's table.
+// Columns filters names down to the columns that exist in the table of the event with this id.
 func (t Rows) Columns(id string, names []string) []string {
 	columns := t.recorder.conn.db.Table.Parts([]string{id})[0].Table.Layout.Columns
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !columns[name] })

@@ -23,23 +23,27 @@ import (
 // outbox_relay_leftovers that is tried again. So no single row ever stops the checkpoint. Only the
 // recorder's goroutine uses it.
 type rowWriter struct {
-	db        *endpoints.Database // the recorder's connection
-	report    telemetry.Reporter
-	refusals  refusals          // how many outcomes one statement may write
-	leftovers leftovers         // how far the present pass over the leftovers is
-	faulty    checkpoint.Tables // the session leaves their rows alone
+	// db is the recorder's connection.
+	db     *endpoints.Database
+	report telemetry.Reporter
+	// refusals shrinks the batches after Postgres has refused to change a row.
+	refusals refusals
+	// leftovers is the progress of the current pass over the leftovers.
+	leftovers leftovers
+	// faulty has the tables that were unusable at startup. This session doesn't write to them.
+	faulty checkpoint.Tables
 	// unavailable has the tables that were locked or gone at the last attempt, and when the next one is due.
 	unavailable map[string]time.Time
-	// retryAsked has the next pass try refused outcomes again. Other goroutines set it.
+	// retryAsked makes the next pass retry the outcomes that Postgres has refused. Other goroutines set it.
 	retryAsked atomic.Bool
 }
 
-// unavailablePause is how long a table is left alone after it has made the others wait for its lock.
+// unavailablePause is how long a table is skipped after it was found locked or missing, so that it doesn't delay the other tables.
 const unavailablePause = 3 * time.Second
 
 func newRowWriter(db *endpoints.Database, report telemetry.Reporter) *rowWriter {
 	w := &rowWriter{db: db, report: report, faulty: checkpoint.Tables{}, unavailable: map[string]time.Time{},
-		leftovers: leftovers{waiting: 1}} // not known before the first pass
+		leftovers: leftovers{waiting: 1}} // assume that there are some, until the first pass
 	for _, m := range db.Tables.Members {
 		if m.Fault != nil {
 			w.faulty[m.Table.String()] = true
@@ -48,7 +52,7 @@ func newRowWriter(db *endpoints.Database, report telemetry.Reporter) *rowWriter 
 	return w
 }
 
-// untouchedTables returns the tables that no statement is to name at present.
+// untouchedTables returns the tables that must not be written now, because they are faulty or were recently unavailable.
 func (w *rowWriter) untouchedTables() checkpoint.Tables {
 	tables := maps.Clone(w.faulty)
 	for name, due := range w.unavailable {
@@ -109,7 +113,7 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 	}
 }
 
-// noteWritten notes which tables took their rows.
+// noteWritten tells refusals which tables have accepted the last write.
 func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	if len(items) == 0 || held[""] {
 		return

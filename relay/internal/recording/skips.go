@@ -11,8 +11,8 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// skipLog carries skips from the reader to the recorder, which writes them before the checkpoint passes them.
-// Safe for concurrent use.
+// skipLog queues the records of skipped rows and messages. The reader adds them, and the recorder writes them before the
+// checkpoint passes their positions. Safe for concurrent use.
 type skipLog struct {
 	report telemetry.Reporter
 
@@ -24,7 +24,7 @@ func newSkipLog(report telemetry.Reporter) *skipLog {
 	return &skipLog{report: report, unwritten: map[skipped.Reason]*skipped.Batch{}}
 }
 
-// add counts and copies a skip. It must come before the tracker learns of any later position.
+// add counts a skip and queues a copy of it. Call it before passing any later position to the tracker.
 func (l *skipLog) add(s skipped.Skip) {
 	l.report.Metrics.Skipped[s.Reason].Inc()
 	l.mu.Lock()
@@ -35,8 +35,8 @@ func (l *skipLog) add(s skipped.Skip) {
 	l.unwritten[s.Reason].Add(s)
 }
 
-// write records the skips. A lasting error, as in a database that isn't migrated, is only logged: anybody who may
-// connect can cause a skip, so none may stop the relay.
+// write stores the queued skips. A permanent error, as in a database that isn't migrated, is only reported: anybody who can
+// connect can cause a skip, and must not be able to stop the relay that way.
 func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -54,8 +54,8 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	return nil
 }
 
-// countUnknownStatuses counts the rows that a backfill leaves out for their status. They need no record, since the
-// commands find them by the same query. A table that can't be read is reported elsewhere.
+// countUnknownStatuses reports the rows that a backfill omits because their status is not a configured one. It stores nothing,
+// since commands can find these rows by the same query. It ignores unreadable tables, which are reported elsewhere.
 func (l *skipLog) countUnknownStatuses(ctx context.Context, db *endpoints.Database) {
 	for _, table := range db.Tables.Usable().All() {
 		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, true); n > 0 {

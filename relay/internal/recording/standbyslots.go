@@ -10,20 +10,21 @@ import (
 )
 
 const (
-	// standbyPatience is how long synchronized_standby_slots may stay behind without moving. WAL that no commit
-	// flushes can take 15 s to reach a standby.
+	// standbyPatience is how long a slot in synchronized_standby_slots may lag without moving before that is reported. WAL that
+	// no commit flushes can take 15 s to reach a standby.
 	standbyPatience = 20 * time.Second
-	// pageHeader is how far the insert position can be past the end of the last record.
+	// pageHeader is the largest size of a WAL page header. A standby that has all records can trail the insert position by that much.
 	pageHeader = 40
 )
 
 // standbySlots follows the slowest slot in synchronized_standby_slots. The walsender sends nothing past it.
 type standbySlots struct {
 	position pglogrepl.LSN
-	since    time.Time // when it last moved, or had all WAL
+	// since is when the slot last advanced, or was last fully caught up.
+	since time.Time
 }
 
-// watchStandbySlots reports that the walsender waits for a standby.
+// watchStandbySlots reports a problem if a standby's slot has held back the walsender for longer than standbyPatience.
 func (r *Recorder) watchStandbySlots(state outbox.State) {
 	s := &r.standbySlots
 	if s.since.IsZero() || state.Standbys != s.position || state.Standbys >= state.WALEnd-pageHeader {

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pglogrepl"
 )
 
-// sharedState is the source of State. Safe for concurrent use.
+// sharedState has the values that State returns, whose fields document them. Safe for concurrent use.
 type sharedState struct {
 	walEnd            atomic.Uint64
 	walAge            atomic.Int64
@@ -20,17 +20,26 @@ type sharedState struct {
 	awaitsVisibility  atomic.Bool
 }
 
-// State describes a recorder at one moment. Its fields are read one by one, so they need not fit exactly.
+// State describes a recorder. Its fields are read one by one, so they may be from slightly different moments.
 type State struct {
-	WALEnd      pglogrepl.LSN // where WAL ended in the last round
-	WALAge      time.Duration // of the oldest WAL that wasn't read and recorded then
-	Replicated  bool          // Postgres sent only WAL that its standbys had
-	LastCommit  pglogrepl.LSN // of the last event from the slot
-	RowsWaiting int           // outcomes that could not be written to their rows yet
-	HasRecorded bool          // an event was recorded, so the role had the privileges for it
-	Refused     bool          // Postgres refuses to record, and the recorder keeps trying
-	Invisible   bool          // events wait for a transaction that is committed but not visible yet
-	Answers     uint64        // how many uses of the connection have ended
+	// WALEnd is the end of WAL in the last round.
+	WALEnd pglogrepl.LSN
+	// WALAge is the age of the oldest WAL that was not yet read and recorded in the last round.
+	WALAge time.Duration
+	// Replicated is true if synchronized_standby_slots is set, so that Postgres sends only WAL that its standbys have.
+	Replicated bool
+	// LastCommit is the commit LSN of the last event from the slot.
+	LastCommit pglogrepl.LSN
+	// RowsWaiting counts the outcomes that could not be written to their rows yet.
+	RowsWaiting int
+	// HasRecorded is true once this session has recorded an event, which proves that the role has the privileges.
+	HasRecorded bool
+	// Refused is true while writing the checkpoint fails and the recorder keeps trying.
+	Refused bool
+	// Invisible is true while events wait for a transaction that is committed but not visible yet.
+	Invisible bool
+	// Answers counts the completed uses of the connection. While it grows, Postgres is answering.
+	Answers uint64
 }
 
 // State returns the recorder's state. Safe for concurrent use.

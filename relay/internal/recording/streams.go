@@ -11,14 +11,14 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// streamNames collects the streams that acknowledge events, if the relay owns none. The commands find them in the checkpoint's facts, also
-// when the rows are deleted. Safe for concurrent use.
+// streamNames collects the streams that have acknowledged events, with OUTBOX_STREAM_MODE=any. They are stored with the
+// checkpoint, so that commands know which streams to check even when no row is left. Safe for concurrent use.
 type streamNames struct {
 	mu sync.Mutex
-	// names and mappings are those of this session. They only grow.
+	// names and mappings have what this session has seen. Entries are only appended.
 	names    []string
 	mappings []route.Mapping
-	// recorded is how many of both the facts have. Only the recorder uses it.
+	// recorded is how many names and mappings together are stored in Postgres. Only the recorder uses it.
 	recorded int
 }
 
@@ -32,7 +32,7 @@ func (r *Recorder) NoteStream(name string) {
 	}
 }
 
-// NoteMapping adds a mapping and its stream. The next round records them, even if their event waits.
+// NoteMapping adds a subject mapping and its stream. The next round stores them, even if the event has no outcome yet.
 func (r *Recorder) NoteMapping(mapping route.Mapping) {
 	r.NoteStream(mapping.Stream)
 	s := &r.streams
@@ -57,7 +57,8 @@ func (s *streamNames) write(ctx context.Context, db *endpoints.Database, board *
 	}
 	if err == nil {
 		s.recorded = len(names) + len(mappings)
-		board.AskForSurvey() // it records their subjects
+		// The next health check stores the new streams' subjects.
+		board.AskForSurvey()
 	}
 	return err
 }

@@ -8,8 +8,8 @@ import (
 	"outbox-relay/internal/store/tableset"
 )
 
-// watchTables reports the tables that can't be used, and ends the reading if the next session has other tables. An
-// interim session ends by itself.
+// watchTables reports unusable tables, and stops the session if the set of tables has changed. It doesn't stop an interim
+// session, which is about to restart anyway.
 func (r *Recorder) watchTables(ctx context.Context) error {
 	tables := r.conn.db.Tables
 	r.reportTableProblems(tables)

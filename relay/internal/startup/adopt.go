@@ -21,14 +21,15 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Adoption carries out relay.Adoption, which describes it and its fields.
+// Adoption implements the adopt command. It and its exported fields are documented at relay.Adoption.
 type Adoption struct {
 	Move    recovery.Move
 	Facts   recovery.Facts
 	Stream  sink.Description
 	Silence time.Duration
 
-	owner sink.StreamConfig // as this relay has it
+	// owner is this relay's stream configuration, which names it as the stream's owner.
+	owner sink.StreamConfig
 	conns *endpoints.Conns
 }
 
@@ -46,7 +47,8 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	a.owner = sinkOf(e.System).Stream
 	if usesAnyStream(e) {
 		a.Stream.Stream.Name = route.AnyStream
-		idsKept = true // no message shows the old ids
+		// Without a stream of our own, there are no messages to check the ids against.
+		idsKept = true
 	} else if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
 		return err
 	}
@@ -56,7 +58,7 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	if a.Facts, err = a.readFacts(ctx); err != nil {
 		return err
 	}
-	// The stream is read as its present owner, whoever that is.
+	// Open the stream under its current owner's identity, so that the ownership check passes.
 	system, slot := a.Stream.Owner()
 	e.Config.Sink = func(replication.System) sink.Config {
 		c := sinkOf(e.System)
@@ -76,7 +78,7 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	return err
 }
 
-// connect connects to both ends, with the checks of a session.
+// connect connects to Postgres and NATS, with the same checks as a relay's start.
 func (a *Adoption) connect(ctx context.Context) error {
 	e := a.conns
 	err := endpoints.InOrder(ctx, e.ConnectAs("outbox-relay adopt"), e.CheckServer, e.LoadTables, e.CheckSlot, a.checkIdle, e.ConnectReplication)
@@ -86,7 +88,8 @@ func (a *Adoption) connect(ctx context.Context) error {
 	return err
 }
 
-// readFacts is ReadFacts for a command that may lack OUTBOX_AFTER_PUBLISH: rows also count as kept if the last relay kept them.
+// readFacts calls ReadFacts, and assumes OUTBOX_AFTER_PUBLISH=keep if the last relay ran with it. The operator may have
+// forgotten that variable for this command.
 func (a *Adoption) readFacts(ctx context.Context) (recovery.Facts, error) {
 	found, err := ReadFacts(ctx, a.conns, new(Past))
 	if err != nil || found.Checkpoint == nil {
@@ -120,13 +123,15 @@ func (a *Adoption) checkIdle(ctx context.Context) error {
 // sampled is how many messages, or rows, are looked at to tell whether the rows have kept their ids.
 const sampled = 100
 
-// checkIDs refuses rows that got new ids when they were copied: all of them are pending, and the stream has
-// their events by the old ids. If the last events had no rows, and those of others are all deleted, that looks the same.
+// checkIDs returns an error if the rows seem to have got new ids when they were copied, since all would be published again. The
+// signs are that no recent message has a row, and that all rows are pending. Events of outbox_emit can look the same, so the
+// operator can override this check.
 func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
 	if e.DB.Table.Mode == outbox.Delete || retention > 0 && time.Since(cp.UpdatedAt) > retention || cp.Sequence == 0 {
-		return nil // the rows of these messages are deleted
+		// Published rows have been deleted, or nothing was published, so there is nothing to compare.
+		return nil
 	}
 	first := cp.Sequence - min(cp.Sequence, sampled)
 	tail, err := e.Client.Tail(ctx, e.Stream, first, int(cp.Sequence-first))
@@ -137,7 +142,8 @@ func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error 
 	for _, m := range tail {
 		if !m.Gone && m.Other == "" && e.DB.CanBeID(m.ID) {
 			ids = append(ids, m.ID)
-			if run := strings.LastIndexByte(m.ID, ':'); run > 0 { // of a replay: see event.MessageID
+			// A replayed message has a suffix after its row's id, so also try the id without it.
+			if run := strings.LastIndexByte(m.ID, ':'); run > 0 {
 				ids = append(ids, m.ID[:run])
 			}
 		}
@@ -163,7 +169,7 @@ type change struct {
 	do   func(context.Context) error
 }
 
-// steps returns the changes, in this order: the checkpoint comes last.
+// steps returns the adoption's changes in order. The checkpoint is written last, so that an interrupted adoption can be repeated.
 func (a *Adoption) steps() (all []change) {
 	add := func(do func(context.Context) error, format string, args ...any) {
 		all = append(all, change{fmt.Sprintf(format, args...), do})
@@ -206,7 +212,7 @@ func describeSteps(steps []change) (all []string) {
 	return all
 }
 
-// Adopt does it, and calls begin before each step.
+// Adopt carries out the steps, and calls begin with the description of each before it runs.
 func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
 	if _, err := a.conns.DB.Store.Claim(ctx); err != nil {
 		return err
@@ -241,7 +247,7 @@ func (a *Adoption) createSlot(ctx context.Context) error {
 	return err
 }
 
-// awaitSilence waits until no event was published for a while. Others may publish on subjects of their own.
+// awaitSilence waits until the stream has had no new event for a.Silence. It ignores messages on subjects that the relay doesn't use.
 func (a *Adoption) awaitSilence(ctx context.Context) error {
 	e := a.conns
 	last := e.Stream.Last
@@ -269,11 +275,13 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 	return nil
 }
 
-// recordRows records in the rows which events the stream has after the checkpoint.
+// recordRows marks the rows whose events the stream has after the checkpoint.
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
-	cp.Bound = max(cp.Bound, 1) // the other relay published after the copy, so a message that is gone may have been an event
+	// Treat the last stop as unclean. The old relay may have published after the database was copied, so a message that is gone
+	// may have been an event.
+	cp.Bound = max(cp.Bound, 1)
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
 		if len(without) > 0 {
@@ -284,8 +292,8 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 	})
 }
 
-// renew writes the checkpoint for this cluster. With Keep the relay begins after the slot's start: all rows
-// are pending in the table, whatever was published.
+// renew writes the checkpoint for this cluster. With OUTBOX_AFTER_PUBLISH=keep it schedules no backfill, since published rows
+// look pending, too.
 func (a *Adoption) renew(ctx context.Context) error {
 	e := a.conns
 	cp := *a.Facts.Checkpoint
@@ -305,7 +313,8 @@ func (a *Adoption) renew(ctx context.Context) error {
 	cp.Phase = record.Creating
 	cp.Position = event.Position{}
 	cp.Confirmed = 0
-	cp.Bound = 0 // the other relay's copies have landed
+	// No message of the old relay is in transit any more: awaitSilence has waited for them.
+	cp.Bound = 0
 	if a.Facts.Outbox.Keep {
 		cp.Phase = record.Streaming
 		cp.Position.Commit = slot.Confirmed

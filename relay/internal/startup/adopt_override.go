@@ -15,11 +15,13 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// Override is an operator's decision where a start refuses, because events could be lost or repeated. It returns the steps, which say so, and
-// changes nothing. The facts have no stream and no publication yet.
+// Override plans one of the adopt command's ways to continue after the relay has refused to start. It changes nothing, and
+// returns steps whose descriptions say which events could be lost or repeated. The facts that it gets lack Stream and
+// Publication.
 type Override func(*Adoption, context.Context, recovery.Facts) ([]change, error)
 
-// Apply shows the steps of an override to approve, and takes them if it agrees. It can be repeated after an error.
+// Apply plans an override, passes the steps' descriptions to approve, and runs them if that returns true. It can be repeated
+// after an error.
 func (a *Adoption) Apply(ctx context.Context, override Override, approve func(steps []string) (bool, error)) error {
 	if err := a.connect(ctx); err != nil {
 		return err
@@ -46,7 +48,7 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	return nil
 }
 
-// claimUnchanged claims the checkpoint, which may be nil, unless a relay has run since it was read.
+// claimUnchanged claims the checkpoint, and fails if a relay has run since read was taken. read is nil if there was no checkpoint.
 func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) error {
 	if err := a.checkIdle(ctx); err != nil || read == nil {
 		return err
@@ -58,7 +60,8 @@ func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) 
 	return err
 }
 
-// SkipMissed is the override for rows that the slot doesn't deliver, where nothing shows which of them were published.
+// SkipMissed is the override that continues without rows that bypassed the slot. It is needed if the table doesn't show which
+// rows are published.
 func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, error) {
 	if err := AddPublication(ctx, a.conns, &f); err != nil {
 		return nil, err
@@ -67,14 +70,16 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	f.Outbox.Keep = false
 	f.Outbox.Backfill = true
 	plan, err := recovery.Decide(f)
-	if refusal == nil || err != nil || plan.Action != recovery.Resume { // missed rows are not what stops the relay
+	// The relay can start, or refuses for another reason than missed rows.
+	if refusal == nil || err != nil || plan.Action != recovery.Resume {
 		return nil, refusal
 	}
 	cp := plan.Checkpoint
 	cp.Phase = record.Streaming
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
-	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0 // after a clean stop, no missed row is in the stream
+	// After a clean stop (Bound is 0), the stream can't have messages of missed rows, so none counts as foreign.
+	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
 			if err := recordSlotGap(ctx, a.conns, *f.Checkpoint); err != nil {
@@ -96,7 +101,8 @@ func (a *Adoption) recordMissed() change {
 	}}
 }
 
-// checkStreamKept opens the checkpoint's stream, and refuses another one, or one that has lost messages. Only StreamLost records that gap.
+// checkStreamKept returns an error if the configured stream is not the checkpoint's, or has lost messages. A loss must go
+// through StreamLost, which records it.
 func (a *Adoption) checkStreamKept(ctx context.Context, f recovery.Facts) error {
 	if err := checkSameStream(f); err != nil {
 		return err
@@ -115,11 +121,13 @@ func checkSameStream(f recovery.Facts) error {
 		f.Outbox.Slot, f.Outbox.Stream)
 }
 
-// StreamEnd is the override for a stream whose messages can't be matched with the checkpoint, or that has another name.
+// StreamEnd is the override that continues at the stream's end. It is for a stream whose messages can't be matched with events,
+// or for changing to another stream.
 func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	e := a.conns
 	cp := f.Checkpoint
-	if cp == nil || cp.Stream == route.AnyStream || usesAnyStream(e) { // a start matches nothing then
+	// In these cases the start doesn't match messages, so there is nothing to override.
+	if cp == nil || cp.Stream == route.AnyStream || usesAnyStream(e) {
 		return nil, nil
 	}
 	if cp.Stream != f.Outbox.Stream {

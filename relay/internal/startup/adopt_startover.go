@@ -51,7 +51,8 @@ func (a *Adoption) dropSlot(slot *replication.Slot) change {
 	}}
 }
 
-// followsRows reports whether the last or the next relay follows rows. Its sweep can't leave any row out.
+// followsRows reports whether the last or the next relay has OUTBOX_FOLLOW=rows. In that mode, pending rows can't be skipped: a
+// sweep would publish them.
 func (a *Adoption) followsRows() bool {
 	return a.conns.Config.Table.Columns.FollowsRows || a.conns.DB.Tables.HasFollowedRows()
 }
@@ -69,8 +70,9 @@ func (a *Adoption) describeNextStart(o recovery.Outbox) string {
 	return start + "it publishes every pending row, even if the stream has it already, unless you set OUTBOX_BACKFILL=false"
 }
 
-// planWithoutCheckpoint returns the last step for a slot that has no checkpoint. If there is no stream either, nothing
-// can repeat, and the next start is a first one. It creates no stream, since no checkpoint confirms its name.
+// planWithoutCheckpoint returns StartOver's last step for a slot without a checkpoint. If the stream doesn't exist either, no
+// event can repeat, and the next start is an ordinary first one. The stream is not created here, since its name could be a
+// mistake.
 func (a *Adoption) planWithoutCheckpoint(ctx context.Context, f recovery.Facts) (_ change, err error) {
 	e := a.conns
 	firstStart := change{a.describeNextStart(f.Outbox), func(context.Context) error { return nil }}
@@ -96,7 +98,8 @@ func (a *Adoption) newCheckpoint() record.Checkpoint {
 		Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last}
 }
 
-// orderBackfill leaves the slot to the next start, whose backfill needs the slot's snapshot.
+// orderBackfill writes a checkpoint that makes the next start create the slot and backfill. The slot can't be created here,
+// since the backfill needs its snapshot.
 func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) error {
 	db := a.conns.DB
 	if err := recordSlotGap(ctx, a.conns, old); err != nil {
@@ -112,8 +115,8 @@ func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) err
 	return db.Store.Renew(ctx, a.newCheckpoint())
 }
 
-// beginWithoutOldRows creates the slot and a checkpoint that is past the backfill, so the next start has nothing left
-// to decide. The checkpoint comes last, so that none is past the backfill without its slot. old may be nil.
+// beginWithoutOldRows returns the step that creates the slot, and then a checkpoint that needs no backfill. In the other order,
+// a crash would leave such a checkpoint without a slot. old is the previous checkpoint, or nil.
 func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 	const text = "create a new slot: the rows that are pending now stay unpublished until you replay them, whatever OUTBOX_BACKFILL is later"
 	return change{text, func(ctx context.Context) error {
@@ -129,7 +132,8 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 		cp.Phase = record.Streaming
 		cp.Position = event.Position{Commit: created.Point}
 		cp.Confirmed = created.Point
-		// If this command lacks the relay's other tables, its fingerprint would make the next start backfill.
+		// Omit the publication's fingerprint if the relay has several tables and this command knows only one. It would differ,
+		// and cause a backfill.
 		if a.conns.Config.Table.Several() || a.conns.DB.Tables.Recorded() == nil {
 			cp.Publication = state.Publication
 		}

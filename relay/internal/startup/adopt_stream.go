@@ -12,7 +12,7 @@ import (
 	"outbox-relay/sink"
 )
 
-// StreamLost is the override that relay.AdoptLostStream describes.
+// StreamLost is the override that continues after the stream was deleted or has lost messages. See relay.AdoptLostStream.
 func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, error) {
 	e := a.conns
 	if err := checkSameStream(f); err != nil {
@@ -48,7 +48,8 @@ func (a *Adoption) announceLoss(ctx context.Context) error {
 
 // continueStream opens or creates the stream.
 func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (err error) {
-	// Events that were stored and not recorded get their old sequences again, so a mirror has each once.
+	// Continue right after the checkpoint's sequence. Events that are sent again then get their old sequences, so a mirror
+	// doesn't store them twice.
 	e := a.conns
 	stream := e.Config.Sink(e.System).Stream
 	stream.FirstSequence = found.Checkpoint.Sequence + 1
@@ -74,7 +75,8 @@ func (a *Adoption) continueAfterLoss(ctx context.Context, found recovery.Facts) 
 	return a.continueAtEnd(ctx)
 }
 
-// describeLoss returns what becomes of the stream, which is nil if it doesn't exist, and of the checkpoint; empty: nothing is lost.
+// describeLoss describes what StreamLost will do to the stream and to the checkpoint. Both texts are empty if nothing was lost.
+// f.Stream is nil if the stream doesn't exist.
 func describeLoss(f recovery.Facts) (ofStream, ofCheckpoint string) {
 	const writeStream = "write the new stream into the checkpoint"
 	cp := f.Checkpoint

@@ -16,13 +16,13 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// origin returns the origin of the messages after the checkpoint. In an adoption it is that of the old cluster.
+// origin returns the Outbox-Origin-Id that our messages after the checkpoint carry. During an adoption, it identifies the old cluster.
 func (o *opening) origin() string {
 	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
 }
 
-// serverStart returns when Postgres started, if no session has begun since; otherwise zero. The database may
-// then be a restored snapshot, which keeps its timeline.
+// serverStart returns when Postgres started, or zero if the checkpoint was written after that. A fresh start may mean that the
+// database was restored from a disk snapshot, which the timeline doesn't show.
 func (o *opening) serverStart() time.Time {
 	started, err := pgtime.Parse(o.conns.System.Started)
 	if err != nil || o.claimed.UpdatedAt.After(started) {
@@ -31,10 +31,11 @@ func (o *opening) serverStart() time.Time {
 	return started
 }
 
-// evidenceBytes is how much one statement reads of rows, so that large payloads don't add up.
+// evidenceBytes limits the total size of the rows that one statement reads.
 const evidenceBytes = 16 << 20
 
-// readRowEvidence returns the evidence of the rows with these ids. An id that is not in the result has no row.
+// readRowEvidence reads the rows with these ids, and returns the properties by which their messages can be recognized. It omits
+// ids without a row.
 func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, origin string) (map[string]window.Evidence, error) {
 	evidence := make(map[string]window.Evidence, len(ids))
 	err := visitRows(ctx, d, ids, func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) })
@@ -58,9 +59,8 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 	return nil
 }
 
-// compareWithRows returns the versions of the rows that agree with the message of their id. If that row
-// differs, it marks the message as undone: the id was given again, or the row was edited, and either
-// way the row's event is still to be published.
+// compareWithRows compares each message with the row of the same id, and returns the versions of the rows that match. If a row
+// differs, its id was reused or it was edited, so it must still be published. Its message then gets the flag Undone.
 func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
 	origin := o.origin()
 	var ids, namesakes []string
@@ -90,8 +90,8 @@ func (o *opening) compareWithRows(ctx context.Context, messages []window.Message
 	return stored, nil
 }
 
-// readBatchEvents returns the events that are still to come of an unfinished batch. All of them may be in the
-// stream already. The evidence of a deleted row is unknown, and so is that of any row if the relay follows rows.
+// readBatchEvents returns the remaining events of an unfinished batch, for matching with the stream. Their content is not
+// compared if the row was deleted, or with OUTBOX_FOLLOW=rows, where it may have changed.
 func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableBatch, origin string) (events window.Events, err error) {
 	var evidence map[string]window.Evidence
 	if !d.Table.Columns.FollowsRows {
@@ -105,7 +105,7 @@ func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableB
 	return events, err
 }
 
-// reportNamesakes logs the ids that both a message and a different event have, each once per start.
+// reportNamesakes warns of messages that have the id of an event but other content. It logs each id once per start.
 func (o *opening) reportNamesakes(ids []string) {
 	if o.namesakes == nil {
 		o.namesakes = map[string]bool{}

@@ -17,13 +17,11 @@ import (
 	"outbox-relay/sink"
 )
 
-// ReadFacts reads the facts from Postgres by which a start is decided.
+// ReadFacts reads the checkpoint, the slot and the timeline, from which recovery.Decide plans a start.
 //
-// The order of the reads matters, since another relay may be in its first run: it writes the checkpoint,
-// creates the slot, and only then streams. If there is no slot, only a checkpoint that was read before
-// counts: a later one could say that the relay streams already, and the slot would seem to be lost. If
-// there is a slot, only a checkpoint that was read after it counts: an earlier one could be missing, and
-// the slot would seem to be somebody else's.
+// Another relay may be starting for the first time: it writes the checkpoint, creates the slot, and then streams. So the order
+// of the reads matters. If there is no slot, ReadFacts uses the checkpoint from before: a later one could make the slot seem
+// lost. If there is a slot, it reads the checkpoint again: a missing one would make the slot seem somebody else's.
 func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Facts, error) {
 	f := recovery.Facts{Outbox: e.Outbox(), Replicated: past.Replicated, LastSent: past.LastSent,
 		Server: recovery.Server{SystemID: e.System.ID, Timeline: e.System.Timeline}}
@@ -54,7 +52,8 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 			return f, err
 		}
 	}
-	if f.Checkpoint != nil && !slot.Active { // a relay that runs may still stop cleanly
+	// A change of the stream mode needs a clean stop. Don't check that while another relay runs, since it may still stop cleanly.
+	if f.Checkpoint != nil && !slot.Active {
 		return f, checkMode(e, *f.Checkpoint)
 	}
 	return f, nil
@@ -72,9 +71,8 @@ func readCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Checkpoint
 	return &cp, nil
 }
 
-// AddPublication adds the publication's fingerprint to the facts. If it differs from the checkpoint's, the
-// table and the publication are checked first: their present fault is a better error than the mere
-// change.
+// AddPublication adds the publication's fingerprint to the facts. If that differs from the checkpoint's, it also checks the
+// table and the publication, so that the operator gets a specific error if one of them is broken.
 func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error {
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
@@ -82,7 +80,8 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 	}
 	f.Publication = state.Publication
 	if f.Checkpoint != nil && e.Config.Backfill && e.DB.Tables != nil && e.DB.Tables.NeedsBackfill() {
-		f.Checkpoint.Publication += " backlog due" // a fingerprint that differs causes a backfill
+		// Make the fingerprints differ, so that recovery.Decide plans a backfill.
+		f.Checkpoint.Publication += " backlog due"
 	}
 	if cp := f.Checkpoint; cp == nil || cp.Publication == "" || cp.Publication == state.Publication {
 		return nil
@@ -99,7 +98,8 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 	if f.Checkpoint == nil {
 		return nil
 	}
-	if cp := f.Checkpoint; cp.Stream == route.AnyStream || usesAnyStream(e) { // no stream can contradict the checkpoint
+	// With OUTBOX_STREAM_MODE=any there is no stream to compare, so describe one that agrees with the checkpoint.
+	if cp := f.Checkpoint; cp.Stream == route.AnyStream || usesAnyStream(e) {
 		f.Stream = &recovery.Stream{Created: cp.StreamCreated, Last: cp.Sequence, Gone: true}
 		return nil
 	}
@@ -124,9 +124,9 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 	return err
 }
 
-// awaitSequence gives the leader of a replicated stream up to 10 s to reach the checkpoint's sequence: a
-// new leader may be behind for a moment, which looks like a loss. It counts attempts: by the clock, a relay that was
-// frozen meanwhile would judge by an old answer.
+// awaitSequence gives a replicated stream up to 10 s to reach the checkpoint's sequence. A new leader can be behind for a
+// moment, which looks like a loss. It counts attempts instead of time, so that a process that was frozen doesn't give up on a
+// stale answer.
 func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	for attempt := 0; e.Stream.Last < cp.Sequence && e.Stream.Replicated && attempt < 40; attempt++ {
 		if err := wait.For(ctx, 250*time.Millisecond); err != nil {
@@ -139,8 +139,8 @@ func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoin
 	return nil
 }
 
-// newestVerifiedCheckpoint returns the newest older checkpoint that the stream confirms: its message is still there, or
-// nothing was stored yet when it was written. nil: there is none.
+// newestVerifiedCheckpoint returns the newest earlier checkpoint that still agrees with the stream, or nil. It agrees if the
+// stream has its last message, or if it is from before the first message.
 func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Older, error) {
 	kept, err := e.DB.Store.Older(ctx)
 	if err != nil {
@@ -150,7 +150,8 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 		switch {
 		case k.Sequence > e.Stream.Last:
 			continue
-		case k.Sequence == 0: // nothing was stored yet
+		case k.Sequence == 0:
+			// This checkpoint is from before the first message.
 			return &k, nil
 		}
 		id, err := e.Client.MessageID(ctx, e.Stream.Name, k.Sequence)
@@ -164,8 +165,8 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 	return nil, nil
 }
 
-// decide returns the plan of a start that finds both servers as they are now. The answer holds as long as nobody
-// else moves slot and checkpoint, so a session asks again once it holds the slot.
+// decide reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
+// session calls it again once it holds the slot.
 func decide(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
 	f, err := ReadFacts(ctx, e, past)
 	if err == nil {

@@ -18,12 +18,13 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// recordFollows records what the session takes for an event. Before it first follows rows, it makes sure that the sweep
-// publishes no old rows unasked.
+// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint. When that changes to rows, it first checks for old
+// pending rows, which a sweep would publish although nobody has asked for them.
 func (o *opening) recordFollows(ctx context.Context) (err error) {
 	db := o.conns.DB
 	if db.Tables.BeginsToFollowRows() {
-		if err := db.Store.BeginBacklog(ctx); err != nil { // deletes the list that an earlier attempt has left
+		// Delete any list of rows that an earlier attempt has left.
+		if err := db.Store.BeginBacklog(ctx); err != nil {
 			return err
 		}
 		if err := o.checkUndeliveredRows(ctx); err != nil {
@@ -36,11 +37,12 @@ func (o *opening) recordFollows(ctx context.Context) (err error) {
 	return err
 }
 
-// listPart is how many ids one part of the list of undelivered rows has.
+// listPart is how many ids checkUndeliveredRows stores with one statement.
 const listPart = 8192
 
-// checkUndeliveredRows refuses pending rows that the slot won't deliver, unless they are wanted. It lists them as for a backfill, but doesn't
-// complete the list. So the statement in the fault marks exactly these rows, however many the application inserts meanwhile.
+// checkUndeliveredRows returns an error if there are pending rows that the slot won't deliver, unless OUTBOX_PUBLISH_PENDING is
+// set. It stores their ids in outbox_relay_backlog. The SQL in the error's remedy uses that list, so it doesn't touch rows that
+// are inserted later.
 func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	e := o.conns
 	if e.Config.PublishPending {
@@ -80,14 +82,14 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	}
 }
 
-// markListedRows returns the statement that marks or deletes the table's rows in the list.
+// markListedRows returns SQL for the operator, which marks or deletes the table's rows that are listed in outbox_relay_backlog.
 func markListedRows(t outbox.Table) string {
 	m := t.Mapping()
 	return m.PublishByHand(m.Marker() + " = 'pending' AND (" + t.Known(m.ID()) + `) COLLATE "default" IN (SELECT unnest(ids) FROM ` +
 		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
 }
 
-// readMarked finds out which messages have marked their rows already.
+// readMarked loads marked_ahead: the sequences of messages after the checkpoint whose rows have already been marked.
 func (o *opening) readMarked(ctx context.Context) (err error) {
 	if db := o.conns.DB; db.Table.Columns.FollowsRows {
 		o.marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), o.conns.Stream.Last)
@@ -95,9 +97,11 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 	return err
 }
 
-// preventSecondMarks keeps the messages that the session gets from marking their rows again.
+// preventSecondMarks keeps the session from marking a row twice for the same message, since the application may have set it
+// back to pending. It gives the messages in marked_ahead a version that no row has.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
-	if err := o.readMarked(ctx); err != nil { // the list has grown during this start
+	// Read the list again, since this start may have added to it.
+	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
 	found := &o.from.Found
@@ -123,8 +127,9 @@ func isSwept(m window.Message) bool {
 	return swept
 }
 
-// takeVersioned splits off the wanted messages that this relay has sent with a version, and returns their outcomes. They
-// need no comparison: only a row with that version takes the outcome.
+// takeVersioned turns the messages that isWanted selects into "stored" outcomes, if they are ours and carry a row version. It
+// returns the rest as others. These outcomes need no comparison with the table, since each marks its row only if that has the
+// same version.
 func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.Message) bool) (others []window.Message, items []tracker.Item) {
 	if !o.conns.DB.Table.Columns.FollowsRows {
 		return messages, nil
@@ -141,7 +146,8 @@ func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.
 	return others, items
 }
 
-// recordSwept marks the rows of swept messages whose batch a failover or restore has lost. It returns the other messages.
+// recordSwept marks the rows of messages that a sweep published, after a failover or restore has lost the record of that sweep.
+// It returns the other messages.
 func (o *opening) recordSwept(ctx context.Context, messages []window.Message) ([]window.Message, error) {
 	others, items := o.takeVersioned(messages, isSwept)
 	return others, o.recordStored(ctx, items)

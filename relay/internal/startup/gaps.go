@@ -10,7 +10,8 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// recordSlotGap records that nobody will read some WAL after this checkpoint. It comes before the step that removes the evidence.
+// recordSlotGap records that some WAL after this checkpoint will never be read, so events may be lost. Call it before replacing
+// the slot or the checkpoint, after which nothing shows the gap.
 func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) error {
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
@@ -19,8 +20,8 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
 }
 
-// recordGapAhead is for a slot that has emitted events and then can't be read. The session that publishes them writes the checkpoint,
-// whose time would then be later than the lost events.
+// recordGapAhead records a gap early, for a slot that still delivers some events of outbox_emit before it becomes unreadable. A
+// gap is dated by the checkpoint. After these events are published, that date would be later than the lost events.
 func (o *opening) recordGapAhead(ctx context.Context) error {
 	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
 	if err != nil {
@@ -37,7 +38,8 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 	return cp.Phase != record.Creating && slot > cp.Confirmed
 }
 
-// recordGaps records the losses that the checkpoint no longer shows once this session has begun.
+// recordGaps records possible losses for the status and verify commands. It must run before this session overwrites the
+// checkpoint that shows them.
 func (o *opening) recordGaps(ctx context.Context) error {
 	e := o.conns
 	if hasSkippedWAL(o.from.Confirmed, o.claimed) {

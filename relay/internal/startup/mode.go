@@ -11,11 +11,13 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// This file has all that a start does for OUTBOX_STREAM_MODE. With any, its stream is route.AnyStream, so the other steps find nothing to do.
+// This file has the startup steps that depend on OUTBOX_STREAM_MODE. In the mode "any", the other steps see an empty
+// placeholder stream (route.AnyStream), and so have nothing to match.
 
 func usesAnyStream(e *endpoints.Conns) bool { return e.Outbox().Stream == route.AnyStream }
 
-// checkMode refuses the way back to own after an unclean stop. The chain can't match what was sent with any, so it would store that again.
+// checkMode refuses to change OUTBOX_STREAM_MODE from "any" to "own" after an unclean stop. The relay can't tell which events
+// the last session stored, and would store them again.
 func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 	if cp.Stream != route.AnyStream || usesAnyStream(e) || cp.Bound == 0 {
 		return nil
@@ -25,7 +27,7 @@ func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 			"to change the mode, then run `outbox-relay wait`, and stop the relay with SIGTERM"}
 }
 
-// switchMode gives a claimed checkpoint the configured mode. Its position stays, so no event is lost.
+// switchMode updates a claimed checkpoint if OUTBOX_STREAM_MODE has changed. The checkpoint's position stays the same, so no event is lost.
 func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	if (cp.Stream == route.AnyStream) == usesAnyStream(e) {
 		return nil
@@ -33,7 +35,8 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 	if err := checkMode(e, *cp); err != nil {
 		return err
 	}
-	if err := e.OpenStream(ctx, cp); err != nil { // its end counts only after the claim
+	// Read the stream's last sequence again. Before we claimed the checkpoint, another relay could still add to it.
+	if err := e.OpenStream(ctx, cp); err != nil {
 		return err
 	}
 	if err := CheckStreamUnused(ctx, e, e.Stream); err != nil {
@@ -55,8 +58,9 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 	return e.DB.Store.SwitchStream(ctx, cp, e.Stream.Name, e.Stream.Created, e.Stream.Last)
 }
 
-// beginAnyStream logs which events may repeat, and dates a backfill that begins. That time is part of the ids of its messages. The checkpoint
-// keeps it as the stream's creation time, which is written together with the phase.
+// beginAnyStream prepares a session with OUTBOX_STREAM_MODE=any. It logs which events may repeat. If a backfill begins, it
+// notes the time, which becomes part of the backfill's message ids. That time is stored in the checkpoint's stream_created_at,
+// so the ids survive a crash.
 func (o *opening) beginAnyStream() {
 	e := o.conns
 	cp := &o.from.Checkpoint

@@ -15,18 +15,28 @@ import (
 // Past has the facts that earlier sessions of this process have established. Fields that are not atomic belong to the
 // supervisor's goroutine.
 type Past struct {
-	Halted       bool                      // the relay has halted, and no session has opened the slot since
-	Streamed     bool                      // a session has opened the slot, so the configuration was right once
-	Unreadable   *endpoints.UnreadableSlot // a slot that can't be read any further; nil: none is known
-	Trial        window.Trial              // how the first event of the last session fared when it was sent alone
-	Transit      transit.History           // its last claim
-	Replicated   bool                      // the last session's server sent only what its standbys had: see recovery.Facts
-	LastSent     pglogrepl.LSN             // see recovery.Facts
-	tableSecrets map[uint32]event.Proof    // of the last session's tables, by OID
-	Unclean      atomic.Bool               // the process before this one didn't stop cleanly: see Status.Restart
+	// Halted is true if the relay has stopped at an error, and no session has opened the slot since.
+	Halted bool
+	// Streamed is true once a session has opened the slot, which shows that the configuration was valid.
+	Streamed bool
+	// Unreadable describes a slot that can't be read any further, or is nil.
+	Unreadable *endpoints.UnreadableSlot
+	// Trial says whether an event of the last session is suspected of making NATS close the connection.
+	Trial window.Trial
+	// Transit describes this process's last claim of the checkpoint. It helps to decide whether earlier messages can still
+	// reach the stream.
+	Transit transit.History
+	// Replicated is true if the last session's server sent only WAL that its standbys had. See recovery.Facts.
+	Replicated bool
+	// LastSent is the commit LSN of the last event that this process read from the slot. See recovery.Facts.
+	LastSent pglogrepl.LSN
+	// tableSecrets has the last session's signing secrets, by table OID.
+	tableSecrets map[uint32]event.Proof
+	// Unclean is true if the previous process didn't stop cleanly.
+	Unclean atomic.Bool
 }
 
-// carrySecrets gives tables whose secret is gone or hidden the one that the last session had.
+// carrySecrets reuses the last session's signing secret for each table whose secret is now missing or unreadable.
 func (p *Past) carrySecrets(tables *tableset.Set) {
 	secrets := map[uint32]event.Proof{}
 	for _, m := range tables.Members {

@@ -1,8 +1,9 @@
 package startup
 
-// A stream's metadata names its relay, but tools drop metadata, and a copy of a database has the name of its
-// original. So a newcomer also reads the messages, and stops if a rival publishes: another outbox, or the database
-// that its own was copied from. An established relay never stops for a message, since anybody can forge one.
+// This file detects a "rival" on the stream: another outbox, or the original database of which ours is a clone. The stream's
+// metadata names its relay, but tools can drop metadata, and a clone has the same identity as its original. So a relay that is
+// new to the stream also reads the messages, and stops if a rival publishes. An established relay never stops because of a
+// message, since anybody can forge one.
 
 import (
 	"context"
@@ -26,7 +27,8 @@ const (
 	originalSilence = 15 * time.Second
 )
 
-// CheckStreamUnused refuses a first run in a stream without an owner where another outbox has published lately.
+// CheckStreamUnused refuses a first start if another outbox has published to the stream within retiredAfter. It skips the check
+// if the stream's metadata names an owner.
 func CheckStreamUnused(ctx context.Context, e *endpoints.Conns, stream sink.Stream) error {
 	if stream.Owned {
 		return nil
@@ -51,7 +53,8 @@ func describeRival(stream sink.Stream, m window.Message) string {
 	return fmt.Sprintf("another outbox publishes to stream %s (message %d): one stream has one relay", stream.Name, m.Sequence)
 }
 
-// checkRivals refuses to start a newcomer if the messages after its checkpoint come from a rival.
+// checkRivals refuses to start if unmatched messages show that another outbox or the original of this database publishes to the
+// stream. It applies only to a relay that has never published, or whose database may be a clone.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
 	cp := o.claimed
 	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
@@ -65,37 +68,44 @@ func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
 	return nil
 }
 
-// mayBeCopy reports whether no session has begun on this server since it was started or promoted, or got its slot.
+// mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
+// written, or the slot is new.
 func (o *opening) mayBeCopy() bool {
 	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
 }
 
-// isFromOtherOutbox reports whether an unmatched message is an event of another outbox. A message without this
-// evidence in its origin has it in a commit that the slot lacks, unless this database may have lost that commit.
+// isFromOtherOutbox reports whether an unmatched message is another outbox's event. Either its origin header differs from ours,
+// or it has a commit LSN that our slot didn't deliver. The latter proves nothing if this database or its slot may have lost
+// commits.
 func (o *opening) isFromOtherOutbox(m window.Message) bool {
 	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
 }
 
-// isFromTwin reports whether a relay may have published the message from a database that shares this one's past.
+// isFromTwin reports whether the message may come from a "twin": a database with our identity, such as a clone's original or an
+// old primary.
 func (o *opening) isFromTwin(m window.Message) bool {
 	return m.Timeline != 0 && m.Timeline <= o.conns.System.Timeline && (m.Origin == "" || m.Origin == o.origin())
 }
 
-// otherOutboxFault returns the choices of an outbox that has a slot and has published nothing. Both keep the slot.
+// otherOutboxFault returns the error for a new outbox that finds another one on its stream. None of its remedies drops the
+// slot, so no event is lost.
 func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
 	return &fault.Error{What: describeRival(e.Stream, m),
 		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and run `outbox-relay adopt --stream-end`; if that outbox is retired, only run that command",
 			route.SetAny, e.Config.Sink(e.System).Stream.Own)}
 }
 
-// arrivals follows the messages that a twin adds to the stream during a start.
+// arrivals tracks the messages that another copy of this database adds to the stream during a start.
 type arrivals struct {
-	after  uint64    // the stream was read up to this sequence
-	latest time.Time // when such a message was last found, or else when the stream was first read
+	// after is the sequence up to which the stream has been read.
+	after uint64
+	// latest is when such a message was last found. Initially it is when the stream was first read.
+	latest time.Time
 }
 
-// awaitSilentOriginal returns once no twin has published for originalSilence. Messages that arrive early may be
-// late copies from before a failover. One that arrives after their time proves that the original is alive.
+// awaitSilentOriginal waits until no other copy of this database has published for originalSilence. At first, new messages may
+// just be delayed ones from before a failover. If one arrives after that is no longer possible, the other database is alive,
+// and the result is an error.
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)
@@ -123,7 +133,7 @@ func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 // arrivalSample is how many of the newest messages readArrivals reads at most.
 const arrivalSample = 1024
 
-// readArrivals returns a message that a twin has published since the last call; nil if there is none.
+// readArrivals returns a message that another copy of this database has published since the last call, or nil.
 func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
 	config := o.conns.Config.Sink(o.conns.System).Stream
 	config.Create = false

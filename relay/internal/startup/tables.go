@@ -9,8 +9,9 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// beginTables records the session's tables, and reports why it backfills. fingerprint is the publication's: a table
-// that joined after LoadTables would be part of it and not of the session, so that ends the start.
+// beginTables records the session's tables in the checkpoint, and logs changes and the reason for a backfill. It fails if a
+// table has joined the publication since LoadTables, because fingerprint would then cover a table that the session doesn't
+// know.
 func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	e := o.conns
 	tables := o.conns.DB.Tables
@@ -39,8 +40,8 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	return tables.NoteListed(ctx, nil)
 }
 
-// recordFacts records for verify which tables the relay has from now on. It follows the marks for a predecessor's messages, and the
-// checks for which an operator marks old rows.
+// recordFacts records from when on the relay is responsible for each table, for the verify command. It runs after
+// recordPredecessorsRows and recordFollows, so that rows which were marked for those steps count as older.
 func (o *opening) recordFacts(ctx context.Context) error {
 	db := o.conns.DB
 	if db.Tables.Interim {
@@ -64,7 +65,7 @@ func (o *opening) recordFacts(ctx context.Context) error {
 	return record.StoreOutOfLine(ctx)
 }
 
-// reportTableChanges logs how a roster differs from its predecessor.
+// reportTableChanges logs the tables that have joined, left or been renamed since the last session.
 func reportTableChanges(r telemetry.Reporter, was, now tableset.Roster) {
 	if was == nil {
 		return

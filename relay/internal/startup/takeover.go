@@ -16,8 +16,8 @@ import (
 // takeoverMessages is how many of a stream's last messages are compared with the pending rows before the first backfill.
 const takeoverMessages = 8 * tailPart
 
-// recordPredecessorsRows marks the rows that a poller has published and not marked before it was stopped. In the first
-// backfill into its stream, a message with a row's id and payload is that row's message.
+// recordPredecessorsRows marks the rows that a poller published but didn't mark before it was stopped, so that the first
+// backfill doesn't repeat them. It recognizes their messages by id and payload.
 func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 	e := o.conns
 	cp := o.from.Checkpoint
@@ -72,8 +72,8 @@ func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Me
 	return items, err
 }
 
-// sequenceWithPayload returns the sequence of the first message with the payload; 0: none has it. A poller that encodes JSON again
-// leaves out its spaces.
+// sequenceWithPayload returns the sequence of the first message with the payload, or 0. It also accepts the payload as compact
+// JSON, since a poller may have encoded it again.
 func sequenceWithPayload(messages []window.Message, payload []byte) uint64 {
 	digests := []window.Digest{window.DigestOf(payload)}
 	if compact := new(bytes.Buffer); json.Compact(compact, payload) == nil {

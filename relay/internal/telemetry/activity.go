@@ -9,7 +9,7 @@ import (
 // use.
 type Activity struct{ now atomic.Pointer[step] }
 
-// step is the one in progress.
+// step is a named piece of work, with the time at which it began.
 type step struct {
 	name  string
 	since time.Time
@@ -19,7 +19,7 @@ func (w *Activity) Begin(name string) { w.now.Store(&step{name, time.Now()}) }
 
 func (w *Activity) End() { w.now.Store(nil) }
 
-// Current returns the step in progress, and how long it has taken by now; 0: there is none.
+// Current returns the step in progress and how long it has been running, or zero values if there is none.
 func (w *Activity) Current() (name string, d time.Duration) {
 	if s := w.now.Load(); s != nil {
 		return s.name, time.Since(s.since)

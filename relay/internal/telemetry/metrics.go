@@ -17,41 +17,62 @@ const Namespace = "outbox_relay"
 // Metrics are the counters and gauges of a relay. They belong to the process and outlive its sessions. The
 // relay's present state is exported from its Status. Safe for concurrent use.
 type Metrics struct {
-	Registry prometheus.Registerer   // also gets the metrics of the relay's Status
-	Totals   totals                  // the same events as the counters, readable for Status
-	types    *byLabel[typeCounters]  // counters for each aggregate type
-	tables   *byLabel[tableCounters] // counters for each table; nil: the relay has only one
-	first    event.TableName         // the first of several tables
+	// Registry has these metrics. The relay also registers the gauges of its Status there.
+	Registry prometheus.Registerer
+	// Totals repeats some counters in a form that Status can read.
+	Totals totals
+	// types has the counters of each aggregate type.
+	types *byLabel[typeCounters]
+	// tables has the counters of each table. It is nil if the relay has only one.
+	tables *byLabel[tableCounters]
+	// first is the first configured table. Event ids without a table prefix belong to it.
+	first event.TableName
 
-	MarkedByOthers                prometheus.Counter
-	Ignored, Unmatched            prometheus.Counter // inserts that are no events; requested rows that were left out
-	replayed, backfilled, swept   prometheus.Counter // events published from the table
-	recorded, Leftovers           prometheus.Counter // outcomes that are durable; those that could not be written to their row yet
-	SessionsLost                  prometheus.Counter // that ended by an error
+	MarkedByOthers prometheus.Counter
+	// Ignored counts inserts that were not pending. Unmatched counts skipped rows of retries and replays, and unreadable requests.
+	Ignored, Unmatched prometheus.Counter
+	// These count the events that were published from the table instead of the slot.
+	replayed, backfilled, swept prometheus.Counter
+	// recorded counts the outcomes that are durable in Postgres. Leftovers counts those that could not be written to their rows at once.
+	recorded, Leftovers prometheus.Counter
+	// SessionsLost counts the sessions that ended with an error.
+	SessionsLost                  prometheus.Counter
 	publishSeconds, commitSeconds prometheus.Histogram
-	StandbyMatch                  prometheus.Gauge // 1 while synchronous_standby_names matches the relay
-	TablesDeferred                prometheus.Gauge // tables whose deferred events can't be emitted
-	RowsRefused                   prometheus.Gauge // as of the last pass over the leftovers
-	Skipped                       map[skipped.Reason]prometheus.Counter
-	NotSent                       map[NotSent]prometheus.Counter
-	sentAgain                     map[resendReason]prometheus.Counter
-	TablesUnpublished             prometheus.Gauge // those that match OUTBOX_TABLE and aren't in the publication
-	TablesFailing                 prometheus.Gauge // those of several tables that can't be used
-	Stream                        streamMetrics
-	Housekeeping                  housekeepingMetrics
+	// StandbyMatch is 1 while synchronous_standby_names matches the relay.
+	StandbyMatch prometheus.Gauge
+	// TablesDeferred is the number of tables whose deferred events can't be moved to WAL.
+	TablesDeferred prometheus.Gauge
+	// RowsRefused is the number of rows that Postgres refused to mark in the last pass over the leftovers.
+	RowsRefused prometheus.Gauge
+	Skipped     map[skipped.Reason]prometheus.Counter
+	NotSent     map[NotSent]prometheus.Counter
+	sentAgain   map[resendReason]prometheus.Counter
+	// TablesUnpublished is the number of tables that match OUTBOX_TABLE but aren't in the publication.
+	TablesUnpublished prometheus.Gauge
+	// TablesFailing is the number of tables that can't be used, if the relay has several.
+	TablesFailing prometheus.Gauge
+	Stream        streamMetrics
+	Housekeeping  housekeepingMetrics
 }
 
-// NotSent is why a row isn't sent when the relay reads it. If it is pending and due later, the sweep publishes it.
+// NotSent is the reason for skipping a row with OUTBOX_FOLLOW=rows. A later sweep still publishes the row if it is pending and due then.
 type NotSent string
 
-// The values of the label "reason".
+// These are the values of the label "reason" of rows_not_sent_total.
 const (
-	Scheduled  NotSent = "scheduled"  // it isn't due yet
-	Done       NotSent = "done"       // it is published, or its present version was sent already
-	Cancelled  NotSent = "cancelled"  // its status is neither pending nor published
-	Gone       NotSent = "gone"       // it was deleted
-	Reused     NotSent = "reused"     // the stream's duplicate window has its id, so it needs the sweep's
-	Unreadable NotSent = "unreadable" // its table can't be read
+	// Scheduled means that the row isn't due yet.
+	Scheduled NotSent = "scheduled"
+	// Done means that the row is marked as published, or that its current version was already sent.
+	Done NotSent = "done"
+	// Cancelled means that the row's status is neither pending nor published.
+	Cancelled NotSent = "cancelled"
+	// Gone means that the row was deleted.
+	Gone NotSent = "gone"
+	// Reused means that an earlier row had the same id, so JetStream could drop this one as a duplicate. A sweep sends it with
+	// another message id.
+	Reused NotSent = "reused"
+	// Unreadable means that the row's table can't be read at present.
+	Unreadable NotSent = "unreadable"
 )
 
 // resendReason says how a row that is sent again compares with its last message.
@@ -62,20 +83,23 @@ const (
 	changedContent resendReason = "changed"
 )
 
-// streamMetrics count the differences between slot and stream.
+// streamMetrics count the occasions on which the stream didn't have what the relay expected.
 type streamMetrics struct {
-	Resyncs map[window.Reason]prometheus.Counter // for each reason
-	// Messages of other publishers, events whose transactions were lost, and times that the stream had lost
-	// acknowledged messages.
+	// Resyncs counts the interruptions of publishing, by reason.
+	Resyncs map[window.Reason]prometheus.Counter
+	// foreign counts other publishers' messages. Phantoms counts published events whose transactions Postgres has lost.
+	// Forgotten counts the times that the stream had lost acknowledged messages.
 	foreign, Phantoms, Forgotten prometheus.Counter
-	Healed                       prometheus.Counter // times that lost events were published from the table
+	// Healed counts the backfills of events that the slot had missed.
+	Healed prometheus.Counter
 }
 
 // totals count events of all types since the process started. Prometheus counters can't be read back, so
 // Status has its own.
 type totals struct {
 	Published, Bytes, Parked, Recorded atomic.Uint64
-	Backfill, BackfillLeft             atomic.Int64 // rows of the last backfill
+	// Backfill is the number of rows in the last backfill, and BackfillLeft the number still to be published.
+	Backfill, BackfillLeft atomic.Int64
 }
 
 // NewMetrics registers the relay's metrics.
@@ -130,7 +154,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	return m
 }
 
-// newByReason returns a counter for each reason: one that never was counts 0.
+// newByReason creates a counter for each reason, so that all are exported from the start, with the value 0.
 func newByReason[R ~string](registry prometheus.Registerer, reasons []R, name, help string) map[R]prometheus.Counter {
 	vector := prometheus.NewCounterVec(prometheus.CounterOpts{Namespace: Namespace, Name: name, Help: help}, []string{"reason"})
 	registry.MustRegister(vector)
@@ -147,7 +171,7 @@ func (m *Metrics) CountByTable(first event.TableName) {
 	m.first = first
 }
 
-// countersOfTable returns the counters of an event's table; nil: the relay has only one.
+// countersOfTable returns the counters of an event's table, or nil if the relay has only one table.
 func (m *Metrics) countersOfTable(id []byte) *tableCounters {
 	if m.tables == nil {
 		return nil
@@ -169,7 +193,8 @@ func (m *Metrics) CountStored(s window.Stored, source record.Source) {
 	m.Totals.Published.Add(1)
 	m.Totals.Bytes.Add(uint64(size))
 	m.publishSeconds.Observe(s.Answered.Sub(s.Sent).Seconds())
-	if s.Event.Commit.IsZero() { // it did not come out of the slot
+	// An event from the table has no commit time.
+	if s.Event.Commit.IsZero() {
 		return
 	}
 	m.commitSeconds.Observe(s.Answered.Sub(s.Event.Commit).Seconds())
@@ -178,7 +203,8 @@ func (m *Metrics) CountStored(s window.Stored, source record.Source) {
 // Latencies reads the histogram of the times from commit to ack.
 func (m *Metrics) Latencies() *dto.Histogram {
 	var read dto.Metric
-	_ = m.commitSeconds.Write(&read) // it fails only for labels that are not UTF-8
+	// Write fails only for labels that are not UTF-8, and this histogram has none.
+	_ = m.commitSeconds.Write(&read)
 	return read.GetHistogram()
 }
 
@@ -204,8 +230,8 @@ func (m *Metrics) CountRecorded(events int) {
 	m.Totals.Recorded.Add(uint64(events))
 }
 
-// countFromTable counts an event that is in the stream and was published from the table, by why it was. An event
-// of the slot has no source, and isn't counted here.
+// countFromTable counts a stored event under its source: backfill, retry, replay or sweep. An event from the slot has no
+// source, and isn't counted here.
 func (m *Metrics) countFromTable(source record.Source, c *typeCounters) {
 	switch source {
 	case record.Backfill:
@@ -219,7 +245,7 @@ func (m *Metrics) countFromTable(source record.Source, c *typeCounters) {
 	}
 }
 
-// Indicator is 1 for true.
+// Indicator converts a boolean to a gauge's value: 1 or 0.
 func Indicator(holds bool) float64 {
 	if holds {
 		return 1

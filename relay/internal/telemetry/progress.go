@@ -10,13 +10,15 @@ const progressEvery = 5 * time.Second
 
 // Progress follows a long task that somebody may be waiting for: a backfill, or the draining at a stop.
 type Progress struct {
-	Total, Done       int       // of the same unit, usually events or rows
-	Began, lastLogged time.Time // when the task began, and when the log last reported it
-	bar               Bar       // nil: the log reports the progress
+	// Total and Done have the same unit, usually events or rows.
+	Total, Done int
+	// Began is when the task began, and lastLogged when its progress was last logged.
+	Began, lastLogged time.Time
+	// bar is nil if there is no terminal. Progress is then logged.
+	bar Bar
 }
 
-// NewProgress starts to show a task of total parts. bar creates the terminal's progress bar; nil: there is
-// no terminal.
+// NewProgress starts to show a task of total parts. bar creates the progress bar, and is nil if there is no terminal.
 func NewProgress(bar NewBar, title string, total int) *Progress {
 	now := time.Now()
 	p := &Progress{Total: total, Began: now, lastLogged: now}

@@ -17,14 +17,15 @@ type Reporter struct {
 	Metrics *Metrics
 	Board   *problem.Board
 
-	// These throttle log lines about single events that can come in floods. They are no lasting problems.
-	SlotNotices         *repeat.Cause // Postgres sends notices about the slot
-	HousekeepingNotices *repeat.Cause // Postgres sends notices about housekeeping
-	IgnoredInserts      *repeat.Cause // inserted rows are no events
-	Skips               *repeat.Cause // events of a table or partition are skipped
-	Resends             *repeat.Cause // changed rows are published again after a crash
+	// The following fields throttle log lines that can come in floods. Lasting problems go to the Board instead.
+	SlotNotices         *repeat.Cause // for Postgres's notices about the slot
+	HousekeepingNotices *repeat.Cause // for Postgres's notices about housekeeping
+	IgnoredInserts      *repeat.Cause // for inserted rows that are not pending
+	Skips               *repeat.Cause // for skipped events of a table or partition
+	Resends             *repeat.Cause // for changed rows that are published again after a crash
 
-	// An application can make rows pending again on purpose, so a process logs only the first of each kind.
+	// sameRow and changedRow log a row that is sent again only once per process, since an application can set rows back to
+	// pending on purpose.
 	sameRow, changedRow *sync.Once
 }
 
@@ -40,7 +41,7 @@ func (r Reporter) ForeignMessages(n int) {
 	r.Board.Raise(problem.ForeignMessages, "", "messages", n)
 }
 
-// OtherMessages reports messages of other publishers on subjects of their own.
+// OtherMessages reports messages that other clients have published on subjects that the relay doesn't use.
 func (r Reporter) OtherMessages(seen window.Others) {
 	r.Metrics.Stream.foreign.Add(float64(seen.Messages))
 	r.Board.Raise(problem.OtherPublishers, "", "subject", seen.Subject, "messages", seen.Messages)

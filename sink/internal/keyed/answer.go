@@ -10,10 +10,10 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// answerWait is how long a stream may be silent before a copy counts as lost.
+// answerWait is how long the window waits for a stream's answer before it treats the message as lost.
 const answerWait = 5 * time.Second
 
-// Source: nats-server, server/errors.json.
+// These are JetStream's error codes. Source: server/errors.json in nats-server.
 const (
 	codeIDInProcess = 10158
 	codeTTLDisabled = 10166
@@ -26,7 +26,7 @@ var (
 		Remedy: "check that a stream has the subject, and that its servers and any leaf node on the way are running"}
 )
 
-// RefusedError is an answer that neither stores a message nor rules that out.
+// RefusedError is a stream's answer that it hasn't stored a message. Depending on Code, a retry may succeed.
 type RefusedError struct {
 	Stream, Text string
 	Code         int
@@ -39,20 +39,21 @@ func (e *RefusedError) Error() string {
 	return fmt.Sprintf("stream %s refuses the message: %s (JetStream error %d)", e.Stream, e.Text, e.Code)
 }
 
-// Stored is an event that a stream has. The zero value is none.
+// Stored describes an event that a stream has stored. The zero value means that no event was stored.
 type Stored struct {
 	Message  *Message
 	Stream   string
 	Sequence uint64
-	Sent     time.Time // of its latest copy; zero: an earlier session has stored it
+	// Sent is when the event was last sent. It is zero if an earlier session had already stored it.
+	Sent time.Time
 }
 
-// ack is an answer with a sequence.
+// ack is a stream's positive answer, with the sequence at which it stored the message.
 type ack struct {
 	stream      string
 	sequence    uint64
 	isDuplicate bool
-	// isOfLatestCopy says that the latest copy is the one that got the sequence.
+	// isOfLatestCopy is true if the stream stored the most recent transmission, rather than an earlier one.
 	isOfLatestCopy bool
 }
 
@@ -61,11 +62,13 @@ type keyInStream struct {
 	stream string
 }
 
-// progress is the latest ack of a stream: when it came, and when its copy was sent.
+// progress has the times of a stream's latest ack: when it arrived, and when the acknowledged message was sent.
 type progress struct{ at, sentAt time.Time }
 
-// Answer takes a stream's answer to a copy. A good ack counts for any copy with the present id, and other answers only for the latest one.
-// With replicas, nats-server 2.10 answers "duplicate" with sequence 0 for a message that it may never store.
+// Answer handles a stream's answer, and returns the event if it is now stored. A positive ack counts for any transmission with
+// the event's current id. A refusal counts only for the latest transmission.
+//
+// An ack with sequence 0 is a refusal: with replicas, nats-server 2.10 gives that "duplicate" answer for a message that it may never store.
 func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 	switch en := w.find(to.Number); {
 	case en == nil, en.state == refused, en.uncheckedAck != nil, to.Round <= en.renamed, to.Round > en.copies:
@@ -95,14 +98,16 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
 	en.foundNoStream = false
-	w.markStale(en.expected) // the lane's other events would go to the unchecked stream, too
+	// An unexpected stream has answered. Hold similar events until a lookup has read it, since they would go there, too.
+	w.markStale(en.expected)
 	w.becomeWaiting(en).hasNewAck = true
 	w.hasQuestions = true
 	return Stored{}
 }
 
-// accept finishes an acknowledged event, unless it must be stored again with another id. isUnchecked says that nobody has
-// checked the consumers before the stored copy was sent: a stream with interest retention may have dropped it and kept its id.
+// accept finishes an acknowledged event, or sends it again with a new id. That is necessary if it is out of order (see
+// noteSequence), or if a stream with interest retention may have acknowledged it without keeping it. isUnchecked says that the
+// stream's consumers weren't checked before the event was sent.
 func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
 	w.heard[s.Name] = progress{now, en.sentAt}
 	w.noteAck(en, s, now)
@@ -130,17 +135,20 @@ func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
 }
 
-// mayHaveStrayed reports whether a mapping may have led a copy of an earlier session to the stream, before that session knew of it.
-// A mapping with partitions does so with a whole window of events. An id with a suffix is sent only once its stream is known.
+// mayHaveStrayed reports whether an earlier session may have sent the event to s through a subject mapping, without having
+// checked its consumers. A mapping with partitions can do that to many events at once. It can't happen to an id with a suffix,
+// which is sent only to known streams.
 func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }
 
-// noteSequence reports whether the event's message is older than that of its key's previous event. A restarted NATS forgets the
-// ids of consumed messages only, so the aggregate would end as 1 2 3 1.
+// noteSequence remembers the sequence of each aggregate's latest event, and reports whether this event was stored before its
+// predecessor. That can happen when events 1, 2 and 3 are sent again, and a restarted NATS has forgotten only the id of 1.
+// Consumers would get 1 2 3 1, unless 2 and 3 are stored again.
 func (w *Window) noteSequence(en *entry, a ack, stream string) (previous uint64, isBehind bool) {
 	if !w.mayRepeat(en) {
-		if en.number == w.head { // no later event can repeat
+		// All events that an earlier session may have sent are finished, so stop tracking sequences.
+		if en.number == w.head {
 			w.earlier = window.InTransit{}
 			w.sequences = nil
 		}
@@ -162,7 +170,8 @@ func (w *Window) sendWithSuffix(en *entry, suffix uint64) {
 	w.becomeReady(en)
 }
 
-// NoResponders takes the server's notice that nobody has got a copy. The stream may come back with other settings.
+// NoResponders handles the server's notice that nobody received a message. The stream is looked up again before the retry,
+// since it may come back with other settings.
 func (w *Window) NoResponders(to window.Reply, now time.Time) {
 	if en := w.find(to.Number); en != nil && en.state == sent && to.Round == en.copies {
 		w.retryUnanswered(en, errNoResponders, now)
@@ -175,8 +184,9 @@ func (w *Window) retryUnanswered(en *entry, cause error, now time.Time) {
 	w.retryLater(en, cause, now)
 }
 
-// Tick ends the attempts whose answers are overdue. Copies that were sent before arrived have reached the server, or are lost. A copy gets
-// more time while it is on its way, and while its stream still answers earlier ones.
+// Tick schedules a retry for each message whose answer is overdue. All that was sent before the time arrived has reached the
+// server, or is lost. A message gets more time while it is still in transit, or while its stream is still answering earlier
+// ones.
 func (w *Window) Tick(now, arrived time.Time) {
 	for _, en := range w.entries {
 		switch {
@@ -198,7 +208,8 @@ func (w *Window) isStreamBehind(en *entry, now time.Time) bool {
 	})
 }
 
-// Disconnect ends every attempt. All streams need a lookup, since a restart of NATS removes those in memory.
+// Disconnect schedules a retry of all unanswered events. All streams must be looked up again, since a restart of NATS deletes
+// those that are stored in memory.
 func (w *Window) Disconnect(cause error, now time.Time) {
 	w.markStale(w.streams)
 	w.missingSince = time.Time{}

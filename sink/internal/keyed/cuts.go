@@ -1,6 +1,7 @@
 package keyed
 
-// This file finds events that a server answers by closing a connection: see window.Trial.
+// This file finds events that make a server close the connection, as an oversized message can. A suspect event gets a "trial":
+// it is sent alone, and the connection is tested before and after it.
 
 import (
 	"cmp"
@@ -12,7 +13,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// isOnTrial reports whether the previous session has ended with a suspicion of this event.
+// isOnTrial reports whether the previous session suspected this event of making the server close the connection.
 func (w *Window) isOnTrial(en *entry) bool {
 	return w.trial.Event != "" && w.trial.Event == en.message.Event.MessageID()
 }
@@ -25,7 +26,7 @@ func (w *Window) isSuspect(en *entry) bool {
 	return en.hasTurn() && en.copies > 1 && !errors.Is(en.cause, errNoResponders) && !errors.As(en.cause, new(*RefusedError))
 }
 
-// NoteTrial takes the result for a suspect copy. isCut says that a request got through just before it, and none behind it.
+// NoteTrial records the result of sending a suspect event alone. isCut says that the connection worked just before it, and not after it.
 func (w *Window) NoteTrial(to window.Reply, isCut bool) {
 	en := w.find(to.Number)
 	switch {
@@ -51,8 +52,9 @@ func (w *Window) judgeTrial(en *entry) error {
 	return nil
 }
 
-// Trial returns what the next session needs to know. It suspects the unanswered event with the most cuts, or else the largest.
-// isLineTooLong says that the server has closed the connection at a control line, so the longest subject is too long.
+// Trial tells the next session which unanswered event to suspect: the one that has cut the connection most often, or else the
+// largest. If isLineTooLong, the server has complained of a long control line, and the result has the length of the longest
+// subject instead.
 func (w *Window) Trial(isLineTooLong bool) window.Trial {
 	next := window.Trial{LongSubject: w.trial.LongSubject}
 	var suspects []*entry

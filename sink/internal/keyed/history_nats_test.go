@@ -10,7 +10,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// modelStream is a stream of a history. It stays in the list while it is deleted.
+// modelStream is a simulated stream. A deleted one stays in history.streams, with exists set to false.
 type modelStream struct {
 	name        string
 	subject     string
@@ -20,13 +20,15 @@ type modelStream struct {
 	hasConsumer bool
 	isFull      bool
 	last        uint64
-	sequences   map[string]uint64 // by id
-	// lostConsumerAt is when it last lost its consumer, also by being deleted.
+	// sequences maps each stored message id to its sequence, for detecting duplicates.
+	sequences map[string]uint64
+	// lostConsumerAt is when the stream's consumer, or the stream itself, was last deleted.
 	lostConsumerAt time.Time
 	createdAt      time.Time
 }
 
-// eventTypes are the first tokens of the subjects. NATS maps m to P0 or P1, by the aggregate id, and imports r.
+// eventTypes are the first tokens of the subjects. The simulated NATS maps "m" to the stream P0 or P1, depending on the
+// aggregate id. "r" goes to a stream in another account.
 var eventTypes = []string{"a", "b", "m", "r"}
 
 func (h *history) declareStreams() {
@@ -57,7 +59,7 @@ func (s *modelStream) deleteConsumer(now time.Time) {
 	}
 }
 
-// deleteStream excuses the copies that the stream has dropped: it would have taken them along.
+// deleteStream deletes a stream. Events that it had dropped no longer count as lost, since the deletion would have removed them anyway.
 func (h *history) deleteStream(s *modelStream) {
 	s.exists = false
 	s.hasConsumer = false
@@ -80,7 +82,7 @@ func (h *history) streamOf(e *modelEvent) *modelStream {
 	return h.streamNamed(strings.ToUpper(e.kind))
 }
 
-// receive is what a stream does with a copy.
+// receive simulates the arrival of a message at a stream, and returns the stream's answer.
 func (h *history) receive(s *modelStream, e *modelEvent, c sentCopy) window.Ack {
 	answer := window.Ack{Stream: []byte(s.name)}
 	switch {
@@ -92,7 +94,8 @@ func (h *history) receive(s *modelStream, e *modelEvent, c sentCopy) window.Ack 
 	case s.isFull:
 		answer.Code = 10077
 	case h.fails():
-		answer.Duplicate = true // without a sequence, as nats-server 2.10 can answer
+		// Answer "duplicate" without a sequence, as nats-server 2.10 can.
+		answer.Duplicate = true
 	default:
 		s.last++
 		s.sequences[c.id] = s.last
@@ -142,7 +145,7 @@ func (h *history) lookUp(q Question) Result {
 	return result
 }
 
-// changeSomething makes or ends one fault.
+// changeSomething begins or ends one random fault.
 func (h *history) changeSomething() {
 	s := h.streams[h.random.IntN(len(h.streams))]
 	switch h.random.IntN(11) {

@@ -15,10 +15,10 @@ import (
 )
 
 const (
-	// longestTrip bounds each way of a lookup, and the way of a copy.
+	// longestTrip is the longest one-way delay of the simulated network.
 	longestTrip = 300 * time.Millisecond
 	surveyPause = 5 * time.Second
-	// noticeLimit is how long a deleted consumer may go unnoticed: the pause between surveys, and the trips around it.
+	// noticeLimit is how long a deleted consumer may go unnoticed: the pause between two readings of its stream, plus network delays.
 	noticeLimit = surveyPause + 8*longestTrip
 	// progressLimit is how long events may take once the faults have ended.
 	progressLimit = time.Minute
@@ -41,7 +41,7 @@ func TestHistories(t *testing.T) {
 	}
 }
 
-// history plays the owner of a window, the network, and NATS.
+// history is one simulated run. It plays the sender that drives the window, the network, and NATS.
 type history struct {
 	t      *testing.T
 	seed   uint64
@@ -49,23 +49,28 @@ type history struct {
 	seen   map[string]int
 	log    []func() string
 	now    time.Time
-	agenda []appointment // sorted by time
+	// agenda has the scheduled actions, sorted by time.
+	agenda []appointment
 
 	streams         []*modelStream
 	mayOnlyPublish  bool
 	hasSubscriber   bool
 	lacksMetaLeader bool
-	failureOdds     int // one in so many messages fails; 0: none does
+	// One in failureOdds messages fails. If it is 0, none does.
+	failureOdds int
 
-	events   []*modelEvent
-	lastKept map[int]int // the number of each aggregate's newest event that a stream has kept
+	events []*modelEvent
+	// lastKept maps each aggregate to the number of its newest event that a stream has kept.
+	lastKept map[int]int
 	resends  map[string]resendCount
 
 	window     *Window
 	session    int
 	connection int
-	first      int // the number of the session's first event
-	next       int // of the next one to push
+	// first is the number of the session's first event.
+	first int
+	// next is the number of the next event to push into the window.
+	next       int
 	isLooking  bool
 	surveyedAt time.Time
 }
@@ -80,7 +85,8 @@ type modelEvent struct {
 	kind       string
 	aggregate  int
 	isTooLarge bool
-	mustBeKept bool // it is newer than all faults
+	// mustBeKept is true if the event was inserted after all faults had ended.
+	mustBeKept bool
 	pushedAt   time.Time
 	lastID     string
 
@@ -88,8 +94,10 @@ type modelEvent struct {
 	isKept     bool
 	isParked   bool
 	wasDropped bool
-	isExcused  bool // it was dropped just after its consumer was deleted, or by a stream that was deleted later
-	// droppedUncheckedIn is the first session in which a stream has dropped it that was created after the lookup, or 0.
+	// isExcused is true if losing the event is allowed: its consumer had just been deleted, or its stream was deleted later.
+	isExcused bool
+	// droppedUncheckedIn is the first session in which a newly created stream, which no lookup had seen, dropped the event. It
+	// is 0 if none did.
 	droppedUncheckedIn int
 }
 
@@ -99,7 +107,7 @@ type sentCopy struct {
 	expected streamSet
 }
 
-// resendCount counts the repeated copies of a lane, since the last occasion on which its backoff may start again.
+// resendCount is a lane's budget of retries. It is renewed whenever the lane may reset its backoff.
 type resendCount struct {
 	since   time.Time
 	allowed int
@@ -190,7 +198,7 @@ func (h *history) tick() {
 	h.beginLookups()
 }
 
-// work does what the sender's loops do at once.
+// work runs the sender's steps that take no simulated time: parking, pushing, sending, and starting lookups.
 func (h *history) work() {
 	for h.window.IsOldestRefused() {
 		h.park()
@@ -323,7 +331,7 @@ func (h *history) crash() {
 	h.disconnect()
 }
 
-// restartCount allows two copies for each stored event, and the five rounds in which the pause grows to two seconds.
+// restartCount renews a lane's budget of retries: two for each stored event, and five while the backoff grows to two seconds.
 func (h *history) restartCount(kind string, stored int) {
 	h.resends[kind] = resendCount{since: h.now, allowed: 2*stored + 5}
 }
@@ -358,7 +366,8 @@ func (h *history) noteKept(e *modelEvent) {
 	e.isKept = true
 }
 
-// mayBeLost has the two limits: a consumer that was just deleted, and a crash after a new stream has dropped a copy.
+// mayBeLost reports whether one of the two documented cases of loss applies: a consumer was just deleted, or the relay crashed
+// after a new stream had dropped the event.
 func (h *history) mayBeLost(e *modelEvent) bool {
 	return e.isExcused || e.droppedUncheckedIn > 0 && e.droppedUncheckedIn < h.session
 }
@@ -384,7 +393,8 @@ func (h *history) park() {
 	h.note("park %d: %v", e.number, reason)
 	s := h.streamOf(e)
 	if !e.isTooLarge {
-		isHidden := s.isRemote || e.kind == "m" // lost answers look like a missing stream
+		// A lookup can't find a remote or mapped stream, so lost answers make it seem missing.
+		isHidden := s.isRemote || e.kind == "m"
 		h.require(!e.mustBeKept && (isHidden || !s.exists || !s.createdAt.Before(e.pushedAt)), "event %d has a stream, and is parked", e.number)
 		h.seen["parked without a stream"]++
 	}

@@ -33,10 +33,15 @@ func (id ID) Append(dst []byte, suffix uint64) []byte {
 
 // IDMaker makes the ids of one outbox. Not safe for concurrent use.
 type IDMaker struct {
-	Origin      string    // names the outbox, and is the same after a failover
-	Backfill    time.Time // when the present backfill began; it takes the place of the commit LSN that its rows lack
-	FollowsRows bool      // otherwise only some events have a RowVersion, and not the same ones after a crash
-	// HeaderConstants count like columns. Those of the payload are in the event.
+	// Origin identifies the outbox, and stays the same after a failover.
+	Origin string
+	// Backfill is when the current backfill began. It replaces the commit LSN, which backfilled rows don't have.
+	Backfill time.Time
+	// FollowsRows adds the row's version to the id. With OUTBOX_FOLLOW=inserts, only some events have a version, so ids would
+	// change after a crash.
+	FollowsRows bool
+	// HeaderConstants are the configured constant headers, which are hashed like columns. Constants in the payload are already
+	// part of the event.
 	HeaderConstants []event.Constant
 
 	hasher rowversion.Hasher
@@ -63,7 +68,8 @@ func (m *IDMaker) MakeID(e *event.Event) ID {
 	for _, constant := range m.HeaderConstants {
 		m.hasher.Add(constant.Value)
 	}
-	m.hasher.Add(e.Payload) // last, since only a payload can contain the byte that ends a value
+	// The payload must come last, since it is the only value that can contain the hasher's separator.
+	m.hasher.Add(e.Payload)
 	id := ID(m.hasher.Sum())
 	// Consumers may parse the id as a UUID, so it gets the version (8) and the variant of RFC 9562.
 	id[6] = id[6]&0x0f | 0x80

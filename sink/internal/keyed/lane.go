@@ -11,44 +11,48 @@ import (
 )
 
 const (
-	// RetryPause is the first pause between the rounds of a lane. It doubles up to maxRetryPause.
+	// RetryPause is a lane's first pause between two retries. It doubles up to maxRetryPause.
 	RetryPause    = 100 * time.Millisecond
 	maxRetryPause = 2 * time.Second
-	// followers is how many waiting events go for each that is stored after a failure. If all went at once, a full stream
-	// would refuse them all for each one that it takes, and plain subscribers would get every copy.
+	// followers is how many waiting events are released each time a failed event is stored. If all were released, a nearly full
+	// stream would refuse most of them again and again, and core NATS subscribers would get every attempt.
 	followers = 2
-	// mappingLifetime is how long a stream stays in a lane while only others acknowledge its events.
+	// mappingLifetime is how long a lane remembers a mapped stream after that stream's last ack, while other streams
+	// acknowledge its events.
 	mappingLifetime = time.Minute
-	// maxIdleLanes bounds the lanes without events, since a subject can contain other ids than the aggregate's.
+	// maxIdleLanes limits the lanes that are kept without events. If subjects contain other ids than the aggregate's, each
+	// event can create a lane.
 	maxIdleLanes = 8192
 )
 
-// lane has the events whose subjects differ only in the aggregate id. While they wait, it works in rounds: one lookup for
-// all, and then a turn for one of those that have failed or have no known stream.
+// lane groups the events whose subjects differ only in the aggregate id, since they usually share a stream and its failures. A
+// lane retries in rounds. Each round has one stream lookup, and then sends one waiting event as a probe. That event is said to
+// have the "turn".
 type lane struct {
 	// members counts the entries that point to the lane.
 	members int
 	// waiting has the members in the state waiting, oldest first.
 	waiting []*entry
-	// mapped has the streams that have acknowledged the lane's events without having their subjects.
+	// mapped has the streams that acknowledged the lane's events although their subjects don't match, as after a subject mapping in NATS.
 	mapped []mappedStream
 
 	// due is when the next round may begin, or zero for at once.
 	due time.Time
 	// rounds counts the rounds since the lane last made progress.
 	rounds int
-	// hasNewAck says that an unchecked ack needs a lookup, whether or not a round is due.
+	// hasNewAck is true if an unexpected stream has acknowledged an event. It must be looked up now, even if no round is due.
 	hasNewAck bool
-	// turn is the event that was chosen in a round, until its copy is answered or has failed.
+	// turn is the event that the current round sends as a probe. It is nil once that is answered or has failed.
 	turn *entry
-	// oldestHadTurn says that the next turn goes to the event that was tried longest ago.
+	// oldestHadTurn is true if the last probe was the oldest event. The next one is then the event that was tried longest ago.
 	oldestHadTurn bool
 
-	// pushedAtTurn is how many events the window had got when the latest turn began.
+	// pushedAtTurn is how many events had been pushed into the window when the latest probe was chosen.
 	pushedAtTurn uint64
-	// unansweredBelow is pushedAtTurn of a copy that had no known stream and got no answer. It is 0 once a stream answers.
+	// unansweredBelow is set to pushedAtTurn when a probe without a known stream gets no answer. Only events with lower numbers
+	// can be parked for lacking a stream. It is reset to 0 when a stream answers.
 	unansweredBelow uint64
-	// isGivenUp says that events without a stream no longer wait for streamWait.
+	// isGivenUp is true once the lane has lacked a stream for streamWait. Its later events are parked without that wait.
 	isGivenUp bool
 }
 
@@ -74,7 +78,8 @@ func (w *Window) joinLane(en *entry) *lane {
 	return l
 }
 
-// leaveLane removes the lane with its last member, unless later events need what it knows.
+// leaveLane removes an event from its lane. An empty lane is deleted, unless it has mapped streams or isGivenUp, which later
+// events need to know.
 func (w *Window) leaveLane(en *entry) {
 	l := en.lane
 	if l == nil {
@@ -86,7 +91,7 @@ func (w *Window) leaveLane(en *entry) {
 	}
 }
 
-// search returns the event's place in waiting, or the place that it would have.
+// search returns the event's index in l.waiting, or the index at which to insert it.
 func (l *lane) search(en *entry) int {
 	i, _ := slices.BinarySearchFunc(l.waiting, en, func(a, b *entry) int { return cmp.Compare(a.number, b.number) })
 	return i
@@ -116,14 +121,15 @@ func (w *Window) becomeWaiting(en *entry) *lane {
 	return l
 }
 
-// awaitLookup sets aside an event that hasn't just failed. Its lookup begins at once, unless the lane pauses.
+// awaitLookup holds an event until its stream has been looked up. The lookup begins at once, unless the lane is backing off.
 func (w *Window) awaitLookup(en *entry) {
 	if l := w.becomeWaiting(en); l.due.IsZero() {
 		w.hasQuestions = true
 	}
 }
 
-// retryLater ends an attempt. The next one needs a turn, or another event that is stored.
+// retryLater puts a failed event back into its lane. It is sent again as the lane's probe, or after another failed event of the
+// lane is stored.
 func (w *Window) retryLater(en *entry, cause error, now time.Time) {
 	hadTurn := en.hasTurn()
 	l := w.becomeWaiting(en)
@@ -143,8 +149,8 @@ func (l *lane) pause(now time.Time) {
 	l.due = now.Add(min(RetryPause<<min(l.rounds, 8), maxRetryPause))
 }
 
-// giveTurn sends one of the candidates, which are sorted by age. Turns alternate between the oldest, which holds the slot, and
-// the one tried longest ago, since the oldest may fail for a reason of its own.
+// giveTurn chooses the lane's next probe among the candidates, which are sorted oldest first. It alternates between the oldest
+// event, which keeps the slot from advancing, and the one tried longest ago, since the oldest may fail for a reason of its own.
 func (w *Window) giveTurn(l *lane, candidates []*entry) {
 	en := candidates[0]
 	if l.oldestHadTurn {
@@ -156,7 +162,7 @@ func (w *Window) giveTurn(l *lane, candidates []*entry) {
 	l.pushedAtTurn = w.head + uint64(len(w.entries))
 }
 
-// releaseFollowers lets the next events of the lane go, after one that had failed is stored.
+// releaseFollowers releases the lane's next few waiting events, after a retry has succeeded.
 func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	l := stored.lane
 	l.rounds = 0
@@ -191,15 +197,15 @@ func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) {
 	l.mapped = slices.DeleteFunc(l.mapped, func(m mappedStream) bool { return now.Sub(m.acknowledgedAt) > mappingLifetime })
 }
 
-// TakeNewMappings returns the mappings that answers have shown since the last call, whether or not their events were stored.
-// One can come again.
+// TakeNewMappings returns the subject mappings that streams' answers have revealed since the last call. A mapping can be
+// returned more than once.
 func (w *Window) TakeNewMappings() []route.Mapping {
 	mappings := w.newMappings
 	w.newMappings = nil
 	return mappings
 }
 
-// ListMappings returns the mappings by which events of this pattern have reached streams.
+// ListMappings returns the known subject mappings for the lane with this pattern.
 func (w *Window) ListMappings(pattern string) (mappings []route.Mapping) {
 	if l := w.lanes[pattern]; l != nil {
 		for _, m := range l.mapped {

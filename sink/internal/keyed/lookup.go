@@ -10,7 +10,8 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// Question asks the owner to read the streams that overlap a lane's pattern, and those with these names.
+// Question is a stream lookup that the window asks its caller to make: read the streams whose subjects overlap Pattern, and
+// those named in Streams.
 type Question struct {
 	Pattern string
 	Streams []string
@@ -23,8 +24,8 @@ type Result struct {
 	Err error
 }
 
-// ListQuestions returns the lookups that are due, for the oldest event first. The owner must read the streams after this
-// call, so that no answer is older than its events.
+// ListQuestions returns the lookups that are due, starting with the oldest event's. The caller must not answer them from a
+// cache: each result must be newer than the waiting events.
 func (w *Window) ListQuestions(now time.Time) (due []Question) {
 	w.hasQuestions = false
 	for _, en := range w.entries {
@@ -59,7 +60,8 @@ func (w *Window) ask(l *lane, pattern string) Question {
 	return Question{Pattern: pattern, Streams: slices.Compact(names)}
 }
 
-// Resolve takes the result of a lookup, and returns the events whose acks count now.
+// Resolve applies the result of a lookup. It returns the events that now count as stored, because the unexpected stream that
+// acknowledged them has been checked.
 func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Stored) {
 	for _, r := range result.Readings {
 		w.UpdateStream(r)
@@ -94,7 +96,7 @@ func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Sto
 	return stored
 }
 
-// findFailure returns why the lookup may have missed a stream, or nil. A transient failure comes first.
+// findFailure returns an error that may have hidden a stream from the lookup, or nil. It prefers a transient error.
 func (r Result) findFailure() error {
 	failure := r.Err
 	for _, reading := range r.Readings {
@@ -105,7 +107,9 @@ func (r Result) findFailure() error {
 	return failure
 }
 
-// routeWaiting sends or holds an event after a lookup, or else reports that it needs a turn.
+// routeWaiting decides about a waiting event after a lookup. It releases the event if a stream is ready for it, and holds it if
+// sending could lose it. It returns true if the event may be sent only as the lane's probe, because it has failed or has no
+// known stream.
 func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	streams := w.findStreams(en)
 	obstacle := streams.check(en.message.Subject)
@@ -120,7 +124,8 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	switch {
 	case obstacle != nil:
 		en.cause = obstacle
-		if errors.Is(obstacle, route.ErrNoConsumer) && w.mayRepeat(en) { // an earlier session may have sent it unchecked
+		// An earlier session may have sent the event without noticing that the stream has no consumer for it.
+		if errors.Is(obstacle, route.ErrNoConsumer) && w.mayRepeat(en) {
 			en.mayBeDropped = true
 		}
 		return false
@@ -131,7 +136,7 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	return true
 }
 
-// checkAck judges an ack from an unexpected stream, once the lookup has read that stream or shown that it can't.
+// checkAck decides whether an ack from an unexpected stream counts. It runs after a lookup has tried to read that stream.
 func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 	a := *en.uncheckedAck
 	s := w.streams.named(a.stream)
@@ -145,7 +150,7 @@ func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 		w.streams = w.streams.with(s)
 	}
 	en.uncheckedAck = nil
-	// A consumer that exists now may be newer than the copy. So it counts only if it was known before, too.
+	// A consumer may have been created after the message was dropped. So it counts only if it was already known when the message was sent.
 	before := en.known.named(s.Name)
 	wasWanted := a.isOfLatestCopy && before != nil && before.NeedsInterest && before.Keeps(en.message.Subject)
 	return w.accept(en, a, s, !wasWanted || !s.Keeps(en.message.Subject), now)

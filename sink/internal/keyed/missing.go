@@ -9,14 +9,16 @@ import (
 )
 
 const (
-	// streamWait is how long subjects may lack a stream, while another one has one, before their events are parked.
+	// streamWait is how long events wait for a missing stream before they are parked. It applies only while another subject of
+	// the outbox has a stream.
 	streamWait = time.Minute
-	// parkingRounds is how many rounds a lane that is given up leaves its owner for parking the next event.
+	// parkingRounds is for how many rounds a lane without a stream sends no probe, to give the sender time to park its next event.
 	parkingRounds = 4
 )
 
-// lacksStream reports whether a lookup has found no stream for the event, and a copy of its lane got no answer. Both are
-// newer than the event. No lookup would find a remote stream, so an outage of one doesn't count.
+// lacksStream reports whether the event has no stream: since it was pushed, a lookup has found none, and a probe of its lane
+// got no answer. It is false if the lane has reached a stream in another account or domain before, since lookups can't find
+// those.
 func (en *entry) lacksStream() bool {
 	return en.foundNoStream && en.state != refused && en.number < en.lane.unansweredBelow && !en.lane.hasRemoteStream()
 }
@@ -25,8 +27,8 @@ func (l *lane) hasRemoteStream() bool {
 	return slices.ContainsFunc(l.mapped, func(m mappedStream) bool { return m.IsRemote })
 }
 
-// isRemoteStreamFailing reports whether an event for a remote stream has failed, and isn't stored yet. That stream may also
-// have subjects which have not reached it so far.
+// isRemoteStreamFailing reports whether events are waiting for a stream in another account or domain. During such an outage,
+// other unanswered subjects may belong to that stream, too.
 func (w *Window) isRemoteStreamFailing() bool {
 	for _, l := range w.lanes {
 		if l.hasRemoteStream() && (l.turn != nil || len(l.waiting) > 0) {
@@ -36,19 +38,21 @@ func (w *Window) isRemoteStreamFailing() bool {
 	return false
 }
 
-// isAboutToBeParked reports whether another copy would only delay the parking, by answerWait if there is a plain subscriber.
+// isAboutToBeParked reports whether the event will be parked for lacking a stream, and so should not be sent again. With a core
+// NATS subscriber on the subject, each attempt would take the whole answerWait.
 func (en *entry) isAboutToBeParked() bool {
 	return en.lane.isGivenUp && en.lane.rounds < parkingRounds && en.lacksStream()
 }
 
-// noteUnanswered is called before retryLater, if no stream has answered a copy.
+// noteUnanswered records that the lane's probe had no known stream and got no answer. Call it before retryLater, which ends the
+// event's turn.
 func (en *entry) noteUnanswered() {
 	if en.hasTurn() && len(en.expected) == 0 {
 		en.lane.unansweredBelow = en.lane.pushedAtTurn
 	}
 }
 
-// noteAnswered is called if a stream has stored or refused a copy. If none was known, the lane's other events may reach it, too.
+// noteAnswered records that a stream has stored or refused the event. If no stream was known, the lane no longer counts as lacking one.
 func (en *entry) noteAnswered() {
 	if len(en.expected) == 0 {
 		en.lane.unansweredBelow = 0
@@ -59,11 +63,11 @@ func (en *entry) noteAnswered() {
 // HasAcknowledged reports whether the stream has acknowledged an event of this window.
 func (w *Window) HasAcknowledged(stream string) bool { return !w.heard[stream].at.IsZero() }
 
-// HasMappedStream reports whether some subject has a stream that no lookup by subject would show.
+// HasMappedStream reports whether some events reach a stream through a subject mapping, which a lookup by subject doesn't show.
 func (w *Window) HasMappedStream() bool {
 	for _, l := range w.lanes {
 		for _, m := range l.mapped {
-			// An unreadable stream may be out of reach by now, unless events have been stored since the oldest one waits.
+			// An unreadable stream may no longer exist. Count it only if later events have been stored while the oldest one waits.
 			if s := w.streams.named(m.Stream); s != nil && (s.Unreadable == nil || w.CountOvertakers() > 0) {
 				return true
 			}
@@ -72,8 +76,9 @@ func (w *Window) HasMappedStream() bool {
 	return false
 }
 
-// JudgeMissingStream refuses the oldest event if its subject has lacked a stream for long enough. othersHaveStream says that another subject
-// of the outbox has one. Without that, nothing is parked: a deploy can come before its streams.
+// JudgeMissingStream marks the oldest event for parking if its subject has lacked a stream for streamWait. othersHaveStream
+// says that another subject of the outbox has one. If none has, nothing is parked: the application may have been deployed
+// before its streams.
 func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 	switch en := w.find(w.head); {
 	case en == nil, !en.lacksStream():
@@ -81,7 +86,8 @@ func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 		w.missingSince = time.Time{}
 	case w.missingSince.IsZero() && !en.lane.isGivenUp:
 		w.missingSince = now
-	case en.state != waiting: // its own copy may still be answered
+	case en.state != waiting:
+		// The event is being sent, and may still get an answer.
 	case en.lane.isGivenUp:
 		en.refuseWithoutStream()
 	case now.Sub(w.missingSince) >= streamWait:
@@ -96,7 +102,8 @@ func (en *entry) refuseWithoutStream() {
 	en.lane.resetBackoff()
 }
 
-// endStreamWait lets the next subject without a stream have a streamWait of its own, once the present ones are settled.
+// endStreamWait resets the timer for missing streams once no event is waiting for it. The next subject without a stream then
+// gets a full streamWait.
 func (w *Window) endStreamWait(now time.Time) {
 	isAwaited := func(en *entry) bool { return en != nil && en.lacksStream() && !en.lane.isGivenUp }
 	if now.Sub(w.lastGivenUp) > streamWait && !slices.ContainsFunc(w.entries, isAwaited) {

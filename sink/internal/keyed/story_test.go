@@ -43,11 +43,14 @@ type story struct {
 	window  *Window
 	now     time.Time
 	streams map[string]*route.Stream
-	replies map[string]window.Reply // of each event's latest copy
+	// replies has the reply address of each event's latest transmission.
+	replies map[string]window.Reply
 	pushed  uint64
-	failure error // of every lookup
+	// failure is the error that every lookup returns, or nil.
+	failure error
 	vacant  []string
-	waiting string // the last report of the oldest event
+	// waiting is the last printed reason why the oldest event waits.
+	waiting string
 	output  []string
 }
 

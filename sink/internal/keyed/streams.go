@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/base/route"
 )
 
-// streamSet is never changed in place, so an entry can keep the set by which its copy was sent.
+// streamSet is an immutable list of streams. So an entry can cheaply remember the streams as they were when it was sent.
 type streamSet []*route.Stream
 
 func (set streamSet) named(name string) *route.Stream {
@@ -20,7 +20,7 @@ func (set streamSet) named(name string) *route.Stream {
 	return nil
 }
 
-// with puts the stream first, since a subject can have moved there from another one.
+// with returns the set with s added or replaced. s comes first, so that it wins if a subject has moved to it from another stream.
 func (set streamSet) with(s *route.Stream) streamSet {
 	return append(streamSet{s}, set.without(s.Name)...)
 }
@@ -29,7 +29,7 @@ func (set streamSet) without(name string) streamSet {
 	return slices.DeleteFunc(slices.Clone(set), func(s *route.Stream) bool { return s.Name == name })
 }
 
-// covers reports whether a message that was checked against this set was also checked against the interest of the others.
+// covers reports whether each stream in others that has interest retention is also in this set, with that retention.
 func (set streamSet) covers(others streamSet) bool {
 	return !slices.ContainsFunc(others, func(other *route.Stream) bool {
 		own := set.named(other.Name)
@@ -37,7 +37,7 @@ func (set streamSet) covers(others streamSet) bool {
 	})
 }
 
-// check returns why a message must not be sent while it can reach any of the streams, or nil.
+// check returns an error if any of the streams could drop a message on the subject, or would not acknowledge it.
 func (set streamSet) check(subject string) error {
 	for _, s := range set {
 		if err := s.Check(subject); err != nil {
@@ -47,8 +47,8 @@ func (set streamSet) check(subject string) error {
 	return nil
 }
 
-// findStreams returns the streams that the event can reach, or nil if it needs a lookup. There are several if a mapping spreads
-// its lane over them.
+// findStreams returns the streams that the event can reach, or nil if it needs a lookup. A subject mapping with partitions can
+// lead to several.
 func (w *Window) findStreams(en *entry) (found streamSet) {
 	if i := slices.IndexFunc(w.streams, func(s *route.Stream) bool { return s.Has(en.message.Subject) }); i >= 0 {
 		found = slices.Clip(w.streams[i : i+1])
@@ -66,7 +66,7 @@ func (w *Window) findStreams(en *entry) (found streamSet) {
 	return found
 }
 
-// Streams returns the streams whose settings are known. The owner reads them again now and then.
+// Streams returns the streams whose settings are known. The caller reads them again periodically, and passes the results to UpdateStream.
 func (w *Window) Streams() []*route.Stream { return slices.Clone(w.streams) }
 
 // FindLimits returns the limits that a stream had when it was last read. They are zero if it never was.
@@ -76,12 +76,14 @@ func (w *Window) FindLimits(stream string) route.Limits {
 
 // Reading is the result of an attempt to read a stream.
 type Reading struct {
-	Name   string
-	Stream *route.Stream // nil if Err is set
+	Name string
+	// Stream is nil if Err is set.
+	Stream *route.Stream
 	Err    error
 }
 
-// UpdateStream takes a reading. A stream that can't be read keeps its retention, but its consumers no longer count.
+// UpdateStream updates the known settings of a stream. If reading it failed, its last known retention is kept, but its
+// consumers count as unknown.
 func (w *Window) UpdateStream(r Reading) {
 	earlier := w.streams.named(r.Name)
 	if stale := w.stale.named(r.Name); stale != nil && stale.Unreadable == nil {
@@ -91,7 +93,8 @@ func (w *Window) UpdateStream(r Reading) {
 	switch {
 	case r.Err == nil:
 		w.streams = w.streams.with(r.Stream)
-	case earlier == nil, earlier.Unreadable != nil: // only an ack shows that such a stream exists
+	case earlier == nil, earlier.Unreadable != nil:
+		// A stream that was never readable is known only from its acks, so a failed read changes nothing.
 	case errors.Is(r.Err, route.ErrNotInAccount):
 		w.streams = w.streams.without(r.Name)
 	default:

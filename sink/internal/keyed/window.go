@@ -20,16 +20,18 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Message is an event, with the parts of its message that are the same in each copy. Nobody changes it after Push.
+// Message is an event, with those parts of its NATS message that are the same in every transmission. It must not be changed after Push.
 type Message struct {
-	Index   uint64 // by which the owner knows the event
+	// Index identifies the event to the caller.
+	Index   uint64
 	Event   event.Event
 	ID      ID
 	Subject string
 	// Pattern is the subject with wildcards in place of the aggregate id. It names the event's lane.
 	Pattern string
 	Headers []byte
-	Size    int // of the whole message, in bytes
+	// Size is the size of headers and payload, in bytes.
+	Size int
 }
 
 // CountBytes returns how much memory the message holds.
@@ -38,86 +40,106 @@ func (m *Message) CountBytes() int { return m.Event.Size() + len(m.Subject) + le
 type state uint8
 
 const (
-	queued  state = iota // an earlier event of its key has no outcome
-	waiting              // it waits in its lane, for a lookup or for its turn
-	ready                // it is sent next
-	sent                 // it waits for the answer to its latest copy
-	refused              // it is parked once all earlier events have their outcomes
+	// queued means that an earlier event of the same aggregate is unfinished.
+	queued state = iota
+	// waiting means that the event waits in its lane, for a stream lookup or a retry.
+	waiting
+	// ready means that NextCopy will send the event.
+	ready
+	// sent means that the event waits for a stream's answer.
+	sent
+	// refused means that the event will be parked once all earlier events are finished.
+	refused
 	finished
 )
 
-// entry is an event without an outcome.
+// entry is the state of an event that is neither stored nor parked yet.
 type entry struct {
 	message Message
-	number  uint64 // events are numbered from 0
-	key     uint64
-	next    *entry // of the same key; nil: this is the last one
-	state   state
+	// number is the event's place in the order of Push calls, from 0.
+	number uint64
+	key    uint64
+	// next is the following event with the same key, or nil.
+	next  *entry
+	state state
 
 	// lane is nil until the event needs one.
 	lane *lane
 
-	copies  uint64 // that were sent
-	suffix  uint64 // of its id; 0: it has none
-	renamed uint64 // how many copies had an earlier id
+	// copies counts how often the event has been sent.
+	copies uint64
+	// suffix is appended to the message id, unless it is 0. A new suffix makes the stream store the event again.
+	suffix uint64
+	// renamed is the value of copies when the suffix last changed. Answers to transmissions up to there are ignored.
+	renamed uint64
 	sentAt  time.Time
-	// answerDue is when the latest copy counts as lost.
+	// answerDue is when the latest transmission times out.
 	answerDue time.Time
-	// known has all streams as they were known when the latest copy was sent.
+	// known is the set of all known streams at the time of the latest transmission.
 	known streamSet
-	// expected has those that the copy was meant for. It is empty if no stream was known for the subject.
+	// expected has the streams that the latest transmission was expected to reach. It is empty if no stream was known for the subject.
 	expected streamSet
-	// mayBeDropped says that a stream may have dropped an earlier copy and kept its id, so that "duplicate" proves nothing.
+	// mayBeDropped is true if a stream without a consumer may have discarded an earlier transmission and remembered its id. A
+	// "duplicate" ack then doesn't prove that the event was kept.
 	mayBeDropped bool
 	// uncheckedAck came from a stream that wasn't expected. It is judged after an attempt to read that stream.
 	uncheckedAck *ack
 
 	// cause is why the event is held, or why its latest copy has failed. It is nil if neither has happened.
 	cause error
-	// hasFailed says that a copy has failed, so the next one needs a turn.
+	// hasFailed is true once a transmission has failed. The lane then paces the retries.
 	hasFailed bool
-	// isAsked says that a lookup has begun since the event waits.
+	// isAsked is true if a stream lookup has begun since the event began to wait.
 	isAsked bool
-	// foundNoStream says that the latest such lookup has worked, and found no stream.
+	// foundNoStream is true if the latest lookup for this event succeeded and found no stream.
 	foundNoStream bool
-	// cuts counts the copies in a row that were sent alone and have cut the connection.
+	// cuts counts how many times in a row the server closed the connection when this event was sent alone.
 	cuts int
 }
 
-// Window holds the events that have no outcome. Use New.
+// Window holds the events that are neither stored nor parked yet. Create it with New.
 type Window struct {
-	limits  window.Limits
-	earlier window.InTransit // the events that earlier sessions may have sent
+	limits window.Limits
+	// earlier bounds the events that earlier sessions may have sent.
+	earlier window.InTransit
 
-	entries []*entry // from the oldest event without an outcome on; nil for a later one that has its outcome
-	head    uint64   // the number of entries[0]
-	open    int      // entries that aren't nil
-	bytes   int      // of their messages
-	isFull  bool     // a quarter must become free before the window admits more, so that messages are written together
+	// entries has the events in order, starting with the oldest unfinished one. Finished events are nil.
+	entries []*entry
+	// head is the number of entries[0].
+	head uint64
+	// open counts the entries that aren't nil.
+	open int
+	// bytes is the memory that the unfinished events hold.
+	bytes int
+	// isFull stays true until a quarter of the window is free again, so that new messages are written in batches.
+	isFull bool
 
 	lastOfKey map[uint64]*entry
 	ready     []*entry
-	sequences map[keyInStream]uint64 // of each key's latest event, among those that earlier sessions may have sent
-	heard     map[string]progress    // by stream
+	// sequences has the stream sequence of each aggregate's latest event. It is kept only while events may repeat: see noteSequence.
+	sequences map[keyInStream]uint64
+	// heard has the times of each stream's latest ack, by stream name.
+	heard map[string]progress
 
-	// streams are the streams whose settings hold, as far as is known.
+	// streams has the streams whose settings are believed to be current.
 	streams streamSet
 	// stale streams may have been replaced. They get no events until a lookup has tried to read them.
 	stale streamSet
 
-	lanes map[string]*lane // by pattern
-	// hasMappings says that some lane has had a mapped stream. Until then, an event that nothing delays needs no lane.
+	// lanes has the lanes by subject pattern.
+	lanes map[string]*lane
+	// hasMappings is true once any event has reached a stream through a subject mapping. Until then, only delayed events need a lane.
 	hasMappings bool
-	// newMappings wait for TakeNewMappings.
+	// newMappings has the subject mappings that TakeNewMappings hasn't returned yet.
 	newMappings []route.Mapping
 	// hasQuestions says that a lookup is due before the next tick.
 	hasQuestions bool
 
-	// missingSince is when streamWait began, for all subjects without a stream. It is zero if none is waited for.
+	// missingSince is when the wait for missing streams (streamWait) began, or zero. All subjects share this timer.
 	missingSince time.Time
-	// lastGivenUp is when streamWait last ended for a lane.
+	// lastGivenUp is when a lane last reached the end of streamWait and began to park its events.
 	lastGivenUp time.Time
-	// trial is that of the previous session.
+	// trial names the event that the previous session suspected of making the server close the connection.
 	trial window.Trial
 }
 
@@ -134,8 +156,8 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 	}
 }
 
-// Admit reports whether a message of so many bytes may be pushed. Events that have overtaken the oldest one still count as messages, since
-// they can't be recorded before it.
+// Admit reports whether there is room for a message of size bytes. Finished events after the oldest unfinished one still count
+// toward the limit of messages, since the checkpoint can't pass them yet.
 func (w *Window) Admit(size int) bool {
 	limit := w.limits
 	if w.isFull {
@@ -175,7 +197,7 @@ func keyOf(e *event.Event) uint64 {
 	return hash.Sum64()
 }
 
-// become changes the event's state, and keeps its lane's list and turn in step.
+// become changes the event's state, and updates its lane's fields waiting and turn to match.
 func (en *entry) become(next state) {
 	if l := en.lane; l != nil {
 		if en.state == waiting {
@@ -201,7 +223,7 @@ func (en *entry) becomeRefused(reason error) {
 	en.cause = reason
 }
 
-// finish removes an event that has its outcome, and lets the next one of its key go.
+// finish removes a stored or parked event, and releases the next event with the same key.
 func (w *Window) finish(en *entry) {
 	en.become(finished)
 	w.leaveLane(en)
@@ -220,7 +242,7 @@ func (w *Window) finish(en *entry) {
 	}
 }
 
-// find returns the event with this number; nil: it has its outcome.
+// find returns the event with this number, or nil if it is finished.
 func (w *Window) find(number uint64) *entry {
 	if i := number - w.head; i < uint64(len(w.entries)) {
 		return w.entries[i]
@@ -231,19 +253,22 @@ func (w *Window) find(number uint64) *entry {
 // Copy is one transmission of a message.
 type Copy struct {
 	Message *Message
-	Suffix  uint64 // see ID.Append
-	Reply   window.Reply
-	// IsSuspect asks the owner to send the copy alone, and to call NoteTrial.
+	// Suffix is appended to the message id, unless it is 0.
+	Suffix uint64
+	Reply  window.Reply
+	// IsSuspect is true if the message may make the server close the connection. The caller then sends it alone, and calls NoteTrial.
 	IsSuspect bool
 }
 
-// NextCopy returns the next copy to send, which counts as sent. On the way, it sets aside the events that need a lookup.
+// NextCopy returns the next message to transmit, and marks it as sent. It moves ready events that first need a stream lookup to
+// their lanes.
 func (w *Window) NextCopy(now time.Time) (c Copy, found bool) {
 	for len(w.ready) > 0 {
 		en := w.ready[0]
 		w.ready[0] = nil
 		w.ready = w.ready[1:]
-		if en.state != ready { // an earlier copy was answered meanwhile, or the connection was lost
+		// Since the event became ready, an earlier transmission was acknowledged or the connection was lost.
+		if en.state != ready {
 			continue
 		}
 		if reason := w.judgeTrial(en); reason != nil {
@@ -287,10 +312,10 @@ func (w *Window) Len() (events, bytes int) { return w.open, w.bytes }
 // Done returns how many events have their outcome.
 func (w *Window) Done() uint64 { return w.head + uint64(len(w.entries)-w.open) }
 
-// CountOvertakers returns how many events are stored, and can't be recorded before the oldest one.
+// CountOvertakers returns how many later events have been stored while the oldest one is unfinished.
 func (w *Window) CountOvertakers() int { return len(w.entries) - w.open }
 
-// Oldest returns the oldest event without an outcome, or nil. cause is why its latest attempt has failed; nil: none has.
+// Oldest returns the oldest unfinished event, or nil. cause is why that event is held or has failed, or nil.
 func (w *Window) Oldest() (m *Message, cause error) {
 	if w.open == 0 {
 		return nil, nil
@@ -302,7 +327,7 @@ func (w *Window) Oldest() (m *Message, cause error) {
 	return &en.message, en.cause
 }
 
-// Refuse says that an event is to be parked, unless it has its outcome by now.
+// Refuse marks an event for parking, unless it has finished in the meantime.
 func (w *Window) Refuse(m *Message, reason error) {
 	for _, en := range w.entries {
 		if en != nil && &en.message == m {
@@ -312,8 +337,9 @@ func (w *Window) Refuse(m *Message, reason error) {
 	}
 }
 
-// IsOldestRefused reports whether the oldest event is to be parked. Its key waits until the owner has recorded that, and calls DropOldest.
+// IsOldestRefused reports whether the oldest event must be parked. Later events with its key wait until the caller has parked
+// it and calls DropOldest.
 func (w *Window) IsOldestRefused() bool { return w.open > 0 && w.entries[0].state == refused }
 
-// DropOldest removes the event that the owner has parked.
+// DropOldest removes the oldest event, after the caller has parked it.
 func (w *Window) DropOldest() { w.finish(w.entries[0]) }
