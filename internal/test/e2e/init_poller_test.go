@@ -37,7 +37,7 @@ func (b *bundle) publishAsPoller(query string) {
 }
 
 // pollerCase is what a poller has left in polledTable and in NATS, and what init says of it.
-// These cases check the command's output and its own checks. A case for a guess or a comparison belongs in internal/cli/detect.
+// These cases run the binary. A case for a guess or a comparison belongs in internal/cli, where it is much quicker.
 type pollerCase struct {
 	sql, sent, filter string
 	streams           []jetstream.StreamConfig // nil: SHOP with shop.>

@@ -1,4 +1,4 @@
-package detect
+package cli
 
 import (
 	"testing"
@@ -28,7 +28,7 @@ func selectEnvelopes(members, headers string) string {
 // sentPlain selects a message for each row, with the payload as its body and no headers.
 const sentPlain = `select 'shop.' || event_type, payload::text, null::json from box`
 
-func TestLearnsFromPoller(t *testing.T) {
+func TestInitLearnsFromPoller(t *testing.T) {
 	const invented = "existing consumers will get nothing"
 	runPollerCases(t, map[string]pollerCase{
 		"mode that is set": {sent: sentPlain, given: []string{"STREAM_MODE=own"},
@@ -63,7 +63,7 @@ func TestLearnsFromPoller(t *testing.T) {
 	})
 }
 
-func TestProposesConstants(t *testing.T) {
+func TestInitProposesConstants(t *testing.T) {
 	runPollerCases(t, map[string]pollerCase{
 		"structured CloudEvent with attributes": {sent: selectEnvelopes(`'specversion', '1.0'`, ``), given: []string{"HEADERS=cloudevents"},
 			want: "Set OUTBOX_HEADERS=minimal", verdict: noticed},
@@ -74,7 +74,7 @@ func TestProposesConstants(t *testing.T) {
 	})
 }
 
-func TestWarnsOnlyOfDifferences(t *testing.T) {
+func TestInitWarnsOnlyOfDifferences(t *testing.T) {
 	const addTime = `alter table box add created_at timestamptz default '2026-01-02 03:04:05.678901Z'; create index on box (id) where sent_at is null;`
 	const addDueTime = addLongID + `alter table box add available_at timestamptz not null default now()`
 	const sentWithID = `select 'shop.' || event_type, payload::text, json_build_object('Nats-Msg-Id', event_id) from box`
@@ -92,7 +92,7 @@ func TestWarnsOnlyOfDifferences(t *testing.T) {
 	})
 }
 
-func TestComparesWithoutPairs(t *testing.T) {
+func TestInitComparesWithoutPairs(t *testing.T) {
 	const sentBefore = `select 'shop.' || event_type, '{"n": "hush"}', null::json from box`
 	given := []string{"SUBJECT=shop.{event_type>}"}
 	runPollerCases(t, map[string]pollerCase{
@@ -114,7 +114,7 @@ func TestComparesWithoutPairs(t *testing.T) {
 	})
 }
 
-func TestSeveralTables(t *testing.T) {
+func TestInitSeveralTables(t *testing.T) {
 	const addOther = addLongID + `create table other (like box including all);`
 	given := []string{"TABLE=box,other"}
 	runPollerCases(t, map[string]pollerCase{
@@ -127,7 +127,7 @@ func TestSeveralTables(t *testing.T) {
 	})
 }
 
-func TestKeepsSubjectsOfCoreNATS(t *testing.T) {
+func TestInitKeepsSubjectsOfCoreNATS(t *testing.T) {
 	const kept = "\nOUTBOX_SUBJECT='{topic>}'|\nOUTBOX_STREAM_SUBJECTS=bill.paid,order.placed|answers requests"
 	runPollerCases(t, map[string]pollerCase{
 		"no stream":         {sql: addTopic, streams: []jetstream.StreamConfig{}, want: kept, verdict: uncompared},
@@ -139,7 +139,7 @@ func TestKeepsSubjectsOfCoreNATS(t *testing.T) {
 	})
 }
 
-func TestGivesStepsForCursor(t *testing.T) {
+func TestInitGivesStepsForCursor(t *testing.T) {
 	const steps = "stop the writers|add a marker|surely sent"
 	runPollerCases(t, map[string]pollerCase{
 		"no NATS": {sql: dropMarker, given: []string{"NATS_URL="}, want: steps},
