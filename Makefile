@@ -160,9 +160,11 @@ lint:
 	$(LINTER) run ./... ./ops/testdata/recorded
 	cd examples && $(GO) vet ./... && $(LINTER) run ./...
 
-## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database
+## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database. It checks
+## the standard library of the Go that builds the releases
 govulncheck:
-	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
+	GOTOOLCHAIN=$$(sed -n 's/^const newestGo = "\(.*\)"/\1/p' internal/tools/release/main.go) \
+		$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
 ## bench: throughput next to the limits, latency and idling, in about half an hour;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
@@ -206,4 +208,5 @@ release-check: release
 
 ## release-publish: attaches the files of `make release` to a new GitHub release of TAG; needs gh
 release-publish:
-	gh release create "$${TAG:?set it to the tag of the release}" --verify-tag --notes "See CHANGELOG.md." dist/*.tar.gz dist/*.cdx.json dist/SHA256SUMS
+	gh release create "$${TAG:?set it to the tag of the release}" --verify-tag $(if $(findstring -,$(TAG)),--prerelease) \
+		--notes "See CHANGELOG.md." dist/*.tar.gz dist/*.cdx.json dist/SHA256SUMS

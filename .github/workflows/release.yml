@@ -21,6 +21,7 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false
+      - run: make test
       - run: make release
       - run: make release-publish
         env:
