@@ -41,7 +41,7 @@ func writeKeptEvent(to io.Writer, e *event.Event, columns event.Columns) error {
 	return w.out.Flush()
 }
 
-// keptWriter writes JSON. Its methods return no errors, since out keeps the first one for Flush.
+// keptWriter writes a parked event as JSON. Its methods return no errors: the bufio.Writer remembers the first error, and Flush returns it.
 type keptWriter struct{ out *bufio.Writer }
 
 func (w keptWriter) printf(format string, args ...any) { _, _ = fmt.Fprintf(w.out, format, args...) }
@@ -66,7 +66,8 @@ func (w keptWriter) writeValue(field event.Field, columns event.Columns) {
 	}
 }
 
-// writeString escapes only ASCII. encoding/json also escapes U+2028, which jsonb refuses in SQL_ASCII.
+// writeString writes text as a JSON string, and escapes only ASCII characters. It doesn't use encoding/json, which also escapes
+// U+2028: jsonb refuses that escape in a database with the encoding SQL_ASCII.
 func (w keptWriter) writeString(text []byte) {
 	w.printf(`"`)
 	for _, b := range text {

@@ -20,8 +20,8 @@ import (
 // partSize is about the size of one part, in bytes.
 const partSize = 1 << 20
 
-// eventArgument returns the statement's argument for a parked event. For a small event, that is its JSON. A large event is
-// first sent in parts, and the argument lists their names.
+// eventArgument returns the SQL argument that passes a parked event to Postgres. For a small event, the argument is the event's
+// JSON. A large event is first stored in parts in session settings, and the argument lists the names of these settings.
 func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event.Columns) (string, error) {
 	columns.Charset = s.table.Columns.Charset
 	first := len(s.parts)
@@ -52,7 +52,8 @@ func (s *Store) sendPart(ctx context.Context, part []byte) error {
 	return err
 }
 
-// dropParts frees the server's memory. If that fails, the parts stay until they are overwritten or the connection ends.
+// dropParts clears the session settings that hold the parts of large events, to free the server's memory. If that fails, the
+// parts stay until they are overwritten or the connection ends.
 func (s *Store) dropParts(ctx context.Context) {
 	if len(s.parts) > 0 {
 		_, _ = s.conn.Exec(ctx, `select pg_catalog.set_config(part, '', false) from unnest($1::text[]) as part`, s.parts)
@@ -60,7 +61,8 @@ func (s *Store) dropParts(ctx context.Context) {
 	}
 }
 
-// partWriter cuts UTF-8 text into parts that Postgres can convert one by one.
+// partWriter cuts UTF-8 text into parts, and passes each to its send function. It cuts only between characters, so that
+// Postgres can convert each part to the database's encoding.
 type partWriter struct {
 	send func(part []byte) error
 	// rest is the text that has not been sent yet.

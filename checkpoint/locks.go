@@ -12,7 +12,8 @@ import (
 // deadlock.
 func (s *Store) AwaitWritable(ctx context.Context) error {
 	for _, table := range []string{s.table.Kept(postgres.CheckpointsTable), s.table.String()} {
-		// Parsing a write locks only the table, and none of its partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
+		// Preparing a DELETE waits for the lock on the table, but locks none of its partitions or indexes. Unlike LOCK TABLE,
+		// it needs no privilege.
 		err := s.conn.PgConn().Exec(ctx, `set local lock_timeout = 0;
 			prepare outbox_relay_awaits_lock as delete from `+table+` where false; deallocate outbox_relay_awaits_lock`).Close()
 		if err != nil {

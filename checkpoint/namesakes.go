@@ -1,11 +1,11 @@
 package checkpoint
 
-// The application can delete a row and insert another one with the same id. The tables of leftovers and failures may still have
-// records of the old row, which must not apply to the new one. So before the relay records an event, it removes ("retires") the
-// records of earlier events with that id.
+// The application can delete a row and insert another one with the same id. The tables outbox_relay_leftovers and
+// outbox_relay_failures may still contain records about the old row, which must not apply to the new one. So before the relay
+// records an event, it removes ("retires") the records of earlier events with that id.
 //
-// If the earlier event was parked, its record is kept in the leftovers table with a suffix after its id. The status command
-// reports it until an operator deletes it.
+// If the earlier event was parked, its record is kept in outbox_relay_leftovers with a suffix after its id. The status command
+// reports that record until an operator deletes it.
 
 import (
 	"context"
@@ -19,7 +19,8 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// arrival describes an event whose outcome is about to be recorded, and whose id an earlier event may have had.
+// arrival describes a new event that is about to be recorded as stored or parked. It is used to find the records of earlier
+// events that had the same id.
 type arrival struct {
 	// id is the event's id, with its table's prefix if it has one.
 	id string
@@ -31,21 +32,23 @@ type arrival struct {
 	isRepeat bool
 }
 
-// predatesInsert is the SQL condition that the record r is older than the transaction that inserted the new event a.
+// predatesInsert is an SQL condition on a stored record (alias r) and a new event (alias a). It is true if the record is older
+// than the transaction that inserted the event.
 const predatesInsert = `(a.xid <> '0' and pg_catalog.age(r.xmin) not between 0 and pg_catalog.age(a.xid))`
 
-// isOfEarlierEvent returns the SQL condition that the failure record r belongs to an earlier event, and not to the new event a.
-// reason is the SQL expression for the record's reason.
+// isOfEarlierEvent returns an SQL condition on a failure record (alias r) and a new event with the same id (alias a). The
+// condition is true if the record belongs to an earlier event. reason is the SQL expression for the record's reason.
 //
-// A record from before the insert always belongs to an earlier event. So does a later one, written while the relay was behind,
-// with two exceptions: an operator parked the new event before the relay read it, or the relay is parking the same event a
-// second time.
+// A record from before the new event's insert always belongs to an earlier event. A newer record usually does, too, because the
+// relay can lag behind the inserts. There are two exceptions: an operator parked the new event before the relay read it, or the
+// relay is parking the same event a second time.
 func isOfEarlierEvent(reason string) string {
 	return `(` + predatesInsert + ` or not ` + fault.ParkedByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
 }
 
-// retireLeftovers deletes the leftovers of earlier events that had the new events' ids. If the new event is parked, it also
-// deletes an earlier "published" outcome, which would otherwise mark the new row as published.
+// retireLeftovers is the SQL that deletes the records of earlier parked events from outbox_relay_leftovers, if a new event has
+// the same id. If the new event is parked, it also deletes an earlier "published" record, which would otherwise mark the new
+// row as published.
 var retireLeftovers = `,
 	arrivals as materialized (select u.* from advanced,
 		unnest(@ids::text[], @outboxes::oid[], @row_ids::text[], @xids::text[]::xid[], @reasons::text[], @repeats::bool[])
@@ -67,14 +70,15 @@ var retireFailures = `,
 
 const retiredFailures = ` union all select distinct on (address) id, reason, null, failed_at, is_lost from old_failures join found_failures using (address)`
 
-// keepRetired stores the deleted records of lost events again, with a unique suffix after each id. It cuts long ids so that
-// they fit into the index.
+// keepRetired is the SQL that preserves the deleted records of parked events that count as lost. It inserts them into
+// outbox_relay_leftovers, with a unique suffix after each id. It shortens long ids so that they fit into the index.
 const keepRetired = `,
 	retired as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
 		select @slot, concat(left(id, 500), '@', pg_catalog.pg_current_xact_id(), '.', row_number() over ()), 'failed', reason, event, false, recorded_at
 		from (select * from old_leftovers{more}) as old where is_lost on conflict (slot, id) do nothing)`
 
-// retireBeforeOutcomes removes old records that have the same ids as the inserts among items. It runs before their outcomes are written.
+// retireBeforeOutcomes removes the records of earlier events whose ids are reused by the inserted rows among items. It runs
+// before the items are recorded as stored or parked.
 func (s *Store) retireBeforeOutcomes(ctx context.Context, items []tracker.Item) error {
 	parks := slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Outcome == tracker.Parked })
 	if parks {
@@ -105,9 +109,11 @@ func isInsert(item tracker.Item) bool {
 	return item.XID != 0 && !item.Emitted && item.Outcome != tracker.Skipped
 }
 
-// retireBeforeBatch removes old records that have the same ids as the rows of a backfill or sweep. A backfill lists a row with
-// a failure record only if it has replaced the failed row (mapping.Table.IsReplacement). With OUTBOX_FOLLOW=rows, such a row
-// counts as a new version instead, so no event is reported as lost.
+// retireBeforeBatch removes the records of earlier events with these ids, before the rows are published from the table.
+//
+// A backfill includes a row whose id has a failure record only if the row has replaced the failed one
+// (mapping.Table.IsReplacement). With OUTBOX_FOLLOW=rows, such a row counts as a new version of the failed row, so no event is
+// reported as lost.
 func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	return s.retireRecords(ctx, func() (arrivals []arrival) {
 		for _, id := range ids {
@@ -117,7 +123,8 @@ func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	})
 }
 
-// retireRecords removes old records that have the same ids as the new events. It calls list for these events only if any record exists.
+// retireRecords removes the records of earlier events whose ids are reused by new events. The list function returns the new
+// events. It isn't called if there are no records at all.
 func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error {
 	m := s.table.Mapping()
 	records := `select true from {leftovers} where slot = $1`
@@ -172,15 +179,15 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	return pgx.NamedArgs{"ids": ids, "outboxes": outboxes, "row_ids": rowIDs, "xids": xids, "reasons": reasons, "repeats": repeats}
 }
 
-// separateNamesakes handles parked items that share an id: all but the last get a suffix after their id. Since no row has such
-// an id, the whole event is then stored in the leftovers table.
+// separateNamesakes makes the ids of parked items unique: if several share an id, all but the last get a suffix. No row has an
+// id with that suffix, so these events are then stored in full in outbox_relay_leftovers.
 func separateNamesakes(items []tracker.Item) []tracker.Item {
 	last := map[string]int{}
 	for i, item := range items {
 		if item.Outcome != tracker.Parked || !isInsert(item) {
 			continue
 		}
-		// Copy the items before changing them, since the tracker owns the slice.
+		// Copy the slice before changing it, since it belongs to the checkpoint.Tracker.
 		if len(last) == 0 {
 			items = slices.Clone(items)
 		}

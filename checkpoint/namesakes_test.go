@@ -6,8 +6,8 @@ import (
 	"outbox-relay/checkpoint"
 )
 
-// parkTwice records two parked events with the same id and reason, and returns how many records are kept. Both were inserted
-// before the first record was written. between runs after the first record, and can change the second event.
+// parkTwice records two parked events with the same id and reason, and returns how many records are kept. Both events were
+// inserted before the first is recorded. The between callback runs after the first is recorded, and can change the second.
 func parkTwice(t *testing.T, between func(*bundle, *checkpoint.Store, checkpoint.Outcomes)) string {
 	b := setup(t)
 	store, _ := b.begun("relay")
@@ -33,7 +33,7 @@ func TestEventParkedAgainKeepsItsRecord(t *testing.T) {
 	}
 }
 
-// A relay that is behind parks two events with one id for the same reason, in different steps.
+// A lagging relay parks two different events with the same id and reason, in two calls of Advance. Both records must be kept.
 func TestNamesakesParkedForOneReason(t *testing.T) {
 	kept := parkTwice(t, func(_ *bundle, _ *checkpoint.Store, o checkpoint.Outcomes) { o.Items[1].Position.Commit++ })
 	if kept != "2" {

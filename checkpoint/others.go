@@ -9,15 +9,16 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// TakeMarkedByOthers returns how many rows somebody else had already marked when the relay came to mark them, and resets the count.
+// TakeMarkedByOthers returns how many rows another program, such as a poller, marked as published before the relay could. It
+// resets the count.
 func (s *Store) TakeMarkedByOthers() (rows int) {
 	rows = s.markedByOthers
 	s.markedByOthers = 0
 	return rows
 }
 
-// NoteMarkedByOthers records in the checkpoint that another publisher has just marked rows. It does nothing if migrate hasn't
-// added the column yet.
+// NoteMarkedByOthers records in the checkpoint that another program has just marked rows as published. It does nothing if the
+// migrate command hasn't added the column others_marked_at yet.
 func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
 	err := s.change(ctx, "record another publisher's marks in the", `others_marked_at = now()`, ``, pgx.NamedArgs{})
 	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {

@@ -21,31 +21,34 @@ type statement struct {
 	text string
 	// results lists the additional columns of the final SELECT, each preceded by a comma.
 	results string
-	// args has the named arguments of text and results.
+	// args holds the values of the named SQL arguments that the text and results fields use.
 	args pgx.NamedArgs
-	// dest has a scan target for each column in results.
+	// dest holds a scan target for each column in the results field.
 	dest []any
-	// rows names the outbox table that the statement writes, for TableError. It is empty if the relay has only one.
+	// rows is the name of the outbox table that the statement writes to, for use in a TableError. It is empty if the relay has
+	// only one table.
 	rows string
 
-	// recorded counts the outcomes that the statement wrote. It is valid after the statement has run.
+	// recorded counts the statement's results, such as the rows that it marked as published. It is valid after the statement has run.
 	recorded Recorded
-	// markedByOthers counts the rows that somebody else had already marked.
+	// markedByOthers counts the rows that another program had already marked as published.
 	markedByOthers int
-	// changed has the ids of rows that were changed after their events were sent.
+	// changed lists the ids of rows that were changed after their events were sent.
 	changed []string
 	// xid is the statement's transaction id, or 0 if askForXID didn't request it.
 	xid uint32
 }
 
-// begin starts a statement with text, which must define "advanced". It adds the arguments @slot and @epoch.
+// begin returns a statement that starts with the given WITH clause, which must define the CTE "advanced". It adds the arguments
+// @slot and @epoch.
 func (s *Store) begin(text string, args pgx.NamedArgs) *statement {
 	args["slot"] = s.table.Slot
 	args["epoch"] = s.epoch
 	return &statement{store: s, text: s.sql(text), args: args}
 }
 
-// run runs the statement, and returns the ctid of the checkpoint's row. If that is empty, the row didn't match and nothing was written.
+// run runs the statement, and returns the ctid of the checkpoint's row. An empty ctid means that the checkpoint's row didn't
+// meet the statement's conditions, and nothing was written.
 func (q *statement) run(ctx context.Context) (version string, err error) {
 	return q.read(q.store.conn.QueryRow(ctx, q.sql(), q.args))
 }
@@ -59,13 +62,15 @@ func (q *statement) read(row pgx.Row) (version string, err error) {
 	return version, err
 }
 
-// fewOutcomes is the most outcomes that a statement writes with a generic plan. Such a plan assumes arrays of ten elements.
+// fewOutcomes is the largest number of events that a statement records with a generic plan. Such a plan assumes arrays of ten
+// elements, so it suits only a few events.
 const fewOutcomes = 100
 
-// beginBatch returns a batch for recording that number of outcomes.
+// beginBatch returns a pgx.Batch for recording the given number of events.
 //
-// With OUTBOX_FOLLOW=rows, the relay records a few outcomes at a time, and planning would be half of the work. So the batch
-// asks for generic plans, unless a table is partitioned by time: only a custom plan skips the other partitions.
+// With OUTBOX_FOLLOW=rows, the relay records a few events at a time, and planning would be half of Postgres's work. So the
+// batch asks for generic plans. The exception is a table that is partitioned by time, where only a custom plan skips the
+// irrelevant partitions.
 func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	batch := &pgx.Batch{}
 	if s.table.Columns.FollowsRows && outcomes <= fewOutcomes && !slices.ContainsFunc(s.table.All(), func(t outbox.Table) bool { return t.ByTime }) {
@@ -125,8 +130,7 @@ func (q *statement) sql() string {
 	select coalesce((select ctid::text from advanced), '')` + q.results
 }
 
-// runClaimed runs a statement that doesn't move the checkpoint. If another relay has claimed it, the error
-// is ErrSuperseded.
+// runClaimed runs a statement that doesn't move the checkpoint. It returns ErrSuperseded if another relay now owns the checkpoint.
 func (q *statement) runClaimed(ctx context.Context) error {
 	q.store.notReplicated = false
 	version, err := q.run(ctx)

@@ -1,7 +1,8 @@
 package checkpoint
 
-// This file marks or deletes the rows of stored events. It is optimized for the usual case, in which nobody else has locked a
-// row: one index scan locks the rows, and the write finds them by ctid. Only the remaining rows are looked up one by one.
+// This file marks rows as published, or deletes them, once JetStream has stored their events. It is optimized for the usual
+// case, in which nobody else has locked a row: one index scan locks the rows, and the write finds them by ctid. Only the rows
+// that weren't written this way are looked up one by one.
 
 import (
 	"strconv"
@@ -11,16 +12,16 @@ import (
 	"outbox-relay/outbox"
 )
 
-// writeStored marks or deletes the rows of stored events. SKIP LOCKED keeps it from waiting for the application. It also marks
-// a row that somebody has parked meanwhile, since a retry would publish that event twice.
+// writeStored is the SQL that marks the rows of stored events as published, or deletes them. SKIP LOCKED keeps it from waiting
+// for the application. It also marks a row that somebody has parked meanwhile, since a retry would publish that event twice.
 //
-// "unwritten" lists the events whose rows were not written. Its column "status" is null if no row was found. Its column "free"
-// is true if the statement got the row's lock, so a trigger must have ignored or reverted the write. A row that was updated
-// after the statement's snapshot counts as locked. These outcomes become leftovers, unless the row is gone, published or
-// changed (see versions.go).
+// The CTE "unwritten" lists the events whose rows were not written. Its column "status" is null if no row was found. Its column
+// "free" is true if the statement got the row's lock, so a trigger must have ignored or reverted the write. A row that was
+// updated after the statement's snapshot counts as locked. The unwritten events go to outbox_relay_leftovers for a later
+// attempt, unless the row is deleted, published or changed (see versions.go).
 //
-// Two details steer the planner. IS TRUE keeps it from using an index on the status, which would read the whole backlog. An
-// unnested array looks small to it, so it uses a hash whatever the statistics say.
+// Two details steer the planner. IS TRUE keeps it from using an index on the status, which would read all pending rows. An
+// unnested array looks small to the planner, so it uses a hash whatever the statistics say.
 const writeStored = `,
 	{first lock},
 	sent_listed as materialized (select u.* from advanced, {unnested}),
@@ -37,8 +38,8 @@ const writeStored = `,
 const storedCounts = `, (select count(*) from sent_written where done), (select count(*) from unwritten where status in ('pending', 'failed') and not free),
 	(select count(*) from unwritten where free), (select count(*) from unwritten where {misplaced}), (select count(*) from unwritten where status not in ('pending', 'failed', 'changed', 'ignored'))`
 
-// addStored extends the statement to mark or delete the rows with these ids. versions has the version of each row that was
-// sent, or is nil if the table doesn't compare versions.
+// addStored extends the statement to mark the rows with these ids as published, or to delete them. versions[i] is the version
+// that the row ids[i] had when it was sent. The slice is nil if versions aren't compared for this table.
 func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	l := table.NewList(q.args, "sent", ids)
 	m := table.Mapping()
@@ -68,7 +69,7 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	q.askForXID()
 }
 
-// narrowingPause is how long the store searches all partitions after it has missed a row in the expected partition.
+// narrowingPause is how long the store keeps searching all partitions after a row was not found in its expected partition.
 const narrowingPause = 5 * time.Second
 
 // narrowTo restricts the table to the partitions for these creation times. A row that isn't found there costs a second search

@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// A row of an inheriting table can have the same ctid as a row of the outbox, and must not be marked with it.
+// A row of an inheriting table can have the same ctid as a row of the outbox. Only the outbox's row must be marked as published.
 func TestRowOfAChildIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -23,7 +23,7 @@ func TestRowOfAChildIsLeftAlone(t *testing.T) {
 	}
 }
 
-// If the application updates a row after the statement's snapshot, the row counts as locked, and is marked later.
+// If the application updates a row after the statement's snapshot, the row counts as locked, and is marked as published later.
 func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
@@ -55,7 +55,7 @@ func TestRowUpdatedDuringTheStatement(t *testing.T) {
 	}
 }
 
-// A role with only column privileges can't read ctid, and must still be able to mark rows.
+// A role with only column privileges can't read ctid, and must still be able to mark rows as published.
 func TestRoleWithColumnPrivileges(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

@@ -1,8 +1,8 @@
 package checkpoint
 
-// The application can change a row after its event was sent and before the row is marked. With OUTBOX_FOLLOW=rows or
-// OUTBOX_AFTER_PUBLISH=delete, an outcome therefore carries the version of the row that was sent. If the row now has another
-// version, the outcome is not written, and the row stays pending.
+// The application can change a row after its event was sent and before the row is marked as published. With OUTBOX_FOLLOW=rows
+// or OUTBOX_AFTER_PUBLISH=delete, the relay therefore remembers which version of the row it sent. If the row now has another
+// version, the relay doesn't write to it, and the row stays pending.
 
 import (
 	"context"
@@ -17,8 +17,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// prepareVersions checks whether the leftovers table has the column "version". With OUTBOX_FOLLOW=inserts, the relay must also
-// run before migrate has added it.
+// prepareVersions checks whether outbox_relay_leftovers has the column "version". With OUTBOX_FOLLOW=inserts, the relay must
+// also work before the migrate command has added that column.
 func (s *Store) prepareVersions(ctx context.Context) error {
 	m := s.table.Mapping()
 	s.storesVersions = m.Columns.FollowsRows
@@ -30,8 +30,9 @@ func (s *Store) prepareVersions(ctx context.Context) error {
 	return fault.Wrap(err, "read the columns of %s", s.table.Kept("outbox_relay_leftovers"))
 }
 
-// withVersion fills in the version placeholders of a statement that inserts leftovers. version is the SQL expression for the
-// row's version. A new leftover replaces a waiting one with the same id, which belongs to an older version of the row.
+// withVersion fills in the version placeholders of an insert into outbox_relay_leftovers. The version argument is the SQL
+// expression for the outbox row's version. If a record with the same id is still waiting in that table, the insert replaces it,
+// since it belongs to an older version of the row.
 func (s *Store) withVersion(text, version string) string {
 	if !s.storesVersions {
 		return s.sql(text, "{, version}", "", "{, its version}", "", "{on conflict}", "do nothing")
@@ -40,8 +41,9 @@ func (s *Store) withVersion(text, version string) string {
 		"do update set version = excluded.version, outcome = excluded.outcome, reason = excluded.reason, event = excluded.event where l.waiting")
 }
 
-// beginAhead starts a statement that writes outcomes without moving the checkpoint. With OUTBOX_FOLLOW=rows, it also adds the
-// messages' sequences to marked_ahead, so that a later start doesn't mark these rows again.
+// beginAhead starts a statement that updates the items' rows without moving the checkpoint. With OUTBOX_FOLLOW=rows, it also
+// adds the messages' sequences to the checkpoint's column marked_ahead. That keeps a later start from marking these rows as
+// published a second time.
 func (s *Store) beginAhead(items []tracker.Item) *statement {
 	var sequences []uint64
 	for _, item := range items {
@@ -57,11 +59,13 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 
-// afterOwnWrite is the SQL for a leftover's version after a trigger has reverted this statement's mark. It includes our
-// transaction id, so that any other change by that trigger doesn't count as a new event.
+// afterOwnWrite is the SQL for the row version to store in outbox_relay_leftovers if a trigger has reverted this statement's
+// update of the row. The version includes our transaction id, so that the trigger's other changes to the row don't count as a
+// new event.
 const afterOwnWrite = `case when version <> '' then pg_catalog.split_part(version, '/', 1) || '/' || pg_catalog.pg_current_xact_id()::xid end`
 
-// stateForList wraps the SQL expression for a row's state. The result is mapping.Changed if the row no longer has the version u.version.
+// stateForList returns SQL for a row's state. It evaluates to mapping.Changed if the row no longer has the version that was
+// sent (u.version), and otherwise to the given state expression.
 func stateForList(m mapping.Table, state string) string {
 	if !m.ChecksVersions() {
 		return state
@@ -69,7 +73,8 @@ func stateForList(m mapping.Table, state string) string {
 	return mapping.StateUnless(state, m.HasVersion("u.version"))
 }
 
-// addComparison makes the statement return the ids of the rows that no longer had these versions when it began.
+// addComparison makes the statement compare the rows with the given versions, and return the ids of those that differ. The
+// comparison sees the rows as they were before the statement's own writes.
 func (q *statement) addComparison(table outbox.Table, ids, versions []string) {
 	l := table.NewList(q.args, "compared", ids)
 	l.Add("version", versions)
@@ -106,5 +111,5 @@ func (s *Store) TakeChanged() []string {
 	return changed
 }
 
-// HasWritten reports whether xid is one of this store's recent transactions that marked rows. It works only with OUTBOX_FOLLOW=rows.
+// HasWritten reports whether xid is a recent transaction in which this store updated outbox rows. It works only with OUTBOX_FOLLOW=rows.
 func (s *Store) HasWritten(xid uint32) bool { return slices.Contains(s.writes, xid) }

@@ -20,7 +20,8 @@ func (s *anySender) tryLink(ctx context.Context) error {
 	return nil
 }
 
-// finishTrial checks whether the message that was just sent alone made a server close the connection, and tells the window.
+// finishTrial checks whether the message that was just sent alone made a server close the connection. It passes the result to
+// keyed.Window.NoteTrial.
 func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	s.client.wire.flush()
 	isCut := s.client.isLinkCut(ctx, s.tryLink)
@@ -30,9 +31,10 @@ func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	}
 }
 
-// Trial tells the next session which event may have made NATS close the connection. It recognizes a subject that is too long by
-// the error's text, since the client library has no error value for that. Source: overMaxControlLineLimit in nats-server's
-// server/parser.go.
+// Trial returns which event may have made NATS close the connection, for use by the next session.
+//
+// One cause is a subject that is too long. Only the error's text shows that, since the client library has no error value for
+// it. Source: overMaxControlLineLimit in nats-server's server/parser.go.
 func (s *anySender) Trial() (trial window.Trial) {
 	closed := s.client.closed.Load()
 	isLineTooLong := closed != nil && strings.Contains(strings.ToLower((*closed).Error()), "maximum control line")

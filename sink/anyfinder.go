@@ -16,7 +16,7 @@ const (
 	// requestRest is the pause before repeating a request that has never succeeded. NATS logs each denied request, and an
 	// unanswered one costs a timeout.
 	requestRest = time.Minute
-	// maxCandidates bounds the streams that readCandidates reads.
+	// maxCandidates is the largest number of streams that readCandidates reads.
 	maxCandidates = 32
 	// namesRequest is the key in streamFinder.requests for the request that lists stream names. It is not a valid stream name.
 	namesRequest = route.AnyStream
@@ -29,9 +29,9 @@ type streamFinder struct {
 	requests map[string]requestHistory
 	// hasReadCandidates says that readCandidates has run.
 	hasReadCandidates bool
-	// isSilent says that the latest request for names got no answer, so the next one may take long.
+	// isSilent is true if the latest request to list stream names timed out, so the next one may take long, too.
 	isSilent atomic.Bool
-	// warned has the unreadable streams for which a warning was already logged.
+	// warned is the set of unreadable streams for which a warning was already logged.
 	warned map[string]bool
 }
 
@@ -46,8 +46,11 @@ func newStreamFinder(client *Client) *streamFinder {
 	return &streamFinder{client: client, requests: map[string]requestHistory{}, warned: map[string]bool{}}
 }
 
-// try runs a request, or returns its last error during requestRest. With OUTBOX_ON_NO_CONSUMER=publish, it marks a transient
-// error as "unreadable", so that events don't wait for the lookup.
+// try runs a JetStream API request. If a request that has never succeeded is denied or times out, its error may be cached for
+// requestRest, and is then returned without a new request.
+//
+// With OUTBOX_ON_NO_CONSUMER=publish, try treats a transient error as permanent (route.MarkUnreadable), so that events don't
+// wait for the lookup.
 func (f *streamFinder) try(key string, request func() error) error {
 	history := f.requests[key]
 	if time.Now().Before(history.restsUntil) {
@@ -96,9 +99,11 @@ func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup
 	return reading
 }
 
-// readCandidates reads in advance the streams with interest retention to which a subject mapping could lead an event, and that
-// would keep it. If such a stream is unknown when it acknowledges an event, the relay must assume that it dropped the event,
-// and sends a duplicate.
+// readCandidates returns the streams that have interest retention and consumers for all their subjects. A subject mapping in
+// NATS could lead an event to one of them, so they are read in advance.
+//
+// If such a stream were still unknown when it acknowledges an event, the relay would have to assume that the event was dropped,
+// and would send a duplicate.
 func (f *streamFinder) readCandidates(ctx context.Context, lookup *streamview.Lookup) (candidates []keyed.Reading) {
 	// Ignore an error. At worst, one event is sent twice.
 	names, _ := lookup.ListNames(ctx, streamview.AnySubject)

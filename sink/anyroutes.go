@@ -10,11 +10,11 @@ import (
 	"outbox-relay/sink/internal/keyed"
 )
 
-// surveyEvery is how often known streams are read again, to notice deleted consumers. Until then, a stream with interest
-// retention drops their events.
+// surveyEvery is how often known streams are read again, to notice deleted consumers. Until the relay notices, a stream with
+// interest retention drops the events that were meant for such a consumer.
 const surveyEvery = 5 * time.Second
 
-// lookUpStreams runs the lookups that the window asks for. Once per surveyEvery, it also reads all known streams again.
+// lookUpStreams looks up the streams of the events that wait in s.window. Once per surveyEvery, it also reads all known streams again.
 func (s *anySender) lookUpStreams(ctx context.Context) error {
 	if !s.client.Connected() {
 		return nil
@@ -63,7 +63,7 @@ type othersCheck struct {
 // NATS for each.
 const othersCheckValid = 5 * time.Second
 
-// othersHaveStream reports whether NATS has a stream for any subject of the outbox. It is false if that can't be found out.
+// othersHaveStream reports whether at least one of the outbox's subjects has a stream in NATS. It returns false if that can't be found out.
 func (s *anySender) othersHaveStream(ctx context.Context) bool {
 	if time.Since(s.others.at) < othersCheckValid {
 		return s.others.haveStream

@@ -30,29 +30,29 @@ type anySender struct {
 	// inbox is the prefix of the reply subjects on which acks arrive.
 	inbox string
 
-	// Only the goroutine that calls Publish uses builder, ids and gathered.
+	// The next three fields are used only by the goroutine that calls Publish.
 	builder *builder
 	ids     keyed.IDMaker
-	// gathered counts the bytes that Publish has queued since it last flushed.
+	// gathered is the number of bytes that Publish has queued since it last flushed.
 	gathered int
 
 	// maxPayload is the server's max_payload, as of the last lookup or Refresh.
 	maxPayload atomic.Int64
-	// finder is used by the goroutine of lookUpStreams.
+	// finder looks up streams in JetStream. The goroutine that runs lookUpStreams uses it.
 	finder *streamFinder
 	// surveyedAt is when lookUpStreams last read all known streams.
 	surveyedAt time.Time
-	// others caches the result of othersHaveStream. Only the goroutine of parkOldest uses it.
+	// others is the cached result of othersHaveStream. Only the goroutine that runs parkOldest uses it.
 	others othersCheck
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// changed is signalled when awaited returns true.
+	// changed wakes a blocked Publish or Drain once the condition s.awaited is true.
 	changed sync.Cond
 	window  *keyed.Window
-	// judged is the failing event for which parkOldest was last woken, or nil.
+	// judged is the failing event for which parkOldest was last woken, or nil. It avoids repeated wake-ups for the same event.
 	judged *keyed.Message
-	// awaited is the condition that Publish or Drain is blocked on, or nil. While it is set, no new event enters the window.
+	// awaited is the condition that Publish or Drain is blocked on, or nil. While it is set, the sender takes no new event.
 	awaited func() bool
 	// failingAt is when the connection or the oldest event began to fail, or zero if neither is failing.
 	failingAt time.Time
@@ -82,8 +82,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 	return s
 }
 
-// newBuilder returns a message builder that allows Nats-TTL, since a stream that doesn't support it refuses the message. On
-// nats-server 2.10, which would silently ignore the header, the builder refuses it itself.
+// newBuilder returns a message builder. The builder allows the header Nats-TTL, since a stream without TTL support refuses such
+// a message itself. nats-server 2.10 would silently ignore the header, so with that version the builder rejects it.
 func (s *anySender) newBuilder() *builder {
 	b := newBuilder(s.message)
 	b.firstHeader = len(messageIDName) + keyed.MaxIDLength
@@ -120,7 +120,7 @@ func runWhenWoken(ctx context.Context, woken <-chan struct{}, step func(context.
 	}
 }
 
-// do calls use with the window locked, and then wakes the goroutines that have new work.
+// do calls the function with s.window while holding s.mu, and then wakes the goroutines that have new work.
 func (s *anySender) do(use func(*keyed.Window)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -143,8 +143,8 @@ func (s *anySender) do(use func(*keyed.Window)) {
 	}
 }
 
-// Publish adds an event to the window, and blocks while that is full. Before it rejects an event as too large, it reads the
-// server's max_payload again. It leaves a stream's own size limit to that stream.
+// Publish queues an event for sending, and blocks while too many events are unfinished. Before it rejects an event as too
+// large, it reads the server's max_payload again. It doesn't check a stream's own size limit, which the stream enforces.
 func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) error {
 	b := s.builder
 	err := b.build(e, int(s.maxPayload.Load()))
@@ -187,7 +187,7 @@ func (s *anySender) await(ctx context.Context, isDone func() bool) error {
 	return awaitChange(ctx, &s.changed, isDone)
 }
 
-// sendCopies sends all messages that the window has ready, both first attempts and retries.
+// sendCopies sends all messages that are ready in s.window, both first attempts and retries.
 func (s *anySender) sendCopies(ctx context.Context) error {
 	defer s.client.wire.flush()
 	var subject, reply, id []byte
@@ -204,7 +204,8 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
 			continue
 		}
-		// Test the connection before and after a suspect message. Only this goroutine publishes, so no other message can be to blame.
+		// If this message is suspected of making the server close the connection, test the connection before and after it. Only
+		// this goroutine publishes, so no other message can be to blame.
 		isOnTrial := c.IsSuspect && !s.finder.isSilent.Load() && s.tryLink(ctx) == nil
 		subject = append(subject[:0], m.Subject...)
 		reply = appendReply(reply[:0], s.inbox, c.Reply)
@@ -237,8 +238,8 @@ func (s *anySender) answer(msg *nats.Msg) {
 	}
 }
 
-// reportAnswers passes newly found subject mappings to onMapping, and then the stored events to the listener. It ignores zero
-// values in all. The caller holds s.mu.
+// reportAnswers passes newly found subject mappings to s.onMapping, and then the stored events to the listener. It ignores a
+// keyed.Stored without a message. The caller holds s.mu.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
 		s.onMapping(mapping.Subject, mapping.Stream, mapping.IsRemote)
@@ -268,7 +269,8 @@ func (s *anySender) Drain(ctx context.Context) error {
 	})
 }
 
-// PassedOver does nothing in this mode. Messages carry no expected sequence, so skipping an event doesn't affect later ones.
+// PassedOver is called for a skipped event, and does nothing with OUTBOX_STREAM_MODE=any. Messages carry no expected sequence
+// in this mode, so skipping an event doesn't affect later ones.
 func (s *anySender) PassedOver(context.Context, uint64, pglogrepl.LSN) error { return nil }
 
 // Refresh waits until NATS is connected, and reads its max_payload again.
@@ -281,7 +283,7 @@ func (s *anySender) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// SharedSubject returns an empty string, since other publishers don't affect this mode.
+// SharedSubject always returns an empty string, since other publishers on a stream don't matter with OUTBOX_STREAM_MODE=any.
 func (s *anySender) SharedSubject() string { return "" }
 
 func (s *anySender) LargestEvent() int { return max(event.MaxKept, s.client.maxPayload()) }

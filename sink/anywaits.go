@@ -53,14 +53,16 @@ func (s *anySender) watch(ctx context.Context) error {
 // the real cause.
 const reportAfter = 500 * time.Millisecond
 
-// reportFailure begins, continues or ends the report of a failure, and returns whether there is one.
+// reportFailure returns whether the connection or the oldest event is failing. It reports a failure that has lasted for
+// reportAfter, and clears the report when the failure ends.
 func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	why, reason, blocksAll := s.describeFailure()
 	switch {
 	case why == nil:
-		// Clear a permission error only once a failure has ended. NATS reports it some seconds before the denied event times out.
+		// Keep a permission error if no failure has begun yet: NATS sends that error some seconds before the denied event times
+		// out. Clear it once the failure has ended.
 		if !s.failingAt.IsZero() || s.client.denied.Load() == nil {
 			s.client.denied.Store(nil)
 			s.client.publishes()
@@ -105,7 +107,7 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	}
 	f := fault.Of(cause)
 	id := string(m.Event.ID)
-	// Backquotes mark the command, so the event's own text must not contain any.
+	// In this error message, backquotes enclose a command to run. So escape any backquotes in the text about the event.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Subject(m.Subject), f.What), "`", `\x60`)
 	remedy = cmp.Or(f.Remedy, remedy)
 	if reason == window.Unanswered && m.CountBytes() > smallMessage {

@@ -9,9 +9,11 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// ContinueStream opens the stream like OpenStream. If that has never had a message, it makes it continue at
-// owner.FirstSequence, by a purge up to there. It avoids the setting first_seq, with which nats-server 2.10.27 empties the
-// stream at each restart. Source: newFileStoreWithCreated in nats-server's server/filestore.go.
+// ContinueStream opens the stream like OpenStream. If the stream has never had a message, ContinueStream purges it up to
+// owner.FirstSequence, so that the first message gets that sequence.
+//
+// It avoids the stream setting first_seq, with which nats-server 2.10.27 empties the stream at each restart. Source:
+// newFileStoreWithCreated in nats-server's server/filestore.go.
 func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream, error) {
 	s, err := c.OpenStream(ctx, owner)
 	if err != nil || s.Last > 0 || owner.FirstSequence <= 1 {

@@ -61,8 +61,8 @@ func (b *builder) rowHeader(name string, value []byte) error {
 // expires at once.
 const maxTTL = 200 * 365 * 24 * time.Hour
 
-// checkTTL refuses an invalid Nats-TTL, or any if the stream doesn't support it. It can't leave that to the server, since an
-// old one silently ignores the header. Source: parseMessageTTL in nats-server's server/stream.go.
+// checkTTL rejects a Nats-TTL header if its value is invalid, or if the stream doesn't support TTLs. The relay must check that
+// itself, since an old server silently ignores the header. Source: parseMessageTTL in nats-server's server/stream.go.
 func (b *builder) checkTTL(value string) error {
 	if !b.expires {
 		return rejected("the row's header Nats-TTL needs a stream that allows it: set allow_msg_ttl (nats-server 2.11 or newer)")

@@ -22,11 +22,10 @@ func isStatus(name string, value []byte) bool {
 	return name == "Status" && len(bytes.Trim(value, " \t")) > 0
 }
 
-// attributeName matches the name of a CloudEvents attribute, once its header is in lower case.
+// attributeName matches a valid name of a CloudEvents attribute. It is applied to a lower-case header name without the prefix "ce-".
 var attributeName = regexp.MustCompile(`^[a-z0-9]+$`)
 
-// findClientProblem says why some clients would drop a message with this header; empty if none is known to.
-//
+// findClientProblem returns why some clients would drop a message with this header, or an empty string if no problem is known.
 // Source: the CloudEvents specification 1.0, "Context Attributes".
 func (b *builder) findClientProblem(name string, value []byte) string {
 	attribute, isAttribute := strings.CutPrefix(strings.ToLower(name), "ce-")
@@ -54,9 +53,11 @@ const beyondASCII = "at a character outside ASCII, nats.java stops reading its c
 
 var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
 
-// encodeOrWarn returns the value to send for a header other than a CloudEvents attribute. With EncodeHeaders, it
-// percent-encodes a value that has "%" or characters outside ASCII. In headers that libraries parse, such as baggage, it
-// encodes only the latter. Without EncodeHeaders, it notes a warning instead.
+// encodeOrWarn returns the value to send for a header other than a CloudEvents attribute.
+//
+// With EncodeHeaders, it percent-encodes a value that contains "%" or non-ASCII characters. In headers that libraries parse,
+// such as baggage, it encodes only the non-ASCII characters. Without EncodeHeaders, the value stays unchanged, and a non-ASCII
+// value causes a warning.
 func (b *builder) encodeOrWarn(name string, value []byte) []byte {
 	switch isASCII := header.IsASCII(value); {
 	case !b.config.EncodeHeaders && !isASCII:
@@ -88,7 +89,7 @@ const (
 type declaredType struct {
 	// value is nil if the row declares no type.
 	value []byte
-	// hasHeader and hasAttribute say whether the row has content-type and ce-datacontenttype, in exactly that case.
+	// hasHeader is true if the row sets content-type, and hasAttribute if it sets ce-datacontenttype. Only lower-case names count.
 	hasHeader, hasAttribute bool
 }
 
@@ -110,7 +111,7 @@ func (d *declaredType) note(name string, value []byte) []byte {
 // the SDKs don't decode.
 func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte("; "), []byte(";")) }
 
-// addContentType adds the headers for the payload's type that the row doesn't have itself.
+// addContentType adds the headers content-type and ce-datacontenttype, each unless the row sets it itself.
 func (b *builder) addContentType() {
 	var header, attribute []byte
 	if b.declared.value == nil {

@@ -12,8 +12,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// Checking the permission to publish must not deliver any message. The results depend on the server's version: the oldest has
-// no message tracing, and the newest needs a permission to report a trace.
+// Checking the permission to publish must not deliver any message. The results depend on the server's version. The oldest
+// supported server has no message tracing. On the newest, the user needs a permission for the trace to be reported.
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -33,20 +33,21 @@ type Sender interface {
 	Interrupted() (since time.Time, why error)
 }
 
-// SessionSender is a Sender with the state that a session reports, or hands on to the next one.
+// SessionSender is a Sender with two more methods. Trial returns which event may have made NATS close the connection, for the
+// next session. SharedSubject returns a subject of the stream that only other publishers use.
 type SessionSender interface {
 	Sender
 	Trial() window.Trial
 	SharedSubject() string
 }
 
-// senderListener is the Listener for both stream modes. With OUTBOX_STREAM_MODE=any, the only methods of Listener itself that
-// are called are Rejected and Resync.
+// senderListener extends Listener to serve both stream modes. With OUTBOX_STREAM_MODE=any, the sender calls only Rejected and
+// Resync of the embedded Listener.
 type senderListener interface {
 	Listener
 	// HasRegularPublisher reports whether another client publishes to the stream repeatedly. Only Chain calls it.
 	HasRegularPublisher() bool
-	// StoredIn replaces Stored with OUTBOX_STREAM_MODE=any. Calls are ordered only within each aggregate.
+	// StoredIn is called instead of Listener.Stored with OUTBOX_STREAM_MODE=any. Only the calls for the same aggregate are in commit order.
 	StoredIn(stream string, s window.Stored)
 	// Waiting reports why the oldest event isn't stored yet, while other events continue. A nil argument clears the report.
 	Waiting(why *fault.Error)
@@ -59,13 +60,15 @@ type senderListener interface {
 // mappingFunc receives a subject mapping. It takes separate fields, to keep the internal type route.Mapping out of the exported API.
 type mappingFunc func(subject, stream string, isRemote bool)
 
-// NewSender is NewSessionSender for a caller that ignores mappings.
+// NewSender is like NewSessionSender, for a caller that doesn't need to learn of NATS subject mappings.
 func (c *Client) NewSender(from Origin, listener senderListener) Sender {
 	return c.NewSessionSender(from, listener, func(string, string, bool) {})
 }
 
-// NewSessionSender returns the sender for the configured stream mode: a Chain for "own". In the mode "any", the sender calls
-// onMapping, before StoredIn, when a stream answers for a subject that is not in its configuration.
+// NewSessionSender returns the sender for the configured OUTBOX_STREAM_MODE. In the mode "own", that is a Chain.
+//
+// In the mode "any", the sender calls onMapping when a stream answers for a subject that the stream isn't configured for. That
+// call comes before the event's listener.StoredIn.
 func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping mappingFunc) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener, onMapping)

@@ -22,8 +22,9 @@ func (c StreamConfig) sharedSubject(subjects []string) string {
 	return ""
 }
 
-// SharedSubject returns Stream.SharedSubject as the chain last read it: at its start, at each resync, and once per
-// Origin.LookEvery. While it isn't empty, the chain sends events one at a time. Safe for concurrent use.
+// SharedSubject returns a subject of the stream that only other publishers use, or an empty string. While there is one, the
+// Chain sends events one at a time. The value is read at the start, after each interruption, and once per Origin.LookEvery.
+// Safe for concurrent use.
 func (ch *Chain) SharedSubject() string {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

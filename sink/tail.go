@@ -29,20 +29,23 @@ import (
 )
 
 const (
-	// tailReaders is the most messages that tail requests concurrently.
+	// tailReaders is the most messages that Client.tail requests concurrently.
 	tailReaders = 32
 	// tailBytes limits the total size of outstanding replies, since a server disconnects a client that reads too slowly.
 	tailBytes = 4 << 20
-	// tailBlock is how many messages tail reads before it condenses those of other publishers, to save memory.
+	// tailBlock is how many messages Client.tail reads at a time. After each block, it merges runs of other publishers'
+	// messages, to save memory.
 	tailBlock = 8 << 10
 )
 
-// tail reads the stream's messages from the sequence after+1 to its end, for matching with events. Only the leader can say that
-// a message is gone, since a replica may be behind. Of a long purged range at the start, it lists only limit+1 messages: that
-// is already more than the caller's limit events can explain.
+// tail reads the stream's messages from the sequence after+1 to the end, for matching with events. Only the leader is trusted
+// to say that a message was removed, since a replica may be behind.
+//
+// The limit is how many events the caller can match. If the range begins with more purged messages than that, the result
+// includes only limit+1 of them, which is enough to show that there are too many.
 //
 // A message that was consumed since the previous call is returned as it was then. So a session that ends with ErrUnmatched
-// passes what it has seen to the next one.
+// passes the messages that it has seen to the next session.
 //
 // If the stream now ends before s.Last, it has lost messages, and the error is window.ErrForgotten.
 func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([]window.Message, error) {
@@ -73,9 +76,9 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 	return tail, nil
 }
 
-// explainGone looks at why messages are missing. It fails if the stream has lost its end. It sets Deleted on missing messages
-// that no retention limit can have removed. It reads the stream's state again, since messages can expire while the tail is
-// read.
+// explainGone finds out why some of the given messages are missing from the stream. It returns an error if the stream's last
+// sequence has gone backwards. It sets the flag Deleted on missing messages that no retention limit can have removed. It reads
+// the stream's state again, since messages can expire while they are being read.
 func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Message) error {
 	info, err := c.info(ctx, was.Name)
 	if err != nil {
@@ -92,7 +95,7 @@ func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Mess
 	return nil
 }
 
-// removesOldestOnly reports whether such a stream never removes a message while it keeps an older one.
+// removesOldestOnly reports whether a stream with this configuration always removes its oldest messages first.
 func removesOldestOnly(c jetstream.StreamConfig) bool {
 	return c.Retention == jetstream.LimitsPolicy && c.MaxMsgsPerSubject <= 0 && !c.AllowMsgTTL && !c.AllowRollup
 }
@@ -128,18 +131,18 @@ func (c *Client) completeBlock(ctx context.Context, s Stream, after uint64, bloc
 	return g.Wait()
 }
 
-// seen has the tail of the stream as it was last read. Safe for concurrent use.
+// seen caches the messages that Client.tail last read from the end of the stream. Safe for concurrent use.
 type seen struct {
-	// size estimates the bytes of one reply, from the recent ones. It is 0 before the first.
+	// size is the estimated size in bytes of a reply with one message, based on recent replies. It is 0 before the first reply.
 	size atomic.Int64
 	// mu guards the fields below.
 	mu sync.Mutex
-	// stream is the creation time of the stream that tail was read from.
+	// stream is the creation time of the stream that the cached messages come from. It tells a recreated stream from the old one.
 	stream time.Time
 	tail   []window.Message
 }
 
-// recall returns m, or the remembered message at its sequence if m has left the stream since the tail was last read.
+// recall returns the cached message at m's sequence if that message has since been removed from the stream. Otherwise it returns m.
 func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -154,7 +157,7 @@ func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	return known
 }
 
-// remember keeps the tail for the next time.
+// remember caches the messages, so that recall can return them after they have been removed from the stream.
 func (s *seen) remember(stream time.Time, tail []window.Message) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,17 +165,17 @@ func (s *seen) remember(stream time.Time, tail []window.Message) {
 	s.tail = slices.Clone(tail)
 }
 
-// Gone reports whether the error says that there is no message at the sequence.
+// Gone reports whether err says that the stream contains no message at the requested sequence.
 func Gone(err error) bool { return errors.Is(err, errGone) }
 
-// MessageID reads the id of the message at a sequence from the stream's leader. It is empty if the message
-// has none. If the message is gone, Gone is true for the error.
+// MessageID reads the id of the message at a sequence from the stream's leader. The id is empty if the message has none. If the
+// stream no longer contains the message, Gone(err) is true.
 func (c *Client) MessageID(ctx context.Context, stream string, sequence uint64) (string, error) {
 	m, err := c.message(ctx, stream, sequence)
 	return m.ID, err
 }
 
-// message reads the message at a sequence from the stream's leader. If it is gone, the error is errGone.
+// message reads the message at a sequence from the stream's leader. It returns errGone if the stream no longer contains that message.
 func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
 	ctx, cancel := c.patient(ctx, true)
 	defer cancel()
@@ -206,7 +209,8 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	return c.describeMessage(sequence, answer.Message.Subject, answer.Message.Time, parseHeaders(block).Get, answer.Message.Data), nil
 }
 
-// describeMessage returns the properties by which a stored message is matched with an event. header looks up a header's value.
+// describeMessage returns the properties by which a stored message is matched with an event. The header function returns the
+// value of one of the message's headers.
 //
 // A message is certainly another publisher's only if it lacks Outbox-Position and has a subject that the relay doesn't use. The
 // subject alone is not enough, since OUTBOX_SUBJECT may have changed.
@@ -220,7 +224,8 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 	m.StoredAt = storedAt
 	m.Version = rowversion.ParseDigest(header(versionHeader))
 	m.Origin = header(originHeader)
-	// Compare the creation time only for releases that send the origin header. Older messages match without it.
+	// Use the creation time only if the message has the origin header. Messages from older releases of the relay lack that
+	// header, and are matched without the time.
 	if m.Origin != "" {
 		m.Created = header("ce-time")
 	}

@@ -1,9 +1,11 @@
 package sink
 
-// Asking the leader for each message of a long tail takes seconds. Since 2.11, a direct get returns many messages
-// at once. Any replica can answer it, and may lag, so it only saves requests: the leader confirms the last message
-// of each batch, and is asked for every message that the batches lack.
-// Source: getDirectRequest in nats-server's server/stream.go.
+// Asking the stream's leader for thousands of messages one by one takes seconds. Since nats-server 2.11, a direct get returns a
+// batch of messages at once.
+//
+// Any replica can answer a direct get, and a replica may lag. So the relay checks the last message of each batch with the
+// leader, and asks the leader for every message that the batches lack. Source: getDirectRequest in nats-server's
+// server/stream.go.
 
 import (
 	"context"
@@ -27,8 +29,8 @@ const (
 	directBytes = 1 << 20
 )
 
-// prefetch fills as much of block as it can by direct gets. block[0] is the message at the sequence first. It returns false if
-// direct gets fail. The caller should then stop using them, since each failure can cost a timeout.
+// prefetch fills as much of the block as it can by direct gets. The argument "first" is the sequence of block[0]. The result is
+// false if direct gets fail. The caller should then stop using them, since each failure can cost a timeout.
 func (c *Client) prefetch(ctx context.Context, stream string, first uint64, block []window.Message) bool {
 	end := first + uint64(len(block))
 	for next := first; next+directLeast <= end; {
@@ -48,8 +50,8 @@ func (c *Client) prefetch(ctx context.Context, stream string, first uint64, bloc
 	return true
 }
 
-// readBatch makes one direct get for the sequences from first up to end, exclusive. It returns only messages that a relay has
-// published, and none after a failure.
+// readBatch makes one direct get for the sequences in [first, end). It returns only messages that a relay has published. If the
+// request fails, it returns nil.
 func (c *Client) readBatch(ctx context.Context, stream string, first, end uint64) (batch []window.Message) {
 	ctx, cancel := c.patient(ctx, true)
 	defer cancel()

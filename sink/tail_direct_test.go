@@ -12,7 +12,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// A long tail is the same whether or not direct gets help to read it.
+// Client.Tail must return the same messages for a long range, with or without direct gets.
 func TestLongTail(t *testing.T) {
 	t.Parallel()
 	const events = 1000
@@ -77,7 +77,8 @@ func serveWithoutDirectGets(t *testing.T) string {
 	}}).URL()
 }
 
-// fillStream publishes the events, deletes one, and adds a foreign message that has the server's own headers.
+// fillStream publishes the events, and deletes one. It also adds another publisher's message, with headers that imitate those
+// of a direct get's reply.
 func fillStream(t *testing.T, client *Client, events uint64) Stream {
 	client.config.Message.Timeline = 1
 	chain, stop := runChain(t, client, window.InTransit{}, indifferent{})
@@ -92,13 +93,13 @@ func fillStream(t *testing.T, client *Client, events uint64) Stream {
 	return stream
 }
 
-// directHeaders describe an event at sequence 3 that the stream doesn't have.
+// directHeaders returns the headers of a fake reply to a direct get. They describe an event at sequence 3 that is not in the stream.
 func directHeaders() nats.Header {
 	return nats.Header{"Nats-Stream": {owner.Name}, "Nats-Subject": {"events.order.created"}, "Nats-Sequence": {"3"}, "Nats-Num-Pending": {"0"},
 		"Nats-Time-Stamp": {"2026-01-01T00:00:00Z"}, "Nats-Msg-Id": {"stale"}, "Outbox-Position": {"1/0/10/1"}}
 }
 
-// answerDirectGets takes the place of a replica that has other messages than its leader.
+// answerDirectGets answers direct gets in place of the server, to simulate a replica whose messages differ from its leader's.
 func answerDirectGets(t *testing.T, client *Client) {
 	config := client.config.Stream.stream()
 	config.AllowDirect = false

@@ -1,7 +1,7 @@
 package sink
 
-// A WebSocket carries the same bytes in the same order as a TCP connection, so the ordering guarantees hold over it. The type
-// wire handles the WebSocket itself, as it does TLS, and the NATS client library sees a plain connection.
+// A WebSocket carries the same bytes in the same order as a TCP connection, so the ordering guarantees still hold. The relay's
+// own connection layer (the `wire` type) handles both WebSocket and TLS. The NATS client library sees only a plain connection.
 
 import (
 	"cmp"
@@ -16,7 +16,7 @@ import (
 	"github.com/coder/websocket"
 )
 
-// websocketPorts has the default port of each WebSocket scheme.
+// websocketPorts maps each WebSocket scheme to its default port.
 var websocketPorts = map[string]string{"ws": "80", "wss": "443"}
 
 // websockets are the configured servers that are reached by WebSocket.

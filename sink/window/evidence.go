@@ -16,7 +16,7 @@ type Digest [sha256.Size]byte
 // DigestOf returns the digest of a payload.
 func DigestOf(payload []byte) Digest { return sha256.Sum256(payload) }
 
-// Evidence has the properties that distinguish an event from others with the same id. Ids can recur after a database is
+// Evidence holds the properties that distinguish an event from other events with the same id. Ids can recur after a database is
 // restored, or in another outbox. The subject and the other headers are not included, since they change with the configuration.
 // A zero field is unknown.
 type Evidence struct {
@@ -25,12 +25,13 @@ type Evidence struct {
 	Commit pglogrepl.LSN
 	// Origin identifies the outbox.
 	Origin string
-	// Created is the row's creation time, in RFC 3339. It differs even if a restored database repeats id, payload and LSN.
+	// Created is the row's creation time, in RFC 3339. It tells two events apart even if a restored database repeats id, payload and LSN.
 	Created string
 	Version rowversion.Digest
 }
 
-// EvidenceOf returns the evidence that the event's message carries if the outbox with this origin publishes it.
+// EvidenceOf returns the properties by which the event's message can be recognized in the stream. The origin identifies the
+// outbox that publishes the event.
 func EvidenceOf(e *event.Event, origin string) Evidence {
 	evidence := Evidence{Commit: e.Position.Commit, Origin: origin, Created: string(pgtime.AppendRFC3339(nil, e.CreatedAt)), Version: e.RowVersion.Digest}
 	// If a value was too large to read, the payload stays unknown.

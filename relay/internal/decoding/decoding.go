@@ -50,7 +50,7 @@ const dueMargin = time.Second
 func IsDue(e *event.Event, at time.Time) bool { return !pgtime.IsAfter(e.DueAt, at.Add(dueMargin)) }
 
 // IsEvent reports whether an insert is to be published from the slot. The answer depends only on WAL, so it is the same after a
-// crash. A row that isn't due at its commit is published later, by a sweep.
+// crash. A row that isn't due at its commit is published later, when a periodic query (the sweep) finds it.
 func IsEvent(e *event.Event) bool { return IsPending(e) && IsDue(e, e.Commit) }
 
 // EvidenceOf returns the properties by which an event's message can be recognized in the stream. With OUTBOX_FOLLOW=rows, the

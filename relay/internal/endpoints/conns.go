@@ -1,4 +1,4 @@
-// Package endpoints connects to Postgres and NATS, checks that they can keep the promise, and explains their errors.
+// Package endpoints connects to Postgres and NATS, checks that their setup supports the relay's guarantees, and explains their errors.
 package endpoints
 
 import (
@@ -25,14 +25,16 @@ import (
 	"outbox-relay/sink"
 )
 
-// Conns holds the connections to Postgres and NATS of a session, and the facts that were read over them. A
-// session, doctor and a standby open them in the same way and with the same checks. Whoever opens them
-// closes them. One goroutine uses them at a time, until the parts of a session take over the connections.
+// Conns holds a session's connections to Postgres and NATS, and information about both servers. A running relay, a spare relay
+// and the doctor command all open the connections in the same way and with the same checks.
+//
+// Whoever opens the connections closes them. One goroutine at a time uses a Conns, until the session hands each connection to
+// the component that owns it.
 type Conns struct {
 	Config Config
 	Report telemetry.Reporter
 
-	// DB is the SQL connection. While a session runs, only the recorder uses it.
+	// DB is the SQL connection. While a session runs, only the recording.Recorder uses it.
 	DB *Database
 	// Walsender is the replication connection, which reads from the slot.
 	Walsender *replication.Conn
@@ -45,12 +47,12 @@ type Conns struct {
 	Stream sink.Stream
 }
 
-// New returns connections that are not connected yet.
+// New returns a Conns whose connections are not open yet.
 func New(config Config, report telemetry.Reporter) *Conns {
 	return &Conns{Config: config, Report: report, DB: &Database{Table: config.Table}}
 }
 
-// Close ends both connections to Postgres, without confirming anything.
+// Close closes both connections to Postgres, without confirming an LSN to the slot.
 func (c *Conns) Close() {
 	if c.Walsender != nil {
 		c.Walsender.Close()
@@ -58,8 +60,8 @@ func (c *Conns) Close() {
 	CloseSQL(c.DB.SQL)
 }
 
-// CloseSQL closes the connection within a second; conn may be nil. Its own context lets it say goodbye to
-// Postgres even if the session was cancelled.
+// CloseSQL closes the connection within a second; conn may be nil. It uses a fresh context, so that it can close gracefully
+// even if the session was cancelled.
 func CloseSQL(conn *pgx.Conn) {
 	if conn == nil {
 		return
@@ -91,8 +93,8 @@ func (c *Conns) ConnectAs(application string) func(context.Context) error {
 	}
 }
 
-// ConnectSQL opens the SQL connection with this configuration. The store that it creates knows the table
-// only by its configured names: LoadTables replaces it.
+// ConnectSQL opens the SQL connection with this configuration. It also creates a provisional c.DB.Store, which knows only the
+// configured names of the table. LoadTables later replaces that store.
 func (c *Conns) ConnectSQL(ctx context.Context, config *pgx.ConnConfig) (err error) {
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 		// Postgres warns here that a commit "might not have been replicated to the standby" (syncrep.c). Only the routine's
@@ -143,9 +145,9 @@ func (c *Conns) ConnectReplication(ctx context.Context) error {
 	return c.CheckSameServer(ctx, c.DB.SQL)
 }
 
-// CheckSameServer checks that events are read from the server that they are recorded on. If the URL names
-// several hosts, each connection chooses its own. The start time of the server tells them apart: a standby
-// has the same system identifier as its primary.
+// CheckSameServer checks that the given SQL connection and the replication connection lead to the same server. If the URL names
+// several hosts, each connection chooses its own. It compares the servers' start times, since a standby has the same system
+// identifier as its primary.
 func (c *Conns) CheckSameServer(ctx context.Context, sql *pgx.Conn) error {
 	var started string
 	if err := sql.QueryRow(ctx, `select pg_catalog.pg_postmaster_start_time()::text`).Scan(&started); err != nil {
@@ -175,8 +177,8 @@ func (c *Conns) ConnectAgain(ctx context.Context, application string, settings m
 	return conn, nil
 }
 
-// CheckSlot refuses a slot that no relay of this database can use. A slot that doesn't exist is fine: the
-// start creates it.
+// CheckSlot returns an error if the slot exists but no relay of this database can use it. A missing slot is fine: the relay
+// creates it at startup.
 func (c *Conns) CheckSlot(ctx context.Context) error {
 	slot, err := replication.ReadSlot(ctx, c.DB.SQL, c.DB.Table.Slot)
 	switch {
@@ -216,8 +218,8 @@ func NeedsStream(cp *record.Checkpoint) bool {
 	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
 }
 
-// ExplainStream adds a remedy if err says that the stream is missing or has another owner. known is true if the checkpoint says
-// that this relay has published to the stream.
+// ExplainStream adds a remedy if err says that the stream is missing or belongs to another relay. The argument "known" is true
+// if this relay has published to the stream before, according to the checkpoint.
 func (c *Conns) ExplainStream(err error, known bool) error {
 	switch {
 	case known && errors.Is(err, sink.ErrOwner):

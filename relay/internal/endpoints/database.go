@@ -20,9 +20,9 @@ import (
 // Database is an SQL connection together with the relay's outbox tables. One goroutine uses it at a time.
 type Database struct {
 	SQL *pgx.Conn
-	// Store reads and writes the checkpoint over the connection SQL.
+	// Store reads and writes the checkpoint. It uses the connection in the SQL field.
 	Store *checkpoint.Store
-	// Table has only the configured names until LoadTables adds the details from the catalog.
+	// Table describes the outbox. It contains only the configured names until LoadTables adds the details from the catalog.
 	Table outbox.Table
 
 	// Tables is the set of all outbox tables. It is nil before LoadTables.
@@ -31,7 +31,8 @@ type Database struct {
 	predecessors map[uint32][]uint32
 }
 
-// CanBeID reports whether a row can have the id of a message. Other publishers' ids can be any bytes, which Postgres refuses to look up.
+// CanBeID reports whether a message's id is valid text in the database's encoding, and so could be a row's id. Other
+// publishers' ids can contain any bytes, and a query with such an id would fail.
 func (d *Database) CanBeID(id string) bool { return d.Table.Columns.Charset.CanStore([]byte(id)) }
 
 // ExplainSchema looks for the cause of an error about a missing table, column or privilege. If the outbox table or its
@@ -107,11 +108,12 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 	return nil
 }
 
-// NewDecoder returns a decoder for the events of the session's tables after a position.
+// NewDecoder returns a decoder for the session's tables that resumes after the given position.
 func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
 	first := d.Table
 	columns := d.Table.Columns
-	// Count the session's tables, not the configured ones: right after a crash, it still has those that were removed from OUTBOX_TABLE.
+	// Count the session's tables, not the configured ones. Right after a crash, the session still includes tables that were
+	// removed from OUTBOX_TABLE.
 	if len(d.Tables.Members) > 1 {
 		columns.First = event.TableName{Schema: first.Schema, Table: first.Name}
 	}

@@ -11,9 +11,9 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// UnreadableSlot is an errclass.ErrSlotLost for a slot that Postgres has not invalidated: the events after its
-// confirmed LSN exist, but the walsender or the decoder fails at one of them. The catalog doesn't show
-// that, so the supervisor keeps the error for the next session.
+// UnreadableSlot is the error for a slot that Postgres has not invalidated, but that can't be read: the walsender or the
+// decoder always fails at one of its events. It wraps errclass.ErrSlotLost. The catalog doesn't show this condition, so the
+// relay keeps the error for its next session.
 type UnreadableSlot struct {
 	// confirmed is the slot's confirmed LSN, which distinguishes it from a recreated slot.
 	confirmed pglogrepl.LSN
@@ -45,7 +45,7 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 		what = "events that were committed while the publication was missing can't be read from the slot"
 		before = "create it with `outbox-relay migrate`, then"
 	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "":
-		// The change is outside a transaction. AfterUnsendable has already handled those inside one.
+		// The change that Postgres can't send is outside a transaction. Inside one, AfterUnsendable would have handled it.
 		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
 			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
 	case class.Is(errclass.Unsendable):

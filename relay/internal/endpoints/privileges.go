@@ -13,8 +13,9 @@ import (
 	"outbox-relay/outbox"
 )
 
-// CheckPrivileges checks that the role may mark or delete published rows. With one table, a missing privilege is an error. With
-// several, it is a warning, as is a missing privilege for retention or automatic retries.
+// CheckPrivileges checks that the role may mark rows as published, or delete them. If the relay has one table, a missing
+// privilege is an error. With several tables, it is a warning. A privilege that only retention or automatic retries need also
+// causes just a warning.
 func (c *Conns) CheckPrivileges(ctx context.Context, uses outbox.Uses) error {
 	conn := c.DB.SQL
 	tables := c.DB.Tables.Usable().All()
@@ -42,8 +43,8 @@ func (c *Conns) warnOfPrivilege(reason, remedy string) {
 	c.Report.Log.Warn("a setting needs a privilege that the role lacks", "reason", reason, "remedy", remedy)
 }
 
-// findUnwritable returns the current role, and the tables in which it may not mark or delete rows. Even deleting needs the
-// UPDATE privilege, to lock the rows first.
+// findUnwritable returns the current role, and the tables in which that role may not mark rows as published or delete them.
+// Even deleting needs the UPDATE privilege, to lock the rows first.
 func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (role string, denied []string, err error) {
 	var oids []uint32
 	var columns []string

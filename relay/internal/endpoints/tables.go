@@ -25,8 +25,8 @@ func (c *Conns) LoadTables(ctx context.Context) error {
 	return InOrder(ctx, c.checkMissingTables, db.loadPredecessors)
 }
 
-// checkMissingTables checks that each table exists that OUTBOX_TABLE names without a wildcard. At the first start with several
-// tables, a missing one is a fatal error. Later it may have been dropped on purpose, so it is only reported.
+// checkMissingTables checks that the tables exist that OUTBOX_TABLE lists by their exact names. At the first start with several
+// tables, a missing table is a fatal error. At later starts it is only reported, since it may have been dropped on purpose.
 func (c *Conns) checkMissingTables(ctx context.Context) error {
 	_, _, err := c.Config.Table.Join(ctx, c.DB.SQL)
 	if absent := (*fault.Error)(nil); errors.As(err, &absent) && c.DB.Tables.Recorded() != nil {

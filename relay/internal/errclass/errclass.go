@@ -22,8 +22,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Class is a set of an error's properties. An error without any is fatal. That includes a message that can't be decoded, since
-// skipping it could lose an event.
+// Class is a bit set of an error's properties. An error with no property is fatal. One example is a replication message that
+// can't be decoded, since skipping it could lose an event.
 type Class uint32
 
 const (
@@ -41,9 +41,9 @@ const (
 	// Environment errors need a fix outside the relay, such as a password, a secret's file, or enabling replication or
 	// JetStream. The relay can safely wait for that fix.
 	Environment
-	// BadConfig is a *ConfigError.
+	// BadConfig says that the error is a *ConfigError: a setting can't be used at present.
 	BadConfig
-	// BadStream says that the stream is missing, unfit, or another relay's.
+	// BadStream says that the stream is missing, has unsuitable settings, or belongs to another relay.
 	BadStream
 	// PermissionDenied says that the role lacks a privilege in Postgres.
 	PermissionDenied
@@ -63,7 +63,7 @@ const (
 	TableLocked
 	// TableUnavailable says that a table is locked, renamed, altered or dropped. Other tables can still be used.
 	TableUnavailable
-	// TableUnreadable is TableUnavailable or PermissionDenied.
+	// TableUnreadable says that a table can't be read, because it is unavailable (see TableUnavailable) or a privilege is missing.
 	TableUnreadable
 	// SchemaMismatch says that a table, a column or a privilege is missing.
 	SchemaMismatch
@@ -80,7 +80,7 @@ const (
 // Is reports whether the class has at least one of these properties.
 func (c Class) Is(properties Class) bool { return c&properties != 0 }
 
-// sentinels lists the errors of each class that errors.Is recognizes.
+// sentinels maps each class to its sentinel errors, which are compared with errors.Is.
 var sentinels = map[Class][]error{
 	Transient: {
 		replication.ErrSlotInUse, replication.ErrNoSlot, replication.ErrEnded, pace.ErrLost, ErrSlotFree, ErrSlotLost, ErrStalled, ErrTwoServers,
@@ -99,7 +99,7 @@ var sentinels = map[Class][]error{
 	NoPublication:                            {replication.ErrPublication},
 }
 
-// Of classifies an error, however it is wrapped. nil has no properties.
+// Of returns the class of an error, however deeply it is wrapped. The class of nil is 0.
 func Of(err error) (class Class) {
 	if err == nil {
 		return 0
@@ -136,7 +136,7 @@ func isUnreachable(err error) bool {
 		(has[net.Error](err) || has[*pgconn.ConnectError](err) || has[*jetstream.APIError](err) || pgconn.SafeToRetry(err))
 }
 
-// has reports whether the error's tree contains one of this type.
+// has reports whether err is or wraps an error of type E.
 func has[E error](err error) bool {
 	_, found := errors.AsType[E](err)
 	return found

@@ -39,8 +39,8 @@ var (
 		pgerrcode.CannotCoerce:          TypeMismatch,
 		pgerrcode.FeatureNotSupported:   TypeMismatch,
 
-		// Updates fail with these codes if another publication has the table, and the replica identity is missing or not in its
-		// column list.
+		// An UPDATE fails with these codes if the table is also in another publication, and its replica identity is missing or
+		// is not in that publication's column list.
 		pgerrcode.ObjectNotInPrerequisiteState: RowsRefused,
 		pgerrcode.InvalidColumnReference:       RowsRefused,
 	}
@@ -60,7 +60,7 @@ var (
 	}
 )
 
-// classifyPostgres classifies an error with which Postgres has answered. pgErr is in the tree of err.
+// classifyPostgres classifies an error response from Postgres. pgErr is that response, and err is the full error that wraps it.
 func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 	class := byCode[pgErr.Code]
 	for code, properties := range byCodeClass {
@@ -69,8 +69,8 @@ func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 		}
 	}
 	if !class.Is(Transient) {
-		// Two more errors count as refused rows, and so don't stop the relay: one that was raised inside a function, such as a
-		// trigger, and a missing privilege on one of several tables.
+		// Two more kinds of error count as RowsRefused, and so don't stop the relay. One is an error raised inside a function,
+		// such as a trigger. The other is a missing privilege on a table, if the relay has several.
 		if pgErr.Where != "" || class.Is(PermissionDenied) && has[*checkpoint.TableError](err) {
 			class |= RowsRefused
 		}

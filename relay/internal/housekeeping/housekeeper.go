@@ -21,13 +21,14 @@ const (
 	// removeStep is how many rows one retention statement examines. It is small, since the application may have to wait for
 	// these rows' locks.
 	removeStep = 200
-	// retryStep is how many failed rows one step examines.
+	// retryStep is how many failed rows one call of stepRetries examines.
 	retryStep = 100
-	// restShare is the pause after a step, as a multiple of the step's duration. So housekeeping is busy at most a fifth of the time.
+	// restShare is the pause after each batch of rows, as a multiple of the time that the batch took. So housekeeping is busy
+	// at most a fifth of the time.
 	restShare = 4
 	// dropShare is the pause after an attempt to drop partitions, as a multiple of the attempt's duration.
 	dropShare = 100
-	// minPause and maxPause bound the pause between two passes: see passPause.
+	// minPause and maxPause bound the pause between two full scans of the tables: see passPause.
 	minPause = time.Second
 	maxPause = time.Minute
 	// unfitPause is how long retries skip a failed row that still can't be published. Checking it is expensive, since its whole
@@ -42,7 +43,7 @@ const (
 	streamingPause = time.Second
 )
 
-// Limits says which events can be published at present. sink.Chain implements it.
+// Limits checks events against the current size limits of NATS. sink.Chain implements it.
 type Limits interface {
 	// Refresh reads the current size limits from NATS.
 	Refresh(context.Context) error
@@ -52,34 +53,36 @@ type Limits interface {
 	LargestEvent() int
 }
 
-// Housekeeper removes old rows and retries failed ones while the relay streams. It has its own connection,
-// which it opens when there is something to do, and it never delays publishing or recording: a step that fails is
-// logged and tried again, and ends no session. mu guards all fields except Activity, which Status reads.
+// Housekeeper removes old rows and retries failed ones while the relay streams. It opens its own connection when there is work,
+// and never delays publishing or recording. If a task fails, that is logged, the task is tried again, and the session
+// continues.
+//
+// The mutex mu guards all fields except Activity, which the relay's Status method reads.
 type Housekeeper struct {
 	config Config
 	report telemetry.Reporter
 	// tables are the outbox tables. Each task works through them in turn.
 	tables []outbox.Table
-	// limits tells whether a failed event could be published now.
+	// limits is used to check whether a failed event could be published now.
 	limits Limits
-	// recorderIdle pauses the recorder. While it is locked, the recorder holds no lock in Postgres.
+	// recorderIdle pauses the recorder, which writes the checkpoint. While this lock is held, the recorder holds no lock in Postgres.
 	recorderIdle sync.Locker
 	// streaming reports whether the session is streaming. Housekeeping runs only then.
 	streaming func() bool
 
-	// mu is held during a step, since all tasks share one connection.
+	// mu is held while a task runs, since all tasks share one connection.
 	mu sync.Mutex
 	// chores lists the enabled tasks.
 	chores []*chore
 	// conn is nil while the housekeeper is not connected.
 	conn *pgx.Conn
-	// failed counts consecutive failures to connect.
+	// failed is the number of consecutive failures to connect.
 	failed int
-	// Activity names the step that is in progress, for Status.
+	// Activity shows which task is running, for the relay's status report.
 	Activity telemetry.Activity
-	// retention is the progress of the current pass over the published rows.
+	// retention is the progress of the current scan for old published rows.
 	retention retention
-	// retries is the progress of the current pass over the failed rows.
+	// retries is the progress of the current scan for failed rows to retry.
 	retries retries
 }
 
@@ -90,13 +93,13 @@ const connectChore = "connect"
 type chore struct {
 	// name identifies the task in logs and in Status.
 	name string
-	// do runs one step, and returns the pause before the next.
+	// do performs a small part of the task, and returns the pause before its next call.
 	do func(context.Context) (rest time.Duration, err error)
-	// failed counts consecutive failed steps.
+	// failed is the number of consecutive failures of this task.
 	failed int
 }
 
-// Config has the settings of a housekeeper, and the parts that it uses.
+// Config holds the settings and dependencies of a Housekeeper.
 type Config struct {
 	Endpoints endpoints.Config
 	Report    telemetry.Reporter
@@ -108,7 +111,7 @@ type Config struct {
 	Retries outbox.Retries
 
 	Limits Limits
-	// RecorderIdle pauses the recorder. While it is locked, the recorder holds no lock in Postgres.
+	// RecorderIdle pauses the recorder, which writes the checkpoint. While this lock is held, the recorder holds no lock in Postgres.
 	RecorderIdle sync.Locker
 	// IsStreaming reports whether the session is streaming. Housekeeping runs only then.
 	IsStreaming func() bool
@@ -127,7 +130,7 @@ func NewHousekeeper(c Config) *Housekeeper {
 	return h
 }
 
-// Jobs returns a job for each chore that is enabled.
+// Jobs returns a periodic job for each enabled task: retention and automatic retries.
 func (h *Housekeeper) Jobs() (jobs []Job) {
 	for _, c := range h.chores {
 		jobs = append(jobs, Job{Step: func(ctx context.Context) (time.Duration, error) { return h.attemptChore(ctx, c), nil }})
@@ -141,7 +144,7 @@ func (h *Housekeeper) Close() {
 	h.disconnect()
 }
 
-// attemptChore makes one step of a chore, and returns how long to wait before the next one.
+// attemptChore runs the next part of a task, reports any failure, and returns how long to wait before the next call.
 func (h *Housekeeper) attemptChore(ctx context.Context, c *chore) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -156,7 +159,7 @@ func (h *Housekeeper) attemptChore(ctx context.Context, c *chore) time.Duration 
 	h.Activity.Begin(c.name)
 	rest, err := c.do(ctx)
 	h.Activity.End()
-	// The task has already moved on to the next table, so it needs no backoff.
+	// One of several tables is unreadable. The task has already moved on to the next table, so it needs no backoff.
 	if len(h.tables) > 1 && errclass.Of(err).Is(errclass.TableUnreadable) {
 		h.report.Board.Raise(problem.HousekeepingSkipsTable, c.name, "chore", c.name, "error", errclass.WithGrantHint(err))
 		return rest

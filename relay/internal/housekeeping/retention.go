@@ -12,17 +12,18 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// retention is the progress of a pass over the published rows. The zero value starts at the first row of the first table.
+// retention is the progress of a scan for old published rows. The zero value starts at the first row of the first table.
 type retention struct {
 	// table is the index of the current table in Housekeeper.tables.
 	table int
 	// byTime says whether the table is partitioned by time. It is nil until that has been checked.
 	byTime *bool
-	// after is the last id that this pass has examined, or empty at its start.
+	// after is the last id that this scan has examined. It is empty at the start of a table.
 	after string
-	// step is how many rows the next step examines; 0 means removeStep. It shrinks after an error, to isolate the row that caused it.
+	// step is how many rows the next statement examines; 0 means removeStep. It shrinks after an error, to isolate the row that
+	// caused the error.
 	step int
-	// removed counts the rows that were removed since lastLogged.
+	// removed is the number of rows that were removed since lastLogged.
 	removed int
 	// lastLogged is when the number of removed rows was last logged.
 	lastLogged time.Time
@@ -52,13 +53,13 @@ func (h *Housekeeper) stepRetention(ctx context.Context) (rest time.Duration, er
 	return h.removeRows(ctx)
 }
 
-// dropPartitions calls the SQL function that drops old partitions, and returns the pause before the next step.
+// dropPartitions calls the SQL function that drops old partitions, and returns how long to wait before retention continues.
 //
-// That function locks a partition and then the table, while the recorder locks them in the opposite order. Under steady load,
-// the function therefore always gives up. So after such a failure, the next attempt pauses the recorder first. It doesn't if
-// somebody else, such as pg_dump, holds a lock for long: the pause would not help.
+// That function locks a partition and then the table. The recorder, which marks rows as published, locks them in the opposite
+// order. Under steady load, the function therefore always gives up. After such a failure, the next attempt pauses the recorder
+// first. If another client, such as pg_dump, holds a lock for long, pausing would not help, and the attempt is skipped.
 //
-// The function reads every old partition, even one that a failed event keeps forever. So the pause grows with the time that it took.
+// The function reads every old partition, even one that a failed event keeps forever. So the wait grows with the function's run time.
 func (h *Housekeeper) dropPartitions(ctx context.Context) (time.Duration, error) {
 	if h.retention.inUse {
 		switch used, err := h.isLockedForLong(ctx); {
@@ -83,7 +84,7 @@ func (h *Housekeeper) dropPartitions(ctx context.Context) (time.Duration, error)
 	return max(h.nextRetentionTable(), dropShare*time.Since(began)), nil
 }
 
-// isLockedForLong reports whether some transaction has a lock on the table now and a second later.
+// isLockedForLong reports whether a transaction holds a lock on the table now, and still holds one a second later.
 func (h *Housekeeper) isLockedForLong(ctx context.Context) (bool, error) {
 	before, err := h.retentionTable().UsedBy(ctx, h.conn)
 	if err != nil || len(before) == 0 {
@@ -110,11 +111,10 @@ func (h *Housekeeper) nextRetentionTable() time.Duration {
 	return passPause(h.config.Retention)
 }
 
-// removeRows makes one step of a pass over the published rows, in the order of their ids. Each pass begins at
-// the first id again, since a row can be published, or retried, long after it was inserted.
+// removeRows removes the next batch of old published rows, in the order of their ids. Each scan of the table begins at the
+// first id again, since a row can be published, or retried, long after it was inserted.
 //
-// If Postgres refuses to remove the rows of a step, the next steps are smaller until a single row is
-// refused, which the pass then leaves out.
+// If Postgres refuses to remove a batch, the next batches shrink until a single row is refused. The scan then skips that row.
 func (h *Housekeeper) removeRows(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	limit := cmp.Or(h.retention.step, removeStep)
@@ -148,8 +148,7 @@ func (h *Housekeeper) removeRows(ctx context.Context) (time.Duration, error) {
 	return h.nextRetentionTable(), nil
 }
 
-// skipRefusedRow leaves the next row out of this pass, because Postgres refuses to remove it. The next pass tries
-// it again.
+// skipRefusedRow skips the next row, because Postgres refuses to remove it. The next scan of the table tries it again.
 func (h *Housekeeper) skipRefusedRow(ctx context.Context, refusal error) error {
 	id, err := h.retentionTable().NextID(ctx, h.conn, h.retention.after)
 	if err != nil {
@@ -160,13 +159,12 @@ func (h *Housekeeper) skipRefusedRow(ctx context.Context, refusal error) error {
 	return nil
 }
 
-// reportUnremoved reports that rows up to this id stay although they are old enough to be removed.
+// reportUnremoved reports that an old row could not be removed. id is that row's id, or the last id of its batch.
 func (h *Housekeeper) reportUnremoved(id string, refusal error) {
 	h.report.Board.Raise(problem.RemovalRefused, "", "id", id, "error", errclass.Summarize(refusal))
 }
 
-// passPause returns the pause between two passes that look for rows of that age: a tenth of it, within
-// minPause and maxPause.
+// passPause returns the pause between two scans for rows of the given age. It is a tenth of that age, but between minPause and maxPause.
 func passPause(age time.Duration) time.Duration { return min(max(age/10, minPause), maxPause) }
 
 // logRemoved logs how many rows were removed since it last did, if any.

@@ -11,17 +11,17 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// retries is the progress of a pass over the failed rows.
+// retries is the progress of a scan for failed rows to retry.
 type retries struct {
 	// table is the index of the current table in Housekeeper.tables.
 	table int
-	// place is the last failure that this pass has examined, or zero at its start.
+	// place is the last failed row that this scan has examined. It is zero at the start of a table.
 	place outbox.Failure
-	// unfit has the failed rows that still can't be published, each with the time of its last check.
+	// unfit maps each failed row that still can't be published to the time of its last check.
 	unfit map[unfit]time.Time
 }
 
-// unfit identifies a failed row that retries skip for a while.
+// unfit identifies a failed row that is excluded from automatic retries for a while.
 type unfit struct {
 	// table is an index in Housekeeper.tables.
 	table int

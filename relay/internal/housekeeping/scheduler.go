@@ -1,5 +1,5 @@
-// Package housekeeping schedules the relay's periodic work, and has the jobs that are independent of the recorder. A job that
-// is late neither loses nor delays an event from the slot.
+// Package housekeeping schedules the relay's periodic work. It also contains the jobs that are not part of writing the
+// checkpoint, such as retention and automatic retries. A job that runs late neither loses nor delays an event from the slot.
 package housekeeping
 
 import (
@@ -11,14 +11,14 @@ import (
 
 // Job is a piece of periodic work.
 type Job struct {
-	// Step does the work once, and returns the pause before the next step. An error ends all jobs.
+	// Step does the work once, and returns the pause before its next call. An error ends all jobs.
 	Step func(context.Context) (pause time.Duration, err error)
-	// Wake ends a pause early. It may be nil.
+	// Wake is an optional channel. A value on it ends the current pause early.
 	Wake <-chan struct{}
 }
 
-// Run repeats the jobs until ctx ends or one of them fails, and returns when all have ended. The first step of each is
-// due at once. Each job has its own goroutine, so one that waits for a lock delays no other.
+// Run repeats the jobs until ctx ends or a job fails, and returns when all have ended. Each job runs for the first time at
+// once. Each has its own goroutine, so a job that waits for a lock delays no other.
 func Run(ctx context.Context, jobs ...Job) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, job := range jobs {

@@ -17,57 +17,61 @@ import (
 
 const (
 	sweepEvery = time.Second
-	// sweepLimit is the most rows that one sweep finds, in all tables together.
+	// sweepLimit is the most rows that one sweep (a search for pending, due rows) returns, from all tables together.
 	sweepLimit = 1 << 15
-	// sweepShare is the pause after a sweep that finds few rows, as a multiple of its duration. So such sweeps use 1% of a core.
+	// sweepShare is the pause after a search that finds few pending rows, as a multiple of the search's duration. So such
+	// searches use 1% of a core.
 	sweepShare = 100
 	fewRows    = 1000
-	// slowSweep is the duration above which a table counts as slow. Slow tables are scheduled separately from quick ones.
+	// slowSweep is the query duration above which a table counts as slow. Slow tables are scheduled separately from quick ones.
 	slowSweep = sweepEvery / sweepShare
-	// lateSweep is the pause between two sweeps above which the relay reports a problem.
+	// lateSweep is the longest acceptable pause between two searches of a table. The relay reports a longer one as a problem.
 	lateSweep = 2 * time.Second
 	// planEvery is how often a table's query is planned again, since indexes can be created or dropped at any time.
 	planEvery = time.Minute
 )
 
-// SweptRows publishes the rows that a sweep finds.
+// SweptRows publishes the pending rows that the Sweeper finds. pipeline.Pipeline implements it.
 type SweptRows interface {
-	// SweepRows publishes the rows that find returns, and returns their number once they are recorded. It first uses write to
-	// put a logical message into WAL. When that arrives, all earlier inserts are handled, and only the rows that are still
-	// pending are published. If find is nil, it only waits for that message.
+	// SweepRows publishes the rows that the find callback returns, and returns their number once they are recorded.
+	//
+	// Before publishing, it calls the write callback to put a logical message into WAL, and waits until the slot delivers that
+	// message. By then all earlier inserts are handled, and it publishes only the rows that are still pending. If find is nil,
+	// it only writes the message and waits for it.
 	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
-	// TakeMark reports whether a command has begun to wait for the relay since the last call.
+	// TakeMark reports whether a command such as `wait` has begun to wait for the relay since the last call.
 	TakeMark() bool
 }
 
 // Sweeper periodically queries the tables for pending rows that the slot doesn't deliver, and passes them to the pipeline.
-// These are scheduled rows that have become due, and rows that were set back to pending. It has its own connection. A failed
-// step is reported and repeated, and doesn't end the session.
+// These are scheduled rows that have become due, and rows that were set back to pending. One such search is called a sweep.
+//
+// The Sweeper has its own connection. A failed sweep is reported and repeated, and doesn't end the session.
 type Sweeper struct {
 	conns  *endpoints.Conns
 	rows   SweptRows
 	tables []*sweptTable
 	// conn is nil while the sweeper is not connected.
 	conn *pgx.Conn
-	// hasCaughtUp is true once the relay has read the slot up to the sweeper's first message. An earlier sweep would mostly
-	// find rows that the slot is about to deliver.
+	// hasCaughtUp is true once the slot has delivered the first WAL message that the sweeper wrote. Before that, a search would
+	// mostly find rows that the slot is about to deliver anyway.
 	hasCaughtUp bool
 }
 
-// sweptTable is the state of one table's sweep.
+// sweptTable holds the query that finds one table's pending rows, and the timings by which that query is scheduled.
 type sweptTable struct {
 	query sweep.Query
 	// planned is when the query was last prepared.
 	planned time.Time
-	// next is when the next sweep is due.
+	// next is when the query should run again.
 	next time.Time
-	// took has the time that Postgres spent on each of the last three sweeps. A sweep that finds many rows resets it.
+	// took holds the time that Postgres spent on each of the query's last three runs. A run that finds many rows resets it.
 	took [3]time.Duration
-	// trips has the network round trip of each of the last three sweeps.
+	// trips holds the network round-trip time of each of the query's last three runs.
 	trips [3]time.Duration
 }
 
-// cost estimates the duration of a sweep by the quickest recent one, since a single slow one may be due to other load.
+// cost estimates how long the table's query takes. It uses the quickest recent run, since a single slow run may be due to other load.
 func (t *sweptTable) cost() time.Duration { return slices.Min(t.took[:]) }
 
 // NewSweeper returns the sweeper of a session's usable tables. The caller runs its Step, and then closes it.
@@ -85,7 +89,8 @@ func (s *Sweeper) Close() {
 	s.conn = nil
 }
 
-// Step sweeps the tables whose turn it is, and waits until their rows are published. So at most one request is outstanding.
+// Step searches the tables that are due for a sweep, and returns the pause before its next call. It waits until the pending
+// rows that it found are published, so two sweeps never overlap.
 func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	board := s.conns.Report.Board
@@ -138,7 +143,7 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 		name := t.query.Table.String()
 		ids, err := t.find(ctx, s.conn, room)
 		if err != nil {
-			// A lost connection is not this table's problem. The next step reconnects.
+			// A lost connection is not this table's problem. The next call of Step reconnects.
 			if !s.conn.IsClosed() {
 				board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(err))
 			}
@@ -182,8 +187,8 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 	return ids, err
 }
 
-// scheduleTables sets the next sweep time of the tables that were just swept, and reports tables that are swept too rarely. A
-// table's pause is proportional to the total cost of its group: the quick tables, or the slow ones.
+// scheduleTables decides when to query the tables again that were just searched, and reports tables that are searched too
+// rarely. The tables form two groups, quick and slow. A table's pause is proportional to the total query time of its group.
 func (s *Sweeper) scheduleTables(swept time.Time) {
 	costs := map[bool]time.Duration{}
 	var trips time.Duration

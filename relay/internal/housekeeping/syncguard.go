@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// guardEvery is the pause between two checks of the guard. An application's commit is delayed by about this much at most.
+	// guardEvery is the pause between two checks by SyncGuard. The relay delays an application's commit by about this much at most.
 	guardEvery = 200 * time.Millisecond
 	// guardedConfirmPause is the minimum pause between two confirmations while synchronous_standby_names matches the relay.
 	// Postgres logs each of them as the arrival of a synchronous standby.
@@ -35,26 +35,27 @@ type SyncGuard struct {
 	config endpoints.Config
 	report telemetry.Reporter
 	wal    *replication.Session
-	// recording tells how long the recorder's current statement has been running.
+	// recording is used to see how long the recorder, which writes the checkpoint, has been in its current statement.
 	recording *telemetry.Activity
-	// needed signals that the guard must connect. It has a buffer of one.
+	// needed is the channel that wakes the guard and makes it connect. It has a buffer of one.
 	needed chan struct{}
 }
 
-// NewSyncGuard returns the guard of a session. It watches recorder to notice when the recorder is blocked.
+// NewSyncGuard returns the SyncGuard of a session. The recorder argument lets it notice when a checkpoint write is blocked.
 func NewSyncGuard(config endpoints.Config, report telemetry.Reporter, wal *replication.Session, recorder *telemetry.Activity) *SyncGuard {
 	return &SyncGuard{config: config, report: report, wal: wal, recording: recorder, needed: make(chan struct{}, 1)}
 }
 
-// WakeIfRecorderBlocked makes the guard check synchronous_standby_names if the recorder is blocked and can't. Safe for concurrent use.
+// WakeIfRecorderBlocked wakes the guard if the recorder is blocked in a statement. The recorder normally checks
+// synchronous_standby_names, and the guard then does that in its place. Safe for concurrent use.
 func (g *SyncGuard) WakeIfRecorderBlocked() {
 	if g.isRecorderBlocked() {
 		g.wake()
 	}
 }
 
-// CheckSetting reads synchronous_standby_names over the caller's connection, and wakes the guard if it matches the relay. Safe
-// for concurrent use.
+// CheckSetting reads synchronous_standby_names over the caller's connection. If that setting matches the relay, it wakes the
+// guard. Safe for concurrent use.
 func (g *SyncGuard) CheckSetting(ctx context.Context, conn *pgx.Conn) (matches bool, err error) {
 	matches, err = endpoints.ReportStandbyNames(ctx, conn, g.report)
 	if matches {
@@ -80,8 +81,8 @@ func (g *SyncGuard) isRecorderBlocked() bool {
 	return taken > time.Second
 }
 
-// Guard is a Job.Step. It blocks until the guard is woken, and then runs it for as long as it is needed. A failure is reported,
-// and doesn't end the session.
+// Guard blocks until the guard is woken, and then runs guardWhileNeeded. It serves as the Step function of a Job. A failure is
+// reported, and doesn't end the session.
 func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	select {
 	case <-ctx.Done():
@@ -129,11 +130,13 @@ type standbyPrompter struct {
 	slot string
 	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was saving the slot just then.
 	confirmed string
-	// moved is true if the slot had advanced at the last check. That confirmation may still have been in progress.
+	// moved is true if the last check found that the slot had advanced. Postgres may still have been processing that
+	// confirmation, so the next check writes to WAL, too.
 	moved bool
 }
 
-// promptAfterMove writes to WAL if this check or the last one found that the slot has moved.
+// promptAfterMove writes to WAL, which makes the standbys reply. It does so only if this call or the previous one found that
+// the slot has advanced.
 func (p *standbyPrompter) promptAfterMove(ctx context.Context) error {
 	confirmed, err := postgres.Value[string](ctx, p.conn, `select coalesce((select confirmed_flush_lsn::text
 		from pg_catalog.pg_replication_slots where slot_name = $1 and not exists (

@@ -22,8 +22,8 @@ const (
 
 // Recorder gives housekeeping jobs access to the session's SQL connection. Safe for concurrent use.
 type Recorder interface {
-	// Maintain runs a step of the named job on the connection. It returns only errors that must end the session.
-	// After tableset.ErrChanged, the session drains and restarts.
+	// Maintain runs the step function on the connection, on behalf of the named job. It returns only errors that must end the
+	// session. If the function returns tableset.ErrChanged, the session finishes its events in flight and restarts.
 	Maintain(ctx context.Context, job string, step func(context.Context, *endpoints.Database) error) error
 	// Skip records that rows were neither published nor parked, so that the status command reports them.
 	Skip(skipped.Skip)
@@ -39,7 +39,7 @@ type TableWatch struct {
 	attached  attached
 }
 
-// NewTableWatch returns the watch of a session.
+// NewTableWatch returns a TableWatch that runs its queries on the recorder's connection.
 func NewTableWatch(recorder Recorder, report telemetry.Reporter, slotStats *telemetry.SlotStats) *TableWatch {
 	return &TableWatch{recorder: recorder, report: report, slotStats: slotStats}
 }
@@ -62,7 +62,7 @@ func (w *TableWatch) readSlot(ctx context.Context, db *endpoints.Database) error
 }
 
 // checkColumns returns tableset.ErrChanged if a column's type has changed, and reports an id column that has lost its index. It
-// skips an interim session (see tableset.Set), which is about to restart anyway.
+// does nothing in an interim session, which only recovers from a crash and then restarts (see tableset.Set).
 func (w *TableWatch) checkColumns(ctx context.Context, db *endpoints.Database) error {
 	if db.Tables.Interim {
 		return nil

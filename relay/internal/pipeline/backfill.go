@@ -68,7 +68,7 @@ func (t *tableRows) publishBacklog() error {
 	return err
 }
 
-// backfillPart publishes the next part of the list. more is false if there is none left.
+// backfillPart publishes the next batch from the backfill's list of row ids. It returns false if no batch was left.
 func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err error) {
 	part, err := t.list.Next(t.publisher.ctx)
 	if err != nil || len(part.IDs) == 0 {

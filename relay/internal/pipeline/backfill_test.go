@@ -22,7 +22,8 @@ func TestBackfillProgress(t *testing.T) {
 	require(5)
 	p.add(2)
 	require(3)
-	p.add(4) // more rows than the total must not make the rest negative
+	// Publishing more rows than the total must not make the remaining count negative.
+	p.add(4)
 	require(0)
 	p.end()
 	require(0)

@@ -11,31 +11,35 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// changes tracks which version of a row was sent, so that a session after a crash knows it even if the message has left the stream.
+// changes tracks which version of each row was sent. After a crash, the next session needs to know that even if the message is
+// no longer in the stream.
 //
-// By default, that is the version in the insert, or the one recorded with the row's batch. Before a session sends any other
-// version, it writes that to outbox_relay_changes. The row itself can't give the answer: it may have been changed back, and the
-// xmin of a savepoint looks like that of a later transaction.
+// By default, the next session assumes the inserted version, or the version recorded with the row's batch. So before a session
+// sends any other version, it writes that version to outbox_relay_changes.
+//
+// The row itself can't show whether it was changed: it may have been changed back, and the xmin of a savepoint looks like that
+// of a later transaction.
 type changes struct {
 	rows    CommittedRows
 	earlier window.InTransit
-	// stored has the versions that earlier sessions wrote.
+	// stored holds the row versions that earlier sessions wrote to outbox_relay_changes.
 	stored rowread.Changes
-	// next has the versions that must be written before their rows are sent.
+	// next holds the row versions that must be written to that table before their rows are sent.
 	next rowread.Changes
 
-	// obsolete is a range of written versions that can be deleted once the event with the tracker index waitsFor is recorded.
+	// obsolete is a range of entries in outbox_relay_changes that will soon be unnecessary. They can be deleted once the event
+	// with the index waitsFor is recorded.
 	obsolete rowread.Span
 	waitsFor uint64
-	// last is the event of the version that was added last.
+	// last is the event whose row version was queued most recently.
 	last origin
 }
 
-// origin describes an event as its insert or its batch has it, regardless of later changes to the row.
+// origin describes an event as it was when its row was inserted or listed in a batch, regardless of later changes to the row.
 type origin struct {
 	// position is the position that the event's message carries.
 	position event.Position
-	// index is the event's index in the tracker.
+	// index is the event's running number in this session, which the checkpoint.Tracker assigns.
 	index uint64
 	// version is the row's version at its insert, or when its batch was recorded.
 	version rowversion.Version
@@ -63,7 +67,8 @@ func (c *changes) mayBeInTransit(o origin) bool {
 	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End
 }
 
-// add queues the row's version for the next write, if it differs from the one that a later session would assume.
+// add queues the row's version to be written to outbox_relay_changes. It does nothing if a session after a crash would assume
+// that version anyway (see sentVersion).
 func (c *changes) add(o origin, row *outbox.Row) {
 	known := c.sentVersion(o).Digest
 	digest := row.Event.RowVersion.Digest
@@ -80,7 +85,8 @@ func (c *changes) add(o origin, row *outbox.Row) {
 	c.last = o
 }
 
-// write stores the queued versions, and deletes some that are no longer needed. recorded is the tracker's count of recorded events.
+// write stores the queued versions in outbox_relay_changes, and deletes entries that are no longer needed. The argument
+// "recorded" is how many of this session's events are recorded in Postgres.
 func (c *changes) write(ctx context.Context, recorded uint64) error {
 	if len(c.next) == 0 {
 		return nil

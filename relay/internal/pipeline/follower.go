@@ -17,8 +17,9 @@ import (
 )
 
 // follower publishes inserts with OUTBOX_FOLLOW=rows. The slot supplies only ids and order: the content is read from the table.
-// To read many rows with one query, it collects inserts in a page until that is full or the slot is idle. It runs in the
-// reader's goroutine.
+//
+// To read many rows with one query, the follower collects inserts in a buffer, called the page, until the page is full or the
+// slot is idle. It runs in the goroutine that reads the slot.
 type follower struct {
 	publisher *publisher
 	rows      CommittedRows
@@ -28,32 +29,33 @@ type follower struct {
 
 	// duplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
 	duplicateWindow time.Duration
-	// recordedBefore is the checkpoint's position before the relay went back to an older one, because the stream had lost messages.
+	// recordedBefore is the position that the checkpoint had reached before it was rewound. The relay rewinds the checkpoint if
+	// the stream has lost messages.
 	recordedBefore event.Position
 
 	page []insert
-	// memory is the buffer for the values of the page's events. Its length is the part in use.
+	// memory holds the column values of the buffered inserts in f.page. Its length is the part in use.
 	memory []byte
 	hasher rowversion.Hasher
 
 	// hasNamedPause is true once reportNotSent has logged its message, which it does once per session.
 	hasNamedPause bool
 
-	// awaitsCommit is true while the page waits for the rest of a transaction. Other goroutines read it.
+	// awaitsCommit is true while buffered inserts wait for the slot to deliver the rest of their transaction. Other goroutines read it.
 	awaitsCommit atomic.Bool
 }
 
 // insert is an event from the slot whose row has not been read yet.
 type insert struct {
-	// event has the inserted values, from WAL.
+	// event holds the inserted values, as decoded from WAL.
 	event event.Event
 	id    string
-	// index is the event's index in the tracker.
+	// index is the event's running number in this session, which the checkpoint.Tracker assigns.
 	index uint64
-	// foundAt is the stream sequence at which an earlier session stored the event, if that message is gone. It is 0 if the
-	// event must be sent.
+	// foundAt is 0 if the event must be sent. Otherwise an earlier session stored the event at this stream sequence, and the
+	// message has since been removed from the stream.
 	foundAt uint64
-	// missing lists the columns that WAL lacks for this insert.
+	// missing is the list of columns whose values are not in WAL for this insert.
 	missing []string
 	defect  string
 }
@@ -62,14 +64,15 @@ func (in *insert) origin() origin {
 	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
 }
 
-// A page holds at most pageInserts inserts with pageBytes of values. At most pageRowBytes of rows are read for it at once.
+// The follower buffers at most pageInserts inserts, whose values take at most pageBytes. It reads at most pageRowBytes of their
+// rows from the table at once.
 const (
 	pageInserts  = 1024
 	pageBytes    = 1 << 20
 	pageRowBytes = 16 << 20
 )
 
-// addInsert adds the held event to the tracker and to the page.
+// addInsert registers an event from the slot with the tracker, and buffers it in f.page until its row is read.
 func (f *follower) addInsert(held *heldEvent) error {
 	p := f.publisher
 	e := &held.event
@@ -91,7 +94,7 @@ func (f *follower) addInsert(held *heldEvent) error {
 		return nil
 	}
 	next.foundAt = m.sequence
-	// Send a large event at once instead of copying it, before the reader reuses its memory.
+	// Send a large event at once, before the reader reuses the event's memory. That avoids copying it.
 	if size > pageBytes {
 		next.event = *e
 		f.page = append(f.page, next)
@@ -106,24 +109,25 @@ func (f *follower) addInsert(held *heldEvent) error {
 	return nil
 }
 
-// noteFound notes which version of a row an earlier session has stored in the stream. The row is marked only if it still has that version.
+// noteFound remembers which version of a row an earlier session stored in the stream. The row will be marked as published only
+// if it still has that version.
 func (f *follower) noteFound(index uint64, id string, version rowversion.Digest) {
 	_, recorded := f.publisher.tracker.Progress()
 	f.publisher.tracker.SetVersion(index, rowversion.Version{Digest: version})
 	f.sent.add(id, sentRow{index: index, digest: version}, recorded)
 }
 
-// holdsFound reports whether the page has an event that an earlier session has already stored in the stream.
+// holdsFound reports whether an earlier session has already stored one of the buffered events in the stream.
 func (f *follower) holdsFound() bool {
 	return slices.ContainsFunc(f.page, func(in insert) bool { return in.foundAt != 0 })
 }
 
-// flush reads the rows of the page's inserts, and sends, skips or parks each in order. After an error, the unfinished inserts
-// stay in the page.
+// flush reads the rows of the buffered inserts, and sends, skips or parks each in order. After an error, the unfinished inserts
+// stay in the buffer.
 func (f *follower) flush() error { return f.flushAllBut(0) }
 
-// flushBefore flushes the page except for the inserts of the open transaction, which commits at open. These must wait, since it
-// is not known yet which of them gets the header Outbox-Last.
+// flushBefore flushes the buffered inserts, except for those of the transaction that the slot is still delivering. The argument
+// is that transaction's commit LSN. Its inserts must wait, since it is not known yet which of them gets the header Outbox-Last.
 func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	first := slices.IndexFunc(f.page, func(in insert) bool { return in.event.Position.Commit == open })
 	if first < 0 {
@@ -132,7 +136,7 @@ func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	return f.flushAllBut(len(f.page) - first)
 }
 
-// flushAllBut flushes the page except for its last kept inserts.
+// flushAllBut is like flush, but leaves the given number of inserts at the end of the buffer.
 func (f *follower) flushAllBut(kept int) error {
 	f.awaitsCommit.Store(false)
 	all := f.page
@@ -171,7 +175,7 @@ func (f *follower) flushAllBut(kept int) error {
 	return nil
 }
 
-// reading pairs an insert with the result of the query for its row. page is nil for an event of outbox_emit, which has no row.
+// reading pairs an insert with the result of the query for its row. The page field is nil for an event of outbox_emit, which has no row.
 type reading struct {
 	insert *insert
 	page   *rowread.Page
@@ -179,7 +183,7 @@ type reading struct {
 	isSendable bool
 }
 
-// row returns nil if the row is gone, or the event has none.
+// row returns the insert's current row. It returns nil if the row was deleted, or if the event never had one.
 func (r reading) row() *outbox.Row {
 	if r.page == nil {
 		return nil
@@ -187,8 +191,8 @@ func (r reading) row() *outbox.Row {
 	return r.page.Rows[r.insert.id]
 }
 
-// readRows reads the rows of a prefix of inserts, with one query per table. The prefix has at least one insert. It ends before
-// the first insert whose transaction isn't visible yet, or whose row would exceed pageRowBytes.
+// readRows reads the rows of the leading inserts, with one query per table. It always covers the first insert. It stops before
+// an insert whose transaction isn't visible yet, or whose row would bring the total above pageRowBytes.
 func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	wantedByTable := map[string]rowread.Wanted{}
 	for i := range inserts {
@@ -238,8 +242,10 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 }
 
 // publishInsert sends the current row of an insert, or skips it if judgeInsert says so. If the row was deleted, it sends the
-// inserted values. later has the following inserts. recorded is the tracker's count of recorded events from before the rows
-// were read.
+// inserted values.
+//
+// The argument "later" lists the inserts that follow. "recorded" is how many of the session's events were recorded before the
+// rows were read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
 	p := f.publisher
 	e := &r.insert.event
@@ -275,8 +281,9 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	return f.sendRow(was, row, r.page, recorded)
 }
 
-// noteGoneMessage handles an event that an earlier session stored, and whose message has since left the stream. Its row is
-// marked only if it is known to be unchanged. Otherwise the row stays pending, and a sweep sends it again.
+// noteGoneMessage handles an event that an earlier session stored, and whose message has since left the stream. The row will be
+// marked as published only if it is known to be unchanged. Otherwise it stays pending, and the periodic search for pending rows
+// sends it again.
 func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	if row != nil && f.changes.isAsSent(was, row) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
@@ -293,8 +300,8 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	p := f.publisher
 	e := &row.Event
 	index := was.index
-	// A published row is sent again only because NATS lost its message. Don't mark it again: the application may set it back to
-	// pending meanwhile.
+	// A published row is sent again only because NATS lost its message. Don't mark it as published again: the application may
+	// set it back to pending meanwhile, which is a new event.
 	if string(e.Status) == "published" {
 		p.tracker.SetVersion(index, rowversion.None)
 	} else {
@@ -310,7 +317,8 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	return p.sendEvent(index, e)
 }
 
-// sendWithoutRow sends an event with its values from WAL. No row is marked for it, even if one with the same id is inserted later.
+// sendWithoutRow sends an event with its values from WAL. No row will be marked as published for this event, even if one with
+// the same id is inserted later.
 func (f *follower) sendWithoutRow(in *insert) error {
 	e := &in.event
 	if e.RowVersion == (rowversion.Version{}) {

@@ -9,8 +9,8 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// reportNotSent counts a skipped row. If an earlier session may have sent that row, the sender pauses to wait for late copies.
-// The first such row is logged, to explain the pause.
+// reportNotSent counts a skipped row in the metrics. If an earlier session may have sent that row, publishing pauses until that
+// session's messages can no longer arrive. The first such row is logged, to explain the pause.
 func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent) {
 	f.report.Metrics.NotSent[reason].Inc()
 	if !f.hasNamedPause && f.changes.mayBeInTransit(was) {
@@ -27,7 +27,8 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	}
 	row := r.row()
 	last, wasSent := f.sent.find(r.insert.id)
-	// After the stream has lost messages, their events must be sent again, although the relay has already marked or deleted their rows.
+	// After the stream has lost messages, their events must be sent again, even though the relay has already marked their rows
+	// as published or deleted them.
 	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
 	switch {
 	case r.page.Unreadable:
@@ -36,7 +37,7 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 		// This row was already read and sent, for an earlier insert with the same id.
 		return telemetry.Done, nil
 	case row == nil:
-		// Send the inserted values. The event was due, so deleting its row may be a cleanup rather than a cancellation.
+		// The row was deleted, so send the inserted values. The event was due, so the deletion may be a cleanup rather than a cancellation.
 		return "", nil
 	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
 		return telemetry.Done, nil
@@ -74,8 +75,8 @@ func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.No
 	return ""
 }
 
-// endsTransaction reports whether sent is the last event of its transaction that will be published. It looks ahead only as far
-// as later goes.
+// endsTransaction reports whether the given insert is the last one of its transaction that will be published. It checks only
+// the following inserts that are in the slice "later".
 func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
 	isLast := sent.event.Last
 	for i := 0; !isLast && i < len(later); i++ {

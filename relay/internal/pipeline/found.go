@@ -13,18 +13,22 @@ import (
 
 // foundEvents tells the publisher which of a session's first events an earlier session has already stored in the stream.
 //
-// They can be out of order. Suppose that events 1 to 4 follow the checkpoint, and another client's message took the sequence
-// meant for 2. The stream then has 1, 3 and 4, and 2 is sent again after them. The checkpoint may be at event 1 or 4, but not
-// at 2 or 3: it must name a sequence up to which the stream has exactly the events up to its position.
+// These events can be out of order. Suppose that events 1 to 4 follow the checkpoint, and another client's message took the
+// sequence meant for 2. The stream then contains 1, 3 and 4, and 2 is sent again after them.
+//
+// A checkpoint pairs an event with a sequence. Up to that sequence, the stream must contain exactly that event and all earlier
+// ones. So in the example, the checkpoint may be at event 1 or 4, but not at 2 or 3.
 type foundEvents struct {
-	// found is the result of matching these events with the stream's messages.
+	// found is the result of comparing the session's first events with the stream's messages at startup.
 	found window.Found
-	// overtaken is the index of the first event that a later one overtook, or -1 if they are in order.
+	// overtaken is the index of the first event that a later event overtook on the way to the stream, or -1 if all are in order.
 	overtaken int
-	// passed counts the found events that the publisher has handled. Access it atomically: the sender's goroutine reads it.
+	// passed is how many of the events that were compared at startup the publisher has handled. Access it atomically: the
+	// sender's goroutine reads it.
 	passed int64
-	// unmatched has the stream's messages that matched no event, by id. After a failover, the slot can deliver events that the
-	// old primary's relay had published from the table. So events that committed before end are looked up here.
+	// unmatched holds the stream's messages that matched no event at startup, by id. After a failover, the slot can deliver
+	// events that the old primary's relay had published from the table. So events with a commit LSN below f.end are looked up
+	// here.
 	unmatched map[string]window.Message
 	end       pglogrepl.LSN
 	columns   event.Columns
@@ -42,8 +46,8 @@ type foundMessage struct {
 // hasVersion reports whether the message's row version is known. That needs OUTBOX_FOLLOW=rows, and a message that is still in the stream.
 func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{} }
 
-// takeNext advances to the next event, and returns its message if the stream already has it. Otherwise the event must be sent.
-// e is nil for a row of a batch, whose content was compared at startup.
+// takeNext advances to the next event. If the stream already contains that event, it returns the message and true. Otherwise
+// the event must be sent. e is nil for a row that is published from the table, since its content was compared at startup.
 func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
 	if f.allPassed() {
 		if len(f.unmatched) == 0 || commit >= f.end {

@@ -12,7 +12,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Stored implements sink.Listener: the stream has the event.
+// Stored is called by the sender when the stream has stored an event. It passes that result on to be recorded in Postgres. It
+// implements sink.Listener.
 func (p *publisher) Stored(s window.Stored) {
 	e := s.Event
 	p.lastStored.Store(s.Sequence)
@@ -27,13 +28,13 @@ func (p *publisher) Stored(s window.Stored) {
 	p.reportStored(p.stream, s)
 }
 
-// Reached records that a message on subject arrived in stream, as through a subject mapping in NATS. Commands can't look that
-// up themselves.
+// Reached records that messages on the subject arrive in the given stream, for example through a subject mapping in NATS. The
+// operator's commands need this record, since they can't look up mappings themselves.
 func (p *publisher) Reached(subject, stream string, isRemote bool) {
 	p.streamJournal.NoteMapping(route.Mapping{Subject: subject, Stream: stream, IsRemote: isRemote})
 }
 
-// StoredIn replaces Stored with OUTBOX_STREAM_MODE=any. In that mode, the checkpoint doesn't track a sequence.
+// StoredIn is called instead of Stored with OUTBOX_STREAM_MODE=any. In that mode, the checkpoint doesn't track a stream sequence.
 func (p *publisher) StoredIn(stream string, s window.Stored) {
 	p.streamJournal.NoteStream(stream)
 	p.reportStored(stream, s)
@@ -60,8 +61,8 @@ func (p *publisher) isDoubtful(index uint64) bool {
 	return found
 }
 
-// Rejected implements sink.Listener: the stream can never take the event. It returns when that is recorded,
-// because only then may later events be sent.
+// Rejected parks an event that the stream can never accept. It waits until that is recorded in Postgres, because only then may
+// later events be sent. It implements sink.Listener.
 func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, reason string) error {
 	if err := p.park(ctx, index, e, reason); err != nil {
 		return err
@@ -70,10 +71,11 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 	return p.tracker.WaitRecorded(ctx, index)
 }
 
-// Foreign implements sink.Listener. It records in the checkpoint that foreign messages were seen, before
-// the chain sends anything after them.
+// Foreign records in the checkpoint that the stream contains another publisher's messages. The sender calls it before it sends
+// any event after these messages. It implements sink.Listener.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	// Record before reporting. This fails if another relay has taken over, and then the messages are probably that relay's.
+	// Write the checkpoint before reporting the messages. The write fails if another relay has taken over, and then the
+	// messages are probably that relay's.
 	if err := p.streamJournal.NoteForeign(ctx); err != nil {
 		return err
 	}
@@ -99,8 +101,8 @@ func (p *publisher) notePublisher(ctx context.Context) error {
 // that a message which has left the stream was ours.
 func (p *publisher) HasRegularPublisher() bool { return p.hasRegularPublisher.Load() }
 
-// Others implements sink.Listener. It records in the checkpoint, and reports, that others begin or cease to
-// publish to the stream on subjects of their own.
+// Others reports that other clients publish to the stream on subjects that the relay doesn't use. When they begin or stop doing
+// so, it records that in the checkpoint. It implements sink.Listener.
 func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	if seen.Messages > 0 {
 		p.report.OtherMessages(seen)
@@ -129,15 +131,15 @@ func (p *publisher) Accounted(sequence uint64) {
 	}
 }
 
-// Claimed implements sink.Listener.
+// Claimed calls the read function, and then checks that no other relay has taken over the checkpoint. It implements sink.Listener.
 func (p *publisher) Claimed(ctx context.Context, read func(context.Context) error) error {
 	return p.streamJournal.WhileClaimed(ctx, read)
 }
 
-// Resync implements sink.Listener.
+// Resync counts an interruption of publishing in the metrics. It implements sink.Listener.
 func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }
 
-// Waiting reports why an event can't be stored at present. If why is nil, it clears that report.
+// Waiting reports why an event can't be stored at present. A nil argument clears that report.
 func (p *publisher) Waiting(why *fault.Error) {
 	if why == nil {
 		p.report.Board.Clear(problem.EventWaits, "")

@@ -24,7 +24,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Config has the parts that a pipeline uses, and the point at which its session starts.
+// Config holds the dependencies of a Pipeline, and the state from which its session starts.
 type Config struct {
 	Journal       Journal
 	StreamJournal StreamJournal
@@ -49,7 +49,8 @@ type Config struct {
 	Tables outbox.Table
 	// Signers lists the tables whose signed logical messages are accepted: retry requests and events of outbox_emit.
 	Signers []outbox.Table
-	// Interim makes the session end as soon as it has recorded the events that the stream already has. See tableset.Set.
+	// Interim makes the session only recover from a crash: it records the events that are already in the stream, and then ends.
+	// See tableset.Set.
 	Interim bool
 	// Halt makes the pipeline stop before an event that can't be published, instead of parking it.
 	Halt bool
@@ -58,15 +59,17 @@ type Config struct {
 	Checkpoint record.Checkpoint
 	// Batch is a batch of table rows that an earlier session left unfinished, if any.
 	Batch record.TableBatch
-	// Backlog yields the rows of a backfill. It is nil if there is no backfill, or its rows are already listed.
+	// Backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
 	Backlog *outbox.Backlog
-	// Found says which of the next events the stream already has. Unmatched has the stream's other new messages, by id: see foundEvents.
+	// Found says which of the events after the checkpoint are already in the stream. Unmatched holds the messages after the
+	// checkpoint that matched no event, by id. See foundEvents.
 	Found     window.Found
 	Unmatched map[string]window.Message
 
-	// Earlier bounds the events that earlier sessions may have sent, and that could still reach the stream.
+	// Earlier describes which events previous sessions may have sent. Their messages could still reach the stream.
 	Earlier window.InTransit
-	// RecordedBefore is the checkpoint's position before the relay went back to an older one, because the stream had lost messages.
+	// RecordedBefore is the position that the checkpoint had reached before it was rewound. The relay rewinds the checkpoint if
+	// the stream has lost messages.
 	RecordedBefore event.Position
 	// Stream is the stream's state at the time when Found was computed.
 	Stream sink.Stream
@@ -74,7 +77,8 @@ type Config struct {
 	HasRegularPublisher bool
 	// TakesOver is true if this session makes the first backfill into a stream that another program, such as a poller, has published to.
 	TakesOver bool
-	// Changes has the versions that earlier sessions sent of rows that had changed since their inserts.
+	// Changes covers the rows that were updated between their insert and their publishing. For each, it holds the version that
+	// an earlier session sent.
 	Changes rowread.Changes
 	// DuplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
 	DuplicateWindow time.Duration
@@ -117,8 +121,8 @@ func New(c Config) *Pipeline {
 	}}
 }
 
-// Read publishes the slot's events until ctx ends or reading fails. stop must cancel ctx. The pipeline calls it when the
-// replication connection is lost, to interrupt its own waits.
+// Read publishes the slot's events until ctx ends or reading fails. The stop function must cancel ctx. The pipeline calls that
+// function when the replication connection is lost, to interrupt its own waits.
 func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
 	p.publisher.ctx = ctx
 	p.reader.stop = stop
@@ -146,17 +150,17 @@ func (p *Pipeline) Finish() error {
 	return p.publisher.drain()
 }
 
-// Halted returns the event before which the relay stops; nil if there is none.
+// Halted returns the unpublishable event at which the pipeline has stopped (see Config.Halt), or nil.
 func (p *Pipeline) Halted() *Halt { return p.publisher.halted.Load() }
 
 // Received returns the LSN up to which WAL was read.
 func (p *Pipeline) Received() pglogrepl.LSN { return pglogrepl.LSN(p.reader.received.Load()) }
 
-// Others returns the subject on which others have lately published to the stream; empty if they haven't.
+// Others returns a subject on which other clients have recently published to the stream, or an empty string if they haven't.
 func (p *Pipeline) Others() string { return *p.publisher.others.Load() }
 
-// HasPassedFound reports whether the slot has delivered all events that the start found in the stream.
-// Call it after Read has returned.
+// HasPassedFound reports whether the slot has delivered all events that were found in the stream at startup. Call it after Read
+// has returned.
 func (p *Pipeline) HasPassedFound() bool {
 	return p.publisher.found.allPassed() && (p.reader.follower == nil || !p.reader.follower.holdsFound())
 }
@@ -170,7 +174,7 @@ func (p *Pipeline) AwaitsCommit() bool {
 type Halt struct{ ID, Reason string }
 
 func (e *Halt) Error() string {
-	// Backquotes mark the command, so the event's own text must not contain any.
+	// In this error message, backquotes enclose a command to run. So escape any backquotes in the event's id and reason.
 	cause := strings.ReplaceAll(quote.Line(e.ID+", which can't be published as it is: "+e.Reason), "`", `\x60`)
 	return "halted before event " + cause +
 		": raise the limit that it exceeds, or park it and continue: `outbox-relay park " + quote.Operand(e.ID) + "`, or set OUTBOX_ON_REJECT=park for all such events"

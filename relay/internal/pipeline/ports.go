@@ -19,7 +19,7 @@ import (
 	"outbox-relay/sink"
 )
 
-// Sender publishes events to JetStream, and reports their outcomes to a Listener. Its methods are documented at sink.Chain.
+// Sender publishes events to JetStream, and tells a Listener whether each was stored or rejected. Its methods are documented at sink.Chain.
 type Sender interface {
 	Publish(ctx context.Context, index uint64, e *event.Event) error
 	PassedOver(ctx context.Context, index uint64, commit pglogrepl.LSN) error
@@ -36,55 +36,57 @@ type Listener = *publisher
 // The pipeline runs no SQL itself. It uses the interfaces below, which must be safe for concurrent use. If ctx ends during a
 // call, the call may still take effect.
 
-// Journal writes the pipeline's decisions to Postgres. The outcomes of events are not passed here: it reads them from the tracker.
+// Journal writes the pipeline's decisions to Postgres. It has no method for stored or parked events: the implementation reads
+// these from the checkpoint.Tracker.
 type Journal interface {
-	// Hurry asks for the outcomes to be recorded at once, and doesn't wait for that.
+	// Hurry asks for the finished events to be recorded in Postgres at once, and doesn't wait for that.
 	Hurry()
-	// AnswerMark reports that the pipeline has read a marker that a waiting command wrote to WAL (postgres.WriteMark). The
-	// checkpoint should pass end as soon as possible.
+	// AnswerMark reports that the pipeline has read the WAL message that a command such as `wait` writes (postgres.WriteMark).
+	// The command is waiting, so the checkpoint should reach the given LSN as soon as possible.
 	AnswerMark(end pglogrepl.LSN)
-	// Skip records a row or message that is neither published nor parked. Call it before passing any later position to the tracker.
+	// Skip records a row or message that is neither published nor parked. Call it before passing any later position to the
+	// checkpoint.Tracker, so that the checkpoint can't pass the skip before it is recorded.
 	Skip(skipped.Skip)
 	// CheckCommit refuses a commit LSN that is far past the end of WAL.
 	CheckCommit(context.Context, pglogrepl.LSN) error
 	// BeginBatch records which rows of the table are published next. It must return before any of them is sent.
 	BeginBatch(context.Context, record.TableBatch) error
-	// ResumeBatch is BeginBatch for a batch that an earlier session has recorded.
+	// ResumeBatch is called instead of BeginBatch to continue a batch that an earlier session left unfinished.
 	ResumeBatch(context.Context, record.TableBatch) error
 }
 
 // StreamJournal records in Postgres which streams the relay uses, and whether other clients publish to them.
 type StreamJournal interface {
-	// NoteForeign records that the stream has foreign messages.
+	// NoteForeign sets a flag in the checkpoint which says that the stream contains another publisher's messages.
 	NoteForeign(context.Context) error
-	// NotePublisher records that another client published after our event at the given sequence. hasReturned is true if that
-	// also happened after an earlier event.
+	// NotePublisher records that another client has published to the stream. The argument is the sequence of the relay's
+	// preceding event. hasReturned is true if another client also published after an earlier event of the relay.
 	NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error)
-	// ForgetForeignAt clears the record of NoteForeign once the checkpoint has reached the sequence.
+	// ForgetForeignAt clears the flag that NoteForeign sets, once the checkpoint has reached the given stream sequence.
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records a subject on which other clients publish and the relay doesn't. An empty subject says that they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
-	// NoteStream notes that a stream has acknowledged an event. It returns before that is written.
+	// NoteStream records that the named stream has acknowledged an event. It doesn't wait for the write to Postgres.
 	NoteStream(name string)
 	// NoteMapping notes that a stream has acknowledged a subject that is not in its configuration, as after a subject mapping in NATS.
 	NoteMapping(route.Mapping)
-	// WhileClaimed runs read, and then returns an error if another session has claimed the checkpoint.
+	// WhileClaimed calls the read function, and then returns an error if another session has taken over the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }
 
-// Rows reads rows of the outbox. The ids of one call belong to one table. States and Read return
-// errclass.ErrPostponed if the rows of that table are left to a later backfill.
+// Rows reads rows of the outbox. All ids in one call must belong to the same table. If that table can't be read now, and a
+// later backfill will publish its rows, the methods States and Read return errclass.ErrPostponed.
 type Rows interface {
 	// AwaitVisible waits until the rows of a transaction are visible.
 	AwaitVisible(ctx context.Context, xid uint32) error
-	// States returns the states of the rows that exist.
+	// States returns the status, retry count and version of each row, by id. It omits ids that have no row.
 	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// Read reads the rows of a prefix of ids, and returns the prefix's length n. The map omits deleted rows, and those whose
-	// events are already stored.
+	// Read reads the rows for the first n ids, where n depends on the rows' size. The map omits deleted rows, and rows whose
+	// events are already in the stream.
 	Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (rows map[string]*outbox.Row, n int, err error)
-	// Columns filters names down to the columns that exist in the table of the event with this id.
+	// Columns returns those of the given column names that exist in an event's table. The event's id identifies the table.
 	Columns(id string, names []string) []string
-	// Fill reads columns of an event from its row, once that is visible.
+	// Fill waits until the event's row is visible, and then reads the given columns from that row into e.
 	Fill(ctx context.Context, e *event.Event, columns []string) error
 	// HasFailed reports whether an event is recorded as failed.
 	HasFailed(ctx context.Context, e *event.Event) (bool, error)
@@ -92,41 +94,42 @@ type Rows interface {
 	IsParkedByHand(ctx context.Context, e *event.Event) (bool, error)
 	// SampleSubjects returns the subjects of some recent and pending rows.
 	SampleSubjects(context.Context, sink.MessageConfig) ([]rowread.SubjectSample, error)
-	// FailsAlone reports whether an error concerns only one of several tables.
+	// FailsAlone reports whether an error affects only one of several tables, so that the relay can continue with the rest.
 	FailsAlone(error) bool
 }
 
 // CommittedRows reads the current content of rows, for OUTBOX_FOLLOW=rows. Only the reader's goroutine calls it.
 type CommittedRows interface {
-	// Read reads the wanted rows of one table in order, until their size reaches bytes. Unless xid is 0, it first waits until
-	// that transaction is visible.
+	// Read reads the wanted rows of one table in order, until their total size reaches the given number of bytes. Unless xid is
+	// 0, it first waits until that transaction is visible.
 	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
-	// WriteChanges stores the versions of changed rows before they are sent, and deletes those of recorded events.
+	// WriteChanges stores the versions of rows that have changed and are about to be sent. It also deletes the stored versions
+	// in the given span, whose events are already recorded.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
-	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it
-	// excludes the row from sweeps.
+	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
+	// the periodic search for pending rows from sending the row again.
 	HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error)
 }
 
 // BacklogList is the durable list of the rows that a backfill publishes.
 type BacklogList interface {
-	// AwaitSnapshot waits until the recorder sees every row that the snapshot sees. Otherwise a row could seem to be
-	// missing when its outcome is recorded.
+	// AwaitSnapshot waits until the connection that writes the checkpoint sees every row that the snapshot sees. Otherwise a
+	// row could seem to be missing when it is to be marked as published.
 	AwaitSnapshot(context.Context, outbox.Snapshot) error
 	// Add appends a batch of ids to the list. The list is not used before Complete.
 	Add(context.Context, checkpoint.BacklogPart) error
-	// Complete records that the list is complete. unread names the tables that couldn't be read, and need a later backfill.
+	// Complete records that the list is complete. The argument "unread" lists the tables that couldn't be read, and need a later backfill.
 	Complete(ctx context.Context, rows int, unread []string) error
 	// RowsLeft counts the rows that are still to be published.
 	RowsLeft(context.Context) (int, error)
-	// Next returns the next part to publish. It has no ids if none is left.
+	// Next returns the next batch of row ids to publish. The batch is empty if none is left.
 	Next(context.Context) (checkpoint.BacklogPart, error)
 	// Finish ends the backfill.
 	Finish(context.Context) error
 }
 
-// Catalog answers questions about tables. Each method first waits until the transaction xid is visible. Some also return a
-// snapshot: the answer can be reused for every transaction that is visible in it.
+// Catalog looks up information about tables in Postgres. Each method first waits until the transaction xid is visible. Some
+// methods also return a snapshot. Their answer can be reused for every transaction that is visible in that snapshot.
 type Catalog interface {
 	// Decide returns how to handle an event from a table that this session doesn't know.
 	Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)

@@ -36,8 +36,8 @@ type noTracer struct{}
 
 func (noTracer) Done(*event.Event, string, uint64, time.Time, time.Time, string) {}
 
-// After a skipped event, the publisher must wait for the earlier acks before it calls Hurry. Otherwise recording takes two
-// rounds, with a pause between them.
+// After a skipped event, the publisher must wait for the acks of earlier events before it calls Hurry. Otherwise the events are
+// recorded in two checkpoint writes, with a pause between them.
 func TestSkippedEventTakesOneRound(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

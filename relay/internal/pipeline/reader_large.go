@@ -10,7 +10,7 @@ import (
 	"outbox-relay/relay/internal/decoding"
 )
 
-// LargeData handles a replication message like Data, but reads it in parts, because it is too large to buffer.
+// LargeData handles a replication message that is too large to buffer. It works like r.Data, but reads the message in parts.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	if r.failed != nil {
 		return r.failed
@@ -29,9 +29,10 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	return err
 }
 
-// prepareForLarge makes room for a large message, by waiting until parked events are recorded and freeing their memory. For a
-// logical message, it returns the beginning. It then also refreshes the signing secrets, since a large message can't be decoded
-// a second time.
+// prepareForLarge frees memory for a large replication message: it waits until parked events are recorded, and collects garbage.
+//
+// If the message comes from pg_logical_emit_message, prepareForLarge returns its beginning. In that case it also refreshes the
+// signing secrets in advance, since a large message can't be decoded a second time.
 func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
 	if err := r.publisher.awaitBarrier(); err != nil {
 		return logicalMessage{}, err

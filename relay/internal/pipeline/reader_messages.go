@@ -17,7 +17,7 @@ import (
 // logicalMessage is a transactional message of pg_logical_emit_message that is neither an event nor a valid retry request.
 type logicalMessage struct {
 	prefix, content []byte
-	// partial is true if content has only the beginning of the message.
+	// partial is true if the content field holds only the beginning of the message.
 	partial bool
 }
 
@@ -36,8 +36,9 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	return logicalMessage{prefix, rest[min(length, len(rest)):], partial}
 }
 
-// noticePrefix and a number form the prefix of a logical message that tells the relay to read the database. The number is the
-// OID of a table that has deferred events, or 0 if a secret was rotated. Such a notice is harmless, so it needs no signature.
+// noticePrefix starts the prefix of a notice: a logical message that tells the relay to read something from the database. A
+// number follows it. That is 0 if a signing secret was rotated, and otherwise the OID of a table with events in
+// outbox_relay_deferred. A forged notice is harmless, so notices are not signed.
 const noticePrefix = "outbox_notice:"
 
 // notice identifies a notice by its transaction and table, so that repeats within one transaction are handled once.
@@ -46,7 +47,7 @@ type notice struct {
 	table  uint32
 }
 
-// handleUndecoded handles a logical message that is neither an event nor a request.
+// handleUndecoded handles a logical message that is neither an event nor a valid retry or replay request.
 func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	if kind == decoder.BadRequest {
 		r.skipMessage(m, r.decoder.BadRequest)
@@ -108,7 +109,7 @@ func (r *reader) skipMessage(m logicalMessage, cause error) {
 			skip.ID = r.storableID(e.ID)
 		}
 	} else {
-		// An unreadable request has no ordinal, so all such requests of a transaction share one record.
+		// An unreadable request has no number within its transaction, so all such requests of a transaction share one record.
 		skip.Position.Ordinal = 0
 	}
 	if m.partial {

@@ -12,13 +12,13 @@ import (
 // keptSecrets is how many replaced secrets of a table a session remembers.
 const keptSecrets = 20
 
-// secrets has the keys with which logical messages are signed, including earlier ones: the slot can still hold messages that
-// were signed with a replaced key. After a proper rotation the database keeps the old key, too. After any other change only
-// this session knows it.
+// secrets holds the keys with which logical messages are signed. It includes replaced keys, since the slot can still hold
+// messages that were signed with them. After a proper rotation, the database keeps the old key, too. If a key was replaced in
+// another way, only this session still knows the old one.
 type secrets struct {
 	// tables lists the tables whose signed messages the decoder accepts.
 	tables []outbox.Table
-	// proofs has the keys that were read again during this session, by table OID.
+	// proofs holds the signing keys that were reloaded during this session, by table OID.
 	proofs map[uint32]event.Proof
 	// readAfter is a snapshot from just before the keys were last read, or nil if they were read only at startup. A transaction
 	// that is visible in it can't have used a newer key.
@@ -32,7 +32,7 @@ func (s *secrets) proofOf(table outbox.Table) event.Proof {
 	return table.Layout.Proof
 }
 
-// mergeProofs returns present with the secrets of earlier added to its retired ones, up to keptSecrets.
+// mergeProofs adds the previously known secrets to present.Retired, up to a total of keptSecrets, and returns the result.
 func mergeProofs(present, earlier event.Proof) event.Proof {
 	for _, old := range append([]event.Proof{{Secret: earlier.Secret}}, earlier.Retired...) {
 		isSame := func(p event.Proof) bool { return bytes.Equal(p.Secret, old.Secret) }
@@ -43,7 +43,8 @@ func mergeProofs(present, earlier event.Proof) event.Proof {
 	return present
 }
 
-// refreshSecrets gives the decoder the present secrets if the open transaction may have signed with a new one.
+// refreshSecrets reloads the signing secrets and passes them to the decoder. It does so only if the transaction that is being
+// decoded may have used a secret that the relay hasn't read yet.
 func (r *reader) refreshSecrets() error {
 	xid := r.decoder.Event.XID
 	if read := r.secrets.readAfter; read != nil && read.Visible(xid) {

@@ -11,12 +11,12 @@ import (
 	"outbox-relay/outbox"
 )
 
-// ignoredTables caches the decision to ignore a table's events. It holds for the transactions that are visible in the snapshot,
-// or for the whole session if the snapshot is nil.
+// ignoredTables caches the decision to ignore a table's events. The decision is valid for the transactions that are visible in
+// the snapshot, or for the whole session if the snapshot is nil.
 type ignoredTables map[decoder.OtherTable]*outbox.Snapshot
 
-// handleUnknownTable handles an event from a table that the decoder doesn't know. No later event is sent until that is decided,
-// so commit order holds if the table turns out to be ours.
+// handleUnknownTable decides what to do with an event from a table that the decoder doesn't know. No later event is sent
+// meanwhile, so commit order is kept if the table turns out to be one of the relay's outboxes.
 func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	e := &r.decoder.Event
 	inWAL := tableset.Name(r.decoder.NameInWAL(other.OID))
@@ -50,8 +50,9 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.report.Skips.Lapse("no more events of tables that have left")
 	case tableset.Ignore, tableset.LeavePending:
 	}
-	// Ignored rows can be backfilled later, but events of outbox_emit can't. So check again for those if the table could still
-	// be added, or if each loss must be reported.
+	// Cache the decision to ignore the table. For rows it lasts the whole session, since they can be backfilled later. Events
+	// of outbox_emit can't be backfilled. So newer ones are checked again if the table could still be added, or if each loss
+	// must be reported.
 	r.ignored[other] = nil
 	if other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = before
@@ -59,7 +60,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	return nil
 }
 
-// awaitTable blocks until the session is stopped. The recorder stops it once the table becomes usable or is dropped.
+// awaitTable reports that an event waits for its table, and blocks until the session is stopped. The recorder stops the session
+// once the table becomes usable or is dropped.
 func (r *reader) awaitTable(oid uint32) error {
 	defer r.report.Board.Clear(problem.EventAwaitsTable, "")
 	return wait.Until(r.publisher.ctx, time.Second, func() (bool, error) {

@@ -14,10 +14,11 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// tableRows publishes the rows that the slot doesn't deliver: retries, replays and the backlog. It runs in
-// the reader's goroutine and publishes in batches. A batch is recorded before any of its rows is sent, and
-// nothing else is in flight meanwhile. So after a crash only the rows of one known batch, in its order, can
-// be in the stream after the checkpoint.
+// tableRows publishes the rows that the slot doesn't deliver: those of retries, replays and backfills. It runs in the goroutine
+// that reads the slot, and publishes in batches.
+//
+// A batch's ids are recorded in Postgres before any of its rows is sent, and no other event is in flight during the batch. So
+// after a crash, the relay's messages after the checkpoint can only be rows of that batch, in the recorded order.
 type tableRows struct {
 	publisher *publisher
 	// follower is nil with OUTBOX_FOLLOW=inserts.
@@ -28,14 +29,15 @@ type tableRows struct {
 	report   telemetry.Reporter
 	// bar creates the progress bar of a backfill. If it is nil, progress is logged.
 	bar telemetry.NewBar
-	// backlog yields the rows of a backfill. It is nil if there is no backfill, or its rows are already listed.
+	// backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
 	backlog *outbox.Backlog
-	// number counts the rows that the backfill has published. It is the ordinal in their messages.
+	// number counts the rows that the backfill has published. Each row's message carries this count as part of its position.
 	number uint64
 }
 
 // publishRequest publishes the rows of a retry or replay request, and returns when they are recorded. A retry skips rows whose
-// state has changed since the request, since a later request may cover them. end is the position that the last row gets.
+// state has changed since the request, since a later request may cover them. The argument "end" is the position that the last
+// row gets.
 func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Request) error {
 	p := t.publisher
 	if err := p.drain(); err != nil {
@@ -48,8 +50,8 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
-	// Skip the request instead of blocking all events if an id is invalid in the database's encoding, or if one of several
-	// tables can't be read.
+	// The request contains an id that is invalid in the database's encoding, or its table is one of several and can't be read.
+	// Skip the request, so that it doesn't block all events.
 	if errclass.Of(err).Is(errclass.Unprintable) || t.rows.FailsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
@@ -133,7 +135,8 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 	return nil
 }
 
-// publishPage publishes the next page of a batch, starting at the index place in b.IDs. It returns how many ids it has handled.
+// publishPage reads as many of the batch's rows as fit into one query, starting at b.IDs[place], and publishes them. It returns
+// how many ids it has handled.
 func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	// Free the memory of large parked events first, since the next row may be just as large.
 	if parked := t.publisher.barrier.bytes; parked > barrierBytes {
@@ -154,8 +157,8 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	return n, err
 }
 
-// readRows reads one page of rows, for a prefix of ids, and returns the prefix's length. The map omits deleted rows, and those
-// whose events are already stored.
+// readRows reads the rows for as many leading ids as fit into one query, and returns the number of these ids. The map omits
+// deleted rows, and rows whose events are already in the stream.
 func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) {
 	isReplay := t.publisher.source == record.Replay
 	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
@@ -171,8 +174,9 @@ func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) 
 	return rows, n, err
 }
 
-// trackRow adds the row b.IDs[place] to the tracker, and returns its message if the stream already has one. Only the last row
-// advances the position, so that the checkpoint doesn't pass the request before all its rows are done.
+// trackRow registers the row b.IDs[place] with the tracker. If the stream already contains the row's message, it returns that
+// message. Only the batch's last row advances the position, so that the checkpoint doesn't pass a retry or replay request
+// before all its rows are done.
 func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
 	p := t.publisher
 	at := t.publisher.position
@@ -186,7 +190,7 @@ func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m fo
 	return index, m, isStored, err
 }
 
-// aggregateTypeOf returns nil for a row that was deleted.
+// aggregateTypeOf returns the row's aggregate type, or nil if the row was deleted.
 func aggregateTypeOf(row *outbox.Row) []byte {
 	if row == nil {
 		return nil
@@ -194,21 +198,21 @@ func aggregateTypeOf(row *outbox.Row) []byte {
 	return row.Event.AggregateType
 }
 
-// publishRow publishes the row b.IDs[place]. It skips a deleted row, and outside a replay also one that is no longer pending.
+// publishRow publishes the row b.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
 func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) error {
 	p := t.publisher
-	// Call this even for an event that is already stored, since it counts the backfill's rows.
+	// messagePosition also counts the backfill's rows, so call it even for an event that is already stored.
 	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
 	if err != nil {
 		return err
 	}
 	switch {
-	// Don't mark the row for this message. The application may have set it back to pending since, and that is a new event.
+	// Don't mark the row as published for this message. The application may have set it back to pending since, and that is a new event.
 	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.None)
 	case isStored && t.follower != nil:
-		// An earlier session has sent this replay. Mark the row only if it still has the version that was sent.
+		// An earlier session has sent this replay. Mark the row as published only if it still has the version that was sent.
 		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.None.Digest)})
 	case row != nil:
 		p.tracker.SetVersion(index, row.Event.RowVersion)

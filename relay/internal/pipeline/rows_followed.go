@@ -36,8 +36,8 @@ func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error
 	return b, err
 }
 
-// addVersions stores the current versions of a batch's rows in it. After a crash, they show whether a row has changed since it
-// was sent, even if its message has left the stream.
+// addVersions reads the current versions of the batch's rows into b.Versions. After a crash, the versions show whether a row
+// has changed since it was sent, even if its message has left the stream.
 func (t *tableRows) addVersions(b *record.TableBatch) error {
 	if t.follower == nil {
 		return nil
@@ -49,7 +49,8 @@ func (t *tableRows) addVersions(b *record.TableBatch) error {
 	return err
 }
 
-// publishFollowedPage publishes the next page of a batch, starting at the index place in b.IDs. It returns how many ids it has handled.
+// publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one query, starting at
+// b.IDs[place], and publishes them. It returns how many ids it has handled.
 func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
@@ -112,7 +113,8 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	return f.sendRow(announced, row, page, recorded)
 }
 
-// holdIfReverted reports whether a swept row was already sent, and is pending only because a trigger has reverted the relay's update.
+// holdIfReverted reports whether a row that the sweeper found was already sent, and is pending only because a trigger has
+// reverted the relay's update. Such a row is excluded from later sweeps.
 func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded uint64) (bool, error) {
 	f := t.follower
 	id := string(e.ID)
@@ -120,7 +122,7 @@ func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded
 	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
 		return false, nil
 	}
-	// Refresh the entry, so that the row isn't forgotten while sweeps keep finding it.
+	// Add the row to f.sent again, so that it isn't evicted while the sweeper keeps finding it pending.
 	f.sent.add(id, last, recorded)
 	return f.rows.HoldIfReverted(t.publisher.ctx, id, e.RowVersion)
 }

@@ -8,19 +8,19 @@ import (
 	"outbox-relay/outbox"
 )
 
-// sentRows remembers recently sent rows, so that they aren't sent twice. It always includes those whose outcomes aren't
-// recorded yet, which still look pending in the table. Safe for concurrent use.
+// sentRows remembers recently sent rows, so that they aren't sent twice. It never forgets a row before its event is recorded in
+// Postgres, since until then the row still looks pending. Safe for concurrent use.
 type sentRows struct {
 	mu sync.Mutex
-	// newer and older map ids to rows. When newer is full, it replaces older.
+	// newer and older are two generations of sent rows, by id. When s.newer is full, it replaces s.older.
 	newer, older map[string]sentRow
-	// olderEnd is one more than the highest tracker index in older.
+	// olderEnd is one more than the highest event index in s.older. That map can be dropped once so many events are recorded.
 	olderEnd uint64
 }
 
 // sentRow describes the last message that was sent for a row.
 type sentRow struct {
-	// index is the event's index in the tracker.
+	// index is the event's running number in this session, which the checkpoint.Tracker assigns.
 	index  uint64
 	digest rowversion.Digest
 	// readAt is when the row was read, by Postgres's clock. It is zero if an earlier session sent the row.
@@ -31,10 +31,11 @@ type sentRow struct {
 	isRejected bool
 }
 
-// sentGeneration is how many rows are remembered at least.
+// sentGeneration is the minimum number of recent rows that sentRows remembers.
 const sentGeneration = 8192
 
-// add remembers a row. recorded is how many events of the tracker are recorded.
+// add remembers that a row was sent. The argument "recorded" is how many of the session's events are recorded in Postgres. Only
+// their rows may be forgotten to make room.
 func (s *sentRows) add(id string, row sentRow, recorded uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -56,7 +57,7 @@ func (s *sentRows) find(id string) (sentRow, bool) {
 	return row, found
 }
 
-// hasSince reports whether the row was sent with this index or a later one.
+// hasSince reports whether the row was sent as the event with this index, or as a later event.
 func (s *sentRows) hasSince(id string, index uint64) bool {
 	row, found := s.find(id)
 	return found && row.index >= index

@@ -12,35 +12,37 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// A sweep must not publish a pending row whose insert is still in the slot. So it writes a logical message to WAL, and its rows
-// are published only when the reader reaches that message. The message has only a random token, and the ids stay in memory. It
-// therefore needs no signature, and a later session ignores it.
+// A sweep is the periodic search for pending rows with OUTBOX_FOLLOW=rows. It must not publish a row whose insert is still in
+// the slot. So it writes a logical message to WAL, and its rows are published only when the slot delivers that message.
+//
+// The message contains only a random token, and the rows' ids stay in memory. The message therefore needs no signature, and a
+// later session ignores it.
 
 // sweepPrefix is the prefix of a sweep's logical message.
 const sweepPrefix = "outbox-relay sweep"
 
-// sweeps connects the sweeper's goroutine with the reader's.
+// sweeps is the state that housekeeping.Sweeper shares with the goroutine that reads the slot.
 type sweeps struct {
-	// outstanding is the request that waits for its logical message, or nil.
+	// outstanding is the sweep that waits for the slot to deliver its logical message, or nil.
 	outstanding atomic.Pointer[sweepRequest]
-	// hasMark is true if a command has begun to wait for the relay since the last TakeMark.
+	// hasMark is true if a command such as `wait` has begun to wait for the relay since the last call of TakeMark.
 	hasMark atomic.Bool
 	// wake tells the sweeper to sweep now. It has a buffer of one.
 	wake chan struct{}
 }
 
-// sweepRequest has the rows that a sweep has found.
+// sweepRequest asks the slot's reader to publish the pending rows that the sweeper has found.
 type sweepRequest struct {
 	token      string
 	idsByTable [][]string
-	// recorded is the tracker's count of recorded events before the sweep. The rows of later events may look pending although
-	// they were sent.
+	// recorded is how many of the session's events were recorded in Postgres before the search. The rows of later events may
+	// look pending although they were sent.
 	recorded uint64
 	// done receives the number of published rows. It has a buffer of one.
 	done chan int
 }
 
-// dropSent removes the rows that were in flight during the sweep, or were sent since.
+// dropSent removes from the request the rows that were in flight during the search, or were sent since.
 func (r *sweepRequest) dropSent(sent *sentRows) {
 	for i, ids := range r.idsByTable {
 		r.idsByTable[i] = slices.DeleteFunc(ids, func(id string) bool { return sent.hasSince(id, r.recorded) })
@@ -48,7 +50,8 @@ func (r *sweepRequest) dropSent(sent *sentRows) {
 	r.idsByTable = slices.DeleteFunc(r.idsByTable, func(ids []string) bool { return len(ids) == 0 })
 }
 
-// SweepRows implements housekeeping.SweptRows. One goroutine at a time may call it.
+// SweepRows publishes the pending rows that the find callback returns, after all earlier inserts, and returns their number. See
+// housekeeping.SweptRows for details. One goroutine at a time may call it.
 func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write func(prefix, content string) error) (int, error) {
 	request := &sweepRequest{token: rand.Text(), done: make(chan int, 1)}
 	_, request.recorded = p.publisher.tracker.Progress()
@@ -72,13 +75,15 @@ func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write 
 	}
 }
 
-// TakeMark implements housekeeping.SweptRows.
+// TakeMark reports whether a command such as `wait` has begun to wait for the relay since the last call. The sweeper then
+// searches all tables for pending rows. It implements housekeeping.SweptRows.
 func (p *Pipeline) TakeMark() bool { return p.reader.sweeps.hasMark.Swap(false) }
 
-// SweepWanted returns a channel that signals when a command waits for the relay, so that a sweep should run now.
+// SweepWanted returns a channel that signals when a command such as `wait` begins to wait for the relay. The sweeper should
+// then search for pending rows at once.
 func (p *Pipeline) SweepWanted() <-chan struct{} { return p.reader.sweeps.wake }
 
-// noteMark wakes the sweeper and makes it sweep all tables, because a command is waiting.
+// noteMark makes the sweeper search all tables for pending rows at once, because a command such as `wait` is waiting.
 func (s *sweeps) noteMark() {
 	s.hasMark.Store(true)
 	select {
@@ -87,7 +92,7 @@ func (s *sweeps) noteMark() {
 	}
 }
 
-// takeRequest removes and returns the outstanding request if the message has its token. Otherwise it returns nil.
+// takeRequest removes and returns the outstanding sweepRequest if m contains that request's token. Otherwise it returns nil.
 func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	request := s.outstanding.Load()
 	if request == nil || string(m.prefix) != sweepPrefix || string(m.content) != request.token || !s.outstanding.CompareAndSwap(request, nil) {
@@ -96,7 +101,8 @@ func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	return request
 }
 
-// handleSweep publishes a sweep's rows when its logical message arrives. Their positions use the commit LSN of that message.
+// handleSweep publishes the pending rows that the sweeper has found. It runs when the slot delivers the sweeper's logical
+// message. The rows' positions use the commit LSN of that message.
 func (r *reader) handleSweep(request *sweepRequest) error {
 	if err := r.publishWaiting(); err != nil {
 		return err
@@ -112,8 +118,8 @@ func (r *reader) handleSweep(request *sweepRequest) error {
 	return err
 }
 
-// publishSwept publishes the rows that are still pending, in batches, and returns their number. They are numbered within the
-// commit LSN of at.
+// publishSwept publishes those of the given rows that are still pending, in batches, and returns their number. Each row's
+// position consists of at.Commit and a running number.
 func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked time.Time) (published int, err error) {
 	for _, all := range idsByTable {
 		for ids := range slices.Chunk(all, backfillRows) {

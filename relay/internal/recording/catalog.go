@@ -11,10 +11,10 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// Catalog implements pipeline.Catalog on the recorder's connection.
+// Catalog looks up tables and their signing secrets for the pipeline. It implements pipeline.Catalog on the recorder's connection.
 type Catalog struct{ recorder *Recorder }
 
-// NewCatalog returns the catalog of the recorder's database.
+// NewCatalog returns a Catalog that runs its queries on the recorder's connection.
 func NewCatalog(r *Recorder) Catalog { return Catalog{r} }
 
 // Decide returns how to handle an event from a table that this session doesn't know.
@@ -59,7 +59,8 @@ func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table)
 	return proofs, &before.Snapshot, nil
 }
 
-// MarkDeferred schedules the table's deferred events to be moved to WAL, once the transaction xid is visible.
+// MarkDeferred waits until the transaction xid is visible. It then schedules the table's events in outbox_relay_deferred to be
+// moved to WAL, from where they are published.
 func (c Catalog) MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error {
 	return c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) error {
 		return c.recorder.deferred.markDue(ctx, db, table)

@@ -8,15 +8,18 @@ import (
 	"outbox-relay/internal/rowversion"
 )
 
-// changedRows has the ids of rows that no longer matched their messages when they were marked, with OUTBOX_FOLLOW=inserts. Such
-// a row may be a later insert with the same id, which is no problem. So each id maps to the end of WAL at that time, and is
-// reported only if the slot reaches that LSN without such an insert.
+// changedRows tracks rows that differed from their messages when their events were recorded, with OUTBOX_FOLLOW=inserts. It
+// maps each row's id to the end of WAL at that time.
+//
+// Such a row may simply be a later insert with the same id, which is no problem. So the row is reported only if the slot
+// reaches that LSN without delivering such an insert.
 type changedRows map[string]pglogrepl.LSN
 
 // maxChangedRows limits the size of changedRows. A few examples are enough to report the problem.
 const maxChangedRows = 100
 
-// note adds the ids in changed. It removes the ids for which items has a later insert, since that explains the difference.
+// note starts to track the rows with the given ids. It drops an id if the items contain a later insert with that id, since this
+// explains why the row differs from its message.
 func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogrepl.LSN) {
 	if len(changed)+len(c) == 0 {
 		return
@@ -35,7 +38,8 @@ func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogre
 	}
 }
 
-// report raises problem.RowsDiffer for each row whose LSN the relay has passed, and then forgets the row.
+// report raises problem.RowsDiffer for each changed row that no later insert has explained, and then forgets the row. It judges
+// a row only once the relay has recorded all WAL up to the row's LSN in c.
 func (c changedRows) report(board *problem.Board, recorded pglogrepl.LSN) {
 	for id, compared := range c {
 		if compared <= recorded {

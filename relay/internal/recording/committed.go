@@ -20,19 +20,20 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// CommittedRows implements pipeline.CommittedRows. It owns a connection, so that no event waits for a commit of the recorder.
-// Only the reader's goroutine uses it, and the session closes it.
+// CommittedRows reads the current content of rows for OUTBOX_FOLLOW=rows, and implements pipeline.CommittedRows. It has its own
+// connection, so that no event waits for a checkpoint write. Only the goroutine that reads the slot uses it, and the session
+// closes it.
 type CommittedRows struct {
 	recorder *Recorder
 	conns    *endpoints.Conns
 	tables   outbox.Table
-	// epoch identifies this session's claim of the checkpoint.
+	// epoch is the number that this session got when it took ownership of the checkpoint.
 	epoch int64
 	// conn is nil until the first read.
 	conn    *pgx.Conn
 	plans   postgres.PlanExpiry
 	readers map[tableKey]*rowread.Reader
-	// paused maps the id prefix of an unreadable table to the time of the next attempt.
+	// paused holds the time of the next attempt for each unreadable table. The key is the table's prefix in event ids.
 	paused map[string]time.Time
 }
 
@@ -43,7 +44,7 @@ type tableKey struct {
 	maxBytes int
 }
 
-// NewCommittedRows returns the rows of the session's tables. It connects at the first read.
+// NewCommittedRows returns a reader for the rows of the session's tables. The reader connects at its first read.
 func NewCommittedRows(r *Recorder, conns *endpoints.Conns) *CommittedRows {
 	return &CommittedRows{recorder: r, conns: conns, tables: conns.DB.Table, epoch: conns.DB.Store.Epoch(),
 		readers: map[tableKey]*rowread.Reader{}, paused: map[string]time.Time{}}
@@ -55,8 +56,8 @@ func (c *CommittedRows) Close() {
 	c.conn = nil
 }
 
-// Read reads the wanted rows in order, until their size reaches bytes. It polls until the transaction xid is visible. That is
-// usually very soon, so the first pauses are short.
+// Read reads the wanted rows in order, until their total size reaches the given number of bytes. It polls until the transaction
+// xid is visible. That is usually very soon, so the first pauses are short.
 func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
 		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
@@ -71,7 +72,8 @@ func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uin
 	}
 }
 
-// readOrPause waits for the table's lock if the relay has one table. With several, it skips an unreadable table for a while.
+// readOrPause reads the wanted rows. If the relay has one table, it waits while that table is locked. With several tables, it
+// skips an unreadable table for a while, and returns a page with Unreadable set.
 func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (*rowread.Page, error) {
 	board := c.recorder.report.Board
 	prefix, _ := event.CutTable(wanted.IDs[0])
@@ -124,7 +126,8 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	})
 }
 
-// readPage connects if necessary. A connection that was closed while it was idle is replaced once.
+// readPage reads the wanted rows, and connects first if necessary. If the connection turns out to have been closed while it was
+// idle, readPage reconnects and tries one more time.
 func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (page *rowread.Page, err error) {
 	reader := c.readerOf(tables.Parts(wanted.IDs[:1])[0].Table.WithMaxBytes(tables.Columns.MaxBytes))
 	if c.conn != nil {
@@ -154,13 +157,15 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 	return c.readers[key]
 }
 
-// WriteChanges implements pipeline.CommittedRows. It must be called after Read, which opens the connection.
+// WriteChanges stores the versions of changed rows before they are sent: see pipeline.CommittedRows. It must be called after
+// Read, which opens the connection.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
 }
 
-// HoldIfReverted reports whether a pending row was last written by the relay's own attempt to mark it, which a trigger must
-// have reverted. If so, it stores the outcome as a leftover, which keeps sweeps from sending the row again.
+// HoldIfReverted reports whether a pending row was last written by the relay's own attempt to mark it as published. A trigger
+// must then have reverted that update. In that case it notes in outbox_relay_leftovers that the event is stored, which keeps
+// the sweeper from sending the row again.
 func (c *CommittedRows) HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
 	r := c.recorder
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {

@@ -19,31 +19,31 @@ import (
 // (see loan), so two statements never run on it at the same time.
 type connection struct {
 	db *endpoints.Database
-	// loans is unbuffered, so a function that was sent successfully always runs.
+	// loans carries the functions that other goroutines want to run. It is unbuffered, so a function that was sent always runs.
 	loans chan loan
-	// working is held while the connection is in use. While it is free, the recorder has no transaction
-	// open, and so no lock in Postgres: the housekeeper locks it to drop partitions.
+	// working is locked while the connection is in use. At other times, the recorder has no open transaction, and so no lock in
+	// Postgres. The housekeeper locks this mutex to keep the recorder idle while it drops partitions.
 	working sync.Mutex
-	// activity tells Status how long the current use of the connection has taken.
+	// activity shows how long the current use of the connection has taken, for the relay's status report.
 	activity *telemetry.Activity
-	// rounds counts the completed uses. While it grows, Postgres is answering.
+	// rounds counts the completed uses of the connection. A growing count shows that Postgres is answering.
 	rounds atomic.Uint64
 }
 
 // loan is a piece of work that another goroutine wants done on the connection.
 type loan struct {
-	// do runs in the recorder's goroutine.
+	// do is the function to run. The recorder's goroutine calls it.
 	do func(context.Context, *endpoints.Database) error
-	// done receives the result of do. It is buffered, since the sender may have stopped waiting.
+	// done receives that function's result. It is buffered, since the requesting goroutine may have stopped waiting.
 	done chan error
 }
 
-// serveLoan carries out a loan and reports its result.
+// serveLoan runs another goroutine's function on the connection, and sends the result back.
 func (c *connection) serveLoan(ctx context.Context, l loan) {
 	l.done <- c.use(ctx, func() error { return l.do(ctx, c.db) })
 }
 
-// use runs do with exclusive use of the connection, and updates activity and rounds.
+// use calls the function with exclusive use of the connection, and updates c.activity and c.rounds.
 func (c *connection) use(ctx context.Context, do func() error) error {
 	c.activity.Begin("recording")
 	defer c.activity.End()
@@ -54,7 +54,8 @@ func (c *connection) use(ctx context.Context, do func() error) error {
 	return err
 }
 
-// retryLocked repeats do until it gets its locks. A relay with several tables doesn't wait: it leaves out the locked one.
+// retryLocked calls the function again for as long as it fails with a lock conflict. A relay with several tables calls it only
+// once, since such a relay skips a locked table instead of waiting.
 func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 	if c.db.Table.Several() {
 		return do()
@@ -62,8 +63,8 @@ func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
 		err := do()
 		if postgres.IsLockConflict(err) {
-			// Waiting here keeps a long migration from filling Postgres's log with our timeouts.
-			// Ignore its error: the next attempt reports any lasting one.
+			// Wait for the lock here, so that a long migration doesn't fill Postgres's log with our timeouts. Ignore an error:
+			// if it lasts, the next attempt reports it.
 			_ = c.db.Store.AwaitWritable(ctx)
 		}
 		return err
@@ -88,9 +89,8 @@ func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Da
 	}
 }
 
-// doWhenVisible lends the connection to f once the rows of the transaction xid are visible. With synchronous
-// standbys the walsender sends a transaction before other sessions see it, and its rows would seem to be
-// missing.
+// doWhenVisible runs f on the connection once the rows of the transaction xid are visible. With synchronous standbys, the
+// walsender sends a transaction before other sessions see it, so its rows would seem to be missing.
 func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context.Context, *endpoints.Database) error) error {
 	defer r.shared.awaitsVisibility.Store(false)
 	for {
@@ -116,7 +116,7 @@ func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context
 // IdleLock returns a lock that keeps the recorder idle. Its holder knows that the recorder has no lock in Postgres.
 func (r *Recorder) IdleLock() sync.Locker { return &r.conn.working }
 
-// query is Do for a function with a result. The result is the zero value after an error.
+// query works like Recorder.Do, for a function that returns a result. After an error, the result is the zero value.
 func query[T any](ctx context.Context, r *Recorder, f func(context.Context, *endpoints.Database) (T, error)) (T, error) {
 	var result, zero T
 	err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) (err error) {
@@ -130,7 +130,8 @@ func query[T any](ctx context.Context, r *Recorder, f func(context.Context, *end
 	return result, nil
 }
 
-// Maintain implements housekeeping.Recorder. It reports a transient error, and the job's next step tries again.
+// Maintain runs a housekeeping job's function on the recorder's connection. A transient error is reported instead of returned,
+// and the job tries again at its next run. It implements housekeeping.Recorder.
 func (r *Recorder) Maintain(ctx context.Context, job string, step func(context.Context, *endpoints.Database) error) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		switch err := step(ctx, db); {

@@ -12,8 +12,8 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// deferredPause is the pause after a failed attempt to move deferred events. Each attempt can delay the application's
-// outbox_emit while it waits for a lock.
+// deferredPause is the pause after a failed attempt to move events from outbox_relay_deferred to WAL. An attempt that waits for
+// a lock can delay the application's calls of outbox_emit.
 const deferredPause = 5 * time.Second
 
 // deferredEvents moves events from outbox_relay_deferred to WAL, where the reader gets them. outbox_emit puts events into that
@@ -21,20 +21,21 @@ const deferredPause = 5 * time.Second
 // relay doesn't poll. Only the recorder's goroutine uses it.
 type deferredEvents struct {
 	report telemetry.Reporter
-	// due has the tables that may have deferred events, by OID.
+	// due holds the outbox tables that may have events in outbox_relay_deferred, by OID.
 	due map[uint32]dueTable
-	// added signals that a table was added to due. It has a buffer of one.
+	// added is signalled when a table is added to d.due. It has a buffer of one.
 	added chan struct{}
 }
 
-// dueTable is a table that may have deferred events.
+// dueTable is an outbox table that may have events waiting in outbox_relay_deferred.
 type dueTable struct {
 	table outbox.Table
 	// retryAt is when to try again after a failure, or zero if there was none.
 	retryAt time.Time
 }
 
-// markDue schedules the tables for the next emitDue. It ignores those that can't have deferred events.
+// markDue makes the next call of emitDue look for these tables' events in outbox_relay_deferred. It ignores tables that can't
+// have events there.
 func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
 	tables, err := tableset.FindDeferring(ctx, db.SQL, tables)
 	for _, table := range tables {
@@ -50,7 +51,8 @@ func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, ta
 // DeferredAdded returns a channel that signals when EmitDeferred has new work.
 func (r *Recorder) DeferredAdded() <-chan struct{} { return r.deferred.added }
 
-// EmitDeferred is the housekeeping step that moves deferred events to WAL. It runs no SQL unless markDue has scheduled a table.
+// EmitDeferred is the periodic job that moves events from outbox_relay_deferred to WAL. It runs no SQL unless markDue has
+// scheduled a table.
 func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
 	var more bool
 	err := r.Maintain(ctx, "deferred", func(ctx context.Context, db *endpoints.Database) (err error) {
@@ -63,7 +65,8 @@ func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
 	return deferredPause, nil
 }
 
-// emitDue moves one batch of each due table, and reports whether more events may follow. A table that fails delays no other.
+// emitDue moves one batch of events from outbox_relay_deferred to WAL for each table in d.due. It reports whether more events
+// may be waiting. A table that fails delays no other.
 func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (more bool, err error) {
 	var failing []string
 	for oid, due := range d.due {
@@ -90,8 +93,8 @@ func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (m
 	return more, nil
 }
 
-// RegisterSlot tells outbox_emit that this slot is ready for the events of all tables, and begins to move those that it has
-// deferred so far.
+// RegisterSlot tells outbox_emit that this slot is ready for the events of all tables. It also begins to move the events that
+// have waited in outbox_relay_deferred to WAL.
 func (r *Recorder) RegisterSlot(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		err := r.deferred.markDue(ctx, db, db.Tables.Usable().All()...)

@@ -13,18 +13,18 @@ import (
 
 // The methods in this file implement pipeline.Journal and pipeline.StreamJournal, where they are documented.
 
-// Skip queues the record of a skipped row or message. It is written before the checkpoint passes its position.
+// Skip queues the record of a skipped row or message. The record is written before the checkpoint passes s.Position.
 func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 
-// AnswerMark makes the recorder advance the checkpoint to end at once, because a command is waiting. It also retries outcomes
-// that Postgres has refused.
+// AnswerMark makes the recorder advance the checkpoint to the given LSN at once, because a command such as `wait` is waiting
+// for that. It also asks for a retry of the row updates that Postgres has refused.
 func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
 	r.mark.Store(uint64(end))
 	r.Hurry()
 }
 
-// BeginBatch records a batch of rows from the table.
+// BeginBatch records in Postgres which rows are about to be published from the table, so that the batch can resume after a crash.
 func (r *Recorder) BeginBatch(ctx context.Context, b record.TableBatch) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		r.batch = b
@@ -32,7 +32,7 @@ func (r *Recorder) BeginBatch(ctx context.Context, b record.TableBatch) error {
 	})
 }
 
-// ResumeBatch continues a batch that an earlier session has recorded.
+// ResumeBatch makes b the current batch of rows from the table. It writes nothing, since an earlier session has recorded the batch.
 func (r *Recorder) ResumeBatch(ctx context.Context, b record.TableBatch) error {
 	return r.Do(ctx, func(context.Context, *endpoints.Database) error {
 		r.batch = b
@@ -40,14 +40,14 @@ func (r *Recorder) ResumeBatch(ctx context.Context, b record.TableBatch) error {
 	})
 }
 
-// NoteForeign records that the stream has foreign messages.
+// NoteForeign sets a flag in the checkpoint which says that the stream contains another publisher's messages.
 func (r *Recorder) NoteForeign(ctx context.Context) error {
 	r.foreignUntil.Store(0)
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
-// NotePublisher records that another client published after our event at the given sequence. hasReturned is true if that also
-// happened after an earlier event.
+// NotePublisher records that another client has published to the stream. The argument is the sequence of the relay's preceding
+// event. hasReturned is true if another client also published after an earlier event of the relay.
 func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 		facts, err := provenance.Read(ctx, db.SQL, db.Table)
@@ -59,15 +59,15 @@ func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned
 	})
 }
 
-// ForgetForeignAt clears the record of NoteForeign once the checkpoint has reached a sequence.
+// ForgetForeignAt clears the checkpoint's flag for other publishers' messages, once the checkpoint has reached the given stream sequence.
 func (r *Recorder) ForgetForeignAt(sequence uint64) { r.foreignUntil.Store(sequence) }
 
-// NoteOthers records the subject on which others publish to the stream.
+// NoteOthers records in the checkpoint a subject on which other clients publish to the stream.
 func (r *Recorder) NoteOthers(ctx context.Context, subject string) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteOthers(ctx, subject) })
 }
 
-// WhileClaimed runs read, and then checks that the session still has the checkpoint.
+// WhileClaimed calls the read function, and then checks that this session still owns the checkpoint.
 func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) error) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		if err := read(ctx); err != nil {

@@ -16,13 +16,13 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// otherMarks reports rows that somebody else has marked before the relay, as a poller that still runs does.
+// otherMarks reports rows that another program marked as published before the relay could, such as an old poller that is still running.
 type otherMarks struct {
 	report telemetry.Reporter
-	// ownUntil is the LSN before which the relay itself may have marked rows: after an unclean stop, the slot can
-	// deliver their events again.
+	// ownUntil is the LSN below which such rows are not reported. After an unclean stop, the slot can deliver events again
+	// whose rows the relay itself has marked as published.
 	ownUntil pglogrepl.LSN
-	// unnoted is true if such rows were found and NoteOtherMarks hasn't recorded that yet.
+	// unnoted is true if another program has marked rows as published, and NoteOtherMarks hasn't recorded that yet.
 	unnoted atomic.Bool
 }
 
@@ -36,7 +36,8 @@ func newOtherMarks(report telemetry.Reporter, earlier window.InTransit) *otherMa
 	return &otherMarks{report: report, ownUntil: earlier.End}
 }
 
-// countNew reports the rows that the last round found already marked. since is the checkpoint's position before that round.
+// countNew reports the rows that were already marked as published when the relay last wrote the checkpoint. The argument
+// "since" is the checkpoint's position before that write.
 func (m *otherMarks) countNew(db *endpoints.Database, since event.Position) {
 	rows := db.Store.TakeMarkedByOthers()
 	if rows == 0 || since.Commit < m.ownUntil {
@@ -47,7 +48,8 @@ func (m *otherMarks) countNew(db *endpoints.Database, since event.Position) {
 	m.unnoted.Store(true)
 }
 
-// NoteOtherMarks is the housekeeping step that records in the checkpoint that somebody else marks rows, so that commands can report it.
+// NoteOtherMarks is a periodic job. If another program has marked rows as published, it records that in the checkpoint, so that
+// the operator's commands can report it.
 func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 	if !r.marks.unnoted.Swap(false) {
 		return checkEvery, nil
@@ -55,8 +57,8 @@ func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 	return noteMarksEvery, r.Maintain(ctx, "marks", func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteMarkedByOthers(ctx) })
 }
 
-// withRowIDs returns a copy of the items with their rows' ids. The message ids of a replay or sweep have the run as a suffix,
-// which it removes.
+// withRowIDs returns a copy of the items in which row ids replace the message ids. In a replay or sweep, a message id is the
+// row's id plus a suffix that names the run.
 func withRowIDs(items []tracker.Item, run string) []tracker.Item {
 	rows := make([]tracker.Item, len(items))
 	suffix := []byte(event.MessageID("", run))

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// Under a steady flow, the first rounds come at once, and the later ones just under a second apart.
+// Under a steady flow of events, the first checkpoint writes come at once, and the later ones just under a second apart.
 func TestPacingOfSteadyFlow(t *testing.T) {
 	var p pacing
 	began := time.Unix(1, 0)

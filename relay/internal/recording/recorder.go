@@ -1,5 +1,5 @@
-// Package recording writes the outcomes of events to Postgres together with the checkpoint, and confirms LSNs to the
-// slot. It owns a session's SQL connection, and runs the statements that the pipeline needs.
+// Package recording writes each event's outcome (stored, parked or skipped) to Postgres together with the checkpoint, and
+// confirms LSNs to the slot. It owns a session's SQL connection, and runs the statements that the pipeline needs.
 package recording
 
 import (
@@ -39,17 +39,19 @@ const (
 	ownNoise = 1 << 10
 )
 
-// Recorder writes outcomes to Postgres together with the checkpoint, and confirms LSNs to the slot. It runs
-// in its own goroutine, so that publishing never waits for a commit. It owns the SQL connection of the
-// session and lends it to the other parts. Its fields belong to that goroutine, or to whoever has borrowed
-// the connection, except urgent, awaitedEvents, mark, foreignUntil, skips, streams and shared.
+// Recorder writes each event's outcome (stored, parked or skipped) to Postgres together with the checkpoint, and confirms LSNs
+// to the slot. It runs in its own goroutine, so that publishing never waits for a commit. It owns the session's SQL connection,
+// which other components use through the method Do.
+//
+// Only that goroutine, including the functions passed to Do, may use the fields. The exceptions are r.urgent, r.awaitedEvents,
+// r.mark, r.foreignUntil, r.skips, r.streams and r.shared.
 type Recorder struct {
 	// conn is the SQL connection. Other goroutines use it through Do.
 	conn   connection
 	report telemetry.Reporter
-	// outbox tells whether the table shows which rows are published.
+	// outbox is the part of the configuration that determines whether published rows can be told from pending ones.
 	outbox recovery.Outbox
-	// tracker has the outcomes to record, and says which LSN is safe to confirm afterwards.
+	// tracker holds the events that are not recorded yet, and says which LSN is safe to confirm once they are.
 	tracker *checkpoint.Tracker
 	// wal sends confirmed LSNs to Postgres.
 	wal Slot
@@ -65,54 +67,57 @@ type Recorder struct {
 	earlierEnd pglogrepl.LSN
 	// batch is the current or last batch of rows from the table. Its field Done counts the rows that are recorded.
 	batch record.TableBatch
-	// confirms holds the LSNs that are recorded and not confirmed yet.
+	// confirms is the queue of LSNs that are in the checkpoint, but not yet confirmed to the slot.
 	confirms confirmations
 	release  walRelease
-	// rows writes the outcomes to the table, and keeps those that could not be written.
+	// rows is the writer that marks rows as published or failed. It saves the updates that it can't make yet for later.
 	rows *rowWriter
-	// marks reports rows that others have marked.
+	// marks is the detector for rows that another program, such as a poller, has marked as published.
 	marks *otherMarks
-	// changed reports rows that differ from their messages.
+	// changed is the set of rows that differ from their published messages, and may have to be reported.
 	changed changedRows
-	// skips has the rows and messages that were skipped. Other goroutines add to it.
+	// skips is the queue of skipped rows and messages that are still to be recorded. Other goroutines add to it.
 	skips *skipLog
-	// streams has the streams that have acknowledged events. The sender adds to it.
+	// streams is the list of streams that have acknowledged events. The sender adds to it.
 	streams streamNames
 	// hasNotedEmitted is true once this session has recorded that the application uses outbox_emit.
 	hasNotedEmitted bool
-	// deferred drains the table in which outbox_emit keeps events.
+	// deferred is the job that moves waiting events of outbox_emit from outbox_relay_deferred to WAL.
 	deferred     deferredEvents
 	publication  publication
 	standbySlots standbySlots
-	// stop makes the pipeline stop reading from the slot. Run sets it.
+	// stop is the function that makes the pipeline stop reading from the slot. It is set by Run.
 	stop context.CancelCauseFunc
-	// urgent signals that a round is wanted at once. It has a buffer of one.
+	// urgent is the channel that wakes the recorder before its pause has ended. It has a buffer of one.
 	urgent chan struct{}
-	// foreignUntil is the stream sequence at which the checkpoint's flag for foreign messages is cleared, or 0 to keep it. The
-	// sender sets it.
+	// foreignUntil is the stream sequence at which to clear the checkpoint's flag for other publishers' messages. If it is 0,
+	// the flag stays. The sender sets this field.
 	foreignUntil atomic.Uint64
-	// awaitedEvents is the tracker's count of events at the last Hurry.
+	// awaitedEvents is how many events the session had read when Hurry was last called. Until that many are recorded, the
+	// recorder shortens its pauses.
 	awaitedEvents atomic.Uint64
-	// mark is the end LSN of the last marker that a waiting command wrote to WAL. The checkpoint passes it without the usual pauses.
+	// mark is the end LSN of the latest WAL message that a command such as `wait` has written. The recorder advances the
+	// checkpoint to this LSN without the usual pauses.
 	mark   atomic.Uint64
 	pacing pacing
-	// shared is read by other goroutines.
+	// shared holds the values that other goroutines read through the method State.
 	shared sharedState
 }
 
-// recordedAt is where the durable checkpoint is.
+// recordedAt describes the checkpoint that was last written to Postgres.
 type recordedAt struct {
 	// position is the position up to which every event is recorded.
 	position event.Position
 	// confirm is the checkpoint's LSN. The slot is never confirmed beyond it.
 	confirm pglogrepl.LSN
-	// ownEnd is the end of WAL in the first round after our last write, or 0 before that round.
+	// ownEnd is the end of WAL just after our last checkpoint write, or 0 until that has been read. It helps to tell the WAL of
+	// our own write from newer WAL.
 	ownEnd pglogrepl.LSN
 	// written is when this session last wrote the checkpoint, or zero if it hasn't.
 	written time.Time
 }
 
-// Slot is the session that reads from the replication slot.
+// Slot reports the relay's progress to Postgres over the replication connection.
 type Slot interface {
 	// Confirm lets Postgres remove the WAL before an LSN.
 	Confirm(pglogrepl.LSN)
@@ -126,9 +131,9 @@ type StandbyGuard interface {
 	CheckSetting(context.Context, *pgx.Conn) (matches bool, err error)
 }
 
-// Config has the parts that a recorder uses, and the point at which its session starts.
+// Config holds the dependencies of a Recorder, and the state from which its session starts.
 type Config struct {
-	// DB belongs to the recorder while that runs.
+	// DB is the SQL connection. While the recorder runs, nobody else may use it directly.
 	DB        *endpoints.Database
 	Report    telemetry.Reporter
 	Outbox    recovery.Outbox
@@ -141,7 +146,7 @@ type Config struct {
 
 	// Checkpoint is the checkpoint at the start of the session.
 	Checkpoint record.Checkpoint
-	// Earlier bounds the events that earlier sessions may have sent, and that could still reach the stream.
+	// Earlier describes which events previous sessions may have sent. Their messages could still reach the stream.
 	Earlier window.InTransit
 	// ConfirmDelay is the time between recording an LSN and confirming it to the slot.
 	ConfirmDelay time.Duration
@@ -149,10 +154,11 @@ type Config struct {
 
 // New returns the recorder of a session. Nothing runs before Run.
 func New(c Config) *Recorder {
-	// Reset the count. Startup can mark a row twice, which would look like another publisher's mark.
+	// Reset the count of rows that another program has marked as published. The relay's startup can mark a row twice, which is
+	// counted there, too.
 	c.DB.Store.TakeMarkedByOthers()
 	var earlierEnd pglogrepl.LSN
-	// An interim session has already waited for earlier sessions' messages at startup.
+	// An interim session, which only recovers from a crash, has already waited at startup for earlier sessions' messages to arrive.
 	if c.Earlier.Events > 0 && !c.DB.Tables.Interim {
 		earlierEnd = c.Earlier.End
 	}
@@ -172,8 +178,8 @@ func New(c Config) *Recorder {
 	}
 }
 
-// Run records outcomes until ctx ends. An error ends the session, which then closes the replication connection without another
-// confirmation. Run calls stopReading if the session should finish its events in flight and then restart.
+// Run records finished events until ctx ends. An error ends the session, which then closes the replication connection without
+// confirming another LSN. Run calls stopReading if the session should finish its events in flight and then restart.
 func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc) error {
 	r.stop = stopReading
 	for {
@@ -193,7 +199,7 @@ func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc)
 	}
 }
 
-// awaitRound runs other goroutines' functions on the connection until the next round is due, and returns the reason for that round.
+// awaitRound waits until runRound is due again, and returns the reason. Meanwhile it runs other goroutines' functions on the connection.
 func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -201,7 +207,7 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 		w := r.findWork()
 		left := time.Until(r.pacing.nextRound(w))
 		ready := r.tracker.Ready()
-		// Poll, since the tracker doesn't signal when the number of outcomes reaches manyEvents.
+		// Poll, since the tracker doesn't signal when the number of unrecorded events reaches manyEvents.
 		if w == fewOutcomes {
 			left = min(left, gatherPause)
 			ready = nil
@@ -223,7 +229,7 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 	}
 }
 
-// findWork returns the most pressing reason for a round.
+// findWork returns the most urgent reason for the recorder to run, which determines how long it pauses first.
 func (r *Recorder) findWork() work {
 	hasOutcomes := r.tracker.Ended()
 	mark := pglogrepl.LSN(r.mark.Load())
@@ -243,13 +249,14 @@ func (r *Recorder) findWork() work {
 	return noWork
 }
 
-// isMarkUnrecorded reports whether a command waits for the checkpoint to reach mark, and the checkpoint can advance.
+// isMarkUnrecorded reports whether the checkpoint should advance for a command such as `wait`. That is so if it is below both
+// the LSN that the command waits for (mark) and the LSN to which it may advance (safe).
 func (r *Recorder) isMarkUnrecorded(mark, safe pglogrepl.LSN) bool {
 	return r.at.confirm < mark && r.at.confirm < safe
 }
 
-// Hurry asks for a round at once, and for more until the events that were read so far are recorded. It doesn't wait. Safe for
-// concurrent use.
+// Hurry wakes the recorder, and shortens its pauses until all events that were read so far are recorded. Hurry doesn't wait for
+// that. Safe for concurrent use.
 func (r *Recorder) Hurry() {
 	added, _ := r.tracker.Progress()
 	for awaited := r.awaitedEvents.Load(); awaited < added && !r.awaitedEvents.CompareAndSwap(awaited, added); {
@@ -258,7 +265,7 @@ func (r *Recorder) Hurry() {
 	r.wake()
 }
 
-// wake asks for one round at once. Safe for concurrent use.
+// wake ends the recorder's current or next pause early. Safe for concurrent use.
 func (r *Recorder) wake() {
 	select {
 	case r.urgent <- struct{}{}:
@@ -266,8 +273,8 @@ func (r *Recorder) wake() {
 	}
 }
 
-// attemptRound runs one round. A transient error doesn't end the session as long as the connection is open: publishing
-// continues, but no LSN is confirmed. full is true if there may be more to record.
+// attemptRound calls runRound once, and handles its error. A transient error doesn't end the session as long as the connection
+// is open: publishing continues, but no LSN is confirmed. The result is true if there may be more events to record.
 func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 	err = r.conn.use(ctx, func() (err error) {
 		full, err = r.runRound(ctx)
@@ -317,7 +324,7 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// Write the skips after nextBatch, so that they include every skip before the batch's end.
+	// Record the skipped rows and messages after calling nextBatch, so that none from before the batch's end is missed.
 	if err := r.skips.write(ctx, db); err != nil {
 		return false, err
 	}
@@ -345,8 +352,8 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	return full, nil
 }
 
-// nextBatch returns the outcomes that the next statement can record. full says that there may be more. In a table that
-// is partitioned by time, a batch ends where its ids would reach too many partitions.
+// nextBatch returns the finished events that the next statement can record, and whether there may be more. If the table is
+// partitioned by time, it shortens the batch so that the statement doesn't touch too many partitions.
 func (r *Recorder) nextBatch(state outbox.State) (b tracker.Batch, full bool) {
 	limit := cmp.Or(r.rows.refusals.limit, recordLimit)
 	b = r.tracker.Batch(limit, state.Snapshot.Visible)
@@ -369,8 +376,8 @@ func (r *Recorder) isWorthConfirming(b tracker.Batch) bool {
 	return b.Safe > r.at.confirm && b.Safe > r.at.ownEnd+ownNoise && time.Since(r.at.written) >= idleInterval
 }
 
-// recordBatch makes the batch durable. If Postgres refuses its rows, it may return without having written it: a
-// smaller batch is then tried at once.
+// recordBatch writes the batch's results and the new checkpoint to Postgres. If Postgres refuses to change one of the rows,
+// recordBatch may return nil without having written anything. The recorder then tries a smaller batch at once.
 func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 	advance := checkpoint.Advance{Position: r.at.position, Sequence: b.Sequence, Confirm: b.Safe, Keep: r.confirms.delay}
 	if b.Last != nil {
@@ -382,7 +389,7 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		advance.Batch = r.batchStep(items)
 	}
 	if advance.Batch.Rows > 0 && r.batch.Run != "" {
-		// A replay also marks its rows, in case they were still pending.
+		// A replay also marks its rows as published, in case they were still pending. That needs row ids instead of message ids.
 		items = withRowIDs(items, r.batch.Run)
 	}
 	written, err := r.rows.recordOutcomes(ctx, advance, items)
@@ -393,13 +400,13 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		r.wake()
 		return nil
 	}
-	// With OUTBOX_FOLLOW=rows, a changed row is no problem: a sweep publishes it again.
+	// Track changed rows only with OUTBOX_FOLLOW=inserts. With OUTBOX_FOLLOW=rows, they stay pending and are published again.
 	if db := r.conn.db; !db.Table.Columns.FollowsRows {
 		r.changed.note(db.Store.TakeChanged(), items, pglogrepl.LSN(r.shared.walEnd.Load()))
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, b.Safe), written: now}
-	// Under steady load, take the last known end of WAL instead of spending a round on reading it.
+	// Under steady load, use the last known end of WAL. Leaving ownEnd at 0 would cause an extra query just to read it.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = pglogrepl.LSN(r.shared.walEnd.Load())
 	}
@@ -412,7 +419,7 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 	return r.forgetForeign(ctx, b.Sequence)
 }
 
-// forgetForeign clears the checkpoint's flag for foreign messages once its sequence has reached foreignUntil.
+// forgetForeign clears the checkpoint's flag for other publishers' messages, once the checkpoint's sequence has reached r.foreignUntil.
 func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 	until := r.foreignUntil.Load()
 	if until == 0 || sequence < until {
@@ -428,8 +435,9 @@ func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 // walSlack is how far a commit may be past the last known end of WAL before CheckCommit asks Postgres.
 const walSlack = 1 << 30
 
-// CheckCommit refuses a commit LSN that is far past the end of WAL. A damaged LSN must not get into messages,
-// which would then not match their events. It keeps the LSN for State. Safe for concurrent use.
+// CheckCommit returns an error for a commit LSN that is far past the end of WAL. A corrupted LSN must not get into a message's
+// headers, or the message would not match its event after a crash. CheckCommit also saves the LSN as State.LastCommit. Safe for
+// concurrent use.
 func (r *Recorder) CheckCommit(ctx context.Context, commit pglogrepl.LSN) error {
 	r.shared.lastCommit.Store(uint64(commit))
 	if uint64(commit) < r.shared.walEnd.Load()+walSlack {
@@ -458,14 +466,15 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	return checkpoint.BatchStep{Source: r.batch.Source, Rows: len(items), Last: len(items) == left}
 }
 
-// Flush records and confirms all finished events before a stop. drained says that no event is in flight. If so, and if no
-// message of an earlier session can still arrive, it records a clean stop: the stream has no event beyond the checkpoint.
+// Flush records and confirms all finished events before the session stops. The argument "drained" is true if no event is in
+// flight. In that case Flush also records a clean stop, unless a message of an earlier session can still arrive. A clean stop
+// tells the next session that the stream contains no event beyond the checkpoint.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
 		left := 0
 		err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 			if !r.publication.changed {
-				// Check the publication in this round, instead of waiting for its interval.
+				// Make runRound check the publication now, instead of waiting until the next check is due.
 				r.publication.compared = time.Time{}
 			}
 			if _, err := r.runRound(ctx); err != nil {

@@ -26,12 +26,13 @@ const (
 type walRelease struct {
 	tries  int
 	looked time.Time
-	// oldest is the snapshot's oldest transaction when the last series of tries ended, or 0 during a series.
+	// oldest is the id of the oldest open transaction at the time when the extra checkpoints last stopped. It is 0 while they
+	// are being written.
 	oldest uint64
 }
 
-// isDue reports whether to write an extra checkpoint now. An open transaction can hold WAL indefinitely, so after releaseTries
-// it waits until the oldest transaction has ended.
+// isDue reports whether to write an extra checkpoint now, so that the slot releases old WAL. An open transaction can hold WAL
+// indefinitely. So after releaseTries checkpoints, isDue returns false until the oldest transaction has ended.
 func (w *walRelease) isDue(ctx context.Context, db *endpoints.Database, state outbox.State, at recordedAt) (bool, error) {
 	oldest := state.Snapshot.Oldest()
 	if time.Since(at.written) < releasePause || time.Since(w.looked) < releasePause || oldest == w.oldest {

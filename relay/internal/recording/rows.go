@@ -18,17 +18,17 @@ import (
 // pageBytes limits the total size of the rows that one statement reads.
 const pageBytes = 16 << 20
 
-// Rows implements pipeline.Rows on the recorder's connection.
+// Rows reads outbox rows for the pipeline. It implements pipeline.Rows on the recorder's connection.
 type Rows struct {
 	recorder *Recorder
 	// backfills is true if pending rows that are skipped now can be published by a later backfill.
 	backfills bool
 }
 
-// NewRows returns the rows of the recorder's tables. backfills is OUTBOX_BACKFILL.
+// NewRows returns a reader of outbox rows that uses the recorder's connection. The second argument is the value of OUTBOX_BACKFILL.
 func NewRows(r *Recorder, backfills bool) Rows { return Rows{r, backfills} }
 
-// FailsAlone reports whether the error concerns only one of several tables.
+// FailsAlone reports whether the error affects only one of several tables, so that the relay can continue with the rest.
 func (t Rows) FailsAlone(err error) bool { return t.recorder.conn.db.FailsAlone(err) }
 
 // AwaitVisible waits until the rows of a transaction are visible.
@@ -36,7 +36,7 @@ func (t Rows) AwaitVisible(ctx context.Context, xid uint32) error {
 	return t.recorder.doWhenVisible(ctx, xid, func(context.Context, *endpoints.Database) error { return nil })
 }
 
-// States reads the states of rows of one table.
+// States reads the status, retry count and version of the rows with these ids, which must belong to one table.
 func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error) {
 	var states map[string]outbox.RowState
 	err := t.readOrPostpone(ctx, ids[0], isReplay, func(ctx context.Context, db *endpoints.Database) (err error) {
@@ -50,7 +50,7 @@ func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[stri
 	return states, nil
 }
 
-// Read reads the rows of a prefix of ids, up to pageBytes in total, and returns the prefix's length.
+// Read reads the rows for as many leading ids as fit into pageBytes, and returns the number of these ids.
 func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
 	var rows map[string]*outbox.Row
 	var n int
@@ -62,7 +62,8 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 		if err != nil || t.recorder.rows.leftovers.waiting == 0 {
 			return err
 		}
-		// Omit rows whose events are stored but that still look pending, because they were locked when the relay tried to mark them.
+		// Omit rows whose events are already in the stream. They still look pending if they were locked when the relay tried to
+		// mark them as published.
 		stored, err := db.Store.StoredLeftovers(ctx, ids[:n])
 		for _, id := range stored {
 			delete(rows, id)
@@ -89,9 +90,9 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 	return err
 }
 
-// readOrPostpone runs read, which reads from the table that id belongs to. If that is one of several tables and can't be read,
-// it schedules a backfill for it and returns errclass.ErrPostponed. A replay waits for a locked table instead, since a backfill
-// would not find its rows.
+// readOrPostpone calls the read function, which queries the table that id belongs to. If the relay has several tables and this
+// one can't be read, readOrPostpone schedules a backfill of the table and returns errclass.ErrPostponed. A replay waits for a
+// locked table instead, since a backfill would not find the replay's rows.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {
@@ -117,13 +118,13 @@ func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read
 	}
 }
 
-// Columns filters names down to the columns that exist in the table of the event with this id.
+// Columns returns those of the given column names that exist in an event's table. The event's id identifies the table.
 func (t Rows) Columns(id string, names []string) []string {
 	columns := t.recorder.conn.db.Table.Parts([]string{id})[0].Table.Layout.Columns
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !columns[name] })
 }
 
-// Fill reads columns of an event from its row.
+// Fill waits until the event's row is visible, and then reads the given columns from that row into e.
 func (t Rows) Fill(ctx context.Context, e *event.Event, columns []string) error {
 	return t.recorder.doWhenVisible(ctx, e.XID, func(ctx context.Context, db *endpoints.Database) error {
 		return db.ExplainSchema(ctx, db.Table.Fill(ctx, db.SQL, e, columns))

@@ -18,23 +18,23 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// rowWriter writes the outcomes of events to their rows, together with the checkpoint. If the application
-// holds a row locked, or Postgres refuses to change it, the outcome becomes a leftover: a row in
-// outbox_relay_leftovers that is tried again. So no single row ever stops the checkpoint. Only the
-// recorder's goroutine uses it.
+// rowWriter writes the outcome of each event (stored or parked) to its row, together with the checkpoint.
+//
+// If the application has locked a row, or Postgres refuses to change it, the outcome is saved in outbox_relay_leftovers and
+// written later. So no single row ever stops the checkpoint. Only the recorder's goroutine uses a rowWriter.
 type rowWriter struct {
 	// db is the recorder's connection.
 	db     *endpoints.Database
 	report telemetry.Reporter
-	// refusals shrinks the batches after Postgres has refused to change a row.
+	// refusals is the state that makes batches smaller after Postgres has refused to change a row.
 	refusals refusals
-	// leftovers is the progress of the current pass over the leftovers.
+	// leftovers is the progress of retrying the row updates that wait in outbox_relay_leftovers.
 	leftovers leftovers
-	// faulty has the tables that were unusable at startup. This session doesn't write to them.
+	// faulty is the set of tables that were unusable at startup. This session doesn't write to them.
 	faulty checkpoint.Tables
-	// unavailable has the tables that were locked or gone at the last attempt, and when the next one is due.
+	// unavailable maps each table that was locked or missing at the last write to the time of the next attempt.
 	unavailable map[string]time.Time
-	// retryAsked makes the next pass retry the outcomes that Postgres has refused. Other goroutines set it.
+	// retryAsked makes the next scan of outbox_relay_leftovers retry the row updates that Postgres has refused. Other goroutines set it.
 	retryAsked atomic.Bool
 }
 
@@ -43,7 +43,7 @@ const unavailablePause = 3 * time.Second
 
 func newRowWriter(db *endpoints.Database, report telemetry.Reporter) *rowWriter {
 	w := &rowWriter{db: db, report: report, faulty: checkpoint.Tables{}, unavailable: map[string]time.Time{},
-		leftovers: leftovers{waiting: 1}} // assume that there are some, until the first pass
+		leftovers: leftovers{waiting: 1}} // assume that row updates are waiting, until that is checked
 	for _, m := range db.Tables.Members {
 		if m.Fault != nil {
 			w.faulty[m.Table.String()] = true
@@ -63,7 +63,8 @@ func (w *rowWriter) untouchedTables() checkpoint.Tables {
 	return tables
 }
 
-// noteUnavailable reports whether the error says that one of several tables is unavailable, and pauses that table.
+// noteUnavailable reports whether err says that one of several tables is unavailable. If so, it suspends writes to that table
+// for unavailablePause.
 func (w *rowWriter) noteUnavailable(err error) bool {
 	var of *checkpoint.TableError
 	if !errors.As(err, &of) || !errclass.Of(err).Is(errclass.TableUnavailable) {
@@ -74,14 +75,14 @@ func (w *rowWriter) noteUnavailable(err error) bool {
 	return true
 }
 
-// isFailing reports whether outcomes wait because the last write to one of several tables failed.
+// isFailing reports whether row updates are waiting because the last write to this table failed. It applies to a relay with several tables.
 func (w *rowWriter) isFailing(table outbox.Table) bool {
 	_, unavailable := w.unavailable[table.String()]
 	return w.leftovers.waiting > 0 && (unavailable || w.refusals.tables[table.String()] != nil)
 }
 
-// recordOutcomes moves the checkpoint and writes the outcomes of its events. written is false if Postgres has
-// refused one of the rows: nothing was written then, and a smaller batch is to be tried.
+// recordOutcomes advances the checkpoint, and updates the rows of the items. It returns false without an error if Postgres has
+// refused to change one of the rows. Nothing was written then, and the caller should try a smaller batch.
 func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, items []tracker.Item) (written bool, err error) {
 	held := w.refusals.heldTables(time.Now())
 	maps.Copy(held, w.untouchedTables())
@@ -113,7 +114,7 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 	}
 }
 
-// noteWritten tells refusals which tables have accepted the last write.
+// noteWritten tells w.refusals which tables have accepted the last write.
 func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	if len(items) == 0 || held[""] {
 		return

@@ -24,7 +24,8 @@ func newSkipLog(report telemetry.Reporter) *skipLog {
 	return &skipLog{report: report, unwritten: map[skipped.Reason]*skipped.Batch{}}
 }
 
-// add counts a skip and queues a copy of it. Call it before passing any later position to the tracker.
+// add counts a skipped row or message, and queues a copy of its record. Call it before passing any later position to the
+// checkpoint.Tracker, so that the checkpoint can't pass the skip before it is recorded.
 func (l *skipLog) add(s skipped.Skip) {
 	l.report.Metrics.Skipped[s.Reason].Inc()
 	l.mu.Lock()
@@ -35,8 +36,8 @@ func (l *skipLog) add(s skipped.Skip) {
 	l.unwritten[s.Reason].Add(s)
 }
 
-// write stores the queued skips. A permanent error, as in a database that isn't migrated, is only reported: anybody who can
-// connect can cause a skip, and must not be able to stop the relay that way.
+// write stores the queued records of skipped rows and messages. A permanent error, as in a database that isn't migrated, is
+// reported but not returned. Anybody who can connect can cause a skip, and must not be able to stop the relay that way.
 func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

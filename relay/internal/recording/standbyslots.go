@@ -17,7 +17,7 @@ const (
 	pageHeader = 40
 )
 
-// standbySlots follows the slowest slot in synchronized_standby_slots. The walsender sends nothing past it.
+// standbySlots tracks the position of the slowest slot in synchronized_standby_slots. The walsender sends nothing past that position.
 type standbySlots struct {
 	position pglogrepl.LSN
 	// since is when the slot last advanced, or was last fully caught up.

@@ -7,7 +7,7 @@ import (
 	"github.com/jackc/pglogrepl"
 )
 
-// sharedState has the values that State returns, whose fields document them. Safe for concurrent use.
+// sharedState holds the recorder's values that other goroutines read. They are documented at the type State. Safe for concurrent use.
 type sharedState struct {
 	walEnd            atomic.Uint64
 	walAge            atomic.Int64
@@ -22,15 +22,15 @@ type sharedState struct {
 
 // State describes a recorder. Its fields are read one by one, so they may be from slightly different moments.
 type State struct {
-	// WALEnd is the end of WAL in the last round.
+	// WALEnd is the end of WAL when the recorder last checked.
 	WALEnd pglogrepl.LSN
-	// WALAge is the age of the oldest WAL that was not yet read and recorded in the last round.
+	// WALAge is the age of the oldest WAL that the relay had not yet read and recorded when the recorder last checked.
 	WALAge time.Duration
 	// Replicated is true if synchronized_standby_slots is set, so that Postgres sends only WAL that its standbys have.
 	Replicated bool
 	// LastCommit is the commit LSN of the last event from the slot.
 	LastCommit pglogrepl.LSN
-	// RowsWaiting counts the outcomes that could not be written to their rows yet.
+	// RowsWaiting counts the rows that could not be updated yet, although their events are stored or parked.
 	RowsWaiting int
 	// HasRecorded is true once this session has recorded an event, which proves that the role has the privileges.
 	HasRecorded bool
@@ -38,7 +38,7 @@ type State struct {
 	Refused bool
 	// Invisible is true while events wait for a transaction that is committed but not visible yet.
 	Invisible bool
-	// Answers counts the completed uses of the connection. While it grows, Postgres is answering.
+	// Answers counts the completed uses of the SQL connection. A growing count shows that Postgres is answering.
 	Answers uint64
 }
 

@@ -15,14 +15,14 @@ import (
 // checkpoint, so that commands know which streams to check even when no row is left. Safe for concurrent use.
 type streamNames struct {
 	mu sync.Mutex
-	// names and mappings have what this session has seen. Entries are only appended.
+	// names and mappings list the streams and the NATS subject mappings that this session has seen. Entries are only appended.
 	names    []string
 	mappings []route.Mapping
 	// recorded is how many names and mappings together are stored in Postgres. Only the recorder uses it.
 	recorded int
 }
 
-// NoteStream adds a stream, which is recorded before the outcome of its event.
+// NoteStream remembers that the named stream has acknowledged an event. The name is written to Postgres before that event is recorded.
 func (r *Recorder) NoteStream(name string) {
 	s := &r.streams
 	s.mu.Lock()
@@ -32,7 +32,8 @@ func (r *Recorder) NoteStream(name string) {
 	}
 }
 
-// NoteMapping adds a subject mapping and its stream. The next round stores them, even if the event has no outcome yet.
+// NoteMapping remembers a NATS subject mapping and its stream. The recorder writes both to Postgres at its next run, even if
+// the event that revealed the mapping isn't stored yet.
 func (r *Recorder) NoteMapping(mapping route.Mapping) {
 	r.NoteStream(mapping.Stream)
 	s := &r.streams
@@ -57,7 +58,7 @@ func (s *streamNames) write(ctx context.Context, db *endpoints.Database, board *
 	}
 	if err == nil {
 		s.recorded = len(names) + len(mappings)
-		// The next health check stores the new streams' subjects.
+		// Ask for a health check, which also stores the subjects of the new streams.
 		board.AskForSurvey()
 	}
 	return err

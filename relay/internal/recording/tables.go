@@ -9,7 +9,7 @@ import (
 )
 
 // watchTables reports unusable tables, and stops the session if the set of tables has changed. It doesn't stop an interim
-// session, which is about to restart anyway.
+// session, which only recovers from a crash and then restarts anyway.
 func (r *Recorder) watchTables(ctx context.Context) error {
 	tables := r.conn.db.Tables
 	r.reportTableProblems(tables)

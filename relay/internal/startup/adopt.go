@@ -21,23 +21,25 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Adoption implements the adopt command. It and its exported fields are documented at relay.Adoption.
+// Adoption implements the adopt command, which lets the relay continue after its database or stream has moved. See
+// relay.Adoption for details, and for the exported fields.
 type Adoption struct {
 	Move    recovery.Move
 	Facts   recovery.Facts
 	Stream  sink.Description
 	Silence time.Duration
 
-	// owner is this relay's stream configuration, which names it as the stream's owner.
+	// owner is the stream configuration that names this relay as the stream's owner.
 	owner sink.StreamConfig
 	conns *endpoints.Conns
 }
 
-// NewAdoption returns an adoption over connections that are not open yet. The caller closes it.
+// NewAdoption returns an Adoption that will open the given connections itself. The caller must close the Adoption.
 func NewAdoption(conns *endpoints.Conns) *Adoption { return &Adoption{conns: conns} }
 
-// Prepare connects to both servers, and finds out which of them has moved. It changes nothing. Unless idsKept is set,
-// it checks that copied rows have their old ids. retention is how long published rows stay; 0: forever.
+// Prepare connects to Postgres and NATS, and finds out whether the outbox or the stream has moved. It changes nothing. Unless
+// idsKept is set, it checks that copied rows still have their old ids. The retention argument is how long published rows are
+// kept, or 0 for forever.
 func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Duration) (err error) {
 	if err := a.connect(ctx); err != nil {
 		return err
@@ -123,9 +125,9 @@ func (a *Adoption) checkIdle(ctx context.Context) error {
 // sampled is how many messages, or rows, are looked at to tell whether the rows have kept their ids.
 const sampled = 100
 
-// checkIDs returns an error if the rows seem to have got new ids when they were copied, since all would be published again. The
-// signs are that no recent message has a row, and that all rows are pending. Events of outbox_emit can look the same, so the
-// operator can override this check.
+// checkIDs returns an error if the rows seem to have got new ids when they were copied, since all of them would be published
+// again. The signs are that no recent message's id matches a row, and that all rows are pending. An application that uses
+// outbox_emit can cause the same signs, so the operator can override this check.
 func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
@@ -163,7 +165,7 @@ func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error 
 	return err
 }
 
-// change is one step of an adoption, which can be repeated.
+// change is one step of the adopt command, with its description for the operator. It is safe to run again.
 type change struct {
 	what string
 	do   func(context.Context) error
@@ -202,7 +204,7 @@ func (a *Adoption) steps() (all []change) {
 	return all
 }
 
-// Steps describes the steps of Adopt.
+// Steps returns a description of each change that Adopt will make.
 func (a *Adoption) Steps() []string { return describeSteps(a.steps()) }
 
 func describeSteps(steps []change) (all []string) {
@@ -212,7 +214,7 @@ func describeSteps(steps []change) (all []string) {
 	return all
 }
 
-// Adopt carries out the steps, and calls begin with the description of each before it runs.
+// Adopt makes the planned changes in order. Before each one, it passes the change's description to the begin callback.
 func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
 	if _, err := a.conns.DB.Store.Claim(ctx); err != nil {
 		return err
@@ -275,12 +277,12 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 	return nil
 }
 
-// recordRows marks the rows whose events the stream has after the checkpoint.
+// recordRows marks rows as published if their events are among the stream's messages after the checkpoint.
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
-	// Treat the last stop as unclean. The old relay may have published after the database was copied, so a message that is gone
-	// may have been an event.
+	// Treat the last stop as unclean. The old relay may have published after the database was copied, so a message that is no
+	// longer in the stream may have been one of its events.
 	cp.Bound = max(cp.Bound, 1)
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {

@@ -15,13 +15,13 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// Override plans one of the adopt command's ways to continue after the relay has refused to start. It changes nothing, and
-// returns steps whose descriptions say which events could be lost or repeated. The facts that it gets lack Stream and
-// Publication.
+// Override plans one way in which the adopt command can make a relay continue that refuses to start. The function changes
+// nothing. It returns the steps to take, whose descriptions say which events could be lost or repeated. The fields Stream and
+// Publication of its recovery.Facts are not set.
 type Override func(*Adoption, context.Context, recovery.Facts) ([]change, error)
 
-// Apply plans an override, passes the steps' descriptions to approve, and runs them if that returns true. It can be repeated
-// after an error.
+// Apply plans the override's steps, and passes their descriptions to the approve callback. If the callback returns true, Apply
+// runs the steps. It is safe to call Apply again after an error.
 func (a *Adoption) Apply(ctx context.Context, override Override, approve func(steps []string) (bool, error)) error {
 	if err := a.connect(ctx); err != nil {
 		return err
@@ -48,7 +48,8 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	return nil
 }
 
-// claimUnchanged claims the checkpoint, and fails if a relay has run since read was taken. read is nil if there was no checkpoint.
+// claimUnchanged takes ownership of the checkpoint, and fails if a relay has run since the caller read it. The argument is the
+// checkpoint as the caller read it, or nil if there was none.
 func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) error {
 	if err := a.checkIdle(ctx); err != nil || read == nil {
 		return err
@@ -60,8 +61,8 @@ func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) 
 	return err
 }
 
-// SkipMissed is the override that continues without rows that bypassed the slot. It is needed if the table doesn't show which
-// rows are published.
+// SkipMissed is the Override that lets the relay continue without publishing the rows that bypassed the slot. It is needed if
+// the table doesn't show which rows are published.
 func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, error) {
 	if err := AddPublication(ctx, a.conns, &f); err != nil {
 		return nil, err
@@ -78,7 +79,8 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	cp.Phase = record.Streaming
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
-	// After a clean stop (Bound is 0), the stream can't have messages of missed rows, so none counts as foreign.
+	// After a clean stop (Bound is 0), the stream can't contain messages of the missed rows. So don't set the Foreign flag,
+	// which makes the relay expect messages that match no event.
 	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
@@ -101,8 +103,8 @@ func (a *Adoption) recordMissed() change {
 	}}
 }
 
-// checkStreamKept returns an error if the configured stream is not the checkpoint's, or has lost messages. A loss must go
-// through StreamLost, which records it.
+// checkStreamKept returns an error if the configured stream is not the one in the checkpoint, or has lost messages. Only the
+// StreamLost override may accept lost messages, since it records the loss.
 func (a *Adoption) checkStreamKept(ctx context.Context, f recovery.Facts) error {
 	if err := checkSameStream(f); err != nil {
 		return err
@@ -126,7 +128,7 @@ func checkSameStream(f recovery.Facts) error {
 func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	e := a.conns
 	cp := f.Checkpoint
-	// In these cases the start doesn't match messages, so there is nothing to override.
+	// In these cases a starting relay doesn't compare the stream's messages with events, so there is nothing to override.
 	if cp == nil || cp.Stream == route.AnyStream || usesAnyStream(e) {
 		return nil, nil
 	}
@@ -144,7 +146,8 @@ func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []cha
 	}}), nil
 }
 
-// leaveStream opens the configured stream, and records that verify needn't find the earlier events there.
+// leaveStream opens the newly configured stream. It records that earlier events went to another stream, so that the verify
+// command doesn't expect them in this one.
 func (a *Adoption) leaveStream(ctx context.Context) error {
 	if err := a.conns.OpenStream(ctx, nil); err != nil {
 		return err

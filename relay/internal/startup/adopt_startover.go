@@ -16,7 +16,7 @@ import (
 	"outbox-relay/sink"
 )
 
-// StartOver is the override for a slot that is lost or can't be read, or has no checkpoint.
+// StartOver is the Override that replaces the slot with a new one. It is for a slot that is lost, can't be read, or has no checkpoint.
 func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	slot, err := replication.FindSlot(ctx, a.conns.DB.SQL, f.Outbox.Slot)
 	if err != nil || slot == nil && f.Checkpoint == nil {
@@ -51,8 +51,8 @@ func (a *Adoption) dropSlot(slot *replication.Slot) change {
 	}}
 }
 
-// followsRows reports whether the last or the next relay has OUTBOX_FOLLOW=rows. In that mode, pending rows can't be skipped: a
-// sweep would publish them.
+// followsRows reports whether OUTBOX_FOLLOW=rows is configured now, or was for the last relay. In that mode, pending rows can't
+// be skipped, since the relay periodically searches for them and publishes them.
 func (a *Adoption) followsRows() bool {
 	return a.conns.Config.Table.Columns.FollowsRows || a.conns.DB.Tables.HasFollowedRows()
 }
@@ -115,8 +115,8 @@ func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) err
 	return db.Store.Renew(ctx, a.newCheckpoint())
 }
 
-// beginWithoutOldRows returns the step that creates the slot, and then a checkpoint that needs no backfill. In the other order,
-// a crash would leave such a checkpoint without a slot. old is the previous checkpoint, or nil.
+// beginWithoutOldRows returns a step that creates the slot, and then writes a checkpoint that needs no backfill. In the
+// opposite order, a crash could leave that checkpoint without a slot. The argument is the previous checkpoint, or nil.
 func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 	const text = "create a new slot: the rows that are pending now stay unpublished until you replay them, whatever OUTBOX_BACKFILL is later"
 	return change{text, func(ctx context.Context) error {
@@ -132,8 +132,8 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 		cp.Phase = record.Streaming
 		cp.Position = event.Position{Commit: created.Point}
 		cp.Confirmed = created.Point
-		// Omit the publication's fingerprint if the relay has several tables and this command knows only one. It would differ,
-		// and cause a backfill.
+		// Store the publication's fingerprint, unless the relay has several tables and this command is configured with only
+		// one. The relay would then compute a different fingerprint, and start a backfill.
 		if a.conns.Config.Table.Several() || a.conns.DB.Tables.Recorded() == nil {
 			cp.Publication = state.Publication
 		}
@@ -141,7 +141,8 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 	}}
 }
 
-// replaceCheckpoint writes the checkpoint of a new slot, and records that older rows are left out. old may be nil.
+// replaceCheckpoint writes the checkpoint of a new slot, and records that rows from before that slot stay unpublished. The
+// argument "old" is the previous checkpoint, or nil.
 func (a *Adoption) replaceCheckpoint(ctx context.Context, old *record.Checkpoint, cp record.Checkpoint) error {
 	db := a.conns.DB
 	if old == nil {

@@ -59,7 +59,7 @@ func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (er
 	return err
 }
 
-// continueAfterLoss records for verify which messages are lost, and moves the checkpoint to the stream's end.
+// continueAfterLoss records which messages are lost, for the verify command. It then moves the checkpoint to the stream's end.
 func (a *Adoption) continueAfterLoss(ctx context.Context, found recovery.Facts) error {
 	record, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 	if err != nil {

@@ -16,7 +16,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// origin returns the Outbox-Origin-Id that our messages after the checkpoint carry. During an adoption, it identifies the old cluster.
+// origin returns the value of the header Outbox-Origin-Id in the messages that this outbox published after the checkpoint.
+// During the adopt command, that value identifies the old cluster.
 func (o *opening) origin() string {
 	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
 }
@@ -42,7 +43,7 @@ func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, o
 	return evidence, err
 }
 
-// visitRows passes each row that has one of the ids to visit.
+// visitRows reads the rows with these ids, and calls the visit function for each.
 func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit func(id string, row *outbox.Row)) error {
 	for _, part := range d.Table.Parts(ids) {
 		for left := part.IDs; len(left) > 0; {
@@ -59,8 +60,10 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 	return nil
 }
 
-// compareWithRows compares each message with the row of the same id, and returns the versions of the rows that match. If a row
-// differs, its id was reused or it was edited, so it must still be published. Its message then gets the flag Undone.
+// compareWithRows compares each message with the row of the same id, and returns the versions of the rows that match.
+//
+// If a row differs, its id was reused or it was edited, so the row must still be published. The message then gets the flag
+// Undone, which says that the database no longer contains its event.
 func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
 	origin := o.origin()
 	var ids, namesakes []string

@@ -45,7 +45,8 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 	case !errors.Is(err, replication.ErrNoSlot):
 		return f, err
 	}
-	// A timeline that isn't in the server's history leaves Left at 0, which recovery.Decide refuses.
+	// Server.Left is the LSN at which the server left the checkpoint's timeline. It stays 0 if that timeline isn't in the
+	// server's history, and recovery.Decide then refuses to start.
 	if cp := f.Checkpoint; cp != nil && cp.Timeline < f.Server.Timeline {
 		f.Server.Left, err = e.System.Left(cp.Timeline)
 		if err != nil && !errors.Is(err, replication.ErrNotAncestor) {
@@ -139,8 +140,8 @@ func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoin
 	return nil
 }
 
-// newestVerifiedCheckpoint returns the newest earlier checkpoint that still agrees with the stream, or nil. It agrees if the
-// stream has its last message, or if it is from before the first message.
+// newestVerifiedCheckpoint returns the newest earlier checkpoint that still agrees with the stream, or nil. A checkpoint agrees
+// if the stream still contains the message that it names, or if it was written before the stream's first message.
 func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Older, error) {
 	kept, err := e.DB.Store.Older(ctx)
 	if err != nil {
@@ -166,7 +167,7 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 }
 
 // decide reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
-// session calls it again once it holds the slot.
+// session decides again once it holds the slot.
 func decide(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
 	f, err := ReadFacts(ctx, e, past)
 	if err == nil {

@@ -18,12 +18,12 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint. When that changes to rows, it first checks for old
-// pending rows, which a sweep would publish although nobody has asked for them.
+// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint. If the setting changes to "rows", it first checks for old
+// pending rows. That mode would publish them, although nobody has asked for them.
 func (o *opening) recordFollows(ctx context.Context) (err error) {
 	db := o.conns.DB
 	if db.Tables.BeginsToFollowRows() {
-		// Delete any list of rows that an earlier attempt has left.
+		// Delete any row ids that an earlier attempt has left in outbox_relay_backlog.
 		if err := db.Store.BeginBacklog(ctx); err != nil {
 			return err
 		}
@@ -82,14 +82,16 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	}
 }
 
-// markListedRows returns SQL for the operator, which marks or deletes the table's rows that are listed in outbox_relay_backlog.
+// markListedRows returns SQL for the operator to run. The SQL marks the rows that are listed in outbox_relay_backlog as
+// published, or deletes them.
 func markListedRows(t outbox.Table) string {
 	m := t.Mapping()
 	return m.PublishByHand(m.Marker() + " = 'pending' AND (" + t.Known(m.ID()) + `) COLLATE "default" IN (SELECT unnest(ids) FROM ` +
 		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
 }
 
-// readMarked loads marked_ahead: the sequences of messages after the checkpoint whose rows have already been marked.
+// readMarked loads the checkpoint's column marked_ahead into o.marked. That column lists the sequences of messages that lie
+// after the checkpoint, but whose rows have already been marked as published.
 func (o *opening) readMarked(ctx context.Context) (err error) {
 	if db := o.conns.DB; db.Table.Columns.FollowsRows {
 		o.marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), o.conns.Stream.Last)
@@ -97,10 +99,11 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 	return err
 }
 
-// preventSecondMarks keeps the session from marking a row twice for the same message, since the application may have set it
-// back to pending. It gives the messages in marked_ahead a version that no row has.
+// preventSecondMarks keeps the session from marking a row as published twice for the same message, since the application may
+// have set the row back to pending. A row is marked only if it has its message's version. So the messages that are listed in
+// marked_ahead get a version that no row has.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
-	// Read the list again, since this start may have added to it.
+	// Read marked_ahead again, since earlier steps of this startup may have added to it.
 	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
@@ -127,9 +130,10 @@ func isSwept(m window.Message) bool {
 	return swept
 }
 
-// takeVersioned turns the messages that isWanted selects into "stored" outcomes, if they are ours and carry a row version. It
-// returns the rest as others. These outcomes need no comparison with the table, since each marks its row only if that has the
-// same version.
+// takeVersioned picks the messages that come from this outbox, carry a row version, and satisfy isWanted. It returns the
+// remaining messages, and an item for each picked one that records its event as stored.
+//
+// The picked messages need no comparison with the table: an item marks its row as published only if the row has the same version.
 func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.Message) bool) (others []window.Message, items []tracker.Item) {
 	if !o.conns.DB.Table.Columns.FollowsRows {
 		return messages, nil
@@ -146,8 +150,8 @@ func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.
 	return others, items
 }
 
-// recordSwept marks the rows of messages that a sweep published, after a failover or restore has lost the record of that sweep.
-// It returns the other messages.
+// recordSwept handles the messages that were published by a sweep, the periodic search for pending rows. A failover or restore
+// has lost the record of that sweep, so recordSwept marks their rows as published. It returns the remaining messages.
 func (o *opening) recordSwept(ctx context.Context, messages []window.Message) ([]window.Message, error) {
 	others, items := o.takeVersioned(messages, isSwept)
 	return others, o.recordStored(ctx, items)

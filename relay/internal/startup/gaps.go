@@ -20,8 +20,10 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
 }
 
-// recordGapAhead records a gap early, for a slot that still delivers some events of outbox_emit before it becomes unreadable. A
-// gap is dated by the checkpoint. After these events are published, that date would be later than the lost events.
+// recordGapAhead records in advance that part of the slot's WAL will never be read. It is for a slot that still delivers some
+// events of outbox_emit before it becomes unreadable.
+//
+// The record takes its time from the checkpoint. Publishing the readable events first would move that time past the lost events.
 func (o *opening) recordGapAhead(ctx context.Context) error {
 	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
 	if err != nil {
@@ -38,8 +40,8 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 	return cp.Phase != record.Creating && slot > cp.Confirmed
 }
 
-// recordGaps records possible losses for the status and verify commands. It must run before this session overwrites the
-// checkpoint that shows them.
+// recordGaps records that events may have been lost, for the status and verify commands. It detects that from the old
+// checkpoint, so it must run before this session overwrites the checkpoint.
 func (o *opening) recordGaps(ctx context.Context) error {
 	e := o.conns
 	if hasSkippedWAL(o.from.Confirmed, o.claimed) {

@@ -27,7 +27,8 @@ func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 			"to change the mode, then run `outbox-relay wait`, and stop the relay with SIGTERM"}
 }
 
-// switchMode updates a claimed checkpoint if OUTBOX_STREAM_MODE has changed. The checkpoint's position stays the same, so no event is lost.
+// switchMode updates the checkpoint, which the caller must own, if OUTBOX_STREAM_MODE has changed. The checkpoint's position
+// stays the same, so no event is lost.
 func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	if (cp.Stream == route.AnyStream) == usesAnyStream(e) {
 		return nil
@@ -35,7 +36,7 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 	if err := checkMode(e, *cp); err != nil {
 		return err
 	}
-	// Read the stream's last sequence again. Before we claimed the checkpoint, another relay could still add to it.
+	// Read the stream's last sequence again. Until we took ownership of the checkpoint, another relay could still publish.
 	if err := e.OpenStream(ctx, cp); err != nil {
 		return err
 	}

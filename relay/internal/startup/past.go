@@ -12,8 +12,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Past has the facts that earlier sessions of this process have established. Fields that are not atomic belong to the
-// supervisor's goroutine.
+// Past carries information from earlier sessions of this process to the next one. Only the goroutine that starts the sessions
+// may use the fields that are not atomic.
 type Past struct {
 	// Halted is true if the relay has stopped at an error, and no session has opened the slot since.
 	Halted bool
@@ -23,14 +23,14 @@ type Past struct {
 	Unreadable *endpoints.UnreadableSlot
 	// Trial says whether an event of the last session is suspected of making NATS close the connection.
 	Trial window.Trial
-	// Transit describes this process's last claim of the checkpoint. It helps to decide whether earlier messages can still
-	// reach the stream.
+	// Transit describes the last time that this process took ownership of the checkpoint. It helps to decide whether messages
+	// of earlier sessions can still reach the stream.
 	Transit transit.History
 	// Replicated is true if the last session's server sent only WAL that its standbys had. See recovery.Facts.
 	Replicated bool
 	// LastSent is the commit LSN of the last event that this process read from the slot. See recovery.Facts.
 	LastSent pglogrepl.LSN
-	// tableSecrets has the last session's signing secrets, by table OID.
+	// tableSecrets holds the last session's signing secrets, by table OID.
 	tableSecrets map[uint32]event.Proof
 	// Unclean is true if the previous process didn't stop cleanly.
 	Unclean atomic.Bool

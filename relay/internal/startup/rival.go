@@ -23,7 +23,8 @@ import (
 const (
 	// retiredAfter is how long another outbox must have been silent before a first run takes over its stream.
 	retiredAfter = 10 * time.Minute
-	// originalSilence is how long the original of a copied or promoted database must be silent to count as gone.
+	// originalSilence applies after a database was copied or promoted. The original database counts as stopped once none of its
+	// events has reached the stream for this long.
 	originalSilence = 15 * time.Second
 )
 
@@ -53,8 +54,9 @@ func describeRival(stream sink.Stream, m window.Message) string {
 	return fmt.Sprintf("another outbox publishes to stream %s (message %d): one stream has one relay", stream.Name, m.Sequence)
 }
 
-// checkRivals refuses to start if unmatched messages show that another outbox or the original of this database publishes to the
-// stream. It applies only to a relay that has never published, or whose database may be a clone.
+// checkRivals refuses to start if another outbox, or the database of which ours is a clone, publishes to the stream. It judges
+// by the messages that matched none of our events. The check applies only if this relay has never published, or if its database
+// may be a clone.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
 	cp := o.claimed
 	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
@@ -74,9 +76,12 @@ func (o *opening) mayBeCopy() bool {
 	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
 }
 
-// isFromOtherOutbox reports whether an unmatched message is another outbox's event. Either its origin header differs from ours,
-// or it has a commit LSN that our slot didn't deliver. The latter proves nothing if this database or its slot may have lost
-// commits.
+// isFromOtherOutbox reports whether a message that matched none of our events comes from another outbox. That is so if its
+// origin header differs from ours.
+//
+// It is also so if the message carries a commit LSN, since our slot didn't deliver that commit. This second rule doesn't apply
+// if the database may be a clone (mayBeCopy), if the slot may have missed events (plan.Missed), or if the checkpoint already
+// expects unmatched messages (claimed.Foreign).
 func (o *opening) isFromOtherOutbox(m window.Message) bool {
 	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
 }
@@ -99,13 +104,14 @@ func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
 type arrivals struct {
 	// after is the sequence up to which the stream has been read.
 	after uint64
-	// latest is when such a message was last found. Initially it is when the stream was first read.
+	// latest is when a message from the other database was last found. Initially it is when the stream was first read.
 	latest time.Time
 }
 
-// awaitSilentOriginal waits until no other copy of this database has published for originalSilence. At first, new messages may
-// just be delayed ones from before a failover. If one arrives after that is no longer possible, the other database is alive,
-// and the result is an error.
+// awaitSilentOriginal waits until no other copy of this database has published for the duration originalSilence.
+//
+// At first, new messages may just be delayed ones from before a failover. A message that arrives too late for that shows that
+// the other database is still running, and causes an error.
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)

@@ -9,9 +9,9 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// beginTables records the session's tables in the checkpoint, and logs changes and the reason for a backfill. It fails if a
-// table has joined the publication since LoadTables, because fingerprint would then cover a table that the session doesn't
-// know.
+// beginTables records the session's tables in the checkpoint. It logs changes to the set of tables, and the reason for a
+// backfill. It fails if a table has joined the publication since LoadTables, because the publication's fingerprint would then
+// cover a table that the session doesn't know.
 func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	e := o.conns
 	tables := o.conns.DB.Tables
@@ -40,8 +40,9 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	return tables.NoteListed(ctx, nil)
 }
 
-// recordFacts records from when on the relay is responsible for each table, for the verify command. It runs after
-// recordPredecessorsRows and recordFollows, so that rows which were marked for those steps count as older.
+// recordFacts records when the relay became responsible for each table, for the verify command. It runs after
+// recordPredecessorsRows and recordFollows. Rows that were marked as published because of those steps then count as older than
+// the relay's takeover.
 func (o *opening) recordFacts(ctx context.Context) error {
 	db := o.conns.DB
 	if db.Tables.Interim {

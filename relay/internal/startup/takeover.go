@@ -16,8 +16,8 @@ import (
 // takeoverMessages is how many of a stream's last messages are compared with the pending rows before the first backfill.
 const takeoverMessages = 8 * tailPart
 
-// recordPredecessorsRows marks the rows that a poller published but didn't mark before it was stopped, so that the first
-// backfill doesn't repeat them. It recognizes their messages by id and payload.
+// recordPredecessorsRows handles rows that a poller published just before it was stopped, and left pending. It marks them as
+// published, so that the first backfill doesn't repeat them. It recognizes their messages by id and payload.
 func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 	e := o.conns
 	cp := o.from.Checkpoint
@@ -46,7 +46,8 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 	return nil
 }
 
-// findPredecessorsRows returns the outcome "stored" for each pending row whose message another program has published.
+// findPredecessorsRows finds the pending rows that another program has already published as one of these messages. For each, it
+// returns an item that records the event as stored.
 func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
 	db := o.conns.DB
 	byID := map[string][]window.Message{}

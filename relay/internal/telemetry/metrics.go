@@ -14,35 +14,37 @@ import (
 
 const Namespace = "outbox_relay"
 
-// Metrics are the counters and gauges of a relay. They belong to the process and outlive its sessions. The
-// relay's present state is exported from its Status. Safe for concurrent use.
+// Metrics are the counters and gauges of a relay. They belong to the process and outlive its sessions. The gauges for the
+// relay's current state are not here: they are computed from relay.Status. Safe for concurrent use.
 type Metrics struct {
-	// Registry has these metrics. The relay also registers the gauges of its Status there.
+	// Registry is where these metrics are registered. The relay also registers its status gauges there.
 	Registry prometheus.Registerer
-	// Totals repeats some counters in a form that Status can read.
+	// Totals duplicates some counters as plain numbers, for the relay's status report.
 	Totals totals
-	// types has the counters of each aggregate type.
+	// types holds the counters of each aggregate type.
 	types *byLabel[typeCounters]
-	// tables has the counters of each table. It is nil if the relay has only one.
+	// tables holds the counters of each table. It is nil if the relay has only one table.
 	tables *byLabel[tableCounters]
 	// first is the first configured table. Event ids without a table prefix belong to it.
 	first event.TableName
 
 	MarkedByOthers prometheus.Counter
-	// Ignored counts inserts that were not pending. Unmatched counts skipped rows of retries and replays, and unreadable requests.
+	// Ignored is the number of inserts that were not pending. Unmatched is the number of rows that retries and replays skipped,
+	// plus the requests for them that couldn't be read.
 	Ignored, Unmatched prometheus.Counter
 	// These count the events that were published from the table instead of the slot.
 	replayed, backfilled, swept prometheus.Counter
-	// recorded counts the outcomes that are durable in Postgres. Leftovers counts those that could not be written to their rows at once.
+	// recorded is the number of events whose result is written to Postgres. Leftovers is the number of events whose rows could
+	// not be updated at once.
 	recorded, Leftovers prometheus.Counter
 	// SessionsLost counts the sessions that ended with an error.
 	SessionsLost                  prometheus.Counter
 	publishSeconds, commitSeconds prometheus.Histogram
 	// StandbyMatch is 1 while synchronous_standby_names matches the relay.
 	StandbyMatch prometheus.Gauge
-	// TablesDeferred is the number of tables whose deferred events can't be moved to WAL.
+	// TablesDeferred is the number of tables whose events can't be moved from outbox_relay_deferred to WAL.
 	TablesDeferred prometheus.Gauge
-	// RowsRefused is the number of rows that Postgres refused to mark in the last pass over the leftovers.
+	// RowsRefused is the number of rows that Postgres refused to update when the relay last retried the updates in outbox_relay_leftovers.
 	RowsRefused prometheus.Gauge
 	Skipped     map[skipped.Reason]prometheus.Counter
 	NotSent     map[NotSent]prometheus.Counter
@@ -55,7 +57,7 @@ type Metrics struct {
 	Housekeeping  housekeepingMetrics
 }
 
-// NotSent is the reason for skipping a row with OUTBOX_FOLLOW=rows. A later sweep still publishes the row if it is pending and due then.
+// NotSent is the reason for skipping a row with OUTBOX_FOLLOW=rows. The relay still publishes the row later if it finds it pending and due.
 type NotSent string
 
 // These are the values of the label "reason" of rows_not_sent_total.
@@ -68,14 +70,14 @@ const (
 	Cancelled NotSent = "cancelled"
 	// Gone means that the row was deleted.
 	Gone NotSent = "gone"
-	// Reused means that an earlier row had the same id, so JetStream could drop this one as a duplicate. A sweep sends it with
-	// another message id.
+	// Reused means that an earlier row had the same id, so JetStream could drop this one as a duplicate. The periodic search
+	// for pending rows sends it later, with another message id.
 	Reused NotSent = "reused"
 	// Unreadable means that the row's table can't be read at present.
 	Unreadable NotSent = "unreadable"
 )
 
-// resendReason says how a row that is sent again compares with its last message.
+// resendReason says whether a row that is sent again has the same content as in its last message.
 type resendReason string
 
 const (
@@ -83,19 +85,19 @@ const (
 	changedContent resendReason = "changed"
 )
 
-// streamMetrics count the occasions on which the stream didn't have what the relay expected.
+// streamMetrics count the occasions on which the stream's content differed from what the relay expected.
 type streamMetrics struct {
 	// Resyncs counts the interruptions of publishing, by reason.
 	Resyncs map[window.Reason]prometheus.Counter
-	// foreign counts other publishers' messages. Phantoms counts published events whose transactions Postgres has lost.
-	// Forgotten counts the times that the stream had lost acknowledged messages.
+	// foreign is the number of other publishers' messages. Phantoms is the number of published events whose transactions
+	// Postgres has lost. Forgotten is the number of times that the stream lost acknowledged messages.
 	foreign, Phantoms, Forgotten prometheus.Counter
 	// Healed counts the backfills of events that the slot had missed.
 	Healed prometheus.Counter
 }
 
-// totals count events of all types since the process started. Prometheus counters can't be read back, so
-// Status has its own.
+// totals count events of all types since the process started. The relay's status report uses them, since Prometheus counters
+// can't be read back.
 type totals struct {
 	Published, Bytes, Parked, Recorded atomic.Uint64
 	// Backfill is the number of rows in the last backfill, and BackfillLeft the number still to be published.
@@ -224,7 +226,7 @@ func (m *Metrics) CountParked(e *event.Event) {
 	m.Totals.Parked.Add(1)
 }
 
-// CountRecorded counts events whose outcome is durable.
+// CountRecorded counts events whose result has been written to Postgres.
 func (m *Metrics) CountRecorded(events int) {
 	m.recorded.Add(float64(events))
 	m.Totals.Recorded.Add(uint64(events))
@@ -253,7 +255,7 @@ func Indicator(holds bool) float64 {
 	return 0
 }
 
-// housekeepingMetrics count the housekeeper's changes.
+// housekeepingMetrics count removed rows, dropped partitions and automatic retries.
 type housekeepingMetrics struct {
 	Removed, Dropped, Retried prometheus.Counter
 }

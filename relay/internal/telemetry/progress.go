@@ -8,7 +8,7 @@ import (
 // terminal.
 const progressEvery = 5 * time.Second
 
-// Progress follows a long task that somebody may be waiting for: a backfill, or the draining at a stop.
+// Progress tracks a long task that somebody may be waiting for: a backfill, or finishing the events in flight at shutdown.
 type Progress struct {
 	// Total and Done have the same unit, usually events or rows.
 	Total, Done int
@@ -18,7 +18,8 @@ type Progress struct {
 	bar Bar
 }
 
-// NewProgress starts to show a task of total parts. bar creates the progress bar, and is nil if there is no terminal.
+// NewProgress starts to show the progress of a task with the given total. The bar function creates the progress bar, and is nil
+// if there is no terminal.
 func NewProgress(bar NewBar, title string, total int) *Progress {
 	now := time.Now()
 	p := &Progress{Total: total, Began: now, lastLogged: now}

@@ -11,7 +11,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Reporter reports the events and problems of a relay. All parts share it by value. Safe for concurrent use.
+// Reporter bundles a relay's log, its metrics, and its list of current problems (the Board). It is passed by value. Safe for
+// concurrent use.
 type Reporter struct {
 	Log     *slog.Logger
 	Metrics *Metrics
@@ -24,12 +25,12 @@ type Reporter struct {
 	Skips               *repeat.Cause // for skipped events of a table or partition
 	Resends             *repeat.Cause // for changed rows that are published again after a crash
 
-	// sameRow and changedRow log a row that is sent again only once per process, since an application can set rows back to
-	// pending on purpose.
+	// sameRow and changedRow limit each of RowSentAgain's two log messages to once per process, since an application may set
+	// rows back to pending on purpose.
 	sameRow, changedRow *sync.Once
 }
 
-// NewReporter returns a reporter with an empty board.
+// NewReporter returns a Reporter whose list of problems is empty.
 func NewReporter(log *slog.Logger, metrics *Metrics) Reporter {
 	return Reporter{Log: log, Metrics: metrics, Board: problem.NewBoard(log), sameRow: new(sync.Once), changedRow: new(sync.Once),
 		SlotNotices: repeat.New(log), HousekeepingNotices: repeat.New(log), IgnoredInserts: repeat.New(log), Skips: repeat.New(log), Resends: repeat.New(log)}
@@ -52,7 +53,7 @@ func (r Reporter) RowsRefused(err error) {
 	r.Board.Raise(problem.MarksRefused, "", "error", errclass.Summarize(err))
 }
 
-// RowSentAgain reports a row that has a message already, and is pending again.
+// RowSentAgain counts and logs a row that was already published, and is sent again because it is pending again.
 func (r Reporter) RowSentAgain(id string, hasChanged bool) {
 	const remedy = "if that isn't intended, the likely cause is an ORM that saves the whole entity again, with its old marker: " +
 		"let it update only changed columns; outbox_relay_rows_sent_again_total counts such rows"

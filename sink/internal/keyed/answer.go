@@ -10,7 +10,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// answerWait is how long the window waits for a stream's answer before it treats the message as lost.
+// answerWait is how long to wait for a stream's answer before treating the message as lost.
 const answerWait = 5 * time.Second
 
 // These are JetStream's error codes. Source: server/errors.json in nats-server.
@@ -20,7 +20,7 @@ const (
 )
 
 var (
-	// ErrSilence says that a copy got no answer.
+	// ErrSilence says that no stream has answered a message in time.
 	ErrSilence      = fmt.Errorf("no answer from a stream for %s", answerWait)
 	errNoResponders = &fault.Error{What: "no stream listens on the subject at present",
 		Remedy: "check that a stream has the subject, and that its servers and any leaf node on the way are running"}
@@ -62,7 +62,7 @@ type keyInStream struct {
 	stream string
 }
 
-// progress has the times of a stream's latest ack: when it arrived, and when the acknowledged message was sent.
+// progress describes a stream's latest ack: when it arrived, and when the acknowledged message was sent.
 type progress struct{ at, sentAt time.Time }
 
 // Answer handles a stream's answer, and returns the event if it is now stored. A positive ack counts for any transmission with
@@ -98,16 +98,18 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
 	en.foundNoStream = false
-	// An unexpected stream has answered. Hold similar events until a lookup has read it, since they would go there, too.
+	// An unexpected stream has answered. Hold events with similar subjects until that stream's settings have been read, since
+	// they would go there, too.
 	w.markStale(en.expected)
 	w.becomeWaiting(en).hasNewAck = true
 	w.hasQuestions = true
 	return Stored{}
 }
 
-// accept finishes an acknowledged event, or sends it again with a new id. That is necessary if it is out of order (see
-// noteSequence), or if a stream with interest retention may have acknowledged it without keeping it. isUnchecked says that the
-// stream's consumers weren't checked before the event was sent.
+// accept finishes an acknowledged event. In two cases it sends the event again with a new id instead: if the event was stored
+// out of order (see noteSequence), or if a stream with interest retention may have acknowledged it without keeping it.
+//
+// isUnchecked is true if the stream's consumers weren't checked before the event was sent.
 func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
 	w.heard[s.Name] = progress{now, en.sentAt}
 	w.noteAck(en, s, now)
@@ -135,9 +137,9 @@ func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
 }
 
-// mayHaveStrayed reports whether an earlier session may have sent the event to s through a subject mapping, without having
-// checked its consumers. A mapping with partitions can do that to many events at once. It can't happen to an id with a suffix,
-// which is sent only to known streams.
+// mayHaveStrayed reports whether an earlier session may have sent the event to the stream s through a subject mapping, without
+// having checked that stream's consumers. A mapping with partitions can affect many events at once. An event whose id has a
+// suffix is not affected, since it is sent only to known streams.
 func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }
@@ -184,9 +186,10 @@ func (w *Window) retryUnanswered(en *entry, cause error, now time.Time) {
 	w.retryLater(en, cause, now)
 }
 
-// Tick schedules a retry for each message whose answer is overdue. All that was sent before the time arrived has reached the
-// server, or is lost. A message gets more time while it is still in transit, or while its stream is still answering earlier
-// ones.
+// Tick schedules a retry for each message whose answer is overdue. A message gets more time while it is still in transit, or
+// while its stream is still answering earlier messages.
+//
+// The argument "arrived" is a cutoff: every message that was sent before it has reached the server, or is lost.
 func (w *Window) Tick(now, arrived time.Time) {
 	for _, en := range w.entries {
 		switch {
@@ -200,7 +203,7 @@ func (w *Window) Tick(now, arrived time.Time) {
 	w.endStreamWait(now)
 }
 
-// isStreamBehind reports whether a stream of the event is still answering copies that were sent before the event's.
+// isStreamBehind reports whether a stream that the event should reach is still acknowledging messages that were sent before it.
 func (w *Window) isStreamBehind(en *entry, now time.Time) bool {
 	return slices.ContainsFunc(en.expected, func(s *route.Stream) bool {
 		heard := w.heard[s.Name]

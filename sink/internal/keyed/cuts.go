@@ -18,7 +18,8 @@ func (w *Window) isOnTrial(en *entry) bool {
 	return w.trial.Event != "" && w.trial.Event == en.message.Event.MessageID()
 }
 
-// isSuspect reports whether the event's next copy must be sent alone, since its earlier ones may have cut the connection.
+// isSuspect reports whether the event must be sent alone next time, because earlier attempts to send it may have made the
+// server close the connection.
 func (w *Window) isSuspect(en *entry) bool {
 	if en.cuts > 0 || w.isOnTrial(en) {
 		return true
@@ -26,7 +27,8 @@ func (w *Window) isSuspect(en *entry) bool {
 	return en.hasTurn() && en.copies > 1 && !errors.Is(en.cause, errNoResponders) && !errors.As(en.cause, new(*RefusedError))
 }
 
-// NoteTrial records the result of sending a suspect event alone. isCut says that the connection worked just before it, and not after it.
+// NoteTrial records the result of sending an event alone to see whether it makes the server close the connection. isCut is true
+// if the connection worked just before the event was sent, and not afterwards.
 func (w *Window) NoteTrial(to window.Reply, isCut bool) {
 	en := w.find(to.Number)
 	switch {
@@ -41,7 +43,7 @@ func (w *Window) NoteTrial(to window.Reply, isCut bool) {
 	}
 }
 
-// judgeTrial returns why the event must not be sent any more, or nil.
+// judgeTrial returns an error if the event is known to make the server close the connection, and so must not be sent again.
 func (w *Window) judgeTrial(en *entry) error {
 	switch length := len(en.message.Subject); {
 	case en.cuts >= route.FatalCuts:
@@ -52,9 +54,11 @@ func (w *Window) judgeTrial(en *entry) error {
 	return nil
 }
 
-// Trial tells the next session which unanswered event to suspect: the one that has cut the connection most often, or else the
-// largest. If isLineTooLong, the server has complained of a long control line, and the result has the length of the longest
-// subject instead.
+// Trial returns the unanswered event that the next session should suspect of making the server close the connection. That is
+// the event that has done so most often, or else the largest one.
+//
+// isLineTooLong is true if the server has complained of a long control line. The result then contains the length of the longest
+// subject instead of an event.
 func (w *Window) Trial(isLineTooLong bool) window.Trial {
 	next := window.Trial{LongSubject: w.trial.LongSubject}
 	var suspects []*entry

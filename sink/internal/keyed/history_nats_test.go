@@ -10,7 +10,7 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// modelStream is a simulated stream. A deleted one stays in history.streams, with exists set to false.
+// modelStream is a simulated stream. A deleted one stays in history.streams, and its field "exists" is false.
 type modelStream struct {
 	name        string
 	subject     string

@@ -24,8 +24,9 @@ const (
 	progressLimit = time.Minute
 )
 
-// TestHistories drives a window through seeded faults in virtual time. It checks the order of each aggregate, the number of
-// copies, that nothing is lost outside the limits in docs/streams.md, and that every event gets its outcome in the end.
+// TestHistories drives a Window through seeded faults in virtual time. It checks the order of each aggregate's events, and how
+// often they are sent. It also checks that every event is stored or parked in the end, and that none is lost except as
+// docs/streams.md allows.
 func TestHistories(t *testing.T) {
 	first := testenv.Number(t, "SIMULATE_SEED", uint64(1))
 	count := testenv.Number(t, "SIMULATE_ANY", uint64(1500))
@@ -41,7 +42,7 @@ func TestHistories(t *testing.T) {
 	}
 }
 
-// history is one simulated run. It plays the sender that drives the window, the network, and NATS.
+// history is one simulated run. It simulates everything around the Window: the sender, the network and NATS.
 type history struct {
 	t      *testing.T
 	seed   uint64
@@ -49,7 +50,7 @@ type history struct {
 	seen   map[string]int
 	log    []func() string
 	now    time.Time
-	// agenda has the scheduled actions, sorted by time.
+	// agenda lists the scheduled actions, sorted by time.
 	agenda []appointment
 
 	streams         []*modelStream
@@ -96,8 +97,8 @@ type modelEvent struct {
 	wasDropped bool
 	// isExcused is true if losing the event is allowed: its consumer had just been deleted, or its stream was deleted later.
 	isExcused bool
-	// droppedUncheckedIn is the first session in which a newly created stream, which no lookup had seen, dropped the event. It
-	// is 0 if none did.
+	// droppedUncheckedIn is the number of the first session in which the event was dropped by a new stream that the relay
+	// hadn't looked up yet. It is 0 if that never happened.
 	droppedUncheckedIn int
 }
 
@@ -107,7 +108,8 @@ type sentCopy struct {
 	expected streamSet
 }
 
-// resendCount is a lane's budget of retries. It is renewed whenever the lane may reset its backoff.
+// resendCount is how many retries the test allows for one subject pattern. This budget is renewed whenever the Window may reset
+// the pattern's backoff.
 type resendCount struct {
 	since   time.Time
 	allowed int
@@ -315,7 +317,7 @@ func (h *history) disconnect() {
 	}
 }
 
-// crash begins a session at a checkpoint, which lies somewhere before the oldest event without an outcome.
+// crash simulates a restart of the relay. The new session resumes at a random event, no later than the oldest unfinished one.
 func (h *history) crash() {
 	for h.first < h.next && h.events[h.first].hasOutcome && !h.chance(20) {
 		h.first++
@@ -331,7 +333,7 @@ func (h *history) crash() {
 	h.disconnect()
 }
 
-// restartCount renews a lane's budget of retries: two for each stored event, and five while the backoff grows to two seconds.
+// restartCount renews the budget of retries for one event type: two for each stored event, and five while the backoff grows to two seconds.
 func (h *history) restartCount(kind string, stored int) {
 	h.resends[kind] = resendCount{since: h.now, allowed: 2*stored + 5}
 }
@@ -393,7 +395,8 @@ func (h *history) park() {
 	h.note("park %d: %v", e.number, reason)
 	s := h.streamOf(e)
 	if !e.isTooLarge {
-		// A lookup can't find a remote or mapped stream, so lost answers make it seem missing.
+		// A lookup can't find a stream in another account or behind a subject mapping. If its acks are lost, such a stream
+		// seems to be missing.
 		isHidden := s.isRemote || e.kind == "m"
 		h.require(!e.mustBeKept && (isHidden || !s.exists || !s.createdAt.Before(e.pushedAt)), "event %d has a stream, and is parked", e.number)
 		h.seen["parked without a stream"]++

@@ -10,13 +10,14 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// ID is a message's Nats-Msg-Id. JetStream answers "duplicate" by the id alone, so two messages may share one only if they are the same
-// event with the same content. The row's id would not do: other services use it too, it can be given again, and its row can change.
+// ID is a message's Nats-Msg-Id. JetStream detects duplicates by the id alone, so two messages may share an id only if they are
+// the same event with the same content. The row's id doesn't guarantee that: other services may use the same id, a later row
+// may reuse it, and the row can change.
 //
 // A later release must compute the same ids, or an upgrade after a crash repeats events.
 type ID [16]byte
 
-// MaxIDLength is the most that ID.Append appends.
+// MaxIDLength is the largest number of bytes that ID.Append appends.
 const MaxIDLength = 36 + len(":18446744073709551615")
 
 // Append appends the id in the form of a UUID, and the suffix unless it is 0.
@@ -31,14 +32,14 @@ func (id ID) Append(dst []byte, suffix uint64) []byte {
 	return strconv.AppendUint(append(dst, ':'), suffix, 10)
 }
 
-// IDMaker makes the ids of one outbox. Not safe for concurrent use.
+// IDMaker computes the message ids for the events of one outbox. Not safe for concurrent use.
 type IDMaker struct {
 	// Origin identifies the outbox, and stays the same after a failover.
 	Origin string
 	// Backfill is when the current backfill began. It replaces the commit LSN, which backfilled rows don't have.
 	Backfill time.Time
-	// FollowsRows adds the row's version to the id. With OUTBOX_FOLLOW=inserts, only some events have a version, so ids would
-	// change after a crash.
+	// FollowsRows makes the row's version part of the id. It is false with OUTBOX_FOLLOW=inserts: there only some events have a
+	// version, so including it would change ids after a crash.
 	FollowsRows bool
 	// HeaderConstants are the configured constant headers, which are hashed like columns. Constants in the payload are already
 	// part of the event.
@@ -48,7 +49,7 @@ type IDMaker struct {
 	place  []byte
 }
 
-// MakeID returns the same id for an event in every session.
+// MakeID returns the event's message id, which is the same in every session.
 func (m *IDMaker) MakeID(e *event.Event) ID {
 	commit := uint64(e.Position.Commit)
 	if commit == 0 {

@@ -11,48 +11,53 @@ import (
 )
 
 const (
-	// RetryPause is a lane's first pause between two retries. It doubles up to maxRetryPause.
+	// RetryPause is the first pause between two retries on one subject pattern. The pause doubles up to maxRetryPause.
 	RetryPause    = 100 * time.Millisecond
 	maxRetryPause = 2 * time.Second
 	// followers is how many waiting events are released each time a failed event is stored. If all were released, a nearly full
 	// stream would refuse most of them again and again, and core NATS subscribers would get every attempt.
 	followers = 2
-	// mappingLifetime is how long a lane remembers a mapped stream after that stream's last ack, while other streams
-	// acknowledge its events.
+	// mappingLifetime is how long a stream behind a subject mapping is remembered after its last ack. It is forgotten only when
+	// another stream acknowledges an event with the same subject pattern.
 	mappingLifetime = time.Minute
-	// maxIdleLanes limits the lanes that are kept without events. If subjects contain other ids than the aggregate's, each
-	// event can create a lane.
+	// maxIdleLanes limits how many lanes (one per subject pattern) are kept although they have no events. If subjects contain
+	// other ids than the aggregate's, each event can create a lane.
 	maxIdleLanes = 8192
 )
 
-// lane groups the events whose subjects differ only in the aggregate id, since they usually share a stream and its failures. A
-// lane retries in rounds. Each round has one stream lookup, and then sends one waiting event as a probe. That event is said to
-// have the "turn".
+// lane groups the events whose subjects differ only in the aggregate id, since they usually share a stream and its failures.
+//
+// A lane retries in rounds. In each round, it looks up the stream, and then sends one waiting event to test whether publishing
+// works. That event is called the probe, and is said to have the "turn".
 type lane struct {
-	// members counts the entries that point to the lane.
+	// members is the number of unfinished events that belong to this lane.
 	members int
-	// waiting has the members in the state waiting, oldest first.
+	// waiting lists the lane's events that wait for a stream lookup or a retry, oldest first.
 	waiting []*entry
-	// mapped has the streams that acknowledged the lane's events although their subjects don't match, as after a subject mapping in NATS.
+	// mapped lists the streams that acknowledged the lane's events without being configured for these subjects. That happens
+	// with a subject mapping in NATS.
 	mapped []mappedStream
 
-	// due is when the next round may begin, or zero for at once.
+	// due is when the next lookup and retry may begin. Zero means at once.
 	due time.Time
-	// rounds counts the rounds since the lane last made progress.
+	// rounds is the number of attempts since the lane last made progress. It determines the backoff.
 	rounds int
-	// hasNewAck is true if an unexpected stream has acknowledged an event. It must be looked up now, even if no round is due.
+	// hasNewAck is true if an unexpected stream has acknowledged an event. That stream must be looked up now, regardless of the backoff.
 	hasNewAck bool
-	// turn is the event that the current round sends as a probe. It is nil once that is answered or has failed.
+	// turn is the probe: the one event that is being sent to test whether publishing works. It is nil once that event is
+	// answered or has failed.
 	turn *entry
-	// oldestHadTurn is true if the last probe was the oldest event. The next one is then the event that was tried longest ago.
+	// oldestHadTurn is true if the oldest event was the last to be sent as a test. The next test then uses the event that was
+	// tried longest ago.
 	oldestHadTurn bool
 
-	// pushedAtTurn is how many events had been pushed into the window when the latest probe was chosen.
+	// pushedAtTurn is how many events had been pushed into the Window when l.turn was last chosen.
 	pushedAtTurn uint64
-	// unansweredBelow is set to pushedAtTurn when a probe without a known stream gets no answer. Only events with lower numbers
-	// can be parked for lacking a stream. It is reset to 0 when a stream answers.
+	// unansweredBelow limits which events can be parked for lacking a stream: only those with a lower number. It is set to
+	// l.pushedAtTurn when the event in l.turn has no known stream and gets no answer. It is reset to 0 when a stream answers.
 	unansweredBelow uint64
-	// isGivenUp is true once the lane has lacked a stream for streamWait. Its later events are parked without that wait.
+	// isGivenUp is true once the lane's subjects have had no stream for the duration streamWait. Later events of the lane are
+	// parked without that wait.
 	isGivenUp bool
 }
 
@@ -78,8 +83,8 @@ func (w *Window) joinLane(en *entry) *lane {
 	return l
 }
 
-// leaveLane removes an event from its lane. An empty lane is deleted, unless it has mapped streams or isGivenUp, which later
-// events need to know.
+// leaveLane removes an event from its lane, and deletes the lane if it is then empty. It keeps an empty lane if l.mapped or
+// l.isGivenUp is set, since later events need that information.
 func (w *Window) leaveLane(en *entry) {
 	l := en.lane
 	if l == nil {
@@ -110,7 +115,8 @@ func (l *lane) remove(en *entry) {
 
 func (en *entry) hasTurn() bool { return en.lane != nil && en.lane.turn == en }
 
-// becomeWaiting puts the event into its lane, where it needs a new lookup.
+// becomeWaiting makes the event wait for a new stream lookup. It returns the event's lane: the group of events with the same
+// subject pattern.
 func (w *Window) becomeWaiting(en *entry) *lane {
 	l := w.joinLane(en)
 	if len(l.waiting) == 0 && l.turn == nil {
@@ -121,15 +127,16 @@ func (w *Window) becomeWaiting(en *entry) *lane {
 	return l
 }
 
-// awaitLookup holds an event until its stream has been looked up. The lookup begins at once, unless the lane is backing off.
+// awaitLookup holds an event until its stream has been looked up. The lookup begins at once, unless the event's subject pattern
+// is in backoff.
 func (w *Window) awaitLookup(en *entry) {
 	if l := w.becomeWaiting(en); l.due.IsZero() {
 		w.hasQuestions = true
 	}
 }
 
-// retryLater puts a failed event back into its lane. It is sent again as the lane's probe, or after another failed event of the
-// lane is stored.
+// retryLater makes a failed event wait for a retry. The event is sent again when giveTurn chooses it, or after another failed
+// event with the same subject pattern has been stored.
 func (w *Window) retryLater(en *entry, cause error, now time.Time) {
 	hadTurn := en.hasTurn()
 	l := w.becomeWaiting(en)
@@ -149,8 +156,11 @@ func (l *lane) pause(now time.Time) {
 	l.due = now.Add(min(RetryPause<<min(l.rounds, 8), maxRetryPause))
 }
 
-// giveTurn chooses the lane's next probe among the candidates, which are sorted oldest first. It alternates between the oldest
-// event, which keeps the slot from advancing, and the one tried longest ago, since the oldest may fail for a reason of its own.
+// giveTurn chooses the one waiting event that the lane sends next, to test whether publishing works. The candidates are sorted
+// oldest first.
+//
+// Every other time, it chooses the oldest event, which keeps the slot from advancing. In between, it chooses the event that was
+// tried longest ago, since the oldest may fail for a reason of its own.
 func (w *Window) giveTurn(l *lane, candidates []*entry) {
 	en := candidates[0]
 	if l.oldestHadTurn {
@@ -162,7 +172,7 @@ func (w *Window) giveTurn(l *lane, candidates []*entry) {
 	l.pushedAtTurn = w.head + uint64(len(w.entries))
 }
 
-// releaseFollowers releases the lane's next few waiting events, after a retry has succeeded.
+// releaseFollowers is called after a retry has succeeded. It lets the next few waiting events with the same subject pattern be sent.
 func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	l := stored.lane
 	l.rounds = 0
@@ -177,7 +187,8 @@ func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	}
 }
 
-// noteAck keeps the lane's mapped streams up to date.
+// noteAck learns subject mappings from acks. If the stream s acknowledged the event without being configured for its subject, s
+// is added to lane.mapped. Streams without an ack for mappingLifetime are removed from that list.
 func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) {
 	l := en.lane
 	if l == nil {
@@ -205,7 +216,7 @@ func (w *Window) TakeNewMappings() []route.Mapping {
 	return mappings
 }
 
-// ListMappings returns the known subject mappings for the lane with this pattern.
+// ListMappings returns the known NATS subject mappings for events with this subject pattern.
 func (w *Window) ListMappings(pattern string) (mappings []route.Mapping) {
 	if l := w.lanes[pattern]; l != nil {
 		for _, m := range l.mapped {

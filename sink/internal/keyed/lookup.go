@@ -10,8 +10,8 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// Question is a stream lookup that the window asks its caller to make: read the streams whose subjects overlap Pattern, and
-// those named in Streams.
+// Question is a stream lookup that the Window asks its caller to make. The caller reads the streams whose subjects overlap
+// q.Pattern, and the streams that q.Streams names.
 type Question struct {
 	Pattern string
 	Streams []string
@@ -24,8 +24,8 @@ type Result struct {
 	Err error
 }
 
-// ListQuestions returns the lookups that are due, starting with the oldest event's. The caller must not answer them from a
-// cache: each result must be newer than the waiting events.
+// ListQuestions returns the stream lookups that are due, starting with the one for the oldest event. The caller must not answer
+// them from a cache: each stream must be read after its events began to wait.
 func (w *Window) ListQuestions(now time.Time) (due []Question) {
 	w.hasQuestions = false
 	for _, en := range w.entries {
@@ -60,8 +60,8 @@ func (w *Window) ask(l *lane, pattern string) Question {
 	return Question{Pattern: pattern, Streams: slices.Compact(names)}
 }
 
-// Resolve applies the result of a lookup. It returns the events that now count as stored, because the unexpected stream that
-// acknowledged them has been checked.
+// Resolve applies the result of a stream lookup. An ack from an unexpected stream counts only after that stream has been looked
+// up. Resolve returns the events that now count as stored for this reason.
 func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Stored) {
 	for _, r := range result.Readings {
 		w.UpdateStream(r)
@@ -107,9 +107,9 @@ func (r Result) findFailure() error {
 	return failure
 }
 
-// routeWaiting decides about a waiting event after a lookup. It releases the event if a stream is ready for it, and holds it if
-// sending could lose it. It returns true if the event may be sent only as the lane's probe, because it has failed or has no
-// known stream.
+// routeWaiting decides about a waiting event after a stream lookup. It releases the event if a stream is ready for it, and
+// holds it if sending could lose it. It returns true if the event has failed before or has no known stream. Such events are
+// sent one at a time: see giveTurn.
 func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	streams := w.findStreams(en)
 	obstacle := streams.check(en.message.Subject)
@@ -150,7 +150,8 @@ func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 		w.streams = w.streams.with(s)
 	}
 	en.uncheckedAck = nil
-	// A consumer may have been created after the message was dropped. So it counts only if it was already known when the message was sent.
+	// A consumer may have been created after the stream dropped the message. So a consumer counts only if it was already known
+	// when the message was sent.
 	before := en.known.named(s.Name)
 	wasWanted := a.isOfLatestCopy && before != nil && before.NeedsInterest && before.Keeps(en.message.Subject)
 	return w.accept(en, a, s, !wasWanted || !s.Keeps(en.message.Subject), now)

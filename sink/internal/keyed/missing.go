@@ -12,13 +12,15 @@ const (
 	// streamWait is how long events wait for a missing stream before they are parked. It applies only while another subject of
 	// the outbox has a stream.
 	streamWait = time.Minute
-	// parkingRounds is for how many rounds a lane without a stream sends no probe, to give the sender time to park its next event.
+	// parkingRounds is how many retries are skipped for a subject pattern whose events are being parked for lacking a stream.
+	// That gives the sender time to park the next event.
 	parkingRounds = 4
 )
 
-// lacksStream reports whether the event has no stream: since it was pushed, a lookup has found none, and a probe of its lane
-// got no answer. It is false if the lane has reached a stream in another account or domain before, since lookups can't find
-// those.
+// lacksStream reports whether no stream exists for the event's subject. Two things must have happened since the event was
+// pushed: a lookup has found no stream, and an event with the same subject pattern got no answer.
+//
+// The result is false if that pattern has reached a stream in another account or domain before, since lookups can't find such streams.
 func (en *entry) lacksStream() bool {
 	return en.foundNoStream && en.state != refused && en.number < en.lane.unansweredBelow && !en.lane.hasRemoteStream()
 }
@@ -44,15 +46,16 @@ func (en *entry) isAboutToBeParked() bool {
 	return en.lane.isGivenUp && en.lane.rounds < parkingRounds && en.lacksStream()
 }
 
-// noteUnanswered records that the lane's probe had no known stream and got no answer. Call it before retryLater, which ends the
-// event's turn.
+// noteUnanswered is called when the event got no answer. If it was sent to test a subject without a known stream, this is
+// recorded as a sign that no stream exists. Call it before retryLater, which makes en.hasTurn false.
 func (en *entry) noteUnanswered() {
 	if en.hasTurn() && len(en.expected) == 0 {
 		en.lane.unansweredBelow = en.lane.pushedAtTurn
 	}
 }
 
-// noteAnswered records that a stream has stored or refused the event. If no stream was known, the lane no longer counts as lacking one.
+// noteAnswered records that a stream has stored or refused the event. If no stream was known for the event, its subject pattern
+// no longer counts as lacking one.
 func (en *entry) noteAnswered() {
 	if len(en.expected) == 0 {
 		en.lane.unansweredBelow = 0
@@ -60,7 +63,7 @@ func (en *entry) noteAnswered() {
 	}
 }
 
-// HasAcknowledged reports whether the stream has acknowledged an event of this window.
+// HasAcknowledged reports whether the named stream has acknowledged at least one event in this session.
 func (w *Window) HasAcknowledged(stream string) bool { return !w.heard[stream].at.IsZero() }
 
 // HasMappedStream reports whether some events reach a stream through a subject mapping, which a lookup by subject doesn't show.
@@ -76,9 +79,10 @@ func (w *Window) HasMappedStream() bool {
 	return false
 }
 
-// JudgeMissingStream marks the oldest event for parking if its subject has lacked a stream for streamWait. othersHaveStream
-// says that another subject of the outbox has one. If none has, nothing is parked: the application may have been deployed
-// before its streams.
+// JudgeMissingStream marks the oldest event for parking if its subject has had no stream for the duration streamWait.
+//
+// othersHaveStream is true if at least one other subject of the outbox has a stream. If it is false, nothing is parked: the
+// application may have been deployed before its streams.
 func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 	switch en := w.find(w.head); {
 	case en == nil, !en.lacksStream():
@@ -102,8 +106,8 @@ func (en *entry) refuseWithoutStream() {
 	en.lane.resetBackoff()
 }
 
-// endStreamWait resets the timer for missing streams once no event is waiting for it. The next subject without a stream then
-// gets a full streamWait.
+// endStreamWait resets the timer w.missingSince once no event is waiting for a missing stream. The next subject without a
+// stream then waits for the full streamWait.
 func (w *Window) endStreamWait(now time.Time) {
 	isAwaited := func(en *entry) bool { return en != nil && en.lacksStream() && !en.lane.isGivenUp }
 	if now.Sub(w.lastGivenUp) > streamWait && !slices.ContainsFunc(w.entries, isAwaited) {

@@ -43,7 +43,7 @@ type story struct {
 	window  *Window
 	now     time.Time
 	streams map[string]*route.Stream
-	// replies has the reply address of each event's latest transmission.
+	// replies maps each event's name to the reply address of its latest transmission.
 	replies map[string]window.Reply
 	pushed  uint64
 	// failure is the error that every lookup returns, or nil.

@@ -8,7 +8,8 @@ import (
 	"outbox-relay/internal/base/route"
 )
 
-// streamSet is an immutable list of streams. So an entry can cheaply remember the streams as they were when it was sent.
+// streamSet is an immutable list of streams. That makes it cheap to remember, for each event, which streams were known when the
+// event was sent.
 type streamSet []*route.Stream
 
 func (set streamSet) named(name string) *route.Stream {
@@ -20,7 +21,8 @@ func (set streamSet) named(name string) *route.Stream {
 	return nil
 }
 
-// with returns the set with s added or replaced. s comes first, so that it wins if a subject has moved to it from another stream.
+// with returns a copy of the set in which the stream s is added or replaced. It puts s first, so that a search by subject finds
+// s if the subject has moved there from another stream.
 func (set streamSet) with(s *route.Stream) streamSet {
 	return append(streamSet{s}, set.without(s.Name)...)
 }
@@ -29,7 +31,7 @@ func (set streamSet) without(name string) streamSet {
 	return slices.DeleteFunc(slices.Clone(set), func(s *route.Stream) bool { return s.Name == name })
 }
 
-// covers reports whether each stream in others that has interest retention is also in this set, with that retention.
+// covers reports whether every stream with interest retention in the argument is also in this set, and has interest retention here, too.
 func (set streamSet) covers(others streamSet) bool {
 	return !slices.ContainsFunc(others, func(other *route.Stream) bool {
 		own := set.named(other.Name)

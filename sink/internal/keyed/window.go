@@ -20,14 +20,16 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Message is an event, with those parts of its NATS message that are the same in every transmission. It must not be changed after Push.
+// Message is an event, together with the parts of its NATS message that are the same in every transmission. It must not be
+// changed after it is passed to Window.Push.
 type Message struct {
 	// Index identifies the event to the caller.
 	Index   uint64
 	Event   event.Event
 	ID      ID
 	Subject string
-	// Pattern is the subject with wildcards in place of the aggregate id. It names the event's lane.
+	// Pattern is the subject with wildcards in place of the aggregate id. Events with the same pattern share stream lookups and
+	// backoff: see lane.
 	Pattern string
 	Headers []byte
 	// Size is the size of headers and payload, in bytes.
@@ -42,7 +44,7 @@ type state uint8
 const (
 	// queued means that an earlier event of the same aggregate is unfinished.
 	queued state = iota
-	// waiting means that the event waits in its lane, for a stream lookup or a retry.
+	// waiting means that the event waits for a stream lookup or a retry.
 	waiting
 	// ready means that NextCopy will send the event.
 	ready
@@ -59,87 +61,93 @@ type entry struct {
 	// number is the event's place in the order of Push calls, from 0.
 	number uint64
 	key    uint64
-	// next is the following event with the same key, or nil.
+	// next is the following event with the same key (see keyOf), or nil. It is sent only after this event is finished.
 	next  *entry
 	state state
 
-	// lane is nil until the event needs one.
+	// lane is the group of events with the same subject pattern. It is nil until the event has to wait, or subject mappings are in use.
 	lane *lane
 
-	// copies counts how often the event has been sent.
+	// copies is the number of times that the event has been sent.
 	copies uint64
 	// suffix is appended to the message id, unless it is 0. A new suffix makes the stream store the event again.
 	suffix uint64
-	// renamed is the value of copies when the suffix last changed. Answers to transmissions up to there are ignored.
+	// renamed is how many times the event had been sent when its suffix last changed. Answers to those transmissions are
+	// ignored, since they carried an old id.
 	renamed uint64
 	sentAt  time.Time
 	// answerDue is when the latest transmission times out.
 	answerDue time.Time
 	// known is the set of all known streams at the time of the latest transmission.
 	known streamSet
-	// expected has the streams that the latest transmission was expected to reach. It is empty if no stream was known for the subject.
+	// expected is the set of streams that the latest transmission should reach. It is empty if no stream was known for the subject.
 	expected streamSet
 	// mayBeDropped is true if a stream without a consumer may have discarded an earlier transmission and remembered its id. A
 	// "duplicate" ack then doesn't prove that the event was kept.
 	mayBeDropped bool
-	// uncheckedAck came from a stream that wasn't expected. It is judged after an attempt to read that stream.
+	// uncheckedAck is an ack from an unexpected stream, or nil. checkAck decides whether it counts, after an attempt to read
+	// that stream's settings.
 	uncheckedAck *ack
 
-	// cause is why the event is held, or why its latest copy has failed. It is nil if neither has happened.
+	// cause is why the event is held back, or why its latest transmission has failed. It is nil if neither has happened.
 	cause error
-	// hasFailed is true once a transmission has failed. The lane then paces the retries.
+	// hasFailed is true once a transmission has failed. Retries are then subject to backoff.
 	hasFailed bool
 	// isAsked is true if a stream lookup has begun since the event began to wait.
 	isAsked bool
 	// foundNoStream is true if the latest lookup for this event succeeded and found no stream.
 	foundNoStream bool
-	// cuts counts how many times in a row the server closed the connection when this event was sent alone.
+	// cuts is how many times in a row the server closed the connection when this event was sent alone.
 	cuts int
 }
 
 // Window holds the events that are neither stored nor parked yet. Create it with New.
 type Window struct {
 	limits window.Limits
-	// earlier bounds the events that earlier sessions may have sent.
+	// earlier describes which events previous sessions may already have sent.
 	earlier window.InTransit
 
-	// entries has the events in order, starting with the oldest unfinished one. Finished events are nil.
+	// entries lists the events in order, starting with the oldest unfinished one. Finished events are nil.
 	entries []*entry
-	// head is the number of entries[0].
+	// head is entries[0].number, which is how many events were pushed before the oldest unfinished one.
 	head uint64
-	// open counts the entries that aren't nil.
+	// open is the number of unfinished events: the entries that aren't nil.
 	open int
 	// bytes is the memory that the unfinished events hold.
 	bytes int
-	// isFull stays true until a quarter of the window is free again, so that new messages are written in batches.
+	// isFull is set when the Window reaches a limit. It stays true until a quarter of the capacity is free again, so that new
+	// messages are written in batches.
 	isFull bool
 
 	lastOfKey map[uint64]*entry
 	ready     []*entry
-	// sequences has the stream sequence of each aggregate's latest event. It is kept only while events may repeat: see noteSequence.
+	// sequences holds the stream sequence of each aggregate's latest event. It is kept only while the relay sends events that
+	// an earlier session may have sent, too: see noteSequence.
 	sequences map[keyInStream]uint64
-	// heard has the times of each stream's latest ack, by stream name.
+	// heard maps each stream's name to the timing of its latest ack.
 	heard map[string]progress
 
-	// streams has the streams whose settings are believed to be current.
+	// streams is the set of streams whose settings are believed to be current.
 	streams streamSet
-	// stale streams may have been replaced. They get no events until a lookup has tried to read them.
+	// stale is the set of streams that may have been replaced since they were read. They get no events until a lookup has tried
+	// to read them again.
 	stale streamSet
 
-	// lanes has the lanes by subject pattern.
+	// lanes maps each subject pattern to its waiting events and their retry state.
 	lanes map[string]*lane
-	// hasMappings is true once any event has reached a stream through a subject mapping. Until then, only delayed events need a lane.
+	// hasMappings is true once an event has reached a stream through a subject mapping. Until then, only events that have to
+	// wait are added to w.lanes.
 	hasMappings bool
-	// newMappings has the subject mappings that TakeNewMappings hasn't returned yet.
+	// newMappings lists the subject mappings that TakeNewMappings hasn't returned yet.
 	newMappings []route.Mapping
-	// hasQuestions says that a lookup is due before the next tick.
+	// hasQuestions is true if a stream lookup should begin at once, instead of after the next call of Tick.
 	hasQuestions bool
 
 	// missingSince is when the wait for missing streams (streamWait) began, or zero. All subjects share this timer.
 	missingSince time.Time
-	// lastGivenUp is when a lane last reached the end of streamWait and began to park its events.
+	// lastGivenUp is when the wait for a missing stream (streamWait) last expired, so that events began to be parked.
 	lastGivenUp time.Time
-	// trial names the event that the previous session suspected of making the server close the connection.
+	// trial is the previous session's note of which event may have made the server close the connection.
 	trial window.Trial
 }
 
@@ -168,7 +176,7 @@ func (w *Window) Admit(size int) bool {
 	return !w.isFull
 }
 
-// Push adds the next event. The window keeps the message's bytes.
+// Push adds the next event. The Window keeps references to the message's byte slices, so the caller must not reuse them.
 func (w *Window) Push(m *Message) {
 	en := &entry{message: *m, number: w.head + uint64(len(w.entries)), key: keyOf(&m.Event)}
 	if w.isOnTrial(en) {
@@ -185,7 +193,8 @@ func (w *Window) Push(m *Message) {
 	w.lastOfKey[en.key] = en
 }
 
-// keyOf hashes aggregate type and id. Events without an aggregate id share a key. A collision only makes two aggregates wait for each other.
+// keyOf returns a hash of the aggregate's type and id. Events with the same key are sent one after the other. All events
+// without an aggregate id share one key. A collision only makes two aggregates wait for each other.
 func keyOf(e *event.Event) uint64 {
 	if len(e.AggregateID) == 0 {
 		return 0
@@ -197,7 +206,7 @@ func keyOf(e *event.Event) uint64 {
 	return hash.Sum64()
 }
 
-// become changes the event's state, and updates its lane's fields waiting and turn to match.
+// become changes the event's state, and updates en.lane.waiting and en.lane.turn to match.
 func (en *entry) become(next state) {
 	if l := en.lane; l != nil {
 		if en.state == waiting {
@@ -223,7 +232,7 @@ func (en *entry) becomeRefused(reason error) {
 	en.cause = reason
 }
 
-// finish removes a stored or parked event, and releases the next event with the same key.
+// finish removes a stored or parked event, and lets the next event of the same aggregate (see keyOf) be sent.
 func (w *Window) finish(en *entry) {
 	en.become(finished)
 	w.leaveLane(en)
@@ -260,14 +269,14 @@ type Copy struct {
 	IsSuspect bool
 }
 
-// NextCopy returns the next message to transmit, and marks it as sent. It moves ready events that first need a stream lookup to
-// their lanes.
+// NextCopy returns the next message to transmit, and marks it as sent. If an event's stream must be looked up first, NextCopy
+// makes that event wait and takes the next one.
 func (w *Window) NextCopy(now time.Time) (c Copy, found bool) {
 	for len(w.ready) > 0 {
 		en := w.ready[0]
 		w.ready[0] = nil
 		w.ready = w.ready[1:]
-		// Since the event became ready, an earlier transmission was acknowledged or the connection was lost.
+		// Skip an event that is no longer ready: meanwhile an earlier transmission was acknowledged, or the connection was lost.
 		if en.state != ready {
 			continue
 		}
@@ -303,13 +312,14 @@ func (w *Window) send(en *entry, expected streamSet, now time.Time) Copy {
 	return Copy{Message: &en.message, Suffix: en.suffix, Reply: reply, IsSuspect: isSuspect}
 }
 
-// HasWork reports whether NextCopy and ListQuestions have something that shouldn't wait for the next tick.
+// HasWork reports whether there are messages to send (NextCopy), and whether there are stream lookups (ListQuestions) that
+// shouldn't wait for the next call of Tick.
 func (w *Window) HasWork() (copies, questions bool) { return len(w.ready) > 0, w.hasQuestions }
 
-// Len returns how many events have no outcome, and the bytes of their messages.
+// Len returns how many events are neither stored nor parked yet, and the total size of their messages.
 func (w *Window) Len() (events, bytes int) { return w.open, w.bytes }
 
-// Done returns how many events have their outcome.
+// Done returns how many events have been stored or parked.
 func (w *Window) Done() uint64 { return w.head + uint64(len(w.entries)-w.open) }
 
 // CountOvertakers returns how many later events have been stored while the oldest one is unfinished.
@@ -337,8 +347,8 @@ func (w *Window) Refuse(m *Message, reason error) {
 	}
 }
 
-// IsOldestRefused reports whether the oldest event must be parked. Later events with its key wait until the caller has parked
-// it and calls DropOldest.
+// IsOldestRefused reports whether the oldest event must be parked. Later events of the same aggregate wait until the caller has
+// parked it and calls DropOldest.
 func (w *Window) IsOldestRefused() bool { return w.open > 0 && w.entries[0].state == refused }
 
 // DropOldest removes the oldest event, after the caller has parked it.
