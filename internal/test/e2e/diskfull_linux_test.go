@@ -3,8 +3,10 @@ package e2e
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -63,4 +65,37 @@ func TestDiskIsFullAtTheFirstMessage(t *testing.T) {
 	next := b.insert(1)
 	b.requireStatus("published", append(lost, next...))
 	b.requireStream(next)
+}
+
+func TestAnyStreamWaitsForAFullDisk(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for name, earlier := range map[string]int{"at the first message": 0, "later": 3} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			var disk *testenv.Disk
+			b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
+				disk = testenv.NewDisk(t, o.StoreDir)
+			}})
+			b.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
+			r := b.streaming()
+			ids := b.insert(earlier)
+			b.requireStatus("published", ids)
+			copies := b.subscribeToEvents()
+			disk.Fill()
+			// The event is larger than the free part of a file's last page.
+			ids = append(ids, b.insertRow(`'{}'`, `to_jsonb(repeat('x', 70000))`))
+			ids = append(ids, b.insert(2)...)
+			// The event is sent again while the disk is full, and the server must not call that copy a duplicate.
+			for range 2 {
+				b.nextCopy(copies)
+			}
+			b.requireStatus("pending", ids[earlier:])
+			disk.Free()
+			b.nats.Restart()
+			b.requireStatus("published", ids)
+			b.requireStream(ids)
+			requireLeaves(t, r)
+		})
+	}
 }

@@ -260,29 +260,34 @@ func TestRowsThatPostgresCannotPrint(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
-			b.exec(`create type mood as enum ('good', 'bad')`)
-			b.exec(`alter table events add column mood mood not null default 'good'`)
-			b.exec(`create table unprintable as select 'bad'::mood as mood`)
-			b.exec(`delete from pg_catalog.pg_enum where enumlabel = 'bad'`)
-			b.migrate("SUBJECT=events.{mood}.{event_type}")
-			b.grant()
-			var r *testenv.Relay
-			if !before {
-				r = b.streaming("SUBJECT=events.{mood}.{event_type}")
-			}
-			want := b.insert(2)
-			bad := b.text(`insert into events (aggregate_type, event_type, payload, mood) select 'order', 'created', '1', mood from unprintable returning id`)
-			want = append(want, b.insert(2)...)
-			if before {
-				r = b.streaming("SUBJECT=events.{mood}.{event_type}")
-			}
-			b.requireFailed(bad, "invalid internal value for enum")
-			b.requireStatus("published", want)
-			b.requireStream(want)
-			if !before {
-				r.WaitLog("can't be read from the slot")
-				requireEnd(t, b.startCommand("status"), 0, "'unsendable'")
-			}
+			testUnprintableRow(t, b, before)
 		})
+	}
+}
+
+// If before is true, the row is inserted before the first start.
+func testUnprintableRow(t *testing.T, b *bundle, before bool) {
+	b.exec(`create type mood as enum ('good', 'bad')`)
+	b.exec(`alter table events add column mood mood not null default 'good'`)
+	b.exec(`create table unprintable as select 'bad'::mood as mood`)
+	b.exec(`delete from pg_catalog.pg_enum where enumlabel = 'bad'`)
+	b.migrate("SUBJECT=events.{mood}.{event_type}")
+	b.grant()
+	var r *testenv.Relay
+	if !before {
+		r = b.streaming("SUBJECT=events.{mood}.{event_type}")
+	}
+	want := b.insert(2)
+	bad := b.text(`insert into events (aggregate_type, event_type, payload, mood) select 'order', 'created', '1', mood from unprintable returning id`)
+	want = append(want, b.insert(2)...)
+	if before {
+		r = b.streaming("SUBJECT=events.{mood}.{event_type}")
+	}
+	b.requireFailed(bad, "invalid internal value for enum")
+	b.requireStatus("published", want)
+	b.requireStream(want)
+	if !before {
+		r.WaitLog("can't be read from the slot")
+		requireEnd(t, b.startCommand("status"), 0, "'unsendable'")
 	}
 }

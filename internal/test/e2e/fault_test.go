@@ -641,6 +641,10 @@ func TestTakeOver(t *testing.T) {
 func TestOutcomesAreRefused(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
+	testRefusedOutcomes(t, b)
+}
+
+func testRefusedOutcomes(t *testing.T, b *bundle) {
 	b.exec(`create function refuse() returns trigger language plpgsql as $$ begin raise exception 'not now' using errcode = 'disk_full'; end $$`)
 	r := b.streaming()
 	first := b.insert(5)

@@ -250,6 +250,10 @@ func TestSetWithLockedTable(t *testing.T) {
 // Tables with faults and an unrelated one stop no other, also at a start, and no restart is needed after the fix.
 func TestSetWithFaultyTables(t *testing.T) {
 	b := setupOwnTenants(t)
+	testFaultyTables(b)
+}
+
+func testFaultyTables(b *ownTenants) {
 	b.exec(`create schema t_other; create table t_other.ob (title text)`)
 	b.create() // migrate leaves it alone
 	b.exec(`alter publication outbox_relay add table t_other.ob`)

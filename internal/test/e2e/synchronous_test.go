@@ -117,6 +117,10 @@ func TestRelayReleasesNoCommit(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	b, standby := setupStoppedStandby(t)
+	testReleasesNoCommit(t, b, standby, `ANY 1 (*)`, `"outbox-relay"`, `*`)
+}
+
+func testReleasesNoCommit(t *testing.T, b *bundle, standby *pgserver.Cluster, settings ...string) {
 	r := b.streaming()
 	b.must(standby.Restart(t.Context()))
 	b.setStandbyNames("replica")
@@ -128,7 +132,7 @@ func TestRelayReleasesNoCommit(t *testing.T) {
 	testenv.Eventually(t, "the recorder and the application to wait", func() bool {
 		return b.count(`select count(*) from pg_stat_activity where wait_event = 'SyncRep' and backend_type = 'client backend'`) == 2
 	})
-	for _, names := range []string{`ANY 1 (*)`, `"outbox-relay"`, `*`} {
+	for _, names := range settings {
 		b.setStandbyNames(names)
 		since := b.now()
 		testenv.Eventually(t, "a status of the relay", func() bool {
