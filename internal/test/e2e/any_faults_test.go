@@ -404,3 +404,13 @@ func TestAnyStreamStopsWhileRunning(t *testing.T) {
 		})
 	}
 }
+
+// The first event of a stream, and the first of outbox_emit, make the recorder read the checkpoint before it writes it.
+func TestCheckpointDeletedBeforeTheFirstEvent(t *testing.T) {
+	testenv.Full(t)
+	b := setupAny(t, jetstream.StreamConfig{})
+	r := b.streaming()
+	b.runToEnd(0, "wait")
+	b.exec(`delete from outbox_relay_checkpoints; insert into events (aggregate_type, event_type, payload) values ('order', 'created', '{}')`)
+	requireEnd(t, r, 1, "has no checkpoint", "adopt --start-over")
+}

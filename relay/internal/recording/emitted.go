@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/store/provenance"
 )
 
 // noteEmitted records, once per session, that the application uses outbox_emit. Such events exist only in WAL, so a later start
@@ -14,7 +13,7 @@ func (r *Recorder) noteEmitted(ctx context.Context, items []tracker.Item) error 
 	if r.hasNotedEmitted || !slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Emitted }) {
 		return nil
 	}
-	facts, err := provenance.Read(ctx, r.conn.db.SQL, r.conn.db.Table)
+	facts, err := readFacts(ctx, r.conn.db)
 	if err == nil {
 		err = facts.NoteEmitted(ctx)
 	}

@@ -2,9 +2,12 @@ package recording
 
 import (
 	"context"
+	"errors"
 
 	"github.com/jackc/pglogrepl"
+	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/skipped"
@@ -50,7 +53,7 @@ func (r *Recorder) NoteForeign(ctx context.Context) error {
 // event. hasReturned is true if another client also published after an earlier event of the relay.
 func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
-		facts, err := provenance.Read(ctx, db.SQL, db.Table)
+		facts, err := readFacts(ctx, db)
 		if err != nil {
 			return false, err
 		}
@@ -75,4 +78,14 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 		}
 		return db.Store.Claimed(ctx)
 	})
+}
+
+// readFacts reads the column "facts" of the checkpoint. If somebody has deleted the checkpoint, it returns
+// checkpoint.ErrSuperseded, as a write would. The next session then stops with the remedy.
+func readFacts(ctx context.Context, db *endpoints.Database) (*provenance.Record, error) {
+	facts, err := provenance.Read(ctx, db.SQL, db.Table)
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil, checkpoint.ErrSuperseded
+	}
+	return facts, err
 }

@@ -92,7 +92,7 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 
 // readOrPostpone calls the read function, which queries the table that id belongs to. If the relay has several tables and this
 // one can't be read, readOrPostpone schedules a backfill of the table and returns errclass.ErrPostponed. A replay waits for a
-// locked table instead, since a backfill would not find the replay's rows.
+// locked table instead, since a backfill would not find the replay's rows. With OUTBOX_BACKFILL=false, every read waits.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {

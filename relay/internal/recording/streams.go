@@ -52,7 +52,7 @@ func (s *streamNames) write(ctx context.Context, db *endpoints.Database, board *
 	if len(names)+len(mappings) == s.recorded {
 		return nil
 	}
-	facts, err := provenance.Read(ctx, db.SQL, db.Table)
+	facts, err := readFacts(ctx, db)
 	if err == nil {
 		err = facts.NoteStreams(ctx, names, mappings)
 	}
