@@ -93,7 +93,7 @@ func TestDemo(t *testing.T) {
 
 // The README's reader has no psql, and waits for the "ready" of another command.
 func TestShellHasPsql(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.Full(t)
 	installation, err := pgserver.Find(t.Context(), pgserver.Options{Logf: t.Logf})
 	if err != nil {
 		t.Fatal(err)
