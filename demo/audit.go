@@ -51,7 +51,7 @@ func audit(ctx context.Context, out *printer, s *servers, shop *shop) error {
 	if err := s.verify(out); err != nil {
 		return err
 	}
-	out.title("All is well. Next, run the relay with your own Postgres: see README.md")
+	out.title("All is well. Next, run the relay with your own Postgres: see docs/deploy.md")
 	return nil
 }
 
