@@ -36,7 +36,8 @@ func (s *Store) eventArgument(ctx context.Context, e *event.Event, columns event
 	return strings.Join(s.parts[first:], ","), fault.Wrap(err, "send parked event %s", quote.Cut(string(e.ID)))
 }
 
-// eventExpression returns the SQL that converts a result of eventArgument, in the column "event", to jsonb.
+// eventExpression returns the SQL that converts the column "event" to jsonb. That column holds a parked event's JSON. For a
+// large event, it instead lists the session settings in which the parts of the JSON are stored.
 func (s *Store) eventExpression() string {
 	if len(s.parts) == 0 {
 		return `event::jsonb`

@@ -14,8 +14,8 @@ import (
 // anyStreamFormat is the checkpoint's format version with OUTBOX_STREAM_MODE=any. Releases without that mode refuse this version.
 const anyStreamFormat = 3
 
-// chooseFormat returns the SQL expression for the checkpoint's format version: anyStreamFormat with OUTBOX_STREAM_MODE=any, and
-// otherwise ofOwnStream.
+// chooseFormat returns the SQL expression for the checkpoint's format version, which depends on OUTBOX_STREAM_MODE. The
+// argument is the expression to use in the mode "own".
 func (s *Store) chooseFormat(ofOwnStream string) string {
 	if s.stream == route.AnyStream {
 		return strconv.Itoa(anyStreamFormat)
@@ -23,7 +23,8 @@ func (s *Store) chooseFormat(ofOwnStream string) string {
 	return ofOwnStream
 }
 
-// SwitchStream records a change of OUTBOX_STREAM_MODE in the checkpoint, and updates c. last is the new stream's last sequence.
+// SwitchStream records a change of OUTBOX_STREAM_MODE, both in the stored checkpoint and in c. The remaining arguments are the
+// new stream's name, creation time and last sequence.
 func (s *Store) SwitchStream(ctx context.Context, c *record.Checkpoint, stream string, created time.Time, last uint64) error {
 	s.stream = stream
 	c.Stream = stream

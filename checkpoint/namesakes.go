@@ -37,18 +37,20 @@ type arrival struct {
 const predatesInsert = `(a.xid <> '0' and pg_catalog.age(r.xmin) not between 0 and pg_catalog.age(a.xid))`
 
 // isOfEarlierEvent returns an SQL condition on a failure record (alias r) and a new event with the same id (alias a). The
-// condition is true if the record belongs to an earlier event. reason is the SQL expression for the record's reason.
+// condition is true if the record is about an earlier event, not about the new one. The argument is the SQL expression for the
+// record's failure reason.
 //
-// A record from before the new event's insert always belongs to an earlier event. A newer record usually does, too, because the
-// relay can lag behind the inserts. There are two exceptions: an operator parked the new event before the relay read it, or the
-// relay is parking the same event a second time.
+// A record can be about the new event only if it was written after that event's insert, and only in two cases. Either an
+// operator parked the event before the relay read it, or the relay is now parking the same event a second time.
 func isOfEarlierEvent(reason string) string {
 	return `(` + predatesInsert + ` or not ` + fault.ParkedByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
 }
 
-// retireLeftovers is the SQL that deletes the records of earlier parked events from outbox_relay_leftovers, if a new event has
-// the same id. If the new event is parked, it also deletes an earlier "published" record, which would otherwise mark the new
-// row as published.
+// retireLeftovers is the SQL that cleans up outbox_relay_leftovers when a new event reuses the id of an earlier event. It
+// deletes a record that says that the earlier event was parked.
+//
+// A record can also say that the row with this id still has to be marked as published. Such a record is deleted only if the new
+// event is parked, since the new row must then not be marked as published.
 var retireLeftovers = `,
 	arrivals as materialized (select u.* from advanced,
 		unnest(@ids::text[], @outboxes::oid[], @row_ids::text[], @xids::text[]::xid[], @reasons::text[], @repeats::bool[])
@@ -58,8 +60,11 @@ var retireLeftovers = `,
 				and case outcome when 'failed' then ` + isOfEarlierEvent("r.reason") + ` else a.reason <> '' end offset 0) r))
 		returning id, reason, event, recorded_at, outcome = 'failed' as is_lost)`
 
-// retireFailures deletes the failure records of earlier rows that had the new events' ids. The earlier event counts as lost,
-// unless its row was retried or was visibly marked as failed before the application replaced it.
+// retireFailures is the SQL that deletes a record from outbox_relay_failures when a new row reuses the id of the failed row.
+//
+// The column is_lost says whether the failed event must be reported as lost. It is true if the application replaced the row
+// without being able to see the failure: either the failure was recorded only afterwards, or parked rows look like any others
+// in this table.
 var retireFailures = `,
 	found_failures as materialized (select r.* from arrivals a, lateral (
 		select r.ctid as address, a.id, not ` + predatesInsert + ` or status = 'failed' and @hidden::bool as is_lost from {failures} r
@@ -70,15 +75,16 @@ var retireFailures = `,
 
 const retiredFailures = ` union all select distinct on (address) id, reason, null, failed_at, is_lost from old_failures join found_failures using (address)`
 
-// keepRetired is the SQL that preserves the deleted records of parked events that count as lost. It inserts them into
-// outbox_relay_leftovers, with a unique suffix after each id. It shortens long ids so that they fit into the index.
+// keepRetired is the SQL that keeps a trace of parked events that were lost because a new row took over their id. It copies
+// their deleted records into outbox_relay_leftovers. Each id gets a unique suffix, so that the copy doesn't apply to the new
+// row. Long ids are shortened to fit into the index.
 const keepRetired = `,
 	retired as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
 		select @slot, concat(left(id, 500), '@', pg_catalog.pg_current_xact_id(), '.', row_number() over ()), 'failed', reason, event, false, recorded_at
 		from (select * from old_leftovers{more}) as old where is_lost on conflict (slot, id) do nothing)`
 
-// retireBeforeOutcomes removes the records of earlier events whose ids are reused by the inserted rows among items. It runs
-// before the items are recorded as stored or parked.
+// retireBeforeOutcomes runs before the items are recorded as stored or parked. If an item is a new row that reuses the id of an
+// earlier event, it removes the relay's records about that earlier event.
 func (s *Store) retireBeforeOutcomes(ctx context.Context, items []tracker.Item) error {
 	parks := slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Outcome == tracker.Parked })
 	if parks {
@@ -109,11 +115,11 @@ func isInsert(item tracker.Item) bool {
 	return item.XID != 0 && !item.Emitted && item.Outcome != tracker.Skipped
 }
 
-// retireBeforeBatch removes the records of earlier events with these ids, before the rows are published from the table.
+// retireBeforeBatch runs before the rows with these ids are published from the table, as in a backfill. It removes the failure
+// records of earlier rows that had the same ids (see mapping.Table.IsReplacement).
 //
-// A backfill includes a row whose id has a failure record only if the row has replaced the failed one
-// (mapping.Table.IsReplacement). With OUTBOX_FOLLOW=rows, such a row counts as a new version of the failed row, so no event is
-// reported as lost.
+// With OUTBOX_FOLLOW=rows, the records in outbox_relay_failures stay. That mode treats a row with the same id as a new version
+// of the failed row, so the failed event is not reported as lost.
 func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	return s.retireRecords(ctx, func() (arrivals []arrival) {
 		for _, id := range ids {
@@ -123,8 +129,8 @@ func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	})
 }
 
-// retireRecords removes the records of earlier events whose ids are reused by new events. The list function returns the new
-// events. It isn't called if there are no records at all.
+// retireRecords removes the relay's records about earlier events whose ids are reused by new events. The callback returns the
+// new events. To save work, the callback is skipped if there are no records at all.
 func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error {
 	m := s.table.Mapping()
 	records := `select true from {leftovers} where slot = $1`
@@ -179,8 +185,9 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	return pgx.NamedArgs{"ids": ids, "outboxes": outboxes, "row_ids": rowIDs, "xids": xids, "reasons": reasons, "repeats": repeats}
 }
 
-// separateNamesakes makes the ids of parked items unique: if several share an id, all but the last get a suffix. No row has an
-// id with that suffix, so these events are then stored in full in outbox_relay_leftovers.
+// separateNamesakes handles parked events that share an id ("namesakes"). The row with that id can belong only to the last of
+// them, so the others get a suffix after their id. They then match no row, and are saved with their content in
+// outbox_relay_leftovers.
 func separateNamesakes(items []tracker.Item) []tracker.Item {
 	last := map[string]int{}
 	for i, item := range items {

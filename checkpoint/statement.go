@@ -68,9 +68,9 @@ const fewOutcomes = 100
 
 // beginBatch returns a pgx.Batch for recording the given number of events.
 //
-// With OUTBOX_FOLLOW=rows, the relay records a few events at a time, and planning would be half of Postgres's work. So the
-// batch asks for generic plans. The exception is a table that is partitioned by time, where only a custom plan skips the
-// irrelevant partitions.
+// With OUTBOX_FOLLOW=rows, the relay runs many small statements, and Postgres would spend half of its time planning them. So
+// the batch tells Postgres to use cached generic plans. It doesn't for a table that is partitioned by time, where only a custom
+// plan skips the irrelevant partitions.
 func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	batch := &pgx.Batch{}
 	if s.table.Columns.FollowsRows && outcomes <= fewOutcomes && !slices.ContainsFunc(s.table.All(), func(t outbox.Table) bool { return t.ByTime }) {
@@ -101,8 +101,10 @@ func (s *Store) runAll(ctx context.Context, batch *pgx.Batch, all []*statement) 
 	return version, nil
 }
 
-// attribute wraps an error of a batch in a TableError that names the table at fault. A batch prepares all statements before it
-// runs any, and its error doesn't say which one failed. So attribute prepares each again.
+// attribute finds out which outbox table made a batch fail, and wraps err in a TableError with that table's name.
+//
+// pgx prepares all statements of a batch before it runs any, and an error from that step doesn't name the statement. So the
+// statements are prepared again here, one by one, until one fails.
 func (s *Store) attribute(ctx context.Context, all []*statement, err error) error {
 	var pgErr *pgconn.PgError
 	var known *TableError
@@ -110,7 +112,7 @@ func (s *Store) attribute(ctx context.Context, all []*statement, err error) erro
 	case !errors.As(err, &pgErr), errors.As(err, &known), all[0].rows == "":
 		return err
 	case len(all) == 1:
-		// There is only one table to blame, even if the error came from the commit.
+		// The batch wrote to only one outbox table, so blame that table, even if it was the commit that failed.
 		return &TableError{all[0].rows, err}
 	}
 	for _, q := range all {

@@ -12,16 +12,17 @@ import (
 	"outbox-relay/outbox"
 )
 
-// writeStored is the SQL that marks the rows of stored events as published, or deletes them. SKIP LOCKED keeps it from waiting
-// for the application. It also marks a row that somebody has parked meanwhile, since a retry would publish that event twice.
+// writeStored is the SQL that marks rows as published, or deletes them, after JetStream has stored their events. That includes
+// a row that was parked in the meantime: if it stayed parked, a retry would publish its event again.
 //
-// The CTE "unwritten" lists the events whose rows were not written. Its column "status" is null if no row was found. Its column
-// "free" is true if the statement got the row's lock, so a trigger must have ignored or reverted the write. A row that was
-// updated after the statement's snapshot counts as locked. The unwritten events go to outbox_relay_leftovers for a later
-// attempt, unless the row is deleted, published or changed (see versions.go).
+// The statement skips locked rows, so that it doesn't wait for the application. Rows that still need the write are noted in
+// outbox_relay_leftovers for a later attempt.
 //
-// Two details steer the planner. IS TRUE keeps it from using an index on the status, which would read all pending rows. An
-// unnested array looks small to the planner, so it uses a hash whatever the statistics say.
+// The CTE "unwritten" shows why a row was not written. If "status" is null, the row was not found. If "free" is true, we got
+// the row's lock, but a trigger ignored or reverted our write.
+//
+// IS TRUE keeps the planner from using an index on the status, which would read all pending rows. unnest(array(...)) makes a
+// subquery look small, so that the planner builds a hash table for IN and NOT IN, whatever the statistics say.
 const writeStored = `,
 	{first lock},
 	sent_listed as materialized (select u.* from advanced, {unnested}),
@@ -72,9 +73,11 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 // narrowingPause is how long the store keeps searching all partitions after a row was not found in its expected partition.
 const narrowingPause = 5 * time.Second
 
-// narrowTo restricts the table to the partitions for these creation times. A row that isn't found there costs a second search
-// later. So narrowTo returns the whole table for a while after a miss, which is faster if the application deletes its rows at
-// once.
+// narrowTo limits searches in a partitioned table to the partitions that cover the given creation times.
+//
+// A row that isn't found there must later be searched for in all partitions. If the application deletes its rows right after
+// inserting them, every row would cost two searches. So for a while after a row was not found, narrowTo returns the table
+// without the limit.
 func (s *Store) narrowTo(table outbox.Table, created pgtime.Span) outbox.Table {
 	if time.Since(s.misplacedAt) < narrowingPause {
 		return table

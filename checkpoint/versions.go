@@ -30,9 +30,10 @@ func (s *Store) prepareVersions(ctx context.Context) error {
 	return fault.Wrap(err, "read the columns of %s", s.table.Kept("outbox_relay_leftovers"))
 }
 
-// withVersion fills in the version placeholders of an insert into outbox_relay_leftovers. The version argument is the SQL
-// expression for the outbox row's version. If a record with the same id is still waiting in that table, the insert replaces it,
-// since it belongs to an older version of the row.
+// withVersion completes an SQL template that inserts into outbox_relay_leftovers, the table of postponed writes to outbox rows.
+//
+// If row versions are in use, the insert also stores the row's version, for which the second argument is the SQL expression.
+// The insert then replaces an earlier postponed write to the same row, since that write was meant for an older version.
 func (s *Store) withVersion(text, version string) string {
 	if !s.storesVersions {
 		return s.sql(text, "{, version}", "", "{, its version}", "", "{on conflict}", "do nothing")
@@ -41,9 +42,11 @@ func (s *Store) withVersion(text, version string) string {
 		"do update set version = excluded.version, outcome = excluded.outcome, reason = excluded.reason, event = excluded.event where l.waiting")
 }
 
-// beginAhead starts a statement that updates the items' rows without moving the checkpoint. With OUTBOX_FOLLOW=rows, it also
-// adds the messages' sequences to the checkpoint's column marked_ahead. That keeps a later start from marking these rows as
-// published a second time.
+// beginAhead starts a statement that writes to the items' rows without moving the checkpoint.
+//
+// The items' messages thus stay ahead of the checkpoint. After a restart, the relay would find them in the stream, and mark
+// their rows as published a second time. With OUTBOX_FOLLOW=rows, the statement prevents that by listing the messages'
+// sequences in the checkpoint's column marked_ahead.
 func (s *Store) beginAhead(items []tracker.Item) *statement {
 	var sequences []uint64
 	for _, item := range items {
@@ -59,13 +62,14 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 
-// afterOwnWrite is the SQL for the row version to store in outbox_relay_leftovers if a trigger has reverted this statement's
-// update of the row. The version includes our transaction id, so that the trigger's other changes to the row don't count as a
-// new event.
+// afterOwnWrite is the SQL that replaces the xmin in a row version ("digest/xmin") with our own transaction id.
+//
+// It is needed if a trigger has reverted our update of the row's status. The trigger may have changed other columns, too, which
+// would make the row look like a new event. With the new xmin, the relay still recognizes the row as the one that it has sent.
 const afterOwnWrite = `case when version <> '' then pg_catalog.split_part(version, '/', 1) || '/' || pg_catalog.pg_current_xact_id()::xid end`
 
-// stateForList returns SQL for a row's state. It evaluates to mapping.Changed if the row no longer has the version that was
-// sent (u.version), and otherwise to the given state expression.
+// stateForList wraps the SQL expression for a row's state in a version check. The result evaluates to mapping.Changed if the
+// row has changed since its event was sent. The query must provide the version that was sent as u.version.
 func stateForList(m mapping.Table, state string) string {
 	if !m.ChecksVersions() {
 		return state
@@ -88,7 +92,8 @@ const (
 	maxWrites  = 1 << 14
 )
 
-// noteWrites remembers a finished statement's changed rows for TakeChanged, and its transaction id for HasWritten.
+// noteWrites remembers two results of a finished statement: its transaction id, and the rows that turned out to have changed
+// since their events were sent.
 func (s *Store) noteWrites(q *statement) {
 	s.changed = append(s.changed, q.changed[:min(len(q.changed), maxChanged-len(s.changed))]...)
 	if q.xid != 0 {

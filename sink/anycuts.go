@@ -10,8 +10,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// tryLink tests the connection with a JetStream request, which it sends after all buffered messages. If the relay may not use
-// JetStream's API, this tests only the way to the nearest server.
+// tryLink flushes the buffered messages, and then tests the connection with a JetStream API request. If the relay's user lacks
+// the permission for that request, the test shows only that the directly connected server is reachable.
 func (s *anySender) tryLink(ctx context.Context) error {
 	s.client.wire.flush()
 	if _, err := s.client.View().NewLookup().ListNames(ctx, streamview.TestToken); route.IsTransient(err) {
@@ -31,10 +31,10 @@ func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	}
 }
 
-// Trial returns which event may have made NATS close the connection, for use by the next session.
+// Trial returns which event may have made NATS close the connection, so that the next session can test that event by sending it alone.
 //
-// One cause is a subject that is too long. Only the error's text shows that, since the client library has no error value for
-// it. Source: overMaxControlLineLimit in nats-server's server/parser.go.
+// NATS also closes the connection if a subject is too long. The client library has no error value for this case, so it is
+// recognized by the error's text. Source: overMaxControlLineLimit in nats-server's server/parser.go.
 func (s *anySender) Trial() (trial window.Trial) {
 	closed := s.client.closed.Load()
 	isLineTooLong := closed != nil && strings.Contains(strings.ToLower((*closed).Error()), "maximum control line")

@@ -13,21 +13,23 @@ import (
 )
 
 const (
-	// requestRest is the pause before repeating a request that has never succeeded. NATS logs each denied request, and an
-	// unanswered one costs a timeout.
+	// requestRest is the pause before repeating a JetStream API request that has never succeeded. It is long because each
+	// attempt has a cost: NATS logs a denied request, and an unanswered one blocks until it times out.
 	requestRest = time.Minute
-	// maxCandidates is the largest number of streams that readCandidates reads.
+	// maxCandidates limits how many streams are read in advance, in case a NATS subject mapping sends events to one of them.
 	maxCandidates = 32
-	// namesRequest is the key in streamFinder.requests for the request that lists stream names. It is not a valid stream name.
+	// namesRequest stands for the request that lists stream names, as a key in streamFinder.requests. The other keys are stream
+	// names, and no stream can have this name.
 	namesRequest = route.AnyStream
 )
 
 // streamFinder looks up streams in JetStream on behalf of a keyed.Window. Only isSilent is safe for concurrent use.
 type streamFinder struct {
 	client *Client
-	// requests remembers the results of earlier requests. Its keys are stream names, and namesRequest.
+	// requests remembers how earlier JetStream API requests ended. The key is the name of the requested stream, or the constant
+	// namesRequest for listing all names.
 	requests map[string]requestHistory
-	// hasReadCandidates says that readCandidates has run.
+	// hasReadCandidates is true once the streams to which a NATS subject mapping might send events have been read. That is done only once.
 	hasReadCandidates bool
 	// isSilent is true if the latest request to list stream names timed out, so the next one may take long, too.
 	isSilent atomic.Bool
@@ -46,11 +48,11 @@ func newStreamFinder(client *Client) *streamFinder {
 	return &streamFinder{client: client, requests: map[string]requestHistory{}, warned: map[string]bool{}}
 }
 
-// try runs a JetStream API request. If a request that has never succeeded is denied or times out, its error may be cached for
-// requestRest, and is then returned without a new request.
+// try runs a JetStream API request, unless the request is paused. A request can be paused for the duration requestRest if it is
+// denied or times out, and has never succeeded. During the pause, try returns the last error.
 //
-// With OUTBOX_ON_NO_CONSUMER=publish, try treats a transient error as permanent (route.MarkUnreadable), so that events don't
-// wait for the lookup.
+// Events normally wait until a transient error has passed, so that their stream's consumers can be checked.
+// OUTBOX_ON_NO_CONSUMER=publish needs no such check, so try then marks transient errors as permanent.
 func (f *streamFinder) try(key string, request func() error) error {
 	history := f.requests[key]
 	if time.Now().Before(history.restsUntil) {
@@ -99,13 +101,13 @@ func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup
 	return reading
 }
 
-// readCandidates returns the streams that have interest retention and consumers for all their subjects. A subject mapping in
-// NATS could lead an event to one of them, so they are read in advance.
+// readCandidates reads streams in advance, in case a NATS subject mapping sends events to one of them. It returns those that
+// have interest retention, and consumers for all their subjects.
 //
-// If such a stream were still unknown when it acknowledges an event, the relay would have to assume that the event was dropped,
-// and would send a duplicate.
+// This avoids duplicates. A stream with interest retention acknowledges a message even if it drops it for lack of a consumer.
+// So the relay sends the event again, unless it knew beforehand that the stream had a consumer.
 func (f *streamFinder) readCandidates(ctx context.Context, lookup *streamview.Lookup) (candidates []keyed.Reading) {
-	// Ignore an error. At worst, one event is sent twice.
+	// Ignore an error. Reading the streams in advance only saves the relay from sending an event twice.
 	names, _ := lookup.ListNames(ctx, streamview.AnySubject)
 	for _, name := range names[:min(len(names), maxCandidates)] {
 		reading := f.readStream(ctx, lookup, name)

@@ -53,14 +53,14 @@ func (s *anySender) lookUpStreams(ctx context.Context) error {
 	return nil
 }
 
-// othersCheck is the latest result of othersHaveStream.
+// othersCheck caches whether at least one of the outbox's subjects has a stream.
 type othersCheck struct {
 	at         time.Time
 	haveStream bool
 }
 
-// othersCheckValid is how long the result of othersHaveStream is cached, so that parking many events doesn't query Postgres and
-// NATS for each.
+// othersCheckValid is how long the relay caches whether any of the outbox's subjects has a stream. Without the cache, it would
+// query Postgres and NATS for each event that it parks for lacking a stream.
 const othersCheckValid = 5 * time.Second
 
 // othersHaveStream reports whether at least one of the outbox's subjects has a stream in NATS. It returns false if that can't be found out.
@@ -69,7 +69,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 		return s.others.haveStream
 	}
 	patterns := s.client.config.Stream.patterns()
-	// The whole subject comes from a column, so there is no pattern. Use the subjects of recent rows instead.
+	// There are no subject patterns if each row supplies its whole subject in a column. In that case, check the subjects of
+	// recent rows, and those of the streams that have acknowledged events.
 	if len(patterns) == 0 {
 		patterns, _ = s.listener.RecentSubjects(ctx)
 		s.do(func(w *keyed.Window) {
@@ -91,8 +92,10 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 	return s.others.haveStream
 }
 
-// Fits returns nil if the event could be published now. For a parked row it also looks up the stream in NATS, since a retry
-// that can't be stored would block all other events.
+// Fits returns nil if the event could be published now.
+//
+// For a parked event, it also checks in NATS that a stream would accept the message. Other events wait while a parked event is
+// retried, so a retry that no stream accepts would block them all.
 func (s *anySender) Fits(e *event.Event) error {
 	b := s.newBuilder()
 	limit := int(s.maxPayload.Load())
@@ -103,7 +106,7 @@ func (s *anySender) Fits(e *event.Event) error {
 	var mappings []route.Mapping
 	s.do(func(w *keyed.Window) { mappings = w.ListMappings(b.makePattern(subject)) })
 	streams, err := s.client.View().NewLookup().FindStreams(context.Background(), subject, mappings)
-	// An unreadable stream is no reason to refuse: only sending the event can test it.
+	// Don't reject the event just because the relay can't read the stream's settings. Publishing may still work.
 	if err != nil && !route.IsUnreadable(err) {
 		return rejected("%s", err)
 	}

@@ -42,7 +42,7 @@ type anySender struct {
 	finder *streamFinder
 	// surveyedAt is when lookUpStreams last read all known streams.
 	surveyedAt time.Time
-	// others is the cached result of othersHaveStream. Only the goroutine that runs parkOldest uses it.
+	// others caches whether at least one of the outbox's subjects has a stream. Only the goroutine that parks events uses it.
 	others othersCheck
 
 	// mu guards the fields below.
@@ -50,7 +50,8 @@ type anySender struct {
 	// changed wakes a blocked Publish or Drain once the condition s.awaited is true.
 	changed sync.Cond
 	window  *keyed.Window
-	// judged is the failing event for which parkOldest was last woken, or nil. It avoids repeated wake-ups for the same event.
+	// judged is the failing event that the parking goroutine was last woken to look at, or nil. Remembering it avoids repeated
+	// wake-ups for the same event.
 	judged *keyed.Message
 	// awaited is the condition that Publish or Drain is blocked on, or nil. While it is set, the sender takes no new event.
 	awaited func() bool
@@ -82,8 +83,10 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 	return s
 }
 
-// newBuilder returns a message builder. The builder allows the header Nats-TTL, since a stream without TTL support refuses such
-// a message itself. nats-server 2.10 would silently ignore the header, so with that version the builder rejects it.
+// newBuilder returns a message builder.
+//
+// The builder normally lets the header Nats-TTL through, and leaves it to the stream to refuse the message if TTLs are
+// disabled. But nats-server 2.10 silently ignores the header, so with that version the builder itself rejects such events.
 func (s *anySender) newBuilder() *builder {
 	b := newBuilder(s.message)
 	b.firstHeader = len(messageIDName) + keyed.MaxIDLength
@@ -91,8 +94,10 @@ func (s *anySender) newBuilder() *builder {
 	return b
 }
 
-// Run sends events until ctx ends, the connection is closed, or the listener returns an error. It needn't flush its
-// subscription for acks: a stream lookup makes a round trip before the first event is sent.
+// Run sends events until ctx ends, the connection is closed, or the listener returns an error.
+//
+// The server must know of the subscription for acks before the first event is sent. That needs no flush here, because the first
+// event waits for a stream lookup, which is a round trip to the server.
 func (s *anySender) Run(ctx context.Context) error {
 	detach, err := s.client.attach(s.inbox, s)
 	if err != nil {
@@ -199,7 +204,8 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 			break
 		}
 		m := c.Message
-		// After a reconnect, the server can have a lower max_payload. It would close the connection at this message.
+		// Check the size again: since the event was queued, we may have reconnected to a server with a lower max_payload. An
+		// oversized message would make that server close the connection.
 		if limit := s.maxPayload.Load(); int64(m.Size) > limit {
 			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
 			continue
@@ -238,8 +244,8 @@ func (s *anySender) answer(msg *nats.Msg) {
 	}
 }
 
-// reportAnswers passes newly found subject mappings to s.onMapping, and then the stored events to the listener. It ignores a
-// keyed.Stored without a message. The caller holds s.mu.
+// reportAnswers tells the listener which events have been stored, and skips zero values among them. Before that, it reports any
+// newly discovered NATS subject mappings. The caller holds s.mu.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
 		s.onMapping(mapping.Subject, mapping.Stream, mapping.IsRemote)
@@ -310,8 +316,8 @@ func (s *anySender) readOldest() (m *keyed.Message, cause error) {
 	return m, cause
 }
 
-// Underway reports whether a lack of progress has a known cause: the link is slow, or the oldest event is failing. Restarting
-// the session would help with neither.
+// Underway reports whether the sender is still at work, even if no event is being stored: the connection is slow, or the oldest
+// event is waiting for a retry. Restarting the session would not help in either case.
 func (s *anySender) Underway() bool {
 	_, cause := s.readOldest()
 	return cause != nil || time.Since(s.client.wire.arrived()) > slowAfter

@@ -32,7 +32,7 @@ func (s *anySender) watch(ctx context.Context) error {
 		if isFailing {
 			pause = 0
 		}
-		// Wake parkOldest at most once per second, since it queries Postgres.
+		// Wake the goroutine that parks events at most once per second, since it queries Postgres each time.
 		if isFailing && now.Sub(parkingWoken) >= time.Second {
 			parkingWoken = now
 			wake(s.parkingDue)
@@ -61,8 +61,8 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	why, reason, blocksAll := s.describeFailure()
 	switch {
 	case why == nil:
-		// Keep a permission error if no failure has begun yet: NATS sends that error some seconds before the denied event times
-		// out. Clear it once the failure has ended.
+		// Nothing is failing now. If a failure has just ended, forget the last permission error from NATS. Otherwise keep that
+		// error: it arrives some seconds before the denied event times out, and is needed to explain the timeout.
 		if !s.failingAt.IsZero() || s.client.denied.Load() == nil {
 			s.client.denied.Store(nil)
 			s.client.publishes()
@@ -81,7 +81,8 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	return why != nil
 }
 
-// smallMessage is a size in bytes that practically every server accepts. Only for larger events does a remedy mention max_payload.
+// smallMessage is a size in bytes that practically every NATS server accepts. If a larger event gets no answer, the error
+// suggests checking max_payload.
 const smallMessage = 32 << 10
 
 // describeFailure returns why the connection or the oldest event is failing, or nil if neither is. The caller holds s.mu.
@@ -107,7 +108,8 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	}
 	f := fault.Of(cause)
 	id := string(m.Event.ID)
-	// In this error message, backquotes enclose a command to run. So escape any backquotes in the text about the event.
+	// The relay's error messages put backquotes around commands for the operator to run. Escape any backquotes here, so that an
+	// event's id or subject can't pass for such a command.
 	what := strings.ReplaceAll(fmt.Sprintf("event %s on %s waits: %s", quote.Cut(id), quote.Subject(m.Subject), f.What), "`", `\x60`)
 	remedy = cmp.Or(f.Remedy, remedy)
 	if reason == window.Unanswered && m.CountBytes() > smallMessage {
@@ -140,8 +142,8 @@ func (s *anySender) parkOldest(ctx context.Context) error {
 		othersHaveStream := s.othersHaveStream(ctx)
 		s.do(func(w *keyed.Window) { w.JudgeMissingStream(othersHaveStream, time.Now()) })
 	}
-	// Ignore an error, since this check is repeated within a second. If the connection to Postgres has failed, the recorder
-	// ends the session.
+	// Ignore an error, since this check is repeated within a second. A broken connection to Postgres is handled by the
+	// goroutine that writes the checkpoint, which ends the session.
 	isParked, _ := s.listener.IsParked(ctx, &m.Event)
 	var isRefused bool
 	s.do(func(w *keyed.Window) {

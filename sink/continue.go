@@ -21,7 +21,8 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 	}
 	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		// The printed command purges only an empty stream, in case the administrator's shell is connected to a different NATS server.
+		// Suggest a shell command with which an administrator can do the purge. Their shell might point to another NATS server,
+		// where a stream of this name holds data. So the command first checks that the stream has never had a message.
 		shell := quote.StreamCommand("info", owner.Name, "--json") + " | jq -e '.state.last_seq == 0' && " +
 			quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,

@@ -30,7 +30,7 @@ func (b *builder) rowHeader(name string, value []byte) error {
 		if err := b.checkTTL(string(value)); err != nil {
 			return err
 		}
-		// The server recognizes this header only in its canonical case.
+		// The server recognizes the header only if it is spelled exactly "Nats-TTL".
 		name = header.TTL
 	case header.IsReserved(name):
 		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
@@ -57,8 +57,8 @@ func (b *builder) rowHeader(name string, value []byte) error {
 	return nil
 }
 
-// maxTTL keeps a message's expiry before the year 2262. After it, the server's nanoseconds overflow, and the message
-// expires at once.
+// maxTTL is the largest Nats-TTL that the relay accepts. The server computes the expiry time in Unix nanoseconds, which
+// overflow in the year 2262. A message with a later expiry time would expire at once.
 const maxTTL = 200 * 365 * 24 * time.Hour
 
 // checkTTL rejects a Nats-TTL header if its value is invalid, or if the stream doesn't support TTLs. The relay must check that

@@ -47,8 +47,8 @@ func (b *builder) findClientProblem(name string, value []byte) string {
 	return ""
 }
 
-// beyondASCII is the warning for a header value outside ASCII. Such events are not parked, since these values are ordinary
-// data. The faults were seen with nats.java 2.26 and nats.py 2.14.
+// beyondASCII is the warning for a header value with non-ASCII characters. The event is published anyway, since such characters
+// are normal in application data. The client bugs that the text describes were seen with nats.java 2.26 and nats.py 2.14.
 const beyondASCII = "at a character outside ASCII, nats.java stops reading its connection, and nats.py drops all headers"
 
 var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
@@ -107,8 +107,8 @@ func (d *declaredType) note(name string, value []byte) []byte {
 	return value
 }
 
-// compactType removes the optional spaces of a media type. In an attribute they would be percent-encoded, which
-// the SDKs don't decode.
+// compactType removes the space after each semicolon of a media type, as in "text/plain; charset=utf-8". In the header
+// ce-datacontenttype, a space would be sent as %20, which the CloudEvents SDKs don't decode.
 func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte("; "), []byte(";")) }
 
 // addContentType adds the headers content-type and ce-datacontenttype, each unless the row sets it itself.
@@ -120,7 +120,8 @@ func (b *builder) addContentType() {
 	} else {
 		header = b.declared.value
 		attribute = compactType(b.declared.value)
-		// Omit the attribute if it would need percent-encoding, since the SDKs would refuse it.
+		// Omit ce-datacontenttype if its value would need percent-encoding, since the CloudEvents SDKs refuse an encoded media
+		// type. Setting hasAttribute keeps the header from being added below.
 		b.declared.hasAttribute = b.declared.hasAttribute || !bytes.Equal(attribute, percent(nil, attribute))
 	}
 	if !b.declared.hasHeader {

@@ -12,8 +12,10 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// Checking the permission to publish must not deliver any message. The results depend on the server's version. The oldest
-// supported server has no message tracing. On the newest, the user needs a permission for the trace to be reported.
+// Checking the permission to publish must not deliver any message to subscribers.
+//
+// The test runs on the oldest and the newest supported server, with different expected results. Only on the newest can the
+// check use message tracing, and only if the user's permissions allow the trace report.
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -15,7 +15,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Sender publishes the events of one session to JetStream. Its methods are documented at Chain.
+// Sender publishes the events of one session to JetStream. Its methods are documented on the type Chain, which implements it
+// for OUTBOX_STREAM_MODE=own.
 type Sender interface {
 	Run(context.Context) error
 	Publish(ctx context.Context, index uint64, e *event.Event) error
@@ -33,23 +34,26 @@ type Sender interface {
 	Interrupted() (since time.Time, why error)
 }
 
-// SessionSender is a Sender with two more methods. Trial returns which event may have made NATS close the connection, for the
-// next session. SharedSubject returns a subject of the stream that only other publishers use.
+// SessionSender is a Sender that also reports what it has found out about NATS.
+//
+// Trial returns which event may have made NATS close the connection, so that the next session can test that event.
+// SharedSubject returns a subject of the stream that only other publishers use, or an empty string.
 type SessionSender interface {
 	Sender
 	Trial() window.Trial
 	SharedSubject() string
 }
 
-// senderListener extends Listener to serve both stream modes. With OUTBOX_STREAM_MODE=any, the sender calls only Rejected and
-// Resync of the embedded Listener.
+// senderListener has the callbacks that a Sender needs in either OUTBOX_STREAM_MODE. In the mode "any", only two methods of the
+// embedded Listener are called: Rejected and Resync.
 type senderListener interface {
 	Listener
 	// HasRegularPublisher reports whether another client publishes to the stream repeatedly. Only Chain calls it.
 	HasRegularPublisher() bool
 	// StoredIn is called instead of Listener.Stored with OUTBOX_STREAM_MODE=any. Only the calls for the same aggregate are in commit order.
 	StoredIn(stream string, s window.Stored)
-	// Waiting reports why the oldest event isn't stored yet, while other events continue. A nil argument clears the report.
+	// Waiting is called with the reason when the oldest event is stuck, but other events are still being published. It is
+	// called with nil once nothing is failing.
 	Waiting(why *fault.Error)
 	// IsParked reports whether an operator has parked the event.
 	IsParked(context.Context, *event.Event) (bool, error)
@@ -57,7 +61,8 @@ type senderListener interface {
 	RecentSubjects(context.Context) ([]string, error)
 }
 
-// mappingFunc receives a subject mapping. It takes separate fields, to keep the internal type route.Mapping out of the exported API.
+// mappingFunc is called when the sender discovers that NATS maps a subject to a stream. Its parameters are the fields of
+// route.Mapping, an internal type that must stay out of the exported API.
 type mappingFunc func(subject, stream string, isRemote bool)
 
 // NewSender is like NewSessionSender, for a caller that doesn't need to learn of NATS subject mappings.
@@ -65,10 +70,10 @@ func (c *Client) NewSender(from Origin, listener senderListener) Sender {
 	return c.NewSessionSender(from, listener, func(string, string, bool) {})
 }
 
-// NewSessionSender returns the sender for the configured OUTBOX_STREAM_MODE. In the mode "own", that is a Chain.
+// NewSessionSender returns the sender for the configured OUTBOX_STREAM_MODE.
 //
-// In the mode "any", the sender calls onMapping when a stream answers for a subject that the stream isn't configured for. That
-// call comes before the event's listener.StoredIn.
+// The callback onMapping is used only in the mode "any". It is called when a stream's answer to an event reveals a NATS subject
+// mapping, and before the listener is told that this event is stored.
 func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping mappingFunc) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener, onMapping)
@@ -87,7 +92,8 @@ type receiver interface {
 func (c *Client) attach(inbox string, r receiver) (detach func(), err error) {
 	acks, err := c.nc.Subscribe(inbox+">", r.answer)
 	if err == nil {
-		// Never drop acks as a slow consumer. This call fails only if the subscription has ended.
+		// Remove the subscription's buffer limits, so that the client library never drops acks when we read them slowly. This
+		// call fails only if the subscription has ended.
 		err = acks.SetPendingLimits(-1, -1)
 	}
 	if err != nil {

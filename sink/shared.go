@@ -22,9 +22,10 @@ func (c StreamConfig) sharedSubject(subjects []string) string {
 	return ""
 }
 
-// SharedSubject returns a subject of the stream that only other publishers use, or an empty string. While there is one, the
-// Chain sends events one at a time. The value is read at the start, after each interruption, and once per Origin.LookEvery.
-// Safe for concurrent use.
+// SharedSubject returns a subject of the stream that only other publishers use, or an empty string. If there is one, their
+// messages could disturb the order of our events, so the Chain sends one event at a time.
+//
+// The result is cached, and is refreshed periodically and after each interruption. Safe for concurrent use.
 func (ch *Chain) SharedSubject() string {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

@@ -25,7 +25,8 @@ func TestSharedSubject(t *testing.T) {
 		{"events.eu.*", "events.eu.* *.us.*", "*.us.*"},
 		{"orders.> billing.*", "billing.* orders.>", ""},
 		{"orders.> billing.*", "orders.> billing.> audit.login", "audit.login"},
-		{"", "orders.> billing.>", ""}, // the subject is a column, and rows may use all of the stream's subjects
+		// Without patterns, each row supplies its own subject, so any subject of the stream may be the relay's.
+		{"", "orders.> billing.>", ""},
 	} {
 		owner := StreamConfig{Subjects: c.patterns}
 		subjects := strings.Fields(c.subjects)

@@ -33,21 +33,19 @@ const (
 	tailReaders = 32
 	// tailBytes limits the total size of outstanding replies, since a server disconnects a client that reads too slowly.
 	tailBytes = 4 << 20
-	// tailBlock is how many messages Client.tail reads at a time. After each block, it merges runs of other publishers'
-	// messages, to save memory.
+	// tailBlock is how many messages Client.tail reads at a time. Reading in blocks saves memory: after each block, consecutive
+	// messages from other publishers are merged into one entry.
 	tailBlock = 8 << 10
 )
 
-// tail reads the stream's messages from the sequence after+1 to the end, for matching with events. Only the leader is trusted
-// to say that a message was removed, since a replica may be behind.
+// tail reads the stream's messages from the sequence after+1 to the end, so that the caller can find out which events are
+// already stored. If the stream now ends before s.Last, it has lost messages, and the error is window.ErrForgotten.
 //
-// The limit is how many events the caller can match. If the range begins with more purged messages than that, the result
-// includes only limit+1 of them, which is enough to show that there are too many.
+// A removed message is returned with the flag Gone. Only the stream's leader is trusted on that, since a replica may be behind.
+// But if the previous call still saw the message, even in an earlier session, it is returned from a cache.
 //
-// A message that was consumed since the previous call is returned as it was then. So a session that ends with ErrUnmatched
-// passes the messages that it has seen to the next session.
-//
-// If the stream now ends before s.Last, it has lost messages, and the error is window.ErrForgotten.
+// The argument "limit" is the most events that the caller can match with messages. If the range begins with more removed
+// messages than that, only limit+1 of them are returned, which is enough to show that there are too many.
 func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([]window.Message, error) {
 	if first := min(s.First, s.Last+1); first > after+1+uint64(limit+1) {
 		after = first - 1 - uint64(limit+1)
@@ -76,9 +74,11 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 	return tail, nil
 }
 
-// explainGone finds out why some of the given messages are missing from the stream. It returns an error if the stream's last
-// sequence has gone backwards. It sets the flag Deleted on missing messages that no retention limit can have removed. It reads
-// the stream's state again, since messages can expire while they are being read.
+// explainGone finds out why some of the given messages are missing from the stream. If the stream's last sequence has gone
+// backwards, it returns an error. If no retention limit can have removed a missing message, somebody must have deleted it, and
+// it gets the flag Deleted.
+//
+// The stream's state is read afresh, since more messages may have expired while the caller was reading.
 func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Message) error {
 	info, err := c.info(ctx, was.Name)
 	if err != nil {
@@ -150,7 +150,7 @@ func (s *seen) recall(stream time.Time, m window.Message) window.Message {
 	if !m.Gone || !s.stream.Equal(stream) || was == nil {
 		return m
 	}
-	// One remembered entry can stand for a run of other publishers' messages, so make a copy for this sequence alone.
+	// A cache entry can cover several consecutive messages from other publishers. Return a copy that covers only the requested sequence.
 	known := *was
 	known.Sequence = m.Sequence
 	known.Before = 0

@@ -21,7 +21,8 @@ func (c *Client) View() *streamview.Stream {
 	return view
 }
 
-// callForView makes a JetStream API request for package streamview. It marks permanent failures with route.MarkUnreadable.
+// callForView makes a JetStream API request for package streamview. If waiting won't fix an error, as with a missing
+// permission, it wraps the error with route.MarkUnreadable.
 func (c *Client) callForView(ctx context.Context, request, body string, answer any) error {
 	conn := c.wire.dialed.Load()
 	err := c.call(ctx, request, body, answer)
@@ -30,17 +31,19 @@ func (c *Client) callForView(ctx context.Context, request, body string, answer a
 	case err == nil:
 		c.apiAnsweredOn.Store(conn)
 	case isDenied && strings.HasPrefix(denied.Subject, c.config.InboxPrefix+"."):
-		// The relay can't receive any reply, so publishing would fail, too.
+		// The relay may not subscribe to its reply subjects. That affects more than this request: publishing would get no acks either.
 		return &fault.Error{What: "NATS denies subscribing to replies on " + c.config.InboxPrefix + ".>", Remedy: grantInbox, Cause: streamview.ErrDenied}
 	case isDenied:
 		return route.MarkUnreadable(fmt.Errorf("%w: grant %s to the relay's user", streamview.ErrDenied, denied.Subject))
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return route.MarkUnreadable(err)
 	case errors.Is(err, nats.ErrNoResponders) && c.apiAnsweredOn.Load() != conn:
-		// JetStream has never answered on this connection, so it isn't available here. If it had, this would be a temporary outage.
+		// JetStream has never answered on this connection, so treat it as permanently unavailable. After an earlier answer, "no
+		// responders" would mean only a temporary outage.
 		return route.MarkUnreadable(err)
 	case errors.Is(err, context.DeadlineExceeded) && c.config.IgnoresInterest && c.apiAnsweredOn.Load() != conn && c.Connected():
-		// Behind a leaf node, a denied request just times out. With OUTBOX_ON_NO_CONSUMER=publish, no event needs the answer.
+		// Treat the timeout like a denied request, since behind a leaf node a denial shows only as a timeout. That is safe with
+		// OUTBOX_ON_NO_CONSUMER=publish, where events can be sent without knowing their stream's settings.
 		return route.MarkUnreadable(err)
 	}
 	return err

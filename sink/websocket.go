@@ -52,7 +52,8 @@ func libraryURLs(servers []string) []string {
 	var plain []string
 	for _, u := range findWebsockets(servers) {
 		server := url.URL{Scheme: "nats", User: u.User, Host: websocketAddress(u)}
-		plain = append(plain, strings.ReplaceAll(server.String(), ",", "%2C")) // the library splits its list at commas
+		// Escape commas, as in a password, since the client library takes them for separators between URLs.
+		plain = append(plain, strings.ReplaceAll(server.String(), ",", "%2C"))
 	}
 	if plain == nil {
 		return servers

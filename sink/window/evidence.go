@@ -21,7 +21,7 @@ func DigestOf(payload []byte) Digest { return sha256.Sum256(payload) }
 // A zero field is unknown.
 type Evidence struct {
 	Payload Digest
-	// Commit is the commit LSN, or zero for a row that is read from the table.
+	// Commit is the commit LSN. It is zero if the event was read from the table instead of the slot.
 	Commit pglogrepl.LSN
 	// Origin identifies the outbox.
 	Origin string
@@ -34,7 +34,7 @@ type Evidence struct {
 // outbox that publishes the event.
 func EvidenceOf(e *event.Event, origin string) Evidence {
 	evidence := Evidence{Commit: e.Position.Commit, Origin: origin, Created: string(pgtime.AppendRFC3339(nil, e.CreatedAt)), Version: e.RowVersion.Digest}
-	// If a value was too large to read, the payload stays unknown.
+	// Hash the payload only if the event is complete. LeftOut lists the columns that were too large to read.
 	if e.LeftOut == nil {
 		evidence.Payload = DigestOf(e.Payload)
 	}

@@ -1,5 +1,7 @@
-// Package decoding decides which messages of the slot are events. Packages startup and pipeline both read the slot, and must
-// agree on that, or recovery after a crash would pair events with the wrong stream messages.
+// Package decoding decides which messages of the slot are events.
+//
+// Package pipeline uses it to publish events. Package startup uses it after a crash, to pair the same events with the stream's
+// messages. If the two used different rules, events would be paired with the wrong messages.
 package decoding
 
 import (
@@ -27,8 +29,8 @@ func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error
 	if err == nil && kind == decoder.Commit && d.End != start {
 		err = fmt.Errorf("%w: Commit says that its transaction ends at %s", decoder.ErrMalformed, d.End)
 	}
-	// WAL records are aligned to at least 4 bytes (MAXIMUM_ALIGNOF). Check that now, since the event can be recorded before its
-	// Commit message arrives.
+	// A commit LSN that is not a multiple of 4 is corrupted, since WAL records are aligned (MAXIMUM_ALIGNOF). Check it at the
+	// insert already: the LSN can get into the checkpoint before the Commit message arrives.
 	if at := d.Event.Position.Commit; err == nil && kind == decoder.Insert && at%4 != 0 {
 		err = fmt.Errorf("%w: Insert: its transaction commits at %s, where no WAL record can begin", decoder.ErrMalformed, at)
 	}

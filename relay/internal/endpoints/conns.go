@@ -233,9 +233,10 @@ func (c *Conns) ExplainStream(err error, known bool) error {
 		Shell: c.Config.Sink(c.System).Stream.Command()}
 }
 
-// ExplainOwner gives sink.ErrOwner the remedy for a stream that this relay has published to before. In that case, either the
-// outbox has moved to another cluster, or another cluster's relay has taken the stream over. Other errors are returned
-// unchanged.
+// ExplainOwner adds a remedy to sink.ErrOwner, which says that the stream belongs to another relay. Other errors are returned unchanged.
+//
+// Use it only if this relay has published to the stream before. The remedy assumes that the outbox has moved to another
+// Postgres cluster, or that another cluster's relay has taken the stream over.
 func ExplainOwner(err error) error {
 	if !errors.Is(err, sink.ErrOwner) {
 		return err

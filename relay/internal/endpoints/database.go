@@ -112,8 +112,8 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
 	first := d.Table
 	columns := d.Table.Columns
-	// Count the session's tables, not the configured ones. Right after a crash, the session still includes tables that were
-	// removed from OUTBOX_TABLE.
+	// Setting First tells the decoder that there are several tables. The configuration alone can't show that: right after a
+	// crash, the session also reads tables that were removed from OUTBOX_TABLE.
 	if len(d.Tables.Members) > 1 {
 		columns.First = event.TableName{Schema: first.Schema, Table: first.Name}
 	}

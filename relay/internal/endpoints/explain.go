@@ -31,12 +31,11 @@ func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
 	return u != nil && u.confirmed == confirmed
 }
 
-// ExplainReading handles errors that would recur at every attempt to read the slot. Postgres decodes with the publication and
-// the column names of the time of the insert, so correcting them now doesn't help. confirmed is the slot's confirmed LSN when
-// reading began.
+// ExplainReading handles errors that make the slot unreadable for good. For example, Postgres can't decode an insert that was
+// made while the publication was missing, even if the publication exists now.
 //
-// If the table shows which rows are published, the result is an *UnreadableSlot: the next session recreates the slot and
-// publishes the pending rows. Otherwise the result is a fatal error with a remedy for the operator.
+// If the events can be published from the table instead, it returns an *UnreadableSlot, which makes the next session recreate
+// the slot. Otherwise it returns a fatal error with a remedy. The last argument is the slot's confirmed LSN when reading began.
 func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	what := ""
 	before := ""
@@ -45,7 +44,8 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 		what = "events that were committed while the publication was missing can't be read from the slot"
 		before = "create it with `outbox-relay migrate`, then"
 	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "":
-		// The change that Postgres can't send is outside a transaction. Inside one, AfterUnsendable would have handled it.
+		// The walsender failed outside a transaction, so the operator must move the slot. If it fails inside one, the relay
+		// skips that transaction by itself (see AfterUnsendable).
 		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
 			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
 	case class.Is(errclass.Unsendable):
@@ -63,9 +63,11 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	return &UnreadableSlot{confirmed: confirmed, Why: fmt.Sprintf("%s: %s", err, what)}
 }
 
-// AfterUnsendable returns the LSN at which to resume if Postgres can't send the rest of the current transaction. Resuming there
-// skips that transaction, so its rows must be published from the table. The result is 0 if that is impossible, or if err is
-// another error. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
+// AfterUnsendable returns the LSN at which to resume reading in order to skip a transaction that Postgres can't send. That
+// transaction's rows must then be published from the table.
+//
+// It returns 0 if err is another kind of error, if no transaction is being decoded, or if the table doesn't show which rows to
+// publish. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
 func (c *Conns) AfterUnsendable(err error, d *decoder.Decoder) pglogrepl.LSN {
 	if !errclass.Of(err).Is(errclass.Unsendable) || !d.InTransaction() || c.Outbox().Unmarked() != "" {
 		return 0

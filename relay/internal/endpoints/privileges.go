@@ -43,8 +43,8 @@ func (c *Conns) warnOfPrivilege(reason, remedy string) {
 	c.Report.Log.Warn("a setting needs a privilege that the role lacks", "reason", reason, "remedy", remedy)
 }
 
-// findUnwritable returns the current role, and the tables in which that role may not read rows, mark them as published, or delete them.
-// Even deleting needs the UPDATE privilege, to lock the rows first.
+// findUnwritable returns the current role, and the tables in which it lacks a privilege to mark or delete published rows.
+// Deleting needs the UPDATE privilege, too, because the relay locks the rows first.
 func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (role string, denied []string, err error) {
 	var oids []uint32
 	var columns []string

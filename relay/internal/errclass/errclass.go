@@ -22,8 +22,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Class is a bit set of an error's properties. An error with no property is fatal. One example is a replication message that
-// can't be decoded, since skipping it could lose an event.
+// Class is a bit set of an error's properties. An error with none of them is fatal. For example, the relay stops at a
+// replication message that it can't decode, since skipping the message could lose an event.
 type Class uint32
 
 const (
@@ -57,7 +57,8 @@ const (
 	// Insecure says that the server offers no TLS, or not the kind that channel_binding or sslcertmode demand.
 	Insecure
 
-	// RowsRefused says that Postgres refuses to change certain rows, for as long as a constraint or trigger exists.
+	// RowsRefused says that Postgres refuses to change certain rows, for example because of a constraint or trigger. Retrying
+	// doesn't help until that cause is removed.
 	RowsRefused
 	// TableLocked says that a statement gave up waiting for a lock.
 	TableLocked

@@ -7,8 +7,8 @@ var (
 	// ErrRecovery says that the server is a standby. It may be about to be promoted, or the next connection may lead
 	// to the primary.
 	ErrRecovery = errors.New("the server is in recovery")
-	// ErrTwoServers says that the SQL and the replication connection lead to different servers. Each session chooses
-	// its hosts again.
+	// ErrTwoServers says that the SQL and the replication connection lead to different servers. The next session connects
+	// again, and may then reach the same server with both.
 	ErrTwoServers = errors.New("the two connections lead to different servers")
 	// ErrMissed says that inserts may have bypassed the slot while the relay ran.
 	ErrMissed = errors.New("the slot may have missed events: publishing them from the table")

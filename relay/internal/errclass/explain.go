@@ -21,7 +21,7 @@ func WithGrantHint(err error) error {
 		return fmt.Errorf("%w, in %s", err, raisedIn(pgErr))
 	}
 	var connect *pgconn.ConnectError
-	// Errors of connecting already have a remedy, from ExplainConnect.
+	// Add no hint to a failure to connect: ExplainConnect has already added one.
 	if Of(err).Is(PermissionDenied) && !errors.As(err, &connect) {
 		return fmt.Errorf("%w: as the table's owner, run `outbox-relay migrate --grant-relay ROLE` with the same variables, or grant the privileges in deploy/postgres/roles.sql", err)
 	}

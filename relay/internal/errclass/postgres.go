@@ -69,8 +69,8 @@ func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 		}
 	}
 	if !class.Is(Transient) {
-		// Two more kinds of error count as RowsRefused, and so don't stop the relay. One is an error raised inside a function,
-		// such as a trigger. The other is a missing privilege on a table, if the relay has several.
+		// Whatever its SQLSTATE, an error inside a function, such as a trigger, must not stop the relay. Nor must a missing
+		// privilege on one of several outbox tables. So treat both as a refusal to change rows.
 		if pgErr.Where != "" || class.Is(PermissionDenied) && has[*checkpoint.TableError](err) {
 			class |= RowsRefused
 		}

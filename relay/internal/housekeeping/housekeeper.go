@@ -31,8 +31,8 @@ const (
 	// minPause and maxPause bound the pause between two full scans of the tables: see passPause.
 	minPause = time.Second
 	maxPause = time.Minute
-	// unfitPause is how long retries skip a failed row that still can't be published. Checking it is expensive, since its whole
-	// payload must be read. At most maxUnfit such rows are remembered.
+	// unfitPause is how long automatic retries ignore a failed row after finding that it still can't be published. This saves
+	// reading the row's whole payload at every scan. At most maxUnfit rows are ignored at a time.
 	unfitPause = 10 * time.Minute
 	maxUnfit   = 10_000
 	// logInterval is the minimum time between two log lines about removed rows.
@@ -49,7 +49,7 @@ type Limits interface {
 	Refresh(context.Context) error
 	// Fits returns nil if the event can be sent under the limits of the last Refresh.
 	Fits(*event.Event) error
-	// LargestEvent returns the size in bytes above which an event is not worth reading.
+	// LargestEvent returns the size in bytes of the largest event to read from Postgres. A larger one can't be published anyway.
 	LargestEvent() int
 }
 
@@ -65,7 +65,8 @@ type Housekeeper struct {
 	tables []outbox.Table
 	// limits is used to check whether a failed event could be published now.
 	limits Limits
-	// recorderIdle pauses the recorder, which writes the checkpoint. While this lock is held, the recorder holds no lock in Postgres.
+	// recorderIdle is locked to pause the recorder, which marks rows as published. A paused recorder holds no locks in
+	// Postgres, so it can't block the dropping of a partition.
 	recorderIdle sync.Locker
 	// streaming reports whether the session is streaming. Housekeeping runs only then.
 	streaming func() bool
@@ -111,7 +112,8 @@ type Config struct {
 	Retries outbox.Retries
 
 	Limits Limits
-	// RecorderIdle pauses the recorder, which writes the checkpoint. While this lock is held, the recorder holds no lock in Postgres.
+	// RecorderIdle is locked to pause the recorder, which marks rows as published. A paused recorder holds no locks in
+	// Postgres, so it can't block the dropping of a partition.
 	RecorderIdle sync.Locker
 	// IsStreaming reports whether the session is streaming. Housekeeping runs only then.
 	IsStreaming func() bool
@@ -194,7 +196,8 @@ func (h *Housekeeper) connect(ctx context.Context) error {
 		return err
 	}
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		// The function that drops partitions reports a lock conflict as a notice. Before schema 13, that notice had SQLSTATE 00000.
+		// Remember if the SQL function that drops partitions couldn't get a lock. It reports that in a notice, whose SQLSTATE
+		// was 00000 before version 13 of the relay's schema.
 		h.retention.inUse = h.retention.inUse || notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion
 		h.report.HousekeepingNotices.Mention("Postgres notice about housekeeping", "notice", notice.Message)
 		h.report.HousekeepingNotices.Lapse("no more Postgres notices about housekeeping")

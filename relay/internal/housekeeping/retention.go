@@ -53,13 +53,14 @@ func (h *Housekeeper) stepRetention(ctx context.Context) (rest time.Duration, er
 	return h.removeRows(ctx)
 }
 
-// dropPartitions calls the SQL function that drops old partitions, and returns how long to wait before retention continues.
+// dropPartitions drops the table's old partitions, and returns how long retention should pause.
 //
-// That function locks a partition and then the table. The recorder, which marks rows as published, locks them in the opposite
-// order. Under steady load, the function therefore always gives up. After such a failure, the next attempt pauses the recorder
-// first. If another client, such as pg_dump, holds a lock for long, pausing would not help, and the attempt is skipped.
+// Under steady load, dropping fails to get its locks. It locks a partition and then the table, while the recorder locks them in
+// the opposite order to mark rows as published. So after a lock conflict, the next attempt pauses the recorder. That attempt is
+// skipped if a long transaction, such as pg_dump's, would block it anyway.
 //
-// The function reads every old partition, even one that a failed event keeps forever. So the wait grows with the function's run time.
+// An attempt can be slow: it reads all old partitions, including those that are kept for a failed event. The slower it was, the
+// longer retention pauses.
 func (h *Housekeeper) dropPartitions(ctx context.Context) (time.Duration, error) {
 	if h.retention.inUse {
 		switch used, err := h.isLockedForLong(ctx); {
@@ -164,7 +165,8 @@ func (h *Housekeeper) reportUnremoved(id string, refusal error) {
 	h.report.Board.Raise(problem.RemovalRefused, "", "id", id, "error", errclass.Summarize(refusal))
 }
 
-// passPause returns the pause between two scans for rows of the given age. It is a tenth of that age, but between minPause and maxPause.
+// passPause returns the pause between two full scans of the tables. The argument is the retention period or the retry backoff.
+// The pause is a tenth of that, within fixed bounds.
 func passPause(age time.Duration) time.Duration { return min(max(age/10, minPause), maxPause) }
 
 // logRemoved logs how many rows were removed since it last did, if any.

@@ -73,9 +73,8 @@ func (h *Housekeeper) postponedIDs() (ids []string) {
 // retryTable returns the table whose failed rows are being retried.
 func (h *Housekeeper) retryTable() outbox.Table { return h.tables[h.retries.table] }
 
-// selectPublishable returns the ids of those failures that could be published now. It reads the rows one by one,
-// since the payload of a failed event may be very large. A row that doesn't fit is remembered, so that its
-// payload isn't read again on every pass.
+// selectPublishable returns the ids of the failed rows that could be published now. It excludes the others from retries for a
+// while. It reads one row at a time, since a failed event's payload may be very large.
 func (h *Housekeeper) selectPublishable(ctx context.Context, due []outbox.Failure) ([]string, error) {
 	if len(due) == 0 {
 		return nil, nil

@@ -19,8 +19,8 @@ const (
 	sweepEvery = time.Second
 	// sweepLimit is the most rows that one sweep (a search for pending, due rows) returns, from all tables together.
 	sweepLimit = 1 << 15
-	// sweepShare is the pause after a search that finds few pending rows, as a multiple of the search's duration. So such
-	// searches use 1% of a core.
+	// sweepShare limits the load that searching for pending rows puts on Postgres to about 1% of a core. After a search that
+	// finds few rows, the sweeper pauses this many times as long as the search took.
 	sweepShare = 100
 	fewRows    = 1000
 	// slowSweep is the query duration above which a table counts as slow. Slow tables are scheduled separately from quick ones.
@@ -33,13 +33,17 @@ const (
 
 // SweptRows publishes the pending rows that the Sweeper finds. pipeline.Pipeline implements it.
 type SweptRows interface {
-	// SweepRows publishes the rows that the find callback returns, and returns their number once they are recorded.
+	// SweepRows calls find to get the ids of pending rows, and publishes these rows. It returns how many it has published, once
+	// that is recorded in Postgres.
 	//
-	// Before publishing, it calls the write callback to put a logical message into WAL, and waits until the slot delivers that
-	// message. By then all earlier inserts are handled, and it publishes only the rows that are still pending. If find is nil,
-	// it only writes the message and waits for it.
+	// The slot may be about to deliver some of the same rows, which must not be sent twice. So SweepRows first lets the slot
+	// catch up: it calls write to put a logical message into WAL, and waits for that message. It then publishes only the rows
+	// that are still pending.
+	//
+	// If find is nil, SweepRows only lets the slot catch up.
 	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
-	// TakeMark reports whether a command such as `wait` has begun to wait for the relay since the last call.
+	// TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command
+	// such as `outbox-relay wait` asks the relay to catch up.
 	TakeMark() bool
 }
 
@@ -53,8 +57,8 @@ type Sweeper struct {
 	tables []*sweptTable
 	// conn is nil while the sweeper is not connected.
 	conn *pgx.Conn
-	// hasCaughtUp is true once the slot has delivered the first WAL message that the sweeper wrote. Before that, a search would
-	// mostly find rows that the slot is about to deliver anyway.
+	// hasCaughtUp is true once the relay has read the WAL from before the sweeper started. Until then the sweeper doesn't
+	// search: it would mostly find rows that the slot is about to deliver anyway.
 	hasCaughtUp bool
 }
 
@@ -104,7 +108,8 @@ func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 		return sweepEvery, nil
 	}
 	board.Clear(problem.RowsUnreadable, "")
-	// Sweep again at once, since more rows may be waiting.
+	// Don't pause after the first call, which only waits for the slot to catch up. Don't pause after publishing many rows
+	// either: there may be more.
 	if !s.hasCaughtUp || published >= fewRows {
 		s.hasCaughtUp = true
 		return 0, nil
@@ -187,8 +192,11 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 	return ids, err
 }
 
-// scheduleTables decides when to query the tables again that were just searched, and reports tables that are searched too
-// rarely. The tables form two groups, quick and slow. A table's pause is proportional to the total query time of its group.
+// scheduleTables sets the time of the next search for each table that was just searched. It also reports tables that are
+// searched too rarely.
+//
+// To limit the load on Postgres, the pause grows with the total time that the tables' queries take. Quick and slow tables have
+// separate totals, so that a slow table doesn't delay the quick ones.
 func (s *Sweeper) scheduleTables(swept time.Time) {
 	costs := map[bool]time.Duration{}
 	var trips time.Duration

@@ -18,19 +18,21 @@ import (
 const (
 	// guardEvery is the pause between two checks by SyncGuard. The relay delays an application's commit by about this much at most.
 	guardEvery = 200 * time.Millisecond
-	// guardedConfirmPause is the minimum pause between two confirmations while synchronous_standby_names matches the relay.
-	// Postgres logs each of them as the arrival of a synchronous standby.
+	// guardedConfirmPause is the minimum pause between two LSN confirmations while synchronous_standby_names matches the relay.
+	// The pause keeps Postgres's log small: at each confirmation, Postgres logs that the relay has become a synchronous
+	// standby.
 	guardedConfirmPause = 5 * time.Second
 )
 
-// SyncGuard keeps the relay from delaying the application's commits if synchronous_standby_names matches it, as "*" does.
+// SyncGuard keeps the relay from delaying the application's commits. It is needed if synchronous_standby_names matches the
+// relay's connection, as "*" does.
 //
-// While the relay confirms an LSN, Postgres counts it as a synchronous standby, and ignores replies from real standbys of lower
-// priority. On a quiet server, their next reply can take wal_receiver_status_interval. So the guard writes to WAL after each
-// confirmation, which makes them reply at once. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
+// While the relay confirms an LSN, Postgres then takes it for a synchronous standby, and ignores replies from real standbys of
+// lower priority. A commit that needs such a reply must wait for the next one, for up to wal_receiver_status_interval. So after
+// each confirmation, the guard writes to WAL, which makes the standbys reply at once. Source: SyncRepReleaseWaiters in
+// src/backend/replication/syncrep.c.
 //
-// The recorder's own commit may be the one that waits, so the guard has a separate connection. That is open only while the
-// setting matches, or while the recorder is blocked and can't read the setting.
+// The guard opens its own connection when needed, since the session's SQL connection may itself be stuck in such a commit.
 type SyncGuard struct {
 	config endpoints.Config
 	report telemetry.Reporter
@@ -46,16 +48,16 @@ func NewSyncGuard(config endpoints.Config, report telemetry.Reporter, wal *repli
 	return &SyncGuard{config: config, report: report, wal: wal, recording: recorder, needed: make(chan struct{}, 1)}
 }
 
-// WakeIfRecorderBlocked wakes the guard if the recorder is blocked in a statement. The recorder normally checks
-// synchronous_standby_names, and the guard then does that in its place. Safe for concurrent use.
+// WakeIfRecorderBlocked makes the guard check synchronous_standby_names if the recorder is stuck in a statement. The recorder,
+// which writes the checkpoint, normally makes that check itself. Safe for concurrent use.
 func (g *SyncGuard) WakeIfRecorderBlocked() {
 	if g.isRecorderBlocked() {
 		g.wake()
 	}
 }
 
-// CheckSetting reads synchronous_standby_names over the caller's connection. If that setting matches the relay, it wakes the
-// guard. Safe for concurrent use.
+// CheckSetting reports whether synchronous_standby_names matches the relay's replication connection. If so, it activates the
+// guard, and makes the relay confirm LSNs less often. Safe for concurrent use.
 func (g *SyncGuard) CheckSetting(ctx context.Context, conn *pgx.Conn) (matches bool, err error) {
 	matches, err = endpoints.ReportStandbyNames(ctx, conn, g.report)
 	if matches {
@@ -81,8 +83,8 @@ func (g *SyncGuard) isRecorderBlocked() bool {
 	return taken > time.Second
 }
 
-// Guard blocks until the guard is woken, and then runs guardWhileNeeded. It serves as the Step function of a Job. A failure is
-// reported, and doesn't end the session.
+// Guard is the guard's Job step. It sleeps until the relay may be delaying synchronous commits, and then prompts the standbys
+// to reply for as long as necessary. A failure is reported, and doesn't end the session.
 func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	select {
 	case <-ctx.Done():
@@ -95,8 +97,8 @@ func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	return guardEvery, nil
 }
 
-// guardWhileNeeded connects, and makes the standbys reply whenever the slot has advanced. When ctx ends, it checks one last
-// time, since a stopping session confirms a final LSN.
+// guardWhileNeeded polls the slot, and makes the standbys reply after each LSN that the relay confirms. It returns when the
+// guard is no longer needed. If ctx ends, it polls once more, to catch the final LSN that a stopping session confirms.
 func (g *SyncGuard) guardWhileNeeded(ctx context.Context) error {
 	config, err := g.config.SQLConfig("outbox-relay guard", map[string]string{"synchronous_commit": "local"})
 	if err != nil {
@@ -128,10 +130,11 @@ type standbyPrompter struct {
 	// conn has synchronous_commit = local, so its commits don't wait for a standby.
 	conn *pgx.Conn
 	slot string
-	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was saving the slot just then.
+	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was writing the slot to disk at
+	// that moment, which is taken as a sign that the slot has advanced.
 	confirmed string
-	// moved is true if the last check found that the slot had advanced. Postgres may still have been processing that
-	// confirmation, so the next check writes to WAL, too.
+	// moved is true if the last check found that the slot had advanced. The next check then prompts the standbys a second time.
+	// Their first reply may have come too early, while Postgres was still processing the relay's confirmation.
 	moved bool
 }
 

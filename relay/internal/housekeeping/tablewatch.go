@@ -90,7 +90,7 @@ func (w *TableWatch) checkPublished(ctx context.Context, db *endpoints.Database)
 	}
 	unpublished, err := tableset.Unpublished(ctx, db.SQL, db.Table)
 	if err != nil {
-		// Try again at the next check. If the connection is broken, the recorder reports that.
+		// Ignore the error: this check is repeated periodically. A broken connection is reported by the recorder, which uses it, too.
 		return nil
 	}
 	for _, table := range unpublished {

@@ -84,8 +84,8 @@ func (t *tableRows) backfillPart(progress *backfillProgress) (more bool, err err
 	return true, t.publishBatch(batch, progress)
 }
 
-// listBacklog stores the ids of the rows that the backfill must publish, and then closes the snapshot in which it found them. A
-// crash in between does no harm: an incomplete list is never used, and the next start deletes it.
+// listBacklog stores the ids of the rows that the backfill must publish, and then closes the snapshot in which it found them.
+// If the relay crashes before the list is complete, the next start deletes the partial list.
 func (t *tableRows) listBacklog() error {
 	if t.backlog == nil {
 		return nil

@@ -11,39 +11,40 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// changes tracks which version of each row was sent. After a crash, the next session needs to know that even if the message is
-// no longer in the stream.
+// changes keeps a record of rows that the application updated before the relay sent them. After a crash, the relay must know
+// which version of a row it sent, even if the message has left the stream.
 //
-// By default, the next session assumes the inserted version, or the version recorded with the row's batch. So before a session
-// sends any other version, it writes that version to outbox_relay_changes.
+// Normally that is the original version: the row as it was inserted, or as it was when it was listed in a batch to publish. Any
+// other version is written to outbox_relay_changes before it is sent.
 //
-// The row itself can't show whether it was changed: it may have been changed back, and the xmin of a savepoint looks like that
-// of a later transaction.
+// Looking at the row after the crash would not be enough. It may have been changed and changed back. Nor does a different xmin
+// prove an update, since an insert in a savepoint causes one, too.
 type changes struct {
 	rows    CommittedRows
 	earlier window.InTransit
 	// stored holds the row versions that earlier sessions wrote to outbox_relay_changes.
 	stored rowread.Changes
-	// next holds the row versions that must be written to that table before their rows are sent.
+	// next holds the row versions that must be written to outbox_relay_changes before their rows are sent.
 	next rowread.Changes
 
-	// obsolete is a range of entries in outbox_relay_changes that will soon be unnecessary. They can be deleted once the event
-	// with the index waitsFor is recorded.
+	// obsolete is the range of entries to delete next from outbox_relay_changes. They must stay until their events are recorded
+	// in Postgres. waitsFor is the index of the last of these events.
 	obsolete rowread.Span
 	waitsFor uint64
 	// last is the event whose row version was queued most recently.
 	last origin
 }
 
-// origin describes an event as it was when its row was inserted or listed in a batch, regardless of later changes to the row.
+// origin holds an event's original state, before any later update of its row. For an event from the slot, that is the state at
+// the insert. For a backfill or another batch of rows, it is the state when the batch began.
 type origin struct {
-	// position is the position that the event's message carries.
+	// position is the event's commit LSN and ordinal, as sent in the message's headers.
 	position event.Position
 	// index is the event's running number in this session, which the checkpoint.Tracker assigns.
 	index uint64
-	// version is the row's version at its insert, or when its batch was recorded.
+	// version identifies the row's original content: at the insert, or at the start of the batch that publishes the row.
 	version rowversion.Version
-	// xid is the inserting transaction, or 0 for a row of a batch.
+	// xid is the id of the transaction that inserted the row. It is 0 if the event doesn't come from the slot, as in a backfill.
 	xid uint32
 }
 
@@ -52,7 +53,7 @@ func (c *changes) sentVersion(o origin) rowversion.Version {
 	return rowversion.Version{Digest: cmp.Or(c.stored[o.position], o.version.Digest), Xmin: cmp.Or(o.xid, o.version.Xmin)}
 }
 
-// isAsSent reports whether the row still has the version that an earlier session would have sent.
+// isAsSent reports whether the row is unchanged since an earlier session sent it, assuming that one did.
 func (c *changes) isAsSent(o origin, row *outbox.Row) bool {
 	return c.sentVersion(o).Proves(row.Event.RowVersion)
 }
@@ -67,8 +68,8 @@ func (c *changes) mayBeInTransit(o origin) bool {
 	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End
 }
 
-// add queues the row's version to be written to outbox_relay_changes. It does nothing if a session after a crash would assume
-// that version anyway (see sentVersion).
+// add queues the row's current version to be written to outbox_relay_changes. It does nothing if recovery after a crash would
+// know that version anyway, for example because the row is unchanged since its insert.
 func (c *changes) add(o origin, row *outbox.Row) {
 	known := c.sentVersion(o).Digest
 	digest := row.Event.RowVersion.Digest
@@ -85,8 +86,8 @@ func (c *changes) add(o origin, row *outbox.Row) {
 	c.last = o
 }
 
-// write stores the queued versions in outbox_relay_changes, and deletes entries that are no longer needed. The argument
-// "recorded" is how many of this session's events are recorded in Postgres.
+// write stores the queued row versions in outbox_relay_changes. It also deletes old entries whose events the checkpoint has
+// passed. The last argument is how many of this session's events the checkpoint has passed.
 func (c *changes) write(ctx context.Context, recorded uint64) error {
 	if len(c.next) == 0 {
 		return nil

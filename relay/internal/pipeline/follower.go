@@ -38,7 +38,7 @@ type follower struct {
 	memory []byte
 	hasher rowversion.Hasher
 
-	// hasNamedPause is true once reportNotSent has logged its message, which it does once per session.
+	// hasNamedPause is true once this session has logged that skipping a row can pause publishing. That is logged only once.
 	hasNamedPause bool
 
 	// awaitsCommit is true while buffered inserts wait for the slot to deliver the rest of their transaction. Other goroutines read it.
@@ -126,8 +126,9 @@ func (f *follower) holdsFound() bool {
 // stay in the buffer.
 func (f *follower) flush() error { return f.flushAllBut(0) }
 
-// flushBefore flushes the buffered inserts, except for those of the transaction that the slot is still delivering. The argument
-// is that transaction's commit LSN. Its inserts must wait, since it is not known yet which of them gets the header Outbox-Last.
+// flushBefore publishes the buffered inserts that precede the transaction with the given commit LSN. The slot is still
+// delivering that transaction. Its inserts stay buffered, because the last one needs the header Outbox-Last, and more may
+// follow.
 func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	first := slices.IndexFunc(f.page, func(in insert) bool { return in.event.Position.Commit == open })
 	if first < 0 {
@@ -179,7 +180,7 @@ func (f *follower) flushAllBut(kept int) error {
 type reading struct {
 	insert *insert
 	page   *rowread.Page
-	// isSendable is true if endsTransaction has already found that this insert will be sent, so it needs no second check.
+	// isSendable is true if the decision to send this insert has already been made, while looking ahead from the previous insert.
 	isSendable bool
 }
 
@@ -191,8 +192,8 @@ func (r reading) row() *outbox.Row {
 	return r.page.Rows[r.insert.id]
 }
 
-// readRows reads the rows of the leading inserts, with one query per table. It always covers the first insert. It stops before
-// an insert whose transaction isn't visible yet, or whose row would bring the total above pageRowBytes.
+// readRows reads the current rows of the inserts, with one query per table. The result may cover only the first few inserts,
+// but at least one. It ends early at an insert whose transaction isn't visible yet, or when the rows reach a size limit.
 func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	wantedByTable := map[string]rowread.Wanted{}
 	for i := range inserts {
@@ -241,11 +242,11 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	return readings, nil
 }
 
-// publishInsert sends the current row of an insert, or skips it if judgeInsert says so. If the row was deleted, it sends the
-// inserted values.
+// publishInsert sends an inserted row with its current content, or with the inserted values if it has been deleted. It skips a
+// row that must not be sent, such as a cancelled one.
 //
-// The argument "later" lists the inserts that follow. "recorded" is how many of the session's events were recorded before the
-// rows were read.
+// The argument "later" lists the following inserts, to show whether this one ends its transaction. "recorded" is how many of
+// the session's events the checkpoint had passed before the row was read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
 	p := f.publisher
 	e := &r.insert.event
@@ -281,9 +282,9 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	return f.sendRow(was, row, r.page, recorded)
 }
 
-// noteGoneMessage handles an event that an earlier session stored, and whose message has since left the stream. The row will be
-// marked as published only if it is known to be unchanged. Otherwise it stays pending, and the periodic search for pending rows
-// sends it again.
+// noteGoneMessage decides whether to mark a row as published when its message, sent by an earlier session, has already left the
+// stream. The row is marked only if it provably hasn't changed since it was sent. Otherwise it stays pending, and is sent again
+// later.
 func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	if row != nil && f.changes.isAsSent(was, row) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
@@ -295,13 +296,14 @@ func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	}
 }
 
-// sendRow sends a row that was read from the table. The caller must have passed it to changes.add and called changes.write.
+// sendRow sends a row that was read from the table. The caller must first save the row's version for crash recovery, with
+// changes.add and changes.write.
 func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
 	p := f.publisher
 	e := &row.Event
 	index := was.index
-	// A published row is sent again only because NATS lost its message. Don't mark it as published again: the application may
-	// set it back to pending meanwhile, which is a new event.
+	// If the row is already marked as published, we are resending a message that NATS has lost. Leave the row alone then. The
+	// application may set it back to pending to request a new event, and marking it again would lose that event.
 	if string(e.Status) == "published" {
 		p.tracker.SetVersion(index, rowversion.None)
 	} else {

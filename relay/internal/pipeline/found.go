@@ -11,24 +11,24 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// foundEvents tells the publisher which of a session's first events an earlier session has already stored in the stream.
+// foundEvents tells the publisher which events not to send, because an earlier session has already stored them in the stream.
 //
-// These events can be out of order. Suppose that events 1 to 4 follow the checkpoint, and another client's message took the
-// sequence meant for 2. The stream then contains 1, 3 and 4, and 2 is sent again after them.
+// They can be out of order there. Suppose that another client's message took sequence 2, which was meant for event B, so B was
+// sent again. The stream then has A at 1, C at 3, D at 4, and B at 5.
 //
-// A checkpoint pairs an event with a sequence. Up to that sequence, the stream must contain exactly that event and all earlier
-// ones. So in the example, the checkpoint may be at event 1 or 4, but not at 2 or 3.
+// That restricts the checkpoint, which names an event and a sequence. The events up to that event must be exactly those that
+// the stream has up to that sequence. This holds for (A, 1) and (D, 5). No sequence fits B or C, so the checkpoint must not
+// stop at either.
 type foundEvents struct {
 	// found is the result of comparing the session's first events with the stream's messages at startup.
 	found window.Found
 	// overtaken is the index of the first event that a later event overtook on the way to the stream, or -1 if all are in order.
 	overtaken int
-	// passed is how many of the events that were compared at startup the publisher has handled. Access it atomically: the
-	// sender's goroutine reads it.
+	// passed counts the events that the publisher has looked up in f.found so far. Access it atomically: the sender's goroutine reads it.
 	passed int64
-	// unmatched holds the stream's messages that matched no event at startup, by id. After a failover, the slot can deliver
-	// events that the old primary's relay had published from the table. So events with a commit LSN below f.end are looked up
-	// here.
+	// unmatched holds the stream's messages that matched no event at startup, by id. Their events may still come: after a
+	// failover, the slot can deliver the insert of a row that was already published from the table. To avoid sending such a row
+	// twice, events that committed before the LSN f.end are looked up here.
 	unmatched map[string]window.Message
 	end       pglogrepl.LSN
 	columns   event.Columns
@@ -43,11 +43,13 @@ type foundMessage struct {
 	version  rowversion.Digest
 }
 
-// hasVersion reports whether the message's row version is known. That needs OUTBOX_FOLLOW=rows, and a message that is still in the stream.
+// hasVersion reports whether it is known which version of the row the message carried. It is known only with
+// OUTBOX_FOLLOW=rows, and only if the message was still in the stream at startup.
 func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{} }
 
-// takeNext advances to the next event. If the stream already contains that event, it returns the message and true. Otherwise
-// the event must be sent. e is nil for a row that is published from the table, since its content was compared at startup.
+// takeNext reports whether the stream already contains an event, and returns its message if so. Call it once for each event, in
+// order. For a row that is published from the table, pass nil as e: its content was already compared with the stream at
+// startup.
 func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
 	if f.allPassed() {
 		if len(f.unmatched) == 0 || commit >= f.end {
@@ -65,8 +67,8 @@ func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) 
 	return m, stored
 }
 
-// allowsCheckpointAt reports whether a checkpoint can be at the event with this index, given the order in which
-// earlier sessions stored the events.
+// allowsCheckpointAt reports whether the checkpoint may stop at the event with this index. It must not stop in the middle of
+// events that the stream has stored out of order. See foundEvents for an example.
 func (f *foundEvents) allowsCheckpointAt(index uint64) bool {
 	return f.overtaken < 0 || index < uint64(f.overtaken) || index+1 >= uint64(f.found.Proved)
 }

@@ -28,8 +28,8 @@ func (p *publisher) Stored(s window.Stored) {
 	p.reportStored(p.stream, s)
 }
 
-// Reached records that messages on the subject arrive in the given stream, for example through a subject mapping in NATS. The
-// operator's commands need this record, since they can't look up mappings themselves.
+// Reached records in Postgres that messages on the subject end up in the given stream, for example through a subject mapping in
+// NATS. The relay's CLI commands rely on this record, since they can't ask NATS for its mappings.
 func (p *publisher) Reached(subject, stream string, isRemote bool) {
 	p.streamJournal.NoteMapping(route.Mapping{Subject: subject, Stream: stream, IsRemote: isRemote})
 }
@@ -44,7 +44,8 @@ func (p *publisher) StoredIn(stream string, s window.Stored) {
 func (p *publisher) reportStored(stream string, s window.Stored) {
 	e := s.Event
 	var source record.Source
-	// An event without a commit time belongs to the current batch of rows from the table.
+	// Only events from the slot have a commit time. Any other was read from the table, and p.source says why, such as for a
+	// retry or backfill.
 	if e.Commit.IsZero() {
 		source = p.source
 	}
@@ -74,8 +75,8 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 // Foreign records in the checkpoint that the stream contains another publisher's messages. The sender calls it before it sends
 // any event after these messages. It implements sink.Listener.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	// Write the checkpoint before reporting the messages. The write fails if another relay has taken over, and then the
-	// messages are probably that relay's.
+	// Write the checkpoint before warning about the messages, to avoid a false alarm. They may come from another relay that has
+	// taken over. In that case the write fails, and there is no warning.
 	if err := p.streamJournal.NoteForeign(ctx); err != nil {
 		return err
 	}
@@ -83,8 +84,8 @@ func (p *publisher) Foreign(ctx context.Context, messages int) error {
 	return p.notePublisher(ctx)
 }
 
-// notePublisher records that another client has published to the stream. If that has happened before, the client counts as a
-// regular publisher.
+// notePublisher records that another client has published to the stream. If that has happened before, the relay expects such
+// messages from now on (see HasRegularPublisher).
 func (p *publisher) notePublisher(ctx context.Context) error {
 	if p.HasRegularPublisher() {
 		return nil
@@ -97,8 +98,8 @@ func (p *publisher) notePublisher(ctx context.Context) error {
 	return p.streamJournal.NoteForeign(ctx)
 }
 
-// HasRegularPublisher reports whether another client publishes to the stream repeatedly. If so, the sender can never assume
-// that a message which has left the stream was ours.
+// HasRegularPublisher reports whether another client publishes to the stream repeatedly. If so, a message that was removed
+// before the relay could read it may have been that client's. The sender must not take it as proof that an event was stored.
 func (p *publisher) HasRegularPublisher() bool { return p.hasRegularPublisher.Load() }
 
 // Others reports that other clients publish to the stream on subjects that the relay doesn't use. When they begin or stop doing
@@ -107,7 +108,8 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	if seen.Messages > 0 {
 		p.report.OtherMessages(seen)
 	}
-	// In a work queue, the other client's next message may be consumed before we see its subject, and could be mistaken for ours.
+	// In a work queue, even a client on other subjects must be recorded as a publisher. A consumed message is deleted along
+	// with its subject, so we could mistake that client's message for one of ours.
 	if seen.Messages > 0 && p.isWorkQueue {
 		if err := p.notePublisher(ctx); err != nil {
 			return err
@@ -123,8 +125,9 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	return err
 }
 
-// Accounted implements sink.Listener. It lets the checkpoint's sequence advance past other clients' messages, but only once all
-// events that were found in the stream at startup have been handled.
+// Accounted is called when only other clients' messages follow the relay's last event, up to the given sequence. It lets the
+// checkpoint move past them. It does nothing while messages that were found at startup may still belong to upcoming events. It
+// implements sink.Listener.
 func (p *publisher) Accounted(sequence uint64) {
 	if p.found.allPassed() && len(p.found.unmatched) == 0 {
 		p.tracker.Pass(sequence)
@@ -136,7 +139,8 @@ func (p *publisher) Claimed(ctx context.Context, read func(context.Context) erro
 	return p.streamJournal.WhileClaimed(ctx, read)
 }
 
-// Resync counts an interruption of publishing in the metrics. It implements sink.Listener.
+// Resync counts in the metrics that the sender had to stop and read the stream, to learn which events were stored. It
+// implements sink.Listener.
 func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }
 
 // Waiting reports why an event can't be stored at present. A nil argument clears that report.
@@ -148,8 +152,8 @@ func (p *publisher) Waiting(why *fault.Error) {
 	p.report.Board.Raise(problem.EventWaits, "", "reason", why.What, "remedy", why.Remedy)
 }
 
-// IsParked reports whether an operator has parked an event that is waiting to be stored. It is always false for a replay, which
-// also publishes parked rows.
+// IsParked reports whether an operator has parked the event that the sender is trying to publish. In a replay it returns false,
+// because a replay must publish even parked rows.
 func (p *publisher) IsParked(ctx context.Context, e *event.Event) (bool, error) {
 	if e.Run != "" && !e.Swept {
 		return false, nil

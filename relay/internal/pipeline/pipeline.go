@@ -47,7 +47,8 @@ type Config struct {
 
 	// Tables describes all outbox tables that are usable at present.
 	Tables outbox.Table
-	// Signers lists the tables whose signed logical messages are accepted: retry requests and events of outbox_emit.
+	// Signers lists the outbox tables for which the relay accepts signed WAL messages. These messages carry retry requests, and
+	// events from the SQL function outbox_emit.
 	Signers []outbox.Table
 	// Interim makes the session only recover from a crash: it records the events that are already in the stream, and then ends.
 	// See tableset.Set.
@@ -61,12 +62,12 @@ type Config struct {
 	Batch record.TableBatch
 	// Backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
 	Backlog *outbox.Backlog
-	// Found says which of the events after the checkpoint are already in the stream. Unmatched holds the messages after the
-	// checkpoint that matched no event, by id. See foundEvents.
+	// Found and Unmatched are the result of comparing the slot with the stream at startup, from the checkpoint on. Found says
+	// which events the stream already contains. Unmatched holds the messages for which no event was found, by id.
 	Found     window.Found
 	Unmatched map[string]window.Message
 
-	// Earlier describes which events previous sessions may have sent. Their messages could still reach the stream.
+	// Earlier describes the events that previous sessions may have sent, and that could still be on their way to the stream.
 	Earlier window.InTransit
 	// RecordedBefore is the position that the checkpoint had reached before it was rewound. The relay rewinds the checkpoint if
 	// the stream has lost messages.
@@ -77,8 +78,8 @@ type Config struct {
 	HasRegularPublisher bool
 	// TakesOver is true if this session makes the first backfill into a stream that another program, such as a poller, has published to.
 	TakesOver bool
-	// Changes covers the rows that were updated between their insert and their publishing. For each, it holds the version that
-	// an earlier session sent.
+	// Changes says which version of a row an earlier session sent. It has entries only for rows that the application had
+	// updated before they were sent.
 	Changes rowread.Changes
 	// DuplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
 	DuplicateWindow time.Duration
@@ -121,13 +122,14 @@ func New(c Config) *Pipeline {
 	}}
 }
 
-// Read publishes the slot's events until ctx ends or reading fails. The stop function must cancel ctx. The pipeline calls that
-// function when the replication connection is lost, to interrupt its own waits.
+// Read publishes the slot's events until ctx ends or reading fails. Pass the cancel function of ctx as the second argument. If
+// the replication connection is lost, the pipeline calls it to abort whatever it is blocked in.
 func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
 	p.publisher.ctx = ctx
 	p.reader.stop = stop
 	if p.reader.first.due {
-		// A backfill or unfinished batch starts at the first replication message, so request a keepalive.
+		// Work such as a backfill comes first, but it begins only when Postgres sends some replication message. Request a
+		// keepalive, so that one comes even on an idle database.
 		wal.Ask()
 	} else {
 		p.reader.streaming()
@@ -159,13 +161,14 @@ func (p *Pipeline) Received() pglogrepl.LSN { return pglogrepl.LSN(p.reader.rece
 // Others returns a subject on which other clients have recently published to the stream, or an empty string if they haven't.
 func (p *Pipeline) Others() string { return *p.publisher.others.Load() }
 
-// HasPassedFound reports whether the slot has delivered all events that were found in the stream at startup. Call it after Read
-// has returned.
+// HasPassedFound reports whether the pipeline has got past all events that were already in the stream at startup. Call it after
+// Read has returned.
 func (p *Pipeline) HasPassedFound() bool {
 	return p.publisher.found.allPassed() && (p.reader.follower == nil || !p.reader.follower.holdsFound())
 }
 
-// AwaitsCommit reports whether events wait for the walsender to send the rest of their transaction. Safe for concurrent use.
+// AwaitsCommit reports whether the pipeline is holding events back until the slot has delivered the rest of their transaction.
+// Safe for concurrent use.
 func (p *Pipeline) AwaitsCommit() bool {
 	return p.reader.follower != nil && p.reader.follower.awaitsCommit.Load()
 }

@@ -36,16 +36,16 @@ type Listener = *publisher
 // The pipeline runs no SQL itself. It uses the interfaces below, which must be safe for concurrent use. If ctx ends during a
 // call, the call may still take effect.
 
-// Journal writes the pipeline's decisions to Postgres. It has no method for stored or parked events: the implementation reads
-// these from the checkpoint.Tracker.
+// Journal records the pipeline's progress in Postgres, such as what it has skipped and which rows it publishes next. Stored and
+// parked events take another route: the pipeline reports them to the checkpoint.Tracker.
 type Journal interface {
 	// Hurry asks for the finished events to be recorded in Postgres at once, and doesn't wait for that.
 	Hurry()
-	// AnswerMark reports that the pipeline has read the WAL message that a command such as `wait` writes (postgres.WriteMark).
-	// The command is waiting, so the checkpoint should reach the given LSN as soon as possible.
+	// AnswerMark asks for the checkpoint to advance to the given LSN as soon as possible. The pipeline calls it after reading a
+	// mark: a WAL message by which a command such as `outbox-relay wait` asks the relay to catch up.
 	AnswerMark(end pglogrepl.LSN)
-	// Skip records a row or message that is neither published nor parked. Call it before passing any later position to the
-	// checkpoint.Tracker, so that the checkpoint can't pass the skip before it is recorded.
+	// Skip records a row or message that is neither published nor parked. Call it before reporting any later position to the
+	// checkpoint.Tracker. Otherwise the checkpoint could advance first, and a crash would leave no record of the skip.
 	Skip(skipped.Skip)
 	// CheckCommit refuses a commit LSN that is far past the end of WAL.
 	CheckCommit(context.Context, pglogrepl.LSN) error
@@ -59,10 +59,11 @@ type Journal interface {
 type StreamJournal interface {
 	// NoteForeign sets a flag in the checkpoint which says that the stream contains another publisher's messages.
 	NoteForeign(context.Context) error
-	// NotePublisher records that another client has published to the stream. The argument is the sequence of the relay's
-	// preceding event. hasReturned is true if another client also published after an earlier event of the relay.
+	// NotePublisher records that another client has published to the stream, after the relay's event at the given sequence.
+	// hasReturned is true if this is a repeat: another client published, then the relay, and then another client again.
 	NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error)
-	// ForgetForeignAt clears the flag that NoteForeign sets, once the checkpoint has reached the given stream sequence.
+	// ForgetForeignAt schedules the removal of the checkpoint's flag "the stream contains another publisher's messages". The
+	// flag is removed when the checkpoint reaches the given stream sequence.
 	ForgetForeignAt(sequence uint64)
 	// NoteOthers records a subject on which other clients publish and the relay doesn't. An empty subject says that they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
@@ -81,8 +82,8 @@ type Rows interface {
 	AwaitVisible(ctx context.Context, xid uint32) error
 	// States returns the status, retry count and version of each row, by id. It omits ids that have no row.
 	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// Read reads the rows for the first n ids, where n depends on the rows' size. The map omits deleted rows, and rows whose
-	// events are already in the stream.
+	// Read reads the rows with the given ids, up to a size limit. n is how many of the ids it got through. The map omits
+	// deleted rows. Except in a replay, it also omits rows that look pending although their events are already in the stream.
 	Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (rows map[string]*outbox.Row, n int, err error)
 	// Columns returns those of the given column names that exist in an event's table. The event's id identifies the table.
 	Columns(id string, names []string) []string
@@ -103,8 +104,8 @@ type CommittedRows interface {
 	// Read reads the wanted rows of one table in order, until their total size reaches the given number of bytes. Unless xid is
 	// 0, it first waits until that transaction is visible.
 	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
-	// WriteChanges stores the versions of rows that have changed and are about to be sent. It also deletes the stored versions
-	// in the given span, whose events are already recorded.
+	// WriteChanges saves, for crash recovery, which version of each updated row is about to be sent. It also deletes the old
+	// entries in the given span, which the checkpoint has passed.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
 	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
 	// the periodic search for pending rows from sending the row again.
@@ -128,14 +129,18 @@ type BacklogList interface {
 	Finish(context.Context) error
 }
 
-// Catalog looks up information about tables in Postgres. Each method first waits until the transaction xid is visible. Some
-// methods also return a snapshot. Their answer can be reused for every transaction that is visible in that snapshot.
+// Catalog looks up information about tables in Postgres. Each method takes the id of the transaction that is being decoded, and
+// first waits until queries can see that transaction.
+//
+// Decide and Secrets also return a snapshot from just before the lookup, so that the caller can cache the result. It needs to
+// ask again only for a transaction that is not visible in that snapshot.
 type Catalog interface {
 	// Decide returns how to handle an event from a table that this session doesn't know.
 	Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)
 	// Secrets returns the keys with which the tables' logical messages are signed, by table OID. It omits those that it can't read.
 	Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error)
-	// MarkDeferred reports that outbox_emit has put events for the table into outbox_relay_deferred, so that they get moved to WAL.
+	// MarkDeferred asks for the table's deferred events to be published. These are events that the SQL function outbox_emit has
+	// saved in outbox_relay_deferred, because no slot was ready for them.
 	MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error
 }
 

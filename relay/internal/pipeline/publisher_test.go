@@ -36,8 +36,8 @@ type noTracer struct{}
 
 func (noTracer) Done(*event.Event, string, uint64, time.Time, time.Time, string) {}
 
-// After a skipped event, the publisher must wait for the acks of earlier events before it calls Hurry. Otherwise the events are
-// recorded in two checkpoint writes, with a pause between them.
+// When the publisher skips an event, one checkpoint write should record it together with all earlier events. For that, the
+// publisher must wait for their acks before it requests the write. Otherwise publishing would have to wait for a second write.
 func TestSkippedEventTakesOneRound(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

@@ -24,15 +24,16 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 		err = r.handleUndecoded(kind, head)
 	}
 	err = r.handleDecoded(decoding.Check(r.decoder, start, kind, err))
-	// Release the large payload. The reader has its own copy by now.
+	// Let the garbage collector free the large payload. If the event is still needed, it has been copied by now.
 	r.decoder.Event.Payload = nil
 	return err
 }
 
-// prepareForLarge frees memory for a large replication message: it waits until parked events are recorded, and collects garbage.
+// prepareForLarge frees memory before a large replication message is decoded. That includes waiting until parked events are
+// written to Postgres, since their payloads stay in memory until then.
 //
-// If the message comes from pg_logical_emit_message, prepareForLarge returns its beginning. In that case it also refreshes the
-// signing secrets in advance, since a large message can't be decoded a second time.
+// For a message from pg_logical_emit_message, it also returns the first few kilobytes, and reloads the secrets for checking
+// signatures. Reloading them after a failed check would be too late: a large message can be read only once.
 func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
 	if err := r.publisher.awaitBarrier(); err != nil {
 		return logicalMessage{}, err

@@ -26,7 +26,7 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	const (
 		// head is the size in bytes of the fields for kind, flags and LSN.
 		head = 10
-		// length is the size in bytes of the field for the content's length.
+		// length is the size of the int32 that precedes the content and says how long it is.
 		length = 4
 	)
 	if len(data) < head || pglogrepl.MessageType(data[0]) != pglogrepl.MessageTypeMessage || data[1] != 1 {
@@ -36,12 +36,15 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	return logicalMessage{prefix, rest[min(length, len(rest)):], partial}
 }
 
-// noticePrefix starts the prefix of a notice: a logical message that tells the relay to read something from the database. A
-// number follows it. That is 0 if a signing secret was rotated, and otherwise the OID of a table with events in
-// outbox_relay_deferred. A forged notice is harmless, so notices are not signed.
+// noticePrefix identifies a notice: a logical message that tells the relay to read something from the database.
+// "outbox_notice:0" says that a signing secret was rotated. "outbox_notice:16384" says that outbox_relay_deferred has events
+// for the table with OID 16384.
+//
+// Notices are not signed, since a forged one is harmless.
 const noticePrefix = "outbox_notice:"
 
-// notice identifies a notice by its transaction and table, so that repeats within one transaction are handled once.
+// notice identifies a WAL message that tells the relay to read something from the database (see noticePrefix). A transaction
+// can write the same notice many times, and comparing these values lets the reader skip the repeats.
 type notice struct {
 	commit pglogrepl.LSN
 	table  uint32
@@ -57,7 +60,7 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	}
 	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {
-		// A malformed number gives 0, which only refreshes the secrets.
+		// Ignore a parse error. Text that isn't a number yields 0, and a notice with 0 merely reloads the signing secrets.
 		oid, _ := strconv.ParseUint(string(number), 10, 32)
 		return r.handleNotice(notice{r.decoder.Event.Position.Commit, uint32(oid)})
 	}
@@ -89,8 +92,9 @@ func (r *reader) markDeferred(table outbox.Table) error {
 // signature matches the beginning of a message that looks signed.
 var signature = regexp.MustCompile(`^[0-9a-f]{64} `)
 
-// skipMessage logs a logical message that has a bad signature or can't be parsed. If it has a signature at all, it may be a
-// real event or request, so it is also recorded for the operator.
+// skipMessage logs that a logical message is ignored, because its signature is wrong or it can't be parsed. A message that at
+// least looks signed may be a real event or retry request. Such a message is also recorded in Postgres, for the operator to
+// review.
 func (r *reader) skipMessage(m logicalMessage, cause error) {
 	skip := skipped.Skip{Reason: skipped.Request, Position: r.decoder.Event.Position}
 	_, emitted, _ := event.TableOfPrefix(string(m.prefix))
@@ -109,7 +113,8 @@ func (r *reader) skipMessage(m logicalMessage, cause error) {
 			skip.ID = r.storableID(e.ID)
 		}
 	} else {
-		// An unreadable request has no number within its transaction, so all such requests of a transaction share one record.
+		// The decoder assigns no ordinal to a request that it can't read, so use 0. Several such requests in one transaction
+		// then have the same position, and are recorded as one.
 		skip.Position.Ordinal = 0
 	}
 	if m.partial {

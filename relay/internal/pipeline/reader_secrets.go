@@ -12,9 +12,10 @@ import (
 // keptSecrets is how many replaced secrets of a table a session remembers.
 const keptSecrets = 20
 
-// secrets holds the keys with which logical messages are signed. It includes replaced keys, since the slot can still hold
-// messages that were signed with them. After a proper rotation, the database keeps the old key, too. If a key was replaced in
-// another way, only this session still knows the old one.
+// secrets holds the keys for checking the signatures of logical messages.
+//
+// It remembers replaced keys, since the slot can still hold messages that were signed with them. It can't rely on the database
+// for that: the database keeps an old key after a proper rotation, but not if the key was simply overwritten.
 type secrets struct {
 	// tables lists the tables whose signed messages the decoder accepts.
 	tables []outbox.Table
@@ -32,7 +33,8 @@ func (s *secrets) proofOf(table outbox.Table) event.Proof {
 	return table.Layout.Proof
 }
 
-// mergeProofs adds the previously known secrets to present.Retired, up to a total of keptSecrets, and returns the result.
+// mergeProofs returns a table's newly read signing secrets, with the previously known ones added as retired secrets. It stops
+// adding at keptSecrets retired secrets.
 func mergeProofs(present, earlier event.Proof) event.Proof {
 	for _, old := range append([]event.Proof{{Secret: earlier.Secret}}, earlier.Retired...) {
 		isSame := func(p event.Proof) bool { return bytes.Equal(p.Secret, old.Secret) }

@@ -11,8 +11,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// ignoredTables caches the decision to ignore a table's events. The decision is valid for the transactions that are visible in
-// the snapshot, or for the whole session if the snapshot is nil.
+// ignoredTables caches which tables' events the reader ignores. A nil value means to ignore the table for the whole session. A
+// snapshot means to ignore only the transactions that are visible in it, and to decide again for newer ones.
 type ignoredTables map[decoder.OtherTable]*outbox.Snapshot
 
 // handleUnknownTable decides what to do with an event from a table that the decoder doesn't know. No later event is sent
@@ -24,7 +24,7 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		return nil
 	}
 	if err := r.publishFirstWork(); err != nil || r.first.due || e.Position.Commit < r.done.Commit {
-		// If err is nil, an earlier session has already handled this event.
+		// Either an error occurred, or an earlier session has already handled this event and nothing is left to do.
 		return err
 	}
 	if seen, ok := r.ignored[other]; ok && (seen == nil || seen.Visible(e.XID)) {
@@ -50,9 +50,10 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.report.Skips.Lapse("no more events of tables that have left")
 	case tableset.Ignore, tableset.LeavePending:
 	}
-	// Cache the decision to ignore the table. For rows it lasts the whole session, since they can be backfilled later. Events
-	// of outbox_emit can't be backfilled. So newer ones are checked again if the table could still be added, or if each loss
-	// must be reported.
+	// Ignore the table for the rest of the session. For inserts that is safe, since a backfill can still publish their rows.
+	//
+	// An event of outbox_emit has no row, so ignoring it loses it. For such events, decide again at newer transactions if the
+	// table may yet become one of several outboxes, or if the losses must be reported.
 	r.ignored[other] = nil
 	if other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = before
@@ -60,8 +61,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	return nil
 }
 
-// awaitTable reports that an event waits for its table, and blocks until the session is stopped. The recorder stops the session
-// once the table becomes usable or is dropped.
+// awaitTable holds up publishing at an event whose table is unusable, and reports that as a problem. It returns only when the
+// session is stopped, which happens once the table becomes usable or is dropped.
 func (r *reader) awaitTable(oid uint32) error {
 	defer r.report.Board.Clear(problem.EventAwaitsTable, "")
 	return wait.Until(r.publisher.ctx, time.Second, func() (bool, error) {

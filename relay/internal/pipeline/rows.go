@@ -15,10 +15,11 @@ import (
 )
 
 // tableRows publishes the rows that the slot doesn't deliver: those of retries, replays and backfills. It runs in the goroutine
-// that reads the slot, and publishes in batches.
+// that reads the slot.
 //
-// A batch's ids are recorded in Postgres before any of its rows is sent, and no other event is in flight during the batch. So
-// after a crash, the relay's messages after the checkpoint can only be rows of that batch, in the recorded order.
+// It works in batches. It first saves a batch's row ids in Postgres, and then sends the rows in that order, while no other
+// event is in flight. After a crash, the relay can therefore compare the saved ids with the stream's last messages, to see how
+// far the batch got.
 type tableRows struct {
 	publisher *publisher
 	// follower is nil with OUTBOX_FOLLOW=inserts.
@@ -35,9 +36,11 @@ type tableRows struct {
 	number uint64
 }
 
-// publishRequest publishes the rows of a retry or replay request, and returns when they are recorded. A retry skips rows whose
-// state has changed since the request, since a later request may cover them. The argument "end" is the position that the last
-// row gets.
+// publishRequest publishes the rows of a retry or replay request, and waits until the results are recorded in Postgres. The
+// last row gets the given position.
+//
+// A retry skips a row whose status or number of attempts has changed since the request. A newer request may include that row,
+// which would then be sent twice.
 func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Request) error {
 	p := t.publisher
 	if err := p.drain(); err != nil {
@@ -50,8 +53,8 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
-	// The request contains an id that is invalid in the database's encoding, or its table is one of several and can't be read.
-	// Skip the request, so that it doesn't block all events.
+	// Skip a request whose rows can't be read, or it would block all later events. This happens if an id is invalid in the
+	// database's encoding, or if one of several outbox tables is unreadable.
 	if errclass.Of(err).Is(errclass.Unprintable) || t.rows.FailsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
@@ -157,8 +160,8 @@ func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
 	return n, err
 }
 
-// readRows reads the rows for as many leading ids as fit into one query, and returns the number of these ids. The map omits
-// deleted rows, and rows whose events are already in the stream.
+// readRows reads the rows with the given ids, up to a size limit. It also returns how many of the ids it got through. Rows that
+// must be skipped, such as deleted ones, are missing from the map.
 func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) {
 	isReplay := t.publisher.source == record.Replay
 	rows, n, err := t.rows.Read(t.publisher.ctx, ids, t.publisher.sender.LargestEvent(), isReplay)
@@ -168,15 +171,17 @@ func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) 
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
 		return nil, len(ids), nil
 	case errors.Is(err, errclass.ErrPostponed):
-		// All rows of a batch belong to the unreadable table, so skip the whole rest.
+		// The table can't be read now, and a later backfill will publish its rows. Skip all remaining ids, since a batch has
+		// rows of only one table.
 		return nil, len(ids), nil
 	}
 	return rows, n, err
 }
 
-// trackRow registers the row b.IDs[place] with the tracker. If the stream already contains the row's message, it returns that
-// message. Only the batch's last row advances the position, so that the checkpoint doesn't pass a retry or replay request
-// before all its rows are done.
+// trackRow registers the row b.IDs[place] with the tracker. If the stream already contains the row's message, it returns that message.
+//
+// The checkpoint must not pass a retry or replay request before all its rows are done. So only the last row is registered with
+// the request's position. The others get the position from before the batch.
 func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
 	p := t.publisher
 	at := t.publisher.position
@@ -208,11 +213,12 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) 
 		return err
 	}
 	switch {
-	// Don't mark the row as published for this message. The application may have set it back to pending since, and that is a new event.
+	// Leave the row's status alone in this replay. The application may set a published row back to pending to request a new
+	// event. Marking the row as published for the replayed message would lose that event.
 	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.None)
 	case isStored && t.follower != nil:
-		// An earlier session has sent this replay. Mark the row as published only if it still has the version that was sent.
+		// An earlier session has already replayed this failed row. Mark the row as published only if it hasn't changed since.
 		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.None.Digest)})
 	case row != nil:
 		p.tracker.SetVersion(index, row.Event.RowVersion)

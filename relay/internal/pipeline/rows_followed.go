@@ -122,7 +122,7 @@ func (t *tableRows) holdIfReverted(b record.TableBatch, e *event.Event, recorded
 	if b.Source != record.Sweep || !wasSent || last.digest != e.RowVersion.Digest {
 		return false, nil
 	}
-	// Add the row to f.sent again, so that it isn't evicted while the sweeper keeps finding it pending.
+	// Refresh the row's entry in the cache of sent rows. If it were evicted, a later search would find the row pending and send it again.
 	f.sent.add(id, last, recorded)
 	return f.rows.HoldIfReverted(t.publisher.ctx, id, e.RowVersion)
 }

@@ -14,7 +14,8 @@ type sentRows struct {
 	mu sync.Mutex
 	// newer and older are two generations of sent rows, by id. When s.newer is full, it replaces s.older.
 	newer, older map[string]sentRow
-	// olderEnd is one more than the highest event index in s.older. That map can be dropped once so many events are recorded.
+	// olderEnd says when s.older may be dropped: once this many of the session's events are recorded in Postgres. All events in
+	// s.older have a lower index.
 	olderEnd uint64
 }
 
@@ -34,8 +35,8 @@ type sentRow struct {
 // sentGeneration is the minimum number of recent rows that sentRows remembers.
 const sentGeneration = 8192
 
-// add remembers that a row was sent. The argument "recorded" is how many of the session's events are recorded in Postgres. Only
-// their rows may be forgotten to make room.
+// add remembers that a row was sent. To make room, it may forget old rows whose events the checkpoint has passed. The last
+// argument is how many of this session's events the checkpoint has passed.
 func (s *sentRows) add(id string, row sentRow, recorded uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -57,7 +58,7 @@ func (s *sentRows) find(id string) (sentRow, bool) {
 	return row, found
 }
 
-// hasSince reports whether the row was sent as the event with this index, or as a later event.
+// hasSince reports whether the row with this id was last sent at or after the given event index.
 func (s *sentRows) hasSince(id string, index uint64) bool {
 	row, found := s.find(id)
 	return found && row.index >= index

@@ -12,11 +12,12 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// A sweep is the periodic search for pending rows with OUTBOX_FOLLOW=rows. It must not publish a row whose insert is still in
-// the slot. So it writes a logical message to WAL, and its rows are published only when the slot delivers that message.
+// A sweep is the periodic search for pending rows with OUTBOX_FOLLOW=rows. It can find rows that the slot is about to deliver,
+// and these must not be sent twice. So it writes a logical message to WAL, and waits until the slot has delivered everything up
+// to that message. Only rows that are still pending then are published.
 //
-// The message contains only a random token, and the rows' ids stay in memory. The message therefore needs no signature, and a
-// later session ignores it.
+// The message needs no signature. It contains only a random token, which refers to row ids in this session's memory. A message
+// with any other token is ignored.
 
 // sweepPrefix is the prefix of a sweep's logical message.
 const sweepPrefix = "outbox-relay sweep"
@@ -25,7 +26,8 @@ const sweepPrefix = "outbox-relay sweep"
 type sweeps struct {
 	// outstanding is the sweep that waits for the slot to deliver its logical message, or nil.
 	outstanding atomic.Pointer[sweepRequest]
-	// hasMark is true if a command such as `wait` has begun to wait for the relay since the last call of TakeMark.
+	// hasMark is true if the slot has delivered a mark that the sweeper hasn't acted on yet. A mark is a WAL message by which a
+	// command such as `outbox-relay wait` asks the relay to catch up.
 	hasMark atomic.Bool
 	// wake tells the sweeper to sweep now. It has a buffer of one.
 	wake chan struct{}
@@ -35,8 +37,8 @@ type sweeps struct {
 type sweepRequest struct {
 	token      string
 	idsByTable [][]string
-	// recorded is how many of the session's events were recorded in Postgres before the search. The rows of later events may
-	// look pending although they were sent.
+	// recorded is how many of the session's events the checkpoint had passed when the search for pending rows began. The rows
+	// of later events weren't marked as published yet, so the search may have found them although they were already sent.
 	recorded uint64
 	// done receives the number of published rows. It has a buffer of one.
 	done chan int
@@ -75,15 +77,16 @@ func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write 
 	}
 }
 
-// TakeMark reports whether a command such as `wait` has begun to wait for the relay since the last call. The sweeper then
-// searches all tables for pending rows. It implements housekeeping.SweptRows.
+// TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command such
+// as `outbox-relay wait` asks the relay to catch up. TakeMark implements housekeeping.SweptRows.
 func (p *Pipeline) TakeMark() bool { return p.reader.sweeps.hasMark.Swap(false) }
 
 // SweepWanted returns a channel that signals when a command such as `wait` begins to wait for the relay. The sweeper should
 // then search for pending rows at once.
 func (p *Pipeline) SweepWanted() <-chan struct{} { return p.reader.sweeps.wake }
 
-// noteMark makes the sweeper search all tables for pending rows at once, because a command such as `wait` is waiting.
+// noteMark makes the sweeper search all tables for pending rows at once. It is called for each mark: a WAL message by which a
+// command such as `outbox-relay wait` asks the relay to catch up.
 func (s *sweeps) noteMark() {
 	s.hasMark.Store(true)
 	select {
@@ -101,15 +104,16 @@ func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	return request
 }
 
-// handleSweep publishes the pending rows that the sweeper has found. It runs when the slot delivers the sweeper's logical
-// message. The rows' positions use the commit LSN of that message.
+// handleSweep publishes the pending rows that the sweeper has found. It runs when the slot delivers the logical message that
+// the sweeper wrote after its search. The rows are published as if they had been committed with that message.
 func (r *reader) handleSweep(request *sweepRequest) error {
 	if err := r.publishWaiting(); err != nil {
 		return err
 	}
 	request.dropSent(r.follower.sent)
 	if r.first.due {
-		// Recovery after the last session isn't finished, so leave these rows to a later sweep.
+		// Work from startup, such as a backfill, must come first and hasn't run yet. Publish nothing now: a later sweep finds
+		// the rows again if they are still pending.
 		request.idsByTable = nil
 	}
 	e := &r.decoder.Event
@@ -118,8 +122,8 @@ func (r *reader) handleSweep(request *sweepRequest) error {
 	return err
 }
 
-// publishSwept publishes those of the given rows that are still pending, in batches, and returns their number. Each row's
-// position consists of at.Commit and a running number.
+// publishSwept publishes the rows that the sweeper has found, unless they are no longer pending. It returns how many it has
+// published. Their messages all carry the commit LSN of the given position, and are numbered from 1.
 func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked time.Time) (published int, err error) {
 	for _, all := range idsByTable {
 		for ids := range slices.Chunk(all, backfillRows) {

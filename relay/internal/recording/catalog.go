@@ -59,8 +59,8 @@ func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table)
 	return proofs, &before.Snapshot, nil
 }
 
-// MarkDeferred waits until the transaction xid is visible. It then schedules the table's events in outbox_relay_deferred to be
-// moved to WAL, from where they are published.
+// MarkDeferred schedules the table's events in outbox_relay_deferred to be moved to WAL, from where they are published. It
+// first waits until queries can see the given transaction, which wrote these events.
 func (c Catalog) MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error {
 	return c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) error {
 		return c.recorder.deferred.markDue(ctx, db, table)

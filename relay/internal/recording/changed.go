@@ -8,18 +8,19 @@ import (
 	"outbox-relay/internal/rowversion"
 )
 
-// changedRows tracks rows that differed from their messages when their events were recorded, with OUTBOX_FOLLOW=inserts. It
-// maps each row's id to the end of WAL at that time.
+// changedRows tracks rows that the application seems to have updated after their insert. With OUTBOX_FOLLOW=inserts, updates
+// are not published, so the relay warns about such rows.
 //
-// Such a row may simply be a later insert with the same id, which is no problem. So the row is reported only if the slot
-// reaches that LSN without delivering such an insert.
+// But a row may instead have been deleted and inserted again with the same id, which is fine. So the map holds, by row id,
+// where WAL ended when the difference was noticed. The relay warns only if it reads up to there without finding a second
+// insert.
 type changedRows map[string]pglogrepl.LSN
 
 // maxChangedRows limits the size of changedRows. A few examples are enough to report the problem.
 const maxChangedRows = 100
 
-// note starts to track the rows with the given ids. It drops an id if the items contain a later insert with that id, since this
-// explains why the row differs from its message.
+// note remembers the ids of rows that differ from their published messages. It also looks through the events that were just
+// recorded (items) for a second insert of such an id. That is a harmless cause for the difference, so the id is forgotten.
 func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogrepl.LSN) {
 	if len(changed)+len(c) == 0 {
 		return
@@ -38,8 +39,8 @@ func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogre
 	}
 }
 
-// report raises problem.RowsDiffer for each changed row that no later insert has explained, and then forgets the row. It judges
-// a row only once the relay has recorded all WAL up to the row's LSN in c.
+// report warns about the rows that were updated after their insert, and then forgets them. It leaves a row for later while
+// unprocessed WAL could still show that the row was inserted again instead.
 func (c changedRows) report(board *problem.Board, recorded pglogrepl.LSN) {
 	for id, compared := range c {
 		if compared <= recorded {

@@ -56,8 +56,8 @@ func (c *CommittedRows) Close() {
 	c.conn = nil
 }
 
-// Read reads the wanted rows in order, until their total size reaches the given number of bytes. It polls until the transaction
-// xid is visible. That is usually very soon, so the first pauses are short.
+// Read reads the wanted rows in order, until their total size reaches the given number of bytes. If xid is not 0, it repeats
+// the query until the transaction with that id is visible. That usually takes only a moment, so the first pauses are short.
 func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
 		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
@@ -98,7 +98,8 @@ func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, wa
 	return &rowread.Page{Answered: len(wanted.IDs), Unreadable: true}, nil
 }
 
-// retryLocked repeats a read until it gets its locks. If that takes long, it reports that the event with this id waits.
+// retryLocked repeats a read for as long as it fails with a lock conflict. If that takes long, it reports a problem: the event
+// with this id is held up by a lock.
 func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() error) error {
 	board := c.recorder.report.Board
 	defer board.Clear(problem.RequestAwaitsLock, "")
@@ -112,8 +113,10 @@ func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() 
 	})
 }
 
-// explainFailure decides whether a failed read ends the session, and returns the error if so. It returns nil if only one of
-// several tables is affected. A renamed table does end the session, so that the next one can send its events in order.
+// explainFailure returns the error with which a failed read ends the session. It returns nil if only one of several tables is
+// unreadable, since the others can continue.
+//
+// A renamed table is an exception. A new session can read it under its new name, and restarting at once keeps the table's events in order.
 func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -157,8 +160,8 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 	return c.readers[key]
 }
 
-// WriteChanges stores the versions of changed rows before they are sent: see pipeline.CommittedRows. It must be called after
-// Read, which opens the connection.
+// WriteChanges saves, for crash recovery, which version of each updated row is about to be sent. It must be called after Read,
+// which opens the connection. It implements pipeline.CommittedRows.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
 }

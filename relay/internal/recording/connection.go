@@ -34,7 +34,7 @@ type connection struct {
 type loan struct {
 	// do is the function to run. The recorder's goroutine calls it.
 	do func(context.Context, *endpoints.Database) error
-	// done receives that function's result. It is buffered, since the requesting goroutine may have stopped waiting.
+	// done receives the error that do returns. It is buffered, so that the recorder doesn't block if the requesting goroutine has given up.
 	done chan error
 }
 
@@ -43,7 +43,8 @@ func (c *connection) serveLoan(ctx context.Context, l loan) {
 	l.done <- c.use(ctx, func() error { return l.do(ctx, c.db) })
 }
 
-// use calls the function with exclusive use of the connection, and updates c.activity and c.rounds.
+// use calls the function with exclusive use of the connection. It also times and counts the call, so that other goroutines can
+// see whether Postgres is answering.
 func (c *connection) use(ctx context.Context, do func() error) error {
 	c.activity.Begin("recording")
 	defer c.activity.End()
@@ -63,8 +64,8 @@ func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
 		err := do()
 		if postgres.IsLockConflict(err) {
-			// Wait for the lock here, so that a long migration doesn't fill Postgres's log with our timeouts. Ignore an error:
-			// if it lasts, the next attempt reports it.
+			// Block until the lock is free. Just retrying would fill Postgres's log with lock timeouts during a long migration.
+			// An error here can be ignored: if its cause persists, the next attempt fails, too.
 			_ = c.db.Store.AwaitWritable(ctx)
 		}
 		return err
@@ -89,8 +90,9 @@ func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Da
 	}
 }
 
-// doWhenVisible runs f on the connection once the rows of the transaction xid are visible. With synchronous standbys, the
-// walsender sends a transaction before other sessions see it, so its rows would seem to be missing.
+// doWhenVisible waits until queries can see the given transaction, and then runs f on the connection. The slot can deliver a
+// transaction while its commit still waits for a synchronous standby. A query at that time would not find the transaction's
+// rows.
 func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context.Context, *endpoints.Database) error) error {
 	defer r.shared.awaitsVisibility.Store(false)
 	for {

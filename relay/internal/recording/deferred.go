@@ -12,18 +12,20 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// deferredPause is the pause after a failed attempt to move events from outbox_relay_deferred to WAL. An attempt that waits for
-// a lock can delay the application's calls of outbox_emit.
+// deferredPause is the pause after a failed attempt to move events from outbox_relay_deferred to WAL. Attempts must not be
+// frequent, because one that waits for a lock can block the application's calls of outbox_emit.
 const deferredPause = 5 * time.Second
 
-// deferredEvents moves events from outbox_relay_deferred to WAL, where the reader gets them. outbox_emit puts events into that
-// table while no slot is ready for them. The table is read at the start of a session and after a notice in WAL, so an idle
-// relay doesn't poll. Only the recorder's goroutine uses it.
+// deferredEvents moves events from the table outbox_relay_deferred to WAL, so that the slot delivers them. The SQL function
+// outbox_emit normally writes events straight to WAL, but uses that table while no slot is ready.
+//
+// The table isn't polled. It is read when a session starts, and when a WAL message announces new rows. Only the recorder's
+// goroutine may use this type.
 type deferredEvents struct {
 	report telemetry.Reporter
 	// due holds the outbox tables that may have events in outbox_relay_deferred, by OID.
 	due map[uint32]dueTable
-	// added is signalled when a table is added to d.due. It has a buffer of one.
+	// added wakes the job that moves deferred events to WAL, when a table may have new ones. It has a buffer of one.
 	added chan struct{}
 }
 
@@ -34,8 +36,8 @@ type dueTable struct {
 	retryAt time.Time
 }
 
-// markDue makes the next call of emitDue look for these tables' events in outbox_relay_deferred. It ignores tables that can't
-// have events there.
+// markDue notes that these outbox tables may have events in outbox_relay_deferred, and wakes the job that moves such events to
+// WAL. It ignores tables for which outbox_emit can't defer events.
 func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
 	tables, err := tableset.FindDeferring(ctx, db.SQL, tables)
 	for _, table := range tables {
@@ -51,8 +53,8 @@ func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, ta
 // DeferredAdded returns a channel that signals when EmitDeferred has new work.
 func (r *Recorder) DeferredAdded() <-chan struct{} { return r.deferred.added }
 
-// EmitDeferred is the periodic job that moves events from outbox_relay_deferred to WAL. It runs no SQL unless markDue has
-// scheduled a table.
+// EmitDeferred is the periodic job that moves events from the table outbox_relay_deferred to WAL, so that the slot delivers
+// them. It queries that table only if events are expected there.
 func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
 	var more bool
 	err := r.Maintain(ctx, "deferred", func(ctx context.Context, db *endpoints.Database) (err error) {
@@ -93,8 +95,8 @@ func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (m
 	return more, nil
 }
 
-// RegisterSlot tells outbox_emit that this slot is ready for the events of all tables. It also begins to move the events that
-// have waited in outbox_relay_deferred to WAL.
+// RegisterSlot records in Postgres that the slot is ready, so that the SQL function outbox_emit can write events straight to
+// WAL. Until then, that function saves them in outbox_relay_deferred. RegisterSlot also begins to move the saved events to WAL.
 func (r *Recorder) RegisterSlot(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		err := r.deferred.markDue(ctx, db, db.Tables.Usable().All()...)

@@ -19,8 +19,8 @@ import (
 // Skip queues the record of a skipped row or message. The record is written before the checkpoint passes s.Position.
 func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 
-// AnswerMark makes the recorder advance the checkpoint to the given LSN at once, because a command such as `wait` is waiting
-// for that. It also asks for a retry of the row updates that Postgres has refused.
+// AnswerMark responds to a mark: a WAL message by which a command such as `outbox-relay wait` asks the relay to catch up. It
+// makes the recorder advance the checkpoint to the given LSN at once, and retry any row updates that Postgres has refused.
 func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
 	r.mark.Store(uint64(end))
@@ -49,8 +49,8 @@ func (r *Recorder) NoteForeign(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
-// NotePublisher records that another client has published to the stream. The argument is the sequence of the relay's preceding
-// event. hasReturned is true if another client also published after an earlier event of the relay.
+// NotePublisher records that another client has published to the stream, after the relay's event at the given sequence.
+// hasReturned is true if this is a repeat: another client published, then the relay, and then another client again.
 func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 		facts, err := readFacts(ctx, db)
@@ -81,7 +81,8 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 }
 
 // readFacts reads the column "facts" of the checkpoint. If somebody has deleted the checkpoint, it returns
-// checkpoint.ErrSuperseded, as a write would. The next session then stops with the remedy.
+// checkpoint.ErrSuperseded, which restarts the session. The new session finds the checkpoint missing, and tells the operator
+// what to do.
 func readFacts(ctx context.Context, db *endpoints.Database) (*provenance.Record, error) {
 	facts, err := provenance.Read(ctx, db.SQL, db.Table)
 	if errors.Is(err, pgx.ErrNoRows) {

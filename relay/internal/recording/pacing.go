@@ -3,17 +3,17 @@ package recording
 import "time"
 
 const (
-	// restPause is the pause between two checkpoint writes while events keep coming and nobody waits for the checkpoint. Each
-	// write costs Postgres as much as decoding several events. Rows are still marked as published within a second.
+	// restPause is the pause between two checkpoint writes under a steady flow of events. It is long, because each write costs
+	// Postgres as much as decoding several events. But it is short enough for rows to be marked as published within a second.
 	restPause = 900 * time.Millisecond
-	// spareRounds is how many checkpoint writes may skip restPause after a quiet time, so that the rows of occasional events
-	// are marked as published at once.
+	// spareRounds is the burst size of the rate limit on checkpoint writes. After a quiet time, this many writes may come in
+	// quick succession. So the row of an occasional event is marked as published at once.
 	spareRounds = 4
-	// gatherPause is the short pause between two checkpoint writes. It replaces restPause after a quiet time (see spareRounds),
-	// or when at least manyEvents events are unrecorded.
+	// gatherPause is the pause between two checkpoint writes when events should be recorded soon, for example because many have
+	// piled up. Events that finish during the pause share one write.
 	gatherPause = 50 * time.Millisecond
-	// manyEvents is the number of unrecorded events at which a write doesn't wait for restPause. That limits the work of
-	// recovery after a crash.
+	// manyEvents is how many unrecorded events trigger an early checkpoint write. After a crash, each unrecorded event must be
+	// looked up in the stream, so they should not pile up.
 	manyEvents = 256
 	// awaitedPause is the pause between two checkpoint writes while a command or the pipeline waits for the checkpoint.
 	awaitedPause = 5 * time.Millisecond
@@ -21,14 +21,14 @@ const (
 	checkEvery = time.Second
 )
 
-// work is the reason for the recorder's next round. In a round, it confirms LSNs and records finished events: see runRound.
+// work says why the recorder should run next. The more urgent the reason, the shorter the pause before that run.
 type work int
 
 const (
 	noWork work = iota
-	// fewOutcomes means that a few events are ready to be recorded, and can wait for restPause.
+	// fewOutcomes means that only a few events are ready to be recorded, so the checkpoint write is not urgent.
 	fewOutcomes
-	// dueWork means that many events are ready to be recorded, or that the last checkpoint write needs a quick follow-up.
+	// dueWork means that the recorder should run soon, for example because many events are ready to be recorded.
 	dueWork
 	// awaitedWork means that a command or the pipeline is waiting for the checkpoint to advance.
 	awaitedWork
@@ -36,13 +36,15 @@ const (
 
 // pacing decides when the recorder begins its next round of confirming LSNs and recording events. It does no I/O, and reads no clock.
 type pacing struct {
-	// marksSoon is true with OUTBOX_FOLLOW=rows, and shortens restPause to gatherPause. In that mode, a sent row should be
-	// marked as published soon: while it is pending, an update by the application can make it a new event.
+	// marksSoon is true with OUTBOX_FOLLOW=rows. Sent rows are then marked as published after about 50 ms, instead of up to a second.
+	//
+	// While a sent row is still pending, it can swallow the application's next event. For example, an upsert that sets the row
+	// to pending with the same content changes nothing, so no second message is sent. Marking sooner makes that less likely.
 	marksSoon bool
-	// last is when the recorder's last call of runRound ended.
+	// last is when the recorder's previous run ended.
 	last time.Time
-	// paidUntil limits the rate of checkpoint writes for few events, like a token bucket. Each such write moves this time
-	// forward by restPause. It may be ahead of the clock by at most spareRounds * restPause.
+	// paidUntil is the state of the rate limit on checkpoint writes that aren't urgent. Each write adds restPause to this time,
+	// like a debt that the passing time pays off. The debt may be that of at most spareRounds writes.
 	paidUntil time.Time
 }
 
@@ -62,10 +64,11 @@ func (p *pacing) nextRound(w work) time.Time {
 	return p.last.Add(checkEvery)
 }
 
-// nextSpare returns the earliest time at which the rate limit (p.paidUntil) allows another checkpoint write for few events.
+// nextSpare returns the earliest time at which the rate limit allows another checkpoint write that isn't urgent.
 func (p *pacing) nextSpare() time.Time { return p.paidUntil.Add(-(spareRounds - 1) * restPause) }
 
-// begin is called before each run of the recorder. It charges a run for few events to the rate limit (p.paidUntil).
+// begin updates the rate limit on checkpoint writes before each run of the recorder. Only runs that have just a few events to
+// record count toward the limit.
 func (p *pacing) begin(w work, now time.Time) {
 	if w == fewOutcomes && !now.Before(p.nextSpare()) {
 		p.paidUntil = latest(p.paidUntil, now).Add(restPause)

@@ -33,9 +33,9 @@ const (
 	recordLimit = 4096
 	// idleInterval is the minimum time between two checkpoints that only advance the LSN, without any event.
 	idleInterval = 5 * time.Second
-	// ownNoise is how many bytes of WAL Postgres's background processes write in response to our own checkpoint. The recorder
-	// doesn't confirm so little WAL on an idle outbox. Otherwise each confirmation would cause the next, and the database would
-	// never be idle.
+	// ownNoise is how many bytes of new WAL the recorder ignores while there are no events. Each write of the relay's
+	// checkpoint makes Postgres's background processes write a little more WAL. Confirming that WAL would take another
+	// checkpoint write, and so on, and the database would never be idle.
 	ownNoise = 1 << 10
 )
 
@@ -49,7 +49,7 @@ type Recorder struct {
 	// conn is the SQL connection. Other goroutines use it through Do.
 	conn   connection
 	report telemetry.Reporter
-	// outbox is the part of the configuration that determines whether published rows can be told from pending ones.
+	// outbox holds the settings that determine whether events that the slot has missed can be published from the table instead.
 	outbox recovery.Outbox
 	// tracker holds the events that are not recorded yet, and says which LSN is safe to confirm once they are.
 	tracker *checkpoint.Tracker
@@ -65,7 +65,8 @@ type Recorder struct {
 	// earlierEnd is the LSN below which an earlier session may have sent events that could still reach the stream. It is 0 if
 	// there are none.
 	earlierEnd pglogrepl.LSN
-	// batch is the current or last batch of rows from the table. Its field Done counts the rows that are recorded.
+	// batch is the latest batch of rows that are published from the table instead of the slot, as in a backfill. batch.Done is
+	// how many of them are recorded in Postgres.
 	batch record.TableBatch
 	// confirms is the queue of LSNs that are in the checkpoint, but not yet confirmed to the slot.
 	confirms confirmations
@@ -90,13 +91,12 @@ type Recorder struct {
 	stop context.CancelCauseFunc
 	// urgent is the channel that wakes the recorder before its pause has ended. It has a buffer of one.
 	urgent chan struct{}
-	// foreignUntil is the stream sequence at which to clear the checkpoint's flag for other publishers' messages. If it is 0,
-	// the flag stays. The sender sets this field.
+	// foreignUntil says when to clear the checkpoint's flag "the stream contains another publisher's messages": once the
+	// checkpoint reaches this stream sequence. 0 means to keep the flag. The sender's goroutine sets this field.
 	foreignUntil atomic.Uint64
-	// awaitedEvents is how many events the session had read when Hurry was last called. Until that many are recorded, the
-	// recorder shortens its pauses.
+	// awaitedEvents makes the recorder use shorter pauses until this many of the session's events are recorded. Hurry sets it.
 	awaitedEvents atomic.Uint64
-	// mark is the end LSN of the latest WAL message that a command such as `wait` has written. The recorder advances the
+	// mark is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The recorder advances the
 	// checkpoint to this LSN without the usual pauses.
 	mark   atomic.Uint64
 	pacing pacing
@@ -110,8 +110,8 @@ type recordedAt struct {
 	position event.Position
 	// confirm is the checkpoint's LSN. The slot is never confirmed beyond it.
 	confirm pglogrepl.LSN
-	// ownEnd is the end of WAL just after our last checkpoint write, or 0 until that has been read. It helps to tell the WAL of
-	// our own write from newer WAL.
+	// ownEnd is where WAL ended just after the relay's last checkpoint write, or 0 if that isn't known yet. It keeps an idle
+	// relay from writing a checkpoint merely to confirm the WAL of the previous one.
 	ownEnd pglogrepl.LSN
 	// written is when this session last wrote the checkpoint, or zero if it hasn't.
 	written time.Time
@@ -146,7 +146,7 @@ type Config struct {
 
 	// Checkpoint is the checkpoint at the start of the session.
 	Checkpoint record.Checkpoint
-	// Earlier describes which events previous sessions may have sent. Their messages could still reach the stream.
+	// Earlier describes the events that previous sessions may have sent, and that could still be on their way to the stream.
 	Earlier window.InTransit
 	// ConfirmDelay is the time between recording an LSN and confirming it to the slot.
 	ConfirmDelay time.Duration
@@ -154,11 +154,12 @@ type Config struct {
 
 // New returns the recorder of a session. Nothing runs before Run.
 func New(c Config) *Recorder {
-	// Reset the count of rows that another program has marked as published. The relay's startup can mark a row twice, which is
-	// counted there, too.
+	// Reset the count of rows that another program has marked as published, to avoid a false alarm. During startup, the relay
+	// can meet rows that it has marked itself, and these are wrongly included in the count.
 	c.DB.Store.TakeMarkedByOthers()
 	var earlierEnd pglogrepl.LSN
-	// An interim session, which only recovers from a crash, has already waited at startup for earlier sessions' messages to arrive.
+	// Remember if an earlier session's messages can still reach the stream. In an interim session (one that only recovers from
+	// a crash), they can't: its startup has already waited for them.
 	if c.Earlier.Events > 0 && !c.DB.Tables.Interim {
 		earlierEnd = c.Earlier.End
 	}
@@ -178,8 +179,8 @@ func New(c Config) *Recorder {
 	}
 }
 
-// Run records finished events until ctx ends. An error ends the session, which then closes the replication connection without
-// confirming another LSN. Run calls stopReading if the session should finish its events in flight and then restart.
+// Run records finished events in Postgres until ctx ends. If it returns an error, the session must end without confirming
+// another LSN. To request an orderly restart of the session instead, Run calls stopReading.
 func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc) error {
 	r.stop = stopReading
 	for {
@@ -207,7 +208,7 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 		w := r.findWork()
 		left := time.Until(r.pacing.nextRound(w))
 		ready := r.tracker.Ready()
-		// Poll, since the tracker doesn't signal when the number of unrecorded events reaches manyEvents.
+		// Only a few events are ready, so the pause may be long. It must end early if many more pile up. Nothing signals that, so poll.
 		if w == fewOutcomes {
 			left = min(left, gatherPause)
 			ready = nil
@@ -249,8 +250,9 @@ func (r *Recorder) findWork() work {
 	return noWork
 }
 
-// isMarkUnrecorded reports whether the checkpoint should advance for a command such as `wait`. That is so if it is below both
-// the LSN that the command waits for (mark) and the LSN to which it may advance (safe).
+// isMarkUnrecorded reports whether the checkpoint is behind the mark, and can advance now. The mark is the LSN that a command
+// such as `outbox-relay wait` has asked the relay to reach. The second argument is the highest LSN to which the checkpoint may
+// advance.
 func (r *Recorder) isMarkUnrecorded(mark, safe pglogrepl.LSN) bool {
 	return r.at.confirm < mark && r.at.confirm < safe
 }
@@ -273,8 +275,10 @@ func (r *Recorder) wake() {
 	}
 }
 
-// attemptRound calls runRound once, and handles its error. A transient error doesn't end the session as long as the connection
-// is open: publishing continues, but no LSN is confirmed. The result is true if there may be more events to record.
+// attemptRound runs one round of confirming LSNs and recording events. It returns true if there may be more events to record.
+//
+// If the round fails with a transient error and the connection is still open, it normally just reports the problem. Publishing
+// then continues, and the next round tries again.
 func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 	err = r.conn.use(ctx, func() (err error) {
 		full, err = r.runRound(ctx)
@@ -301,12 +305,11 @@ func (r *Recorder) mustEnd(err error) bool {
 	return r.conn.db.SQL.IsClosed() || !class.Is(errclass.Transient) || class.Is(errclass.EndsSession)
 }
 
-// runRound reads the database's state in a new snapshot, confirms the LSNs that earlier rounds have recorded, and then
-// records the next outcomes.
+// runRound confirms to the slot the LSNs that earlier rounds have written to the checkpoint. It then records the next finished events.
 //
-// The order matters: an LSN is confirmed only in a snapshot that was taken after its checkpoint was committed,
-// and that shows the publication unchanged. Otherwise inserts that the publication has skipped could be
-// confirmed, and the slot would not give them again.
+// An LSN is never confirmed in the round that records it. If somebody alters the publication, Postgres can silently omit
+// inserts, and confirming past them would lose them. So a snapshot taken after the checkpoint's commit must first show that the
+// publication is unchanged.
 func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	db := r.conn.db
 	began := r.at.position
@@ -324,7 +327,8 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// Record the skipped rows and messages after calling nextBatch, so that none from before the batch's end is missed.
+	// Every skipped row or message must be recorded before the checkpoint passes it. So write them only now that the batch is
+	// fixed. An earlier write could miss one that was skipped in between.
 	if err := r.skips.write(ctx, db); err != nil {
 		return false, err
 	}
@@ -389,7 +393,7 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		advance.Batch = r.batchStep(items)
 	}
 	if advance.Batch.Rows > 0 && r.batch.Run != "" {
-		// A replay also marks its rows as published, in case they were still pending. That needs row ids instead of message ids.
+		// In a replay or sweep, the items hold message ids, which have a suffix. Marking the rows as published needs the plain row ids.
 		items = withRowIDs(items, r.batch.Run)
 	}
 	written, err := r.rows.recordOutcomes(ctx, advance, items)
@@ -400,13 +404,15 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		r.wake()
 		return nil
 	}
-	// Track changed rows only with OUTBOX_FOLLOW=inserts. With OUTBOX_FOLLOW=rows, they stay pending and are published again.
+	// Remember rows that were updated after their insert, to warn that the update wasn't published. OUTBOX_FOLLOW=rows needs no
+	// warning, since it publishes such rows again.
 	if db := r.conn.db; !db.Table.Columns.FollowsRows {
 		r.changed.note(db.Store.TakeChanged(), items, pglogrepl.LSN(r.shared.walEnd.Load()))
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, b.Safe), written: now}
-	// Under steady load, use the last known end of WAL. Leaving ownEnd at 0 would cause an extra query just to read it.
+	// After a checkpoint write, the recorder normally runs an extra query to learn where WAL now ends. Under steady load, save
+	// that query and use the last known value.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = pglogrepl.LSN(r.shared.walEnd.Load())
 	}
@@ -419,7 +425,8 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 	return r.forgetForeign(ctx, b.Sequence)
 }
 
-// forgetForeign clears the checkpoint's flag for other publishers' messages, once the checkpoint's sequence has reached r.foreignUntil.
+// forgetForeign clears the checkpoint's flag "the stream contains another publisher's messages". It does so only once the
+// checkpoint has reached the sequence that was passed to ForgetForeignAt.
 func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 	until := r.foreignUntil.Load()
 	if until == 0 || sequence < until {
@@ -466,9 +473,10 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	return checkpoint.BatchStep{Source: r.batch.Source, Rows: len(items), Last: len(items) == left}
 }
 
-// Flush records and confirms all finished events before the session stops. The argument "drained" is true if no event is in
-// flight. In that case Flush also records a clean stop, unless a message of an earlier session can still arrive. A clean stop
-// tells the next session that the stream contains no event beyond the checkpoint.
+// Flush records and confirms all finished events before the session stops. Pass true if no event is in flight any more.
+//
+// Flush then also records a clean stop, which tells the next session that the stream has no event beyond the checkpoint. It
+// doesn't record one if an earlier session's message could still reach the stream.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
 		left := 0
@@ -481,7 +489,8 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 				return err
 			}
 			left = len(r.tracker.Batch(1, func(uint32) bool { return true }).Items)
-			// Wait for pending confirmations, unless OUTBOX_CONFIRM_DELAY or a changed publication must hold the slot back.
+			// Also keep looping until all recorded LSNs are confirmed to the slot. Don't if they are withheld on purpose,
+			// because OUTBOX_CONFIRM_DELAY is set or the publication has changed.
 			if r.confirms.delay == 0 && !r.publication.changed {
 				left += len(r.confirms.pending)
 			}

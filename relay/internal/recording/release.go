@@ -12,27 +12,31 @@ import (
 )
 
 const (
-	// heldWAL is how many bytes the slot's restart_lsn may trail its confirmed LSN on an idle database.
+	// heldWAL is how many bytes of confirmed WAL the slot may retain on an idle database. If restart_lsn is further behind, the
+	// relay writes extra checkpoints to advance it.
 	heldWAL = 1 << 20
-	// The recorder writes up to releaseTries checkpoints, releasePause apart. That spans two of Postgres's running-transactions
-	// records, which come every 15 to 25 s.
+	// To make the slot release old WAL, the relay writes its checkpoint up to releaseTries times, releasePause apart. The
+	// slot's restart_lsn can advance only to a running-transactions record, which Postgres writes every 15 to 25 s. The tries
+	// last long enough for two such records.
 	releaseTries = 6
 	releasePause = 10 * time.Second
 )
 
-// walRelease asks for extra checkpoints until the slot has released old WAL. Each confirmation advances restart_lsn by only one
-// step, to a running-transactions record that was decoded after the previous step. An idle database writes such a record only
-// after a commit. Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
+// walRelease makes the slot release old WAL on an idle database, by requesting extra writes of the relay's checkpoint.
+//
+// Confirming an LSN once is not enough. A confirmation advances restart_lsn by only one step, and each step needs a new
+// running-transactions record in WAL. An idle database writes such a record only after a commit. Each extra write supplies both
+// a commit and a confirmation. Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
 type walRelease struct {
 	tries  int
 	looked time.Time
-	// oldest is the id of the oldest open transaction at the time when the extra checkpoints last stopped. It is 0 while they
-	// are being written.
+	// oldest is the id of the transaction that must end before the relay tries again to release WAL. It was the oldest open
+	// transaction when the last series of tries ended. The field is 0 during a series.
 	oldest uint64
 }
 
-// isDue reports whether to write an extra checkpoint now, so that the slot releases old WAL. An open transaction can hold WAL
-// indefinitely. So after releaseTries checkpoints, isDue returns false until the oldest transaction has ended.
+// isDue reports whether to write an extra checkpoint now, so that the slot releases old WAL. Such writes don't help while an
+// open transaction holds that WAL. So isDue gives up after a few tries, and resumes when the oldest open transaction has ended.
 func (w *walRelease) isDue(ctx context.Context, db *endpoints.Database, state outbox.State, at recordedAt) (bool, error) {
 	oldest := state.Snapshot.Oldest()
 	if time.Since(at.written) < releasePause || time.Since(w.looked) < releasePause || oldest == w.oldest {

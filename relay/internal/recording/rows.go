@@ -50,7 +50,7 @@ func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[stri
 	return states, nil
 }
 
-// Read reads the rows for as many leading ids as fit into pageBytes, and returns the number of these ids.
+// Read reads the rows with the given ids, until their total size reaches pageBytes. It also returns how many of the ids it got through.
 func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
 	var rows map[string]*outbox.Row
 	var n int
@@ -90,9 +90,11 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 	return err
 }
 
-// readOrPostpone calls the read function, which queries the table that id belongs to. If the relay has several tables and this
-// one can't be read, readOrPostpone schedules a backfill of the table and returns errclass.ErrPostponed. A replay waits for a
-// locked table instead, since a backfill would not find the replay's rows. With OUTBOX_BACKFILL=false, every read waits.
+// readOrPostpone calls the read function, which queries the table of the row with the given id. If that table is unreadable and
+// the relay has others, it leaves the rows to a later backfill, and returns errclass.ErrPostponed.
+//
+// A backfill can't help in a replay, whose rows need not be pending, nor with OUTBOX_BACKFILL=false. In these two cases, if the
+// table is merely locked, readOrPostpone waits for the lock.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {

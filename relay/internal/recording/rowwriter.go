@@ -34,7 +34,8 @@ type rowWriter struct {
 	faulty checkpoint.Tables
 	// unavailable maps each table that was locked or missing at the last write to the time of the next attempt.
 	unavailable map[string]time.Time
-	// retryAsked makes the next scan of outbox_relay_leftovers retry the row updates that Postgres has refused. Other goroutines set it.
+	// retryAsked is true if the row updates that Postgres has refused should be retried at the next opportunity. They are kept
+	// in outbox_relay_leftovers. Other goroutines set this field.
 	retryAsked atomic.Bool
 }
 
@@ -114,7 +115,8 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 	}
 }
 
-// noteWritten tells w.refusals which tables have accepted the last write.
+// noteWritten is called after a successful write. It clears the record of earlier refused updates for the tables that were
+// written, and lets batches grow again.
 func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	if len(items) == 0 || held[""] {
 		return

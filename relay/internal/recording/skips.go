@@ -24,8 +24,9 @@ func newSkipLog(report telemetry.Reporter) *skipLog {
 	return &skipLog{report: report, unwritten: map[skipped.Reason]*skipped.Batch{}}
 }
 
-// add counts a skipped row or message, and queues a copy of its record. Call it before passing any later position to the
-// checkpoint.Tracker, so that the checkpoint can't pass the skip before it is recorded.
+// add queues a skipped row or message to be recorded in Postgres, and counts it in the metrics. Call it before reporting any
+// later position to the checkpoint.Tracker. Otherwise the checkpoint could advance first, and a crash would leave no record of
+// the skip.
 func (l *skipLog) add(s skipped.Skip) {
 	l.report.Metrics.Skipped[s.Reason].Inc()
 	l.mu.Lock()
@@ -36,8 +37,10 @@ func (l *skipLog) add(s skipped.Skip) {
 	l.unwritten[s.Reason].Add(s)
 }
 
-// write stores the queued records of skipped rows and messages. A permanent error, as in a database that isn't migrated, is
-// reported but not returned. Anybody who can connect can cause a skip, and must not be able to stop the relay that way.
+// write stores the queued records of skipped rows and messages.
+//
+// A permanent error, such as a missing migration, is reported but not returned. Otherwise any database user could stop the
+// relay, by writing an invalid logical message that the relay must skip.
 func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -10,10 +10,11 @@ import (
 )
 
 const (
-	// standbyPatience is how long a slot in synchronized_standby_slots may lag without moving before that is reported. WAL that
-	// no commit flushes can take 15 s to reach a standby.
+	// standbyPatience is how long a slot in synchronized_standby_slots may be behind without advancing, before the relay
+	// reports a problem. Even a healthy standby can be behind for 15 s, if no commit flushes the newest WAL.
 	standbyPatience = 20 * time.Second
-	// pageHeader is the largest size of a WAL page header. A standby that has all records can trail the insert position by that much.
+	// pageHeader is the maximum size of a WAL page header, in bytes. A standby that is this close to the end of WAL counts as
+	// caught up, since the gap may be just the header of a new page.
 	pageHeader = 40
 )
 

@@ -11,14 +11,15 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// streamNames collects the streams that have acknowledged events, with OUTBOX_STREAM_MODE=any. They are stored with the
-// checkpoint, so that commands know which streams to check even when no row is left. Safe for concurrent use.
+// streamNames collects the names of the streams that have acknowledged events, with OUTBOX_STREAM_MODE=any. The names are saved
+// with the checkpoint. They tell the CLI commands which streams the relay uses, even if the outbox table is empty. Safe for
+// concurrent use.
 type streamNames struct {
 	mu sync.Mutex
 	// names and mappings list the streams and the NATS subject mappings that this session has seen. Entries are only appended.
 	names    []string
 	mappings []route.Mapping
-	// recorded is how many names and mappings together are stored in Postgres. Only the recorder uses it.
+	// recorded is len(names) + len(mappings) at the last write to Postgres. Only the recorder's goroutine uses it.
 	recorded int
 }
 

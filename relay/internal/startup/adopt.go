@@ -90,8 +90,8 @@ func (a *Adoption) connect(ctx context.Context) error {
 	return err
 }
 
-// readFacts calls ReadFacts, and assumes OUTBOX_AFTER_PUBLISH=keep if the last relay ran with it. The operator may have
-// forgotten that variable for this command.
+// readFacts is ReadFacts for the adopt command. If the last relay ran with OUTBOX_AFTER_PUBLISH=keep, the result says so even
+// if the operator forgot to set that variable for this command.
 func (a *Adoption) readFacts(ctx context.Context) (recovery.Facts, error) {
 	found, err := ReadFacts(ctx, a.conns, new(Past))
 	if err != nil || found.Checkpoint == nil {
@@ -125,9 +125,10 @@ func (a *Adoption) checkIdle(ctx context.Context) error {
 // sampled is how many messages, or rows, are looked at to tell whether the rows have kept their ids.
 const sampled = 100
 
-// checkIDs returns an error if the rows seem to have got new ids when they were copied, since all of them would be published
-// again. The signs are that no recent message's id matches a row, and that all rows are pending. An application that uses
-// outbox_emit can cause the same signs, so the operator can override this check.
+// checkIDs returns an error if copying the database seems to have given the rows new ids. The relay would then publish all rows again.
+//
+// It suspects new ids if all rows are pending, and none has the id of a recent message in the stream. That can be a false
+// alarm, because events from the SQL function outbox_emit never have rows. So the operator can skip the check with --ids-kept.
 func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
@@ -281,8 +282,8 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
-	// Treat the last stop as unclean. The old relay may have published after the database was copied, so a message that is no
-	// longer in the stream may have been one of its events.
+	// Treat the last stop as unclean, which a Bound above 0 stands for. Even if the copied checkpoint shows a clean stop, the
+	// old relay may have published more events after the copy was made.
 	cp.Bound = max(cp.Bound, 1)
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
@@ -294,8 +295,10 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 	})
 }
 
-// renew writes the checkpoint for this cluster. With OUTBOX_AFTER_PUBLISH=keep it schedules no backfill, since published rows
-// look pending, too.
+// renew writes a new checkpoint for this Postgres cluster, which makes the next start publish all pending rows (a backfill).
+//
+// With OUTBOX_AFTER_PUBLISH=keep there is no backfill. Rows are never marked as published in that mode, so a backfill would
+// send all of them again.
 func (a *Adoption) renew(ctx context.Context) error {
 	e := a.conns
 	cp := *a.Facts.Checkpoint

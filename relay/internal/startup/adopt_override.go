@@ -15,9 +15,10 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// Override plans one way in which the adopt command can make a relay continue that refuses to start. The function changes
-// nothing. It returns the steps to take, whose descriptions say which events could be lost or repeated. The fields Stream and
-// Publication of its recovery.Facts are not set.
+// Override plans one way for the adopt command to unblock a relay that refuses to start. It changes nothing, and only returns
+// the steps to take. Each step's description tells the operator which events could be lost or repeated.
+//
+// In the recovery.Facts that it receives, the fields Stream and Publication are not set.
 type Override func(*Adoption, context.Context, recovery.Facts) ([]change, error)
 
 // Apply plans the override's steps, and passes their descriptions to the approve callback. If the callback returns true, Apply
@@ -61,8 +62,10 @@ func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) 
 	return err
 }
 
-// SkipMissed is the Override that lets the relay continue without publishing the rows that bypassed the slot. It is needed if
-// the table doesn't show which rows are published.
+// SkipMissed is the Override for a slot that has missed some rows. It lets the relay continue, and leaves those rows unpublished.
+//
+// Normally the relay publishes missed rows from the table. It refuses to start if it can't tell which rows they are, as with
+// OUTBOX_AFTER_PUBLISH=keep.
 func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, error) {
 	if err := AddPublication(ctx, a.conns, &f); err != nil {
 		return nil, err
@@ -71,7 +74,7 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	f.Outbox.Keep = false
 	f.Outbox.Backfill = true
 	plan, err := recovery.Decide(f)
-	// The relay can start, or refuses for another reason than missed rows.
+	// This override doesn't apply if the relay can start anyway, or if missed rows are not what blocks it.
 	if refusal == nil || err != nil || plan.Action != recovery.Resume {
 		return nil, refusal
 	}
@@ -79,8 +82,9 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	cp.Phase = record.Streaming
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
-	// After a clean stop (Bound is 0), the stream can't contain messages of the missed rows. So don't set the Foreign flag,
-	// which makes the relay expect messages that match no event.
+	// The plan may have set cp.Foreign, which tells the relay to expect messages that match no event from the slot. Those would
+	// be messages of the missed rows. Undo that after a clean stop (Bound is 0): the last relay then sent nothing beyond its
+	// checkpoint.
 	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
@@ -123,8 +127,9 @@ func checkSameStream(f recovery.Facts) error {
 		f.Outbox.Slot, f.Outbox.Stream)
 }
 
-// StreamEnd is the override that continues at the stream's end. It is for a stream whose messages can't be matched with events,
-// or for changing to another stream.
+// StreamEnd is the Override that makes the relay continue after the stream's last message, without checking which events the
+// stream already has. It is for changing to another stream, or for when the relay can't tell which events the stream's messages
+// belong to.
 func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	e := a.conns
 	cp := f.Checkpoint

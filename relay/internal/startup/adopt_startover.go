@@ -70,9 +70,10 @@ func (a *Adoption) describeNextStart(o recovery.Outbox) string {
 	return start + "it publishes every pending row, even if the stream has it already, unless you set OUTBOX_BACKFILL=false"
 }
 
-// planWithoutCheckpoint returns StartOver's last step for a slot without a checkpoint. If the stream doesn't exist either, no
-// event can repeat, and the next start is an ordinary first one. The stream is not created here, since its name could be a
-// mistake.
+// planWithoutCheckpoint returns the step that follows dropping the old slot, if that slot has no checkpoint.
+//
+// If a backfill is wanted or the stream doesn't exist, the step does nothing: the relay's next start is an ordinary first
+// start. A missing stream is not created here, since the configured name could be a mistake.
 func (a *Adoption) planWithoutCheckpoint(ctx context.Context, f recovery.Facts) (_ change, err error) {
 	e := a.conns
 	firstStart := change{a.describeNextStart(f.Outbox), func(context.Context) error { return nil }}
@@ -132,8 +133,8 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 		cp.Phase = record.Streaming
 		cp.Position = event.Position{Commit: created.Point}
 		cp.Confirmed = created.Point
-		// Store the publication's fingerprint, unless the relay has several tables and this command is configured with only
-		// one. The relay would then compute a different fingerprint, and start a backfill.
+		// Store the publication's fingerprint only if the relay will compute the same one, since a mismatch triggers a
+		// backfill. The two would differ if the relay has several tables and this command is configured with only one.
 		if a.conns.Config.Table.Several() || a.conns.DB.Tables.Recorded() == nil {
 			cp.Publication = state.Publication
 		}

@@ -48,8 +48,8 @@ func (a *Adoption) announceLoss(ctx context.Context) error {
 
 // continueStream opens or creates the stream.
 func (a *Adoption) continueStream(ctx context.Context, found recovery.Facts) (err error) {
-	// Continue right after the checkpoint's sequence. Events that are sent again then get their old sequences, so a mirror
-	// doesn't store them twice.
+	// Make a new stream begin right after the checkpoint's sequence. Events that are sent again then get the same sequences as
+	// in the lost stream. A mirror that already has these sequences won't store the events twice.
 	e := a.conns
 	stream := e.Config.Sink(e.System).Stream
 	stream.FirstSequence = found.Checkpoint.Sequence + 1

@@ -16,14 +16,17 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// origin returns the value of the header Outbox-Origin-Id in the messages that this outbox published after the checkpoint.
-// During the adopt command, that value identifies the old cluster.
+// origin returns the value of the header Outbox-Origin-Id by which we recognize this outbox's messages in the stream. It uses
+// the system id in the checkpoint, not the server's. The two differ during the adopt command, which must recognize the old
+// cluster's messages.
 func (o *opening) origin() string {
 	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
 }
 
-// serverStart returns when Postgres started, or zero if the checkpoint was written after that. A fresh start may mean that the
-// database was restored from a disk snapshot, which the timeline doesn't show.
+// serverStart returns when Postgres started, if it has started since the checkpoint was last written. Otherwise it returns zero.
+//
+// Such a start can be the only sign that the database was restored from a disk snapshot, since that kind of restore doesn't
+// change the timeline.
 func (o *opening) serverStart() time.Time {
 	started, err := pgtime.Parse(o.conns.System.Started)
 	if err != nil || o.claimed.UpdatedAt.After(started) {
@@ -60,10 +63,11 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 	return nil
 }
 
-// compareWithRows compares each message with the row of the same id, and returns the versions of the rows that match.
+// compareWithRows finds the rows that are already in the stream, by comparing each message with the row of the same id. It
+// returns the versions of the matching rows, by id.
 //
-// If a row differs, its id was reused or it was edited, so the row must still be published. The message then gets the flag
-// Undone, which says that the database no longer contains its event.
+// A row that differs from the message was edited or has reused the id, and must still be published. In that case the message
+// gets the flag Undone, which means that its event is no longer in the database.
 func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
 	origin := o.origin()
 	var ids, namesakes []string
@@ -93,8 +97,11 @@ func (o *opening) compareWithRows(ctx context.Context, messages []window.Message
 	return stored, nil
 }
 
-// readBatchEvents returns the remaining events of an unfinished batch, for matching with the stream. Their content is not
-// compared if the row was deleted, or with OUTBOX_FOLLOW=rows, where it may have changed.
+// readBatchEvents handles a batch of rows that the last session began to publish from the table. It returns the batch's
+// remaining events, so that the caller can look for them in the stream.
+//
+// An event is described without its content if its row was deleted. With OUTBOX_FOLLOW=rows that goes for all events, since a
+// row may have changed after it was sent.
 func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableBatch, origin string) (events window.Events, err error) {
 	var evidence map[string]window.Evidence
 	if !d.Table.Columns.FollowsRows {

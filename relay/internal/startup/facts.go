@@ -19,9 +19,12 @@ import (
 
 // ReadFacts reads the checkpoint, the slot and the timeline, from which recovery.Decide plans a start.
 //
-// Another relay may be starting for the first time: it writes the checkpoint, creates the slot, and then streams. So the order
-// of the reads matters. If there is no slot, ReadFacts uses the checkpoint from before: a later one could make the slot seem
-// lost. If there is a slot, it reads the checkpoint again: a missing one would make the slot seem somebody else's.
+// The order of the reads matters, because another relay may be starting for the first time. That relay writes a checkpoint,
+// creates the slot, and then updates the checkpoint.
+//
+// So ReadFacts reads the checkpoint before the slot. Otherwise it could see no slot but an updated checkpoint, and conclude
+// that the slot was lost. If it finds a slot, it reads the checkpoint again. Otherwise it could see a slot but no checkpoint,
+// and conclude that the slot belongs to another program.
 func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Facts, error) {
 	f := recovery.Facts{Outbox: e.Outbox(), Replicated: past.Replicated, LastSent: past.LastSent,
 		Server: recovery.Server{SystemID: e.System.ID, Timeline: e.System.Timeline}}
@@ -53,7 +56,8 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 			return f, err
 		}
 	}
-	// A change of the stream mode needs a clean stop. Don't check that while another relay runs, since it may still stop cleanly.
+	// Changing OUTBOX_STREAM_MODE from "any" to "own" requires that the previous relay has stopped cleanly. Skip this check
+	// while that relay is still running.
 	if f.Checkpoint != nil && !slot.Active {
 		return f, checkMode(e, *f.Checkpoint)
 	}
@@ -81,7 +85,8 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 	}
 	f.Publication = state.Publication
 	if f.Checkpoint != nil && e.Config.Backfill && e.DB.Tables != nil && e.DB.Tables.NeedsBackfill() {
-		// Make the fingerprints differ, so that recovery.Decide plans a backfill.
+		// A table needs a backfill. recovery.Decide plans one when the publication's fingerprint has changed, so alter our copy
+		// of the old fingerprint.
 		f.Checkpoint.Publication += " backlog due"
 	}
 	if cp := f.Checkpoint; cp == nil || cp.Publication == "" || cp.Publication == state.Publication {
@@ -99,7 +104,8 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 	if f.Checkpoint == nil {
 		return nil
 	}
-	// With OUTBOX_STREAM_MODE=any there is no stream to compare, so describe one that agrees with the checkpoint.
+	// With OUTBOX_STREAM_MODE=any, there is no single stream to compare with the checkpoint. Make up a stream state that passes
+	// the comparison.
 	if cp := f.Checkpoint; cp.Stream == route.AnyStream || usesAnyStream(e) {
 		f.Stream = &recovery.Stream{Created: cp.StreamCreated, Last: cp.Sequence, Gone: true}
 		return nil
@@ -125,9 +131,11 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 	return err
 }
 
-// awaitSequence gives a replicated stream up to 10 s to reach the checkpoint's sequence. A new leader can be behind for a
-// moment, which looks like a loss. It counts attempts instead of time, so that a process that was frozen doesn't give up on a
-// stale answer.
+// awaitSequence gives a replicated stream about 10 s to reach the checkpoint's sequence. A newly elected leader can be behind
+// for a moment, which would look as if the stream had lost messages.
+//
+// The loop counts attempts instead of using a deadline. If this process were frozen for a while, a deadline could pass without
+// the stream being read again.
 func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	for attempt := 0; e.Stream.Last < cp.Sequence && e.Stream.Replicated && attempt < 40; attempt++ {
 		if err := wait.For(ctx, 250*time.Millisecond); err != nil {

@@ -18,8 +18,10 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint. If the setting changes to "rows", it first checks for old
-// pending rows. That mode would publish them, although nobody has asked for them.
+// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint.
+//
+// The value "rows" makes the relay publish every pending row, including old ones that the operator may not want to be sent. So
+// on a change to that value, recordFollows first checks for such rows.
 func (o *opening) recordFollows(ctx context.Context) (err error) {
 	db := o.conns.DB
 	if db.Tables.BeginsToFollowRows() {
@@ -40,9 +42,10 @@ func (o *opening) recordFollows(ctx context.Context) (err error) {
 // listPart is how many ids checkUndeliveredRows stores with one statement.
 const listPart = 8192
 
-// checkUndeliveredRows returns an error if there are pending rows that the slot won't deliver, unless OUTBOX_PUBLISH_PENDING is
-// set. It stores their ids in outbox_relay_backlog. The SQL in the error's remedy uses that list, so it doesn't touch rows that
-// are inserted later.
+// checkUndeliveredRows returns an error if there are pending rows that the slot won't deliver, unless OUTBOX_PUBLISH_PENDING is set.
+//
+// The error offers the operator an SQL statement that marks these rows as published. That statement must not touch rows that
+// are inserted later, so it works from a list of ids, which this function stores in outbox_relay_backlog.
 func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	e := o.conns
 	if e.Config.PublishPending {
@@ -99,11 +102,13 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 	return err
 }
 
-// preventSecondMarks keeps the session from marking a row as published twice for the same message, since the application may
-// have set the row back to pending. A row is marked only if it has its message's version. So the messages that are listed in
-// marked_ahead get a version that no row has.
+// preventSecondMarks keeps this session from marking a row as published a second time for the same message. The application may
+// have set the row back to pending to have it sent again, and that new event would be lost.
+//
+// The relay marks a row only if row and message have the same version. So each message whose row was marked before is given a
+// version, in memory, that no row has.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
-	// Read marked_ahead again, since earlier steps of this startup may have added to it.
+	// Reload the list of messages whose rows are already marked as published. Earlier steps of this startup may have added to it.
 	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
@@ -130,10 +135,10 @@ func isSwept(m window.Message) bool {
 	return swept
 }
 
-// takeVersioned picks the messages that come from this outbox, carry a row version, and satisfy isWanted. It returns the
-// remaining messages, and an item for each picked one that records its event as stored.
+// takeVersioned picks the messages that come from this outbox, carry a row version, and satisfy isWanted. It turns each into a
+// tracker.Item, with which the caller can mark the row as published. It also returns the messages that it didn't pick.
 //
-// The picked messages need no comparison with the table: an item marks its row as published only if the row has the same version.
+// The rows needn't be read here: the statement that marks them skips any row whose version differs from the message's.
 func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.Message) bool) (others []window.Message, items []tracker.Item) {
 	if !o.conns.DB.Table.Columns.FollowsRows {
 		return messages, nil
@@ -150,8 +155,10 @@ func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.
 	return others, items
 }
 
-// recordSwept handles the messages that were published by a sweep, the periodic search for pending rows. A failover or restore
-// has lost the record of that sweep, so recordSwept marks their rows as published. It returns the remaining messages.
+// recordSwept marks rows as published if the given messages show that a sweep has sent them. A sweep is the periodic search for
+// pending rows. Its rows can be pending again after a failover or restore.
+//
+// The result is the remaining messages.
 func (o *opening) recordSwept(ctx context.Context, messages []window.Message) ([]window.Message, error) {
 	others, items := o.takeVersioned(messages, isSwept)
 	return others, o.recordStored(ctx, items)

@@ -20,10 +20,11 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
 }
 
-// recordGapAhead records in advance that part of the slot's WAL will never be read. It is for a slot that still delivers some
-// events of outbox_emit before it becomes unreadable.
+// recordGapAhead records that events may be lost, because a later part of the slot's WAL can't be read. It is called when the
+// readable part still has events from outbox_emit, which the session will publish first.
 //
-// The record takes its time from the checkpoint. Publishing the readable events first would move that time past the lost events.
+// The gap must be recorded before they are published, since its start is taken from the checkpoint's update time. Publishing
+// updates the checkpoint, and the gap would then seem to start after the lost events.
 func (o *opening) recordGapAhead(ctx context.Context) error {
 	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
 	if err != nil {

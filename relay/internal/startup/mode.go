@@ -11,8 +11,8 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// This file has the startup steps that depend on OUTBOX_STREAM_MODE. In the mode "any", the other steps see an empty
-// placeholder stream (route.AnyStream), and so have nothing to match.
+// This file has the startup steps that depend on OUTBOX_STREAM_MODE. The steps in other files look for already published events
+// in the stream. In the mode "any" they are given an empty placeholder stream (route.AnyStream), and so find none.
 
 func usesAnyStream(e *endpoints.Conns) bool { return e.Outbox().Stream == route.AnyStream }
 
@@ -59,9 +59,10 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 	return e.DB.Store.SwitchStream(ctx, cp, e.Stream.Name, e.Stream.Created, e.Stream.Last)
 }
 
-// beginAnyStream prepares a session with OUTBOX_STREAM_MODE=any. It logs which events may repeat. If a backfill begins, it
-// notes the time, which becomes part of the backfill's message ids. That time is stored in the checkpoint's stream_created_at,
-// so the ids survive a crash.
+// beginAnyStream prepares a session with OUTBOX_STREAM_MODE=any. After an unclean stop, it logs which events may be published twice.
+//
+// It also notes the start time of a new backfill. The backfill's message ids are computed from that time, and must stay the
+// same after a crash. So the time is saved with the checkpoint, in the column stream_created_at.
 func (o *opening) beginAnyStream() {
 	e := o.conns
 	cp := &o.from.Checkpoint

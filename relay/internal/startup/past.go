@@ -26,7 +26,8 @@ type Past struct {
 	// Transit describes the last time that this process took ownership of the checkpoint. It helps to decide whether messages
 	// of earlier sessions can still reach the stream.
 	Transit transit.History
-	// Replicated is true if the last session's server sent only WAL that its standbys had. See recovery.Facts.
+	// Replicated is true if, in the last session, Postgres sent the relay only WAL that its standbys already had
+	// (synchronized_standby_slots).
 	Replicated bool
 	// LastSent is the commit LSN of the last event that this process read from the slot. See recovery.Facts.
 	LastSent pglogrepl.LSN

@@ -76,24 +76,23 @@ func (o *opening) mayBeCopy() bool {
 	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
 }
 
-// isFromOtherOutbox reports whether a message that matched none of our events comes from another outbox. That is so if its
-// origin header differs from ours.
+// isFromOtherOutbox reports whether a message that matched none of our events comes from another outbox.
 //
-// It is also so if the message carries a commit LSN, since our slot didn't deliver that commit. This second rule doesn't apply
-// if the database may be a clone (mayBeCopy), if the slot may have missed events (plan.Missed), or if the checkpoint already
-// expects unmatched messages (claimed.Foreign).
+// One sign is an origin header that differs from ours. The other is a commit LSN in the message: a relay has read that event
+// from a slot, yet our slot didn't deliver it. The second sign is ignored if there may be another explanation, such as a cloned
+// database or a slot that has missed events.
 func (o *opening) isFromOtherOutbox(m window.Message) bool {
 	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
 }
 
-// isFromTwin reports whether the message may come from a "twin": a database with our identity, such as a clone's original or an
-// old primary.
+// isFromTwin reports whether the message may come from another copy of this database (a "twin"). Examples are the database from
+// which ours was cloned, and the old primary after a failover.
 func (o *opening) isFromTwin(m window.Message) bool {
 	return m.Timeline != 0 && m.Timeline <= o.conns.System.Timeline && (m.Origin == "" || m.Origin == o.origin())
 }
 
-// otherOutboxFault returns the error for a new outbox that finds another one on its stream. None of its remedies drops the
-// slot, so no event is lost.
+// otherOutboxFault returns the error for a new relay that finds another outbox's messages in its stream. The fixes that the
+// error suggests all keep the slot, so that the events in it aren't lost.
 func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
 	return &fault.Error{What: describeRival(e.Stream, m),
 		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and run `outbox-relay adopt --stream-end`; if that outbox is retired, only run that command",
@@ -108,10 +107,12 @@ type arrivals struct {
 	latest time.Time
 }
 
-// awaitSilentOriginal waits until no other copy of this database has published for the duration originalSilence.
+// awaitSilentOriginal makes sure that the database from which ours was cloned or promoted has stopped publishing. It waits
+// until the stream has had no new message from that database for the duration originalSilence.
 //
-// At first, new messages may just be delayed ones from before a failover. A message that arrives too late for that shows that
-// the other database is still running, and causes an error.
+// Messages that were sent just before a failover may still be in transit. So during a grace period (until Client.Landing), a
+// new message only restarts the wait. After the grace period, a new message means that the other database is still running, and
+// the result is an error.
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)

@@ -9,9 +9,11 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// beginTables records the session's tables in the checkpoint. It logs changes to the set of tables, and the reason for a
-// backfill. It fails if a table has joined the publication since LoadTables, because the publication's fingerprint would then
-// cover a table that the session doesn't know.
+// beginTables records in the checkpoint which outbox tables this session publishes. It logs changes to that set, and warns if
+// missed events must be recovered from the tables.
+//
+// It fails if a table was added to the publication after the session loaded its tables. The publication's fingerprint would
+// already include the new table, although the session doesn't know that table.
 func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	e := o.conns
 	tables := o.conns.DB.Tables
@@ -40,9 +42,10 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	return tables.NoteListed(ctx, nil)
 }
 
-// recordFacts records when the relay became responsible for each table, for the verify command. It runs after
-// recordPredecessorsRows and recordFollows. Rows that were marked as published because of those steps then count as older than
-// the relay's takeover.
+// recordFacts records when the relay became responsible for each table, for the verify command.
+//
+// It must run after the startup steps that deal with old pending rows, such as those that a poller has left. Those rows may get
+// marked as published, and verify must see that this happened before the relay took over.
 func (o *opening) recordFacts(ctx context.Context) error {
 	db := o.conns.DB
 	if db.Tables.Interim {

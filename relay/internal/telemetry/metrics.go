@@ -29,22 +29,25 @@ type Metrics struct {
 	first event.TableName
 
 	MarkedByOthers prometheus.Counter
-	// Ignored is the number of inserts that were not pending. Unmatched is the number of rows that retries and replays skipped,
-	// plus the requests for them that couldn't be read.
+	// Ignored counts inserted rows that were not published because their status wasn't pending. Unmatched counts rows that a
+	// retry or replay asked for, but that were deleted or changed since. It also counts retry and replay requests that couldn't
+	// be read.
 	Ignored, Unmatched prometheus.Counter
 	// These count the events that were published from the table instead of the slot.
 	replayed, backfilled, swept prometheus.Counter
-	// recorded is the number of events whose result is written to Postgres. Leftovers is the number of events whose rows could
-	// not be updated at once.
+	// recorded counts the events whose result, such as stored or parked, has been written to Postgres. Leftovers counts the
+	// rows whose update had to be postponed, because they were locked or Postgres refused it.
 	recorded, Leftovers prometheus.Counter
 	// SessionsLost counts the sessions that ended with an error.
 	SessionsLost                  prometheus.Counter
 	publishSeconds, commitSeconds prometheus.Histogram
-	// StandbyMatch is 1 while synchronous_standby_names matches the relay.
+	// StandbyMatch is 1 while the setting synchronous_standby_names matches the relay's connection, so that Postgres could take
+	// the relay for a synchronous standby.
 	StandbyMatch prometheus.Gauge
-	// TablesDeferred is the number of tables whose events can't be moved from outbox_relay_deferred to WAL.
+	// TablesDeferred is the number of outbox tables whose deferred events can't be published at present. An event is deferred
+	// if the application calls outbox_emit while no slot is ready.
 	TablesDeferred prometheus.Gauge
-	// RowsRefused is the number of rows that Postgres refused to update when the relay last retried the updates in outbox_relay_leftovers.
+	// RowsRefused is the number of rows whose status Postgres still refused to update at the relay's latest attempt.
 	RowsRefused prometheus.Gauge
 	Skipped     map[skipped.Reason]prometheus.Counter
 	NotSent     map[NotSent]prometheus.Counter
@@ -167,7 +170,7 @@ func newByReason[R ~string](registry prometheus.Registerer, reasons []R, name, h
 	return counters
 }
 
-// CountByTable adds counters for each table of a relay that has several.
+// CountByTable turns on per-table counters, for a relay with several outbox tables. The argument is the first configured table.
 func (m *Metrics) CountByTable(first event.TableName) {
 	m.tables = newByTable(m.Registry)
 	m.first = first
@@ -195,7 +198,7 @@ func (m *Metrics) CountStored(s window.Stored, source record.Source) {
 	m.Totals.Published.Add(1)
 	m.Totals.Bytes.Add(uint64(size))
 	m.publishSeconds.Observe(s.Answered.Sub(s.Sent).Seconds())
-	// An event from the table has no commit time.
+	// The commit time is unknown for an event that was read from the table instead of the slot.
 	if s.Event.Commit.IsZero() {
 		return
 	}
@@ -205,7 +208,7 @@ func (m *Metrics) CountStored(s window.Stored, source record.Source) {
 // Latencies reads the histogram of the times from commit to ack.
 func (m *Metrics) Latencies() *dto.Histogram {
 	var read dto.Metric
-	// Write fails only for labels that are not UTF-8, and this histogram has none.
+	// Ignore the error: Write fails only if a label isn't valid UTF-8, and this histogram has no labels.
 	_ = m.commitSeconds.Write(&read)
 	return read.GetHistogram()
 }

@@ -4,8 +4,7 @@ import (
 	"time"
 )
 
-// progressEvery is the pause between two lines of progress in the log, which is used if there is no
-// terminal.
+// progressEvery is how often progress is logged if there is no terminal to show a progress bar.
 const progressEvery = 5 * time.Second
 
 // Progress tracks a long task that somebody may be waiting for: a backfill, or finishing the events in flight at shutdown.

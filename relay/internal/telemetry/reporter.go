@@ -18,15 +18,15 @@ type Reporter struct {
 	Metrics *Metrics
 	Board   *problem.Board
 
-	// The following fields throttle log lines that can come in floods. Lasting problems go to the Board instead.
+	// Each of the following fields throttles one kind of log line that can come in floods.
 	SlotNotices         *repeat.Cause // for Postgres's notices about the slot
-	HousekeepingNotices *repeat.Cause // for Postgres's notices about housekeeping
+	HousekeepingNotices *repeat.Cause // for Postgres's notices during cleanup, such as dropping partitions
 	IgnoredInserts      *repeat.Cause // for inserted rows that are not pending
 	Skips               *repeat.Cause // for skipped events of a table or partition
 	Resends             *repeat.Cause // for changed rows that are published again after a crash
 
-	// sameRow and changedRow limit each of RowSentAgain's two log messages to once per process, since an application may set
-	// rows back to pending on purpose.
+	// sameRow and changedRow make sure that "a row is sent again" is logged only once for unchanged content, and once for
+	// changed content. An application may resend rows on purpose, which would otherwise flood the log.
 	sameRow, changedRow *sync.Once
 }
 

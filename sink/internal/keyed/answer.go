@@ -65,10 +65,13 @@ type keyInStream struct {
 // progress describes a stream's latest ack: when it arrived, and when the acknowledged message was sent.
 type progress struct{ at, sentAt time.Time }
 
-// Answer handles a stream's answer, and returns the event if it is now stored. A positive ack counts for any transmission with
-// the event's current id. A refusal counts only for the latest transmission.
+// Answer handles a stream's answer to a message, and returns the event if it is now stored.
 //
-// An ack with sequence 0 is a refusal: with replicas, nats-server 2.10 gives that "duplicate" answer for a message that it may never store.
+// An event may have been sent several times. An ack for any of these attempts is accepted, unless the message id has changed
+// since. A refusal is ignored unless it answers the latest attempt.
+//
+// An ack with sequence 0 is treated as a refusal. A replicated stream on nats-server 2.10 can answer "duplicate" with that
+// sequence for a message that it may never store.
 func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 	switch en := w.find(to.Number); {
 	case en == nil, en.state == refused, en.uncheckedAck != nil, to.Round <= en.renamed, to.Round > en.copies:
@@ -98,18 +101,21 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
 	en.foundNoStream = false
-	// An unexpected stream has answered. Hold events with similar subjects until that stream's settings have been read, since
-	// they would go there, too.
+	// The ack comes from a stream that we didn't expect, so we don't know whether that stream keeps such messages. More events
+	// with similar subjects would go there, too. Hold them back until the stream's settings have been read.
 	w.markStale(en.expected)
 	w.becomeWaiting(en).hasNewAck = true
 	w.hasQuestions = true
 	return Stored{}
 }
 
-// accept finishes an acknowledged event. In two cases it sends the event again with a new id instead: if the event was stored
-// out of order (see noteSequence), or if a stream with interest retention may have acknowledged it without keeping it.
+// accept handles an ack from the stream s. Normally the event is now stored, and accept returns it. In two cases, the event is
+// instead sent again with a new message id.
 //
-// isUnchecked is true if the stream's consumers weren't checked before the event was sent.
+// First, the stream may have dropped the message despite the ack. That is assumed if it has interest retention and isUnchecked
+// is true, which means that no consumer is known to have wanted the message.
+//
+// Second, the stream may hold the event out of order, before the previous event of the same aggregate.
 func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
 	w.heard[s.Name] = progress{now, en.sentAt}
 	w.noteAck(en, s, now)
@@ -137,19 +143,25 @@ func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
 }
 
-// mayHaveStrayed reports whether an earlier session may have sent the event to the stream s through a subject mapping, without
-// having checked that stream's consumers. A mapping with partitions can affect many events at once. An event whose id has a
-// suffix is not affected, since it is sent only to known streams.
+// mayHaveStrayed reports whether an earlier session may have sent the event, with its current message id, to the stream s
+// through a NATS subject mapping.
+//
+// The relay learns of a mapping only from an ack, so that session may not have checked that s had a consumer. With interest
+// retention, s may then have dropped the message.
 func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }
 
-// noteSequence remembers the sequence of each aggregate's latest event, and reports whether this event was stored before its
-// predecessor. That can happen when events 1, 2 and 3 are sent again, and a restarted NATS has forgotten only the id of 1.
-// Consumers would get 1 2 3 1, unless 2 and 3 are stored again.
+// noteSequence remembers at which sequence the event was stored. It reports whether the event is out of order: stored before
+// the previous event of its aggregate.
+//
+// For example, the relay sends events 1, 2 and 3 again after a crash. NATS has restarted, too, and has forgotten only the
+// message id of 1. It stores 1 again, and answers "duplicate" for 2 and 3. Consumers would get 1 2 3 1, so 2 and 3 must also be
+// stored again.
 func (w *Window) noteSequence(en *entry, a ack, stream string) (previous uint64, isBehind bool) {
 	if !w.mayRepeat(en) {
-		// All events that an earlier session may have sent are finished, so stop tracking sequences.
+		// Sequences are tracked only for events that an earlier session may have sent, and this event comes after all of those.
+		// If it is the oldest unfinished event, they are all finished, and tracking can stop.
 		if en.number == w.head {
 			w.earlier = window.InTransit{}
 			w.sequences = nil

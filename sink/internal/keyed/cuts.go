@@ -54,11 +54,11 @@ func (w *Window) judgeTrial(en *entry) error {
 	return nil
 }
 
-// Trial returns the unanswered event that the next session should suspect of making the server close the connection. That is
-// the event that has done so most often, or else the largest one.
+// Trial returns which unfinished event most likely made the server close the connection, so that the next session can test it
+// by sending it alone. It picks the event that has caused the most disconnects, and among equals the largest.
 //
-// isLineTooLong is true if the server has complained of a long control line. The result then contains the length of the longest
-// subject instead of an event.
+// isLineTooLong is true if the server has reported that max_control_line was exceeded. A long subject is then to blame, so the
+// result has the length of the longest subject instead of an event.
 func (w *Window) Trial(isLineTooLong bool) window.Trial {
 	next := window.Trial{LongSubject: w.trial.LongSubject}
 	var suspects []*entry

@@ -59,7 +59,8 @@ func (s *modelStream) deleteConsumer(now time.Time) {
 	}
 }
 
-// deleteStream deletes a stream. Events that it had dropped no longer count as lost, since the deletion would have removed them anyway.
+// deleteStream deletes a simulated stream. If the stream had dropped events for lack of a consumer, the test no longer blames
+// the relay for losing them: they would now be gone anyway.
 func (h *history) deleteStream(s *modelStream) {
 	s.exists = false
 	s.hasConsumer = false

@@ -18,7 +18,8 @@ const (
 	// longestTrip is the longest one-way delay of the simulated network.
 	longestTrip = 300 * time.Millisecond
 	surveyPause = 5 * time.Second
-	// noticeLimit is how long a deleted consumer may go unnoticed: the pause between two readings of its stream, plus network delays.
+	// noticeLimit is how long the relay may take to notice that a consumer was deleted: the interval at which it reads the
+	// streams' settings, plus network delays.
 	noticeLimit = surveyPause + 8*longestTrip
 	// progressLimit is how long events may take once the faults have ended.
 	progressLimit = time.Minute
@@ -108,8 +109,8 @@ type sentCopy struct {
 	expected streamSet
 }
 
-// resendCount is how many retries the test allows for one subject pattern. This budget is renewed whenever the Window may reset
-// the pattern's backoff.
+// resendCount is a budget of retries for one subject pattern, with which the test checks that the Window backs off. The budget
+// is renewed whenever the backoff may start over, such as after an ack.
 type resendCount struct {
 	since   time.Time
 	allowed int
@@ -333,7 +334,8 @@ func (h *history) crash() {
 	h.disconnect()
 }
 
-// restartCount renews the budget of retries for one event type: two for each stored event, and five while the backoff grows to two seconds.
+// restartCount renews the number of retries that the test allows for one event type. It allows two for each event that was just
+// stored, since each success releases two waiting events. It adds five for the quick retries at the start of a backoff.
 func (h *history) restartCount(kind string, stored int) {
 	h.resends[kind] = resendCount{since: h.now, allowed: 2*stored + 5}
 }
@@ -368,8 +370,9 @@ func (h *history) noteKept(e *modelEvent) {
 	e.isKept = true
 }
 
-// mayBeLost reports whether one of the two documented cases of loss applies: a consumer was just deleted, or the relay crashed
-// after a new stream had dropped the event.
+// mayBeLost reports whether docs/streams.md allows this event to be lost by a stream with interest retention. One case is that
+// the event's consumer had just been deleted. The other is that a newly created stream dropped the event, and the relay then
+// crashed.
 func (h *history) mayBeLost(e *modelEvent) bool {
 	return e.isExcused || e.droppedUncheckedIn > 0 && e.droppedUncheckedIn < h.session
 }
@@ -395,8 +398,8 @@ func (h *history) park() {
 	h.note("park %d: %v", e.number, reason)
 	s := h.streamOf(e)
 	if !e.isTooLarge {
-		// A lookup can't find a stream in another account or behind a subject mapping. If its acks are lost, such a stream
-		// seems to be missing.
+		// The relay may park an event for lacking a stream although the stream exists, if the stream is in another account or
+		// behind a subject mapping. Only acks reveal such a stream, and the simulated network can lose them.
 		isHidden := s.isRemote || e.kind == "m"
 		h.require(!e.mustBeKept && (isHidden || !s.exists || !s.createdAt.Before(e.pushedAt)), "event %d has a stream, and is parked", e.number)
 		h.seen["parked without a stream"]++

@@ -10,11 +10,12 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// ID is a message's Nats-Msg-Id. JetStream detects duplicates by the id alone, so two messages may share an id only if they are
-// the same event with the same content. The row's id doesn't guarantee that: other services may use the same id, a later row
-// may reuse it, and the row can change.
+// ID is a message's Nats-Msg-Id: a hash of the event's outbox, position and content.
 //
-// A later release must compute the same ids, or an upgrade after a crash repeats events.
+// JetStream drops a message as a duplicate by its id alone, so different events must never share an id. The row's id would not
+// do: another service or a later row may use the same one, and a row's content can change.
+//
+// Future releases must compute the same ids. Otherwise a relay that is upgraded after a crash would store events twice.
 type ID [16]byte
 
 // MaxIDLength is the largest number of bytes that ID.Append appends.
@@ -36,13 +37,16 @@ func (id ID) Append(dst []byte, suffix uint64) []byte {
 type IDMaker struct {
 	// Origin identifies the outbox, and stays the same after a failover.
 	Origin string
-	// Backfill is when the current backfill began. It replaces the commit LSN, which backfilled rows don't have.
+	// Backfill is when the current backfill began. Backfilled rows have no commit LSN, so their message ids are computed from
+	// this time instead.
 	Backfill time.Time
-	// FollowsRows makes the row's version part of the id. It is false with OUTBOX_FOLLOW=inserts: there only some events have a
-	// version, so including it would change ids after a crash.
+	// FollowsRows is true with OUTBOX_FOLLOW=rows. The row's version is then part of the message id.
+	//
+	// With OUTBOX_FOLLOW=inserts, the version is left out, because it isn't always known. An event could be sent with a version
+	// before a crash and without one afterwards, and would get two different ids.
 	FollowsRows bool
-	// HeaderConstants are the configured constant headers, which are hashed like columns. Constants in the payload are already
-	// part of the event.
+	// HeaderConstants are the headers that the configuration gives a fixed value. They are part of the message but not of the
+	// Event, so MakeID adds them to the hash separately.
 	HeaderConstants []event.Constant
 
 	hasher rowversion.Hasher

@@ -14,14 +14,16 @@ const (
 	// RetryPause is the first pause between two retries on one subject pattern. The pause doubles up to maxRetryPause.
 	RetryPause    = 100 * time.Millisecond
 	maxRetryPause = 2 * time.Second
-	// followers is how many waiting events are released each time a failed event is stored. If all were released, a nearly full
-	// stream would refuse most of them again and again, and core NATS subscribers would get every attempt.
+	// followers is how many more waiting events may be sent each time a retry succeeds. It is small because the stream may be
+	// nearly full. If all waiting events were sent at once, most would be refused again, and core NATS subscribers would get a
+	// duplicate with each attempt.
 	followers = 2
-	// mappingLifetime is how long a stream behind a subject mapping is remembered after its last ack. It is forgotten only when
-	// another stream acknowledges an event with the same subject pattern.
+	// mappingLifetime is how long the relay at least remembers that a NATS subject mapping leads to a certain stream, counted
+	// from that stream's last ack. After this time, the mapping is forgotten as soon as another stream acknowledges an event
+	// with the same subject pattern.
 	mappingLifetime = time.Minute
-	// maxIdleLanes limits how many lanes (one per subject pattern) are kept although they have no events. If subjects contain
-	// other ids than the aggregate's, each event can create a lane.
+	// maxIdleLanes limits the memory for lanes that have no events at present. A lane holds the retry state of one subject
+	// pattern. There can be as many patterns as events, for example if the subject contains a request id.
 	maxIdleLanes = 8192
 )
 
@@ -40,21 +42,24 @@ type lane struct {
 
 	// due is when the next lookup and retry may begin. Zero means at once.
 	due time.Time
-	// rounds is the number of attempts since the lane last made progress. It determines the backoff.
+	// rounds counts the retry rounds since a retry in this lane last succeeded. The pause between rounds grows with it.
 	rounds int
-	// hasNewAck is true if an unexpected stream has acknowledged an event. That stream must be looked up now, regardless of the backoff.
+	// hasNewAck is true if one of the lane's events was acknowledged by a stream that we didn't expect it to reach. That
+	// stream's settings are then read at once, without waiting for the next retry.
 	hasNewAck bool
-	// turn is the probe: the one event that is being sent to test whether publishing works. It is nil once that event is
-	// answered or has failed.
+	// turn is the event whose turn it is to test whether publishing works, while the lane's other failed events wait. It is nil
+	// once that event is answered or has failed.
 	turn *entry
-	// oldestHadTurn is true if the oldest event was the last to be sent as a test. The next test then uses the event that was
-	// tried longest ago.
+	// oldestHadTurn is true if the lane's last retry was given to its oldest event. Retries alternate between the oldest event
+	// and the one that was tried longest ago.
 	oldestHadTurn bool
 
-	// pushedAtTurn is how many events had been pushed into the Window when l.turn was last chosen.
+	// pushedAtTurn is how many events the Window had received when the lane last chose an event to test whether publishing
+	// works. It tells which events are older than that test.
 	pushedAtTurn uint64
-	// unansweredBelow limits which events can be parked for lacking a stream: only those with a lower number. It is set to
-	// l.pushedAtTurn when the event in l.turn has no known stream and gets no answer. It is reset to 0 when a stream answers.
+	// unansweredBelow records that an event was sent to test whether the lane has a stream, and got no answer. Events with a
+	// number below this value were in the Window before that test. Only they may be parked for lacking a stream. The value is
+	// reset to 0 when a stream answers.
 	unansweredBelow uint64
 	// isGivenUp is true once the lane's subjects have had no stream for the duration streamWait. Later events of the lane are
 	// parked without that wait.
@@ -83,8 +88,8 @@ func (w *Window) joinLane(en *entry) *lane {
 	return l
 }
 
-// leaveLane removes an event from its lane, and deletes the lane if it is then empty. It keeps an empty lane if l.mapped or
-// l.isGivenUp is set, since later events need that information.
+// leaveLane removes an event from its lane, and deletes the lane if it is then empty. An empty lane is kept if it knows
+// something that later events need: where NATS maps their subjects, or that these subjects have no stream.
 func (w *Window) leaveLane(en *entry) {
 	l := en.lane
 	if l == nil {
@@ -127,16 +132,16 @@ func (w *Window) becomeWaiting(en *entry) *lane {
 	return l
 }
 
-// awaitLookup holds an event until its stream has been looked up. The lookup begins at once, unless the event's subject pattern
-// is in backoff.
+// awaitLookup holds an event back until its stream has been looked up. The lookup begins at once, unless events with the same
+// subject pattern are already pausing between attempts. In that case it begins when the pause ends.
 func (w *Window) awaitLookup(en *entry) {
 	if l := w.becomeWaiting(en); l.due.IsZero() {
 		w.hasQuestions = true
 	}
 }
 
-// retryLater makes a failed event wait for a retry. The event is sent again when giveTurn chooses it, or after another failed
-// event with the same subject pattern has been stored.
+// retryLater makes a failed event wait for a retry. Failed events with the same subject pattern are retried one at a time, with
+// growing pauses. Each retry that succeeds lets a few more of them be sent.
 func (w *Window) retryLater(en *entry, cause error, now time.Time) {
 	hadTurn := en.hasTurn()
 	l := w.becomeWaiting(en)
@@ -156,11 +161,11 @@ func (l *lane) pause(now time.Time) {
 	l.due = now.Add(min(RetryPause<<min(l.rounds, 8), maxRetryPause))
 }
 
-// giveTurn chooses the one waiting event that the lane sends next, to test whether publishing works. The candidates are sorted
+// giveTurn chooses which of the lane's waiting events is sent next, to test whether publishing works. The candidates are sorted
 // oldest first.
 //
-// Every other time, it chooses the oldest event, which keeps the slot from advancing. In between, it chooses the event that was
-// tried longest ago, since the oldest may fail for a reason of its own.
+// It alternates between two choices. One is the oldest event, because the slot can't advance until that event is finished. The
+// other is the event that was tried longest ago, so that one bad event can't block the rest.
 func (w *Window) giveTurn(l *lane, candidates []*entry) {
 	en := candidates[0]
 	if l.oldestHadTurn {
@@ -187,8 +192,9 @@ func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	}
 }
 
-// noteAck learns subject mappings from acks. If the stream s acknowledged the event without being configured for its subject, s
-// is added to lane.mapped. Streams without an ack for mappingLifetime are removed from that list.
+// noteAck learns NATS subject mappings from acks. If a stream acknowledges an event without being configured for its subject, a
+// mapping must have led there. noteAck remembers that stream for the event's subject pattern, and forgets the pattern's streams
+// whose last ack is older than mappingLifetime.
 func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) {
 	l := en.lane
 	if l == nil {

@@ -24,8 +24,8 @@ type Result struct {
 	Err error
 }
 
-// ListQuestions returns the stream lookups that are due, starting with the one for the oldest event. The caller must not answer
-// them from a cache: each stream must be read after its events began to wait.
+// ListQuestions returns the stream lookups that the caller should make now, starting with the one for the oldest event. The
+// caller must ask NATS, not a cache: the Window relies on each result being newer than the events that wait for it.
 func (w *Window) ListQuestions(now time.Time) (due []Question) {
 	w.hasQuestions = false
 	for _, en := range w.entries {
@@ -60,8 +60,10 @@ func (w *Window) ask(l *lane, pattern string) Question {
 	return Question{Pattern: pattern, Streams: slices.Compact(names)}
 }
 
-// Resolve applies the result of a stream lookup. An ack from an unexpected stream counts only after that stream has been looked
-// up. Resolve returns the events that now count as stored for this reason.
+// Resolve applies the result of a stream lookup to the events that were waiting for it.
+//
+// Some of them may already have an ack from an unexpected stream, which couldn't be trusted without that stream's settings.
+// Resolve returns those that are now accepted as stored.
 func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Stored) {
 	for _, r := range result.Readings {
 		w.UpdateStream(r)
@@ -107,9 +109,11 @@ func (r Result) findFailure() error {
 	return failure
 }
 
-// routeWaiting decides about a waiting event after a stream lookup. It releases the event if a stream is ready for it, and
-// holds it if sending could lose it. It returns true if the event has failed before or has no known stream. Such events are
-// sent one at a time: see giveTurn.
+// routeWaiting decides what happens to a waiting event after a stream lookup.
+//
+// If a stream is ready for the event, and the event has never failed, it is sent. If sending could lose the event, it keeps
+// waiting. Otherwise the event has failed before or has no known stream, and the result is true. The caller sends such events
+// in turn, one at a time.
 func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	streams := w.findStreams(en)
 	obstacle := streams.check(en.message.Subject)
@@ -124,7 +128,9 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	switch {
 	case obstacle != nil:
 		en.cause = obstacle
-		// An earlier session may have sent the event without noticing that the stream has no consumer for it.
+		// The stream may have interest retention and no consumer for this event. If an earlier session has sent the event, the
+		// stream may then have dropped it but remembered its id. Note that, so that a "duplicate" ack isn't taken as proof that
+		// the event is stored.
 		if errors.Is(obstacle, route.ErrNoConsumer) && w.mayRepeat(en) {
 			en.mayBeDropped = true
 		}
@@ -136,7 +142,8 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	return true
 }
 
-// checkAck decides whether an ack from an unexpected stream counts. It runs after a lookup has tried to read that stream.
+// checkAck decides whether an ack from an unexpected stream proves that the event is stored, and returns the event if so. That
+// depends on the stream's retention and consumers, so checkAck runs after a lookup has tried to read them.
 func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 	a := *en.uncheckedAck
 	s := w.streams.named(a.stream)
@@ -150,8 +157,9 @@ func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 		w.streams = w.streams.with(s)
 	}
 	en.uncheckedAck = nil
-	// A consumer may have been created after the stream dropped the message. So a consumer counts only if it was already known
-	// when the message was sent.
+	// A stream with interest retention acknowledges a message even if it drops it for lack of a consumer. Seeing a consumer now
+	// is not enough, since it may have been created after the drop. So trust such a stream's ack only if we also knew of a
+	// consumer when we sent the message.
 	before := en.known.named(s.Name)
 	wasWanted := a.isOfLatestCopy && before != nil && before.NeedsInterest && before.Keeps(en.message.Subject)
 	return w.accept(en, a, s, !wasWanted || !s.Keeps(en.message.Subject), now)

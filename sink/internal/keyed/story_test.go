@@ -22,10 +22,10 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write what happens into the stories")
 
-// story plays the owner of a window, and NATS's answers to its lookups. A line of a file in testdata is one of these steps, and lines
-// that begin with > say what follows from it. An event is named by its aggregate and a number, and - stands for no aggregate id.
+// story runs a script from testdata against a Window, in place of the sender and of NATS. Each line is one of the steps below.
+// Lines that begin with ">" are the expected reactions. The event "a2" is the second of aggregate "a", and "-2" has no aggregate id.
 //
-//	limit MESSAGES                         begin with so small a window
+//	limit MESSAGES                         limit the window to that many messages
 //	crashed EVENTS                         begin after a session that may have sent so many events
 //	stream NAME SUBJECT [interest FILTER…] create or replace a stream
 //	delete NAME                            delete a stream

@@ -31,7 +31,8 @@ func (set streamSet) without(name string) streamSet {
 	return slices.DeleteFunc(slices.Clone(set), func(s *route.Stream) bool { return s.Name == name })
 }
 
-// covers reports whether every stream with interest retention in the argument is also in this set, and has interest retention here, too.
+// covers reports whether this set already knows of all interest retention in the other set. That is, each stream that has
+// interest retention there must also be listed here with interest retention.
 func (set streamSet) covers(others streamSet) bool {
 	return !slices.ContainsFunc(others, func(other *route.Stream) bool {
 		own := set.named(other.Name)
@@ -49,8 +50,8 @@ func (set streamSet) check(subject string) error {
 	return nil
 }
 
-// findStreams returns the streams that the event can reach, or nil if it needs a lookup. A subject mapping with partitions can
-// lead to several.
+// findStreams returns the known streams that the event can reach, or nil if they must be looked up first. There is usually one,
+// but a NATS subject mapping can spread events over several streams.
 func (w *Window) findStreams(en *entry) (found streamSet) {
 	if i := slices.IndexFunc(w.streams, func(s *route.Stream) bool { return s.Has(en.message.Subject) }); i >= 0 {
 		found = slices.Clip(w.streams[i : i+1])
@@ -84,8 +85,8 @@ type Reading struct {
 	Err    error
 }
 
-// UpdateStream updates the known settings of a stream. If reading it failed, its last known retention is kept, but its
-// consumers count as unknown.
+// UpdateStream stores the result of reading a stream's settings. If the read has failed, the Window keeps the settings that it
+// knew, but no longer assumes that the stream has any consumers.
 func (w *Window) UpdateStream(r Reading) {
 	earlier := w.streams.named(r.Name)
 	if stale := w.stale.named(r.Name); stale != nil && stale.Unreadable == nil {
@@ -96,7 +97,7 @@ func (w *Window) UpdateStream(r Reading) {
 	case r.Err == nil:
 		w.streams = w.streams.with(r.Stream)
 	case earlier == nil, earlier.Unreadable != nil:
-		// A stream that was never readable is known only from its acks, so a failed read changes nothing.
+		// The read has failed, and there are no settings from an earlier read to update.
 	case errors.Is(r.Err, route.ErrNotInAccount):
 		w.streams = w.streams.without(r.Name)
 	default:

@@ -1,14 +1,16 @@
-// Package keyed decides how events reach streams that the relay doesn't own (OUTBOX_STREAM_MODE=any). No stream guards their order, so
-// each key has at most one unanswered event, and other keys overtake it. An event is sent again, with the same id, until a stream
-// acknowledges it.
+// Package keyed decides when to send which event with OUTBOX_STREAM_MODE=any.
 //
-// The package is pure, and its owner makes one call at a time.
+// In that mode, the stream doesn't check the order of messages. To keep each aggregate's events in order, the relay sends
+// the next one only after the previous one is acknowledged. Events of other aggregates don't wait. The code calls an
+// aggregate a "key", and one transmission of an event a "copy". An event is sent again until a stream acknowledges it.
 //
-//   - window.go holds and orders the events, and id.go makes their ids.
-//   - answer.go judges the answers to copies.
-//   - streams.go has the streams' settings, and lookup.go decides what follows from reading them.
-//   - lane.go paces the events that have failed.
-//   - missing.go and cuts.go refuse events that have no stream, or that cut the connection.
+// The package does no I/O, and is not safe for concurrent use.
+//
+//   - window.go holds and orders the events, and id.go computes their message ids.
+//   - answer.go handles acks, refusals and timeouts.
+//   - streams.go caches the streams' settings, and lookup.go uses them to send or hold events.
+//   - lane.go paces retries.
+//   - missing.go parks events that have no stream, and cuts.go those that make the server close the connection.
 package keyed
 
 import (
@@ -65,15 +67,16 @@ type entry struct {
 	next  *entry
 	state state
 
-	// lane is the group of events with the same subject pattern. It is nil until the event has to wait, or subject mappings are in use.
+	// lane is the group of events that share this event's subject pattern, or nil. An event joins its lane when it first has to
+	// wait. Once a NATS subject mapping has been seen, every event joins before it is sent.
 	lane *lane
 
 	// copies is the number of times that the event has been sent.
 	copies uint64
 	// suffix is appended to the message id, unless it is 0. A new suffix makes the stream store the event again.
 	suffix uint64
-	// renamed is how many times the event had been sent when its suffix last changed. Answers to those transmissions are
-	// ignored, since they carried an old id.
+	// renamed is how many times the event had been sent when it last got a new message id. Answers to those earlier attempts
+	// are ignored, since they are about an old id.
 	renamed uint64
 	sentAt  time.Time
 	// answerDue is when the latest transmission times out.
@@ -82,11 +85,11 @@ type entry struct {
 	known streamSet
 	// expected is the set of streams that the latest transmission should reach. It is empty if no stream was known for the subject.
 	expected streamSet
-	// mayBeDropped is true if a stream without a consumer may have discarded an earlier transmission and remembered its id. A
-	// "duplicate" ack then doesn't prove that the event was kept.
+	// mayBeDropped is true if a stream with interest retention may have dropped an earlier transmission for lack of a consumer.
+	// The stream would still remember the message id, so a "duplicate" ack doesn't prove that it has the event.
 	mayBeDropped bool
-	// uncheckedAck is an ack from an unexpected stream, or nil. checkAck decides whether it counts, after an attempt to read
-	// that stream's settings.
+	// uncheckedAck is an ack from a stream that we didn't expect the event to reach, or nil. The event isn't treated as stored
+	// until we have tried to read that stream's settings, which show whether it may have dropped the message.
 	uncheckedAck *ack
 
 	// cause is why the event is held back, or why its latest transmission has failed. It is nil if neither has happened.
@@ -135,17 +138,18 @@ type Window struct {
 
 	// lanes maps each subject pattern to its waiting events and their retry state.
 	lanes map[string]*lane
-	// hasMappings is true once an event has reached a stream through a subject mapping. Until then, only events that have to
-	// wait are added to w.lanes.
+	// hasMappings is true once an event has reached a stream through a NATS subject mapping. Until then, sending an event skips
+	// the search for known mappings of its subject.
 	hasMappings bool
 	// newMappings lists the subject mappings that TakeNewMappings hasn't returned yet.
 	newMappings []route.Mapping
 	// hasQuestions is true if a stream lookup should begin at once, instead of after the next call of Tick.
 	hasQuestions bool
 
-	// missingSince is when the wait for missing streams (streamWait) began, or zero. All subjects share this timer.
+	// missingSince is when events began to wait because their subject has no stream, or zero. After the duration streamWait
+	// they are parked. All subjects share this one timer.
 	missingSince time.Time
-	// lastGivenUp is when the wait for a missing stream (streamWait) last expired, so that events began to be parked.
+	// lastGivenUp is when the relay last gave up waiting for a missing stream, and began to park the events that needed it.
 	lastGivenUp time.Time
 	// trial is the previous session's note of which event may have made the server close the connection.
 	trial window.Trial
@@ -164,8 +168,9 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 	}
 }
 
-// Admit reports whether there is room for a message of size bytes. Finished events after the oldest unfinished one still count
-// toward the limit of messages, since the checkpoint can't pass them yet.
+// Admit reports whether there is room for another message of the given size in bytes.
+//
+// A stored event still counts toward limits.Messages until all older events are finished, too. Only then can the checkpoint move past it.
 func (w *Window) Admit(size int) bool {
 	limit := w.limits
 	if w.isFull {
@@ -206,7 +211,8 @@ func keyOf(e *event.Event) uint64 {
 	return hash.Sum64()
 }
 
-// become changes the event's state, and updates en.lane.waiting and en.lane.turn to match.
+// become changes the event's state. It also keeps the event's lane up to date, which tracks the waiting events and the one that
+// is being sent as a test.
 func (en *entry) become(next state) {
 	if l := en.lane; l != nil {
 		if en.state == waiting {
