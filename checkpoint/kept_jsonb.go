@@ -14,7 +14,7 @@ import (
 const (
 	// Postgres's parser is recursive, and fails at max_stack_depth.
 	maxJSONDepth = 200
-	// Postgres needs a few dozen bytes per element, and allows an array at most 1 GiB.
+	// Postgres can allocate at most 1 GiB for an array, and needs a few dozen bytes per element.
 	maxJSONElements = 1 << 20
 	maxJSONDigits   = 1000
 )

@@ -1,11 +1,11 @@
 package checkpoint
 
-// The application can delete a row and insert another one with the same id. The tables outbox_relay_leftovers and
-// outbox_relay_failures may still contain records about the old row, which must not apply to the new one. So before the relay
-// records an event, it removes ("retires") the records of earlier events with that id.
+// This file handles reused ids: the application can delete a row, and insert another with the same id. The tables
+// outbox_relay_leftovers and outbox_relay_failures may still have records about the old row. These must not apply to the new
+// row, so the relay removes ("retires") them.
 //
-// If the earlier event was parked, its record is kept in outbox_relay_leftovers with a suffix after its id. The status command
-// reports that record until an operator deletes it.
+// If the old row was parked and its event counts as lost, a record stays in outbox_relay_leftovers under a modified id. The
+// status command reports that record until an operator deletes it.
 
 import (
 	"context"
@@ -22,7 +22,7 @@ import (
 // arrival describes a new event that is about to be recorded as stored or parked. It is used to find the records of earlier
 // events that had the same id.
 type arrival struct {
-	// id is the event's id, with its table's prefix if it has one.
+	// id is the event's id, including any table prefix.
 	id string
 	// xid is the transaction that inserted the row, or 0 if a backfill found the row.
 	xid uint32
@@ -32,25 +32,23 @@ type arrival struct {
 	isRepeat bool
 }
 
-// predatesInsert is an SQL condition on a stored record (alias r) and a new event (alias a). It is true if the record is older
-// than the transaction that inserted the event.
+// predatesInsert is an SQL condition: the record r was written before the new event's row was inserted. The alias r is a record
+// in outbox_relay_leftovers or outbox_relay_failures, and the alias a is the new event.
 const predatesInsert = `(a.xid <> '0' and pg_catalog.age(r.xmin) not between 0 and pg_catalog.age(a.xid))`
 
-// isOfEarlierEvent returns an SQL condition on a failure record (alias r) and a new event with the same id (alias a). The
-// condition is true if the record is about an earlier event, not about the new one. The argument is the SQL expression for the
-// record's failure reason.
+// isOfEarlierEvent returns an SQL condition: the failure record (alias r) belongs to an earlier event, not to the new event
+// with the same id (alias a). The argument is the SQL expression for the record's failure reason.
 //
-// A record can be about the new event only if it was written after that event's insert, and only in two cases. Either an
-// operator parked the event before the relay read it, or the relay is now parking the same event a second time.
+// A record from before the new event's insert always belongs to an earlier event. So does a newer record, with two exceptions:
+// an operator has parked the new event by hand, or the relay is parking the new event a second time.
 func isOfEarlierEvent(reason string) string {
 	return `(` + predatesInsert + ` or not ` + fault.ParkedByHand.Matches(reason) + ` and not (a.is_repeat and ` + reason + ` = a.reason))`
 }
 
-// retireLeftovers is the SQL that cleans up outbox_relay_leftovers when a new event reuses the id of an earlier event. It
-// deletes a record that says that the earlier event was parked.
+// retireLeftovers is the SQL that deletes an earlier event's record from outbox_relay_leftovers when a new event reuses the id.
 //
-// A record can also say that the row with this id still has to be marked as published. Such a record is deleted only if the new
-// event is parked, since the new row must then not be marked as published.
+// If the earlier event was parked, the record is deleted. If it was stored, the record is a reminder to mark the row as
+// published. That reminder is deleted only if the new event is parked, since a parked row must not be marked as published.
 var retireLeftovers = `,
 	arrivals as materialized (select u.* from advanced,
 		unnest(@ids::text[], @outboxes::oid[], @row_ids::text[], @xids::text[]::xid[], @reasons::text[], @repeats::bool[])
@@ -62,9 +60,9 @@ var retireLeftovers = `,
 
 // retireFailures is the SQL that deletes a record from outbox_relay_failures when a new row reuses the id of the failed row.
 //
-// The column is_lost says whether the failed event must be reported as lost. It is true if the application replaced the row
-// without being able to see the failure: either the failure was recorded only afterwards, or parked rows look like any others
-// in this table.
+// If the application couldn't have known of the failure, the failed event is reported as lost (is_lost). That happens in two
+// cases: the row was replaced before the failure was recorded, or the outbox table doesn't show which rows are parked
+// (@hidden).
 var retireFailures = `,
 	found_failures as materialized (select r.* from arrivals a, lateral (
 		select r.ctid as address, a.id, not ` + predatesInsert + ` or status = 'failed' and @hidden::bool as is_lost from {failures} r
@@ -75,16 +73,16 @@ var retireFailures = `,
 
 const retiredFailures = ` union all select distinct on (address) id, reason, null, failed_at, is_lost from old_failures join found_failures using (address)`
 
-// keepRetired is the SQL that keeps a trace of parked events that were lost because a new row took over their id. It copies
-// their deleted records into outbox_relay_leftovers. Each id gets a unique suffix, so that the copy doesn't apply to the new
-// row. Long ids are shortened to fit into the index.
+// keepRetired is the SQL that records a parked event as lost, after a new row has taken over its id. The record goes into
+// outbox_relay_leftovers. Its id gets a unique suffix, so that it no longer matches the new row. Long ids are shortened to fit
+// into the index.
 const keepRetired = `,
 	retired as (insert into {leftovers} (slot, id, outcome, reason, event, waiting, recorded_at)
 		select @slot, concat(left(id, 500), '@', pg_catalog.pg_current_xact_id(), '.', row_number() over ()), 'failed', reason, event, false, recorded_at
 		from (select * from old_leftovers{more}) as old where is_lost on conflict (slot, id) do nothing)`
 
-// retireBeforeOutcomes runs before the items are recorded as stored or parked. If an item is a new row that reuses the id of an
-// earlier event, it removes the relay's records about that earlier event.
+// retireBeforeOutcomes removes the relay's records about earlier events that had the same ids as these items. Call it before
+// recording the items as stored or parked.
 func (s *Store) retireBeforeOutcomes(ctx context.Context, items []tracker.Item) error {
 	parks := slices.ContainsFunc(items, func(item tracker.Item) bool { return item.Outcome == tracker.Parked })
 	if parks {
@@ -110,16 +108,16 @@ func (s *Store) retireBeforeOutcomes(ctx context.Context, items []tracker.Item) 
 	})
 }
 
-// isInsert reports whether the item is the insert of a row, which the slot has delivered.
+// isInsert reports whether the item is an inserted row that the relay has read from the slot.
 func isInsert(item tracker.Item) bool {
 	return item.XID != 0 && !item.Emitted && item.Outcome != tracker.Skipped
 }
 
-// retireBeforeBatch runs before the rows with these ids are published from the table, as in a backfill. It removes the failure
-// records of earlier rows that had the same ids (see mapping.Table.IsReplacement).
+// retireBeforeBatch removes the failure records of earlier rows that had these ids. Call it before publishing the current rows
+// from the table, as in a backfill. See also mapping.Table.IsReplacement.
 //
-// With OUTBOX_FOLLOW=rows, the records in outbox_relay_failures stay. That mode treats a row with the same id as a new version
-// of the failed row, so the failed event is not reported as lost.
+// With OUTBOX_FOLLOW=rows, it leaves outbox_relay_failures alone. In that mode, a row with a reused id is just a new version of
+// the failed row.
 func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	return s.retireRecords(ctx, func() (arrivals []arrival) {
 		for _, id := range ids {
@@ -129,8 +127,8 @@ func (s *Store) retireBeforeBatch(ctx context.Context, ids []string) error {
 	})
 }
 
-// retireRecords removes the relay's records about earlier events whose ids are reused by new events. The callback returns the
-// new events. To save work, the callback is skipped if there are no records at all.
+// retireRecords cleans up outbox_relay_leftovers and outbox_relay_failures when new events reuse the ids of earlier ones. The
+// list function returns the new events. To save work, it is called only if those tables have any records.
 func (s *Store) retireRecords(ctx context.Context, list func() []arrival) error {
 	m := s.table.Mapping()
 	records := `select true from {leftovers} where slot = $1`
@@ -185,8 +183,8 @@ func (s *Store) arrivalArguments(arrivals []arrival) pgx.NamedArgs {
 	return pgx.NamedArgs{"ids": ids, "outboxes": outboxes, "row_ids": rowIDs, "xids": xids, "reasons": reasons, "repeats": repeats}
 }
 
-// separateNamesakes handles parked events that share an id ("namesakes"). The row with that id can belong only to the last of
-// them, so the others get a suffix after their id. They then match no row, and are saved with their content in
+// separateNamesakes makes the ids of parked events unique. If several share an id ("namesakes"), only the last one can still
+// have a row. The earlier ones get a suffix after their id, so that they match no row. Their content is later saved in
 // outbox_relay_leftovers.
 func separateNamesakes(items []tracker.Item) []tracker.Item {
 	last := map[string]int{}

@@ -6,8 +6,8 @@ import (
 	"outbox-relay/checkpoint"
 )
 
-// parkTwice records two parked events with the same id and reason, and returns how many records are kept. Both events were
-// inserted before the first is recorded. The between callback runs after the first is recorded, and can change the second.
+// parkTwice records an event as parked twice, and returns the number of records in outbox_relay_leftovers. The callback runs
+// between the two writes, and can change the event. The event's insert is older than both writes.
 func parkTwice(t *testing.T, between func(*bundle, *checkpoint.Store, checkpoint.Outcomes)) string {
 	b := setup(t)
 	store, _ := b.begun("relay")

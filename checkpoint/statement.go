@@ -62,15 +62,15 @@ func (q *statement) read(row pgx.Row) (version string, err error) {
 	return version, err
 }
 
-// fewOutcomes is the largest number of events that a statement records with a generic plan. Such a plan assumes arrays of ten
-// elements, so it suits only a few events.
+// fewOutcomes is the largest number of events for which the relay asks Postgres to use a generic plan. Such a plan assumes that
+// each array argument has ten elements, so it is a poor fit for many events.
 const fewOutcomes = 100
 
 // beginBatch returns a pgx.Batch for recording the given number of events.
 //
-// With OUTBOX_FOLLOW=rows, the relay runs many small statements, and Postgres would spend half of its time planning them. So
-// the batch tells Postgres to use cached generic plans. It doesn't for a table that is partitioned by time, where only a custom
-// plan skips the irrelevant partitions.
+// With OUTBOX_FOLLOW=rows, the relay runs many small statements, and Postgres would spend half of its time planning them. So a
+// small batch asks for cached generic plans. Tables that are partitioned by time are an exception: they need custom plans to
+// skip irrelevant partitions.
 func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	batch := &pgx.Batch{}
 	if s.table.Columns.FollowsRows && outcomes <= fewOutcomes && !slices.ContainsFunc(s.table.All(), func(t outbox.Table) bool { return t.ByTime }) {
@@ -80,8 +80,8 @@ func (s *Store) beginBatch(outcomes int) *pgx.Batch {
 	return batch
 }
 
-// runAll adds the statements to the batch, and runs it in one round trip and one implicit transaction. It returns the
-// checkpoint row's ctid, as the first of these statements reports it.
+// runAll adds the statements to the batch, and runs the batch in one round trip and one implicit transaction. It returns the
+// first statement's result: the ctid of the checkpoint's row.
 func (s *Store) runAll(ctx context.Context, batch *pgx.Batch, all []*statement) (version string, err error) {
 	if len(all) == 1 && batch.Len() == 0 {
 		return all[0].run(ctx)

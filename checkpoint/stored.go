@@ -12,17 +12,17 @@ import (
 	"outbox-relay/outbox"
 )
 
-// writeStored is the SQL that marks rows as published, or deletes them, after JetStream has stored their events. That includes
-// a row that was parked in the meantime: if it stayed parked, a retry would publish its event again.
+// writeStored is the SQL that marks rows as published, or deletes them, after JetStream has stored their events. It includes
+// rows that were parked in the meantime, since retrying those would publish duplicates.
 //
-// The statement skips locked rows, so that it doesn't wait for the application. Rows that still need the write are noted in
+// It skips locked rows instead of waiting for the application. Rows that still need the write are noted in
 // outbox_relay_leftovers for a later attempt.
 //
 // The CTE "unwritten" shows why a row was not written. If "status" is null, the row was not found. If "free" is true, we got
 // the row's lock, but a trigger ignored or reverted our write.
 //
-// IS TRUE keeps the planner from using an index on the status, which would read all pending rows. unnest(array(...)) makes a
-// subquery look small, so that the planner builds a hash table for IN and NOT IN, whatever the statistics say.
+// Two constructs steer the planner. IS TRUE prevents the use of an index on the status, which would read all pending rows.
+// Wrapping a subquery in unnest(array(...)) makes it look small, so that IN and NOT IN use a hash table.
 const writeStored = `,
 	{first lock},
 	sent_listed as materialized (select u.* from advanced, {unnested}),
@@ -70,14 +70,13 @@ func (q *statement) addStored(table outbox.Table, ids, versions []string) {
 	q.askForXID()
 }
 
-// narrowingPause is how long the store keeps searching all partitions after a row was not found in its expected partition.
+// narrowingPause is how long partition pruning stays off after a row was missing from its expected partition.
 const narrowingPause = 5 * time.Second
 
 // narrowTo limits searches in a partitioned table to the partitions that cover the given creation times.
 //
-// A row that isn't found there must later be searched for in all partitions. If the application deletes its rows right after
-// inserting them, every row would cost two searches. So for a while after a row was not found, narrowTo returns the table
-// without the limit.
+// If a row was recently missing from its expected partition, narrowTo sets no limit. Each such miss costs a second search, in
+// all partitions. An application that deletes its rows right after inserting them would cause a miss for every row.
 func (s *Store) narrowTo(table outbox.Table, created pgtime.Span) outbox.Table {
 	if time.Since(s.misplacedAt) < narrowingPause {
 		return table

@@ -17,8 +17,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// prepareVersions checks whether outbox_relay_leftovers has the column "version". With OUTBOX_FOLLOW=inserts, the relay must
-// also work before the migrate command has added that column.
+// prepareVersions decides whether row versions are stored in outbox_relay_leftovers. That needs the column "version", which the
+// migrate command adds. With OUTBOX_FOLLOW=inserts, the column is optional.
 func (s *Store) prepareVersions(ctx context.Context) error {
 	m := s.table.Mapping()
 	s.storesVersions = m.Columns.FollowsRows
@@ -31,9 +31,10 @@ func (s *Store) prepareVersions(ctx context.Context) error {
 }
 
 // withVersion completes an SQL template that inserts into outbox_relay_leftovers, the table of postponed writes to outbox rows.
+// The second argument is the SQL expression for the row's version.
 //
-// If row versions are in use, the insert also stores the row's version, for which the second argument is the SQL expression.
-// The insert then replaces an earlier postponed write to the same row, since that write was meant for an older version.
+// If row versions are in use, the insert stores the version. It also replaces any earlier postponed write to the same row,
+// since that write was meant for an older version.
 func (s *Store) withVersion(text, version string) string {
 	if !s.storesVersions {
 		return s.sql(text, "{, version}", "", "{, its version}", "", "{on conflict}", "do nothing")
@@ -44,9 +45,9 @@ func (s *Store) withVersion(text, version string) string {
 
 // beginAhead starts a statement that writes to the items' rows without moving the checkpoint.
 //
-// The items' messages thus stay ahead of the checkpoint. After a restart, the relay would find them in the stream, and mark
-// their rows as published a second time. With OUTBOX_FOLLOW=rows, the statement prevents that by listing the messages'
-// sequences in the checkpoint's column marked_ahead.
+// A restarting relay reads the stream's messages after the checkpoint, and marks their rows as published. With
+// OUTBOX_FOLLOW=rows, a message must not cause that twice. So the statement adds the items' stream sequences to the
+// checkpoint's column marked_ahead, which lists the messages to skip.
 func (s *Store) beginAhead(items []tracker.Item) *statement {
 	var sequences []uint64
 	for _, item := range items {
@@ -62,14 +63,16 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
 }
 
-// afterOwnWrite is the SQL that replaces the xmin in a row version ("digest/xmin") with our own transaction id.
+// afterOwnWrite is the SQL that updates a row's remembered version after the relay itself has written to the row. A version has
+// the form "digest/xmin", and the xmin becomes the current transaction id.
 //
-// It is needed if a trigger has reverted our update of the row's status. The trigger may have changed other columns, too, which
-// would make the row look like a new event. With the new xmin, the relay still recognizes the row as the one that it has sent.
+// This matters if a trigger keeps the row pending and changes its content. Without the new xmin, the relay would mistake the
+// changed row for a new event.
 const afterOwnWrite = `case when version <> '' then pg_catalog.split_part(version, '/', 1) || '/' || pg_catalog.pg_current_xact_id()::xid end`
 
-// stateForList wraps the SQL expression for a row's state in a version check. The result evaluates to mapping.Changed if the
-// row has changed since its event was sent. The query must provide the version that was sent as u.version.
+// stateForList returns an SQL expression for a row's state. If the row has changed since its event was sent, the value is
+// mapping.Changed. Otherwise it is the value of the expression "state". In the surrounding query, u.version must be the row
+// version that was sent.
 func stateForList(m mapping.Table, state string) string {
 	if !m.ChecksVersions() {
 		return state

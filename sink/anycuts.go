@@ -10,8 +10,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// tryLink flushes the buffered messages, and then tests the connection with a JetStream API request. If the relay's user lacks
-// the permission for that request, the test shows only that the directly connected server is reachable.
+// tryLink flushes the buffered messages, and then tests the connection with a JetStream API request. A denied request counts as
+// success, although it proves only that the nearest server is reachable.
 func (s *anySender) tryLink(ctx context.Context) error {
 	s.client.wire.flush()
 	if _, err := s.client.View().NewLookup().ListNames(ctx, streamview.TestToken); route.IsTransient(err) {
@@ -20,8 +20,8 @@ func (s *anySender) tryLink(ctx context.Context) error {
 	return nil
 }
 
-// finishTrial checks whether the message that was just sent alone made a server close the connection. It passes the result to
-// keyed.Window.NoteTrial.
+// finishTrial runs after sending a message that is suspected of making a server close the connection. It tests whether the
+// connection has survived, and tells s.window the result.
 func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	s.client.wire.flush()
 	isCut := s.client.isLinkCut(ctx, s.tryLink)
@@ -31,10 +31,10 @@ func (s *anySender) finishTrial(ctx context.Context, c keyed.Copy) {
 	}
 }
 
-// Trial returns which event may have made NATS close the connection, so that the next session can test that event by sending it alone.
+// Trial returns the event that is suspected of making NATS close the connection. The next session tests that event by sending it alone.
 //
-// NATS also closes the connection if a subject is too long. The client library has no error value for this case, so it is
-// recognized by the error's text. Source: overMaxControlLineLimit in nats-server's server/parser.go.
+// One possible cause is a subject that is too long. Trial detects that from the error's text, since the client library has no
+// error value for it. Source: overMaxControlLineLimit in nats-server's server/parser.go.
 func (s *anySender) Trial() (trial window.Trial) {
 	closed := s.client.closed.Load()
 	isLineTooLong := closed != nil && strings.Contains(strings.ToLower((*closed).Error()), "maximum control line")

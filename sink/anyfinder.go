@@ -16,10 +16,10 @@ const (
 	// requestRest is the pause before repeating a JetStream API request that has never succeeded. It is long because each
 	// attempt has a cost: NATS logs a denied request, and an unanswered one blocks until it times out.
 	requestRest = time.Minute
-	// maxCandidates limits how many streams are read in advance, in case a NATS subject mapping sends events to one of them.
+	// maxCandidates limits how many streams readCandidates inspects as possible targets of a NATS subject mapping.
 	maxCandidates = 32
-	// namesRequest stands for the request that lists stream names, as a key in streamFinder.requests. The other keys are stream
-	// names, and no stream can have this name.
+	// namesRequest is the key in streamFinder.requests for the request that lists all stream names. It is not a valid stream
+	// name, so it can't collide with the other keys.
 	namesRequest = route.AnyStream
 )
 
@@ -29,7 +29,7 @@ type streamFinder struct {
 	// requests remembers how earlier JetStream API requests ended. The key is the name of the requested stream, or the constant
 	// namesRequest for listing all names.
 	requests map[string]requestHistory
-	// hasReadCandidates is true once the streams to which a NATS subject mapping might send events have been read. That is done only once.
+	// hasReadCandidates makes sure that readCandidates runs only once.
 	hasReadCandidates bool
 	// isSilent is true if the latest request to list stream names timed out, so the next one may take long, too.
 	isSilent atomic.Bool
@@ -48,11 +48,11 @@ func newStreamFinder(client *Client) *streamFinder {
 	return &streamFinder{client: client, requests: map[string]requestHistory{}, warned: map[string]bool{}}
 }
 
-// try runs a JetStream API request, unless the request is paused. A request can be paused for the duration requestRest if it is
-// denied or times out, and has never succeeded. During the pause, try returns the last error.
+// try runs a JetStream API request, but avoids repeating one that seems hopeless. If a request has never succeeded, a denial or
+// timeout can be cached for a while (requestRest). During that time, try returns the cached error.
 //
-// Events normally wait until a transient error has passed, so that their stream's consumers can be checked.
-// OUTBOX_ON_NO_CONSUMER=publish needs no such check, so try then marks transient errors as permanent.
+// With OUTBOX_ON_NO_CONSUMER=publish, try marks transient errors as permanent, so that events don't wait for the API to
+// recover. That setting lets events be sent without checking their stream's consumers.
 func (f *streamFinder) try(key string, request func() error) error {
 	history := f.requests[key]
 	if time.Now().Before(history.restsUntil) {
@@ -101,13 +101,13 @@ func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup
 	return reading
 }
 
-// readCandidates reads streams in advance, in case a NATS subject mapping sends events to one of them. It returns those that
-// have interest retention, and consumers for all their subjects.
+// readCandidates prefetches the settings of streams that could be the target of a NATS subject mapping. It returns only streams
+// with interest retention whose subjects all have consumers.
 //
-// This avoids duplicates. A stream with interest retention acknowledges a message even if it drops it for lack of a consumer.
-// So the relay sends the event again, unless it knew beforehand that the stream had a consumer.
+// Prefetching avoids duplicates. With interest retention, even a dropped message gets an ack. So the relay trusts an ack only
+// if it knew of a consumer beforehand, and otherwise sends the event again.
 func (f *streamFinder) readCandidates(ctx context.Context, lookup *streamview.Lookup) (candidates []keyed.Reading) {
-	// Ignore an error. Reading the streams in advance only saves the relay from sending an event twice.
+	// Ignore an error, since this prefetch is optional. At worst, an event is sent twice.
 	names, _ := lookup.ListNames(ctx, streamview.AnySubject)
 	for _, name := range names[:min(len(names), maxCandidates)] {
 		reading := f.readStream(ctx, lookup, name)

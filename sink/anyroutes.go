@@ -69,8 +69,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 		return s.others.haveStream
 	}
 	patterns := s.client.config.Stream.patterns()
-	// There are no subject patterns if each row supplies its whole subject in a column. In that case, check the subjects of
-	// recent rows, and those of the streams that have acknowledged events.
+	// If each row supplies its whole subject in a column, no patterns are configured. Use the subjects of recent rows instead.
+	// Add the subjects of every stream that has acknowledged an event.
 	if len(patterns) == 0 {
 		patterns, _ = s.listener.RecentSubjects(ctx)
 		s.do(func(w *keyed.Window) {
@@ -94,8 +94,8 @@ func (s *anySender) othersHaveStream(ctx context.Context) bool {
 
 // Fits returns nil if the event could be published now.
 //
-// For a parked event, it also checks in NATS that a stream would accept the message. Other events wait while a parked event is
-// retried, so a retry that no stream accepts would block them all.
+// For a parked event, it also asks NATS whether a stream would accept the message. A hopeless retry must not begin, since all
+// other events would wait behind it.
 func (s *anySender) Fits(e *event.Event) error {
 	b := s.newBuilder()
 	limit := int(s.maxPayload.Load())

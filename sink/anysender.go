@@ -47,11 +47,11 @@ type anySender struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// changed wakes a blocked Publish or Drain once the condition s.awaited is true.
+	// changed is signaled when a blocked Publish or Drain can continue.
 	changed sync.Cond
 	window  *keyed.Window
-	// judged is the failing event that the parking goroutine was last woken to look at, or nil. Remembering it avoids repeated
-	// wake-ups for the same event.
+	// judged is the last failing event that woke the parking goroutine, or nil. It keeps the same event from waking that
+	// goroutine over and over.
 	judged *keyed.Message
 	// awaited is the condition that Publish or Drain is blocked on, or nil. While it is set, the sender takes no new event.
 	awaited func() bool
@@ -85,8 +85,8 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 
 // newBuilder returns a message builder.
 //
-// The builder normally lets the header Nats-TTL through, and leaves it to the stream to refuse the message if TTLs are
-// disabled. But nats-server 2.10 silently ignores the header, so with that version the builder itself rejects such events.
+// With nats-server 2.10, the builder rejects events that have the header Nats-TTL, since that version would silently ignore it.
+// Newer servers need no such check: a stream without TTL support refuses the message itself.
 func (s *anySender) newBuilder() *builder {
 	b := newBuilder(s.message)
 	b.firstHeader = len(messageIDName) + keyed.MaxIDLength
@@ -96,8 +96,8 @@ func (s *anySender) newBuilder() *builder {
 
 // Run sends events until ctx ends, the connection is closed, or the listener returns an error.
 //
-// The server must know of the subscription for acks before the first event is sent. That needs no flush here, because the first
-// event waits for a stream lookup, which is a round trip to the server.
+// Run subscribes to acks without a flush. The subscription still reaches the server before the first event, because that event
+// waits for the round trip of a stream lookup.
 func (s *anySender) Run(ctx context.Context) error {
 	detach, err := s.client.attach(s.inbox, s)
 	if err != nil {
@@ -210,8 +210,8 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 			s.do(func(w *keyed.Window) { w.Refuse(m, rejectSize(m.Size, int(limit))) })
 			continue
 		}
-		// If this message is suspected of making the server close the connection, test the connection before and after it. Only
-		// this goroutine publishes, so no other message can be to blame.
+		// If this message is suspected of making the server close the connection, test the connection before and after sending.
+		// Only this goroutine publishes, so no other message can come between the two tests.
 		isOnTrial := c.IsSuspect && !s.finder.isSilent.Load() && s.tryLink(ctx) == nil
 		subject = append(subject[:0], m.Subject...)
 		reply = appendReply(reply[:0], s.inbox, c.Reply)
@@ -244,8 +244,8 @@ func (s *anySender) answer(msg *nats.Msg) {
 	}
 }
 
-// reportAnswers tells the listener which events have been stored, and skips zero values among them. Before that, it reports any
-// newly discovered NATS subject mappings. The caller holds s.mu.
+// reportAnswers first reports any newly discovered NATS subject mappings, and then tells the listener about the stored events.
+// It ignores a zero keyed.Stored. The caller holds s.mu.
 func (s *anySender) reportAnswers(now time.Time, all ...keyed.Stored) {
 	for _, mapping := range s.window.TakeNewMappings() {
 		s.onMapping(mapping.Subject, mapping.Stream, mapping.IsRemote)
@@ -275,8 +275,8 @@ func (s *anySender) Drain(ctx context.Context) error {
 	})
 }
 
-// PassedOver is called for a skipped event, and does nothing with OUTBOX_STREAM_MODE=any. Messages carry no expected sequence
-// in this mode, so skipping an event doesn't affect later ones.
+// PassedOver tells the sender that an event was skipped. With OUTBOX_STREAM_MODE=any there is nothing to do, since later
+// messages don't depend on the stream's sequence.
 func (s *anySender) PassedOver(context.Context, uint64, pglogrepl.LSN) error { return nil }
 
 // Refresh waits until NATS is connected, and reads its max_payload again.
@@ -316,8 +316,8 @@ func (s *anySender) readOldest() (m *keyed.Message, cause error) {
 	return m, cause
 }
 
-// Underway reports whether the sender is still at work, even if no event is being stored: the connection is slow, or the oldest
-// event is waiting for a retry. Restarting the session would not help in either case.
+// Underway reports whether the sender has a known reason for a delay: the connection is slow, or the oldest event is waiting
+// for a retry. Such a delay doesn't count as a stall, since restarting the session would not help.
 func (s *anySender) Underway() bool {
 	_, cause := s.readOldest()
 	return cause != nil || time.Since(s.client.wire.arrived()) > slowAfter

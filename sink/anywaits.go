@@ -32,7 +32,7 @@ func (s *anySender) watch(ctx context.Context) error {
 		if isFailing {
 			pause = 0
 		}
-		// Wake the goroutine that parks events at most once per second, since it queries Postgres each time.
+		// The parking goroutine queries Postgres each time it wakes, so wake it at most once per second.
 		if isFailing && now.Sub(parkingWoken) >= time.Second {
 			parkingWoken = now
 			wake(s.parkingDue)
@@ -53,16 +53,16 @@ func (s *anySender) watch(ctx context.Context) error {
 // the real cause.
 const reportAfter = 500 * time.Millisecond
 
-// reportFailure returns whether the connection or the oldest event is failing. It reports a failure that has lasted for
-// reportAfter, and clears the report when the failure ends.
+// reportFailure tells the operator if the connection or the oldest event has been failing for longer than reportAfter. It
+// clears that report when the failure ends. The result is true during any failure, however short.
 func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	why, reason, blocksAll := s.describeFailure()
 	switch {
 	case why == nil:
-		// Nothing is failing now. If a failure has just ended, forget the last permission error from NATS. Otherwise keep that
-		// error: it arrives some seconds before the denied event times out, and is needed to explain the timeout.
+		// Clear NATS's last permission error only when a failure has just ended. At other times, the error may belong to a
+		// denied event that has yet to time out. We will need it to explain that timeout.
 		if !s.failingAt.IsZero() || s.client.denied.Load() == nil {
 			s.client.denied.Store(nil)
 			s.client.publishes()
@@ -131,8 +131,8 @@ func (s *anySender) Interrupted() (since time.Time, why error) {
 	return time.Time{}, nil
 }
 
-// parkOldest parks the oldest event if its stream has refused it for good, if it has had no stream for too long, or if an
-// operator has parked it.
+// parkOldest parks the oldest event in three cases: a stream has refused the event for good, its subject has had no stream for
+// too long, or an operator has asked to park it.
 func (s *anySender) parkOldest(ctx context.Context) error {
 	m, cause := s.readOldest()
 	if cause == nil {
@@ -142,8 +142,8 @@ func (s *anySender) parkOldest(ctx context.Context) error {
 		othersHaveStream := s.othersHaveStream(ctx)
 		s.do(func(w *keyed.Window) { w.JudgeMissingStream(othersHaveStream, time.Now()) })
 	}
-	// Ignore an error, since this check is repeated within a second. A broken connection to Postgres is handled by the
-	// goroutine that writes the checkpoint, which ends the session.
+	// Ignore an error, since this check is repeated within a second. If the connection to Postgres is broken, the goroutine
+	// that writes the checkpoint will end the session.
 	isParked, _ := s.listener.IsParked(ctx, &m.Event)
 	var isRefused bool
 	s.do(func(w *keyed.Window) {

@@ -9,10 +9,10 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// ContinueStream opens the stream like OpenStream. If the stream has never had a message, ContinueStream purges it up to
-// owner.FirstSequence, so that the first message gets that sequence.
+// ContinueStream opens the stream like OpenStream. If the stream has never had a message, ContinueStream makes it begin at
+// owner.FirstSequence, by purging up to that sequence.
 //
-// It avoids the stream setting first_seq, with which nats-server 2.10.27 empties the stream at each restart. Source:
+// The stream setting first_seq would be simpler, but it makes nats-server 2.10.27 empty the stream at each restart. Source:
 // newFileStoreWithCreated in nats-server's server/filestore.go.
 func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream, error) {
 	s, err := c.OpenStream(ctx, owner)
@@ -21,8 +21,8 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 	}
 	err = c.call(ctx, "STREAM.PURGE."+owner.Name, fmt.Sprintf(`{"seq":%d}`, owner.FirstSequence), new(struct{}))
 	if errors.As(err, new(*DeniedError)) {
-		// Suggest a shell command with which an administrator can do the purge. Their shell might point to another NATS server,
-		// where a stream of this name holds data. So the command first checks that the stream has never had a message.
+		// The relay isn't permitted to purge the stream, so suggest a shell command for an administrator. The command first
+		// checks that the stream has never had a message, in case it is run against the wrong NATS server.
 		shell := quote.StreamCommand("info", owner.Name, "--json") + " | jq -e '.state.last_seq == 0' && " +
 			quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,

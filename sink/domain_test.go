@@ -14,8 +14,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// The shipped permissions must work in a JetStream domain. The domain's own server checks an API subject without the domain's
-// name, and a leaf node checks it with that name.
+// The NATS permissions that we ship must work in a JetStream domain. They need each API subject in two forms. The domain's own
+// server checks the prefix "$JS.API", and a leaf node checks the prefix "$JS.<domain>.API".
 func TestPermissionsInDomain(t *testing.T) {
 	t.Parallel()
 	port := testenv.FreePort(t)

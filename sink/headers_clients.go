@@ -15,9 +15,10 @@ import (
 	"outbox-relay/internal/mapping/header"
 )
 
-// isStatus reports whether clients take the header for the status of a control message.
+// isStatus reports whether this header can make clients mistake an event for a control message. nats.go does so only if the
+// payload is empty.
 //
-// Source: checkMsg in nats.go's jetstream/message.go, if the payload is empty; is_status_msg in nats.py's js/client.py.
+// Source: checkMsg in nats.go's jetstream/message.go, and is_status_msg in nats.py's js/client.py.
 func isStatus(name string, value []byte) bool {
 	return name == "Status" && len(bytes.Trim(value, " \t")) > 0
 }
@@ -55,9 +56,9 @@ var notASCII = regexp.MustCompile(`[^[:ascii:]]+`)
 
 // encodeOrWarn returns the value to send for a header other than a CloudEvents attribute.
 //
-// With EncodeHeaders, it percent-encodes a value that contains "%" or non-ASCII characters. In headers that libraries parse,
-// such as baggage, it encodes only the non-ASCII characters. Without EncodeHeaders, the value stays unchanged, and a non-ASCII
-// value causes a warning.
+// If EncodeHeaders is off, the value stays unchanged, and non-ASCII characters cause a warning. If it is on, a value with "%"
+// or non-ASCII characters is percent-encoded. Headers such as baggage must stay parsable, so only their non-ASCII characters
+// are encoded.
 func (b *builder) encodeOrWarn(name string, value []byte) []byte {
 	switch isASCII := header.IsASCII(value); {
 	case !b.config.EncodeHeaders && !isASCII:
@@ -111,7 +112,7 @@ func (d *declaredType) note(name string, value []byte) []byte {
 // ce-datacontenttype, a space would be sent as %20, which the CloudEvents SDKs don't decode.
 func compactType(value []byte) []byte { return bytes.ReplaceAll(value, []byte("; "), []byte(";")) }
 
-// addContentType adds the headers content-type and ce-datacontenttype, each unless the row sets it itself.
+// addContentType adds the headers content-type and ce-datacontenttype. It skips a header that the row already sets.
 func (b *builder) addContentType() {
 	var header, attribute []byte
 	if b.declared.value == nil {

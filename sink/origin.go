@@ -9,8 +9,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// originHeader identifies the outbox that a message comes from. It isn't named Outbox-Origin, which could collide with the
-// headers Outbox-<column> that carry values too long for the subject.
+// originHeader identifies the outbox that a message comes from. The relay also sends headers named Outbox-<column>, so the
+// shorter name Outbox-Origin could collide with a column "origin".
 const originHeader = "Outbox-Origin-Id"
 
 // Origin returns this outbox's value for the header Outbox-Origin-Id. It is short, since every message has it, and stays the

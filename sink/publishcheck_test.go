@@ -14,8 +14,8 @@ import (
 
 // Checking the permission to publish must not deliver any message to subscribers.
 //
-// The test runs on the oldest and the newest supported server, with different expected results. Only on the newest can the
-// check use message tracing, and only if the user's permissions allow the trace report.
+// The test runs on the oldest and the newest supported nats-server. The expected results differ because only the newest has
+// message tracing. To use tracing, the user also needs permission for the trace report.
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

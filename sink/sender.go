@@ -36,8 +36,8 @@ type Sender interface {
 
 // SessionSender is a Sender that also reports what it has found out about NATS.
 //
-// Trial returns which event may have made NATS close the connection, so that the next session can test that event.
-// SharedSubject returns a subject of the stream that only other publishers use, or an empty string.
+// Trial returns the event that is suspected of making NATS close the connection, for the next session to test. SharedSubject
+// returns a stream subject that only other publishers use, or an empty string.
 type SessionSender interface {
 	Sender
 	Trial() window.Trial
@@ -72,8 +72,8 @@ func (c *Client) NewSender(from Origin, listener senderListener) Sender {
 
 // NewSessionSender returns the sender for the configured OUTBOX_STREAM_MODE.
 //
-// The callback onMapping is used only in the mode "any". It is called when a stream's answer to an event reveals a NATS subject
-// mapping, and before the listener is told that this event is stored.
+// In the mode "any", a stream's answer to an event can reveal a NATS subject mapping. The sender then calls onMapping before it
+// reports the event as stored.
 func (c *Client) NewSessionSender(from Origin, listener senderListener, onMapping mappingFunc) SessionSender {
 	if from.Stream.Name == route.AnyStream {
 		return c.newAnySender(from, listener, onMapping)

@@ -6,9 +6,9 @@ import (
 	"outbox-relay/internal/base/route"
 )
 
-// sharedSubject returns the first of a stream's subjects that overlaps none of the relay's patterns. Such a subject can
-// only be there for other publishers. The result is empty if there is none, if the stream is declared exclusive, or if
-// the relay may use all subjects of the stream.
+// sharedSubject returns the first of a stream's subjects that the relay never publishes on, or an empty string. Such a subject
+// must be meant for other publishers. If c.Exclusive is set or the relay's subjects aren't configured, the result is always
+// empty.
 func (c StreamConfig) sharedSubject(subjects []string) string {
 	patterns := c.patterns()
 	if c.Exclusive || len(patterns) == 0 {
@@ -22,10 +22,10 @@ func (c StreamConfig) sharedSubject(subjects []string) string {
 	return ""
 }
 
-// SharedSubject returns a subject of the stream that only other publishers use, or an empty string. If there is one, their
-// messages could disturb the order of our events, so the Chain sends one event at a time.
+// SharedSubject returns a stream subject that only other publishers use, or an empty string. While such a subject exists, the
+// relay sends one event at a time, so that other publishers can't disturb the order.
 //
-// The result is cached, and is refreshed periodically and after each interruption. Safe for concurrent use.
+// The result is cached. It is refreshed periodically, and whenever publishing was interrupted. Safe for concurrent use.
 func (ch *Chain) SharedSubject() string {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

@@ -25,7 +25,7 @@ func TestSharedSubject(t *testing.T) {
 		{"events.eu.*", "events.eu.* *.us.*", "*.us.*"},
 		{"orders.> billing.*", "billing.* orders.>", ""},
 		{"orders.> billing.*", "orders.> billing.> audit.login", "audit.login"},
-		// Without patterns, each row supplies its own subject, so any subject of the stream may be the relay's.
+		// An empty pattern list means that each row supplies its own subject. The relay could then use any of the stream's subjects.
 		{"", "orders.> billing.>", ""},
 	} {
 		owner := StreamConfig{Subjects: c.patterns}

@@ -38,14 +38,15 @@ const (
 	tailBlock = 8 << 10
 )
 
-// tail reads the stream's messages from the sequence after+1 to the end, so that the caller can find out which events are
-// already stored. If the stream now ends before s.Last, it has lost messages, and the error is window.ErrForgotten.
+// tail reads the stream's messages from the sequence after+1 to s.Last, so that the caller can find out which events are
+// already stored. If the stream now ends before s.Last, the error is window.ErrForgotten.
 //
-// A removed message is returned with the flag Gone. Only the stream's leader is trusted on that, since a replica may be behind.
-// But if the previous call still saw the message, even in an earlier session, it is returned from a cache.
+// If the stream's leader no longer has a message, tail uses the cached result of the previous call, even from an earlier
+// session. Failing that, it returns a placeholder with the flag Gone. Only the leader can confirm that a message is gone, since
+// replicas can lag.
 //
-// The argument "limit" is the most events that the caller can match with messages. If the range begins with more removed
-// messages than that, only limit+1 of them are returned, which is enough to show that there are too many.
+// If the range begins with many removed messages, tail returns only limit+1 placeholders for them. That is enough for the
+// caller to see that its limit is exceeded.
 func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([]window.Message, error) {
 	if first := min(s.First, s.Last+1); first > after+1+uint64(limit+1) {
 		after = first - 1 - uint64(limit+1)
@@ -75,10 +76,9 @@ func (c *Client) tail(ctx context.Context, s Stream, after uint64, limit int) ([
 }
 
 // explainGone finds out why some of the given messages are missing from the stream. If the stream's last sequence has gone
-// backwards, it returns an error. If no retention limit can have removed a missing message, somebody must have deleted it, and
-// it gets the flag Deleted.
+// backwards, the result is an error. If retention can't explain a missing message, that message is flagged as Deleted.
 //
-// The stream's state is read afresh, since more messages may have expired while the caller was reading.
+// The stream's state is read again here, since more messages may have expired in the meantime.
 func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Message) error {
 	info, err := c.info(ctx, was.Name)
 	if err != nil {
@@ -209,11 +209,11 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	return c.describeMessage(sequence, answer.Message.Subject, answer.Message.Time, parseHeaders(block).Get, answer.Message.Data), nil
 }
 
-// describeMessage returns the properties by which a stored message is matched with an event. The header function returns the
-// value of one of the message's headers.
+// describeMessage extracts the properties that are needed to match a stored message with an event. The header function looks up
+// one of the message's headers.
 //
-// A message is certainly another publisher's only if it lacks Outbox-Position and has a subject that the relay doesn't use. The
-// subject alone is not enough, since OUTBOX_SUBJECT may have changed.
+// If the message has neither the header Outbox-Position nor one of the relay's subjects, it is attributed to another publisher.
+// The subject alone would prove nothing, since OUTBOX_SUBJECT may have changed.
 func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.Time, header func(name string) string, payload []byte) window.Message {
 	m := window.Message{Sequence: sequence, ID: cmp.Or(header(outboxID), header(natsID)), Payload: window.DigestOf(payload)}
 	position := header("Outbox-Position")
@@ -224,8 +224,8 @@ func (c *Client) describeMessage(sequence uint64, subject string, storedAt time.
 	m.StoredAt = storedAt
 	m.Version = rowversion.ParseDigest(header(versionHeader))
 	m.Origin = header(originHeader)
-	// Use the creation time only if the message has the origin header. Messages from older releases of the relay lack that
-	// header, and are matched without the time.
+	// A message without Outbox-Origin-Id can be from an older release of the relay. Such messages are matched with events
+	// without comparing the creation time.
 	if m.Origin != "" {
 		m.Created = header("ce-time")
 	}

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// directGet is the JetStream API subject for direct gets. If the relay's user may not use it, the relay reads the messages
-	// one by one instead.
+	// directGet is the JetStream API subject for direct gets. If the relay's user lacks the permission for it, the relay reads
+	// the messages one by one instead.
 	directGet = "DIRECT.GET."
 	// directLeast is the smallest number of messages for which a direct get is worthwhile.
 	directLeast = 256
@@ -80,8 +80,8 @@ func (c *Client) readBatch(ctx context.Context, stream string, first, end uint64
 // parseDirect parses one reply to a direct get. ok is false at the end of the batch, and for a reply from a mirror or from a
 // server that doesn't support batches.
 func (c *Client) parseDirect(stream string, reply *nats.Msg) (m window.Message, ok bool) {
-	// added returns the value of a header that the server adds to each reply. If the stored message has a header of the same
-	// name, there are two values, and the result is empty.
+	// added returns the value of a header that the server adds to each reply. If the publisher has set the same header, the
+	// value is ambiguous, and added returns an empty string.
 	added := func(name string) string {
 		if values := reply.Header.Values(name); len(values) == 1 {
 			return values[0]

@@ -21,8 +21,8 @@ func (c *Client) View() *streamview.Stream {
 	return view
 }
 
-// callForView makes a JetStream API request for package streamview. If waiting won't fix an error, as with a missing
-// permission, it wraps the error with route.MarkUnreadable.
+// callForView makes a JetStream API request for package streamview. It wraps permanent errors, such as a denied request, with
+// route.MarkUnreadable.
 func (c *Client) callForView(ctx context.Context, request, body string, answer any) error {
 	conn := c.wire.dialed.Load()
 	err := c.call(ctx, request, body, answer)
@@ -31,19 +31,19 @@ func (c *Client) callForView(ctx context.Context, request, body string, answer a
 	case err == nil:
 		c.apiAnsweredOn.Store(conn)
 	case isDenied && strings.HasPrefix(denied.Subject, c.config.InboxPrefix+"."):
-		// The relay may not subscribe to its reply subjects. That affects more than this request: publishing would get no acks either.
+		// The relay lacks the permission to subscribe to its reply subjects. So it can't receive any replies, not even acks for its events.
 		return &fault.Error{What: "NATS denies subscribing to replies on " + c.config.InboxPrefix + ".>", Remedy: grantInbox, Cause: streamview.ErrDenied}
 	case isDenied:
 		return route.MarkUnreadable(fmt.Errorf("%w: grant %s to the relay's user", streamview.ErrDenied, denied.Subject))
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return route.MarkUnreadable(err)
 	case errors.Is(err, nats.ErrNoResponders) && c.apiAnsweredOn.Load() != conn:
-		// JetStream has never answered on this connection, so treat it as permanently unavailable. After an earlier answer, "no
-		// responders" would mean only a temporary outage.
+		// "No responders" normally means a temporary outage. But JetStream has never answered on this connection, so treat the
+		// error as permanent.
 		return route.MarkUnreadable(err)
 	case errors.Is(err, context.DeadlineExceeded) && c.config.IgnoresInterest && c.apiAnsweredOn.Load() != conn && c.Connected():
-		// Treat the timeout like a denied request, since behind a leaf node a denial shows only as a timeout. That is safe with
-		// OUTBOX_ON_NO_CONSUMER=publish, where events can be sent without knowing their stream's settings.
+		// Behind a leaf node, a denied request just times out, so treat this timeout as a denial. That is safe here: with
+		// OUTBOX_ON_NO_CONSUMER=publish, the relay can send events without reading stream settings.
 		return route.MarkUnreadable(err)
 	}
 	return err

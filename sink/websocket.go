@@ -35,8 +35,8 @@ func websocketAddress(u *url.URL) string {
 	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), websocketPorts[u.Scheme]))
 }
 
-// find returns the WebSocket URL for a server's address, or nil if no WebSocket is configured. For a server that the cluster
-// has announced, it uses the scheme and path of the first configured one.
+// find returns the WebSocket URL for a server's address, or nil if no WebSocket is configured. The cluster can announce servers
+// that aren't in the configuration. Those get the scheme and path of the first configured URL.
 func (s websockets) find(address string) *url.URL {
 	if len(s) == 0 {
 		return nil
@@ -52,7 +52,7 @@ func libraryURLs(servers []string) []string {
 	var plain []string
 	for _, u := range findWebsockets(servers) {
 		server := url.URL{Scheme: "nats", User: u.User, Host: websocketAddress(u)}
-		// Escape commas, as in a password, since the client library takes them for separators between URLs.
+		// The client library splits its list of URLs at commas, so escape them. A password can contain one.
 		plain = append(plain, strings.ReplaceAll(server.String(), ",", "%2C"))
 	}
 	if plain == nil {

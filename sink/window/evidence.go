@@ -25,7 +25,8 @@ type Evidence struct {
 	Commit pglogrepl.LSN
 	// Origin identifies the outbox.
 	Origin string
-	// Created is the row's creation time, in RFC 3339. It tells two events apart even if a restored database repeats id, payload and LSN.
+	// Created is the row's creation time, in RFC 3339. After a database restore, a new event can have the same id, payload and
+	// LSN as an old one. This time still tells them apart.
 	Created string
 	Version rowversion.Digest
 }
@@ -41,8 +42,8 @@ func EvidenceOf(e *event.Event, origin string) Evidence {
 	return evidence
 }
 
-// Agrees reports whether the message can belong to an event with this evidence: each property that is known on both sides is
-// equal. The caller compares the ids.
+// Agrees reports whether the message matches an event's Evidence. It ignores a property that is unknown on either side. The
+// caller must compare the ids.
 func (m Message) Agrees(e Evidence) bool {
 	return equalIfKnown(m.Payload, e.Payload) && equalIfKnown(m.Commit, e.Commit) &&
 		equalIfKnown(m.Origin, e.Origin) && equalIfKnown(m.Created, e.Created) && equalIfKnown(m.Version, e.Version)

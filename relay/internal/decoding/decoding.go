@@ -29,8 +29,8 @@ func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error
 	if err == nil && kind == decoder.Commit && d.End != start {
 		err = fmt.Errorf("%w: Commit says that its transaction ends at %s", decoder.ErrMalformed, d.End)
 	}
-	// A commit LSN that is not a multiple of 4 is corrupted, since WAL records are aligned (MAXIMUM_ALIGNOF). Check it at the
-	// insert already: the LSN can get into the checkpoint before the Commit message arrives.
+	// WAL records are aligned (MAXIMUM_ALIGNOF), so a valid commit LSN is a multiple of 4. This check can't wait for the Commit
+	// message: by then, a corrupted LSN could be in the checkpoint.
 	if at := d.Event.Position.Commit; err == nil && kind == decoder.Insert && at%4 != 0 {
 		err = fmt.Errorf("%w: Insert: its transaction commits at %s, where no WAL record can begin", decoder.ErrMalformed, at)
 	}
@@ -40,19 +40,20 @@ func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error
 	return kind, nil
 }
 
-// IsPending reports whether an inserted row is still to be published. A row without a status counts as pending. That happens if
-// the status column had another name at the time of the insert.
+// IsPending reports whether an inserted row is still to be published. A row without a status counts as pending. The status can
+// be missing because its column was renamed after the insert.
 func IsPending(e *event.Event) bool { return e.Status == nil || string(e.Status) == "pending" }
 
-// dueMargin is how long before its due time a row may be published. It allows for an application that sets the due time to
-// "now" by a clock that is ahead of Postgres's.
+// dueMargin is how early a scheduled row may be published. It allows for clock skew: if the application's clock is ahead, a row
+// scheduled for "now" is still in the future for Postgres.
 const dueMargin = time.Second
 
 // IsDue reports whether an event may be published at the given time.
 func IsDue(e *event.Event, at time.Time) bool { return !pgtime.IsAfter(e.DueAt, at.Add(dueMargin)) }
 
-// IsEvent reports whether an insert is to be published from the slot. The answer depends only on WAL, so it is the same after a
-// crash. A row that isn't due at its commit is published later, when a periodic query (the sweep) finds it.
+// IsEvent reports whether an insert is to be published from the slot. The answer depends only on WAL, so it is the same after a crash.
+//
+// It is false for a row that is scheduled for later. A periodic query finds such rows when they become due.
 func IsEvent(e *event.Event) bool { return IsPending(e) && IsDue(e, e.Commit) }
 
 // EvidenceOf returns the properties by which an event's message can be recognized in the stream. With OUTBOX_FOLLOW=rows, the

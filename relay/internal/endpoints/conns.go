@@ -25,11 +25,11 @@ import (
 	"outbox-relay/sink"
 )
 
-// Conns holds a session's connections to Postgres and NATS, and information about both servers. A running relay, a spare relay
-// and the doctor command all open the connections in the same way and with the same checks.
+// Conns holds a session's connections to Postgres and NATS, and information about both servers. The relay and `outbox-relay
+// doctor` both use it, so they connect in the same way and run the same checks.
 //
-// Whoever opens the connections closes them. One goroutine at a time uses a Conns, until the session hands each connection to
-// the component that owns it.
+// Whoever opens the connections must close them. A Conns is not safe for concurrent use. After startup, each connection belongs
+// to one component of the session.
 type Conns struct {
 	Config Config
 	Report telemetry.Reporter
@@ -81,8 +81,8 @@ func InOrder(ctx context.Context, steps ...func(context.Context) error) error {
 	return nil
 }
 
-// ConnectAs returns a step for InOrder that opens the SQL connection, with this application_name and with planner settings for
-// lookups by id.
+// ConnectAs returns a function that opens the SQL connection with the given application_name. The connection's planner settings
+// favor lookups by id. The function can be passed to InOrder.
 func (c *Conns) ConnectAs(application string) func(context.Context) error {
 	return func(ctx context.Context) error {
 		config, err := c.Config.SQLConfig(application, outbox.LookupSettings())
@@ -93,12 +93,12 @@ func (c *Conns) ConnectAs(application string) func(context.Context) error {
 	}
 }
 
-// ConnectSQL opens the SQL connection with this configuration. It also creates a provisional c.DB.Store, which knows only the
-// configured names of the table. LoadTables later replaces that store.
+// ConnectSQL opens the SQL connection. It also sets c.DB.Store to a provisional checkpoint store. LoadTables replaces that
+// store after reading the tables' details from the catalog.
 func (c *Conns) ConnectSQL(ctx context.Context, config *pgx.ConnConfig) (err error) {
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		// Postgres warns here that a commit "might not have been replicated to the standby" (syncrep.c). Only the routine's
-		// name identifies this warning: triggers can use the same SQLSTATE, and the text may be translated.
+		// Detect the warning that a commit "might not have been replicated to the standby" (syncrep.c). Only the routine's name
+		// identifies it reliably: triggers can use the same SQLSTATE, and the text may be translated.
 		if notice.Routine == "SyncRepWaitForLSN" && c.DB.Store != nil {
 			c.DB.Store.NotReplicated()
 		}
@@ -110,7 +110,7 @@ func (c *Conns) ConnectSQL(ctx context.Context, config *pgx.ConnConfig) (err err
 	return nil
 }
 
-// CheckServer refuses a Postgres that is too old, is a standby, or doesn't decode WAL.
+// CheckServer returns an error if Postgres is too old, is a standby, or doesn't have wal_level = logical.
 func (c *Conns) CheckServer(ctx context.Context) error {
 	server, err := ReadServer(ctx, c.DB.SQL)
 	if err != nil {
@@ -119,8 +119,9 @@ func (c *Conns) CheckServer(ctx context.Context) error {
 	return cmp.Or(server.CheckVersion(), server.CheckRecovery(), server.CheckWALLevel())
 }
 
-// NoteUnlogged checks whether err reports an unlogged partition, whose inserts bypass the slot. If so, it records in the
-// checkpoint that events were missed. Once the partition is set to LOGGED, the next start publishes them from the table.
+// NoteUnlogged handles outbox.ErrUnlogged by recording in the checkpoint that the slot has missed events. Inserts into an
+// unlogged partition never reach the slot. Once the partition is set to LOGGED, the next start publishes the missed events from
+// the table.
 func (c *Conns) NoteUnlogged(ctx context.Context, err error) error {
 	if !errors.Is(err, outbox.ErrUnlogged) {
 		return err
@@ -145,9 +146,10 @@ func (c *Conns) ConnectReplication(ctx context.Context) error {
 	return c.CheckSameServer(ctx, c.DB.SQL)
 }
 
-// CheckSameServer checks that the given SQL connection and the replication connection lead to the same server. If the URL names
-// several hosts, each connection chooses its own. It compares the servers' start times, since a standby has the same system
-// identifier as its primary.
+// CheckSameServer checks that the given SQL connection and the replication connection lead to the same server. They can differ
+// if the URL names several hosts.
+//
+// The check compares server start times. System identifiers wouldn't do, since a standby shares its primary's identifier.
 func (c *Conns) CheckSameServer(ctx context.Context, sql *pgx.Conn) error {
 	var started string
 	if err := sql.QueryRow(ctx, `select pg_catalog.pg_postmaster_start_time()::text`).Scan(&started); err != nil {
@@ -195,9 +197,10 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 	return slot.Check(database)
 }
 
-// OpenStream reads the stream's state from its leader. A stream that doesn't exist is created, unless the
-// checkpoint says that events of this relay were in it: then it was deleted, or the relay is connected to
-// the wrong server, and an operator has to decide.
+// OpenStream reads the stream's state from its leader. If the configuration allows it, a missing stream is created.
+//
+// If the relay has published to the stream before, a missing stream is an error instead. Either somebody deleted the stream, or
+// this is the wrong NATS server, so an operator must step in.
 func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
 	config := c.Config.Sink(c.System).Stream
 	known := NeedsStream(cp)
@@ -213,7 +216,8 @@ func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err erro
 	return c.ExplainStream(err, known)
 }
 
-// NeedsStream reports whether the checkpoint, which may be nil, says that events are in the relay's own stream.
+// NeedsStream reports whether the stream must already exist, because the checkpoint refers to it. It is false for a nil
+// checkpoint, and for one that was written with OUTBOX_STREAM_MODE=any.
 func NeedsStream(cp *record.Checkpoint) bool {
 	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
 }

@@ -31,8 +31,8 @@ type Database struct {
 	predecessors map[uint32][]uint32
 }
 
-// CanBeID reports whether a message's id is valid text in the database's encoding, and so could be a row's id. Other
-// publishers' ids can contain any bytes, and a query with such an id would fail.
+// CanBeID reports whether a NATS message's id is valid text in the database's encoding. Other publishers can put any bytes into
+// an id, and looking up a row by invalid text would fail.
 func (d *Database) CanBeID(id string) bool { return d.Table.Columns.Charset.CanStore([]byte(id)) }
 
 // ExplainSchema looks for the cause of an error about a missing table, column or privilege. If the outbox table or its
@@ -44,7 +44,8 @@ func (d *Database) ExplainSchema(ctx context.Context, err error) error {
 	return d.ExplainTypes(ctx, err)
 }
 
-// CheckSchema checks the first table and the publication against the catalog, and returns the first problem that it finds.
+// CheckSchema checks the publication and the outbox table against the catalog. If OUTBOX_TABLE lists several tables, only the
+// first is checked.
 func (d *Database) CheckSchema(ctx context.Context) error {
 	first := d.Table.All()[0]
 	if _, err := first.Inspect(ctx, d.SQL); err != nil {
@@ -81,7 +82,8 @@ func (d *Database) CompareColumns(ctx context.Context) ([]outbox.Table, error) {
 	return tables, nil
 }
 
-// ExplainTypes returns tableset.ErrChanged in place of an error that a column's new type has caused.
+// ExplainTypes checks whether err was caused by a change of a column's type. If so, it returns tableset.ErrChanged. Otherwise
+// it returns err.
 func (d *Database) ExplainTypes(ctx context.Context, err error) error {
 	if errclass.Of(err).Is(errclass.TypeMismatch) {
 		if _, changed := d.CompareColumns(ctx); errors.Is(changed, tableset.ErrChanged) {
@@ -91,8 +93,8 @@ func (d *Database) ExplainTypes(ctx context.Context, err error) error {
 	return err
 }
 
-// loadPredecessors reads the OIDs of earlier tables that the current ones have replaced. The slot can still hold events of
-// outbox_emit that name such an OID.
+// loadPredecessors reads the former OIDs of outbox tables that were replaced. Events from the SQL function outbox_emit identify
+// their table by OID, so older events in the slot can still carry a former OID.
 func (d *Database) loadPredecessors(ctx context.Context) error {
 	tables, err := tableset.FindDeferring(ctx, d.SQL, d.Tables.Signers())
 	if err != nil {
@@ -100,7 +102,8 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 	}
 	d.predecessors = map[uint32][]uint32{}
 	for _, table := range tables {
-		// Ignore a missing table or privilege here. The recorder and the doctor command report it.
+		// Return only transient errors. Others, such as a missing table or privilege, are reported later in the session and by
+		// `outbox-relay doctor`.
 		if d.predecessors[table.Layout.OID], err = tableset.ReadPredecessors(ctx, d.SQL, table); err != nil && errclass.Of(err).Is(errclass.Transient) {
 			return err
 		}
@@ -112,8 +115,9 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
 	first := d.Table
 	columns := d.Table.Columns
-	// Setting First tells the decoder that there are several tables. The configuration alone can't show that: right after a
-	// crash, the session also reads tables that were removed from OUTBOX_TABLE.
+	// The decoder must know that there are several tables, and a non-empty columns.First tells it so. This can be needed even
+	// if only one table is configured: during crash recovery, the session still reads tables that were removed from
+	// OUTBOX_TABLE.
 	if len(d.Tables.Members) > 1 {
 		columns.First = event.TableName{Schema: first.Schema, Table: first.Name}
 	}

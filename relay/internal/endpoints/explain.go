@@ -11,11 +11,12 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// UnreadableSlot is the error for a slot that Postgres has not invalidated, but that can't be read: the walsender or the
-// decoder always fails at one of its events. It wraps errclass.ErrSlotLost. The catalog doesn't show this condition, so the
-// relay keeps the error for its next session.
+// UnreadableSlot is the error for a slot that always fails at the same event, although Postgres considers the slot valid. It
+// wraps errclass.ErrSlotLost.
+//
+// The relay passes this error on to its next session, because pg_replication_slots doesn't show the problem.
 type UnreadableSlot struct {
-	// confirmed is the slot's confirmed LSN, which distinguishes it from a recreated slot.
+	// confirmed is the confirmed LSN of the unreadable slot. If the slot is recreated, its LSN will differ.
 	confirmed pglogrepl.LSN
 	// Why explains why the slot can't be read, for the log and for recovery.Slot.Lost.
 	Why string
@@ -31,11 +32,13 @@ func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
 	return u != nil && u.confirmed == confirmed
 }
 
-// ExplainReading handles errors that make the slot unreadable for good. For example, Postgres can't decode an insert that was
-// made while the publication was missing, even if the publication exists now.
+// ExplainReading handles errors that make the slot unreadable for good. For example, Postgres can never decode an insert that
+// was made while the publication was missing.
 //
-// If the events can be published from the table instead, it returns an *UnreadableSlot, which makes the next session recreate
-// the slot. Otherwise it returns a fatal error with a remedy. The last argument is the slot's confirmed LSN when reading began.
+// If the events can be published from the table instead, the result is an *UnreadableSlot, and the next session recreates the
+// slot. Otherwise the result is a fatal error with a remedy.
+//
+// Pass the confirmed LSN that the slot had when reading began.
 func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	what := ""
 	before := ""
@@ -44,8 +47,8 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 		what = "events that were committed while the publication was missing can't be read from the slot"
 		before = "create it with `outbox-relay migrate`, then"
 	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "":
-		// The walsender failed outside a transaction, so the operator must move the slot. If it fails inside one, the relay
-		// skips that transaction by itself (see AfterUnsendable).
+		// The relay normally skips a transaction that Postgres can't send (see AfterUnsendable). Here the walsender failed
+		// before it announced the transaction, so the relay doesn't know how far to skip. The operator must move the slot.
 		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
 			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
 	case class.Is(errclass.Unsendable):
@@ -63,11 +66,11 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	return &UnreadableSlot{confirmed: confirmed, Why: fmt.Sprintf("%s: %s", err, what)}
 }
 
-// AfterUnsendable returns the LSN at which to resume reading in order to skip a transaction that Postgres can't send. That
-// transaction's rows must then be published from the table.
+// AfterUnsendable returns the LSN just past a transaction that the walsender can't send. The caller can resume reading there,
+// and must publish the skipped rows from the table. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
 //
-// It returns 0 if err is another kind of error, if no transaction is being decoded, or if the table doesn't show which rows to
-// publish. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
+// It returns 0 if err has another cause, or if no transaction is being decoded. It also returns 0 if the settings rule out
+// publishing from the table, as OUTBOX_BACKFILL=false does.
 func (c *Conns) AfterUnsendable(err error, d *decoder.Decoder) pglogrepl.LSN {
 	if !errclass.Of(err).Is(errclass.Unsendable) || !d.InTransaction() || c.Outbox().Unmarked() != "" {
 		return 0

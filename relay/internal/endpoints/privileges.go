@@ -43,7 +43,7 @@ func (c *Conns) warnOfPrivilege(reason, remedy string) {
 	c.Report.Log.Warn("a setting needs a privilege that the role lacks", "reason", reason, "remedy", remedy)
 }
 
-// findUnwritable returns the current role, and the tables in which it lacks a privilege to mark or delete published rows.
+// findUnwritable returns the current role, and the tables whose published rows that role isn't allowed to mark or delete.
 // Deleting needs the UPDATE privilege, too, because the relay locks the rows first.
 func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (role string, denied []string, err error) {
 	var oids []uint32
@@ -63,7 +63,8 @@ func findUnwritable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) 
 	return role, denied, fault.Wrap(err, "read the role's privileges")
 }
 
-// findHousekeepingGrants returns the missing grants that retention and automatic retries need, but publishing doesn't.
+// findHousekeepingGrants returns the grants that the role lacks for retention and automatic retries. It leaves out grants that
+// publishing needs as well.
 func findHousekeepingGrants(ctx context.Context, conn *pgx.Conn, table outbox.Table, uses outbox.Uses) ([]string, error) {
 	if uses == (outbox.Uses{}) {
 		return nil, nil

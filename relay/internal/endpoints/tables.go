@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/store/tableset"
 )
 
-// LoadTables reads the tables from the catalog. It fails if the first table or the publication can't deliver events.
+// LoadTables reads the outbox tables from the catalog. It fails if the publication or the first table in OUTBOX_TABLE is unusable.
 func (c *Conns) LoadTables(ctx context.Context) error {
 	db := c.DB
 	tables, err := tableset.Load(ctx, db.SQL, c.Config.Table)
@@ -25,8 +25,10 @@ func (c *Conns) LoadTables(ctx context.Context) error {
 	return InOrder(ctx, c.checkMissingTables, db.loadPredecessors)
 }
 
-// checkMissingTables checks that the tables exist that OUTBOX_TABLE lists by their exact names. At the first start with several
-// tables, a missing table is a fatal error. At later starts it is only reported, since it may have been dropped on purpose.
+// checkMissingTables checks that every table named in OUTBOX_TABLE exists. Wildcards are exempt.
+//
+// The first time that the relay starts with several tables, a missing table is a fatal error. Later it is only reported, since
+// the table may have been dropped on purpose.
 func (c *Conns) checkMissingTables(ctx context.Context) error {
 	_, _, err := c.Config.Table.Join(ctx, c.DB.SQL)
 	if absent := (*fault.Error)(nil); errors.As(err, &absent) && c.DB.Tables.Recorded() != nil {

@@ -1,5 +1,5 @@
-// Package errclass classifies the errors that a relay meets. The other parts branch on the result of Of, which reads
-// only types, sentinels and SQLSTATEs, and never the wording of a message.
+// Package errclass classifies errors, so that the relay can decide how to react to them. It looks only at error types, sentinel
+// errors and SQLSTATEs, and never at the wording of a message.
 package errclass
 
 import (
@@ -31,15 +31,15 @@ const (
 	Transient Class = 1 << iota
 	// EndsSession marks the transient errors after which the current session must not write the checkpoint again.
 	EndsSession
-	// PlannedRestart is no failure: the session ends so that the next one reads the tables and the checkpoint again.
+	// PlannedRestart says that the session ends on purpose, so that a new session can reload the tables and the checkpoint.
 	PlannedRestart
 	// PrimaryAway says that no server takes connections as the primary, as during a restart or a switchover.
 	PrimaryAway
-	// Stopped is no failure: a goroutine has ended because it was asked to.
+	// Stopped says that a goroutine has ended because it was asked to. This is not a failure.
 	Stopped
 
-	// Environment errors need a fix outside the relay, such as a password, a secret's file, or enabling replication or
-	// JetStream. The relay can safely wait for that fix.
+	// Environment errors have a cause outside the relay, such as a wrong password or a NATS server without JetStream. The relay
+	// can safely wait until somebody fixes the cause.
 	Environment
 	// BadConfig says that the error is a *ConfigError: a setting can't be used at present.
 	BadConfig
@@ -54,7 +54,7 @@ const (
 	ServerUntrusted
 	// CertificateRefused says that the server refuses the relay's certificate.
 	CertificateRefused
-	// Insecure says that the server offers no TLS, or not the kind that channel_binding or sslcertmode demand.
+	// Insecure says that the server offers no TLS, or can't satisfy the connection's channel_binding or sslcertmode setting.
 	Insecure
 
 	// RowsRefused says that Postgres refuses to change certain rows, for example because of a constraint or trigger. Retrying

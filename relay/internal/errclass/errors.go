@@ -2,10 +2,10 @@ package errclass
 
 import "errors"
 
-// These errors end a session, and the next session can succeed.
+// These errors end the current session, but not the relay: it tries again with a new session.
 var (
-	// ErrRecovery says that the server is a standby. It may be about to be promoted, or the next connection may lead
-	// to the primary.
+	// ErrRecovery says that the server is a standby. A retry can succeed: the standby might be promoted, or the next connection
+	// might reach the primary.
 	ErrRecovery = errors.New("the server is in recovery")
 	// ErrTwoServers says that the SQL and the replication connection lead to different servers. The next session connects
 	// again, and may then reach the same server with both.
@@ -23,13 +23,14 @@ var (
 // ErrWALLevel says that wal_level doesn't allow logical decoding.
 var ErrWALLevel = errors.New("wal_level is not logical")
 
-// ConfigError says that a setting which is read again for each connection can't be used now, for example because
-// the file of a secret is being replaced.
+// ConfigError says that a setting could not be loaded for a new connection. This can be temporary, for example while a file
+// with a secret is being replaced.
 type ConfigError struct{ Err error }
 
 func (e *ConfigError) Error() string { return e.Err.Error() }
 
 func (e *ConfigError) Unwrap() error { return e.Err }
 
-// ErrPostponed says that one of several tables can't be read now. A later backfill publishes its pending rows.
+// ErrPostponed says that a table can't be read now, so its pending rows are left to a later backfill. It occurs only if the
+// relay has several outbox tables.
 var ErrPostponed = errors.New("a table can't be read: its rows are left to a later backfill")

@@ -13,8 +13,10 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// WithGrantHint adds a remedy to a "permission denied" error. For an error inside a function, it adds the function's name
-// instead: a trigger of the application may need a privilege that the usual remedy doesn't grant.
+// WithGrantHint extends a "permission denied" error with a hint on how to grant the relay's standard privileges.
+//
+// If the error was raised inside an SQL function, the hint names that function instead. It may be an application's trigger,
+// which can need other privileges.
 func WithGrantHint(err error) error {
 	var pgErr *pgconn.PgError
 	if errors.As(err, &pgErr) && pgErr.Where != "" {
@@ -58,7 +60,8 @@ func Summarize(err error) string {
 	return text
 }
 
-// raisedIn returns the innermost function or statement in which the error was raised, and the remedy if our search_path is the cause.
+// raisedIn returns the innermost function or statement that raised the error. If the relay's search_path caused the error,
+// raisedIn appends a remedy.
 func raisedIn(pgErr *pgconn.PgError) string {
 	where, _, _ := strings.Cut(pgErr.Where, "\n")
 	if remedy := postgres.ExplainPinnedPath(pgErr); remedy != "" {

@@ -39,8 +39,8 @@ var (
 		pgerrcode.CannotCoerce:          TypeMismatch,
 		pgerrcode.FeatureNotSupported:   TypeMismatch,
 
-		// An UPDATE fails with these codes if the table is also in another publication, and its replica identity is missing or
-		// is not in that publication's column list.
+		// These two codes occur if somebody else's publication includes the outbox table. Postgres then refuses an UPDATE if
+		// the table has no replica identity, or if that publication omits one of the identity's columns.
 		pgerrcode.ObjectNotInPrerequisiteState: RowsRefused,
 		pgerrcode.InvalidColumnReference:       RowsRefused,
 	}
@@ -69,8 +69,8 @@ func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 		}
 	}
 	if !class.Is(Transient) {
-		// Whatever its SQLSTATE, an error inside a function, such as a trigger, must not stop the relay. Nor must a missing
-		// privilege on one of several outbox tables. So treat both as a refusal to change rows.
+		// Two more kinds of error count as RowsRefused, so that they don't stop the relay. One is any error raised inside a
+		// function, such as a trigger. The other is a missing privilege on one of several outbox tables.
 		if pgErr.Where != "" || class.Is(PermissionDenied) && has[*checkpoint.TableError](err) {
 			class |= RowsRefused
 		}

@@ -53,11 +53,10 @@ type Limits interface {
 	LargestEvent() int
 }
 
-// Housekeeper removes old rows and retries failed ones while the relay streams. It opens its own connection when there is work,
-// and never delays publishing or recording. If a task fails, that is logged, the task is tried again, and the session
-// continues.
+// Housekeeper removes old rows and retries failed ones while the relay streams. It has its own connection, which it opens when
+// there is work. A failed task is logged and tried again, and doesn't end the session.
 //
-// The mutex mu guards all fields except Activity, which the relay's Status method reads.
+// The mutex mu guards all fields except Activity.
 type Housekeeper struct {
 	config Config
 	report telemetry.Reporter
@@ -65,8 +64,8 @@ type Housekeeper struct {
 	tables []outbox.Table
 	// limits is used to check whether a failed event could be published now.
 	limits Limits
-	// recorderIdle is locked to pause the recorder, which marks rows as published. A paused recorder holds no locks in
-	// Postgres, so it can't block the dropping of a partition.
+	// recorderIdle is a lock that keeps the relay from marking rows as published. Holding it ensures that those updates can't
+	// block the dropping of a partition.
 	recorderIdle sync.Locker
 	// streaming reports whether the session is streaming. Housekeeping runs only then.
 	streaming func() bool
@@ -112,8 +111,8 @@ type Config struct {
 	Retries outbox.Retries
 
 	Limits Limits
-	// RecorderIdle is locked to pause the recorder, which marks rows as published. A paused recorder holds no locks in
-	// Postgres, so it can't block the dropping of a partition.
+	// RecorderIdle is a lock that keeps the relay from marking rows as published. Holding it ensures that those updates can't
+	// block the dropping of a partition.
 	RecorderIdle sync.Locker
 	// IsStreaming reports whether the session is streaming. Housekeeping runs only then.
 	IsStreaming func() bool
@@ -186,7 +185,7 @@ func (h *Housekeeper) pauseAfter(ctx context.Context, failed *int, name string, 
 	return min(time.Minute, time.Second<<min(*failed-1, 6))
 }
 
-// connect opens the connection unless it is open.
+// connect opens the housekeeper's connection, if it isn't open already.
 func (h *Housekeeper) connect(ctx context.Context) error {
 	if h.conn != nil {
 		return nil
@@ -196,8 +195,8 @@ func (h *Housekeeper) connect(ctx context.Context) error {
 		return err
 	}
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		// Remember if the SQL function that drops partitions couldn't get a lock. It reports that in a notice, whose SQLSTATE
-		// was 00000 before version 13 of the relay's schema.
+		// The SQL function that drops partitions raises a notice when it can't get a lock. The notice's code is
+		// LockNotAvailable. Before version 13 of the relay's schema, the code was SuccessfulCompletion.
 		h.retention.inUse = h.retention.inUse || notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion
 		h.report.HousekeepingNotices.Mention("Postgres notice about housekeeping", "notice", notice.Message)
 		h.report.HousekeepingNotices.Lapse("no more Postgres notices about housekeeping")

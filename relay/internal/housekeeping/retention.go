@@ -55,12 +55,11 @@ func (h *Housekeeper) stepRetention(ctx context.Context) (rest time.Duration, er
 
 // dropPartitions drops the table's old partitions, and returns how long retention should pause.
 //
-// Under steady load, dropping fails to get its locks. It locks a partition and then the table, while the recorder locks them in
-// the opposite order to mark rows as published. So after a lock conflict, the next attempt pauses the recorder. That attempt is
-// skipped if a long transaction, such as pg_dump's, would block it anyway.
+// A drop locks the partition and then the table. The recorder, which marks rows as published, takes these locks in the opposite
+// order, so the two conflict under load. After a conflict, dropPartitions therefore pauses the recorder for the next attempt.
+// If a long transaction such as pg_dump's would block that attempt anyway, the attempt is skipped.
 //
-// An attempt can be slow: it reads all old partitions, including those that are kept for a failed event. The slower it was, the
-// longer retention pauses.
+// An attempt reads all old partitions, so it can be slow. The returned pause grows with its duration.
 func (h *Housekeeper) dropPartitions(ctx context.Context) (time.Duration, error) {
 	if h.retention.inUse {
 		switch used, err := h.isLockedForLong(ctx); {
@@ -101,7 +100,8 @@ func (h *Housekeeper) isLockedForLong(ctx context.Context) (bool, error) {
 // retentionTable returns the table whose old rows are being removed.
 func (h *Housekeeper) retentionTable() outbox.Table { return h.tables[h.retention.table] }
 
-// nextRetentionTable moves on to the next table, and returns the pause before it. There is a pause only after the last table.
+// nextRetentionTable moves on to the next table, and returns how long to wait before scanning it. The wait is 0 unless the scan
+// starts over at the first table.
 func (h *Housekeeper) nextRetentionTable() time.Duration {
 	h.retention.table = (h.retention.table + 1) % len(h.tables)
 	h.retention.after = ""
@@ -122,7 +122,7 @@ func (h *Housekeeper) removeRows(ctx context.Context) (time.Duration, error) {
 	step, err := h.retentionTable().RemovePublished(ctx, h.conn, h.retention.after, h.config.Retention, limit)
 	switch {
 	case errclass.Of(err).Is(errclass.RowsRefused) && limit > 1:
-		// One of these rows can't be removed. Take fewer, to find it.
+		// Postgres refuses to remove some row of this batch. Try smaller batches to isolate that row.
 		h.retention.step = max(1, limit/8)
 		return restShare * time.Since(began), nil
 	case errclass.Of(err).Is(errclass.RowsRefused):
@@ -169,7 +169,7 @@ func (h *Housekeeper) reportUnremoved(id string, refusal error) {
 // The pause is a tenth of that, within fixed bounds.
 func passPause(age time.Duration) time.Duration { return min(max(age/10, minPause), maxPause) }
 
-// logRemoved logs how many rows were removed since it last did, if any.
+// logRemoved logs the number of removed rows and resets that count. It logs nothing if the count is 0.
 func (h *Housekeeper) logRemoved() {
 	if h.retention.removed == 0 {
 		return

@@ -28,7 +28,7 @@ type unfit struct {
 	id    string
 }
 
-// stepRetries examines the next failures that are due for a retry, and retries those that can be published now.
+// stepRetries reads the next batch of failed rows that are due for a retry. It retries those that can be published now.
 func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	due, err := h.config.Retries.Due(ctx, h.conn, h.retryTable(), h.retries.place, h.postponedIDs(), retryStep)
@@ -50,7 +50,8 @@ func (h *Housekeeper) stepRetries(ctx context.Context) (time.Duration, error) {
 	return h.nextRetryTable(), nil
 }
 
-// nextRetryTable moves on to the next table, and returns the pause before it. There is a pause only after the last table.
+// nextRetryTable moves on to the next table, and returns how long to wait before scanning it. The wait is 0 unless the scan
+// starts over at the first table.
 func (h *Housekeeper) nextRetryTable() time.Duration {
 	h.retries.table = (h.retries.table + 1) % len(h.tables)
 	h.retries.place = outbox.Failure{}
@@ -117,9 +118,10 @@ func (h *Housekeeper) postponeRefused(ids []string, refusal error) {
 	h.report.Board.Raise(problem.RetryRefused, "", "ids", ids, "error", errclass.Summarize(refusal))
 }
 
-// requestRetry sets the rows back to pending and writes the request for them into WAL, from where the relay gets it
-// in commit order. If Postgres refuses several rows at once, each is tried by itself, so that one bad row
-// doesn't stop the others.
+// requestRetry sets the rows back to pending, and writes a retry request to WAL. The relay publishes the rows when the slot
+// delivers that request.
+//
+// If Postgres refuses the update, requestRetry tries the rows one by one, so that one bad row doesn't block the others.
 func (h *Housekeeper) requestRetry(ctx context.Context, ids []string) error {
 	if len(ids) == 0 {
 		return nil

@@ -1,5 +1,5 @@
-// Package housekeeping schedules the relay's periodic work. It also contains the jobs that are not part of writing the
-// checkpoint, such as retention and automatic retries. A job that runs late neither loses nor delays an event from the slot.
+// Package housekeeping contains the scheduler for the relay's periodic work, and background jobs such as retention and
+// automatic retries. If a job runs late, no event from the slot is lost or delayed.
 package housekeeping
 
 import (
@@ -17,8 +17,8 @@ type Job struct {
 	Wake <-chan struct{}
 }
 
-// Run repeats the jobs until ctx ends or a job fails, and returns when all have ended. Each job runs for the first time at
-// once. Each has its own goroutine, so a job that waits for a lock delays no other.
+// Run starts all jobs immediately, and repeats them until ctx ends or a job fails. It returns when all have ended. Each job has
+// its own goroutine, so a blocked job doesn't delay the others.
 func Run(ctx context.Context, jobs ...Job) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for _, job := range jobs {

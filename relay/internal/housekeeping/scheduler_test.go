@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// A job keeps its pace while another is blocked, a wake-up ends its pause, and its error ends all jobs.
+// A blocked job must not delay another job. A signal on Wake must end a pause early, and an error from one job must end all jobs.
 func TestScheduler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()

@@ -17,10 +17,10 @@ import (
 
 const (
 	sweepEvery = time.Second
-	// sweepLimit is the most rows that one sweep (a search for pending, due rows) returns, from all tables together.
+	// sweepLimit is the maximum number of pending rows that one search returns, across all tables.
 	sweepLimit = 1 << 15
-	// sweepShare limits the load that searching for pending rows puts on Postgres to about 1% of a core. After a search that
-	// finds few rows, the sweeper pauses this many times as long as the search took.
+	// sweepShare is the pause after a search for pending rows, as a multiple of the search's duration. It keeps the load on
+	// Postgres at about 1% of a core. It applies only if the search found fewer than fewRows rows.
 	sweepShare = 100
 	fewRows    = 1000
 	// slowSweep is the query duration above which a table counts as slow. Slow tables are scheduled separately from quick ones.
@@ -33,12 +33,12 @@ const (
 
 // SweptRows publishes the pending rows that the Sweeper finds. pipeline.Pipeline implements it.
 type SweptRows interface {
-	// SweepRows calls find to get the ids of pending rows, and publishes these rows. It returns how many it has published, once
-	// that is recorded in Postgres.
+	// SweepRows publishes the pending rows whose ids the find callback returns. It waits until the results are recorded in
+	// Postgres, and returns the number of published rows.
 	//
-	// The slot may be about to deliver some of the same rows, which must not be sent twice. So SweepRows first lets the slot
-	// catch up: it calls write to put a logical message into WAL, and waits for that message. It then publishes only the rows
-	// that are still pending.
+	// The slot may be about to deliver some of the same rows. To avoid sending them twice, SweepRows first lets the slot catch
+	// up. It uses the write callback to put a logical message into WAL, and waits until the slot delivers that message. Then it
+	// publishes the rows that are still pending.
 	//
 	// If find is nil, SweepRows only lets the slot catch up.
 	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
@@ -69,7 +69,8 @@ type sweptTable struct {
 	planned time.Time
 	// next is when the query should run again.
 	next time.Time
-	// took holds the time that Postgres spent on each of the query's last three runs. A run that finds many rows resets it.
+	// took holds the time that Postgres spent on each of the query's last three runs. If a run fails or finds many rows, all
+	// three are set to 0, so that the query runs again soon.
 	took [3]time.Duration
 	// trips holds the network round-trip time of each of the query's last three runs.
 	trips [3]time.Duration
@@ -78,7 +79,7 @@ type sweptTable struct {
 // cost estimates how long the table's query takes. It uses the quickest recent run, since a single slow run may be due to other load.
 func (t *sweptTable) cost() time.Duration { return slices.Min(t.took[:]) }
 
-// NewSweeper returns the sweeper of a session's usable tables. The caller runs its Step, and then closes it.
+// NewSweeper returns a Sweeper for the session's usable tables. The caller must call Step repeatedly, and Close at the end.
 func NewSweeper(conns *endpoints.Conns, rows SweptRows) *Sweeper {
 	s := &Sweeper{conns: conns, rows: rows}
 	for _, table := range conns.DB.Tables.Usable().All() {
@@ -135,7 +136,8 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 	})
 }
 
-// findRows returns the ids of pending and due rows, by table. A table that fails is reported, and stops no other.
+// findRows returns the ids of the rows that are pending and due, grouped by table. If a table's query fails, findRows reports
+// the error and continues with the next table.
 func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	board := s.conns.Report.Board
 	isAwaited := s.rows.TakeMark()
@@ -168,7 +170,7 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 // find returns the ids of up to limit pending and due rows, and records how long the query took.
 func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
 	if time.Since(t.planned) >= planEvery {
-		// A cached plan gets slow if the table has grown since it was made.
+		// Discard cached plans: a plan that was made for a small table gets slow as the table grows.
 		if _, err := conn.Exec(ctx, "discard plans"); err != nil {
 			return nil, err
 		}

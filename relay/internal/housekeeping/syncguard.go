@@ -16,30 +16,30 @@ import (
 )
 
 const (
-	// guardEvery is the pause between two checks by SyncGuard. The relay delays an application's commit by about this much at most.
+	// guardEvery is how often an active SyncGuard polls the slot. If Postgres mistakes the relay for a synchronous standby, the
+	// application's commits can stall until the next poll.
 	guardEvery = 200 * time.Millisecond
-	// guardedConfirmPause is the minimum pause between two LSN confirmations while synchronous_standby_names matches the relay.
-	// The pause keeps Postgres's log small: at each confirmation, Postgres logs that the relay has become a synchronous
-	// standby.
+	// guardedConfirmPause is the minimum pause between two LSN confirmations if synchronous_standby_names matches the relay.
+	// Postgres then logs a line for every confirmation, and the pause keeps these lines from flooding its log.
 	guardedConfirmPause = 5 * time.Second
 )
 
-// SyncGuard keeps the relay from delaying the application's commits. It is needed if synchronous_standby_names matches the
+// SyncGuard keeps the relay from delaying the application's commits. It is needed only if synchronous_standby_names matches the
 // relay's connection, as "*" does.
 //
-// While the relay confirms an LSN, Postgres then takes it for a synchronous standby, and ignores replies from real standbys of
-// lower priority. A commit that needs such a reply must wait for the next one, for up to wal_receiver_status_interval. So after
-// each confirmation, the guard writes to WAL, which makes the standbys reply at once. Source: SyncRepReleaseWaiters in
-// src/backend/replication/syncrep.c.
+// With such a setting, Postgres briefly treats the relay as a synchronous standby each time the relay confirms an LSN. During
+// that moment, Postgres ignores replies from real standbys of lower priority. A commit can then hang until the standbys reply
+// again, for up to wal_receiver_status_interval. So the guard writes to WAL after each confirmation, which makes the standbys
+// reply at once. Source: SyncRepReleaseWaiters in src/backend/replication/syncrep.c.
 //
-// The guard opens its own connection when needed, since the session's SQL connection may itself be stuck in such a commit.
+// The guard opens its own connection, since the session's SQL connection may itself hang in such a commit.
 type SyncGuard struct {
 	config endpoints.Config
 	report telemetry.Reporter
 	wal    *replication.Session
 	// recording is used to see how long the recorder, which writes the checkpoint, has been in its current statement.
 	recording *telemetry.Activity
-	// needed is the channel that wakes the guard and makes it connect. It has a buffer of one.
+	// needed is the channel on which the idle guard waits to be activated. It has a buffer of one.
 	needed chan struct{}
 }
 
@@ -48,8 +48,8 @@ func NewSyncGuard(config endpoints.Config, report telemetry.Reporter, wal *repli
 	return &SyncGuard{config: config, report: report, wal: wal, recording: recorder, needed: make(chan struct{}, 1)}
 }
 
-// WakeIfRecorderBlocked makes the guard check synchronous_standby_names if the recorder is stuck in a statement. The recorder,
-// which writes the checkpoint, normally makes that check itself. Safe for concurrent use.
+// WakeIfRecorderBlocked activates the guard if the recorder, which writes the checkpoint, is stuck in a statement. Normally the
+// recorder activates the guard by calling CheckSetting, but it can't do so while stuck. Safe for concurrent use.
 func (g *SyncGuard) WakeIfRecorderBlocked() {
 	if g.isRecorderBlocked() {
 		g.wake()
@@ -69,7 +69,7 @@ func (g *SyncGuard) CheckSetting(ctx context.Context, conn *pgx.Conn) (matches b
 	return matches, err
 }
 
-// wake makes the guard connect. Safe for concurrent use.
+// wake activates the guard, without blocking. Safe for concurrent use.
 func (g *SyncGuard) wake() {
 	select {
 	case g.needed <- struct{}{}:
@@ -83,8 +83,8 @@ func (g *SyncGuard) isRecorderBlocked() bool {
 	return taken > time.Second
 }
 
-// Guard is the guard's Job step. It sleeps until the relay may be delaying synchronous commits, and then prompts the standbys
-// to reply for as long as necessary. A failure is reported, and doesn't end the session.
+// Guard runs the SyncGuard, and is meant to be used as a Job.Step. It blocks until the guard is activated, and returns when the
+// guard is no longer needed. A failure is reported, and doesn't end the session.
 func (g *SyncGuard) Guard(ctx context.Context) (time.Duration, error) {
 	select {
 	case <-ctx.Done():
@@ -125,21 +125,22 @@ func (g *SyncGuard) guardWhileNeeded(ctx context.Context) error {
 	}
 }
 
-// standbyPrompter makes the standbys reply after the slot has moved.
+// standbyPrompter asks the Postgres standbys for a fresh reply each time the relay has confirmed an LSN. It does so by writing
+// to WAL. SyncGuard explains why.
 type standbyPrompter struct {
 	// conn has synchronous_commit = local, so its commits don't wait for a standby.
 	conn *pgx.Conn
 	slot string
-	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was writing the slot to disk at
-	// that moment, which is taken as a sign that the slot has advanced.
+	// confirmed is the slot's confirmed LSN at the last check. It is empty if the walsender was just saving the slot to disk.
+	// An empty value counts as a change of the LSN.
 	confirmed string
-	// moved is true if the last check found that the slot had advanced. The next check then prompts the standbys a second time.
-	// Their first reply may have come too early, while Postgres was still processing the relay's confirmation.
+	// moved is true if the last check found that the slot had advanced. It is used to prompt the standbys twice after each
+	// advance, since Postgres can ignore a reply that comes too soon.
 	moved bool
 }
 
-// promptAfterMove writes to WAL, which makes the standbys reply. It does so only if this call or the previous one found that
-// the slot has advanced.
+// promptAfterMove checks whether the slot has advanced. If so, it writes to WAL, which makes the standbys reply. The next call
+// writes once more, in case Postgres ignored the first reply.
 func (p *standbyPrompter) promptAfterMove(ctx context.Context) error {
 	confirmed, err := postgres.Value[string](ctx, p.conn, `select coalesce((select confirmed_flush_lsn::text
 		from pg_catalog.pg_replication_slots where slot_name = $1 and not exists (

@@ -27,11 +27,12 @@ type Recorder interface {
 	Maintain(ctx context.Context, job string, step func(context.Context, *endpoints.Database) error) error
 	// Skip records that rows were neither published nor parked, so that the status command reports them.
 	Skip(skipped.Skip)
-	// Recorded returns the LSN up to which all WAL is read and recorded.
+	// Recorded returns the LSN up to which the relay has handled every event and saved the results in Postgres.
 	Recorded() pglogrepl.LSN
 }
 
-// TableWatch polls the catalog for changes that replication doesn't report: the slot's size, column types, partitions and new tables.
+// TableWatch polls the catalog for changes that replication doesn't report. It watches column types, partitions, new tables,
+// and how much WAL the slot retains.
 type TableWatch struct {
 	recorder  Recorder
 	report    telemetry.Reporter
@@ -82,15 +83,16 @@ func (w *TableWatch) checkColumns(ctx context.Context, db *endpoints.Database) e
 	return nil
 }
 
-// checkPublished reports tables that match OUTBOX_TABLE but are not in the publication, so that their inserts never reach the
-// slot. It does nothing for a relay with one table, whose session ends if that table leaves the publication.
+// checkPublished reports tables that match OUTBOX_TABLE but are missing from the publication. Their inserts never reach the slot.
+//
+// A relay with a single table needs no such check: if that table leaves the publication, the session ends.
 func (w *TableWatch) checkPublished(ctx context.Context, db *endpoints.Database) error {
 	if db.Tables.Interim || !db.Table.Several() {
 		return nil
 	}
 	unpublished, err := tableset.Unpublished(ctx, db.SQL, db.Table)
 	if err != nil {
-		// Ignore the error: this check is repeated periodically. A broken connection is reported by the recorder, which uses it, too.
+		// Ignore the error, since this check runs again later. If the connection is broken, its owner (the recorder) reports that.
 		return nil
 	}
 	for _, table := range unpublished {

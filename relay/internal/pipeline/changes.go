@@ -11,14 +11,14 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// changes keeps a record of rows that the application updated before the relay sent them. After a crash, the relay must know
-// which version of a row it sent, even if the message has left the stream.
+// changes keeps track of rows that the application updated before the relay sent them. After a crash, the relay must know which
+// content it sent, even if the stream no longer has the message.
 //
-// Normally that is the original version: the row as it was inserted, or as it was when it was listed in a batch to publish. Any
-// other version is written to outbox_relay_changes before it is sent.
+// By default, crash recovery assumes that a row was sent with its original content (see origin). So before the relay sends any
+// other content, it writes a digest of that content to outbox_relay_changes.
 //
-// Looking at the row after the crash would not be enough. It may have been changed and changed back. Nor does a different xmin
-// prove an update, since an insert in a savepoint causes one, too.
+// The row itself can't show what was sent, since it may have been changed and changed back. Its xmin is no proof of an update
+// either: a row inserted under a savepoint also has an xmin other than its transaction's id.
 type changes struct {
 	rows    CommittedRows
 	earlier window.InTransit
@@ -27,16 +27,16 @@ type changes struct {
 	// next holds the row versions that must be written to outbox_relay_changes before their rows are sent.
 	next rowread.Changes
 
-	// obsolete is the range of entries to delete next from outbox_relay_changes. They must stay until their events are recorded
-	// in Postgres. waitsFor is the index of the last of these events.
+	// obsolete is the next range of entries to delete from outbox_relay_changes. The deletion must wait until the checkpoint
+	// has passed the event with index waitsFor, which is the last event in that range.
 	obsolete rowread.Span
 	waitsFor uint64
 	// last is the event whose row version was queued most recently.
 	last origin
 }
 
-// origin holds an event's original state, before any later update of its row. For an event from the slot, that is the state at
-// the insert. For a backfill or another batch of rows, it is the state when the batch began.
+// origin identifies an event, and the original content of its row. For an event from the slot, "original" means as inserted.
+// For a row read in a batch, as in a backfill, it means as of the start of that batch.
 type origin struct {
 	// position is the event's commit LSN and ordinal, as sent in the message's headers.
 	position event.Position
@@ -48,17 +48,20 @@ type origin struct {
 	xid uint32
 }
 
-// sentVersion returns the version of the row that an earlier session sent, assuming that it sent the event at all.
+// sentVersion returns the row version that an earlier session would have sent for this event. It doesn't check whether the
+// event was really sent.
 func (c *changes) sentVersion(o origin) rowversion.Version {
 	return rowversion.Version{Digest: cmp.Or(c.stored[o.position], o.version.Digest), Xmin: cmp.Or(o.xid, o.version.Xmin)}
 }
 
-// isAsSent reports whether the row is unchanged since an earlier session sent it, assuming that one did.
+// isAsSent reports whether the row still has the content that an earlier session would have sent. It doesn't check whether the
+// row was really sent.
 func (c *changes) isAsSent(o origin, row *outbox.Row) bool {
 	return c.sentVersion(o).Proves(row.Event.RowVersion)
 }
 
-// isDoubtful reports whether an earlier session may have sent a different version of the row, which could still reach the stream.
+// isDoubtful reports whether an earlier session's message for this row could still reach the stream, with content that differs
+// from the current row.
 func (c *changes) isDoubtful(o origin, row *outbox.Row) bool {
 	return c.mayBeInTransit(o) && !c.isAsSent(o, row)
 }
@@ -68,8 +71,8 @@ func (c *changes) mayBeInTransit(o origin) bool {
 	return o.index < uint64(c.earlier.Events) && o.position.Commit < c.earlier.End
 }
 
-// add queues the row's current version to be written to outbox_relay_changes. It does nothing if recovery after a crash would
-// know that version anyway, for example because the row is unchanged since its insert.
+// add queues a digest of the row's current content, to be written to outbox_relay_changes. It skips rows that need no entry
+// there, such as a row that is unchanged since its insert.
 func (c *changes) add(o origin, row *outbox.Row) {
 	known := c.sentVersion(o).Digest
 	digest := row.Event.RowVersion.Digest
@@ -86,8 +89,8 @@ func (c *changes) add(o origin, row *outbox.Row) {
 	c.last = o
 }
 
-// write stores the queued row versions in outbox_relay_changes. It also deletes old entries whose events the checkpoint has
-// passed. The last argument is how many of this session's events the checkpoint has passed.
+// write stores the queued row versions in outbox_relay_changes, and deletes entries that crash recovery no longer needs. The
+// argument "recorded" is the number of this session's events that the checkpoint covers.
 func (c *changes) write(ctx context.Context, recorded uint64) error {
 	if len(c.next) == 0 {
 		return nil

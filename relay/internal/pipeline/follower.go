@@ -16,10 +16,11 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// follower publishes inserts with OUTBOX_FOLLOW=rows. The slot supplies only ids and order: the content is read from the table.
+// follower publishes inserted rows when OUTBOX_FOLLOW=rows is set. In that mode, the slot supplies only the rows' ids and
+// order, and their content is read from the table.
 //
-// To read many rows with one query, the follower collects inserts in a buffer, called the page, until the page is full or the
-// slot is idle. It runs in the goroutine that reads the slot.
+// To read many rows with one query, the follower buffers inserts in f.page until that buffer is full or the slot is idle. The
+// follower runs in the goroutine that reads the slot.
 type follower struct {
 	publisher *publisher
 	rows      CommittedRows
@@ -27,10 +28,10 @@ type follower struct {
 	sent      *sentRows
 	changes   changes
 
-	// duplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
+	// duplicateWindow is the stream's JetStream duplicate window. It is 0 if messages aren't deduplicated by row id.
 	duplicateWindow time.Duration
-	// recordedBefore is the position that the checkpoint had reached before it was rewound. The relay rewinds the checkpoint if
-	// the stream has lost messages.
+	// recordedBefore is set if the relay has rewound its checkpoint to resend messages that the stream lost. It is the
+	// checkpoint's position before the rewind.
 	recordedBefore event.Position
 
 	page []insert
@@ -38,7 +39,7 @@ type follower struct {
 	memory []byte
 	hasher rowversion.Hasher
 
-	// hasNamedPause is true once this session has logged that skipping a row can pause publishing. That is logged only once.
+	// hasNamedPause ensures that reportNotSent writes its log line only once per session.
 	hasNamedPause bool
 
 	// awaitsCommit is true while buffered inserts wait for the slot to deliver the rest of their transaction. Other goroutines read it.
@@ -52,8 +53,8 @@ type insert struct {
 	id    string
 	// index is the event's running number in this session, which the checkpoint.Tracker assigns.
 	index uint64
-	// foundAt is 0 if the event must be sent. Otherwise an earlier session stored the event at this stream sequence, and the
-	// message has since been removed from the stream.
+	// foundAt is the stream sequence at which an earlier session stored this event, or 0 if none did. It is set only for
+	// messages that the stream has since removed.
 	foundAt uint64
 	// missing is the list of columns whose values are not in WAL for this insert.
 	missing []string
@@ -64,15 +65,16 @@ func (in *insert) origin() origin {
 	return origin{position: in.event.Position, index: in.index, version: in.event.RowVersion, xid: in.event.XID}
 }
 
-// The follower buffers at most pageInserts inserts, whose values take at most pageBytes. It reads at most pageRowBytes of their
-// rows from the table at once.
+// These constants limit the follower's memory. pageInserts and pageBytes limit the number and total size of buffered inserts.
+// pageRowBytes limits the total size of the rows that are read from the table at once.
 const (
 	pageInserts  = 1024
 	pageBytes    = 1 << 20
 	pageRowBytes = 16 << 20
 )
 
-// addInsert registers an event from the slot with the tracker, and buffers it in f.page until its row is read.
+// addInsert buffers an event from the slot in f.page, where it waits until its row is read. The event is also registered with
+// the checkpoint.Tracker.
 func (f *follower) addInsert(held *heldEvent) error {
 	p := f.publisher
 	e := &held.event
@@ -94,7 +96,7 @@ func (f *follower) addInsert(held *heldEvent) error {
 		return nil
 	}
 	next.foundAt = m.sequence
-	// Send a large event at once, before the reader reuses the event's memory. That avoids copying it.
+	// This event is too large to copy into the buffer. Send it now, before its memory is reused for the next event.
 	if size > pageBytes {
 		next.event = *e
 		f.page = append(f.page, next)
@@ -126,9 +128,10 @@ func (f *follower) holdsFound() bool {
 // stay in the buffer.
 func (f *follower) flush() error { return f.flushAllBut(0) }
 
-// flushBefore publishes the buffered inserts that precede the transaction with the given commit LSN. The slot is still
-// delivering that transaction. Its inserts stay buffered, because the last one needs the header Outbox-Last, and more may
-// follow.
+// flushBefore publishes the buffered inserts, except those of the transaction that the slot is still delivering. The argument
+// is that transaction's commit LSN.
+//
+// A transaction's last event gets the header Outbox-Last, so these inserts must wait until it is clear which one is last.
 func (f *follower) flushBefore(open pglogrepl.LSN) error {
 	first := slices.IndexFunc(f.page, func(in insert) bool { return in.event.Position.Commit == open })
 	if first < 0 {
@@ -142,7 +145,7 @@ func (f *follower) flushAllBut(kept int) error {
 	f.awaitsCommit.Store(false)
 	all := f.page
 	for len(f.page) > kept {
-		// A stopping session still reads from the slot, but must not send any more.
+		// Send nothing once the session is stopping, even if the slot still delivers inserts.
 		if err := context.Cause(f.publisher.ctx); err != nil {
 			return err
 		}
@@ -180,7 +183,7 @@ func (f *follower) flushAllBut(kept int) error {
 type reading struct {
 	insert *insert
 	page   *rowread.Page
-	// isSendable is true if the decision to send this insert has already been made, while looking ahead from the previous insert.
+	// isSendable is true if judgeInsert has already decided that this insert is to be sent.
 	isSendable bool
 }
 
@@ -192,8 +195,8 @@ func (r reading) row() *outbox.Row {
 	return r.page.Rows[r.insert.id]
 }
 
-// readRows reads the current rows of the inserts, with one query per table. The result may cover only the first few inserts,
-// but at least one. It ends early at an insert whose transaction isn't visible yet, or when the rows reach a size limit.
+// readRows reads the current rows of the inserts, with one query per table. It stops at a size limit, or at an insert whose
+// transaction isn't visible yet. So the result can be shorter than the input, but it always includes the first insert.
 func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	wantedByTable := map[string]rowread.Wanted{}
 	for i := range inserts {
@@ -219,7 +222,8 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 		table, _ := event.CutTable(in.id)
 		page := pages[table]
 		if page == nil && room > 0 {
-			// Wait only for the first insert's transaction. Waiting for a later one would delay rows that are already visible.
+			// Wait only for the first insert's transaction to become visible. Waiting for later transactions would delay rows
+			// that can be sent already.
 			var awaited uint32
 			if i == 0 {
 				awaited = in.event.XID
@@ -242,11 +246,11 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	return readings, nil
 }
 
-// publishInsert sends an inserted row with its current content, or with the inserted values if it has been deleted. It skips a
-// row that must not be sent, such as a cancelled one.
+// publishInsert sends the current content of an inserted row. If the row has been deleted, it sends the values from WAL
+// instead. It skips a row that must not be sent, such as a cancelled one.
 //
-// The argument "later" lists the following inserts, to show whether this one ends its transaction. "recorded" is how many of
-// the session's events the checkpoint had passed before the row was read.
+// The argument "later" holds the inserts that follow this one. The argument "recorded" is the number of this session's events
+// that the checkpoint covered before the row was read.
 func (f *follower) publishInsert(r reading, later []reading, recorded uint64) error {
 	p := f.publisher
 	e := &r.insert.event
@@ -282,9 +286,8 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	return f.sendRow(was, row, r.page, recorded)
 }
 
-// noteGoneMessage decides whether to mark a row as published when its message, sent by an earlier session, has already left the
-// stream. The row is marked only if it provably hasn't changed since it was sent. Otherwise it stays pending, and is sent again
-// later.
+// noteGoneMessage handles a row that an earlier session has sent, but whose message is no longer in the stream. If the row is
+// provably unchanged since it was sent, it will be marked as published. Otherwise it stays pending, and is sent again later.
 func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
 	if row != nil && f.changes.isAsSent(was, row) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
@@ -302,8 +305,9 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	p := f.publisher
 	e := &row.Event
 	index := was.index
-	// If the row is already marked as published, we are resending a message that NATS has lost. Leave the row alone then. The
-	// application may set it back to pending to request a new event, and marking it again would lose that event.
+	// A row with status "published" gets here only if NATS has lost its message. Resend it, but don't mark it as published
+	// again. Meanwhile the application might set the row to pending to have it sent once more, and our update would overwrite
+	// that request.
 	if string(e.Status) == "published" {
 		p.tracker.SetVersion(index, rowversion.None)
 	} else {

@@ -9,8 +9,10 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// reportNotSent counts a skipped row in the metrics. Once per session, it also logs that a skip can pause publishing. Such a
-// pause occurs if an earlier session may have sent the row: the relay must wait to see whether that message still arrives.
+// reportNotSent counts a skipped row in the metrics.
+//
+// If an earlier session may have sent the row, publishing can pause while the relay waits for that message to arrive.
+// reportNotSent explains this pause in the log, once per session.
 func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent) {
 	f.report.Metrics.NotSent[reason].Inc()
 	if !f.hasNamedPause && f.changes.mayBeInTransit(was) {
@@ -27,15 +29,15 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	}
 	row := r.row()
 	last, wasSent := f.sent.find(r.insert.id)
-	// isRepeat is true if the relay has handled this event before, but has gone back because the stream lost messages. The
-	// event must then be sent even if its row is marked as published.
+	// isRepeat is true if the relay is resending this event because the stream has lost messages. The event must then be sent
+	// even if its row is marked as published.
 	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
 	switch {
 	case r.page.Unreadable:
 		return telemetry.Unreadable, nil
 	case wasSent && last.read != nil && last.read.Visible(e.XID):
-		// This id was inserted twice. When the relay read the row for the first insert, the second had already committed. So
-		// the message that it sent then covers both.
+		// This is a second insert with the same id. The relay read the row for the first insert only after both had committed,
+		// so this content was already sent.
 		return telemetry.Done, nil
 	case row == nil:
 		// The row was deleted, so send the values from the insert. Skipping it could lose an event: a cleanup job may have
@@ -46,8 +48,8 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	case isRepeat && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
 		return "", nil
 	case string(row.Event.Status) == "failed":
-		// Skip the insert in either case, but find the right reason. Either this very event has failed, or the status stems
-		// from an earlier row with the same id.
+		// A failed row is always skipped. The query only determines which reason to report: either this event has failed, or an
+		// earlier event with the same id has.
 		if failed, err := f.publisher.rows.HasFailed(f.publisher.ctx, e); err != nil || failed {
 			return telemetry.Cancelled, err
 		}
@@ -60,8 +62,9 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	return reason, nil
 }
 
-// judgeRow returns the reason for not sending a row now, or an empty string if it is to be sent. If the caller has already
-// found the row to be due, it passes that due time as knownDue. The time is then checked again only if it has changed.
+// judgeRow returns the reason for not sending a row now, or an empty string if it is to be sent.
+//
+// knownDue is an optional due time that the caller has already checked. If the row still has that due time, it counts as due.
 func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
 	switch {
 	case page.Unreadable:
@@ -78,17 +81,16 @@ func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.No
 	return ""
 }
 
-// endsTransaction reports whether an insert is the last of its transaction to be published, which includes the case that all
-// following ones are skipped. It looks ahead only through the given readings, and returns false if the transaction continues
-// beyond them.
+// endsTransaction reports whether the given insert is the last one that its transaction will publish. Inserts that will be
+// skipped don't count. If the slice "later" ends before the transaction does, the result is false.
 func (f *follower) endsTransaction(sent *insert, later []reading, recorded uint64) (bool, error) {
 	isLast := sent.event.Last
 	for i := 0; !isLast && i < len(later); i++ {
 		next := later[i]
 		if isSameRow := next.insert.id == sent.id && next.row() != nil && !sent.event.Emitted; !isSameRow {
 			if reason, err := f.judgeInsert(next, recorded); reason == "" || err != nil {
-				// Cache the decision to send, but only for the very next insert. For one further ahead, the decision could
-				// still change before its turn.
+				// The transaction has another insert to send. Cache that result only if the insert is next in line. Otherwise
+				// the result could change before it is used.
 				later[i].isSendable = i == 0 && err == nil
 				return false, err
 			}

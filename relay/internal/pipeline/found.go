@@ -13,22 +13,23 @@ import (
 
 // foundEvents tells the publisher which events not to send, because an earlier session has already stored them in the stream.
 //
-// They can be out of order there. Suppose that another client's message took sequence 2, which was meant for event B, so B was
-// sent again. The stream then has A at 1, C at 3, D at 4, and B at 5.
+// The stream can have these events out of order. Suppose that the relay sends A, B, C and D, expecting sequences 1 to 4.
+// Another client's message gets sequence 2, so NATS refuses B, and the relay resends it. The stream now has A at 1, C at 3, D
+// at 4, and B at 5.
 //
-// That restricts the checkpoint, which names an event and a sequence. The events up to that event must be exactly those that
-// the stream has up to that sequence. This holds for (A, 1) and (D, 5). No sequence fits B or C, so the checkpoint must not
-// stop at either.
+// A checkpoint pairs an event with a sequence, and both must cover the same set of events. Here (A, 1) and (D, 5) are valid
+// checkpoints, but there is none for B or C.
 type foundEvents struct {
 	// found is the result of comparing the session's first events with the stream's messages at startup.
 	found window.Found
-	// overtaken is the index of the first event that a later event overtook on the way to the stream, or -1 if all are in order.
+	// overtaken is the index of the first event that the stream has stored after a newer event. It is -1 if all events are in order.
 	overtaken int
 	// passed counts the events that the publisher has looked up in f.found so far. Access it atomically: the sender's goroutine reads it.
 	passed int64
-	// unmatched holds the stream's messages that matched no event at startup, by id. Their events may still come: after a
-	// failover, the slot can deliver the insert of a row that was already published from the table. To avoid sending such a row
-	// twice, events that committed before the LSN f.end are looked up here.
+	// unmatched holds the stream's messages that matched no event at startup, by id.
+	//
+	// The slot can still deliver their events. For example, after a failover it can deliver a row that was already published
+	// from the table. To avoid a duplicate, each event with a commit LSN below f.end is looked up here.
 	unmatched map[string]window.Message
 	end       pglogrepl.LSN
 	columns   event.Columns
@@ -43,13 +44,14 @@ type foundMessage struct {
 	version  rowversion.Digest
 }
 
-// hasVersion reports whether it is known which version of the row the message carried. It is known only with
-// OUTBOX_FOLLOW=rows, and only if the message was still in the stream at startup.
+// hasVersion reports whether the relay has a digest of the row content that the message carried. That requires
+// OUTBOX_FOLLOW=rows, and a message that was still in the stream at startup.
 func (m foundMessage) hasVersion() bool { return m.version != rowversion.Digest{} }
 
-// takeNext reports whether the stream already contains an event, and returns its message if so. Call it once for each event, in
-// order. For a row that is published from the table, pass nil as e: its content was already compared with the stream at
-// startup.
+// takeNext reports whether the stream already contains an event, and returns the message if so. Call it once for each event, in order.
+//
+// If e is nil, the message's content isn't compared. Pass nil for rows that are published from the table, since startup has
+// already compared those.
 func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) (m foundMessage, stored bool) {
 	if f.allPassed() {
 		if len(f.unmatched) == 0 || commit >= f.end {
@@ -67,8 +69,8 @@ func (f *foundEvents) takeNext(commit pglogrepl.LSN, id []byte, e *event.Event) 
 	return m, stored
 }
 
-// allowsCheckpointAt reports whether the checkpoint may stop at the event with this index. It must not stop in the middle of
-// events that the stream has stored out of order. See foundEvents for an example.
+// allowsCheckpointAt reports whether the event with this index is a valid position for the checkpoint. Positions within a run
+// of events that were stored out of order are not valid. See foundEvents for an example.
 func (f *foundEvents) allowsCheckpointAt(index uint64) bool {
 	return f.overtaken < 0 || index < uint64(f.overtaken) || index+1 >= uint64(f.found.Proved)
 }

@@ -44,8 +44,8 @@ func (p *publisher) StoredIn(stream string, s window.Stored) {
 func (p *publisher) reportStored(stream string, s window.Stored) {
 	e := s.Event
 	var source record.Source
-	// Only events from the slot have a commit time. Any other was read from the table, and p.source says why, such as for a
-	// retry or backfill.
+	// An event without a commit time came from the table instead of the slot. p.source says why it was read, for example for a
+	// retry or a backfill.
 	if e.Commit.IsZero() {
 		source = p.source
 	}
@@ -72,11 +72,11 @@ func (p *publisher) Rejected(ctx context.Context, index uint64, e *event.Event, 
 	return p.tracker.WaitRecorded(ctx, index)
 }
 
-// Foreign records in the checkpoint that the stream contains another publisher's messages. The sender calls it before it sends
-// any event after these messages. It implements sink.Listener.
+// Foreign is called when the sender finds another publisher's messages in the stream. It records that fact in the checkpoint,
+// before the sender continues. It implements sink.Listener.
 func (p *publisher) Foreign(ctx context.Context, messages int) error {
-	// Write the checkpoint before warning about the messages, to avoid a false alarm. They may come from another relay that has
-	// taken over. In that case the write fails, and there is no warning.
+	// Write the checkpoint first, and warn only if that succeeds. The other publisher might be a relay that has taken over from
+	// this one. In that case the write fails, which avoids a false alarm.
 	if err := p.streamJournal.NoteForeign(ctx); err != nil {
 		return err
 	}
@@ -84,8 +84,7 @@ func (p *publisher) Foreign(ctx context.Context, messages int) error {
 	return p.notePublisher(ctx)
 }
 
-// notePublisher records that another client has published to the stream. If that has happened before, the relay expects such
-// messages from now on (see HasRegularPublisher).
+// notePublisher records that another client has published to the stream. If this happens repeatedly, HasRegularPublisher becomes true.
 func (p *publisher) notePublisher(ctx context.Context) error {
 	if p.HasRegularPublisher() {
 		return nil
@@ -98,8 +97,8 @@ func (p *publisher) notePublisher(ctx context.Context) error {
 	return p.streamJournal.NoteForeign(ctx)
 }
 
-// HasRegularPublisher reports whether another client publishes to the stream repeatedly. If so, a message that was removed
-// before the relay could read it may have been that client's. The sender must not take it as proof that an event was stored.
+// HasRegularPublisher reports whether another client publishes to the stream repeatedly. If so, the sender must not assume that
+// a deleted message was one of the relay's events.
 func (p *publisher) HasRegularPublisher() bool { return p.hasRegularPublisher.Load() }
 
 // Others reports that other clients publish to the stream on subjects that the relay doesn't use. When they begin or stop doing
@@ -108,8 +107,8 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	if seen.Messages > 0 {
 		p.report.OtherMessages(seen)
 	}
-	// In a work queue, even a client on other subjects must be recorded as a publisher. A consumed message is deleted along
-	// with its subject, so we could mistake that client's message for one of ours.
+	// On a work-queue stream, other clients matter even if they use different subjects. Once a message is consumed, only its
+	// sequence number remains, so the relay could mistake it for one of its own.
 	if seen.Messages > 0 && p.isWorkQueue {
 		if err := p.notePublisher(ctx); err != nil {
 			return err
@@ -125,9 +124,9 @@ func (p *publisher) Others(ctx context.Context, seen window.Others) error {
 	return err
 }
 
-// Accounted is called when only other clients' messages follow the relay's last event, up to the given sequence. It lets the
-// checkpoint move past them. It does nothing while messages that were found at startup may still belong to upcoming events. It
-// implements sink.Listener.
+// Accounted lets the checkpoint advance to the given stream sequence, past messages from other clients. It implements sink.Listener.
+//
+// It does nothing while any message found at startup is still waiting to be paired with an event.
 func (p *publisher) Accounted(sequence uint64) {
 	if p.found.allPassed() && len(p.found.unmatched) == 0 {
 		p.tracker.Pass(sequence)
@@ -139,8 +138,8 @@ func (p *publisher) Claimed(ctx context.Context, read func(context.Context) erro
 	return p.streamJournal.WhileClaimed(ctx, read)
 }
 
-// Resync counts in the metrics that the sender had to stop and read the stream, to learn which events were stored. It
-// implements sink.Listener.
+// Resync increments the metric for resyncs. In a resync, the sender stops and reads the stream to learn which events were
+// stored. It implements sink.Listener.
 func (p *publisher) Resync(reason window.Reason) { p.report.Metrics.Stream.Resyncs[reason].Inc() }
 
 // Waiting reports why an event can't be stored at present. A nil argument clears that report.

@@ -1,5 +1,6 @@
-// Package pipeline reads events from the slot and rows from the table, and publishes them in order. It passes each event's
-// outcome (stored, parked or skipped) to the tracker. Package recording then writes the outcomes to Postgres.
+// Package pipeline reads events from the slot and rows from the table, and publishes them in order. It reports each event's
+// outcome (stored, parked or skipped) to a checkpoint.Tracker. Package recording takes the outcomes from there and writes them
+// to Postgres.
 package pipeline
 
 import (
@@ -39,7 +40,7 @@ type Config struct {
 	Report        telemetry.Reporter
 	// NewBar creates the progress bar of a backfill. If it is nil, progress is logged.
 	NewBar telemetry.NewBar
-	// NewSender is called once, by New. The caller must run the sender that it returns.
+	// NewSender creates the pipeline's Sender, and is called once. The pipeline doesn't start the Sender: the caller of New must do that.
 	NewSender func(Listener) Sender
 	Message   sink.MessageConfig
 	// OnStreaming is called once, when any backfill is done and the pipeline begins to publish from the slot.
@@ -69,24 +70,25 @@ type Config struct {
 
 	// Earlier describes the events that previous sessions may have sent, and that could still be on their way to the stream.
 	Earlier window.InTransit
-	// RecordedBefore is the position that the checkpoint had reached before it was rewound. The relay rewinds the checkpoint if
-	// the stream has lost messages.
+	// RecordedBefore is set if the relay has rewound its checkpoint to resend messages that the stream lost. It is the
+	// checkpoint's position before the rewind.
 	RecordedBefore event.Position
 	// Stream is the stream's state at the time when Found was computed.
 	Stream sink.Stream
 	// HasRegularPublisher is true if another client publishes to the stream repeatedly.
 	HasRegularPublisher bool
-	// TakesOver is true if this session makes the first backfill into a stream that another program, such as a poller, has published to.
+	// TakesOver is true if the relay is replacing another publisher, such as a poller. That is assumed if the stream was
+	// already in use before the relay's first backfill.
 	TakesOver bool
 	// Changes says which version of a row an earlier session sent. It has entries only for rows that the application had
 	// updated before they were sent.
 	Changes rowread.Changes
-	// DuplicateWindow is how long the stream drops a second message with the same row id, or 0 if it never does.
+	// DuplicateWindow is the stream's JetStream duplicate window. It is 0 if messages aren't deduplicated by row id.
 	DuplicateWindow time.Duration
 }
 
 // Pipeline carries one session's events to the stream. One goroutine calls Read and then Finish. The other methods are safe for
-// concurrent use.
+// concurrent use, unless their comments say otherwise.
 type Pipeline struct {
 	reader    *reader
 	publisher *publisher
@@ -122,14 +124,14 @@ func New(c Config) *Pipeline {
 	}}
 }
 
-// Read publishes the slot's events until ctx ends or reading fails. Pass the cancel function of ctx as the second argument. If
-// the replication connection is lost, the pipeline calls it to abort whatever it is blocked in.
+// Read publishes the slot's events until ctx ends or reading fails. The stop function must cancel ctx. If the replication
+// connection is lost, the pipeline calls stop to interrupt its own blocked calls.
 func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
 	p.publisher.ctx = ctx
 	p.reader.stop = stop
 	if p.reader.first.due {
-		// Work such as a backfill comes first, but it begins only when Postgres sends some replication message. Request a
-		// keepalive, so that one comes even on an idle database.
+		// Startup work, such as a backfill, is triggered by the first replication message. Request a keepalive, so that a
+		// message arrives even if the database is idle.
 		wal.Ask()
 	} else {
 		p.reader.streaming()
@@ -141,7 +143,8 @@ func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *
 	return err
 }
 
-// Finish publishes every event that was read before the walsender failed, and waits until all are recorded.
+// Finish is called after the walsender has failed. It publishes the events that were already read, and waits until their
+// outcomes are recorded in Postgres.
 func (p *Pipeline) Finish() error {
 	if err := p.reader.publishHeld(false); err != nil {
 		return err

@@ -33,11 +33,11 @@ type Sender interface {
 // Listener receives the sender's results. Pass it to sink.Client.NewSessionSender.
 type Listener = *publisher
 
-// The pipeline runs no SQL itself. It uses the interfaces below, which must be safe for concurrent use. If ctx ends during a
-// call, the call may still take effect.
+// The pipeline runs no SQL itself, but uses the interfaces below. Unless noted otherwise, they must be safe for concurrent use.
+// If ctx ends during a call, the call can still take effect.
 
-// Journal records the pipeline's progress in Postgres, such as what it has skipped and which rows it publishes next. Stored and
-// parked events take another route: the pipeline reports them to the checkpoint.Tracker.
+// Journal records the pipeline's progress in Postgres, such as skipped rows and the next batch to publish. It doesn't handle
+// the outcomes of individual events, which go to the checkpoint.Tracker.
 type Journal interface {
 	// Hurry asks for the finished events to be recorded in Postgres at once, and doesn't wait for that.
 	Hurry()
@@ -59,31 +59,37 @@ type Journal interface {
 type StreamJournal interface {
 	// NoteForeign sets a flag in the checkpoint which says that the stream contains another publisher's messages.
 	NoteForeign(context.Context) error
-	// NotePublisher records that another client has published to the stream, after the relay's event at the given sequence.
-	// hasReturned is true if this is a repeat: another client published, then the relay, and then another client again.
+	// NotePublisher records that another client has published to the stream. The argument "after" is the sequence of the
+	// relay's last stored event. hasReturned is true if other clients have published at least twice, with an event of the relay
+	// in between.
 	NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error)
 	// ForgetForeignAt schedules the removal of the checkpoint's flag "the stream contains another publisher's messages". The
 	// flag is removed when the checkpoint reaches the given stream sequence.
 	ForgetForeignAt(sequence uint64)
-	// NoteOthers records a subject on which other clients publish and the relay doesn't. An empty subject says that they have stopped.
+	// NoteOthers records that other clients publish to the stream on the given subject, which the relay doesn't use. Pass an
+	// empty subject when they have stopped.
 	NoteOthers(ctx context.Context, subject string) error
 	// NoteStream records that the named stream has acknowledged an event. It doesn't wait for the write to Postgres.
 	NoteStream(name string)
-	// NoteMapping notes that a stream has acknowledged a subject that is not in its configuration, as after a subject mapping in NATS.
+	// NoteMapping records that a subject's messages end up in a stream that doesn't list that subject. A NATS subject mapping
+	// can cause this.
 	NoteMapping(route.Mapping)
 	// WhileClaimed calls the read function, and then returns an error if another session has taken over the checkpoint.
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }
 
-// Rows reads rows of the outbox. All ids in one call must belong to the same table. If that table can't be read now, and a
-// later backfill will publish its rows, the methods States and Read return errclass.ErrPostponed.
+// Rows reads rows of the outbox. All ids in one call must belong to the same table.
+//
+// The methods States and Read can return errclass.ErrPostponed. That error means that the table is unreadable for now, and that
+// the caller should leave the rows to a later backfill.
 type Rows interface {
 	// AwaitVisible waits until the rows of a transaction are visible.
 	AwaitVisible(ctx context.Context, xid uint32) error
 	// States returns the status, retry count and version of each row, by id. It omits ids that have no row.
 	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// Read reads the rows with the given ids, up to a size limit. n is how many of the ids it got through. The map omits
-	// deleted rows. Except in a replay, it also omits rows that look pending although their events are already in the stream.
+	// Read reads the rows with the given ids, up to a size limit. The result covers ids[:n], and omits deleted rows.
+	//
+	// Unless isReplay is set, it also omits rows that were published but couldn't be marked as such yet.
 	Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (rows map[string]*outbox.Row, n int, err error)
 	// Columns returns those of the given column names that exist in an event's table. The event's id identifies the table.
 	Columns(id string, names []string) []string
@@ -104,8 +110,8 @@ type CommittedRows interface {
 	// Read reads the wanted rows of one table in order, until their total size reaches the given number of bytes. Unless xid is
 	// 0, it first waits until that transaction is visible.
 	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
-	// WriteChanges saves, for crash recovery, which version of each updated row is about to be sent. It also deletes the old
-	// entries in the given span, which the checkpoint has passed.
+	// WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. It
+	// also deletes the obsolete digests in the given span.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error
 	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
 	// the periodic search for pending rows from sending the row again.
@@ -114,10 +120,10 @@ type CommittedRows interface {
 
 // BacklogList is the durable list of the rows that a backfill publishes.
 type BacklogList interface {
-	// AwaitSnapshot waits until the connection that writes the checkpoint sees every row that the snapshot sees. Otherwise a
-	// row could seem to be missing when it is to be marked as published.
+	// AwaitSnapshot waits until all rows of the snapshot are visible to the connection that marks rows as published. Otherwise
+	// that connection could mistake an invisible row for a deleted one.
 	AwaitSnapshot(context.Context, outbox.Snapshot) error
-	// Add appends a batch of ids to the list. The list is not used before Complete.
+	// Add appends a batch of ids to the list. None of the rows is published until Complete has been called.
 	Add(context.Context, checkpoint.BacklogPart) error
 	// Complete records that the list is complete. The argument "unread" lists the tables that couldn't be read, and need a later backfill.
 	Complete(ctx context.Context, rows int, unread []string) error
@@ -137,14 +143,15 @@ type BacklogList interface {
 type Catalog interface {
 	// Decide returns how to handle an event from a table that this session doesn't know.
 	Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)
-	// Secrets returns the keys with which the tables' logical messages are signed, by table OID. It omits those that it can't read.
+	// Secrets returns each table's keys for checking the signatures of logical messages, by table OID. If a table's keys can't
+	// be read, the table is omitted.
 	Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error)
 	// MarkDeferred asks for the table's deferred events to be published. These are events that the SQL function outbox_emit has
 	// saved in outbox_relay_deferred, because no slot was ready for them.
 	MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error
 }
 
-// Tracer is told of each event that this session has stored or parked. It must not block, or keep a reference to the event.
+// Tracer is told of each event that this session has stored or parked. It must not block, and must not keep a reference to the event.
 type Tracer interface {
 	Done(e *event.Event, stream string, sequence uint64, sent, at time.Time, reason string)
 }

@@ -36,8 +36,8 @@ type noTracer struct{}
 
 func (noTracer) Done(*event.Event, string, uint64, time.Time, time.Time, string) {}
 
-// When the publisher skips an event, one checkpoint write should record it together with all earlier events. For that, the
-// publisher must wait for their acks before it requests the write. Otherwise publishing would have to wait for a second write.
+// After skipping an event, the publisher waits until the checkpoint covers that event. This must take only one checkpoint
+// write. So the publisher must not request the write until NATS has acknowledged all earlier events.
 func TestSkippedEventTakesOneRound(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

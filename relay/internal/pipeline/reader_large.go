@@ -29,11 +29,11 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	return err
 }
 
-// prepareForLarge frees memory before a large replication message is decoded. That includes waiting until parked events are
-// written to Postgres, since their payloads stay in memory until then.
+// prepareForLarge frees memory before a large replication message is decoded. It first waits until parked events are written to
+// Postgres, so that their payloads can be freed, too.
 //
-// For a message from pg_logical_emit_message, it also returns the first few kilobytes, and reloads the secrets for checking
-// signatures. Reloading them after a failed check would be too late: a large message can be read only once.
+// If the message is from pg_logical_emit_message, prepareForLarge returns its first few kilobytes. It also reloads the signing
+// secrets in advance, because a large message can't be read a second time if its signature check fails.
 func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
 	if err := r.publisher.awaitBarrier(); err != nil {
 		return logicalMessage{}, err

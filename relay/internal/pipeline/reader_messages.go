@@ -14,7 +14,8 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// logicalMessage is a transactional message of pg_logical_emit_message that is neither an event nor a valid retry request.
+// logicalMessage is a transactional message that was written with pg_logical_emit_message. The reader uses this type for
+// messages other than events and valid retry requests.
 type logicalMessage struct {
 	prefix, content []byte
 	// partial is true if the content field holds only the beginning of the message.
@@ -26,7 +27,7 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 	const (
 		// head is the size in bytes of the fields for kind, flags and LSN.
 		head = 10
-		// length is the size of the int32 that precedes the content and says how long it is.
+		// length is the size in bytes of the content's length field.
 		length = 4
 	)
 	if len(data) < head || pglogrepl.MessageType(data[0]) != pglogrepl.MessageTypeMessage || data[1] != 1 {
@@ -43,8 +44,8 @@ func parseLogicalMessage(data []byte, partial bool) logicalMessage {
 // Notices are not signed, since a forged one is harmless.
 const noticePrefix = "outbox_notice:"
 
-// notice identifies a WAL message that tells the relay to read something from the database (see noticePrefix). A transaction
-// can write the same notice many times, and comparing these values lets the reader skip the repeats.
+// notice identifies a WAL message that tells the relay to read something from the database (see noticePrefix). Repeats within
+// one transaction compare equal, so the reader can skip them.
 type notice struct {
 	commit pglogrepl.LSN
 	table  uint32
@@ -60,7 +61,7 @@ func (r *reader) handleUndecoded(kind decoder.Kind, m logicalMessage) error {
 	}
 	r.hasMark = r.hasMark || string(m.prefix) == postgres.MarkPrefix
 	if number, ok := bytes.CutPrefix(m.prefix, []byte(noticePrefix)); ok {
-		// Ignore a parse error. Text that isn't a number yields 0, and a notice with 0 merely reloads the signing secrets.
+		// A parse error is harmless. Text that isn't a number yields OID 0, for which handleNotice merely reloads the signing secrets.
 		oid, _ := strconv.ParseUint(string(number), 10, 32)
 		return r.handleNotice(notice{r.decoder.Event.Position.Commit, uint32(oid)})
 	}
@@ -113,8 +114,8 @@ func (r *reader) skipMessage(m logicalMessage, cause error) {
 			skip.ID = r.storableID(e.ID)
 		}
 	} else {
-		// The decoder assigns no ordinal to a request that it can't read, so use 0. Several such requests in one transaction
-		// then have the same position, and are recorded as one.
+		// An unreadable request has no ordinal (number within its transaction), so use 0. As a result, all unreadable requests
+		// of one transaction are recorded as one.
 		skip.Position.Ordinal = 0
 	}
 	if m.partial {

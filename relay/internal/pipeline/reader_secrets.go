@@ -21,8 +21,8 @@ type secrets struct {
 	tables []outbox.Table
 	// proofs holds the signing keys that were reloaded during this session, by table OID.
 	proofs map[uint32]event.Proof
-	// readAfter is a snapshot from just before the keys were last read, or nil if they were read only at startup. A transaction
-	// that is visible in it can't have used a newer key.
+	// readAfter is a snapshot taken just before the signing keys were last reloaded, or nil before the first reload.
+	// Transactions that are visible in this snapshot need no further reload.
 	readAfter *outbox.Snapshot
 }
 
@@ -33,8 +33,8 @@ func (s *secrets) proofOf(table outbox.Table) event.Proof {
 	return table.Layout.Proof
 }
 
-// mergeProofs returns a table's newly read signing secrets, with the previously known ones added as retired secrets. It stops
-// adding at keptSecrets retired secrets.
+// mergeProofs adds a table's previously known signing secrets to present.Retired, and returns the result. It adds no more once
+// that list has keptSecrets entries.
 func mergeProofs(present, earlier event.Proof) event.Proof {
 	for _, old := range append([]event.Proof{{Secret: earlier.Secret}}, earlier.Retired...) {
 		isSame := func(p event.Proof) bool { return bytes.Equal(p.Secret, old.Secret) }
@@ -67,7 +67,8 @@ func (r *reader) refreshSecrets() error {
 	return nil
 }
 
-// decodeWithPresentSecrets refreshes the secrets and decodes a message again, after its signature matched none of the known ones.
+// decodeWithPresentSecrets reloads the signing secrets, and decodes the message again. It is called when no known secret
+// matches a message's signature.
 func (r *reader) decodeWithPresentSecrets(data []byte) (decoder.Kind, error) {
 	if err := r.refreshSecrets(); err != nil {
 		return decoder.Nothing, err

@@ -50,10 +50,11 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.report.Skips.Lapse("no more events of tables that have left")
 	case tableset.Ignore, tableset.LeavePending:
 	}
-	// Ignore the table for the rest of the session. For inserts that is safe, since a backfill can still publish their rows.
+	// By default, ignore the table for the rest of the session. That is safe for inserts, since a backfill can still publish their rows.
 	//
-	// An event of outbox_emit has no row, so ignoring it loses it. For such events, decide again at newer transactions if the
-	// table may yet become one of several outboxes, or if the losses must be reported.
+	// Events from the SQL function outbox_emit have no rows, so ignored ones are lost. The decision about them is therefore
+	// temporary in two cases: if the relay has several tables and could still add this one, or if further losses must be
+	// reported.
 	r.ignored[other] = nil
 	if other.Emitted && (r.table.Several() || decision == tableset.ReportLost) {
 		r.ignored[other] = before
@@ -61,8 +62,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	return nil
 }
 
-// awaitTable holds up publishing at an event whose table is unusable, and reports that as a problem. It returns only when the
-// session is stopped, which happens once the table becomes usable or is dropped.
+// awaitTable blocks publishing because the next event's table is unusable, and reports that problem. It returns only when the
+// session ends. Another goroutine restarts the session once the table is repaired or dropped.
 func (r *reader) awaitTable(oid uint32) error {
 	defer r.report.Board.Clear(problem.EventAwaitsTable, "")
 	return wait.Until(r.publisher.ctx, time.Second, func() (bool, error) {

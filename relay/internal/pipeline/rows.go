@@ -32,15 +32,15 @@ type tableRows struct {
 	bar telemetry.NewBar
 	// backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
 	backlog *outbox.Backlog
-	// number counts the rows that the backfill has published. Each row's message carries this count as part of its position.
+	// number counts the rows of the backfill so far. It is used to number their messages.
 	number uint64
 }
 
 // publishRequest publishes the rows of a retry or replay request, and waits until the results are recorded in Postgres. The
-// last row gets the given position.
+// argument "end" becomes the position of the last row.
 //
-// A retry skips a row whose status or number of attempts has changed since the request. A newer request may include that row,
-// which would then be sent twice.
+// A retry skips rows whose status or number of attempts has changed since the request. This avoids duplicates, because a newer
+// request may include the same rows.
 func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Request) error {
 	p := t.publisher
 	if err := p.drain(); err != nil {
@@ -53,8 +53,8 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if errors.Is(err, errclass.ErrPostponed) {
 		return p.skipRequest(end, xid)
 	}
-	// Skip a request whose rows can't be read, or it would block all later events. This happens if an id is invalid in the
-	// database's encoding, or if one of several outbox tables is unreadable.
+	// The rows can't be read: either an id is invalid in the database's encoding, or one of several outbox tables is
+	// unreadable. Skip the request, so that it doesn't block all later events.
 	if errclass.Of(err).Is(errclass.Unprintable) || t.rows.FailsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
@@ -84,7 +84,7 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	if err := t.journal.BeginBatch(p.ctx, batch); err != nil {
 		return err
 	}
-	// Run the health checks again afterwards, since a retry can clear the problem of parked events.
+	// Rerun the health checks afterwards. If the retry succeeds, their warning about parked events may be out of date.
 	defer t.report.Board.AskForSurvey()
 	return t.publishBatch(batch, nil)
 }
@@ -101,8 +101,8 @@ func (t *tableRows) reportRequest(b record.TableBatch, leftOut int) {
 	}
 }
 
-// ignoreRequest reports a request that can't be read, or has no valid signature. It is skipped, so
-// that nobody can stop the relay with one.
+// ignoreRequest logs and counts a retry or replay request that is unreadable or wrongly signed. The relay carries on, since
+// otherwise anybody could stop it with a bad request.
 func (t *tableRows) ignoreRequest(err error, at event.Position) {
 	t.report.Metrics.Unmatched.Inc()
 	t.report.Log.Warn("ignored a request to publish rows", "error", err, "commit_lsn", at.Commit.String())
@@ -117,8 +117,8 @@ func (t *tableRows) resumeBatch(b record.TableBatch) error {
 	return t.publishBatch(b, nil)
 }
 
-// publishBatch publishes the remaining rows of a batch that BeginBatch has recorded, and returns when their outcomes are
-// recorded. It reads one page of rows at a time. progress may be nil.
+// publishBatch publishes the remaining rows of a batch, and waits until their outcomes are recorded in Postgres. The batch must
+// have been saved with BeginBatch. The progress argument may be nil.
 func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress) error {
 	t.publisher.source = b.Source
 	for place := b.Done; place < len(b.IDs); {
@@ -141,7 +141,7 @@ func (t *tableRows) publishBatch(b record.TableBatch, progress *backfillProgress
 // publishPage reads as many of the batch's rows as fit into one query, starting at b.IDs[place], and publishes them. It returns
 // how many ids it has handled.
 func (t *tableRows) publishPage(b record.TableBatch, place int) (int, error) {
-	// Free the memory of large parked events first, since the next row may be just as large.
+	// Parked events stay in memory until they are written to Postgres. If they are large, wait for that write before reading more rows.
 	if parked := t.publisher.barrier.bytes; parked > barrierBytes {
 		if err := t.publisher.awaitBarrier(); err != nil {
 			return 0, err
@@ -171,17 +171,18 @@ func (t *tableRows) readRows(ids []string) (map[string]*outbox.Row, int, error) 
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: t.publisher.position})
 		return nil, len(ids), nil
 	case errors.Is(err, errclass.ErrPostponed):
-		// The table can't be read now, and a later backfill will publish its rows. Skip all remaining ids, since a batch has
-		// rows of only one table.
+		// The table can't be read now, so its rows are left to a later backfill. All remaining ids belong to the same table, so
+		// skip them all.
 		return nil, len(ids), nil
 	}
 	return rows, n, err
 }
 
-// trackRow registers the row b.IDs[place] with the tracker. If the stream already contains the row's message, it returns that message.
+// trackRow registers the row b.IDs[place] with the checkpoint.Tracker. If the row's message is already in the stream, trackRow
+// also returns that message.
 //
-// The checkpoint must not pass a retry or replay request before all its rows are done. So only the last row is registered with
-// the request's position. The others get the position from before the batch.
+// Only the last row of a batch advances the checkpoint's position. So the checkpoint can't pass a retry or replay request until
+// all requested rows are done.
 func (t *tableRows) trackRow(b record.TableBatch, place int) (index uint64, m foundMessage, isStored bool, err error) {
 	p := t.publisher
 	at := t.publisher.position
@@ -206,15 +207,15 @@ func aggregateTypeOf(row *outbox.Row) []byte {
 // publishRow publishes the row b.IDs[place]. It skips a deleted row. Except in a replay, it also skips a row that is no longer pending.
 func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) error {
 	p := t.publisher
-	// messagePosition also counts the backfill's rows, so call it even for an event that is already stored.
+	// Call messagePosition even if the row won't be sent, because the call also advances the backfill's row counter.
 	position := t.messagePosition(b, place)
 	index, m, isStored, err := t.trackRow(b, place)
 	if err != nil {
 		return err
 	}
 	switch {
-	// Leave the row's status alone in this replay. The application may set a published row back to pending to request a new
-	// event. Marking the row as published for the replayed message would lose that event.
+	// This is a replay with OUTBOX_FOLLOW=rows. Don't mark the row as published. The application might have set it to pending
+	// to have it sent once more, and our update would overwrite that request.
 	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
 		p.tracker.SetVersion(index, rowversion.None)
 	case isStored && t.follower != nil:

@@ -22,7 +22,7 @@ func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error)
 	return states, err
 }
 
-// selectPending returns the batch with only the rows that are pending, and with their versions.
+// selectPending returns the batch without the rows that are no longer pending. It also fills in b.Versions for the remaining rows.
 func (t *tableRows) selectPending(b record.TableBatch) (record.TableBatch, error) {
 	ids := b.IDs
 	states, err := t.readStates(ids)

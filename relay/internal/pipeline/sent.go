@@ -14,8 +14,8 @@ type sentRows struct {
 	mu sync.Mutex
 	// newer and older are two generations of sent rows, by id. When s.newer is full, it replaces s.older.
 	newer, older map[string]sentRow
-	// olderEnd says when s.older may be dropped: once this many of the session's events are recorded in Postgres. All events in
-	// s.older have a lower index.
+	// olderEnd is an upper bound for the event indexes in s.older. That map must be kept until all events below this index are
+	// recorded in Postgres.
 	olderEnd uint64
 }
 
@@ -35,8 +35,8 @@ type sentRow struct {
 // sentGeneration is the minimum number of recent rows that sentRows remembers.
 const sentGeneration = 8192
 
-// add remembers that a row was sent. To make room, it may forget old rows whose events the checkpoint has passed. The last
-// argument is how many of this session's events the checkpoint has passed.
+// add remembers that a row was sent. The argument "recorded" is the number of this session's events that the checkpoint covers.
+// Only the rows of those events can be evicted to make room.
 func (s *sentRows) add(id string, row sentRow, recorded uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -58,7 +58,7 @@ func (s *sentRows) find(id string) (sentRow, bool) {
 	return row, found
 }
 
-// hasSince reports whether the row with this id was last sent at or after the given event index.
+// hasSince reports whether the row was sent as the event with the given index, or as a later event.
 func (s *sentRows) hasSince(id string, index uint64) bool {
 	row, found := s.find(id)
 	return found && row.index >= index

@@ -12,19 +12,20 @@ import (
 	"outbox-relay/outbox/event"
 )
 
-// A sweep is the periodic search for pending rows with OUTBOX_FOLLOW=rows. It can find rows that the slot is about to deliver,
-// and these must not be sent twice. So it writes a logical message to WAL, and waits until the slot has delivered everything up
-// to that message. Only rows that are still pending then are published.
+// With OUTBOX_FOLLOW=rows, the relay periodically searches the table for pending rows. This search is called a sweep.
 //
-// The message needs no signature. It contains only a random token, which refers to row ids in this session's memory. A message
-// with any other token is ignored.
+// A sweep can find rows that the slot is about to deliver. To avoid sending them twice, the relay writes a logical message to
+// WAL, and waits until the slot delivers it. Then the relay publishes the rows that are still pending.
+//
+// The message needs no signature. It contains only a random token, and the session ignores tokens that it doesn't know.
 
-// sweepPrefix is the prefix of a sweep's logical message.
+// sweepPrefix is the prefix of the logical message that the relay writes to WAL after a search for pending rows.
 const sweepPrefix = "outbox-relay sweep"
 
 // sweeps is the state that housekeeping.Sweeper shares with the goroutine that reads the slot.
 type sweeps struct {
-	// outstanding is the sweep that waits for the slot to deliver its logical message, or nil.
+	// outstanding holds the result of the latest search for pending rows, while that result waits for the slot to catch up.
+	// Otherwise it is nil.
 	outstanding atomic.Pointer[sweepRequest]
 	// hasMark is true if the slot has delivered a mark that the sweeper hasn't acted on yet. A mark is a WAL message by which a
 	// command such as `outbox-relay wait` asks the relay to catch up.
@@ -37,14 +38,14 @@ type sweeps struct {
 type sweepRequest struct {
 	token      string
 	idsByTable [][]string
-	// recorded is how many of the session's events the checkpoint had passed when the search for pending rows began. The rows
-	// of later events weren't marked as published yet, so the search may have found them although they were already sent.
+	// recorded is the number of this session's events that the checkpoint covered when the search began. Rows of later events
+	// can look pending to the search although they were already sent.
 	recorded uint64
 	// done receives the number of published rows. It has a buffer of one.
 	done chan int
 }
 
-// dropSent removes from the request the rows that were in flight during the search, or were sent since.
+// dropSent removes already sent rows from the request. The search finds such rows if they are not yet marked as published.
 func (r *sweepRequest) dropSent(sent *sentRows) {
 	for i, ids := range r.idsByTable {
 		r.idsByTable[i] = slices.DeleteFunc(ids, func(id string) bool { return sent.hasSince(id, r.recorded) })
@@ -52,8 +53,8 @@ func (r *sweepRequest) dropSent(sent *sentRows) {
 	r.idsByTable = slices.DeleteFunc(r.idsByTable, func(ids []string) bool { return len(ids) == 0 })
 }
 
-// SweepRows publishes the pending rows that the find callback returns, after all earlier inserts, and returns their number. See
-// housekeeping.SweptRows for details. One goroutine at a time may call it.
+// SweepRows publishes the pending rows that the find callback returns, and reports how many it has published. It first lets the
+// slot catch up: see housekeeping.SweptRows. It must not be called concurrently.
 func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write func(prefix, content string) error) (int, error) {
 	request := &sweepRequest{token: rand.Text(), done: make(chan int, 1)}
 	_, request.recorded = p.publisher.tracker.Progress()
@@ -104,16 +105,16 @@ func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 	return request
 }
 
-// handleSweep publishes the pending rows that the sweeper has found. It runs when the slot delivers the logical message that
-// the sweeper wrote after its search. The rows are published as if they had been committed with that message.
+// handleSweep publishes the pending rows that the sweeper has found. The sweeper writes a logical message after its search, and
+// handleSweep runs when the slot delivers that message. The rows are published with that message's commit LSN.
 func (r *reader) handleSweep(request *sweepRequest) error {
 	if err := r.publishWaiting(); err != nil {
 		return err
 	}
 	request.dropSent(r.follower.sent)
 	if r.first.due {
-		// Work from startup, such as a backfill, must come first and hasn't run yet. Publish nothing now: a later sweep finds
-		// the rows again if they are still pending.
+		// Publish nothing yet, because startup work such as a backfill must run first. If the rows stay pending, a later search
+		// finds them again.
 		request.idsByTable = nil
 	}
 	e := &r.decoder.Event

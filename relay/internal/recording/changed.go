@@ -8,19 +8,18 @@ import (
 	"outbox-relay/internal/rowversion"
 )
 
-// changedRows tracks rows that the application seems to have updated after their insert. With OUTBOX_FOLLOW=inserts, updates
-// are not published, so the relay warns about such rows.
+// changedRows tracks rows that differ from their published messages. With OUTBOX_FOLLOW=inserts, updates are not published, so
+// the relay warns about such rows.
 //
-// But a row may instead have been deleted and inserted again with the same id, which is fine. So the map holds, by row id,
-// where WAL ended when the difference was noticed. The relay warns only if it reads up to there without finding a second
-// insert.
+// The difference is harmless if the row was deleted and inserted again. To rule that out, the warning waits until the slot has
+// caught up. The map's key is the row id, and its value is the LSN to wait for.
 type changedRows map[string]pglogrepl.LSN
 
 // maxChangedRows limits the size of changedRows. A few examples are enough to report the problem.
 const maxChangedRows = 100
 
-// note remembers the ids of rows that differ from their published messages. It also looks through the events that were just
-// recorded (items) for a second insert of such an id. That is a harmless cause for the difference, so the id is forgotten.
+// note adds the ids of rows that differ from their published messages. The items are the events that were just recorded. If
+// they show that a row was inserted a second time, the difference is harmless, and note drops that row's id.
 func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogrepl.LSN) {
 	if len(changed)+len(c) == 0 {
 		return
@@ -39,8 +38,8 @@ func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogre
 	}
 }
 
-// report warns about the rows that were updated after their insert, and then forgets them. It leaves a row for later while
-// unprocessed WAL could still show that the row was inserted again instead.
+// report warns about rows that were updated after their insert, and removes them from the map. A row is reported only once the
+// relay has reached the LSN stored for it. Until then, a second insert could still explain the change.
 func (c changedRows) report(board *problem.Board, recorded pglogrepl.LSN) {
 	for id, compared := range c {
 		if compared <= recorded {

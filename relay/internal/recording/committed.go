@@ -21,8 +21,9 @@ import (
 )
 
 // CommittedRows reads the current content of rows for OUTBOX_FOLLOW=rows, and implements pipeline.CommittedRows. It has its own
-// connection, so that no event waits for a checkpoint write. Only the goroutine that reads the slot uses it, and the session
-// closes it.
+// connection, so that reads don't queue behind checkpoint writes.
+//
+// Only the goroutine that reads the slot may use it. The session must call Close.
 type CommittedRows struct {
 	recorder *Recorder
 	conns    *endpoints.Conns
@@ -33,7 +34,7 @@ type CommittedRows struct {
 	conn    *pgx.Conn
 	plans   postgres.PlanExpiry
 	readers map[tableKey]*rowread.Reader
-	// paused holds the time of the next attempt for each unreadable table. The key is the table's prefix in event ids.
+	// paused says when to try each unreadable table again. The key is the table name as it appears at the start of event ids.
 	paused map[string]time.Time
 }
 
@@ -113,10 +114,10 @@ func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() 
 	})
 }
 
-// explainFailure returns the error with which a failed read ends the session. It returns nil if only one of several tables is
-// unreadable, since the others can continue.
+// explainFailure decides whether a failed read ends the session. If so, it returns the error to report.
 //
-// A renamed table is an exception. A new session can read it under its new name, and restarting at once keeps the table's events in order.
+// If just one of several tables is unreadable, it normally returns nil, and the other tables continue. But if the table was
+// renamed, the session restarts at once to pick up the new name. That keeps the table's events in order.
 func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -139,10 +140,10 @@ func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, wante
 		}
 	}
 	settings := outbox.LookupSettings()
-	// Writes on this connection delay publishing, so they must not wait for a standby.
+	// Publishing waits for the commits on this connection, so don't let them wait for a standby.
 	settings["synchronous_commit"] = "local"
-	// Use generic plans, since planning costs more than reading one row. A table with partitions by time needs custom plans,
-	// which skip the other partitions.
+	// Force generic plans, since planning costs more than reading one row. Tables that are partitioned by time are an
+	// exception: they need custom plans for partition pruning.
 	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"
 	}
@@ -160,15 +161,16 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 	return c.readers[key]
 }
 
-// WriteChanges saves, for crash recovery, which version of each updated row is about to be sent. It must be called after Read,
-// which opens the connection. It implements pipeline.CommittedRows.
+// WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. Call it
+// only after Read, which opens the connection. It implements pipeline.CommittedRows.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
 }
 
-// HoldIfReverted reports whether a pending row was last written by the relay's own attempt to mark it as published. A trigger
-// must then have reverted that update. In that case it notes in outbox_relay_leftovers that the event is stored, which keeps
-// the sweeper from sending the row again.
+// HoldIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is
+// still pending, although the relay was the last to update it.
+//
+// Such a row is noted in outbox_relay_leftovers as already sent, so that it isn't sent again.
 func (c *CommittedRows) HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error) {
 	r := c.recorder
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {

@@ -21,8 +21,8 @@ type connection struct {
 	db *endpoints.Database
 	// loans carries the functions that other goroutines want to run. It is unbuffered, so a function that was sent always runs.
 	loans chan loan
-	// working is locked while the connection is in use. At other times, the recorder has no open transaction, and so no lock in
-	// Postgres. The housekeeper locks this mutex to keep the recorder idle while it drops partitions.
+	// working is locked while the connection is in use. Between uses, the connection has no open transaction, and so holds no
+	// locks in Postgres. The housekeeper takes this mutex to drop partitions undisturbed.
 	working sync.Mutex
 	// activity shows how long the current use of the connection has taken, for the relay's status report.
 	activity *telemetry.Activity
@@ -55,8 +55,8 @@ func (c *connection) use(ctx context.Context, do func() error) error {
 	return err
 }
 
-// retryLocked calls the function again for as long as it fails with a lock conflict. A relay with several tables calls it only
-// once, since such a relay skips a locked table instead of waiting.
+// retryLocked repeats the function for as long as it fails with a lock conflict. If the relay has several outbox tables, there
+// are no retries: a locked table is skipped instead.
 func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 	if c.db.Table.Several() {
 		return do()
@@ -72,9 +72,10 @@ func (c *connection) retryLocked(ctx context.Context, do func() error) error {
 	})
 }
 
-// Do runs f on the recorder's connection, in the recorder's goroutine, and returns its error. If ctx ends first, f may still be
-// running when Do returns, and the caller must not read its results. f must not call Do, and must be safe to repeat after a
-// lock conflict. Safe for concurrent use.
+// Do runs f on the recorder's connection, in the recorder's goroutine, and returns f's error. Safe for concurrent use.
+//
+// f must not call Do, and must be safe to repeat after a lock conflict. If ctx ends, Do can return while f is still running.
+// The caller must then not read any variable that f writes.
 func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Database) error) error {
 	l := loan{do: f, done: make(chan error, 1)}
 	select {
@@ -115,7 +116,8 @@ func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context
 	}
 }
 
-// IdleLock returns a lock that keeps the recorder idle. Its holder knows that the recorder has no lock in Postgres.
+// IdleLock returns a mutex that pauses the recorder. While the caller holds this mutex, the recorder runs no statement and
+// holds no locks in Postgres.
 func (r *Recorder) IdleLock() sync.Locker { return &r.conn.working }
 
 // query works like Recorder.Do, for a function that returns a result. After an error, the result is the zero value.

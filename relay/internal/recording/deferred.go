@@ -25,7 +25,7 @@ type deferredEvents struct {
 	report telemetry.Reporter
 	// due holds the outbox tables that may have events in outbox_relay_deferred, by OID.
 	due map[uint32]dueTable
-	// added wakes the job that moves deferred events to WAL, when a table may have new ones. It has a buffer of one.
+	// added signals that outbox_relay_deferred may have new events. It has a buffer of one.
 	added chan struct{}
 }
 
@@ -36,8 +36,8 @@ type dueTable struct {
 	retryAt time.Time
 }
 
-// markDue notes that these outbox tables may have events in outbox_relay_deferred, and wakes the job that moves such events to
-// WAL. It ignores tables for which outbox_emit can't defer events.
+// markDue notes that outbox_relay_deferred may have events for these outbox tables. It also wakes the job that moves such
+// events to WAL. Tables that don't use outbox_relay_deferred are ignored.
 func (d *deferredEvents) markDue(ctx context.Context, db *endpoints.Database, tables ...outbox.Table) error {
 	tables, err := tableset.FindDeferring(ctx, db.SQL, tables)
 	for _, table := range tables {
@@ -67,8 +67,8 @@ func (r *Recorder) EmitDeferred(ctx context.Context) (time.Duration, error) {
 	return deferredPause, nil
 }
 
-// emitDue moves one batch of events from outbox_relay_deferred to WAL for each table in d.due. It reports whether more events
-// may be waiting. A table that fails delays no other.
+// emitDue moves events from outbox_relay_deferred to WAL, one batch for each table in d.due. If that fails for one table, it
+// continues with the others. It reports whether more events may be waiting.
 func (d *deferredEvents) emitDue(ctx context.Context, db *endpoints.Database) (more bool, err error) {
 	var failing []string
 	for oid, due := range d.due {

@@ -49,8 +49,8 @@ func (r *Recorder) NoteForeign(ctx context.Context) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
-// NotePublisher records that another client has published to the stream, after the relay's event at the given sequence.
-// hasReturned is true if this is a repeat: another client published, then the relay, and then another client again.
+// NotePublisher records that another client has published to the stream. The argument "after" is the sequence of the relay's
+// last stored event. hasReturned is true if other clients have published at least twice, with an event of the relay in between.
 func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned bool, _ error) {
 	return query(ctx, r, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 		facts, err := readFacts(ctx, db)
@@ -62,7 +62,8 @@ func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned
 	})
 }
 
-// ForgetForeignAt clears the checkpoint's flag for other publishers' messages, once the checkpoint has reached the given stream sequence.
+// ForgetForeignAt schedules the removal of the flag that NoteForeign sets. The flag is removed when the checkpoint reaches the
+// given stream sequence.
 func (r *Recorder) ForgetForeignAt(sequence uint64) { r.foreignUntil.Store(sequence) }
 
 // NoteOthers records in the checkpoint a subject on which other clients publish to the stream.

@@ -16,17 +16,17 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// otherMarks reports rows that another program marked as published before the relay could, such as an old poller that is still running.
+// otherMarks detects that another program is marking rows as published. An example is an old poller that is still running.
 type otherMarks struct {
 	report telemetry.Reporter
-	// ownUntil prevents false alarms after a crash. The slot can then repeat events whose rows the relay itself has already
-	// marked as published. So below this LSN, a marked row is not blamed on another program.
+	// ownUntil is the LSN below which a row that is already marked as published raises no alarm. The relay itself may have
+	// marked such a row before a crash.
 	ownUntil pglogrepl.LSN
 	// unnoted is true if another program has marked rows as published, and NoteOtherMarks hasn't recorded that yet.
 	unnoted atomic.Bool
 }
 
-// noteMarksEvery is the minimum time between two writes by NoteOtherMarks.
+// noteMarksEvery limits how often NoteOtherMarks writes to Postgres.
 const noteMarksEvery = 10 * time.Second
 
 func newOtherMarks(report telemetry.Reporter, earlier window.InTransit) *otherMarks {
@@ -36,8 +36,8 @@ func newOtherMarks(report telemetry.Reporter, earlier window.InTransit) *otherMa
 	return &otherMarks{report: report, ownUntil: earlier.End}
 }
 
-// countNew reports a problem if the last checkpoint write found rows that another program had already marked as published. The
-// last argument is the checkpoint's position before that write.
+// countNew reports a problem if another program has marked rows as published. It looks at the rows of the latest checkpoint
+// write. The argument "since" is the checkpoint's position before that write.
 func (m *otherMarks) countNew(db *endpoints.Database, since event.Position) {
 	rows := db.Store.TakeMarkedByOthers()
 	if rows == 0 || since.Commit < m.ownUntil {
@@ -57,8 +57,8 @@ func (r *Recorder) NoteOtherMarks(ctx context.Context) (time.Duration, error) {
 	return noteMarksEvery, r.Maintain(ctx, "marks", func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteMarkedByOthers(ctx) })
 }
 
-// withRowIDs returns a copy of the items with each message id replaced by its row's id. The two differ in a replay or sweep,
-// which appends its own identifier (the argument "run") to each row id.
+// withRowIDs returns a copy of the items with each message id replaced by the plain row id. It strips the suffix that makes
+// message ids unique to the given run, such as one replay.
 func withRowIDs(items []tracker.Item, run string) []tracker.Item {
 	rows := make([]tracker.Item, len(items))
 	suffix := []byte(event.MessageID("", run))

@@ -3,11 +3,11 @@ package recording
 import "time"
 
 const (
-	// restPause is the pause between two checkpoint writes under a steady flow of events. It is long, because each write costs
-	// Postgres as much as decoding several events. But it is short enough for rows to be marked as published within a second.
+	// restPause is the pause between two checkpoint writes under a steady flow of events. Writes are costly for Postgres, so
+	// they should be rare. But a sent row should still be marked as published within a second.
 	restPause = 900 * time.Millisecond
-	// spareRounds is the burst size of the rate limit on checkpoint writes. After a quiet time, this many writes may come in
-	// quick succession. So the row of an occasional event is marked as published at once.
+	// spareRounds is the burst size of the rate limit on checkpoint writes. The burst lets a mostly idle relay mark each row as
+	// published right away.
 	spareRounds = 4
 	// gatherPause is the pause between two checkpoint writes when events should be recorded soon, for example because many have
 	// piled up. Events that finish during the pause share one write.
@@ -38,17 +38,17 @@ const (
 type pacing struct {
 	// marksSoon is true with OUTBOX_FOLLOW=rows. Sent rows are then marked as published after about 50 ms, instead of up to a second.
 	//
-	// While a sent row is still pending, it can swallow the application's next event. For example, an upsert that sets the row
-	// to pending with the same content changes nothing, so no second message is sent. Marking sooner makes that less likely.
+	// In that mode, the application can have a row sent again by setting it back to pending. But if the row is still pending
+	// and its content stays the same, the relay can't notice that request. Marking sooner makes this less likely.
 	marksSoon bool
 	// last is when the recorder's previous run ended.
 	last time.Time
-	// paidUntil is the state of the rate limit on checkpoint writes that aren't urgent. Each write adds restPause to this time,
-	// like a debt that the passing time pays off. The debt may be that of at most spareRounds writes.
+	// paidUntil implements a token bucket for checkpoint writes that aren't urgent. It is the time at which the bucket is full
+	// again. The bucket holds spareRounds tokens, and gains one every restPause.
 	paidUntil time.Time
 }
 
-// nextRound returns the earliest time at which the recorder may run again for the given reason.
+// nextRound returns the earliest time for the recorder's next run. The more urgent the work, the earlier that time.
 func (p *pacing) nextRound(w work) time.Time {
 	switch w {
 	case awaitedWork:
@@ -67,8 +67,8 @@ func (p *pacing) nextRound(w work) time.Time {
 // nextSpare returns the earliest time at which the rate limit allows another checkpoint write that isn't urgent.
 func (p *pacing) nextSpare() time.Time { return p.paidUntil.Add(-(spareRounds - 1) * restPause) }
 
-// begin updates the rate limit on checkpoint writes before each run of the recorder. Only runs that have just a few events to
-// record count toward the limit.
+// begin is called before each run of the recorder. If the run is for a checkpoint write that isn't urgent, begin counts it
+// toward the rate limit.
 func (p *pacing) begin(w work, now time.Time) {
 	if w == fewOutcomes && !now.Before(p.nextSpare()) {
 		p.paidUntil = latest(p.paidUntil, now).Add(restPause)

@@ -29,7 +29,7 @@ import (
 )
 
 const (
-	// recordLimit is the most events that one statement records.
+	// recordLimit is the maximum number of events whose outcomes are written in one statement.
 	recordLimit = 4096
 	// idleInterval is the minimum time between two checkpoints that only advance the LSN, without any event.
 	idleInterval = 5 * time.Second
@@ -40,18 +40,19 @@ const (
 )
 
 // Recorder writes each event's outcome (stored, parked or skipped) to Postgres together with the checkpoint, and confirms LSNs
-// to the slot. It runs in its own goroutine, so that publishing never waits for a commit. It owns the session's SQL connection,
-// which other components use through the method Do.
+// to the slot. It runs in its own goroutine, so that publishing can continue during these writes. It owns the session's SQL
+// connection, which other components use through the method Do.
 //
-// Only that goroutine, including the functions passed to Do, may use the fields. The exceptions are r.urgent, r.awaitedEvents,
-// r.mark, r.foreignUntil, r.skips, r.streams and r.shared.
+// Only the recorder's goroutine may use the mutable fields. Functions passed to Do run in that goroutine. Channels, atomics and
+// values with their own mutex are exempt from this rule.
 type Recorder struct {
 	// conn is the SQL connection. Other goroutines use it through Do.
 	conn   connection
 	report telemetry.Reporter
-	// outbox holds the settings that determine whether events that the slot has missed can be published from the table instead.
+	// outbox holds settings for the case that the slot has missed events. They determine whether the relay can publish those
+	// events from the table.
 	outbox recovery.Outbox
-	// tracker holds the events that are not recorded yet, and says which LSN is safe to confirm once they are.
+	// tracker holds each event until its outcome is written to Postgres. It also computes which LSN is safe to confirm.
 	tracker *checkpoint.Tracker
 	// wal sends confirmed LSNs to Postgres.
 	wal Slot
@@ -62,8 +63,8 @@ type Recorder struct {
 
 	// at is the position of the checkpoint in Postgres.
 	at recordedAt
-	// earlierEnd is the LSN below which an earlier session may have sent events that could still reach the stream. It is 0 if
-	// there are none.
+	// earlierEnd is non-zero if an earlier session's messages could still be on their way to the stream. All of their events
+	// committed before this LSN.
 	earlierEnd pglogrepl.LSN
 	// batch is the latest batch of rows that are published from the table instead of the slot, as in a backfill. batch.Done is
 	// how many of them are recorded in Postgres.
@@ -71,11 +72,11 @@ type Recorder struct {
 	// confirms is the queue of LSNs that are in the checkpoint, but not yet confirmed to the slot.
 	confirms confirmations
 	release  walRelease
-	// rows is the writer that marks rows as published or failed. It saves the updates that it can't make yet for later.
+	// rows is the writer that marks rows as published or failed. If a row can't be updated now, the writer tries again later.
 	rows *rowWriter
 	// marks is the detector for rows that another program, such as a poller, has marked as published.
 	marks *otherMarks
-	// changed is the set of rows that differ from their published messages, and may have to be reported.
+	// changed tracks rows that seem to have been updated after their insert, so that the relay can warn about them.
 	changed changedRows
 	// skips is the queue of skipped rows and messages that are still to be recorded. Other goroutines add to it.
 	skips *skipLog
@@ -83,7 +84,7 @@ type Recorder struct {
 	streams streamNames
 	// hasNotedEmitted is true once this session has recorded that the application uses outbox_emit.
 	hasNotedEmitted bool
-	// deferred is the job that moves waiting events of outbox_emit from outbox_relay_deferred to WAL.
+	// deferred moves events from the table outbox_relay_deferred to WAL, so that the slot delivers them.
 	deferred     deferredEvents
 	publication  publication
 	standbySlots standbySlots
@@ -91,8 +92,8 @@ type Recorder struct {
 	stop context.CancelCauseFunc
 	// urgent is the channel that wakes the recorder before its pause has ended. It has a buffer of one.
 	urgent chan struct{}
-	// foreignUntil says when to clear the checkpoint's flag "the stream contains another publisher's messages": once the
-	// checkpoint reaches this stream sequence. 0 means to keep the flag. The sender's goroutine sets this field.
+	// foreignUntil is the stream sequence that was passed to ForgetForeignAt, or 0. When the checkpoint reaches this sequence,
+	// the recorder clears the flag "the stream contains another publisher's messages". The sender's goroutine sets this field.
 	foreignUntil atomic.Uint64
 	// awaitedEvents makes the recorder use shorter pauses until this many of the session's events are recorded. Hurry sets it.
 	awaitedEvents atomic.Uint64
@@ -110,8 +111,8 @@ type recordedAt struct {
 	position event.Position
 	// confirm is the checkpoint's LSN. The slot is never confirmed beyond it.
 	confirm pglogrepl.LSN
-	// ownEnd is where WAL ended just after the relay's last checkpoint write, or 0 if that isn't known yet. It keeps an idle
-	// relay from writing a checkpoint merely to confirm the WAL of the previous one.
+	// ownEnd is the end of WAL just after the relay's last checkpoint write, or 0 if that isn't known yet. An idle relay
+	// ignores WAL up to here. Otherwise the WAL from each checkpoint write would trigger another write.
 	ownEnd pglogrepl.LSN
 	// written is when this session last wrote the checkpoint, or zero if it hasn't.
 	written time.Time
@@ -158,8 +159,8 @@ func New(c Config) *Recorder {
 	// can meet rows that it has marked itself, and these are wrongly included in the count.
 	c.DB.Store.TakeMarkedByOthers()
 	var earlierEnd pglogrepl.LSN
-	// Remember if an earlier session's messages can still reach the stream. In an interim session (one that only recovers from
-	// a crash), they can't: its startup has already waited for them.
+	// Set earlierEnd if an earlier session's messages could still reach the stream. A session that only recovers from a crash
+	// (Interim) doesn't need it, having waited for these messages at startup.
 	if c.Earlier.Events > 0 && !c.DB.Tables.Interim {
 		earlierEnd = c.Earlier.End
 	}
@@ -208,7 +209,8 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 		w := r.findWork()
 		left := time.Until(r.pacing.nextRound(w))
 		ready := r.tracker.Ready()
-		// Only a few events are ready, so the pause may be long. It must end early if many more pile up. Nothing signals that, so poll.
+		// Wake up regularly during this long pause, to check whether enough events have piled up for an early write. No channel
+		// signals that.
 		if w == fewOutcomes {
 			left = min(left, gatherPause)
 			ready = nil
@@ -250,9 +252,9 @@ func (r *Recorder) findWork() work {
 	return noWork
 }
 
-// isMarkUnrecorded reports whether the checkpoint is behind the mark, and can advance now. The mark is the LSN that a command
-// such as `outbox-relay wait` has asked the relay to reach. The second argument is the highest LSN to which the checkpoint may
-// advance.
+// isMarkUnrecorded reports whether the checkpoint should advance for a waiting command, such as `outbox-relay wait`. The
+// argument "mark" is the LSN that the command waits for. The argument "safe" is the highest LSN that the checkpoint can advance
+// to now.
 func (r *Recorder) isMarkUnrecorded(mark, safe pglogrepl.LSN) bool {
 	return r.at.confirm < mark && r.at.confirm < safe
 }
@@ -277,8 +279,7 @@ func (r *Recorder) wake() {
 
 // attemptRound runs one round of confirming LSNs and recording events. It returns true if there may be more events to record.
 //
-// If the round fails with a transient error and the connection is still open, it normally just reports the problem. Publishing
-// then continues, and the next round tries again.
+// It returns only errors that must end the session (see mustEnd). Any other error is reported as a problem, and the next round tries again.
 func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 	err = r.conn.use(ctx, func() (err error) {
 		full, err = r.runRound(ctx)
@@ -305,11 +306,12 @@ func (r *Recorder) mustEnd(err error) bool {
 	return r.conn.db.SQL.IsClosed() || !class.Is(errclass.Transient) || class.Is(errclass.EndsSession)
 }
 
-// runRound confirms to the slot the LSNs that earlier rounds have written to the checkpoint. It then records the next finished events.
+// runRound first confirms to the slot the LSNs that earlier rounds have written to the checkpoint. Then it records the next
+// finished events.
 //
-// An LSN is never confirmed in the round that records it. If somebody alters the publication, Postgres can silently omit
-// inserts, and confirming past them would lose them. So a snapshot taken after the checkpoint's commit must first show that the
-// publication is unchanged.
+// Confirming waits for a later round because of a safety check. If somebody alters the publication, Postgres can silently omit
+// inserts, and advancing the slot would lose those events. So the relay must first check that the publication is unchanged, in
+// a snapshot taken after the checkpoint's commit.
 func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	db := r.conn.db
 	began := r.at.position
@@ -327,8 +329,8 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// Every skipped row or message must be recorded before the checkpoint passes it. So write them only now that the batch is
-	// fixed. An earlier write could miss one that was skipped in between.
+	// Record skipped rows and messages before the checkpoint passes them. This must come after nextBatch. Otherwise the batch
+	// could include a newer skip that isn't recorded yet.
 	if err := r.skips.write(ctx, db); err != nil {
 		return false, err
 	}
@@ -374,8 +376,8 @@ func (r *Recorder) nextBatch(state outbox.State) (b tracker.Batch, full bool) {
 	return b, n >= limit
 }
 
-// isWorthConfirming reports whether to write a checkpoint without events, only to release WAL. That happens at most once per
-// idleInterval, and never for WAL that our own checkpoint has caused.
+// isWorthConfirming reports whether to advance the checkpoint although there are no events, so that the slot can release WAL.
+// This happens at most once per idleInterval. WAL from the relay's own last checkpoint write doesn't count.
 func (r *Recorder) isWorthConfirming(b tracker.Batch) bool {
 	return b.Safe > r.at.confirm && b.Safe > r.at.ownEnd+ownNoise && time.Since(r.at.written) >= idleInterval
 }
@@ -393,7 +395,8 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		advance.Batch = r.batchStep(items)
 	}
 	if advance.Batch.Rows > 0 && r.batch.Run != "" {
-		// In a replay or sweep, the items hold message ids, which have a suffix. Marking the rows as published needs the plain row ids.
+		// This batch's message ids are row ids with a suffix, as in a replay. Strip the suffix, so that the rows can be found
+		// and marked as published.
 		items = withRowIDs(items, r.batch.Run)
 	}
 	written, err := r.rows.recordOutcomes(ctx, advance, items)
@@ -404,15 +407,13 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		r.wake()
 		return nil
 	}
-	// Remember rows that were updated after their insert, to warn that the update wasn't published. OUTBOX_FOLLOW=rows needs no
-	// warning, since it publishes such rows again.
+	// With OUTBOX_FOLLOW=inserts, an update of a row is not published. Remember the updated rows, in order to warn about them.
 	if db := r.conn.db; !db.Table.Columns.FollowsRows {
 		r.changed.note(db.Store.TakeChanged(), items, pglogrepl.LSN(r.shared.walEnd.Load()))
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, b.Safe), written: now}
-	// After a checkpoint write, the recorder normally runs an extra query to learn where WAL now ends. Under steady load, save
-	// that query and use the last known value.
+	// Under steady load, use the last known end of WAL. Leaving ownEnd at 0 would make the recorder run an extra query for the exact value.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = pglogrepl.LSN(r.shared.walEnd.Load())
 	}
@@ -439,12 +440,14 @@ func (r *Recorder) forgetForeign(ctx context.Context, sequence uint64) error {
 	return err
 }
 
-// walSlack is how far a commit may be past the last known end of WAL before CheckCommit asks Postgres.
+// walSlack is CheckCommit's tolerance in bytes. If a commit LSN exceeds the last known end of WAL by this much, CheckCommit
+// asks Postgres for the current end.
 const walSlack = 1 << 30
 
-// CheckCommit returns an error for a commit LSN that is far past the end of WAL. A corrupted LSN must not get into a message's
-// headers, or the message would not match its event after a crash. CheckCommit also saves the LSN as State.LastCommit. Safe for
-// concurrent use.
+// CheckCommit returns an error if a commit LSN is far past the end of WAL, and so must be corrupted. The LSN goes into message
+// headers, and crash recovery relies on it to recognize the messages.
+//
+// CheckCommit also saves the LSN as State.LastCommit. Safe for concurrent use.
 func (r *Recorder) CheckCommit(ctx context.Context, commit pglogrepl.LSN) error {
 	r.shared.lastCommit.Store(uint64(commit))
 	if uint64(commit) < r.shared.walEnd.Load()+walSlack {
@@ -463,8 +466,8 @@ func (r *Recorder) CheckCommit(ctx context.Context, commit pglogrepl.LSN) error 
 	})
 }
 
-// batchStep returns the progress that the items make in the current batch of table rows. While a batch is unfinished, all items
-// belong to it, since nothing else is published meanwhile.
+// batchStep returns how far the given finished events advance r.batch, the current batch of rows from the table. Nothing else
+// is published during such a batch, so each event counts as one of its rows.
 func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	left := len(r.batch.Left())
 	if left == 0 {
@@ -473,10 +476,11 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 	return checkpoint.BatchStep{Source: r.batch.Source, Rows: len(items), Last: len(items) == left}
 }
 
-// Flush records and confirms all finished events before the session stops. Pass true if no event is in flight any more.
+// Flush records and confirms all finished events before the session stops. The argument "drained" says that this session has no
+// event in flight.
 //
-// Flush then also records a clean stop, which tells the next session that the stream has no event beyond the checkpoint. It
-// doesn't record one if an earlier session's message could still reach the stream.
+// If no message of this or an earlier session can still reach the stream, Flush also records a clean stop. That tells the next
+// session that the stream has no event beyond the checkpoint.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
 		left := 0
@@ -489,8 +493,8 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 				return err
 			}
 			left = len(r.tracker.Batch(1, func(uint32) bool { return true }).Items)
-			// Also keep looping until all recorded LSNs are confirmed to the slot. Don't if they are withheld on purpose,
-			// because OUTBOX_CONFIRM_DELAY is set or the publication has changed.
+			// Also wait until all recorded LSNs are confirmed to the slot, unless confirmations are held back on purpose. They
+			// are held back if OUTBOX_CONFIRM_DELAY is set or the publication has changed.
 			if r.confirms.delay == 0 && !r.publication.changed {
 				left += len(r.confirms.pending)
 			}

@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	// heldWAL is how many bytes of confirmed WAL the slot may retain on an idle database. If restart_lsn is further behind, the
-	// relay writes extra checkpoints to advance it.
+	// heldWAL is how many bytes the slot's restart_lsn may lag behind its confirmed LSN on an idle database. If the lag is
+	// larger, the relay tries to reduce it: see walRelease.
 	heldWAL = 1 << 20
 	// To make the slot release old WAL, the relay writes its checkpoint up to releaseTries times, releasePause apart. The
 	// slot's restart_lsn can advance only to a running-transactions record, which Postgres writes every 15 to 25 s. The tries
@@ -30,8 +30,8 @@ const (
 type walRelease struct {
 	tries  int
 	looked time.Time
-	// oldest is the id of the transaction that must end before the relay tries again to release WAL. It was the oldest open
-	// transaction when the last series of tries ended. The field is 0 during a series.
+	// oldest is the id of the oldest transaction that was open when the relay stopped trying to release WAL. The relay tries
+	// again only after that transaction has ended. The field is 0 while the relay is trying.
 	oldest uint64
 }
 

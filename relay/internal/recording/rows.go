@@ -77,7 +77,8 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 	return rows, n, nil
 }
 
-// addFormerIDs gives each replayed row the id that it had before its table was renamed, so that consumers can recognize it.
+// addFormerIDs sets FormerID on replayed rows whose table was renamed after they were first published. An event's id can
+// include the table's name, so consumers need the former id to recognize the event.
 func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, rows map[string]*outbox.Row) error {
 	if len(rows) == 0 {
 		return nil
@@ -90,11 +91,12 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 	return err
 }
 
-// readOrPostpone calls the read function, which queries the table of the row with the given id. If that table is unreadable and
-// the relay has others, it leaves the rows to a later backfill, and returns errclass.ErrPostponed.
+// readOrPostpone calls the read function. The id argument identifies the table that is read.
 //
-// A backfill can't help in a replay, whose rows need not be pending, nor with OUTBOX_BACKFILL=false. In these two cases, if the
-// table is merely locked, readOrPostpone waits for the lock.
+// If the relay has several tables and this one is unreadable, readOrPostpone leaves the rows to a later backfill, and returns
+// errclass.ErrPostponed. A replay is never postponed, since a backfill publishes only pending rows.
+//
+// In a replay, or with OUTBOX_BACKFILL=false, readOrPostpone waits if the table is merely locked.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {

@@ -32,7 +32,7 @@ type rowWriter struct {
 	leftovers leftovers
 	// faulty is the set of tables that were unusable at startup. This session doesn't write to them.
 	faulty checkpoint.Tables
-	// unavailable maps each table that was locked or missing at the last write to the time of the next attempt.
+	// unavailable lists the tables that were found locked or missing. The value says when to try the table again.
 	unavailable map[string]time.Time
 	// retryAsked is true if the row updates that Postgres has refused should be retried at the next opportunity. They are kept
 	// in outbox_relay_leftovers. Other goroutines set this field.
@@ -76,14 +76,15 @@ func (w *rowWriter) noteUnavailable(err error) bool {
 	return true
 }
 
-// isFailing reports whether row updates are waiting because the last write to this table failed. It applies to a relay with several tables.
+// isFailing reports whether writes to this table are failing, and row updates are waiting to be retried. It is meaningful only
+// if the relay has several tables.
 func (w *rowWriter) isFailing(table outbox.Table) bool {
 	_, unavailable := w.unavailable[table.String()]
 	return w.leftovers.waiting > 0 && (unavailable || w.refusals.tables[table.String()] != nil)
 }
 
-// recordOutcomes advances the checkpoint, and updates the rows of the items. It returns false without an error if Postgres has
-// refused to change one of the rows. Nothing was written then, and the caller should try a smaller batch.
+// recordOutcomes advances the checkpoint, and writes each event's outcome to its row. If it returns false without an error,
+// Postgres has refused to change one of the rows, and nothing was written. The caller should then try a smaller batch.
 func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, items []tracker.Item) (written bool, err error) {
 	held := w.refusals.heldTables(time.Now())
 	maps.Copy(held, w.untouchedTables())
@@ -136,7 +137,7 @@ func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	w.refusals.noteWritten(took...)
 }
 
-// reportRecorded counts and logs the results of a statement.
+// reportRecorded updates the metrics after a checkpoint write, and reports the rows that could not be updated.
 func (w *rowWriter) reportRecorded(recorded checkpoint.Recorded, events int) {
 	w.report.Metrics.CountRecorded(events)
 	if recorded.Unchanged > 0 {

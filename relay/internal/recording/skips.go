@@ -11,8 +11,8 @@ import (
 	"outbox-relay/relay/internal/telemetry"
 )
 
-// skipLog queues the records of skipped rows and messages. The reader adds them, and the recorder writes them before the
-// checkpoint passes their positions. Safe for concurrent use.
+// skipLog is a queue of skipped rows and messages. The recorder writes each entry to Postgres before the checkpoint passes the
+// entry's position. Safe for concurrent use.
 type skipLog struct {
 	report telemetry.Reporter
 
@@ -58,8 +58,8 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	return nil
 }
 
-// countUnknownStatuses reports the rows that a backfill omits because their status is not a configured one. It stores nothing,
-// since commands can find these rows by the same query. It ignores unreadable tables, which are reported elsewhere.
+// countUnknownStatuses counts and reports rows with an unknown status value, which a backfill doesn't publish. The result isn't
+// saved in Postgres, since CLI commands can run the same query. Unreadable tables are ignored here, and reported elsewhere.
 func (l *skipLog) countUnknownStatuses(ctx context.Context, db *endpoints.Database) {
 	for _, table := range db.Tables.Usable().All() {
 		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, true); n > 0 {

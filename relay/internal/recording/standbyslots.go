@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	// standbyPatience is how long a slot in synchronized_standby_slots may be behind without advancing, before the relay
-	// reports a problem. Even a healthy standby can be behind for 15 s, if no commit flushes the newest WAL.
+	// standbyPatience is how long a slot in synchronized_standby_slots can be stuck before the relay reports a problem. Even a
+	// healthy standby can look stuck for 15 s, if no commit flushes the newest WAL.
 	standbyPatience = 20 * time.Second
 	// pageHeader is the maximum size of a WAL page header, in bytes. A standby that is this close to the end of WAL counts as
 	// caught up, since the gap may be just the header of a new page.

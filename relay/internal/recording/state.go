@@ -24,7 +24,7 @@ type sharedState struct {
 type State struct {
 	// WALEnd is the end of WAL when the recorder last checked.
 	WALEnd pglogrepl.LSN
-	// WALAge is the age of the oldest WAL that the relay had not yet read and recorded when the recorder last checked.
+	// WALAge is the age of the oldest WAL that the relay hasn't finished processing, as of the recorder's last check.
 	WALAge time.Duration
 	// Replicated is true if synchronized_standby_slots is set, so that Postgres sends only WAL that its standbys have.
 	Replicated bool
@@ -32,7 +32,8 @@ type State struct {
 	LastCommit pglogrepl.LSN
 	// RowsWaiting counts the rows that could not be updated yet, although their events are stored or parked.
 	RowsWaiting int
-	// HasRecorded is true once this session has recorded an event, which proves that the role has the privileges.
+	// HasRecorded is true once this session has written an event's outcome to Postgres. That proves that the relay's role is
+	// allowed to make such writes.
 	HasRecorded bool
 	// Refused is true while writing the checkpoint fails and the recorder keeps trying.
 	Refused bool
@@ -50,5 +51,5 @@ func (r *Recorder) State() State {
 		Invisible: s.outcomesInvisible.Load() || s.awaitsVisibility.Load(), Answers: r.conn.rounds.Load()}
 }
 
-// Recorded returns the LSN up to which all WAL is read and recorded. Safe for concurrent use.
+// Recorded returns the LSN up to which the relay has handled every event and saved the results in Postgres. Safe for concurrent use.
 func (r *Recorder) Recorded() pglogrepl.LSN { return r.tracker.Safe() }

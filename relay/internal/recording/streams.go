@@ -11,9 +11,8 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// streamNames collects the names of the streams that have acknowledged events, with OUTBOX_STREAM_MODE=any. The names are saved
-// with the checkpoint. They tell the CLI commands which streams the relay uses, even if the outbox table is empty. Safe for
-// concurrent use.
+// streamNames collects the names of the streams that have acknowledged events. It is used with OUTBOX_STREAM_MODE=any. The
+// names are saved with the checkpoint, so that CLI commands can look up which streams the relay uses. Safe for concurrent use.
 type streamNames struct {
 	mu sync.Mutex
 	// names and mappings list the streams and the NATS subject mappings that this session has seen. Entries are only appended.
@@ -33,8 +32,8 @@ func (r *Recorder) NoteStream(name string) {
 	}
 }
 
-// NoteMapping remembers a NATS subject mapping and its stream. The recorder writes both to Postgres at its next run, even if
-// the event that revealed the mapping isn't stored yet.
+// NoteMapping remembers which stream receives a subject's messages through a NATS subject mapping. The recorder writes this to
+// Postgres at its next run.
 func (r *Recorder) NoteMapping(mapping route.Mapping) {
 	r.NoteStream(mapping.Stream)
 	s := &r.streams
@@ -59,7 +58,7 @@ func (s *streamNames) write(ctx context.Context, db *endpoints.Database, board *
 	}
 	if err == nil {
 		s.recorded = len(names) + len(mappings)
-		// Ask for a health check, which also stores the subjects of the new streams.
+		// Trigger the health checks. As a side effect, they save each new stream's subjects in Postgres.
 		board.AskForSurvey()
 	}
 	return err

@@ -34,12 +34,14 @@ type Adoption struct {
 	conns *endpoints.Conns
 }
 
-// NewAdoption returns an Adoption that will open the given connections itself. The caller must close the Adoption.
+// NewAdoption returns an Adoption. Pass a Conns that is configured but not yet connected: Prepare or Apply connects it. The
+// caller must close the Adoption.
 func NewAdoption(conns *endpoints.Conns) *Adoption { return &Adoption{conns: conns} }
 
-// Prepare connects to Postgres and NATS, and finds out whether the outbox or the stream has moved. It changes nothing. Unless
-// idsKept is set, it checks that copied rows still have their old ids. The retention argument is how long published rows are
-// kept, or 0 for forever.
+// Prepare connects to Postgres and NATS, and finds out whether the outbox or the stream has moved. It changes nothing.
+//
+// If the outbox was copied from another database, Prepare checks that the rows have kept their ids. Setting idsKept skips that
+// check. The retention argument is how long published rows are kept, or 0 for forever.
 func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Duration) (err error) {
 	if err := a.connect(ctx); err != nil {
 		return err
@@ -49,7 +51,7 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	a.owner = sinkOf(e.System).Stream
 	if usesAnyStream(e) {
 		a.Stream.Stream.Name = route.AnyStream
-		// Without a stream of our own, there are no messages to check the ids against.
+		// Skip the check that the rows have kept their ids. It compares rows with messages, and so needs a stream of our own.
 		idsKept = true
 	} else if a.Stream, err = e.Client.Describe(ctx, a.owner); err != nil {
 		return err
@@ -113,7 +115,7 @@ func (a *Adoption) Close() {
 	}
 }
 
-// checkIdle refuses to adopt while a relay of this cluster reads from the slot.
+// checkIdle returns an error if a relay is reading from the slot.
 func (a *Adoption) checkIdle(ctx context.Context) error {
 	slot, err := replication.FindSlot(ctx, a.conns.DB.SQL, a.conns.DB.Table.Slot)
 	if err == nil && slot != nil && slot.Active {
@@ -122,7 +124,7 @@ func (a *Adoption) checkIdle(ctx context.Context) error {
 	return err
 }
 
-// sampled is how many messages, or rows, are looked at to tell whether the rows have kept their ids.
+// sampled is the number of recent messages that checkIDs compares with the rows.
 const sampled = 100
 
 // checkIDs returns an error if copying the database seems to have given the rows new ids. The relay would then publish all rows again.
@@ -133,7 +135,7 @@ func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error 
 	e := a.conns
 	cp := a.Facts.Checkpoint
 	if e.DB.Table.Mode == outbox.Delete || retention > 0 && time.Since(cp.UpdatedAt) > retention || cp.Sequence == 0 {
-		// Published rows have been deleted, or nothing was published, so there is nothing to compare.
+		// There is nothing to compare: either the published rows have been deleted, or nothing was ever published.
 		return nil
 	}
 	first := cp.Sequence - min(cp.Sequence, sampled)
@@ -145,7 +147,7 @@ func (a *Adoption) checkIDs(ctx context.Context, retention time.Duration) error 
 	for _, m := range tail {
 		if !m.Gone && m.Other == "" && e.DB.CanBeID(m.ID) {
 			ids = append(ids, m.ID)
-			// A replayed message has a suffix after its row's id, so also try the id without it.
+			// A replayed message has the id "<row id>:<suffix>", so also try the part before the colon.
 			if run := strings.LastIndexByte(m.ID, ':'); run > 0 {
 				ids = append(ids, m.ID[:run])
 			}
@@ -282,8 +284,8 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
-	// Treat the last stop as unclean, which a Bound above 0 stands for. Even if the copied checkpoint shows a clean stop, the
-	// old relay may have published more events after the copy was made.
+	// A Bound above 0 means that the last relay didn't stop cleanly. Always assume that here: the checkpoint is from a copy of
+	// the database, and the old relay may have kept publishing after the copy was made.
 	cp.Bound = max(cp.Bound, 1)
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
@@ -318,7 +320,7 @@ func (a *Adoption) renew(ctx context.Context) error {
 	cp.Phase = record.Creating
 	cp.Position = event.Position{}
 	cp.Confirmed = 0
-	// No message of the old relay is in transit any more: awaitSilence has waited for them.
+	// Record a clean stop. An earlier step, awaitSilence, has waited for the previous relay's last messages to arrive.
 	cp.Bound = 0
 	if a.Facts.Outbox.Keep {
 		cp.Phase = record.Streaming

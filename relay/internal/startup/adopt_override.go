@@ -49,8 +49,8 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	return nil
 }
 
-// claimUnchanged takes ownership of the checkpoint, and fails if a relay has run since the caller read it. The argument is the
-// checkpoint as the caller read it, or nil if there was none.
+// claimUnchanged takes ownership of the checkpoint. The argument is the checkpoint that the caller read earlier, or nil if
+// there was none. If a relay has updated the checkpoint since then, the result is an error.
 func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) error {
 	if err := a.checkIdle(ctx); err != nil || read == nil {
 		return err
@@ -74,7 +74,7 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	f.Outbox.Keep = false
 	f.Outbox.Backfill = true
 	plan, err := recovery.Decide(f)
-	// This override doesn't apply if the relay can start anyway, or if missed rows are not what blocks it.
+	// There is nothing to skip if the relay can already start, or if it refuses for a reason other than missed rows.
 	if refusal == nil || err != nil || plan.Action != recovery.Resume {
 		return nil, refusal
 	}
@@ -82,9 +82,9 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	cp.Phase = record.Streaming
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
-	// The plan may have set cp.Foreign, which tells the relay to expect messages that match no event from the slot. Those would
-	// be messages of the missed rows. Undo that after a clean stop (Bound is 0): the last relay then sent nothing beyond its
-	// checkpoint.
+	// cp.Foreign makes the relay expect messages that match no event from the slot. recovery.Decide sets it in case the missed
+	// rows were already published. After a clean stop (Bound is 0), nothing was published beyond the checkpoint, so keep the
+	// flag's old value.
 	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
@@ -127,9 +127,9 @@ func checkSameStream(f recovery.Facts) error {
 		f.Outbox.Slot, f.Outbox.Stream)
 }
 
-// StreamEnd is the Override that makes the relay continue after the stream's last message, without checking which events the
-// stream already has. It is for changing to another stream, or for when the relay can't tell which events the stream's messages
-// belong to.
+// StreamEnd plans the steps of `adopt --stream-end`. They make the relay continue after the stream's last message, without
+// checking which events are already stored. An operator uses this to change streams, or when the relay can't match the stream's
+// messages with its events.
 func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	e := a.conns
 	cp := f.Checkpoint

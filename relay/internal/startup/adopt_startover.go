@@ -16,7 +16,8 @@ import (
 	"outbox-relay/sink"
 )
 
-// StartOver is the Override that replaces the slot with a new one. It is for a slot that is lost, can't be read, or has no checkpoint.
+// StartOver plans the steps of `adopt --start-over`, which replaces the slot with a new one. An operator uses this if the slot
+// is lost, can't be read, or has no checkpoint.
 func (a *Adoption) StartOver(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	slot, err := replication.FindSlot(ctx, a.conns.DB.SQL, f.Outbox.Slot)
 	if err != nil || slot == nil && f.Checkpoint == nil {
@@ -70,10 +71,10 @@ func (a *Adoption) describeNextStart(o recovery.Outbox) string {
 	return start + "it publishes every pending row, even if the stream has it already, unless you set OUTBOX_BACKFILL=false"
 }
 
-// planWithoutCheckpoint returns the step that follows dropping the old slot, if that slot has no checkpoint.
+// planWithoutCheckpoint returns the last step of `adopt --start-over` for a slot that has no checkpoint.
 //
-// If a backfill is wanted or the stream doesn't exist, the step does nothing: the relay's next start is an ordinary first
-// start. A missing stream is not created here, since the configured name could be a mistake.
+// If a backfill is wanted or the stream doesn't exist, the step does nothing, and the relay later starts as if for the first
+// time. A missing stream is not created here, since the configured name could be a mistake.
 func (a *Adoption) planWithoutCheckpoint(ctx context.Context, f recovery.Facts) (_ change, err error) {
 	e := a.conns
 	firstStart := change{a.describeNextStart(f.Outbox), func(context.Context) error { return nil }}
@@ -116,8 +117,9 @@ func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) err
 	return db.Store.Renew(ctx, a.newCheckpoint())
 }
 
-// beginWithoutOldRows returns a step that creates the slot, and then writes a checkpoint that needs no backfill. In the
-// opposite order, a crash could leave that checkpoint without a slot. The argument is the previous checkpoint, or nil.
+// beginWithoutOldRows returns a step that creates a new slot and checkpoint, and leaves existing rows unpublished. The slot is
+// created first, so that a crash can't leave the new checkpoint without a slot. The argument is the previous checkpoint, or
+// nil.
 func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 	const text = "create a new slot: the rows that are pending now stay unpublished until you replay them, whatever OUTBOX_BACKFILL is later"
 	return change{text, func(ctx context.Context) error {
@@ -133,8 +135,8 @@ func (a *Adoption) beginWithoutOldRows(old *record.Checkpoint) change {
 		cp.Phase = record.Streaming
 		cp.Position = event.Position{Commit: created.Point}
 		cp.Confirmed = created.Point
-		// Store the publication's fingerprint only if the relay will compute the same one, since a mismatch triggers a
-		// backfill. The two would differ if the relay has several tables and this command is configured with only one.
+		// If the relay has several tables and this command is configured with only one, don't store the publication's
+		// fingerprint. The relay would compute a different fingerprint, and the mismatch would trigger a backfill.
 		if a.conns.Config.Table.Several() || a.conns.DB.Tables.Recorded() == nil {
 			cp.Publication = state.Publication
 		}

@@ -12,7 +12,8 @@ import (
 	"outbox-relay/sink"
 )
 
-// StreamLost is the override that continues after the stream was deleted or has lost messages. See relay.AdoptLostStream.
+// StreamLost plans the steps of `adopt --stream-lost`. They let the relay continue after the stream was deleted or has lost
+// messages. See relay.AdoptLostStream.
 func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, error) {
 	e := a.conns
 	if err := checkSameStream(f); err != nil {

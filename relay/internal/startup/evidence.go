@@ -23,10 +23,9 @@ func (o *opening) origin() string {
 	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
 }
 
-// serverStart returns when Postgres started, if it has started since the checkpoint was last written. Otherwise it returns zero.
+// serverStart returns Postgres's start time if that is later than the checkpoint's last update, and otherwise zero.
 //
-// Such a start can be the only sign that the database was restored from a disk snapshot, since that kind of restore doesn't
-// change the timeline.
+// A restart can be the only sign that the database was restored from a disk snapshot, since such a restore doesn't change the timeline.
 func (o *opening) serverStart() time.Time {
 	started, err := pgtime.Parse(o.conns.System.Started)
 	if err != nil || o.claimed.UpdatedAt.After(started) {
@@ -66,8 +65,8 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 // compareWithRows finds the rows that are already in the stream, by comparing each message with the row of the same id. It
 // returns the versions of the matching rows, by id.
 //
-// A row that differs from the message was edited or has reused the id, and must still be published. In that case the message
-// gets the flag Undone, which means that its event is no longer in the database.
+// If row and message differ, the row was edited or replaced, and must still be published. The message's own event is then no
+// longer in the database, so the message is flagged as Undone.
 func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
 	origin := o.origin()
 	var ids, namesakes []string
@@ -97,11 +96,11 @@ func (o *opening) compareWithRows(ctx context.Context, messages []window.Message
 	return stored, nil
 }
 
-// readBatchEvents handles a batch of rows that the last session began to publish from the table. It returns the batch's
-// remaining events, so that the caller can look for them in the stream.
+// readBatchEvents returns the remaining events of a batch of rows that the last session began to publish. The caller looks for
+// these events in the stream.
 //
-// An event is described without its content if its row was deleted. With OUTBOX_FOLLOW=rows that goes for all events, since a
-// row may have changed after it was sent.
+// If a row was deleted, its event can be recognized only by id and outbox, not by content. With OUTBOX_FOLLOW=rows, the content
+// is never used, since a row may have changed after it was sent.
 func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableBatch, origin string) (events window.Events, err error) {
 	var evidence map[string]window.Evidence
 	if !d.Table.Columns.FollowsRows {
@@ -115,7 +114,7 @@ func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableB
 	return events, err
 }
 
-// reportNamesakes warns of messages that have the id of an event but other content. It logs each id once per start.
+// reportNamesakes warns that a message in the stream and an event have the same id but different content. It logs each id once per start.
 func (o *opening) reportNamesakes(ids []string) {
 	if o.namesakes == nil {
 		o.namesakes = map[string]bool{}

@@ -17,14 +17,13 @@ import (
 	"outbox-relay/sink"
 )
 
-// ReadFacts reads the checkpoint, the slot and the timeline, from which recovery.Decide plans a start.
+// ReadFacts reads the checkpoint, the slot and the timeline. recovery.Decide uses them to plan the start.
 //
 // The order of the reads matters, because another relay may be starting for the first time. That relay writes a checkpoint,
 // creates the slot, and then updates the checkpoint.
 //
-// So ReadFacts reads the checkpoint before the slot. Otherwise it could see no slot but an updated checkpoint, and conclude
-// that the slot was lost. If it finds a slot, it reads the checkpoint again. Otherwise it could see a slot but no checkpoint,
-// and conclude that the slot belongs to another program.
+// ReadFacts reads the checkpoint before the slot, because an updated checkpoint without a slot would look like a lost slot. It
+// reads the checkpoint again after finding a slot, because a slot without a checkpoint would look like another program's slot.
 func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Facts, error) {
 	f := recovery.Facts{Outbox: e.Outbox(), Replicated: past.Replicated, LastSent: past.LastSent,
 		Server: recovery.Server{SystemID: e.System.ID, Timeline: e.System.Timeline}}
@@ -56,8 +55,8 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 			return f, err
 		}
 	}
-	// Changing OUTBOX_STREAM_MODE from "any" to "own" requires that the previous relay has stopped cleanly. Skip this check
-	// while that relay is still running.
+	// Changing OUTBOX_STREAM_MODE from "any" to "own" requires a clean stop of the previous relay. While the slot is active,
+	// that relay is still running, so it is too early to check.
 	if f.Checkpoint != nil && !slot.Active {
 		return f, checkMode(e, *f.Checkpoint)
 	}
@@ -76,8 +75,8 @@ func readCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Checkpoint
 	return &cp, nil
 }
 
-// AddPublication adds the publication's fingerprint to the facts. If that differs from the checkpoint's, it also checks the
-// table and the publication, so that the operator gets a specific error if one of them is broken.
+// AddPublication adds the publication's fingerprint to the facts. If the fingerprint has changed since the checkpoint,
+// AddPublication also validates the table and the publication. The operator then gets a specific error if either is broken.
 func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error {
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
@@ -85,8 +84,7 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 	}
 	f.Publication = state.Publication
 	if f.Checkpoint != nil && e.Config.Backfill && e.DB.Tables != nil && e.DB.Tables.NeedsBackfill() {
-		// A table needs a backfill. recovery.Decide plans one when the publication's fingerprint has changed, so alter our copy
-		// of the old fingerprint.
+		// Make recovery.Decide plan a backfill, by pretending that the publication has changed. This alters only the checkpoint in memory.
 		f.Checkpoint.Publication += " backlog due"
 	}
 	if cp := f.Checkpoint; cp == nil || cp.Publication == "" || cp.Publication == state.Publication {
@@ -95,8 +93,8 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 	return cmp.Or(e.DB.Table.CheckFirst(f.Checkpoint.Publication), e.DB.CheckSchema(ctx))
 }
 
-// AddStream adds the stream's state to the facts: whether it reaches the checkpoint's
-// sequence, which message is there, and, if messages are lost, the older checkpoint to go back to.
+// AddStream sets f.Stream to the stream's current state. That includes the stream's last sequence, and the id of the message at
+// the checkpoint's sequence. If the stream has lost messages, AddStream also looks for an older checkpoint to resume from.
 func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error {
 	if err := e.OpenStream(ctx, f.Checkpoint); err != nil {
 		return err
@@ -148,8 +146,8 @@ func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoin
 	return nil
 }
 
-// newestVerifiedCheckpoint returns the newest earlier checkpoint that still agrees with the stream, or nil. A checkpoint agrees
-// if the stream still contains the message that it names, or if it was written before the stream's first message.
+// newestVerifiedCheckpoint searches the saved older checkpoints, and returns the newest one that agrees with the stream, or
+// nil. A checkpoint agrees if the message at its sequence has the expected id. A checkpoint at sequence 0 always agrees.
 func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Older, error) {
 	kept, err := e.DB.Store.Older(ctx)
 	if err != nil {
@@ -160,7 +158,7 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 		case k.Sequence > e.Stream.Last:
 			continue
 		case k.Sequence == 0:
-			// This checkpoint is from before the first message.
+			// The stream was still empty at this checkpoint, so there is no message to compare.
 			return &k, nil
 		}
 		id, err := e.Client.MessageID(ctx, e.Stream.Name, k.Sequence)

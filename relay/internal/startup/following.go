@@ -20,8 +20,8 @@ import (
 
 // recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint.
 //
-// The value "rows" makes the relay publish every pending row, including old ones that the operator may not want to be sent. So
-// on a change to that value, recordFollows first checks for such rows.
+// If the setting has just changed to "rows", recordFollows first checks for old pending rows. That mode would publish all of
+// them, which could surprise the operator.
 func (o *opening) recordFollows(ctx context.Context) (err error) {
 	db := o.conns.DB
 	if db.Tables.BeginsToFollowRows() {
@@ -93,8 +93,8 @@ func markListedRows(t outbox.Table) string {
 		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
 }
 
-// readMarked loads the checkpoint's column marked_ahead into o.marked. That column lists the sequences of messages that lie
-// after the checkpoint, but whose rows have already been marked as published.
+// readMarked loads o.marked from the checkpoint's column marked_ahead. The column says which messages after the checkpoint have
+// already had their rows marked as published.
 func (o *opening) readMarked(ctx context.Context) (err error) {
 	if db := o.conns.DB; db.Table.Columns.FollowsRows {
 		o.marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), o.conns.Stream.Last)
@@ -102,11 +102,12 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 	return err
 }
 
-// preventSecondMarks keeps this session from marking a row as published a second time for the same message. The application may
-// have set the row back to pending to have it sent again, and that new event would be lost.
+// preventSecondMarks makes sure that each message in the stream causes its row to be marked as published only once. The
+// application can set a published row back to pending, to have it sent again. If the old message marked the row a second time,
+// the row would not be sent.
 //
-// The relay marks a row only if row and message have the same version. So each message whose row was marked before is given a
-// version, in memory, that no row has.
+// A row is marked only if its content hash (its "version") equals the message's. So for messages that have already marked their
+// rows, this function substitutes a hash that no row has.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
 	// Reload the list of messages whose rows are already marked as published. Earlier steps of this startup may have added to it.
 	if err := o.readMarked(ctx); err != nil {
@@ -155,10 +156,8 @@ func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.
 	return others, items
 }
 
-// recordSwept marks rows as published if the given messages show that a sweep has sent them. A sweep is the periodic search for
-// pending rows. Its rows can be pending again after a failover or restore.
-//
-// The result is the remaining messages.
+// recordSwept picks the messages that came from a sweep, the relay's periodic search for pending rows. It marks their rows as
+// published, since a failover or restore may have made those rows pending again. It returns all other messages.
 func (o *opening) recordSwept(ctx context.Context, messages []window.Message) ([]window.Message, error) {
 	others, items := o.takeVersioned(messages, isSwept)
 	return others, o.recordStored(ctx, items)

@@ -10,8 +10,8 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 )
 
-// recordSlotGap records that some WAL after this checkpoint will never be read, so events may be lost. Call it before replacing
-// the slot or the checkpoint, after which nothing shows the gap.
+// recordSlotGap records that events may be lost, because some WAL after this checkpoint will never be read. Call it before
+// replacing the slot or the checkpoint. Afterwards, the gap can no longer be detected.
 func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) error {
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
@@ -20,11 +20,11 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
 }
 
-// recordGapAhead records that events may be lost, because a later part of the slot's WAL can't be read. It is called when the
-// readable part still has events from outbox_emit, which the session will publish first.
+// recordGapAhead records that events may be lost, because the slot's WAL becomes unreadable further ahead. The session will
+// still publish the outbox_emit events in the readable part.
 //
-// The gap must be recorded before they are published, since its start is taken from the checkpoint's update time. Publishing
-// updates the checkpoint, and the gap would then seem to start after the lost events.
+// Call it before publishing anything. The loss is dated from the checkpoint's last update, and publishing would move that time
+// past the lost events.
 func (o *opening) recordGapAhead(ctx context.Context) error {
 	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
 	if err != nil {
@@ -41,8 +41,8 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 	return cp.Phase != record.Creating && slot > cp.Confirmed
 }
 
-// recordGaps records that events may have been lost, for the status and verify commands. It detects that from the old
-// checkpoint, so it must run before this session overwrites the checkpoint.
+// recordGaps checks whether events may have been lost, and records any loss for the status and verify commands. The check needs
+// the previous session's checkpoint, so it must run before this session writes a new one.
 func (o *opening) recordGaps(ctx context.Context) error {
 	e := o.conns
 	if hasSkippedWAL(o.from.Confirmed, o.claimed) {

@@ -27,8 +27,8 @@ func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 			"to change the mode, then run `outbox-relay wait`, and stop the relay with SIGTERM"}
 }
 
-// switchMode updates the checkpoint, which the caller must own, if OUTBOX_STREAM_MODE has changed. The checkpoint's position
-// stays the same, so no event is lost.
+// switchMode updates the checkpoint if OUTBOX_STREAM_MODE has changed. The checkpoint's position stays the same, so no event is
+// lost. The caller must own the checkpoint.
 func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	if (cp.Stream == route.AnyStream) == usesAnyStream(e) {
 		return nil
@@ -36,7 +36,7 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 	if err := checkMode(e, *cp); err != nil {
 		return err
 	}
-	// Read the stream's last sequence again. Until we took ownership of the checkpoint, another relay could still publish.
+	// Read the stream's last sequence again. Another relay may have published more before we took ownership of the checkpoint.
 	if err := e.OpenStream(ctx, cp); err != nil {
 		return err
 	}
@@ -61,8 +61,8 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) 
 
 // beginAnyStream prepares a session with OUTBOX_STREAM_MODE=any. After an unclean stop, it logs which events may be published twice.
 //
-// It also notes the start time of a new backfill. The backfill's message ids are computed from that time, and must stay the
-// same after a crash. So the time is saved with the checkpoint, in the column stream_created_at.
+// If a backfill is beginning, it puts the current time into Stream.Created, which is saved with the checkpoint. The backfill's
+// message ids are computed from that time, and so stay the same after a crash.
 func (o *opening) beginAnyStream() {
 	e := o.conns
 	cp := &o.from.Checkpoint

@@ -23,21 +23,23 @@ type Past struct {
 	Unreadable *endpoints.UnreadableSlot
 	// Trial says whether an event of the last session is suspected of making NATS close the connection.
 	Trial window.Trial
-	// Transit describes the last time that this process took ownership of the checkpoint. It helps to decide whether messages
-	// of earlier sessions can still reach the stream.
+	// Transit remembers this process's last claim of the checkpoint. The next session uses it to tell whether another relay may
+	// have run in between. That relay's messages could still be on their way to the stream.
 	Transit transit.History
-	// Replicated is true if, in the last session, Postgres sent the relay only WAL that its standbys already had
-	// (synchronized_standby_slots).
+	// Replicated is true if synchronized_standby_slots was in effect during the last session. The standbys then had all WAL
+	// before the relay received it.
 	Replicated bool
 	// LastSent is the commit LSN of the last event that this process read from the slot. See recovery.Facts.
 	LastSent pglogrepl.LSN
-	// tableSecrets holds the last session's signing secrets, by table OID.
+	// tableSecrets holds the last session's secrets, by table OID. They verify the signatures of logical WAL messages, such as
+	// retry requests.
 	tableSecrets map[uint32]event.Proof
 	// Unclean is true if the previous process didn't stop cleanly.
 	Unclean atomic.Bool
 }
 
-// carrySecrets reuses the last session's signing secret for each table whose secret is now missing or unreadable.
+// carrySecrets falls back to the last session's secret if a table's secret is now missing or unreadable. The relay needs the
+// secret to verify signed WAL messages, such as retry requests.
 func (p *Past) carrySecrets(tables *tableset.Set) {
 	secrets := map[uint32]event.Proof{}
 	for _, m := range tables.Members {

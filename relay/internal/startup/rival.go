@@ -1,9 +1,11 @@
 package startup
 
-// This file detects a "rival" on the stream: another outbox, or the original database of which ours is a clone. The stream's
-// metadata names its relay, but tools can drop metadata, and a clone has the same identity as its original. So a relay that is
-// new to the stream also reads the messages, and stops if a rival publishes. An established relay never stops because of a
-// message, since anybody can forge one.
+// This file detects a "rival": another database that publishes to our stream. It can be an unrelated outbox, or the database
+// from which ours was cloned.
+//
+// Checking the owner in the stream's metadata is not enough: tools can drop metadata, and a clone has the same identity as its
+// original. So a relay that is new to the stream also reads the messages, and stops if it finds one from a rival. An
+// established relay doesn't stop for such messages, since anybody can forge them.
 
 import (
 	"context"
@@ -23,8 +25,8 @@ import (
 const (
 	// retiredAfter is how long another outbox must have been silent before a first run takes over its stream.
 	retiredAfter = 10 * time.Minute
-	// originalSilence applies after a database was copied or promoted. The original database counts as stopped once none of its
-	// events has reached the stream for this long.
+	// originalSilence is how long the relay of a cloned or promoted database watches the stream for events from the original
+	// database. If none arrives, the original counts as stopped.
 	originalSilence = 15 * time.Second
 )
 
@@ -54,9 +56,10 @@ func describeRival(stream sink.Stream, m window.Message) string {
 	return fmt.Sprintf("another outbox publishes to stream %s (message %d): one stream has one relay", stream.Name, m.Sequence)
 }
 
-// checkRivals refuses to start if another outbox, or the database of which ours is a clone, publishes to the stream. It judges
-// by the messages that matched none of our events. The check applies only if this relay has never published, or if its database
-// may be a clone.
+// checkRivals returns an error if another database publishes to our stream. It examines the messages that matched none of our events.
+//
+// If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
+// messages from the original.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
 	cp := o.claimed
 	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
@@ -76,11 +79,11 @@ func (o *opening) mayBeCopy() bool {
 	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
 }
 
-// isFromOtherOutbox reports whether a message that matched none of our events comes from another outbox.
+// isFromOtherOutbox reports whether a message comes from another outbox. The caller has found no event of ours that matches the message.
 //
-// One sign is an origin header that differs from ours. The other is a commit LSN in the message: a relay has read that event
-// from a slot, yet our slot didn't deliver it. The second sign is ignored if there may be another explanation, such as a cloned
-// database or a slot that has missed events.
+// If the header Outbox-Origin-Id differs from ours, the answer is yes. A commit LSN in the message also points to another
+// outbox: the event came from a slot, but not from ours. The LSN is ignored if there could be another explanation, such as a
+// cloned database or missed events.
 func (o *opening) isFromOtherOutbox(m window.Message) bool {
 	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
 }
@@ -91,8 +94,8 @@ func (o *opening) isFromTwin(m window.Message) bool {
 	return m.Timeline != 0 && m.Timeline <= o.conns.System.Timeline && (m.Origin == "" || m.Origin == o.origin())
 }
 
-// otherOutboxFault returns the error for a new relay that finds another outbox's messages in its stream. The fixes that the
-// error suggests all keep the slot, so that the events in it aren't lost.
+// otherOutboxFault returns the error for a new relay that finds another outbox's messages in its stream. The error never
+// suggests dropping the slot, since that would lose events.
 func otherOutboxFault(e *endpoints.Conns, m window.Message) error {
 	return &fault.Error{What: describeRival(e.Stream, m),
 		Remedy: fmt.Sprintf("on both relays, %s; or set %s, and run `outbox-relay adopt --stream-end`; if that outbox is retired, only run that command",
@@ -107,12 +110,11 @@ type arrivals struct {
 	latest time.Time
 }
 
-// awaitSilentOriginal makes sure that the database from which ours was cloned or promoted has stopped publishing. It waits
-// until the stream has had no new message from that database for the duration originalSilence.
+// awaitSilentOriginal runs after our database was cloned or promoted, and checks that the original database has stopped
+// publishing. It returns nil once the original has been silent for long enough (originalSilence).
 //
-// Messages that were sent just before a failover may still be in transit. So during a grace period (until Client.Landing), a
-// new message only restarts the wait. After the grace period, a new message means that the other database is still running, and
-// the result is an error.
+// Messages from just before a failover may still be in transit. So during an initial grace period, a new message only restarts
+// the wait. After that period, a new message causes an error, since the original must still be running.
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)

@@ -12,8 +12,8 @@ import (
 // beginTables records in the checkpoint which outbox tables this session publishes. It logs changes to that set, and warns if
 // missed events must be recovered from the tables.
 //
-// It fails if a table was added to the publication after the session loaded its tables. The publication's fingerprint would
-// already include the new table, although the session doesn't know that table.
+// It fails if the set has changed since this session loaded it. Otherwise the checkpoint could describe a publication with a
+// table that the session doesn't know.
 func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	e := o.conns
 	tables := o.conns.DB.Tables
@@ -42,10 +42,10 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 	return tables.NoteListed(ctx, nil)
 }
 
-// recordFacts records when the relay became responsible for each table, for the verify command.
+// recordFacts records when the relay took over each table, for the verify command.
 //
-// It must run after the startup steps that deal with old pending rows, such as those that a poller has left. Those rows may get
-// marked as published, and verify must see that this happened before the relay took over.
+// Other startup steps can mark old rows as published, such as rows that a poller has left pending. recordFacts must run after
+// those steps, so that verify dates those updates before the takeover.
 func (o *opening) recordFacts(ctx context.Context) error {
 	db := o.conns.DB
 	if db.Tables.Interim {

@@ -13,11 +13,13 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// takeoverMessages is how many of a stream's last messages are compared with the pending rows before the first backfill.
+// takeoverMessages is how many of the stream's last messages the relay reads before its first backfill. It searches them for
+// pending rows that a poller has already published.
 const takeoverMessages = 8 * tailPart
 
-// recordPredecessorsRows handles rows that a poller published just before it was stopped, and left pending. It marks them as
-// published, so that the first backfill doesn't repeat them. It recognizes their messages by id and payload.
+// recordPredecessorsRows prevents duplicates when the relay replaces a poller. The poller may have sent its last rows without
+// marking them as published. This function finds their messages in the stream by id and payload, and marks the rows, so that
+// the first backfill skips them.
 func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 	e := o.conns
 	cp := o.from.Checkpoint
@@ -46,8 +48,8 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 	return nil
 }
 
-// findPredecessorsRows finds the pending rows that another program has already published as one of these messages. For each, it
-// returns an item that records the event as stored.
+// findPredecessorsRows finds pending rows that another program has already published, by comparing the rows with these
+// messages. It returns one item for each such row, with the outcome Stored.
 func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
 	db := o.conns.DB
 	byID := map[string][]window.Message{}
@@ -73,8 +75,8 @@ func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Me
 	return items, err
 }
 
-// sequenceWithPayload returns the sequence of the first message with the payload, or 0. It also accepts the payload as compact
-// JSON, since a poller may have encoded it again.
+// sequenceWithPayload returns the sequence of the first message with this payload, or 0. The same JSON without whitespace also
+// matches, since a poller may have reformatted it.
 func sequenceWithPayload(messages []window.Message, payload []byte) uint64 {
 	digests := []window.Digest{window.DigestOf(payload)}
 	if compact := new(bytes.Buffer); json.Compact(compact, payload) == nil {

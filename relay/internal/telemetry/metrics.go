@@ -44,10 +44,10 @@ type Metrics struct {
 	// StandbyMatch is 1 while the setting synchronous_standby_names matches the relay's connection, so that Postgres could take
 	// the relay for a synchronous standby.
 	StandbyMatch prometheus.Gauge
-	// TablesDeferred is the number of outbox tables whose deferred events can't be published at present. An event is deferred
-	// if the application calls outbox_emit while no slot is ready.
+	// TablesDeferred is the number of outbox tables with events stuck in outbox_relay_deferred. The SQL function outbox_emit
+	// puts events there while no slot is ready.
 	TablesDeferred prometheus.Gauge
-	// RowsRefused is the number of rows whose status Postgres still refused to update at the relay's latest attempt.
+	// RowsRefused is the number of rows that still need a status update, because Postgres rejected the relay's latest attempt.
 	RowsRefused prometheus.Gauge
 	Skipped     map[skipped.Reason]prometheus.Counter
 	NotSent     map[NotSent]prometheus.Counter

@@ -25,8 +25,8 @@ type Reporter struct {
 	Skips               *repeat.Cause // for skipped events of a table or partition
 	Resends             *repeat.Cause // for changed rows that are published again after a crash
 
-	// sameRow and changedRow make sure that "a row is sent again" is logged only once for unchanged content, and once for
-	// changed content. An application may resend rows on purpose, which would otherwise flood the log.
+	// sameRow and changedRow each limit the log line "a row is sent again" to one occurrence: sameRow for unchanged rows, and
+	// changedRow for changed ones. Otherwise an application that resends rows on purpose would flood the log.
 	sameRow, changedRow *sync.Once
 }
 
@@ -53,7 +53,7 @@ func (r Reporter) RowsRefused(err error) {
 	r.Board.Raise(problem.MarksRefused, "", "error", errclass.Summarize(err))
 }
 
-// RowSentAgain counts and logs a row that was already published, and is sent again because it is pending again.
+// RowSentAgain counts and logs that a published row was set back to pending, and is being sent again.
 func (r Reporter) RowSentAgain(id string, hasChanged bool) {
 	const remedy = "if that isn't intended, the likely cause is an ORM that saves the whole entity again, with its old marker: " +
 		"let it update only changed columns; outbox_relay_rows_sent_again_total counts such rows"

@@ -44,7 +44,7 @@ type Stored struct {
 	Message  *Message
 	Stream   string
 	Sequence uint64
-	// Sent is when the event was last sent. It is zero if an earlier session had already stored it.
+	// Sent is the time of the event's last transmission. It is zero if the stream already had the event from an earlier session.
 	Sent time.Time
 }
 
@@ -53,7 +53,7 @@ type ack struct {
 	stream      string
 	sequence    uint64
 	isDuplicate bool
-	// isOfLatestCopy is true if the stream stored the most recent transmission, rather than an earlier one.
+	// isOfLatestCopy is true if the ack answers the latest attempt to send the event, and doesn't say "duplicate".
 	isOfLatestCopy bool
 }
 
@@ -65,13 +65,13 @@ type keyInStream struct {
 // progress describes a stream's latest ack: when it arrived, and when the acknowledged message was sent.
 type progress struct{ at, sentAt time.Time }
 
-// Answer handles a stream's answer to a message, and returns the event if it is now stored.
+// Answer handles a stream's answer to a message. If the event is now stored, Answer returns it.
 //
-// An event may have been sent several times. An ack for any of these attempts is accepted, unless the message id has changed
-// since. A refusal is ignored unless it answers the latest attempt.
+// An event may have been sent several times. An ack counts for any attempt that had the current message id. A refusal counts
+// only for the latest attempt.
 //
-// An ack with sequence 0 is treated as a refusal. A replicated stream on nats-server 2.10 can answer "duplicate" with that
-// sequence for a message that it may never store.
+// An ack with sequence 0 is treated as a refusal. On nats-server 2.10, a replicated stream can send such an ack without ever
+// storing the message.
 func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 	switch en := w.find(to.Number); {
 	case en == nil, en.state == refused, en.uncheckedAck != nil, to.Round <= en.renamed, to.Round > en.copies:
@@ -101,21 +101,20 @@ func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Ti
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
 	en.foundNoStream = false
-	// The ack comes from a stream that we didn't expect, so we don't know whether that stream keeps such messages. More events
-	// with similar subjects would go there, too. Hold them back until the stream's settings have been read.
+	// The ack comes from an unexpected stream, which may have dropped the message for lack of a consumer. Events with similar
+	// subjects would run the same risk. Hold them back until we have read that stream's settings.
 	w.markStale(en.expected)
 	w.becomeWaiting(en).hasNewAck = true
 	w.hasQuestions = true
 	return Stored{}
 }
 
-// accept handles an ack from the stream s. Normally the event is now stored, and accept returns it. In two cases, the event is
-// instead sent again with a new message id.
+// accept handles an ack from the stream s, and normally returns the event as stored. The caller sets isUnchecked if it can't be
+// sure that the message had a consumer.
 //
-// First, the stream may have dropped the message despite the ack. That is assumed if it has interest retention and isUnchecked
-// is true, which means that no consumer is known to have wanted the message.
-//
-// Second, the stream may hold the event out of order, before the previous event of the same aggregate.
+// In two cases, accept has the event sent again with a new message id. If isUnchecked is set and the stream has interest
+// retention, the message may have been dropped. If the event is stored before the previous event of its aggregate, it is out of
+// order.
 func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now time.Time) Stored {
 	w.heard[s.Name] = progress{now, en.sentAt}
 	w.noteAck(en, s, now)
@@ -143,11 +142,11 @@ func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
 }
 
-// mayHaveStrayed reports whether an earlier session may have sent the event, with its current message id, to the stream s
-// through a NATS subject mapping.
+// mayHaveStrayed reports whether a NATS subject mapping could have routed the event to the stream s in an earlier session,
+// under the same message id.
 //
-// The relay learns of a mapping only from an ack, so that session may not have checked that s had a consumer. With interest
-// retention, s may then have dropped the message.
+// The relay discovers a mapping only from an ack, too late to check the stream for consumers. So if s has interest retention,
+// the earlier message could have been dropped.
 func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }
@@ -155,13 +154,13 @@ func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 // noteSequence remembers at which sequence the event was stored. It reports whether the event is out of order: stored before
 // the previous event of its aggregate.
 //
-// For example, the relay sends events 1, 2 and 3 again after a crash. NATS has restarted, too, and has forgotten only the
-// message id of 1. It stores 1 again, and answers "duplicate" for 2 and 3. Consumers would get 1 2 3 1, so 2 and 3 must also be
-// stored again.
+// For example, the stream has events A, B and C, and the relay resends them after a crash. If NATS has forgotten only A's
+// message id, it stores A again, and answers "duplicate" for B and C. Consumers would see the oldest event last, so B and C
+// must also be stored again.
 func (w *Window) noteSequence(en *entry, a ack, stream string) (previous uint64, isBehind bool) {
 	if !w.mayRepeat(en) {
-		// Sequences are tracked only for events that an earlier session may have sent, and this event comes after all of those.
-		// If it is the oldest unfinished event, they are all finished, and tracking can stop.
+		// No earlier session has sent this event or any later one, so their order needs no check. If all older events are
+		// finished, discard the remembered sequences.
 		if en.number == w.head {
 			w.earlier = window.InTransit{}
 			w.sequences = nil
@@ -215,7 +214,7 @@ func (w *Window) Tick(now, arrived time.Time) {
 	w.endStreamWait(now)
 }
 
-// isStreamBehind reports whether a stream that the event should reach is still acknowledging messages that were sent before it.
+// isStreamBehind reports whether one of the event's streams is still busy acknowledging earlier messages.
 func (w *Window) isStreamBehind(en *entry, now time.Time) bool {
 	return slices.ContainsFunc(en.expected, func(s *route.Stream) bool {
 		heard := w.heard[s.Name]

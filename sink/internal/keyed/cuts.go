@@ -54,11 +54,11 @@ func (w *Window) judgeTrial(en *entry) error {
 	return nil
 }
 
-// Trial returns which unfinished event most likely made the server close the connection, so that the next session can test it
-// by sending it alone. It picks the event that has caused the most disconnects, and among equals the largest.
+// Trial returns the unfinished event that most likely made the server close the connection. The next session tests that event
+// by sending it alone. The event with the most disconnects is chosen, and the largest wins a tie.
 //
-// isLineTooLong is true if the server has reported that max_control_line was exceeded. A long subject is then to blame, so the
-// result has the length of the longest subject instead of an event.
+// The caller sets isLineTooLong if the server has reported that max_control_line was exceeded. Trial then names no event, and
+// sets LongSubject to the length of the longest subject sent.
 func (w *Window) Trial(isLineTooLong bool) window.Trial {
 	next := window.Trial{LongSubject: w.trial.LongSubject}
 	var suspects []*entry

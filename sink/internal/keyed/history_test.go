@@ -96,10 +96,11 @@ type modelEvent struct {
 	isKept     bool
 	isParked   bool
 	wasDropped bool
-	// isExcused is true if losing the event is allowed: its consumer had just been deleted, or its stream was deleted later.
+	// isExcused is true if the test tolerates that a stream has dropped the event. Either the stream's consumer had just been
+	// deleted, or the whole stream was deleted later.
 	isExcused bool
-	// droppedUncheckedIn is the number of the first session in which the event was dropped by a new stream that the relay
-	// hadn't looked up yet. It is 0 if that never happened.
+	// droppedUncheckedIn is set when a new stream drops the event before the relay has looked that stream up. It holds the
+	// number of the first session in which that happened, or 0.
 	droppedUncheckedIn int
 }
 
@@ -109,8 +110,8 @@ type sentCopy struct {
 	expected streamSet
 }
 
-// resendCount is a budget of retries for one subject pattern, with which the test checks that the Window backs off. The budget
-// is renewed whenever the backoff may start over, such as after an ack.
+// resendCount limits the retries for one subject pattern. If the Window doesn't back off, it exceeds the limit, and the test
+// fails. The count restarts whenever the backoff is allowed to restart, such as after an ack.
 type resendCount struct {
 	since   time.Time
 	allowed int
@@ -334,8 +335,8 @@ func (h *history) crash() {
 	h.disconnect()
 }
 
-// restartCount renews the number of retries that the test allows for one event type. It allows two for each event that was just
-// stored, since each success releases two waiting events. It adds five for the quick retries at the start of a backoff.
+// restartCount resets the test's retry limit for one event type. The limit allows five quick retries at the start of a backoff.
+// It adds two per stored event, since each success lets two waiting events be sent.
 func (h *history) restartCount(kind string, stored int) {
 	h.resends[kind] = resendCount{since: h.now, allowed: 2*stored + 5}
 }
@@ -398,8 +399,8 @@ func (h *history) park() {
 	h.note("park %d: %v", e.number, reason)
 	s := h.streamOf(e)
 	if !e.isTooLarge {
-		// The relay may park an event for lacking a stream although the stream exists, if the stream is in another account or
-		// behind a subject mapping. Only acks reveal such a stream, and the simulated network can lose them.
+		// A stream in another account or behind a subject mapping is visible only through its acks. The simulated network can
+		// lose those acks. So the test tolerates that the relay overlooks such a stream and parks the event.
 		isHidden := s.isRemote || e.kind == "m"
 		h.require(!e.mustBeKept && (isHidden || !s.exists || !s.createdAt.Before(e.pushedAt)), "event %d has a stream, and is parked", e.number)
 		h.seen["parked without a stream"]++

@@ -21,7 +21,7 @@ type ID [16]byte
 // MaxIDLength is the largest number of bytes that ID.Append appends.
 const MaxIDLength = 36 + len(":18446744073709551615")
 
-// Append appends the id in the form of a UUID, and the suffix unless it is 0.
+// Append appends the id to dst, formatted as a UUID. A nonzero suffix follows after a colon.
 func (id ID) Append(dst []byte, suffix uint64) []byte {
 	for _, group := range [...][]byte{id[:4], id[4:6], id[6:8], id[8:10]} {
 		dst = append(hex.AppendEncode(dst, group), '-')

@@ -18,19 +18,18 @@ const (
 	// nearly full. If all waiting events were sent at once, most would be refused again, and core NATS subscribers would get a
 	// duplicate with each attempt.
 	followers = 2
-	// mappingLifetime is how long the relay at least remembers that a NATS subject mapping leads to a certain stream, counted
-	// from that stream's last ack. After this time, the mapping is forgotten as soon as another stream acknowledges an event
-	// with the same subject pattern.
+	// mappingLifetime is how long a stream is remembered as the target of a NATS subject mapping, counted from its last ack. An
+	// expired mapping is removed only when another stream acknowledges an event with the same subject pattern.
 	mappingLifetime = time.Minute
-	// maxIdleLanes limits the memory for lanes that have no events at present. A lane holds the retry state of one subject
-	// pattern. There can be as many patterns as events, for example if the subject contains a request id.
+	// maxIdleLanes limits how many subject patterns keep their retry state (their "lane") while they have no events. If
+	// subjects contain something like a request id, the number of patterns is unbounded.
 	maxIdleLanes = 8192
 )
 
-// lane groups the events whose subjects differ only in the aggregate id, since they usually share a stream and its failures.
+// lane groups the events whose subjects differ only in the aggregate id. They usually go to the same stream, and so fail together.
 //
-// A lane retries in rounds. In each round, it looks up the stream, and then sends one waiting event to test whether publishing
-// works. That event is called the probe, and is said to have the "turn".
+// A lane retries in rounds. Each round looks up the stream, and then sends just one waiting event to see whether publishing
+// works. That event is said to have the "turn".
 type lane struct {
 	// members is the number of unfinished events that belong to this lane.
 	members int
@@ -47,22 +46,22 @@ type lane struct {
 	// hasNewAck is true if one of the lane's events was acknowledged by a stream that we didn't expect it to reach. That
 	// stream's settings are then read at once, without waiting for the next retry.
 	hasNewAck bool
-	// turn is the event whose turn it is to test whether publishing works, while the lane's other failed events wait. It is nil
-	// once that event is answered or has failed.
+	// turn is the one event that is being sent to see whether publishing works, or nil. The lane's other failed events wait for the result.
 	turn *entry
-	// oldestHadTurn is true if the lane's last retry was given to its oldest event. Retries alternate between the oldest event
-	// and the one that was tried longest ago.
+	// oldestHadTurn is true if the lane last retried its oldest event. Retries alternate between the oldest event and the least
+	// recently sent one.
 	oldestHadTurn bool
 
-	// pushedAtTurn is how many events the Window had received when the lane last chose an event to test whether publishing
-	// works. It tells which events are older than that test.
+	// pushedAtTurn is a snapshot of how many events had been pushed into the Window. It is taken each time the lane picks one
+	// event to see whether publishing works.
 	pushedAtTurn uint64
-	// unansweredBelow records that an event was sent to test whether the lane has a stream, and got no answer. Events with a
-	// number below this value were in the Window before that test. Only they may be parked for lacking a stream. The value is
-	// reset to 0 when a stream answers.
+	// unansweredBelow limits which events can be parked for lacking a stream: only those with a lower number.
+	//
+	// If no stream is known, the lane sends one event to see whether any stream answers. If none does, this limit rises to
+	// include all events that were pushed before the attempt. An answer resets it to 0.
 	unansweredBelow uint64
-	// isGivenUp is true once the lane's subjects have had no stream for the duration streamWait. Later events of the lane are
-	// parked without that wait.
+	// isGivenUp is true once the wait for this lane's missing stream has timed out (see streamWait). The lane's later events
+	// are parked without a new wait.
 	isGivenUp bool
 }
 
@@ -132,8 +131,8 @@ func (w *Window) becomeWaiting(en *entry) *lane {
 	return l
 }
 
-// awaitLookup holds an event back until its stream has been looked up. The lookup begins at once, unless events with the same
-// subject pattern are already pausing between attempts. In that case it begins when the pause ends.
+// awaitLookup holds an event back until its stream has been looked up. If the event's subject pattern is in backoff, the lookup
+// waits for the next retry. Otherwise it begins at once.
 func (w *Window) awaitLookup(en *entry) {
 	if l := w.becomeWaiting(en); l.due.IsZero() {
 		w.hasQuestions = true
@@ -192,9 +191,9 @@ func (w *Window) releaseFollowers(stored *entry, now time.Time) {
 	}
 }
 
-// noteAck learns NATS subject mappings from acks. If a stream acknowledges an event without being configured for its subject, a
-// mapping must have led there. noteAck remembers that stream for the event's subject pattern, and forgets the pattern's streams
-// whose last ack is older than mappingLifetime.
+// noteAck learns NATS subject mappings from acks. If the event's subject is not among the stream's subjects, a mapping must
+// have routed the event there. noteAck then remembers the stream for the event's subject pattern. It also removes that
+// pattern's expired mappings.
 func (w *Window) noteAck(en *entry, s *route.Stream, now time.Time) {
 	l := en.lane
 	if l == nil {

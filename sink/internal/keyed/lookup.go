@@ -20,12 +20,12 @@ type Question struct {
 // Result is the answer to a Question.
 type Result struct {
 	Readings []Reading
-	// Err says why the streams of the pattern could not be listed.
+	// Err is set if listing the streams for Question.Pattern has failed.
 	Err error
 }
 
-// ListQuestions returns the stream lookups that the caller should make now, starting with the one for the oldest event. The
-// caller must ask NATS, not a cache: the Window relies on each result being newer than the events that wait for it.
+// ListQuestions returns the stream lookups that are due, starting with the one for the oldest event. The caller must ask NATS,
+// not a cache. A cached result could miss a stream that was created just before an event.
 func (w *Window) ListQuestions(now time.Time) (due []Question) {
 	w.hasQuestions = false
 	for _, en := range w.entries {
@@ -60,10 +60,10 @@ func (w *Window) ask(l *lane, pattern string) Question {
 	return Question{Pattern: pattern, Streams: slices.Compact(names)}
 }
 
-// Resolve applies the result of a stream lookup to the events that were waiting for it.
+// Resolve applies the result of a stream lookup to the waiting events.
 //
-// Some of them may already have an ack from an unexpected stream, which couldn't be trusted without that stream's settings.
-// Resolve returns those that are now accepted as stored.
+// An event with an ack from an unexpected stream waits for such a lookup, too. If the lookup shows that the ack can be trusted,
+// Resolve returns the event as stored.
 func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Stored) {
 	for _, r := range result.Readings {
 		w.UpdateStream(r)
@@ -98,7 +98,7 @@ func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Sto
 	return stored
 }
 
-// findFailure returns an error that may have hidden a stream from the lookup, or nil. It prefers a transient error.
+// findFailure returns the reason why the lookup may have missed a stream, or nil. Among several errors, it prefers a transient one.
 func (r Result) findFailure() error {
 	failure := r.Err
 	for _, reading := range r.Readings {
@@ -111,9 +111,9 @@ func (r Result) findFailure() error {
 
 // routeWaiting decides what happens to a waiting event after a stream lookup.
 //
-// If a stream is ready for the event, and the event has never failed, it is sent. If sending could lose the event, it keeps
-// waiting. Otherwise the event has failed before or has no known stream, and the result is true. The caller sends such events
-// in turn, one at a time.
+// If sending could lose the event, the event keeps waiting. If the event has a known stream and has never failed, it becomes
+// ready to send. For an event that has failed or has no known stream, routeWaiting returns true. The caller sends such events
+// one at a time.
 func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	streams := w.findStreams(en)
 	obstacle := streams.check(en.message.Subject)
@@ -128,9 +128,8 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	switch {
 	case obstacle != nil:
 		en.cause = obstacle
-		// The stream may have interest retention and no consumer for this event. If an earlier session has sent the event, the
-		// stream may then have dropped it but remembered its id. Note that, so that a "duplicate" ack isn't taken as proof that
-		// the event is stored.
+		// With interest retention and no consumer, a stream drops a message but remembers its id. That may have happened to
+		// this event in an earlier session. So a later "duplicate" ack must not count as proof that the event is stored.
 		if errors.Is(obstacle, route.ErrNoConsumer) && w.mayRepeat(en) {
 			en.mayBeDropped = true
 		}
@@ -142,8 +141,8 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 	return true
 }
 
-// checkAck decides whether an ack from an unexpected stream proves that the event is stored, and returns the event if so. That
-// depends on the stream's retention and consumers, so checkAck runs after a lookup has tried to read them.
+// checkAck decides whether to trust an ack from an unexpected stream. If so, it returns the event as stored. Call it after
+// looking up that stream, since the decision depends on the stream's retention and consumers.
 func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 	a := *en.uncheckedAck
 	s := w.streams.named(a.stream)

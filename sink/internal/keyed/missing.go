@@ -9,20 +9,18 @@ import (
 )
 
 const (
-	// streamWait is how long events wait for a missing stream before they are parked. It applies only while another subject of
-	// the outbox has a stream.
+	// streamWait is how long events wait for a missing stream before they are parked. If none of the outbox's subjects has a
+	// stream, they wait indefinitely.
 	streamWait = time.Minute
-	// parkingRounds is how many retry rounds send nothing after an event was parked for lacking a stream. The other events with
-	// the same subject pattern are about to be parked, too, and sending them again would only delay that.
+	// parkingRounds is how many retries a subject pattern skips after one of its events was parked for lacking a stream. Its
+	// other events are about to be parked, too, and retrying them would only delay that.
 	parkingRounds = 4
 )
 
-// lacksStream reports whether we can conclude that no stream exists for the event's subject. That takes two observations, both
-// made after the event entered the Window: a lookup has found no stream, and a message with the same subject pattern got no
-// answer.
+// lacksStream reports whether the event's subject is known to have no stream. Two things must have happened since the event was
+// pushed: a lookup found no stream, and a message with the same subject pattern got no answer.
 //
-// Lookups can't see streams in another account or domain. So the result is false if such a stream has acknowledged events with
-// this pattern before.
+// Lookups can't see streams in another account or domain. If such a stream has acknowledged events with this pattern, the result is false.
 func (en *entry) lacksStream() bool {
 	return en.foundNoStream && en.state != refused && en.number < en.lane.unansweredBelow && !en.lane.hasRemoteStream()
 }
@@ -33,8 +31,8 @@ func (l *lane) hasRemoteStream() bool {
 
 // isRemoteStreamFailing reports whether events are waiting for a stream in another account or domain.
 //
-// The relay can't look up which subjects such a stream has. While it is down, a subject that seems to have no stream may really
-// belong to it, so no event may be parked for lacking a stream.
+// If so, the relay must not park any event for lacking a stream. It can't look up the remote stream's subjects, so any
+// unanswered subject could belong to that stream.
 func (w *Window) isRemoteStreamFailing() bool {
 	for _, l := range w.lanes {
 		if l.hasRemoteStream() && (l.turn != nil || len(l.waiting) > 0) {
@@ -51,18 +49,18 @@ func (en *entry) isAboutToBeParked() bool {
 	return en.lane.isGivenUp && en.lane.rounds < parkingRounds && en.lacksStream()
 }
 
-// noteUnanswered is called when the event got no answer. If the event was sent to test whether its subject has a stream, the
-// silence is recorded as a sign that there is none.
+// noteUnanswered is called when the event got no answer. If the event was sent to find out whether its subject has a stream,
+// the silence counts as evidence that there is none.
 //
-// Call it before retryLater, which forgets that the event was such a test.
+// Call it before retryLater, which makes en.hasTurn false.
 func (en *entry) noteUnanswered() {
 	if en.hasTurn() && len(en.expected) == 0 {
 		en.lane.unansweredBelow = en.lane.pushedAtTurn
 	}
 }
 
-// noteAnswered is called when a stream has stored or refused the event. Either answer proves that a stream exists, so it clears
-// any earlier signs that the event's subject pattern has no stream.
+// noteAnswered is called when a stream has stored or refused the event. Either answer proves that the stream exists, so
+// noteAnswered discards any earlier evidence of a missing stream.
 func (en *entry) noteAnswered() {
 	if len(en.expected) == 0 {
 		en.lane.unansweredBelow = 0
@@ -73,13 +71,13 @@ func (en *entry) noteAnswered() {
 // HasAcknowledged reports whether the named stream has acknowledged at least one event in this session.
 func (w *Window) HasAcknowledged(stream string) bool { return !w.heard[stream].at.IsZero() }
 
-// HasMappedStream reports whether acks have shown that some events reach a stream through a NATS subject mapping. Asking
-// JetStream for the stream of their subject would not find that stream.
+// HasMappedStream reports whether any events are known to reach a stream through a NATS subject mapping. Only acks reveal such
+// a stream: a lookup by subject doesn't find it.
 func (w *Window) HasMappedStream() bool {
 	for _, l := range w.lanes {
 		for _, m := range l.mapped {
-			// If we can't read the stream's settings, we don't know whether it still exists. Assume that it does only if
-			// publishing still works, that is, if events newer than the oldest waiting one have been stored.
+			// A stream with unreadable settings may have been deleted. Count it only if publishing evidently still works: a
+			// newer event has been stored while the oldest one waits.
 			if s := w.streams.named(m.Stream); s != nil && (s.Unreadable == nil || w.CountOvertakers() > 0) {
 				return true
 			}
@@ -88,10 +86,10 @@ func (w *Window) HasMappedStream() bool {
 	return false
 }
 
-// JudgeMissingStream marks the oldest event for parking if its subject has had no stream for the duration streamWait.
+// JudgeMissingStream marks the oldest event for parking once it has waited too long for a missing stream (see streamWait).
 //
-// The argument othersHaveStream says whether any other subject of the outbox has a stream. If none has, the streams may just
-// not have been created yet, as in a new deployment. The event then keeps waiting.
+// The argument othersHaveStream says whether any other subject of the outbox has a stream. If none has, the event keeps
+// waiting: this could be a new deployment whose streams don't exist yet.
 func (w *Window) JudgeMissingStream(othersHaveStream bool, now time.Time) {
 	switch en := w.find(w.head); {
 	case en == nil, !en.lacksStream():
@@ -115,8 +113,8 @@ func (en *entry) refuseWithoutStream() {
 	en.lane.resetBackoff()
 }
 
-// endStreamWait stops the timer after which events without a stream are parked, so that the next such event gets the full
-// waiting time. It does so once no event is waiting for the timer, and the timer's last expiry is more than streamWait ago.
+// endStreamWait resets w.missingSince once no event is waiting for a missing stream. The next event without a stream then gets
+// the full waiting time before it is parked. If such a wait has timed out recently, the reset is postponed.
 func (w *Window) endStreamWait(now time.Time) {
 	isAwaited := func(en *entry) bool { return en != nil && en.lacksStream() && !en.lane.isGivenUp }
 	if now.Sub(w.lastGivenUp) > streamWait && !slices.ContainsFunc(w.entries, isAwaited) {

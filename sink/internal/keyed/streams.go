@@ -31,8 +31,7 @@ func (set streamSet) without(name string) streamSet {
 	return slices.DeleteFunc(slices.Clone(set), func(s *route.Stream) bool { return s.Name == name })
 }
 
-// covers reports whether this set already knows of all interest retention in the other set. That is, each stream that has
-// interest retention there must also be listed here with interest retention.
+// covers reports whether every interest-retention stream in others is also an interest-retention stream in this set.
 func (set streamSet) covers(others streamSet) bool {
 	return !slices.ContainsFunc(others, func(other *route.Stream) bool {
 		own := set.named(other.Name)
@@ -77,7 +76,7 @@ func (w *Window) FindLimits(stream string) route.Limits {
 	return cmp.Or(w.streams.named(stream), w.stale.named(stream), &route.Stream{}).Limits
 }
 
-// Reading is the result of an attempt to read a stream.
+// Reading is the result of an attempt to read a stream's settings.
 type Reading struct {
 	Name string
 	// Stream is nil if Err is set.
@@ -108,7 +107,7 @@ func (w *Window) UpdateStream(r Reading) {
 	}
 }
 
-// markStale stops events from going to these streams before the next lookup.
+// markStale marks the cached settings of these streams as outdated. Events for these streams then wait for a new lookup.
 func (w *Window) markStale(streams streamSet) {
 	for _, s := range streams {
 		if current := w.streams.named(s.Name); current != nil {

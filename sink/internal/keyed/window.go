@@ -67,16 +67,14 @@ type entry struct {
 	next  *entry
 	state state
 
-	// lane is the group of events that share this event's subject pattern, or nil. An event joins its lane when it first has to
-	// wait. Once a NATS subject mapping has been seen, every event joins before it is sent.
+	// lane holds the retry state and the NATS subject mappings for this event's subject pattern. It is nil until the event needs either.
 	lane *lane
 
 	// copies is the number of times that the event has been sent.
 	copies uint64
 	// suffix is appended to the message id, unless it is 0. A new suffix makes the stream store the event again.
 	suffix uint64
-	// renamed is how many times the event had been sent when it last got a new message id. Answers to those earlier attempts
-	// are ignored, since they are about an old id.
+	// renamed is the number of attempts that used an earlier message id. Answers to those attempts are ignored.
 	renamed uint64
 	sentAt  time.Time
 	// answerDue is when the latest transmission times out.
@@ -88,8 +86,8 @@ type entry struct {
 	// mayBeDropped is true if a stream with interest retention may have dropped an earlier transmission for lack of a consumer.
 	// The stream would still remember the message id, so a "duplicate" ack doesn't prove that it has the event.
 	mayBeDropped bool
-	// uncheckedAck is an ack from a stream that we didn't expect the event to reach, or nil. The event isn't treated as stored
-	// until we have tried to read that stream's settings, which show whether it may have dropped the message.
+	// uncheckedAck is an ack from an unexpected stream, or nil. That stream may have dropped the message for lack of a
+	// consumer. So the ack counts only after we have tried to read the stream's settings.
 	uncheckedAck *ack
 
 	// cause is why the event is held back, or why its latest transmission has failed. It is nil if neither has happened.
@@ -124,34 +122,33 @@ type Window struct {
 
 	lastOfKey map[uint64]*entry
 	ready     []*entry
-	// sequences holds the stream sequence of each aggregate's latest event. It is kept only while the relay sends events that
-	// an earlier session may have sent, too: see noteSequence.
+	// sequences holds the stream sequence of each aggregate's latest event. noteSequence uses it to check the order of events
+	// that are resent after a crash. It is set to nil once those events are finished.
 	sequences map[keyInStream]uint64
 	// heard maps each stream's name to the timing of its latest ack.
 	heard map[string]progress
 
 	// streams is the set of streams whose settings are believed to be current.
 	streams streamSet
-	// stale is the set of streams that may have been replaced since they were read. They get no events until a lookup has tried
-	// to read them again.
+	// stale is the set of streams whose cached settings may be outdated. Events for these streams wait for a new lookup.
 	stale streamSet
 
 	// lanes maps each subject pattern to its waiting events and their retry state.
 	lanes map[string]*lane
-	// hasMappings is true once an event has reached a stream through a NATS subject mapping. Until then, sending an event skips
-	// the search for known mappings of its subject.
+	// hasMappings is true once any event has reached a stream through a NATS subject mapping. While it is false, findStreams
+	// saves work by ignoring mappings.
 	hasMappings bool
 	// newMappings lists the subject mappings that TakeNewMappings hasn't returned yet.
 	newMappings []route.Mapping
 	// hasQuestions is true if a stream lookup should begin at once, instead of after the next call of Tick.
 	hasQuestions bool
 
-	// missingSince is when events began to wait because their subject has no stream, or zero. After the duration streamWait
-	// they are parked. All subjects share this one timer.
+	// missingSince is when the wait for a missing stream began, or zero if there is no such wait. When the wait exceeds
+	// streamWait, events without a stream are parked. All subjects share this one timer.
 	missingSince time.Time
 	// lastGivenUp is when the relay last gave up waiting for a missing stream, and began to park the events that needed it.
 	lastGivenUp time.Time
-	// trial is the previous session's note of which event may have made the server close the connection.
+	// trial names the event that the previous session suspected of making the server close the connection.
 	trial window.Trial
 }
 
@@ -170,7 +167,7 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 
 // Admit reports whether there is room for another message of the given size in bytes.
 //
-// A stored event still counts toward limits.Messages until all older events are finished, too. Only then can the checkpoint move past it.
+// While an older event is unfinished, a stored event still counts toward limits.Messages, since the checkpoint can't advance that far yet.
 func (w *Window) Admit(size int) bool {
 	limit := w.limits
 	if w.isFull {
@@ -211,8 +208,7 @@ func keyOf(e *event.Event) uint64 {
 	return hash.Sum64()
 }
 
-// become changes the event's state. It also keeps the event's lane up to date, which tracks the waiting events and the one that
-// is being sent as a test.
+// become changes the event's state, and updates en.lane to match.
 func (en *entry) become(next state) {
 	if l := en.lane; l != nil {
 		if en.state == waiting {
@@ -318,8 +314,7 @@ func (w *Window) send(en *entry, expected streamSet, now time.Time) Copy {
 	return Copy{Message: &en.message, Suffix: en.suffix, Reply: reply, IsSuspect: isSuspect}
 }
 
-// HasWork reports whether there are messages to send (NextCopy), and whether there are stream lookups (ListQuestions) that
-// shouldn't wait for the next call of Tick.
+// HasWork reports whether the caller should call NextCopy now (copies), and whether it should call ListQuestions now (questions).
 func (w *Window) HasWork() (copies, questions bool) { return len(w.ready) > 0, w.hasQuestions }
 
 // Len returns how many events are neither stored nor parked yet, and the total size of their messages.
@@ -328,7 +323,7 @@ func (w *Window) Len() (events, bytes int) { return w.open, w.bytes }
 // Done returns how many events have been stored or parked.
 func (w *Window) Done() uint64 { return w.head + uint64(len(w.entries)-w.open) }
 
-// CountOvertakers returns how many later events have been stored while the oldest one is unfinished.
+// CountOvertakers returns how many stored events are newer than the oldest unfinished event.
 func (w *Window) CountOvertakers() int { return len(w.entries) - w.open }
 
 // Oldest returns the oldest unfinished event, or nil. cause is why that event is held or has failed, or nil.
