@@ -95,7 +95,7 @@ type Rows interface {
 	Columns(id string, names []string) []string
 	// Fill waits until the event's row is visible, and then reads the given columns from that row into e.
 	Fill(ctx context.Context, e *event.Event, columns []string) error
-	// HasFailed reports whether an event is recorded as failed.
+	// HasFailed reports whether an event has been parked, which gives its row the status "failed".
 	HasFailed(ctx context.Context, e *event.Event) (bool, error)
 	// IsParkedByHand reports whether an operator has parked the event with the park command.
 	IsParkedByHand(ctx context.Context, e *event.Event) (bool, error)

@@ -135,7 +135,7 @@ func (t Rows) Fill(ctx context.Context, e *event.Event, columns []string) error 
 	})
 }
 
-// HasFailed reports whether an event is recorded as failed.
+// HasFailed reports whether an event has been parked, which gives its row the status "failed".
 func (t Rows) HasFailed(ctx context.Context, e *event.Event) (bool, error) {
 	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) { return db.Store.IsParked(ctx, e) })
 }

@@ -44,7 +44,7 @@ const unavailablePause = 3 * time.Second
 
 func newRowWriter(db *endpoints.Database, report telemetry.Reporter) *rowWriter {
 	w := &rowWriter{db: db, report: report, faulty: checkpoint.Tables{}, unavailable: map[string]time.Time{},
-		leftovers: leftovers{waiting: 1}} // assume that row updates are waiting, until that is checked
+		leftovers: leftovers{waiting: 1}} // not 0, so that the session looks for rows that an earlier one couldn't mark
 	for _, m := range db.Tables.Members {
 		if m.Fault != nil {
 			w.faulty[m.Table.String()] = true

@@ -52,8 +52,8 @@ func (a *Adoption) dropSlot(slot *replication.Slot) change {
 	}}
 }
 
-// followsRows reports whether OUTBOX_FOLLOW=rows is configured now, or was for the last relay. In that mode, pending rows can't
-// be skipped, since the relay periodically searches for them and publishes them.
+// followsRows reports whether the last or the next relay has OUTBOX_FOLLOW=rows. Such a relay publishes every pending row, even
+// if the operator has set OUTBOX_BACKFILL=false.
 func (a *Adoption) followsRows() bool {
 	return a.conns.Config.Table.Columns.FollowsRows || a.conns.DB.Tables.HasFollowedRows()
 }
@@ -100,8 +100,9 @@ func (a *Adoption) newCheckpoint() record.Checkpoint {
 		Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last}
 }
 
-// orderBackfill writes a checkpoint that makes the next start create the slot and backfill. The slot can't be created here,
-// since the backfill needs its snapshot.
+// orderBackfill writes a checkpoint that makes the relay's next start create the slot and backfill. This command can't create
+// the slot itself: a backfill uses the snapshot that a new slot exports, and that snapshot would end with this command's
+// connection.
 func (a *Adoption) orderBackfill(ctx context.Context, old record.Checkpoint) error {
 	db := a.conns.DB
 	if err := recordSlotGap(ctx, a.conns, old); err != nil {

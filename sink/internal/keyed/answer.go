@@ -142,11 +142,11 @@ func (w *Window) mayRepeat(en *entry) bool {
 	return en.message.Index < uint64(w.earlier.Events) && en.message.Event.Position.Commit < w.earlier.End
 }
 
-// mayHaveStrayed reports whether a NATS subject mapping could have routed the event to the stream s in an earlier session,
-// under the same message id.
+// mayHaveStrayed reports whether an earlier session may have sent the event to the stream s unknowingly, through a NATS subject mapping.
 //
-// The relay discovers a mapping only from an ack, too late to check the stream for consumers. So if s has interest retention,
-// the earlier message could have been dropped.
+// That matters if s has interest retention. Without a consumer, it drops a message but remembers its id. A "duplicate" ack then
+// doesn't prove that the event was kept. An id with a suffix is exempt, since an event gets one only after its stream has been
+// read.
 func (w *Window) mayHaveStrayed(en *entry, s *route.Stream) bool {
 	return w.mayRepeat(en) && en.suffix == 0 && !s.Has(en.message.Subject)
 }

@@ -84,8 +84,8 @@ type Reading struct {
 	Err    error
 }
 
-// UpdateStream stores the result of reading a stream's settings. If the read has failed, the Window keeps the settings that it
-// knew, but no longer assumes that the stream has any consumers.
+// UpdateStream updates the cached settings and consumers of a stream. If reading the stream has failed, the old settings are
+// kept, but the consumers are forgotten. So events for a stream with interest retention wait until a read succeeds.
 func (w *Window) UpdateStream(r Reading) {
 	earlier := w.streams.named(r.Name)
 	if stale := w.stale.named(r.Name); stale != nil && stale.Unreadable == nil {
