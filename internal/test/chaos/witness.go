@@ -118,6 +118,9 @@ func (w *witness) record(ours bool, m message) {
 		}
 		return
 	}
+	if !ours && m.sequence <= w.seen {
+		return // another publisher's message is delivered again
+	}
 	if !w.workQueue && m.sequence != w.seen+1 {
 		w.fault("messages %d to %d were gone before they were seen", w.seen+1, m.sequence-1)
 	}
