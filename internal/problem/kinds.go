@@ -153,7 +153,8 @@ var (
 		Remedy:         "run `outbox-relay doctor`",
 		RemedyInDoctor: seeOtherChecks})
 	RowsUnreadable = declare(Kind{Name: "rows_unreadable", Effect: DelaysTable,
-		Message: "the rows of a table can't be read: they are published when they can", Ended: "the rows of all tables can be read again",
+		Message:        "the rows of a table can't be read: they are published when they can, unless they are deleted first",
+		Ended:          "the rows of all tables can be read again",
 		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
 		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	EventsDeferred = declare(Kind{Name: "events_deferred", Effect: DelaysTable,

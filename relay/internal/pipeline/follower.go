@@ -229,7 +229,7 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 				awaited = in.event.XID
 			}
 			var err error
-			if page, err = f.rows.Read(f.publisher.ctx, wantedByTable[table], awaited, f.publisher.sender.LargestEvent(), room); err != nil {
+			if page, err = f.readPage(in, wantedByTable[table], awaited, room); err != nil {
 				return nil, err
 			}
 			for _, row := range page.Rows {
@@ -257,7 +257,7 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 	row := r.row()
 	was := r.insert.origin()
 	if r.insert.foundAt != 0 {
-		f.noteGoneMessage(was, r.insert.id, row)
+		f.noteGoneMessage(was, r.insert.id, r.page)
 		p.markFound(r.insert.index, r.insert.foundAt, e.AggregateType)
 		return nil
 	}
@@ -288,7 +288,12 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 
 // noteGoneMessage handles a row that an earlier session has sent, but whose message is no longer in the stream. If the row is
 // provably unchanged since it was sent, it will be marked as published. Otherwise it stays pending, and is sent again later.
-func (f *follower) noteGoneMessage(was origin, id string, row *outbox.Row) {
+func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
+	if page.Unreadable {
+		f.noteUnreadableRow(was, id)
+		return
+	}
+	row := page.Rows[id]
 	if row != nil && f.changes.isAsSent(was, row) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
 		return

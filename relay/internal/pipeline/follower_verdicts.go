@@ -3,6 +3,8 @@ package pipeline
 import (
 	"bytes"
 
+	"outbox-relay/outbox/event"
+
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/decoding"
@@ -21,6 +23,12 @@ func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent
 	}
 }
 
+// isRepeat reports whether the relay is resending the event because the stream has lost messages. The event must then be sent
+// even if its row is marked as published.
+func (f *follower) isRepeat(e *event.Event) bool {
+	return e.Position.Compare(f.recordedBefore) <= 0
+}
+
 // judgeInsert returns the reason for skipping an insert, or an empty string if it is to be sent.
 func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, error) {
 	e := &r.insert.event
@@ -29,9 +37,6 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 	}
 	row := r.row()
 	last, wasSent := f.sent.find(r.insert.id)
-	// isRepeat is true if the relay is resending this event because the stream has lost messages. The event must then be sent
-	// even if its row is marked as published.
-	isRepeat := e.Position.Compare(f.recordedBefore) <= 0
 	switch {
 	case r.page.Unreadable:
 		return telemetry.Unreadable, nil
@@ -45,7 +50,7 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 		return "", nil
 	case wasSent && last.index >= recorded && last.digest == row.Event.RowVersion.Digest:
 		return telemetry.Done, nil
-	case isRepeat && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
+	case f.isRepeat(e) && (string(row.Event.Status) == "published" || r.page.HasOutcome(row)):
 		return "", nil
 	case string(row.Event.Status) == "failed":
 		// A failed row is always skipped. The query only determines which reason to report: either this event has failed, or an

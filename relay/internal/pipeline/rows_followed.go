@@ -83,7 +83,7 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	case isStored && m.hasVersion():
 		f.noteFound(index, id, m.version)
 	case isStored:
-		f.noteGoneMessage(announced, id, row)
+		f.noteGoneMessage(announced, id, page)
 	}
 	if isStored {
 		p.markFound(index, m.sequence, aggregateTypeOf(row))

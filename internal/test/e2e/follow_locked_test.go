@@ -1,0 +1,56 @@
+package e2e
+
+import (
+	"testing"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/test/testenv"
+)
+
+// After a crash, neither the consumed messages nor their locked rows can be read. Only the row that has changed is sent again.
+func TestLockedRowsOfConsumedMessagesAfterCrash(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for after, pending := range map[string]string{"mark": "box2 where sent is null", "delete": "box2"} {
+		t.Run(after, func(t *testing.T) {
+			f := setupFollowed(t, "second table", "AFTER_PUBLISH="+after)
+			f.createWorkQueue()
+			r := f.streaming()
+			release := f.holdRecording()
+			f.run(`insert into {} (id) values (1); update {} set payload = 'filled'`)
+			f.run(`begin; savepoint orm; insert into {} (id, payload) values (2, 'saved'), (3, 'old'); commit`)
+			f.consume(3)
+			f.killUnrecorded(r, release)
+			f.run(`update {} set payload = 'new' where id = 3`)
+			unlock := f.holdOpen(`lock table box2`)
+			f.start()
+			f.awaitRows(1, "outbox_relay.outbox_relay_checkpoints where stream_sequence = 3")
+			unlock("")
+			f.awaitRows(0, pending)
+			f.requirePayloads("new")
+		})
+	}
+}
+
+// The row of a lost message is marked already, so no sweep would find it. The relay must wait for the lock.
+func TestLockedRowOfForgottenMessage(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table", "CONFIRM_DELAY=1h", noWindow)
+	broker := &forgetful{bundle: f.bundle}
+	r := f.streaming()
+	f.upsert(1, "kept")
+	f.awaitRows(1, "box2 where sent is not null")
+	broker.save()
+	f.upsert(2, "forgotten")
+	f.awaitRows(2, "box2 where sent is not null")
+	requireLeaves(t, r)
+	broker.cutPower()
+	unlock := f.holdOpen(`lock table box2`)
+	f.start().WaitLog(problem.RowsUnreadable.Message)
+	unlock("")
+	f.upsert(3, "later")
+	f.awaitRows(3, "box2 where sent is not null")
+	if m := f.messages(); len(m) != 3 || string(m[1].Data) != "forgotten" {
+		t.Errorf("the stream has %d messages, want the lost one as the second of three", len(m))
+	}
+}
