@@ -94,15 +94,15 @@ func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 func (w *Window) takeAck(en *entry, round uint64, answer window.Ack, now time.Time) Stored {
 	en.noteAnswered()
 	a := ack{sequence: answer.Sequence, isDuplicate: answer.Duplicate, isOfLatestCopy: round == en.copies && !answer.Duplicate}
-	if s := en.expected.named(string(answer.Stream)); s != nil {
+	if s := en.expected.named(string(answer.Stream)); s != nil && !w.mayBeDeleted(s) {
 		mayBeDropped := en.mayBeDropped || w.mayHaveStrayed(en, s)
 		return w.accept(en, a, s, mayBeDropped && !a.isOfLatestCopy, now)
 	}
 	a.stream = string(answer.Stream)
 	en.uncheckedAck = new(a)
 	en.foundNoStream = false
-	// The ack comes from an unexpected stream, which may have dropped the message for lack of a consumer. Events with similar
-	// subjects would run the same risk. Hold them back until we have read that stream's settings.
+	// The ack comes from an unexpected or possibly recreated stream, which may have dropped the message for lack of a consumer.
+	// Events with similar subjects would run the same risk. Hold them back until we have read that stream's settings.
 	w.markStale(en.expected)
 	w.becomeWaiting(en).hasNewAck = true
 	w.hasQuestions = true

@@ -352,10 +352,12 @@ func (h *history) countResend(e *modelEvent) {
 func (h *history) noteDropped(s *modelStream, e *modelEvent, c sentCopy) {
 	h.note("%s drops %s", s.name, c.id)
 	e.wasDropped = true
+	expected := c.expected.named(s.name)
+	wasRead := expected != nil && expected.Unreadable == nil
 	switch {
 	case h.now.Sub(s.lostConsumerAt) < noticeLimit:
 		e.isExcused = true
-	case c.expected.named(s.name) == nil && e.droppedUncheckedIn == 0 && e.kind != "m":
+	case !wasRead && e.droppedUncheckedIn == 0 && e.kind != "m":
 		e.droppedUncheckedIn = c.session
 	}
 }

@@ -146,12 +146,13 @@ func (w *Window) routeWaiting(en *entry, failure error) (needsTurn bool) {
 func (w *Window) checkAck(en *entry, result Result, now time.Time) Stored {
 	a := *en.uncheckedAck
 	s := w.streams.named(a.stream)
-	if s == nil {
+	if s == nil || w.mayBeDeleted(s) {
 		reading := result.Readings[slices.IndexFunc(result.Readings, func(r Reading) bool { return r.Name == a.stream })]
 		if route.IsTransient(reading.Err) {
 			en.cause = explainLookup(reading.Err)
 			return Stored{}
 		}
+		w.noteRemote(en, a, reading)
 		s = &route.Stream{Name: a.stream, Unreadable: reading.Err}
 		w.streams = w.streams.with(s)
 	}

@@ -9,6 +9,7 @@
 //   - window.go holds and orders the events, and id.go computes their message ids.
 //   - answer.go handles acks, refusals and timeouts.
 //   - streams.go caches the streams' settings, and lookup.go uses them to send or hold events.
+//   - remote.go tells a stream of another account from a deleted one.
 //   - lane.go paces retries.
 //   - missing.go parks events that have no stream, and cuts.go those that make the server close the connection.
 package keyed
@@ -132,6 +133,8 @@ type Window struct {
 	streams streamSet
 	// stale is the set of streams whose cached settings may be outdated. Events for these streams wait for a new lookup.
 	stale streamSet
+	// remote is the set of stream names that are known to belong to another account or domain.
+	remote map[string]bool
 
 	// lanes maps each subject pattern to its waiting events and their retry state.
 	lanes map[string]*lane
@@ -161,6 +164,7 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 		lastOfKey: map[uint64]*entry{},
 		sequences: map[keyInStream]uint64{},
 		heard:     map[string]progress{},
+		remote:    map[string]bool{},
 		lanes:     map[string]*lane{},
 	}
 }
