@@ -62,7 +62,7 @@ var (
 		Message: "the recorder waits for Postgres", Ended: "the recorder no longer waits for Postgres",
 		Remedy: "if it waits for SyncRep, start the synchronous standby; if another session blocks it for long, end that: pg_blocking_pids has its process id"})
 	EventAwaitsTable = declare(Kind{Name: "event_awaits_table", Effect: BlocksAll, Reason: "table", Level: slog.LevelError,
-		Message: "all tables wait for an event of outbox_emit whose table can't be used", Ended: "no more events wait for their table",
+		Message: "all tables wait for an event whose table can't be used", Ended: "no more events wait for their table",
 		Remedy: "fix the table that `outbox-relay status` names"})
 	RequestAwaitsLock = declare(Kind{Name: "request_awaits_lock", Effect: BlocksAll, Reason: "table",
 		Message: "all tables wait for requested rows of a locked table", Ended: "no more events wait for their table",

@@ -44,6 +44,9 @@ type Entry struct {
 	Excluded bool `json:"excluded,omitempty"`
 	// BacklogDue says that the table may have pending rows that neither the slot nor the backlog's list has.
 	BacklogDue bool `json:"backlog_due,omitempty"`
+	// ResendsUntil is how far the table's events had been recorded when the stream last lost messages, or 0. The rows of these
+	// events are no longer pending, so only the slot can deliver them again.
+	ResendsUntil pglogrepl.LSN `json:"resends_until,omitempty"`
 	// Problem and Remedy say why the relay can't use the table; empty: it can.
 	Problem string `json:"problem,omitempty"`
 	Remedy  string `json:"remedy,omitempty"`
@@ -84,7 +87,8 @@ func nextRoster(was record, now catalog, wasOurs map[uint32]bool) Roster {
 	for oid, table := range now {
 		if table.isMember() {
 			e, known := was.roster[oid]
-			next[oid] = Entry{Name: table.name, Membership: table.membership, BacklogDue: e.BacklogDue || e.LeavesAt != 0 || !known && was.roster != nil}
+			next[oid] = Entry{Name: table.name, Membership: table.membership, ResendsUntil: e.ResendsUntil,
+				BacklogDue: e.BacklogDue || e.LeavesAt != 0 || !known && was.roster != nil}
 		}
 		taken[table.name] = true
 	}
@@ -100,7 +104,7 @@ func nextRoster(was record, now catalog, wasOurs map[uint32]bool) Roster {
 		case exists && taken[e.Name]:
 			e.Name = table.name
 		}
-		next[oid] = Entry{Name: e.Name, LeavesAt: cmp.Or(e.LeavesAt, was.walEnd), Dropped: !exists}
+		next[oid] = Entry{Name: e.Name, LeavesAt: cmp.Or(e.LeavesAt, was.walEnd), Dropped: !exists, ResendsUntil: e.ResendsUntil}
 	}
 	return next
 }

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/decoder"
 )
 
@@ -17,7 +19,8 @@ const (
 	Ignore Decision = iota
 	// LeavePending is for rows of a table that the relay can't use. A later backfill publishes them.
 	LeavePending
-	// AwaitTable is for an emitted event of such a table. Only the slot has it, so the reader must not pass it.
+	// AwaitTable is for an emitted event of such a table, or one whose message the stream has lost. No backfill would find
+	// it, so the reader must not pass it.
 	AwaitTable
 	// Restart is for a table that the next session has. That session reads the event again.
 	Restart
@@ -30,12 +33,13 @@ var errUndecoded = errors.New("the slot has rows of it that can't be decoded")
 
 // Decide makes the decision, and records its consequences. inWAL is the table's name when the row was inserted;
 // empty: it isn't known. The event's transaction must be visible.
-func (s *Set) Decide(ctx context.Context, other decoder.OtherTable, inWAL Name) (Decision, error) {
+func (s *Set) Decide(ctx context.Context, commit pglogrepl.LSN, other decoder.OtherTable, inWAL Name) (Decision, error) {
 	if i := slices.IndexFunc(s.Members, func(m *Member) bool { return m.Table.Layout.OID == other.OID }); i >= 0 {
-		if other.Emitted && s.Roster[other.OID].LeavesAt != 0 {
+		isOnlyInSlot := other.Emitted || commit <= s.Roster[other.OID].ResendsUntil
+		if isOnlyInSlot && s.Roster[other.OID].LeavesAt != 0 {
 			return ReportLost, nil
 		}
-		if other.Emitted {
+		if isOnlyInSlot {
 			return AwaitTable, nil
 		}
 		return LeavePending, s.Postpone(ctx, s.Members[i].Table, errUndecoded)

@@ -142,7 +142,8 @@ type BacklogList interface {
 // ask again only for a transaction that is not visible in that snapshot.
 type Catalog interface {
 	// Decide returns how to handle an event from a table that this session doesn't know.
-	Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)
+	Decide(ctx context.Context, xid uint32, commit pglogrepl.LSN,
+		table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error)
 	// Secrets returns each table's keys for checking the signatures of logical messages, by table OID. If a table's keys can't
 	// be read, the table is omitted.
 	Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error)

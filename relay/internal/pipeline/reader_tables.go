@@ -34,7 +34,7 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		return err
 	}
 	r.publisher.sender.Flush()
-	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.XID, other, inWAL)
+	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.XID, e.Position.Commit, other, inWAL)
 	if err != nil {
 		return err
 	}

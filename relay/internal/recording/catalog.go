@@ -3,6 +3,8 @@ package recording
 import (
 	"context"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/decoder"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
@@ -18,12 +20,14 @@ type Catalog struct{ recorder *Recorder }
 func NewCatalog(r *Recorder) Catalog { return Catalog{r} }
 
 // Decide returns how to handle an event from a table that this session doesn't know.
-func (c Catalog) Decide(ctx context.Context, xid uint32, table decoder.OtherTable, inWAL tableset.Name) (tableset.Decision, *outbox.Snapshot, error) {
+func (c Catalog) Decide(
+	ctx context.Context, xid uint32, commit pglogrepl.LSN, table decoder.OtherTable, inWAL tableset.Name,
+) (tableset.Decision, *outbox.Snapshot, error) {
 	var decision tableset.Decision
 	var before outbox.State
 	err := c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) (err error) {
 		if before, err = db.Table.Now(ctx, db.SQL); err == nil {
-			decision, err = db.Tables.Decide(ctx, table, inWAL)
+			decision, err = db.Tables.Decide(ctx, commit, table, inWAL)
 		}
 		return err
 	})

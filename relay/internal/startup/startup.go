@@ -373,9 +373,18 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	o.reportPlan()
 	o.from.Checkpoint = o.plan.Checkpoint
 	if o.plan.GoBack != nil {
-		return e.DB.Store.GoBack(ctx, &o.from.Checkpoint, *o.plan.GoBack)
+		return o.goBack(ctx)
 	}
 	return nil
+}
+
+// goBack returns to an older checkpoint, so that the events whose messages the stream has lost are sent again.
+func (o *opening) goBack(ctx context.Context) error {
+	db := o.conns.DB
+	if err := db.Tables.NoteResend(ctx, db.Store.Epoch(), o.from.RecordedBefore.Commit); err != nil {
+		return err
+	}
+	return db.Store.GoBack(ctx, &o.from.Checkpoint, *o.plan.GoBack)
 }
 
 // reportPause raises a problem for a start that holds the slot and waits on purpose, until the result is called.

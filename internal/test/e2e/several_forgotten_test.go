@@ -1,0 +1,45 @@
+package e2e
+
+import (
+	"slices"
+	"testing"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/test/testenv"
+)
+
+// The row of a lost message is marked already, so no backfill would find it. The relay must wait for its table, also after a restart.
+func TestForgottenMessageOfUnusableTable(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, follow := range []string{"inserts", "rows"} {
+		t.Run(follow, func(t *testing.T) {
+			f := setupFollowed(t, "second table", "CONFIRM_DELAY=1h", noWindow, "FOLLOW="+follow, "COLUMN_DUE_AT=")
+			broker := &forgetful{bundle: f.bundle}
+			r := f.streaming()
+			f.upsert(1, "kept")
+			f.awaitRows(1, "box2 where sent is not null")
+			broker.save()
+			f.upsert(2, "forgotten")
+			f.awaitRows(2, "box2 where sent is not null")
+			requireLeaves(t, r)
+			broker.cutPower()
+			f.run(`alter table box2 rename payload to body; insert into box (id, payload) values (1, 'other table')`)
+			r = f.start()
+			r.WaitLog(problem.EventAwaitsTable.Message)
+			requireLeaves(t, r)
+			f.start().WaitLog(problem.EventAwaitsTable.Message)
+
+			f.run(`alter table box2 rename body to payload`)
+			f.upsert(3, "later")
+			f.awaitRows(3, "box2 where sent is not null")
+			var got []string
+			for _, m := range f.messages() {
+				got = append(got, string(m.Data))
+			}
+			if want := []string{"kept", "forgotten", "other table", "later"}; !slices.Equal(got, want) {
+				t.Errorf("the stream has %q, want %q", got, want)
+			}
+		})
+	}
+}
