@@ -40,8 +40,26 @@ func (l *library) open(table string) {
 	l.consumer.WaitLog("consuming")
 	l.poller = l.startPart("forward")
 	testenv.Eventually(l, "the outbox", func() bool { return l.count(`select count(to_regclass($1))`, table) == 1 })
+	l.startWriters()
+}
+
+func (l *library) startWriters() {
+	l.Helper()
 	l.writers = []*testenv.Process{l.startPart("write"), l.startPart("write")}
 	l.awaitMore(100, "received")
+}
+
+// drain stops the writers, and waits until the consumer has every event.
+func (l *library) drain() {
+	l.Helper()
+	for _, writer := range l.writers {
+		if code := writer.Terminate(); code != 0 {
+			l.Errorf("a writer has ended with exit code %d", code)
+		}
+	}
+	const missing = `select count(*) from (select event_id from orders except select event_id from received) as missing`
+	testenv.Eventually(l, "the consumer to get every event", func() bool { return l.count(missing) == 0 || !l.consumer.Running() })
+	l.require(0, missing)
 }
 
 func (l *library) awaitMore(rows int, table string) {
@@ -67,14 +85,7 @@ func (l *library) requireEveryEvent(env map[string]string) {
 	l.Helper()
 	l.relay(env).WaitLog("msg=streaming")
 	l.awaitMore(300, "orders")
-	for _, writer := range l.writers {
-		if code := writer.Terminate(); code != 0 {
-			l.Errorf("a writer has ended with exit code %d", code)
-		}
-	}
-	const missing = `select count(*) from (select event_id from orders except select event_id from received) as missing`
-	testenv.Eventually(l, "the consumer to get every event", func() bool { return l.count(missing) == 0 || !l.consumer.Running() })
-	l.require(0, missing)
+	l.drain()
 	l.require(0, `select count(*) from (table received except select event_id, id::text, format('{"order":%s,"product":"café"}', id) from orders) as wrong`)
 	l.Logf("%d orders, %d messages", l.count(`select count(*) from orders`), l.count(`select count(*) from received`))
 }
@@ -83,6 +94,13 @@ func (l *library) requireEveryEvent(env map[string]string) {
 func (s *shop) install() map[string]string {
 	s.Helper()
 	env := s.initializeSaying(verdictSame, "OUTBOX_NATS_URL="+s.nats.URL())
+	s.migrateForOwnRole(env)
+	return env
+}
+
+// migrateForOwnRole runs migrate and doctor, and changes env so that the relay has a role of its own.
+func (s *shop) migrateForOwnRole(env map[string]string) {
+	s.Helper()
 	role := env["OUTBOX_SLOT"]
 	s.exec(`create role ` + role + ` login replication`)
 	s.command(env, "migrate", "--grant-relay", role)
@@ -91,7 +109,6 @@ func (s *shop) install() map[string]string {
 	address.User = url.User(role)
 	env["OUTBOX_POSTGRES_URL"] = address.String()
 	s.command(env, "doctor")
-	return env
 }
 
 // runScript runs SQL with psql, and again after a lock timeout, as the manual says.
@@ -124,7 +141,11 @@ func TestSwitchingFromWatermill(t *testing.T) {
 	l.initializeSaying("stop the writers", "OUTBOX_NATS_URL="+l.nats.URL())
 	l.initializeSaying(verdictNoticed, "OUTBOX_NATS_URL="+l.nats.URL(), "OUTBOX_SUBJECT=orders")
 	l.runScript(l.readExample("watermill/prepare.sql"))
-	env := l.install()
+	// These messages don't have their row's id, so init looks for them among the newest 1,000 rows. The forwarder can be further behind.
+	l.drain()
+	env := l.initializeSaying(verdictSame, "OUTBOX_NATS_URL="+l.nats.URL())
+	l.startWriters()
+	l.migrateForOwnRole(env)
 	l.stopPoller()
 	l.runScript(l.readExample("watermill/handover.sql"))
 	l.requireEveryEvent(env)
