@@ -36,15 +36,7 @@ func TestLockedRowsOfConsumedMessagesAfterCrash(t *testing.T) {
 func TestLockedRowOfForgottenMessage(t *testing.T) {
 	testenv.Full(t)
 	f := setupFollowed(t, "second table", "CONFIRM_DELAY=1h", noWindow)
-	broker := &forgetful{bundle: f.bundle}
-	r := f.streaming()
-	f.upsert(1, "kept")
-	f.awaitRows(1, "box2 where sent is not null")
-	broker.save()
-	f.upsert(2, "forgotten")
-	f.awaitRows(2, "box2 where sent is not null")
-	requireLeaves(t, r)
-	broker.cutPower()
+	f.loseSecondMessage()
 	unlock := f.holdOpen(`lock table box2`)
 	f.start().WaitLog(problem.RowsUnreadable.Message)
 	unlock("")

@@ -15,17 +15,9 @@ func TestForgottenMessageOfUnusableTable(t *testing.T) {
 	for _, follow := range []string{"inserts", "rows"} {
 		t.Run(follow, func(t *testing.T) {
 			f := setupFollowed(t, "second table", "CONFIRM_DELAY=1h", noWindow, "FOLLOW="+follow, "COLUMN_DUE_AT=")
-			broker := &forgetful{bundle: f.bundle}
-			r := f.streaming()
-			f.upsert(1, "kept")
-			f.awaitRows(1, "box2 where sent is not null")
-			broker.save()
-			f.upsert(2, "forgotten")
-			f.awaitRows(2, "box2 where sent is not null")
-			requireLeaves(t, r)
-			broker.cutPower()
+			f.loseSecondMessage()
 			f.run(`alter table box2 rename payload to body; insert into box (id, payload) values (1, 'other table')`)
-			r = f.start()
+			r := f.start()
 			r.WaitLog(problem.EventAwaitsTable.Message)
 			requireLeaves(t, r)
 			f.start().WaitLog(problem.EventAwaitsTable.Message)
@@ -42,4 +34,18 @@ func TestForgottenMessageOfUnusableTable(t *testing.T) {
 			}
 		})
 	}
+}
+
+// loseSecondMessage publishes two rows of box2, stops the relay, and makes the stream lose the second message.
+func (f followed) loseSecondMessage() {
+	f.Helper()
+	broker := &forgetful{bundle: f.bundle}
+	r := f.streaming()
+	f.upsert(1, "kept")
+	f.awaitRows(1, "box2 where sent is not null")
+	broker.save()
+	f.upsert(2, "forgotten")
+	f.awaitRows(2, "box2 where sent is not null")
+	requireLeaves(f, r)
+	broker.cutPower()
 }
