@@ -24,6 +24,7 @@ var Releases = []Release{
 	{Commit: "003d8c0", Schema: 12},
 	{Commit: "a577305", Schema: 13},
 	{Commit: "25de58a", Schema: 13},
+	{Commit: "7436650", Schema: 14},
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
