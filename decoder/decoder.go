@@ -196,7 +196,7 @@ func (d *Decoder) Decode(data []byte) (Kind, error) {
 	switch data[0] {
 	case 'I':
 		return d.insert(data[1:])
-	case 'B', 'C', 'R', 'O', 'Y', 'M', 'U', 'D', 'T':
+	case 'B', 'C', 'R', 'O', 'Y', 'M', 'U', 'D', 'T', 'A':
 	default:
 		return Nothing, fmt.Errorf("%w: unknown kind %q", ErrMalformed, data[0])
 	}
@@ -212,6 +212,10 @@ func (d *Decoder) Decode(data []byte) (Kind, error) {
 		return Nothing, d.relation(data)
 	case 'M':
 		return d.message(data)
+	case 'A':
+		// Postgres 18 sends a Stream Abort for a large rolled-back transaction with a savepoint, even with protocol 1.
+		// That protocol sends no uncommitted change, so there is nothing to undo.
+		return Nothing, nil
 	default:
 		// Origin, type, and the changes of a publication that once published
 		// more than inserts: none inserts an event.

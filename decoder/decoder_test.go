@@ -217,6 +217,17 @@ func TestPositions(t *testing.T) {
 	position(event.Position{Commit: 0x1_00000099, Ordinal: 1}, 0xFFFFFFFF)
 }
 
+var streamAbort = []byte("A\x00\x00\x00\x05\x00\x00\x00\x06")
+
+func TestStreamAbortIsIgnored(t *testing.T) {
+	d := decoder.New(table, event.Columns{}, event.Proof{})
+	got := decode(t, d, streamAbort, relation(table, usual...), begin(10, 7), insert(table, row("e1")...), commit(10, 20), streamAbort)
+	want := []decoder.Kind{decoder.Nothing, decoder.Nothing, decoder.Nothing, decoder.Insert, decoder.Commit, decoder.Nothing}
+	if !slices.Equal(got, want) || d.End != 20 {
+		t.Errorf("kinds %v up to %s, want %v up to 0/14", got, d.End, want)
+	}
+}
+
 // The messages are right one by one, and wrong in what they follow or hold.
 func TestMalformed(t *testing.T) {
 	ready := [][]byte{relation(table, usual...), begin(10, 7)}
@@ -233,6 +244,9 @@ func TestMalformed(t *testing.T) {
 		"empty":                       {ready, nil},
 		"unknown kind":                {ready, []byte("Zzz")},
 		"a stream of version 2":       {ready, []byte("S\x00\x00\x00\x07\x01")},
+		"stream abort, cut":           {ready, streamAbort[:8]},
+		"stream abort and more":       {ready, append(exact(streamAbort), 0)},
+		"insert that became an abort": {ready, append([]byte{'A'}, insert(table, row("e1")...)[1:]...)},
 		"insert before relation":      {[][]byte{begin(10, 7)}, insert(table, row("e1")...)},
 		"insert outside":              {[][]byte{relation(table, usual...)}, insert(table, row("e1")...)},
 		"insert after commit":         {[][]byte{ready[0], ready[1], commit(10, 20)}, insert(table, row("e1")...)},

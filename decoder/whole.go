@@ -16,6 +16,8 @@ func whole(data []byte) bool {
 		body = body.skip(20)
 	case 'C': // flags, commit LSN, end LSN, time
 		body = body.skip(25)
+	case 'A': // xid of the transaction, xid of the subtransaction
+		body = body.skip(8)
 	case 'O': // commit LSN, name
 		body = body.skip(8).text()
 	case 'Y': // OID, namespace, name
