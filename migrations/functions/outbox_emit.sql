@@ -51,6 +51,9 @@ begin
     end if;
     if secret is not null then
         lsn := {emit_signed};
+        -- Decoding orders a message by its end in WAL, and a row by its start (logicalmsg_decode in decode.c). So a row of
+        -- another subtransaction ties with the message before it, and can overtake it. This empty message takes the tie.
+        lsn := pg_logical_emit_message(true, 'outbox_relay', '');
     else
         insert into {deferred} (id, outbox, outbox_name, body) values (made, {'table'}::regclass, {table_name}, body);
         lsn := pg_logical_emit_message(true, concat('outbox_notice:', {'table'}::regclass::oid), '');

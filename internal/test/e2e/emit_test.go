@@ -162,3 +162,19 @@ func TestEmittedEventsAfterALostSlot(t *testing.T) {
 		t.Errorf("nobody else has published; log:\n%s", r.Logs())
 	}
 }
+
+// Postgres can deliver a row before the logical message that precedes it in WAL, if they are in different subtransactions.
+func TestRowInASavepointDoesNotOvertakeAnEmittedEvent(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.streaming()
+	var want []string
+	for range 3 { // other WAL can come between the two, and hide the fault
+		b.exec(`begin; savepoint emitting`)
+		want = append(want, b.emitMany(1)...)
+		b.exec(`release emitting`)
+		want = append(want, b.insert(1)...)
+		b.exec(`commit`)
+	}
+	b.requireStream(want)
+}

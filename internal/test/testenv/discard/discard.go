@@ -6,6 +6,7 @@ package discard
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -139,7 +140,10 @@ func receive(frontend *pgproto3.Frontend) ([]byte, error) {
 // isEvent reports whether a CopyData is XLogData, whose head has 25 bytes, with an
 // insert of pgoutput, or a logical message: an event without a row.
 func isEvent(data []byte) bool {
-	return len(data) > 25 && data[0] == pglogrepl.XLogDataByteID && (data[25] == 'I' || data[25] == 'M')
+	if len(data) <= 25 || data[0] != pglogrepl.XLogDataByteID {
+		return false
+	}
+	return data[25] == 'I' || data[25] == 'M' && bytes.HasPrefix(data[35:], []byte("outbox_event:"))
 }
 
 // Start connects, and starts replication.
