@@ -38,7 +38,7 @@ FULL = $(TEST) -tags full
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions chaos \
+.PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions workload chaos \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants lint govulncheck \
 	bench bench-quick build release release-check release-publish demo pictures docs
 
@@ -55,7 +55,8 @@ test-all:
 	$(GO) build -tags full ./...
 	CGO_ENABLED=1 $(GO) build -race -o /dev/null .
 	POSTGRES_VERSION=15 $(MAKE) -j 2 --keep-going --no-print-directory --output-sync \
-		test-e2e test-rest test-race test-containers test-newest test-protocol-18 test-protocol-17 test-protocol-16
+		test-e2e test-rest test-race test-containers test-newest test-protocol-18 test-protocol-17 test-protocol-16 \
+		test-workload-17 test-workload-16
 
 test-e2e:
 	RELAY_RACE=1 $(FULL) $(E2E)
@@ -73,6 +74,15 @@ test-newest: $(VERSIONED)
 
 test-protocol-%:
 	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 $(FULL) $(PROTOCOL)
+
+test-workload-%:
+	POSTGRES_VERSION=$* $(FULL) -run '^TestRandomTransactions$$' $(E2E)
+
+## workload: random transactions of an application on POSTGRES_VERSION, for WORKLOAD_TIME. WORKLOAD_SEED is the first seed
+workload: export WORKLOAD_SEED ?= $(NEW_SEED)
+workload: export WORKLOAD_TIME ?= 10m
+workload:
+	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestRandomTransactions$$' $(E2E)
 
 ## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
 ## engine of its own, which root must start
