@@ -3,7 +3,6 @@ package checkpoint
 import (
 	"context"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/postgres"
@@ -21,7 +20,7 @@ func (s *Store) TakeMarkedByOthers() (rows int) {
 // migrate command hasn't added the column others_marked_at yet.
 func (s *Store) NoteMarkedByOthers(ctx context.Context) error {
 	err := s.change(ctx, "record another publisher's marks in the", `others_marked_at = now()`, ``, pgx.NamedArgs{})
-	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {
+	if postgres.IsMissingColumn(err) {
 		return nil
 	}
 	return err

@@ -240,7 +240,7 @@ func (d *Decoder) begin(data []byte) error {
 	if d.transaction.all {
 		d.transaction.ordinal = event.AllTables
 	}
-	d.Event.Position.Commit = begin.FinalLSN
+	d.Event.Position = event.Position{Commit: begin.FinalLSN, Ordinal: d.transaction.ordinal}
 	d.transaction.refused = 0
 	d.Event.XID = begin.Xid
 	d.Event.Commit = begin.CommitTime

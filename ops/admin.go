@@ -166,7 +166,7 @@ func (a Admin) retryLocked(ctx context.Context, attempt func() error) error {
 
 // explainGrants is explain for a command's error. Where the role lacks rights, it names them as statements.
 func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) error {
-	if isDenied(err) {
+	if postgres.IsDenied(err) {
 		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: !a.onlyReads})
 		if asked == nil && len(missing) > 0 {
 			return fmt.Errorf("%w: run this as the table's owner: %s", err, quote.Statement(strings.Join(missing, "; ")))
@@ -175,13 +175,10 @@ func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) err
 	return explain(err)
 }
 
-// isDenied reports whether the role lacks a right.
-func isDenied(err error) bool { return postgres.HasCode(err, pgerrcode.InsufficientPrivilege) }
-
 // explain adds what to do about an error with which Postgres refuses a command.
 func explain(err error) error {
 	switch {
-	case isDenied(err):
+	case postgres.IsDenied(err):
 		return fmt.Errorf("%w: deploy/postgres/roles.sql has the grants of each command; or use the role that owns the table", err)
 	case postgres.IsLockConflict(err):
 		return fmt.Errorf("%w: the application holds a lock; try again when its transaction has ended", err)

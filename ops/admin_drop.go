@@ -64,7 +64,7 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 		dropped, err = store.Drop(ctx, there, slot != nil)
 		return err
 	})
-	if isDenied(err) {
+	if postgres.IsDenied(err) {
 		return a.explainDropDenied(ctx, conn, err, dropped.Publication, slot != nil)
 	}
 	if err != nil {

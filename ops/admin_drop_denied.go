@@ -29,7 +29,7 @@ func (a Admin) explainDropDenied(ctx context.Context, conn *pgx.Conn, denied err
 	// Managed services grant REPLICATION through roles of their own, so the catalog can't tell. No slot has the empty name.
 	_, err = conn.Exec(ctx, `select pg_catalog.pg_drop_replication_slot('')`)
 	lacks := roles[0].lacks
-	if slot && isDenied(err) {
+	if slot && postgres.IsDenied(err) {
 		lacks = append(lacks, "REPLICATION, to drop the slot")
 	}
 	if len(lacks) == 0 {

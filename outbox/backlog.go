@@ -135,7 +135,7 @@ func (b *Backlog) next(ctx context.Context, limit int) ([]string, error) {
 		ids = append(ids, table.Naming.Name(id))
 	}
 	switch err := b.rows.Err(); {
-	case Unprintable(err):
+	case postgres.HasCode(err, pgerrcode.UntranslatableCharacter, pgerrcode.CharacterNotInRepertoire):
 		return nil, table.unprintableID(err)
 	case err != nil:
 		return nil, fmt.Errorf("read the backlog of %s: %w", table, err)

@@ -44,7 +44,7 @@ func (t Table) CheckPartitionKey(ctx context.Context, conn *pgx.Conn) error {
 		return `select from ` + one.own("outbox_relay_check_partition_key") + `(pg_catalog.to_regclass(` + postgres.Literal(one.String()) + `))`
 	}), pgx.QueryExecModeDescribeExec)
 	var pgErr *pgconn.PgError
-	if errors.As(err, &pgErr) && pgErr.Code == pgerrcode.ObjectNotInPrerequisiteState {
+	if errors.As(err, &pgErr) && pgErr.Code == pgerrcode.ObjectNotInPrerequisiteState && postgres.IsRaisedBy(err, "exec_stmt_raise") {
 		return &fault.Error{What: pgErr.Message, Remedy: pgErr.Hint}
 	}
 	return fault.Wrap(err, "read how %s is partitioned", t)

@@ -91,7 +91,7 @@ func checkZone(ctx context.Context, conn *pgx.Conn, zone *time.Location) error {
 		return nil
 	}
 	_, err := conn.Exec(ctx, `select now() at time zone $1::text`, pgtime.ZoneName(zone))
-	if postgres.HasCode(err, pgerrcode.InvalidParameterValue) {
+	if postgres.HasCode(err, pgerrcode.InvalidParameterValue) && postgres.Names(err, pgtime.ZoneName(zone)) {
 		return &fault.Error{What: "Postgres doesn't know the time zone " + pgtime.ZoneName(zone), Remedy: "in OUTBOX_TIME_ZONE, write a name from pg_timezone_names"}
 	}
 	return err

@@ -7,13 +7,14 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
 
 // ReadProof reads the secret that signs the table's requests and emitted events at present.
 func (t Table) ReadProof(ctx context.Context, conn *pgx.Conn) (event.Proof, error) {
 	layouts := make([]Layout, 1)
-	err := readProofs(ctx, conn, []Table{t}, layouts)
+	err := postgres.ConfirmFailure(postgres.IsTableOutOfReach, func() error { return readProofs(ctx, conn, []Table{t}, layouts) })
 	if err == nil && layouts[0].Proof.Secret == nil {
 		err = &fault.Error{What: fmt.Sprintf("table %s has no row, so requests can't be verified", t.Own("outbox_relay_secret")),
 			Remedy: "run `outbox-relay migrate`, which creates a secret", Shell: "outbox-relay migrate"}

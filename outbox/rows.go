@@ -82,6 +82,15 @@ func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[
 	if len(ids) == 0 {
 		return byID, nil
 	}
+	err := t.scanRows(ctx, conn, ids, byID)
+	if Unprintable(err) {
+		return t.rowsApart(ctx, conn, ids)
+	}
+	return byID, err
+}
+
+// scanRows adds the rows with these ids to byID.
+func (t Table) scanRows(ctx context.Context, conn *pgx.Conn, ids []string, byID map[string]*Row) error {
 	scanner := mapping.NewRowScanner(t.Mapping())
 	err := t.lookUpAs(ctx, conn, ids, scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()), scanner.Select, func(r pgx.CollectableRow) (string, error) {
 		row, err := scanner.Scan(r)
@@ -90,10 +99,7 @@ func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[
 		}
 		return string(row.Event.ID), err
 	})
-	if Unprintable(err) {
-		return t.rowsApart(ctx, conn, ids, err)
-	}
-	return byID, fault.Wrap(err, "read rows of %s", t)
+	return fault.Wrap(err, "read rows of %s", t)
 }
 
 // FirstRows reads the rows of the first of these ids, until they have limit bytes; the last row may exceed
@@ -126,7 +132,7 @@ func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, 
 			continue
 		case Unprintable(err):
 			taken, size = 1, 0
-			apart, alone := t.rowsApart(ctx, conn, some, err)
+			apart, alone := t.rowsApart(ctx, conn, some)
 			maps.Copy(byID, apart)
 			err = alone
 		}

@@ -30,15 +30,20 @@ func Unprintable(err error) bool {
 		pgErr.Code == pgerrcode.InternalError && pgErr.File == "mcxt.c"
 }
 
-// rowsApart is Rows for ids of which one row can't be printed, for that cause. It reads each half by
+// rowsApart is Rows for ids of which one row seems to be unprintable. It reads each half by
 // itself, down to the row that is at fault.
-func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string, cause error) (map[string]*Row, error) {
+func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
 	if len(ids) == 1 {
-		row, err := t.unprintable(ctx, conn, ids[0], cause)
-		if err != nil || row == nil {
-			return map[string]*Row{}, err
+		byID := map[string]*Row{}
+		err := postgres.ConfirmFailure(Unprintable, func() error { return t.scanRows(ctx, conn, ids, byID) })
+		if !Unprintable(err) {
+			return byID, err
 		}
-		return map[string]*Row{ids[0]: row}, nil
+		row, err := t.unprintable(ctx, conn, ids[0], err)
+		if row != nil {
+			byID[ids[0]] = row
+		}
+		return byID, err
 	}
 	half := len(ids) / 2
 	byID, err := t.Rows(ctx, conn, ids[:half])
@@ -65,7 +70,7 @@ func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause
 	})
 	row.Event.RowVersion.Xmin = xmin.Uint32
 	switch {
-	case err != nil && !Unprintable(err):
+	case err != nil && !postgres.IsInvalidValue(err):
 		return nil, fmt.Errorf("read row %s of %s: %w", quote.Cut(id), t, err)
 	case !found:
 		return nil, nil

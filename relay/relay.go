@@ -6,7 +6,7 @@
 // the next one starts from the checkpoint. What remains in the process is the connection to NATS, the
 // metrics, and the little that earlier sessions have shown (past).
 //
-// This package has the exported types, the supervisor (relay.go, standby.go, stayup.go) and the wiring of a session
+// This package has the exported types, the supervisor (relay.go, failures.go, standby.go, stayup.go) and the wiring of a session
 // (session.go, watch.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
@@ -16,18 +16,21 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
+	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/relay/internal/housekeeping"
@@ -60,6 +63,15 @@ type Relay struct {
 	hasRecorded atomic.Bool
 	// hasCheckedSettings says that checkSettings has passed. Only the supervisor uses it.
 	hasCheckedSettings bool
+	// denial is the last session's error if that says that a privilege is missing, and the relay has never recorded an outcome.
+	// Only the supervisor uses it, and the next three fields.
+	denial error
+	// server is the Postgres server that the last session has reached.
+	server endpoints.Server
+	// handled is the highest LSN up to which a session has had nothing left to do.
+	handled pglogrepl.LSN
+	// failingSince is when the present series of unexpected errors began, or zero.
+	failingSince time.Time
 	// lastSession is the state in which the last session ended; nil: there was none.
 	lastSession atomic.Pointer[Status]
 	// slotStats is the state of the slot. A standby reads it, too.
@@ -128,7 +140,11 @@ func (r *Relay) Run(ctx context.Context) error {
 	defer stop()
 	for attempt := 0; ; attempt++ {
 		began := time.Now()
+		before := r.readProgress()
 		err := errclass.WithGrantHint(r.runSupervisedSession(ctx))
+		after := r.readProgress()
+		end := sessionEnd{err: err, at: time.Now(), lasted: time.Since(began), hasAdvanced: after != before}
+		err = r.limitRetries(end)
 		switch {
 		case err == nil, ctx.Err() != nil && !r.isFatal(err):
 			return nil
@@ -147,7 +163,7 @@ func (r *Relay) Run(ctx context.Context) error {
 			continue
 		}
 		r.report.Metrics.SessionsLost.Inc()
-		if time.Since(began) > time.Minute || errors.Is(err, window.ErrUnmatched) {
+		if end.lasted > steadyAfter || after.recordedEvents > before.recordedEvents || errors.Is(err, window.ErrUnmatched) {
 			attempt = 0
 		}
 		if errors.Is(err, errclass.ErrSlotFree) {
@@ -170,7 +186,10 @@ func (r *Relay) noteSessionEnd(err error) {
 	if postgres.IsLockConflict(err) {
 		err = fmt.Errorf("%w: the relay waits for the transaction that holds the lock: pg_locks has its process id", err)
 	}
-	r.report.Board.Raise(problem.SessionFailed, "", "error", err)
+	if errclass.Of(err).Is(errclass.PermissionDenied) && r.chooseReaction(err) == retryForAWhile {
+		r.denial = err
+	}
+	r.report.Board.Raise(problem.SessionFailed, "", "error", r.server.ExplainKnownBugs(err))
 	r.phase.Store(&phase{state: Starting})
 }
 
@@ -207,7 +226,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 	r.starting.End()
 	r.report.Board.Clear(problem.SessionFailed, "")
 	r.phase.Store(&phase{state: Starting})
-	s := newSession(r.config, e, from, &r.slotStats)
+	s := newSession(r.config, e, from, &r.slotStats, &r.past.SlotFailures)
 	r.session.Store(s)
 	defer func() {
 		last := Status{}
@@ -216,6 +235,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 		r.past.Trial = s.sender.Trial()
 		recorder := s.recorder.State()
 		r.past.Replicated, r.past.LastSent = recorder.Replicated, max(r.past.LastSent, recorder.LastCommit)
+		r.handled = max(r.handled, s.tracker.Safe())
 		r.hasRecorded.Store(r.recorded())
 		r.phase.Store(&phase{state: s.endState()})
 		r.session.Store(nil)
@@ -237,8 +257,10 @@ func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 	return endpoints.InOrder(ctx, e.ConnectAs("outbox-relay recorder"),
 		func(context.Context) error { r.reached.Store(true); return nil },
 		e.CheckServer,
+		func(context.Context) error { r.server = e.Server; return nil },
 		untilUnlocked(func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) }),
 		untilUnlocked(func(ctx context.Context) error { return r.checkSettings(ctx, e) }),
+		func(ctx context.Context) error { return r.verifyDenial(ctx, e) },
 		e.CheckSlot, // before the wait: it may be no relay of this database that holds the slot
 		func(ctx context.Context) error { return r.awaitSlot(ctx, e) },
 		e.ConnectReplication,
@@ -265,6 +287,21 @@ func (r *Relay) checkSettings(ctx context.Context, e *endpoints.Conns) error {
 	}
 	r.hasCheckedSettings = err == nil
 	return err
+}
+
+// verifyDenial returns a fatal error if the last session was denied a privilege, and the catalog agrees that one is missing. The
+// SQLSTATE alone doesn't show that: Postgres also uses it for a file that it can't open.
+func (r *Relay) verifyDenial(ctx context.Context, e *endpoints.Conns) error {
+	denial := r.denial
+	if denial == nil {
+		return nil
+	}
+	r.denial = nil
+	missing, _, err := e.DB.Tables.Usable().MissingGrants(ctx, e.DB.SQL, outbox.Uses{})
+	if err != nil || len(missing) == 0 {
+		return err
+	}
+	return &fault.Error{What: denial.Error(), Cause: errclass.ErrPrivilegeMissing}
 }
 
 // connectNATS connects to NATS, unless the connection of an earlier session is still usable.
@@ -309,33 +346,3 @@ func (r *Relay) awaitSlot(ctx context.Context, e *endpoints.Conns) error {
 // standbyPause is how often a standby checks whether the slot is free, and so bounds how fast it takes
 // over.
 const standbyPause = 500 * time.Millisecond
-
-// isFatal reports whether the error ends the relay. That is every error that waiting can't fix. An error of
-// the surroundings, such as a wrong password, is a mistake at the first start, and fatal; after a session
-// or a takeover check has succeeded, something has changed, and the relay waits until it is corrected.
-func (r *Relay) isFatal(err error) bool {
-	class := errclass.Of(err)
-	switch {
-	case err == nil, errors.Is(err, context.Canceled):
-		return false
-	case class.Is(errclass.Environment):
-		return !r.past.Streamed && !r.takeover.succeeded.Load()
-	case class.Is(errclass.PermissionDenied):
-		return !r.hasRecorded.Load()
-	}
-	return !class.Is(errclass.Transient)
-}
-
-// retryDelay returns the pause before the next session. It grows with each attempt, and half of it is
-// random. If the slot is in use, it is constant, so that a successor takes over within a second. It also stays
-// short while no primary can be reached or a table is locked: a switchover or a migration can end at any moment.
-func retryDelay(err error, attempt int) time.Duration {
-	if errors.Is(err, replication.ErrSlotInUse) {
-		return standbyPause
-	}
-	longest := sink.Backoff(attempt)
-	if errclass.Of(err).Is(errclass.PrimaryAway) || postgres.IsLockConflict(err) {
-		longest = min(longest, time.Second)
-	}
-	return time.Duration(float64(longest) * (0.5 + rand.Float64()/2))
-}

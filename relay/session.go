@@ -37,9 +37,10 @@ import (
 type session struct {
 	config    Config
 	report    telemetry.Reporter
-	conns     *endpoints.Conns     // the connections, which the parts below now own
-	wal       *replication.Session // reads from the slot, and confirms
-	confirmed pglogrepl.LSN        // the slot's confirmed LSN when reading began
+	conns     *endpoints.Conns        // the connections, which the parts below now own
+	wal       *replication.Session    // reads from the slot, and confirms
+	confirmed pglogrepl.LSN           // the slot's confirmed LSN when reading began
+	failures  *endpoints.SlotFailures // the supervisor's, whose goroutine also reads the slot
 
 	decoder   *decoder.Decoder   // the pipeline's, which the session reads only after the reading has ended
 	pipeline  *pipeline.Pipeline // runs in the goroutine of run; sender, recorder and jobs have their own
@@ -63,8 +64,8 @@ type session struct {
 const streamLookEvery = 30 * time.Second
 
 // newSession creates the parts of a session and connects them. Nothing runs before run.
-func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotStats *telemetry.SlotStats) *session {
-	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed,
+func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotStats *telemetry.SlotStats, failures *endpoints.SlotFailures) *session {
+	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed, failures: failures,
 		decoder: conns.DB.NewDecoder(from.Checkpoint.Position), watch: newWatch(config.StallAfter, time.Now()),
 		tracker: checkpoint.NewTracker(MaxUnrecorded, from.Checkpoint.Sequence, from.WAL.Confirmed())}
 	s.state.Store(Backfilling)
@@ -109,7 +110,8 @@ func (s *session) connectPipeline(from startup.Point) {
 		BacklogList: recording.NewBacklogList(s.recorder), Catalog: recording.NewCatalog(s.recorder),
 		Tracer:  &tracing{tracer: s.config.Tracer, onDone: s.config.OnDone, message: config.Message},
 		Tracker: s.tracker, Decoder: s.decoder, Report: s.report, NewBar: s.config.newBar(),
-		Message: config.Message,
+		Message:    config.Message,
+		CheckPlace: func() error { return s.failures.Check(s.place()) },
 		NewSender: func(listener pipeline.Listener) pipeline.Sender {
 			s.sender = s.conns.Client.NewSessionSender(origin, listener, listener.Reached)
 			return s.sender
@@ -147,12 +149,15 @@ func (s *session) run(ctx context.Context) error {
 		return housekeeping.Run(work, s.jobs...)
 	})
 	err := s.readSlot(reading, stop)
-	after := s.conns.AfterUnsendable(err, s.decoder)
-	if after != 0 {
+	err = s.failures.Judge(s.place(), err)
+	after := s.conns.AfterUnsendable(err)
+	switch class := errclass.Of(err); {
+	case after != 0:
 		err = s.skipUnsendable(reading, after, err)
-	}
-	if errclass.Of(err).Is(errclass.NoPublication) { // the slot is about to be replaced
+	case endpoints.IsPermanent(err, errclass.NoPublication): // the slot is about to be replaced
 		err = cmp.Or(s.finishReadEvents(reading), err)
+	case class.Is(errclass.WalsenderFailed) && class.Is(errclass.Unexpected):
+		s.drainAfterFailure(reading)
 	}
 	err = s.conns.ExplainReading(err, s.confirmed)
 	if cause := context.Cause(reading); errclass.Of(cause).Is(errclass.PlannedRestart) {
@@ -184,7 +189,27 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	return s.pipeline.Read(ctx, stop, s.wal)
 }
 
-// finishReadEvents publishes and records the events that came before an error of the walsender.
+// place returns how far the pipeline has read. Only the goroutine of run may call it.
+func (s *session) place() endpoints.SlotPlace { return s.conns.PlaceOf(s.decoder, s.confirmed) }
+
+// drainAfterFailure publishes and records the transactions that came before an error of the walsender. If that error ends every
+// session, they would otherwise wait, too. It ignores its own errors, since the next session resumes whatever is left.
+func (s *session) drainAfterFailure(reading context.Context) {
+	if s.pipeline.FlushWholeTransactions() != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(reading, s.config.Grace)
+	defer cancel()
+	_ = s.drainEvents(ctx)
+}
+
+// drainEvents waits for the events in flight, and records their outcomes.
+func (s *session) drainEvents(ctx context.Context) error {
+	drained := s.sender.Drain(ctx)
+	return cmp.Or(s.recorder.Flush(ctx, drained == nil && s.pipeline.HasPassedFound()), drained)
+}
+
+// finishReadEvents publishes and records all events that came before a permanent failure of the walsender.
 func (s *session) finishReadEvents(ctx context.Context) error {
 	if err := s.pipeline.Finish(); err != nil {
 		return err
@@ -222,12 +247,8 @@ func (s *session) drain(work context.Context) error {
 	ctx, cancel := context.WithTimeoutCause(work, grace/4*3, fmt.Errorf("three quarters of OUTBOX_SHUTDOWN_GRACE (%s) have passed", grace))
 	defer cancel()
 	defer s.showDraining(ctx)()
-	drained := s.sender.Drain(ctx)
-	if err := s.recorder.Flush(ctx, drained == nil && s.pipeline.HasPassedFound()); err != nil {
+	if err := s.drainEvents(ctx); err != nil {
 		return err
-	}
-	if drained != nil {
-		return drained
 	}
 	if s.pipeline.Halted() != nil {
 		return nil // the session is not to be finished: its reader is in the middle of an event

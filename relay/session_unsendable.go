@@ -3,9 +3,13 @@ package relay
 import (
 	"context"
 	"fmt"
+	"time"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
@@ -25,9 +29,25 @@ func (s *session) skipUnsendable(ctx context.Context, after pglogrepl.LSN, cause
 	e := &s.decoder.Event
 	s.report.Log.Error("the rest of a transaction can't be read from the slot: publishing its rows from the table", "error", cause,
 		"commit_lsn", e.Position.Commit.String(), "xid", e.XID, "loss", "its remaining events are lost if they have no row")
-	err := s.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.SkipTo(ctx, after) })
-	if err != nil {
+	if err := s.moveSlot(ctx, after); err != nil {
 		return fmt.Errorf("skip the transaction at %s: %w", e.Position.Commit, err)
 	}
 	return errclass.ErrMissed
+}
+
+// releaseLimit is how long Postgres may take to release the slot of a closed connection. After that, another relay probably has it.
+const releaseLimit = 5 * time.Second
+
+// moveSlot releases the slot, and advances it. The walsender may still be running, since the reader stops at a permanent failure
+// without waiting for the error.
+func (s *session) moveSlot(ctx context.Context, to pglogrepl.LSN) error {
+	s.conns.Walsender.Close()
+	began := time.Now()
+	return wait.Until(ctx, 50*time.Millisecond, func() (bool, error) {
+		err := s.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.SkipTo(ctx, to) })
+		if postgres.HasCode(err, pgerrcode.ObjectInUse) && time.Since(began) < releaseLimit {
+			return false, nil
+		}
+		return true, err
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/transit"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/sink/window"
 )
@@ -72,7 +73,9 @@ func (r *Relay) pauseAfterFatal(ctx context.Context, err error) error {
 	if client := r.client.Swap(nil); client != nil {
 		client.Close()
 	}
+	r.failingSince = time.Time{}
 	r.past.Unreadable = nil
+	r.past.SlotFailures = endpoints.SlotFailures{}
 	r.past.Trial = window.Trial{}
 	r.past.Transit = transit.History{}
 	r.past.Replicated = false

@@ -296,6 +296,8 @@ func (s *Session) readOther(handler Handler) error {
 		return nil
 	case *pgproto3.CopyDone:
 		return fmt.Errorf("slot %s: %w", s.slot, ErrEnded)
+	case *pgproto3.CommandComplete, *pgproto3.ReadyForQuery:
+		return fmt.Errorf("slot %s after %s: %w: it has ended the stream without a reason", s.slot, s.at, ErrWalsender)
 	}
 	return fmt.Errorf("slot %s after %s: %w: unexpected %T", s.slot, s.at, ErrMalformed, msg)
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
@@ -18,6 +19,15 @@ func Quote(parts ...string) string { return pgx.Identifier(parts).Sanitize() }
 func HasCode(err error, codes ...string) bool {
 	var pgErr *pgconn.PgError
 	return errors.As(err, &pgErr) && slices.Contains(codes, pgErr.Code)
+}
+
+// IsDenied reports whether Postgres says that the role lacks a privilege.
+func IsDenied(err error) bool { return HasCode(err, pgerrcode.InsufficientPrivilege) }
+
+// IsInvalidValue reports whether Postgres refuses a value, such as an id that doesn't fit its column's type or encoding.
+func IsInvalidValue(err error) bool {
+	pgErr, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && InClass(pgErr.Code, pgerrcode.DataException)
 }
 
 // InClass reports whether an SQLSTATE is of the class of one of others: its first two

@@ -13,6 +13,11 @@ func IsTableUnreadable(err error) bool {
 	return IsTableUnavailable(err) || HasCode(err, pgerrcode.InsufficientPrivilege)
 }
 
+// IsTableOutOfReach reports whether a statement failed because a table, a column or a privilege is missing. Waiting doesn't help.
+func IsTableOutOfReach(err error) bool {
+	return HasCode(err, pgerrcode.UndefinedTable, pgerrcode.InvalidSchemaName, pgerrcode.UndefinedColumn, pgerrcode.InsufficientPrivilege)
+}
+
 // TableTree returns a subquery for the OIDs (relid) of a table and all its partitions. root is SQL for the table's OID.
 // Unlike pg_partition_tree, it locks none of them, so it doesn't wait for the rewrite of a partition.
 func TableTree(root string) string {

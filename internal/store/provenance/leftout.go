@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
@@ -20,7 +19,7 @@ import (
 func NoteLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table, hasNewRows bool) error {
 	_, err := conn.Exec(ctx, `update `+tables.Kept("outbox_relay_checkpoints")+` set left_out_xid = pg_catalog.pg_current_xact_id()
 		where slot = $1 and ($2 or left_out_xid is null)`, tables.Slot, hasNewRows)
-	if postgres.HasCode(err, pgerrcode.UndefinedColumn) {
+	if postgres.IsMissingColumn(err) {
 		return nil
 	}
 	return fault.Wrap(err, "record that pending rows are left out")

@@ -131,8 +131,9 @@ func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, wanted Wanted, bytes 
 		})
 	}
 	err := conn.SendBatch(ctx, &batch).Close()
+	hasFacts := !page.Now.IsZero() && (!hadRecords || page.waiting != nil)
 	switch {
-	case err != nil && !outbox.Unprintable(err):
+	case err != nil && (!hasFacts || !outbox.Unprintable(err)):
 		return nil, fmt.Errorf("read rows of %s: %w", r.table, err)
 	case r.hasRecords && !hadRecords:
 		return r.Read(ctx, conn, wanted, bytes)
@@ -162,13 +163,16 @@ func (r *Reader) queueFacts(batch *pgx.Batch, ids []string, page *Page) {
 	if !r.hasRecords {
 		return
 	}
-	page.waiting = map[string]rowversion.Version{}
 	batch.Queue(r.leftovers, r.table.Slot, ids).Query(func(rows pgx.Rows) error {
+		waiting := map[string]rowversion.Version{}
 		var id, version string
 		_, err := pgx.ForEachRow(rows, []any{&id, &version}, func() error {
-			page.waiting[id] = rowversion.Parse(version)
+			waiting[id] = rowversion.Parse(version)
 			return nil
 		})
+		if err == nil {
+			page.waiting = waiting
+		}
 		return err
 	})
 }

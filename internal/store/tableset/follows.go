@@ -3,8 +3,6 @@ package tableset
 import (
 	"context"
 
-	"github.com/jackc/pgerrcode"
-
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -71,7 +69,7 @@ func (s *Set) RecordFollows(ctx context.Context, epoch int64) error {
 		older as (delete from `+t.Kept("outbox_relay_history")+` h using changed where h.slot = changed.slot)
 		select exists (select from changed)`, t.Slot, epoch, value)
 	switch {
-	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
+	case postgres.IsMissingColumn(err):
 		return needsMigration(t)
 	case err != nil:
 		return fault.Wrap(err, "record what slot %s follows", t.Slot)

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
@@ -104,9 +103,9 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 	claimed, err := postgres.Value[bool](ctx, conn, strings.NewReplacer(words...).Replace(replaceRoster), pgx.NamedArgs{"roster": next, "slot": first.Slot, "epoch": epoch,
 		"old": before, "new": after, "differs": was != nil && !maps.Equal(was.decodedNames(), next.decodedNames())})
 	switch {
-	case postgres.HasCode(err, pgerrcode.UndefinedColumn) && !next.hasWorkLeft(): // before migrate, the catalog must do
+	case postgres.IsMissingColumn(err) && !next.hasWorkLeft(): // before migrate, the catalog must do
 		return nil
-	case postgres.HasCode(err, pgerrcode.UndefinedColumn):
+	case postgres.IsMissingColumn(err):
 		return needsMigration(first)
 	case err == nil && !claimed:
 		err = checkpoint.ErrSuperseded

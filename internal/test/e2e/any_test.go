@@ -57,12 +57,7 @@ func (b *bundle) insertOf(aggregate string) []string {
 
 // crashAfter kills the relay once the stream has n more events, which it hasn't recorded.
 func (b *bundle) crashAfter(r *testenv.Relay, n int) []string {
-	release := b.holdRecording()
-	last := b.last()
-	ids := b.insert(n)
-	testenv.Eventually(b, "the events in the stream", func() bool { return b.last() == last+uint64(n) })
-	b.killUnrecorded(r, release)
-	return ids
+	return b.crashDuring(r, func() []string { return b.insert(n) })
 }
 
 func TestAnyStreamAfterACrash(t *testing.T) {

@@ -4,11 +4,7 @@ import (
 	"cmp"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
-	"net"
 	"regexp"
-	"strings"
 	"sync"
 	"testing"
 
@@ -21,11 +17,6 @@ import (
 // that comes from its walsender. (On each, since a relay that matches stream and
 // slot ends its first session without having looked at all that came.)
 type corrupter struct {
-	testing.TB
-	target   string
-	listener net.Listener
-	links    sync.WaitGroup
-
 	mu    sync.Mutex
 	harm  func(frame []byte) []byte // done to the first frame for which it returns another one; nil: never
 	done  bool
@@ -42,63 +33,17 @@ type stream struct {
 // leads through it.
 func (b *bundle) corrupting() (*corrupter, string) {
 	b.Helper()
-	target := fmt.Sprintf("127.0.0.1:%d", b.cluster.Port())
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	b.must(err)
-	c := &corrupter{TB: b, target: target, listener: listener}
-	c.links.Go(c.accept)
-	b.Cleanup(func() { listener.Close(); c.links.Wait() })
-	url := strings.Replace(b.url, target, listener.Addr().String(), 1)
-	if url == b.url {
-		b.Fatalf("%s does not lead to %s", b.url, target)
-	}
+	c := &corrupter{}
+	url := testenv.WireProxy(b, b.url, func(link *testenv.WireLink) {
+		var from stream
+		link.ToClient = func(m testenv.WireMessage) []testenv.WireMessage {
+			if m.Kind == 'd' {
+				m.Body = c.pass(&from, m.Body)
+			}
+			return []testenv.WireMessage{m}
+		}
+	})
 	return c, "POSTGRES_URL=" + url
-}
-
-func (c *corrupter) accept() {
-	for {
-		client, err := c.listener.Accept()
-		if err != nil {
-			return // closed
-		}
-		c.links.Go(func() { c.serve(client) })
-	}
-}
-
-// serve forwards until one of the two sides ends.
-func (c *corrupter) serve(client net.Conn) {
-	defer client.Close()
-	server, err := net.Dial("tcp", c.target)
-	if err != nil {
-		return
-	}
-	var both sync.WaitGroup
-	both.Go(func() { _, _ = io.Copy(server, client); server.Close() })
-	both.Go(func() { c.forward(client, server); client.Close() })
-	both.Wait()
-}
-
-// forward forwards the server's messages one by one: a kind, and a length that
-// counts itself.
-func (c *corrupter) forward(client io.Writer, server io.Reader) {
-	var header [5]byte
-	var from stream
-	for {
-		if _, err := io.ReadFull(server, header[:]); err != nil {
-			return
-		}
-		body := make([]byte, binary.BigEndian.Uint32(header[1:])-4)
-		if _, err := io.ReadFull(server, body); err != nil {
-			return
-		}
-		if header[0] == 'd' {
-			body = c.pass(&from, body)
-		}
-		out := binary.BigEndian.AppendUint32(header[:1:1], uint32(len(body)+4))
-		if _, err := client.Write(append(out, body...)); err != nil {
-			return
-		}
-	}
 }
 
 // pass takes a frame of the walsender.

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/ops/internal/facts"
@@ -18,6 +19,7 @@ var serverChecks = []*Check{
 	{Name: "connection", judge: withFact(pickPostgres, describeConnection)},
 	{Name: "variables", needs: []string{"connection"}, judge: judgeVariables},
 	{Name: "server_version", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"variables"}, judge: withFact(pickPostgres, judgeVersion)},
+	{Name: "minor_version", needs: []string{"variables"}, judge: withFact(pickPostgres, judgeMinorVersion)},
 	{Name: "primary", needs: []string{"variables"}, judge: withFact(pickPostgres, judgePrimary)},
 	{Name: "wal_level", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"variables"}, judge: withFact(pickPostgres, judgeWALLevel)},
 	{Name: "encoding", needs: []string{"variables"}, judge: withFact(pickPostgres, judgeEncoding)},
@@ -41,6 +43,13 @@ func judgeVariables(ctx context.Context, f *facts.Set) (Result, error) {
 
 func judgeVersion(p facts.Postgres, _ facts.Settings) Result {
 	return reportRefusal(p.Server.CheckVersion(), "%s", p.Server.Name)
+}
+
+func judgeMinorVersion(p facts.Postgres, _ facts.Settings) Result {
+	if bugs := postgres.FindDecodingBugs(p.Server.Version); bugs != nil {
+		return advise(bugs)
+	}
+	return pass("no known bug that affects the relay")
 }
 
 func judgePrimary(p facts.Postgres, _ facts.Settings) Result {

@@ -38,6 +38,8 @@ type Conns struct {
 	DB *Database
 	// Walsender is the replication connection, which reads from the slot.
 	Walsender *replication.Conn
+	// Server is set by CheckServer.
+	Server Server
 	// System identifies the Postgres server, as the replication connection reports it.
 	System replication.System
 
@@ -116,6 +118,7 @@ func (c *Conns) CheckServer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.Server = server
 	return cmp.Or(server.CheckVersion(), server.CheckRecovery(), server.CheckWALLevel())
 }
 

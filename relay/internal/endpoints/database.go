@@ -11,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -102,9 +103,12 @@ func (d *Database) loadPredecessors(ctx context.Context) error {
 	}
 	d.predecessors = map[uint32][]uint32{}
 	for _, table := range tables {
-		// Return only transient errors. Others, such as a missing table or privilege, are reported later in the session and by
-		// `outbox-relay doctor`.
-		if d.predecessors[table.Layout.OID], err = tableset.ReadPredecessors(ctx, d.SQL, table); err != nil && errclass.Of(err).Is(errclass.Transient) {
+		err := postgres.ConfirmFailure(postgres.IsTableOutOfReach, func() (err error) {
+			d.predecessors[table.Layout.OID], err = tableset.ReadPredecessors(ctx, d.SQL, table)
+			return err
+		})
+		// A missing table or privilege is reported later in the session, and by `outbox-relay doctor`.
+		if err != nil && !postgres.IsTableOutOfReach(err) {
 			return err
 		}
 	}

@@ -4,11 +4,14 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/replication"
 )
 
 // UnreadableSlot is the error for a slot that always fails at the same event, although Postgres considers the slot valid. It
@@ -42,16 +45,11 @@ func (u *UnreadableSlot) IsSameSlot(confirmed pglogrepl.LSN) bool {
 func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	what := ""
 	before := ""
-	switch class := errclass.Of(err); {
-	case class.Is(errclass.NoPublication):
+	switch {
+	case IsPermanent(err, errclass.NoPublication):
 		what = "events that were committed while the publication was missing can't be read from the slot"
 		before = "create it with `outbox-relay migrate`, then"
-	case class.Is(errclass.Unsendable) && c.Outbox().Unmarked() == "":
-		// The relay normally skips a transaction that Postgres can't send (see AfterUnsendable). Here the walsender failed
-		// before it announced the transaction, so the relay doesn't know how far to skip. The operator must move the slot.
-		return &fault.Error{What: fmt.Sprintf("%s: Postgres can't send a change after this LSN, and the slot keeps the events that follow", err), Cause: err,
-			Remedy: "move the slot just past the change with pg_replication_slot_advance, and start the relay: the log of Postgres has its LSN"}
-	case class.Is(errclass.Unsendable):
+	case IsPermanent(err, errclass.Unsendable):
 		what = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)"
 		before = "set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"
 	case errors.Is(err, decoder.ErrNoID):
@@ -69,11 +67,35 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 // AfterUnsendable returns the LSN just past a transaction that the walsender can't send. The caller can resume reading there,
 // and must publish the skipped rows from the table. Source: DecodeTXNNeedSkip in src/backend/replication/logical/decode.c.
 //
-// It returns 0 if err has another cause, or if no transaction is being decoded. It also returns 0 if the settings rule out
+// It returns 0 unless err is a PermanentFailure with that cause. It also returns 0 if the settings rule out
 // publishing from the table, as OUTBOX_BACKFILL=false does.
-func (c *Conns) AfterUnsendable(err error, d *decoder.Decoder) pglogrepl.LSN {
-	if !errclass.Of(err).Is(errclass.Unsendable) || !d.InTransaction() || c.Outbox().Unmarked() != "" {
+func (c *Conns) AfterUnsendable(err error) pglogrepl.LSN {
+	failure, isPermanent := errors.AsType[*PermanentFailure](err)
+	if !isPermanent || !errclass.Of(err).Is(errclass.Unsendable) || c.Outbox().Unmarked() != "" {
 		return 0
 	}
-	return d.Event.Position.Commit + 1
+	return failure.Place.Position.Commit + 1
+}
+
+// ExplainKnownBugs adds the advice to update Postgres to a failure of the walsender, if this version has bugs that can cause it.
+func (s Server) ExplainKnownBugs(err error) error {
+	class := errclass.Of(err)
+	mayBeBug := class.Is(errclass.Unexpected) || postgres.HasCode(err, pgerrcode.OutOfMemory)
+	bugs := postgres.FindDecodingBugs(s.Version)
+	if bugs == nil || !mayBeBug || !errors.Is(err, replication.ErrWalsender) || class.Is(errclass.NoPublication) {
+		return err
+	}
+	return &fault.Error{What: err.Error(), Cause: err, Remedy: bugs.Remedy + ", and leave the slot as it is: " + bugs.What}
+}
+
+// AdviseOnLastingError returns the remedy for an unexpected error that has ended every session for minutes.
+func (s Server) AdviseOnLastingError(err error) string {
+	if known := fault.Of(s.ExplainKnownBugs(err)).Remedy; known != "" {
+		return known
+	}
+	if errclass.Of(err).Is(errclass.Unsendable) {
+		return "update Postgres to its newest minor version, and start the relay: the slot keeps all events. Only if that doesn't help, " +
+			"see docs/operating.md#an-unreadable-slot"
+	}
+	return "fix the cause that the log of Postgres shows, and start the relay: the slot keeps all events"
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
@@ -37,6 +38,8 @@ const (
 	PrimaryAway
 	// Stopped says that a goroutine has ended because it was asked to. This is not a failure.
 	Stopped
+	// Unexpected errors come from Postgres, aren't known to be transient, and have no established cause. Most of them pass.
+	Unexpected
 
 	// Environment errors have a cause outside the relay, such as a wrong password or a NATS server without JetStream. The relay
 	// can safely wait until somebody fixes the cause.
@@ -72,7 +75,9 @@ const (
 	TypeMismatch
 	// Unprintable says that Postgres can't convert a value to text.
 	Unprintable
-	// Unsendable says that the walsender can't convert a value to text. It fails at the same value on every attempt.
+	// WalsenderFailed says that the walsender has broken off its stream.
+	WalsenderFailed
+	// Unsendable says that the walsender fails as it does at a value that it can't convert to text.
 	Unsendable
 	// NoPublication says that the walsender finds no publication.
 	NoPublication
@@ -97,7 +102,9 @@ var sentinels = map[Class][]error{
 	Stopped:                                  {context.Canceled, replication.ErrStopped},
 	Environment:                              {ErrWALLevel},
 	BadStream:                                {sink.ErrStream, sink.ErrNoStream, sink.ErrOwner},
-	NoPublication:                            {replication.ErrPublication},
+	PermissionDenied:                         {ErrPrivilegeMissing},
+	WalsenderFailed:                          {replication.ErrWalsender},
+	WalsenderFailed | NoPublication:          {replication.ErrPublication},
 }
 
 // Of returns the class of an error, however deeply it is wrapped. The class of nil is 0.
@@ -128,8 +135,17 @@ func Of(err error) (class Class) {
 	if !answered && has[*pgconn.ConnectError](err) && !class.Is(Environment) {
 		class |= PrimaryAway
 	}
+	if (answered || class.Is(WalsenderFailed)) && !class.Is(Transient) && !isEstablished(err) {
+		class |= Unexpected
+	}
 	return class
 }
+
+// isEstablished reports whether a check has found the error's cause. The remedy for a failure to connect is only a guess.
+func isEstablished(err error) bool { return has[*fault.Error](err) && !has[*pgconn.ConnectError](err) }
+
+// IsUnexpected reports whether the error has the property Unexpected.
+func IsUnexpected(err error) bool { return Of(err).Is(Unexpected) }
 
 // isUnreachable reports whether err is a failure of the network or of JetStream, rather than a misconfigured stream.
 func isUnreachable(err error) bool {

@@ -23,6 +23,9 @@ var (
 // ErrWALLevel says that wal_level doesn't allow logical decoding.
 var ErrWALLevel = errors.New("wal_level is not logical")
 
+// ErrPrivilegeMissing says that the catalog confirms a denied privilege.
+var ErrPrivilegeMissing = errors.New("the role lacks a privilege")
+
 // ConfigError says that a setting could not be loaded for a new connection. This can be temporary, for example while a file
 // with a secret is being replaced.
 type ConfigError struct{ Err error }

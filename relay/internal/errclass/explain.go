@@ -24,7 +24,8 @@ func WithGrantHint(err error) error {
 	}
 	var connect *pgconn.ConnectError
 	// Add no hint to a failure to connect: ExplainConnect has already added one.
-	if Of(err).Is(PermissionDenied) && !errors.As(err, &connect) {
+	// A walsender needs no grants: it has this code for a file that it can't open.
+	if postgres.IsDenied(err) && !errors.As(err, &connect) && !Of(err).Is(WalsenderFailed) {
 		return fmt.Errorf("%w: as the table's owner, run `outbox-relay migrate --grant-relay ROLE` with the same variables, or grant the privileges in deploy/postgres/roles.sql", err)
 	}
 	return err

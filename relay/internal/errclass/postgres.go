@@ -2,6 +2,7 @@ package errclass
 
 import (
 	"errors"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -33,7 +34,6 @@ var (
 		pgerrcode.InsufficientPrivilege: PermissionDenied | SchemaMismatch, // row-level security causes this code, too
 		pgerrcode.UndefinedTable:        SchemaMismatch,
 		pgerrcode.UndefinedColumn:       SchemaMismatch,
-		pgerrcode.UndefinedObject:       NoPublication,
 		pgerrcode.UndefinedFunction:     TypeMismatch,
 		pgerrcode.DatatypeMismatch:      TypeMismatch,
 		pgerrcode.CannotCoerce:          TypeMismatch,
@@ -88,8 +88,23 @@ func classifyPostgres(err error, pgErr *pgconn.PgError) Class {
 	if outbox.Unprintable(err) {
 		class |= Unprintable
 	}
-	if class.Is(Unprintable) && errors.Is(err, replication.ErrWalsender) {
-		class |= Unsendable
+	if errors.Is(err, replication.ErrWalsender) {
+		class |= classifyWalsender(pgErr)
 	}
 	return class
+}
+
+// classifyWalsender recognizes the two failures that the relay can get past, by their places in Postgres's source.
+func classifyWalsender(pgErr *pgconn.PgError) Class {
+	// Postgres has one code for a damaged value, and for WAL or a file of the slot that it can't read. Skipping must never
+	// follow from the latter.
+	isStorage := strings.HasPrefix(pgErr.File, "xlog") || pgErr.File == "walsender.c" ||
+		pgErr.Code == pgerrcode.DataCorrupted && !strings.Contains(pgErr.File, "toast")
+	switch {
+	case pgErr.Code == pgerrcode.UndefinedObject && pgErr.Routine == "get_publication_oid":
+		return NoPublication
+	case outbox.Unprintable(pgErr) && !isStorage:
+		return Unsendable
+	}
+	return 0
 }

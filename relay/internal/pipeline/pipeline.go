@@ -43,6 +43,8 @@ type Config struct {
 	// NewSender creates the pipeline's Sender, and is called once. The pipeline doesn't start the Sender: the caller of New must do that.
 	NewSender func(Listener) Sender
 	Message   sink.MessageConfig
+	// CheckPlace is called before each message is decoded. Its error ends the reading, as if the walsender had failed there.
+	CheckPlace func() error
 	// OnStreaming is called once, when any backfill is done and the pipeline begins to publish from the slot.
 	OnStreaming func(after event.Position)
 
@@ -115,7 +117,7 @@ func New(c Config) *Pipeline {
 	backfill := c.Checkpoint.Phase == record.Backfilling
 	return &Pipeline{publisher: p, reader: &reader{
 		publisher: p, journal: c.Journal, catalog: c.Catalog, decoder: c.Decoder, table: c.Tables, report: c.Report,
-		follower: rows, sweeps: sweeps{wake: make(chan struct{}, 1)},
+		checkPlace: c.CheckPlace, follower: rows, sweeps: sweeps{wake: make(chan struct{}, 1)},
 		streaming: func() { c.OnStreaming(p.position) }, ignored: ignoredTables{}, done: c.Checkpoint.Position, batch: c.Batch,
 		secrets: secrets{tables: c.Signers, proofs: map[uint32]event.Proof{}},
 		first:   firstWork{due: backfill || len(c.Batch.Left()) > 0 || c.Interim, backfill: backfill, interim: c.Interim},
@@ -143,7 +145,13 @@ func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *
 	return err
 }
 
-// Finish is called after the walsender has failed. It publishes the events that were already read, and waits until their
+// FlushWholeTransactions publishes the transactions that were read to their end. Call it after Read has returned.
+func (p *Pipeline) FlushWholeTransactions() error {
+	p.reader.Idle()
+	return p.reader.failed
+}
+
+// Finish is called after the walsender has failed for good. It publishes the events that were already read, and waits until their
 // outcomes are recorded in Postgres.
 func (p *Pipeline) Finish() error {
 	if err := p.reader.publishHeld(false); err != nil {

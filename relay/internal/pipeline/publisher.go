@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/skipped"
@@ -139,7 +140,7 @@ func (p *publisher) fillMissingColumns(e *event.Event, missing []string) (defect
 		return "", nil
 	}
 	p.sender.Flush()
-	err = p.rows.Fill(p.ctx, e, names)
+	err = postgres.ConfirmFailure(outbox.Unprintable, func() error { return p.rows.Fill(p.ctx, e, names) })
 	switch {
 	case errclass.Of(err).Is(errclass.Unprintable):
 		return fmt.Sprintf("its columns %v were not published when it was inserted, and Postgres can't send them: %s", names, errclass.Summarize(err)), nil

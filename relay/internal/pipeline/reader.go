@@ -1,6 +1,7 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"sync/atomic"
@@ -33,6 +34,8 @@ type reader struct {
 	table     outbox.Table // stands for the tables that can be used
 	report    telemetry.Reporter
 	streaming func() // called once, when events are published as they come
+	// checkPlace is Config.CheckPlace.
+	checkPlace func() error
 
 	// done is the position up to which every event is recorded. The slot may give those events again, since
 	// a crash of Postgres can set its confirmed LSN back; the reader skips them.
@@ -71,8 +74,8 @@ type firstWork struct {
 
 // Data implements replication.Handler.
 func (r *reader) Data(start pglogrepl.LSN, data []byte) error {
-	if r.failed != nil {
-		return r.failed
+	if err := cmp.Or(r.failed, r.checkPlace()); err != nil {
+		return err
 	}
 	kind, err := decoding.Decode(r.decoder, start, data)
 	if err == nil && kind == decoder.BadRequest {

@@ -2,6 +2,7 @@ package pipeline
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 
 	"github.com/jackc/pglogrepl"
@@ -12,8 +13,8 @@ import (
 
 // LargeData handles a replication message that is too large to buffer. It works like r.Data, but reads the message in parts.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
-	if r.failed != nil {
-		return r.failed
+	if err := cmp.Or(r.failed, r.checkPlace()); err != nil {
+		return err
 	}
 	head, err := r.prepareForLarge(message)
 	if err != nil {

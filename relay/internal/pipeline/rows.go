@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/outbox"
@@ -55,7 +56,7 @@ func (t *tableRows) publishRequest(end event.Position, xid uint32, r event.Reque
 	}
 	// The rows can't be read: either an id is invalid in the database's encoding, or one of several outbox tables is
 	// unreadable. Skip the request, so that it doesn't block all later events.
-	if errclass.Of(err).Is(errclass.Unprintable) || t.rows.FailsAlone(err) {
+	if postgres.IsInvalidValue(err) || t.rows.FailsAlone(err) {
 		t.ignoreRequest(err, end)
 		t.journal.Skip(skipped.Skip{Reason: skipped.Request, Position: end})
 		return p.skipRequest(end, xid)

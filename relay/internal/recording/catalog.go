@@ -2,15 +2,17 @@ package recording
 
 import (
 	"context"
+	"errors"
 
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
-	"outbox-relay/relay/internal/errclass"
 )
 
 // Catalog looks up tables and their signing secrets for the pipeline. It implements pipeline.Catalog on the recorder's connection.
@@ -38,7 +40,7 @@ func (c Catalog) Decide(
 	return decision, &before.Snapshot, nil
 }
 
-// Secrets reads the tables' signing secrets. It omits those that are missing or unreadable, without an error.
+// Secrets reads the tables' signing secrets. It omits those that are missing or denied, without an error.
 func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
 	proofs := map[uint32]event.Proof{}
 	var before outbox.State
@@ -50,7 +52,7 @@ func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table)
 			switch proof, err := table.ReadProof(ctx, db.SQL); {
 			case err == nil:
 				proofs[table.Layout.OID] = proof
-			case ctx.Err() != nil || errclass.Of(err).Is(errclass.Transient):
+			case !postgres.IsTableOutOfReach(err) && !errors.As(err, new(*fault.Error)):
 				return err
 			}
 		}

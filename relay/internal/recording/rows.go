@@ -5,6 +5,7 @@ import (
 	"context"
 	"slices"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
@@ -101,7 +102,7 @@ func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
 	for {
 		locked, err := query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
-			err := read(ctx, db)
+			err := postgres.ConfirmFailure(errclass.IsUnexpected, func() error { return read(ctx, db) })
 			if !db.FailsAlone(err) {
 				return false, db.ExplainTypes(ctx, err)
 			}

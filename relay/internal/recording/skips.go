@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/relay/internal/endpoints"
@@ -45,10 +46,13 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for reason, batch := range l.unwritten {
-		switch err := batch.Write(ctx, db.SQL, db.Table.Kept(skipped.TableName), db.Table.Slot, reason); {
+		err := postgres.ConfirmFailure(isRecordRefused, func() error {
+			return batch.Write(ctx, db.SQL, db.Table.Kept(skipped.TableName), db.Table.Slot, reason)
+		})
+		switch {
 		case err == nil:
 			l.report.Board.AskForSurvey()
-		case ctx.Err() != nil || errclass.Of(err).Is(errclass.Transient):
+		case !isRecordRefused(err):
 			return err
 		default:
 			l.report.Board.Raise(problem.SkipsUnrecorded, "", "error", err)
@@ -56,6 +60,11 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 		delete(l.unwritten, reason)
 	}
 	return nil
+}
+
+// isRecordRefused reports whether an error is about the table of skips or the record's values, and not about the server.
+func isRecordRefused(err error) bool {
+	return postgres.IsTableOutOfReach(err) || errclass.Of(err).Is(errclass.RowsRefused|errclass.TypeMismatch)
 }
 
 // countUnknownStatuses counts and reports rows with an unknown status value, which a backfill doesn't publish. The result isn't

@@ -17,11 +17,48 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// readAhead reads from the slot up to end, or until visit returns errEnough, and confirms nothing. It then starts
-// the session again, so that the slot gives the same events again to the reader.
-func (o *opening) readAhead(ctx context.Context, end pglogrepl.LSN, visit func(decoder.Kind, *decoder.Decoder) error) error {
-	e, wal := o.conns, o.from.WAL
-	ahead := &lookahead{decoder: e.DB.NewDecoder(o.from.Checkpoint.Position), end: end, visit: visit}
+// readAhead reads from the slot until the lookahead is over, and confirms nothing. It then starts the session again, so that
+// the slot gives the same events again to the reader.
+func (o *opening) readAhead(ctx context.Context, ahead *lookahead) error {
+	e := o.conns
+	failures := &o.past.SlotFailures
+	for began := o.from.Confirmed; ; {
+		ahead.decoder = e.DB.NewDecoder(o.from.Checkpoint.Position)
+		ahead.checkPlace = func() error { return failures.Check(e.PlaceOf(ahead.decoder, began)) }
+		err := o.runLookahead(ctx, ahead)
+		place := e.PlaceOf(ahead.decoder, began)
+		if errclass.Of(err).Is(errclass.Unsendable) && o.mayHaveSentPast(place, ahead) {
+			return err
+		}
+		err = failures.Judge(place, err)
+		// The slot ends where its publication was missing, and is then replaced. Before that, a session must publish the events that have no row.
+		if ahead.hasEmitted && endpoints.IsPermanent(err, errclass.NoPublication) {
+			err = cmp.Or(o.recordGapAhead(ctx), errEnough)
+		}
+		if errors.Is(err, errEnough) {
+			return o.restartReading(ctx, 0)
+		}
+		if began = e.AfterUnsendable(err); began == 0 {
+			return cmp.Or(context.Cause(ctx), e.ExplainReading(err, o.from.Confirmed))
+		}
+		if err := o.restartReading(ctx, began); err != nil {
+			return err
+		}
+	}
+}
+
+// mayHaveSentPast reports whether an earlier session may have read past a place where the walsender fails now. That transaction
+// must not be skipped: its messages would count for later events, which would be lost.
+func (o *opening) mayHaveSentPast(place endpoints.SlotPlace, ahead *lookahead) bool {
+	// A crash of Postgres can set the slot back before a transaction that was skipped.
+	isRecorded := place.InTransaction && place.Position.Commit < o.from.Checkpoint.Confirmed
+	return !isRecorded && ahead.lacksEvents != nil && ahead.lacksEvents()
+}
+
+// runLookahead hands the present walsender's messages to the lookahead. It returns errEnough, or why the reading has failed.
+func (o *opening) runLookahead(ctx context.Context, ahead *lookahead) error {
+	e := o.conns
+	wal := o.from.WAL
 	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
 	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
 	if err := endpoints.FlushWAL(ctx, e.DB.SQL); err != nil {
@@ -48,20 +85,7 @@ func (o *opening) readAhead(ctx context.Context, end pglogrepl.LSN, visit func(d
 	err := wal.Run(reading, ahead)
 	cancel()
 	<-asked
-	// The slot ends where its publication was missing, and is then replaced. Before that, a session must publish the events that have no row.
-	if ahead.hasEmitted && errclass.Of(err).Is(errclass.NoPublication) {
-		err = cmp.Or(o.recordGapAhead(ctx), errEnough)
-	}
-	if errors.Is(err, errEnough) {
-		return o.restartReading(ctx, 0)
-	}
-	if after := e.AfterUnsendable(err, ahead.decoder); after != 0 { // the reader will skip the same events
-		if err := o.restartReading(ctx, after); err != nil {
-			return err
-		}
-		return o.readAhead(ctx, end, visit)
-	}
-	return cmp.Or(context.Cause(ctx), e.ExplainReading(err, o.from.Confirmed))
+	return err
 }
 
 // errEnough ends a lookahead that has read enough. It is no failure.
@@ -72,16 +96,27 @@ type lookahead struct {
 	decoder *decoder.Decoder                           // its own: the reader's must see the relations of its own session
 	end     pglogrepl.LSN                              // the lookahead is over once everything up to here was read
 	visit   func(decoder.Kind, *decoder.Decoder) error // gets each event or request; errEnough ends the lookahead early
+	// lacksEvents reports whether the stream has more messages that may be ours than events were read. It is nil unless the
+	// lookahead serves matching.
+	lacksEvents func() bool
+	// checkPlace returns the permanent failure that comes before the next message, or nil.
+	checkPlace func() error
 	// hasEmitted says that an event without a row was read.
 	hasEmitted bool
 }
 
 func (l *lookahead) Data(start pglogrepl.LSN, data []byte) error {
+	if err := l.checkPlace(); err != nil {
+		return err
+	}
 	return l.handleDecoded(decoding.Decode(l.decoder, start, data))
 }
 
 // LargeData is Data for a message that is read in parts.
 func (l *lookahead) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
+	if err := l.checkPlace(); err != nil {
+		return err
+	}
 	decoding.CollectGarbageFor(message.Len())
 	kind, err := l.decoder.DecodeLarge(message, event.MaxKept)
 	return l.handleDecoded(decoding.Check(l.decoder, start, kind, err))

@@ -47,7 +47,8 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		}
 		c := &collector{after: cp.Position, left: o.plan.Left, since: o.serverStart(), origin: o.origin(), columns: e.DB.Table.Columns,
 			limit: max(bound, len(tail)), enough: window.AllFound(tail)}
-		err := o.readAhead(ctx, end, c.addEvent)
+		lacksEvents := func() bool { return len(c.events.IDs) < min(bound, countSlotMessages(tail)) }
+		err := o.readAhead(ctx, &lookahead{end: end, visit: c.addEvent, lacksEvents: lacksEvents})
 		return c.events, err
 	})
 	if rival := o.checkRivals(ctx, from.Found); rival != nil {
@@ -85,6 +86,16 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	from.HasRegularPublisher = facts.HasRegularPublisher()
 	cp.Foreign = cp.Foreign || from.HasRegularPublisher
 	return o.explainAmbiguous(ctx, err)
+}
+
+// countSlotMessages returns how many of the messages can be those of events in the slot.
+func countSlotMessages(tail []window.Message) (n int) {
+	for _, m := range tail {
+		if m.Gone || m.Commit != 0 && !m.Undone {
+			n++
+		}
+	}
+	return n
 }
 
 // hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains.
@@ -191,7 +202,7 @@ func (o *opening) leaveToSlot(ctx context.Context, backlog *outbox.Backlog) erro
 	}
 	leaveToBatch(backlog, from.Batch, e.DB.Table.Mode)
 	rows := &slotRows{after: from.Checkpoint.Position, known: backlog.Known, retried: backlog.Retried}
-	if err := o.readAhead(ctx, now.WALEnd, rows.addRow); err != nil {
+	if err := o.readAhead(ctx, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
 		return err
 	}
 	e.Report.Log.Info("checked which rows the slot will deliver", "rows", len(rows.known)+len(rows.retried), "lsn", now.WALEnd.String())

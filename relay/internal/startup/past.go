@@ -19,6 +19,10 @@ type Past struct {
 	Halted bool
 	// Streamed is true once a session has opened the slot, which shows that the configuration was valid.
 	Streamed bool
+	// HasReachedSlot is true once a start has passed its checks and asked for the slot's stream, even if only for a lookahead.
+	HasReachedSlot bool
+	// SlotFailures says where the walsender has failed.
+	SlotFailures endpoints.SlotFailures
 	// Unreadable describes a slot that can't be read any further, or is nil.
 	Unreadable *endpoints.UnreadableSlot
 	// Trial says whether an event of the last session is suspected of making NATS close the connection.

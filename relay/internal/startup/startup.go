@@ -183,15 +183,11 @@ func (o *opening) create(ctx context.Context) error {
 
 // createSlot creates the slot, and reports the transaction that it waits for.
 func createSlot(ctx context.Context, e *endpoints.Conns) (created replication.Created, err error) {
-	server, err := endpoints.ReadServer(ctx, e.DB.SQL)
-	if err != nil {
-		return created, err
-	}
 	e.Report.Log.Info("creating the slot: this waits for every transaction that is open in the cluster", "slot", e.DB.Table.Slot)
 	telling, stop := context.WithCancel(ctx)
 	var teller sync.WaitGroup
 	teller.Go(func() { reportOpenTransactions(telling, e) })
-	created, err = e.Walsender.CreateSlot(ctx, e.DB.Table.Slot, server.Version >= 170000)
+	created, err = e.Walsender.CreateSlot(ctx, e.DB.Table.Slot, e.Server.Version >= 170000)
 	stop()
 	teller.Wait()
 	e.Report.Board.Clear(problem.SlotAwaitsPrepared, "")
@@ -342,6 +338,7 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	if slot.Lost() {
 		return errclass.ErrSlotLost
 	}
+	o.past.HasReachedSlot = true
 	e.Walsender.SetCharset(e.DB.Table.Columns.Charset)
 	if o.from.WAL, err = e.Walsender.StartAt(ctx, e.DB.Table.Slot, e.DB.Table.Publication, slot.Confirmed, skipTo); err != nil {
 		return err
