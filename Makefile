@@ -27,7 +27,7 @@ E2E = ./internal/test/e2e
 
 # The files whose tests test-all repeats on the newest Postgres: those of slots, publications, failover and migrate.
 VERSIONED = $(addsuffix _test.go,$(addprefix $(E2E)/,slot heal badinput_publication neighbours partitioned names failover synchronous \
-	migrate migrate_owners migrate_print) ./ops/doctor_postgres ./ops/invalidated ./internal/test/simulation/slot)
+	migrate migrate_owners migrate_print restricted) ./ops/doctor_postgres ./ops/invalidated ./internal/test/simulation/slot)
 
 # .ci/run replaces this command with one that reports times.
 GOTEST = $(GO) test

@@ -8,7 +8,7 @@ import (
 )
 
 // autovacuumWait is an expression for a lock_timeout within which Postgres cancels an autovacuum that holds the lock.
-const autovacuumWait = `(select setting::bigint + 2000 from pg_settings where name = 'deadlock_timeout')::text`
+const autovacuumWait = `(extract(epoch from current_setting('deadlock_timeout')::interval) * 1000 + 2000)::bigint::text`
 
 // passAutovacuum returns PL/pgSQL that makes autovacuum leave the outbox until the transaction ends. Postgres cancels it only for a
 // statement that has waited for deadlock_timeout, which is longer than lockTimeout. The application's reads and writes don't
@@ -30,6 +30,9 @@ perform set_config('lock_timeout', '` + lockTimeout + `', true);`)
 // interruptAutovacuum is passAutovacuum for Up, which can run next to the application's migrations, and can try again. It locks
 // one table or partition at a time and keeps no lock, so that the steps needn't raise one.
 func (m *migration) interruptAutovacuum(ctx context.Context) error {
+	if isAllowed, err := postgres.MayReadCatalogs(ctx, m.conn, "pg_locks"); !isAllowed {
+		return err
+	}
 	tables, err := postgres.Value[[]string](ctx, m.conn, `select array(select distinct relation::regclass::text from pg_locks
 		where granted and mode = 'ShareUpdateExclusiveLock' and database = `+databaseOID+` and relation in `+postgres.TableTree("to_regclass($1)")+`)`,
 		postgres.Quote(m.target.Schema, m.target.Table))
@@ -72,6 +75,9 @@ func (m *migration) withTemporaryLocks(ctx context.Context, do func() error) err
 
 // describeBlockers names the oldest transactions that have held a lock on the outbox, its partitions or the relay's tables while a step waited.
 func (m *migration) describeBlockers(ctx context.Context) (string, error) {
+	if isAllowed, err := postgres.MayReadCatalogs(ctx, m.conn, "pg_locks", "pg_stat_activity"); !isAllowed {
+		return "unknown", err
+	}
 	return postgres.Value[string](ctx, m.conn, `select coalesce(string_agg(blocker, '; '), 'unknown') from (
 		select case when l.pid is null then 'a prepared transaction: see pg_prepared_xacts'
 				when a.usesysid is null then format('pid %s (%s)', l.pid, case when a.query like 'autovacuum:%' then a.query else 'autovacuum' end)

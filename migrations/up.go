@@ -80,6 +80,9 @@ func (m *migration) run(ctx context.Context, config *pgx.ConnConfig) (err error)
 		return err
 	}
 	defer func() { _ = m.conn.Close(context.WithoutCancel(ctx)) }()
+	if err := postgres.PrepareSession(ctx, m.conn.PgConn(), config.RuntimeParams); err != nil {
+		return err
+	}
 	if err := m.checkServer(ctx); err != nil {
 		return err
 	}

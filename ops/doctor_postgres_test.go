@@ -123,15 +123,15 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 
 		{"no publication", ``, func(c *relay.Config) { c.Table.Publication = "shop" }, "postgres.publication", "fault", []string{"publication shop does not exist"}, "migrate"},
 		{"publication dropped", `drop publication outbox_relay`, nil, "postgres.publication", "fault", []string{"does not exist", "migrate"}, "migrate"},
-		{"table not published", `alter publication outbox_relay drop table events`, nil, "postgres.publication", "fault", []string{"does not contain table", "ADD TABLE"}, "sql"},
-		{"another table published", `create table other (n int); alter publication outbox_relay set table other`, nil, "postgres.publication", "fault", []string{"does not contain table"}, "sql"},
-		{"table renamed and made again", `alter table events rename to events_old; create table events (like events_old including all)`, nil, "postgres.publication", "fault", []string{"does not contain table"}, "sql"},
+		{"table not published", `alter publication outbox_relay drop table events`, nil, "postgres.publication", "fault", []string{"does not contain table", "outbox-relay migrate"}, "migrate"},
+		{"another table published", `create table other (n int); alter publication outbox_relay set table other`, nil, "postgres.publication", "fault", []string{"does not contain table"}, "migrate"},
+		{"table renamed and made again", `alter table events rename to events_old; create table events (like events_old including all)`, nil, "postgres.publication", "fault", []string{"does not contain table"}, "migrate"},
 		{"all tables", `drop publication outbox_relay; create publication outbox_relay for all tables`, nil, "postgres.publication", "fault", []string{"for all tables", "another OUTBOX_PUBLICATION"}, ""},
 		{"of a schema", `drop publication outbox_relay; create publication outbox_relay for tables in schema public`, nil, "postgres.publication", "fault", []string{"for a schema"}, ""},
 		{"columns not published", `alter publication outbox_relay set table events (id, version, status)`, nil, "postgres.publication_columns", "fault", []string{"does not list column aggregate_type, event_type, payload, created_at"}, "migrate"},
-		{"no inserts", `alter publication outbox_relay set (publish = 'delete')`, nil, "postgres.publication_operations", "fault", []string{"does not publish inserts"}, "sql"},
+		{"no inserts", `alter publication outbox_relay set (publish = 'delete')`, nil, "postgres.publication_operations", "fault", []string{"does not publish inserts"}, "migrate"},
 		{"updates too", `alter publication outbox_relay set (publish = 'insert, update')`, nil, "postgres.publication_operations", "fault", []string{"more than inserts"}, "sql"},
-		{"not by the root", `alter publication outbox_relay set (publish_via_partition_root = false)`, nil, "postgres.publication_root", "fault", []string{"under their root"}, "sql"},
+		{"not by the root", `alter publication outbox_relay set (publish_via_partition_root = false)`, nil, "postgres.publication_root", "fault", []string{"under their root"}, "migrate"},
 		{"a filter", `alter publication outbox_relay set table events where (version = 0)`, nil, "postgres.publication_filter", "fault",
 			[]string{"has a row filter"}, "words"},
 		{"a partition without WAL", fmt.Sprintf(partitioned, "id", "unlogged"), nil, "postgres.publication_logged", "fault", []string{"unlogged"}, "sql"},
@@ -380,7 +380,7 @@ func TestDoctorCommand(t *testing.T) {
 		t.Errorf("exit code %d of one that finds no fault", code)
 	}
 	d.says(out, "  ok       Postgres  connection, ", "  ok       NATS      connection, ", "  warning  slot_limits ", "warnings: ")
-	d.exec(`alter publication outbox_relay set (publish = 'delete')`)
+	d.exec(`alter publication outbox_relay set (publish = 'insert, delete')`)
 	code, out = d.command("doctor")
 	if code != 1 {
 		t.Errorf("exit code %d of one that finds a fault", code)

@@ -127,7 +127,7 @@ func (t Table) NextChosen(ctx context.Context, conn *pgx.Conn, s Selection, limi
 type Asked struct {
 	Rows  int           // that it names
 	Last  string        // id of the last row
-	Start pglogrepl.LSN // of the message
+	Start pglogrepl.LSN // between the message and its commit
 	End   pglogrepl.LSN // at or behind the end of its transaction
 }
 
@@ -141,7 +141,9 @@ func (t Table) AskReplay(ctx context.Context, conn *pgx.Conn, run string, ids []
 		return asked, fmt.Errorf("ask for a replay: %w", err)
 	}
 	var start, end string
-	err = conn.QueryRow(ctx, `select `+t.own("outbox_relay_ask")+`(pg_catalog.to_regclass($1), $2::pg_catalog.text)::text`, t.String(), string(content)).Scan(&start)
+	// The function's own result can't be trusted: see postgres.WriteMark.
+	err = conn.QueryRow(ctx, `select pg_catalog.pg_current_wal_insert_lsn()::text
+		from `+t.own("outbox_relay_ask")+`(pg_catalog.to_regclass($1), $2::pg_catalog.text)`, t.String(), string(content)).Scan(&start)
 	// The first statement has committed, so its transaction ends at or before the present end of WAL.
 	if err == nil {
 		err = conn.QueryRow(ctx, `select pg_catalog.pg_current_wal_insert_lsn()::text`).Scan(&end)

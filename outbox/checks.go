@@ -102,10 +102,14 @@ func (t Table) CheckRules(ctx context.Context, conn *pgx.Conn) error {
 // CheckSubscriptions refuses a table, or a partition, into which a subscription inserts rows: they would come
 // out of the slot, too, although the relay of their own database publishes them.
 func (t Table) CheckSubscriptions(ctx context.Context, conn *pgx.Conn) error {
+	// Some services revoke pg_subscription, so it is read only if a subscription has one of the tables.
+	subscribed := ` from pg_catalog.pg_subscription_rel r, ` + given + ` where r.srrelid in ` + postgres.TableTree("given.oid")
+	if exists, err := postgres.Value[bool](ctx, conn, `select exists (select`+subscribed+`)`, names(t.All())); !exists {
+		return fault.Wrap(err, "look for subscriptions of %s", t)
+	}
 	var table, subscription string
-	err := conn.QueryRow(ctx, `select given.name, s.subname from pg_catalog.pg_subscription_rel r join pg_catalog.pg_subscription s on s.oid = r.srsubid, `+given+`
-		where s.subenabled and r.srrelid in `+postgres.TableTree("given.oid")+`
-		order by given.number, 2 limit 1`, names(t.All())).Scan(&table, &subscription)
+	err := conn.QueryRow(ctx, `select name, subname from (select given.name, given.number, srsubid`+subscribed+`) as r
+		join pg_catalog.pg_subscription s on s.oid = srsubid where subenabled order by number, subname limit 1`, names(t.All())).Scan(&table, &subscription)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		return nil

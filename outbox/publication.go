@@ -150,18 +150,20 @@ func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 	}
 	f := PublicationFaults{Operations: t.operationsFault(p)}
 	if !p.root {
-		sql := fmt.Sprintf("ALTER PUBLICATION %s SET (publish_via_partition_root = true)", t.publication())
-		f.Root = t.publicationFault("does not publish partitions under their root", sql, sql)
+		f.Root = t.omissionFault("does not publish partitions under their root", "publish_via_partition_root = true")
 	}
 	if !p.member {
-		sql := fmt.Sprintf("ALTER PUBLICATION %s ADD TABLE %s", t.publication(), t)
-		f.Table = t.publicationFault("does not contain table "+t.String(), "run `outbox-relay migrate`, or "+sql, sql)
+		reason := "does not contain table " + t.String()
+		f.Table = t.migrateFault(reason, "run `outbox-relay migrate`")
+		if !t.hasOwnPublication() {
+			f.Table = t.publicationFault(reason, checkPublicationName+"run `outbox-relay migrate`", "")
+		}
 		return f
 	}
 	if p.filter {
-		sql := fmt.Sprintf("BEGIN; ALTER PUBLICATION %[1]s DROP TABLE %[2]s; ALTER PUBLICATION %[1]s ADD TABLE %[3]s; COMMIT", t.publication(), t, t.listing(p))
+		sql := fmt.Sprintf("ALTER PUBLICATION %s DROP TABLE %s", t.publication(), t)
 		f.Filter = t.publicationFault("has a row filter on "+t.String(), "events that the filter leaves out would be skipped: check OUTBOX_PUBLICATION; "+
-			"if only the relay uses it, and consumers may see all rows, remove it: "+quote.Statement(sql), "")
+			"if only the relay uses it, and consumers may see all rows, remove it: run `outbox-relay migrate` after "+quote.Statement(sql), "")
 	}
 	if len(p.unlogged) > 0 {
 		sql := "ALTER TABLE " + strings.Join(p.unlogged, " SET LOGGED; ALTER TABLE ") + " SET LOGGED"
@@ -174,10 +176,27 @@ func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 
 func (t Table) publication() string { return postgres.Quote(t.Publication) }
 
+// hasOwnPublication reports whether the publication's name shows that it is the relay's. A wrong variable can name a subscriber's.
+func (t Table) hasOwnPublication() bool { return strings.HasPrefix(t.Publication, "outbox_relay") }
+
+const checkPublicationName = "check OUTBOX_PUBLICATION; if only the relay uses this one, "
+
+// omissionFault is the fault of a publication that omits inserts until it gets this option. Setting it by hand misses the rows of
+// open transactions: the slot omits them, and the backfill doesn't see them yet. migrate waits for these transactions, but changes
+// only the options of the relay's own publication.
+func (t Table) omissionFault(reason, option string) error {
+	if t.hasOwnPublication() {
+		return t.migrateFault(reason, "run `outbox-relay migrate`")
+	}
+	sql := fmt.Sprintf("ALTER PUBLICATION %s SET (%s)", t.publication(), option)
+	return t.publicationFault(reason, "stop the outbox's writers, and run "+sql, sql)
+}
+
 // publicationFault is a fault that SQL fixes; sql is empty where there is no single statement for it.
 func (t Table) publicationFault(reason, remedy, sql string) error {
-	if sql != "" && !strings.HasPrefix(t.Publication, "outbox_relay") { // a wrong variable can name a subscriber's publication
-		remedy, sql = "check OUTBOX_PUBLICATION; if only the relay uses this one, "+strings.Replace(remedy, sql, quote.Statement(sql), 1), ""
+	if sql != "" && !t.hasOwnPublication() {
+		remedy = checkPublicationName + strings.Replace(remedy, sql, quote.Statement(sql), 1)
+		sql = ""
 	}
 	return &fault.Error{What: "publication " + t.Publication + " " + reason, Remedy: remedy, SQL: sql}
 }
@@ -214,24 +233,11 @@ func (t Table) operationsFault(p publicationFacts) error {
 	sql := fmt.Sprintf("ALTER PUBLICATION %s SET (publish = 'insert')", t.publication())
 	switch {
 	case !p.inserts:
-		return t.publicationFault("does not publish inserts", sql, sql)
+		return t.omissionFault("does not publish inserts", "publish = 'insert'")
 	case p.more:
 		return t.publicationFault("publishes more than inserts, which costs the walsender every update of a row", sql, sql)
 	}
 	return nil
-}
-
-// listing is the table as ALTER PUBLICATION names it, with its list of columns if the publication has one,
-// so that a remedy keeps that.
-func (t Table) listing(p publicationFacts) string {
-	if !p.chosen {
-		return t.String()
-	}
-	var quoted []string
-	for _, column := range p.listed {
-		quoted = append(quoted, postgres.Quote(column))
-	}
-	return t.String() + " (" + strings.Join(quoted, ", ") + ")"
 }
 
 // columnsFault is about columns that the message needs and the publication does not list.

@@ -2,18 +2,21 @@ package outbox
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
+	"strings"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 )
 
 // Room is how many slots and walsenders the server has left for a relay, and what bounds the WAL that it
 // keeps for one. Sizes and times are as SHOW prints them.
 type Room struct {
 	MaxSlots, Slots     int      // the limit, and how many exist
-	MaxSenders, Senders int      // the limit, and how many run, for standbys too
+	MaxSenders, Senders int      // the limit, and how many run, for standbys too; -1 if the role may not see that
 	KeepSize            string   // max_slot_wal_keep_size; -1: no bound
 	IdleTimeout         string   // idle_replication_slot_timeout; 0: none, or the server is older than 18
 	Standbys            int      // physical slots in use
@@ -23,10 +26,19 @@ type Room struct {
 
 // ReadRoom reads the server's limits; every role may. Settings that only newer servers have are read with
 // missing_ok, so that one statement serves all versions.
-func ReadRoom(ctx context.Context, conn *pgx.Conn) (r Room, err error) {
+func ReadRoom(ctx context.Context, conn *pgx.Conn) (Room, error) {
+	room, err := readRoom(ctx, conn, `(select count(*) from pg_catalog.pg_stat_replication)`)
+	if postgres.IsDenied(err) {
+		return readRoom(ctx, conn, `-1`)
+	}
+	return room, err
+}
+
+// readRoom is ReadRoom with an SQL expression for the number of walsenders.
+func readRoom(ctx context.Context, conn *pgx.Conn, senders string) (r Room, err error) {
 	err = conn.QueryRow(ctx, `select current_setting('max_replication_slots')::int,
 			(select count(*) from pg_catalog.pg_replication_slots),
-			current_setting('max_wal_senders')::int, (select count(*) from pg_catalog.pg_stat_replication),
+			current_setting('max_wal_senders')::int, `+senders+`,
 			current_setting('max_slot_wal_keep_size'), coalesce(current_setting('idle_replication_slot_timeout', true), '0'),
 			(select count(*) from pg_catalog.pg_replication_slots where slot_type = 'physical' and active),
 			coalesce(current_setting('synchronized_standby_slots', true), ''),
@@ -41,19 +53,22 @@ func ReadRoom(ctx context.Context, conn *pgx.Conn) (r Room, err error) {
 // Link is what lies between the client and the server.
 type Link struct {
 	User, Database string
-	Proxied        bool   // a pooler answers in the server's place: the process id that it gave is not the server's
-	TLS            string // version and cipher, as the server reports them; empty: no encryption
+	Proxied        bool   // a pooler answers in the server's place, and may lend the session to others
+	TLS            string // version and cipher of the client's connection; empty: no encryption
 }
 
 // ReadLink asks the server about the connection.
 func ReadLink(ctx context.Context, conn *pgx.Conn) (l Link, err error) {
 	var pid uint32
-	err = conn.QueryRow(ctx, `select current_user, current_database(), pg_catalog.pg_backend_pid(),
-			coalesce((select version || ', ' || cipher from pg_catalog.pg_stat_ssl where ssl and pid = pg_catalog.pg_backend_pid()), '')`).
-		Scan(&l.User, &l.Database, &pid, &l.TLS)
+	err = conn.QueryRow(ctx, `select current_user, current_database(), pg_catalog.pg_backend_pid()`).Scan(&l.User, &l.Database, &pid)
 	if err != nil {
 		return l, fmt.Errorf("ask the server about the connection: %w", err)
 	}
-	l.Proxied = pid != conn.PgConn().PID()
+	l.Proxied = pid != conn.PgConn().PID() && !postgres.SessionOf(conn.PgConn()).IsOwn
+	// The server can't tell: behind a proxy, it sees only the proxy's connection.
+	if secured, ok := conn.PgConn().Conn().(*tls.Conn); ok {
+		state := secured.ConnectionState()
+		l.TLS = strings.Replace(tls.VersionName(state.Version), " ", "v", 1) + ", " + tls.CipherSuiteName(state.CipherSuite)
+	}
 	return l, nil
 }

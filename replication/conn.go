@@ -24,6 +24,7 @@ import (
 	"github.com/jackc/pgx/v5/pgproto3"
 
 	"outbox-relay/internal/charset"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/frame"
 	"outbox-relay/replication/pace"
@@ -70,7 +71,14 @@ func Connect(ctx context.Context, config *pgconn.Config, dial pgconn.DialFunc) (
 	}
 	maps.Copy(config.RuntimeParams, postgres.OutputSettings())
 	config.DialFunc, config.ConnectTimeout = paced(dial), cmp.Or(config.ConnectTimeout, ConnectTimeout)
-	config.AfterConnect = postgres.NoTransactionTimeout
+	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, ConnectTimeout))
+		defer cancel()
+		if err := postgres.PrepareSession(ctx, conn, config.RuntimeParams); err != nil {
+			return err
+		}
+		return postgres.NoTransactionTimeout(ctx, conn)
+	}
 	var frames *frame.Reader
 	config.BuildFrontend = func(r io.Reader, w io.Writer) *pgproto3.Frontend { // the last call is for the host that is chosen
 		frames = frame.NewReader(r)
@@ -120,9 +128,11 @@ type System struct {
 	Database string // that the connection leads to
 	Started  string // when this server started, by pg_postmaster_start_time: tells a primary from its standbys
 	history  string // of the timeline, as Postgres writes it; empty for the first
+	// historyErr is the error with which the server has refused to give the history, or nil.
+	historyErr error
 }
 
-// Identify asks which server this is.
+// Identify asks which server this is. If the server refuses to give its history, only System.Left fails.
 func (c *Conn) Identify(ctx context.Context) (System, error) {
 	id, err := pglogrepl.IdentifySystem(ctx, c.pg)
 	if err != nil {
@@ -135,8 +145,9 @@ func (c *Conn) Identify(ctx context.Context) (System, error) {
 	s := System{ID: id.SystemID, Timeline: id.Timeline, Database: id.DBName, Started: string(results[0].Rows[0][0])}
 	if s.Timeline > 1 { // the first has no history
 		history, err := pglogrepl.TimelineHistory(ctx, c.pg, s.Timeline)
-		if err != nil {
-			return System{}, fmt.Errorf("read the history of timeline %d: %w", s.Timeline, err)
+		s.historyErr = fault.Wrap(err, "read the history of timeline %d", s.Timeline)
+		if err != nil && c.pg.IsClosed() {
+			return System{}, s.historyErr
 		}
 		s.history = string(history.Content)
 	}
@@ -152,6 +163,9 @@ var ErrNotAncestor = errors.New("the timeline is not in the server's history")
 // A line of a history file has the timeline, the LSN at which it was left, and the reason, separated by
 // tabs. Source: src/backend/access/transam/timeline.c.
 func (s System) Left(timeline int32) (pglogrepl.LSN, error) {
+	if s.historyErr != nil {
+		return 0, s.historyErr
+	}
 	for line := range strings.Lines(s.history) {
 		fields := strings.Fields(line)
 		if len(fields) >= 2 && fields[0] == strconv.Itoa(int(timeline)) {

@@ -46,12 +46,28 @@ type Reader struct {
 	Client string // its IP address; empty: it uses a Unix socket, or the role may not see it
 }
 
+// activityDeniedKey is in the custom data of a connection that may not read pg_stat_activity.
+const activityDeniedKey = "outbox-relay: pg_stat_activity is denied"
+
 // ReadSlot reads the state of the slot. If there is no such slot, the error is ErrNoSlot.
 func ReadSlot(ctx context.Context, conn *pgx.Conn, name string) (Slot, error) {
+	known := conn.PgConn().CustomData()
+	if known[activityDeniedKey] == nil {
+		s, err := readSlot(ctx, conn, name, `(select pg_catalog.host(client_addr) from pg_catalog.pg_stat_activity where pid = active_pid)`)
+		if !postgres.IsDenied(err) {
+			return s, err
+		}
+		known[activityDeniedKey] = true
+	}
+	return readSlot(ctx, conn, name, `null`)
+}
+
+// readSlot is ReadSlot with an SQL expression for the reader's address.
+func readSlot(ctx context.Context, conn *pgx.Conn, name, address string) (Slot, error) {
 	s := Slot{Name: name}
 	var restart, confirmed, end string
 	err := conn.QueryRow(ctx, `select coalesce(plugin, ''), slot_type, coalesce(database, ''), temporary, two_phase,
-			active, coalesce(active_pid, 0), coalesce((select pg_catalog.host(client_addr) from pg_catalog.pg_stat_activity where pid = active_pid), ''),
+			active, coalesce(active_pid, 0), coalesce(`+address+`, ''),
 			coalesce(restart_lsn, '0/0')::text, coalesce(confirmed_flush_lsn, '0/0')::text,
 			case when pg_catalog.pg_is_in_recovery() then pg_catalog.pg_last_wal_replay_lsn() else pg_catalog.pg_current_wal_lsn() end::text,
 			coalesce(wal_status, ''), coalesce(j ->> 'invalidation_reason', ''), safe_wal_size,

@@ -71,7 +71,7 @@ func checkTable(ctx context.Context, conn *pgx.Conn, table outbox.Table) error {
 	if err != nil {
 		return err
 	}
-	return cmp.Or(inspect.CheckLargeObjects(ctx, conn, table.As(layout)), inspect.CheckMarkerValues(ctx, conn, table.As(layout)))
+	return cmp.Or(inspect.CheckLargeObjectsIfAllowed(ctx, conn, table.As(layout)), inspect.CheckMarkerValues(ctx, conn, table.As(layout)))
 }
 
 // describeFirstRun reports how many rows the first run would publish, and shows one row as its message, next to the poller's if there is one.

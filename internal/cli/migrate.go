@@ -150,7 +150,7 @@ func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, role
 	if err != nil {
 		return err
 	}
-	if err := inspect.CheckLargeObjects(ctx, conn, inspected); err != nil {
+	if err := inspect.CheckLargeObjectsIfAllowed(ctx, conn, inspected); err != nil {
 		return err
 	}
 	if err := table.CheckPublication(ctx, conn); err != nil {

@@ -2,6 +2,7 @@
 package dial
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -22,6 +23,8 @@ func Postgres(ctx context.Context, url string, settings map[string]string) (*pgx
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
 	maps.Copy(config.RuntimeParams, settings)
+	// By this name, postgres.PrepareSession tells a proxy from a pooler.
+	config.RuntimeParams["application_name"] = cmp.Or(config.RuntimeParams["application_name"], "outbox-relay command")
 	config.DialFunc = replication.Dial
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {

@@ -12,6 +12,14 @@ import (
 	"outbox-relay/outbox"
 )
 
+// CheckLargeObjectsIfAllowed is CheckLargeObjects for work that continues without the check if its catalog is revoked.
+func CheckLargeObjectsIfAllowed(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	if isAllowed, err := postgres.MayReadCatalogs(ctx, conn, "pg_largeobject_metadata"); !isAllowed {
+		return fault.Wrap(err, "look for large objects")
+	}
+	return CheckLargeObjects(ctx, conn, t)
+}
+
 // CheckLargeObjects refuses a payload whose values are the numbers of large objects, as with JPA's @Lob. It reads a few rows, and
 // none in a database without large objects, or under row level security.
 func CheckLargeObjects(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {

@@ -39,3 +39,8 @@ func HasColumnGrant(role, privileges, table string) string {
 	return `exists (select from pg_catalog.pg_attribute, pg_catalog.aclexplode(attacl) as on_column
             where attrelid = ` + table + `.oid and not attisdropped and on_column.grantee = ` + role + ` and on_column.privilege_type in (` + privileges + `))`
 }
+
+// MayReadCatalogs reports whether the role may read these tables or views of pg_catalog. Some services revoke them.
+func MayReadCatalogs(ctx context.Context, on Queryer, names ...string) (bool, error) {
+	return Value[bool](ctx, on, `select bool_and(pg_catalog.has_any_column_privilege('pg_catalog.' || name, 'SELECT')) from unnest($1::text[]) as name`, names)
+}

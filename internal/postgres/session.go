@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 )
 
@@ -19,30 +20,93 @@ var ErrSharedSession = errors.New("a connection pooler answers instead of the se
 // ConnectTimeout bounds connecting to one host if the URL doesn't.
 const ConnectTimeout = 10 * time.Second
 
-// sharedKey marks a connection in its custom data.
-const sharedKey = "outbox-relay: shared session"
+// sessionKey is the key of the Session in a connection's custom data.
+const sessionKey = "outbox-relay: session"
 
-// NoteSharing finds out whether the session of a new connection is its own. It must have begun with a search_path. A proxy that passes
-// that on has opened the session for it. One that doesn't, and gives another process id than the server's, lends sessions.
-func NoteSharing(ctx context.Context, conn *pgconn.PgConn) error {
-	results, err := conn.Exec(ctx, `select pg_catalog.pg_backend_pid() from pg_catalog.pg_settings where name = 'search_path' and source <> 'client'`).ReadAll()
+// Session describes the server's end of a connection.
+type Session struct {
+	// PID is pg_backend_pid(). A proxy can tell the client another process id.
+	PID string
+	// SeenAt is a time at which that process existed, in seconds since 1970 by the server's clock.
+	SeenAt string
+	// IsOwn is true if the session serves only this connection.
+	IsOwn bool
+}
+
+// SessionOf returns the result of PrepareSession, or the zero value if that wasn't called.
+func SessionOf(conn *pgconn.PgConn) Session {
+	session, _ := conn.CustomData()[sessionKey].(Session)
+	return session
+}
+
+// PrepareSession finds out whether the session of a new connection is its own. If it is, and a proxy may have dropped the
+// connection's startup parameters, PrepareSession sets them. It changes nothing in a session that a pooler lends to others.
+func PrepareSession(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
+	row, err := queryRow(ctx, conn, `select pg_catalog.pg_backend_pid(), extract(epoch from pg_catalog.now()), pg_catalog.current_setting('search_path')`)
 	if err != nil {
 		return err
 	}
-	rows := results[0].Rows
-	conn.CustomData()[sharedKey] = len(rows) > 0 && string(rows[0][0]) != strconv.FormatUint(uint64(conn.PID()), 10)
-	return nil
+	session := Session{PID: string(row[0]), SeenAt: string(row[1])}
+	hasRealPID := session.PID == strconv.FormatUint(uint64(conn.PID()), 10)
+	session.IsOwn = hasRealPID
+	if !hasRealPID {
+		if session.IsOwn, err = wasOpenedForUs(ctx, conn, parameters); err != nil {
+			return err
+		}
+	}
+	conn.CustomData()[sessionKey] = session
+	hasParameters := hasRealPID && string(row[2]) == parameters["search_path"]
+	if hasParameters || !session.IsOwn {
+		return nil
+	}
+	return setParameters(ctx, conn, parameters)
+}
+
+// wasOpenedForUs reports whether a proxy has opened the session for this connection. The session has then begun with one of our
+// parameters. A pooler opens its sessions for no client in particular, and sets a client's application_name later.
+func wasOpenedForUs(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) (bool, error) {
+	if parameters["replication"] != "" {
+		// Only a walsender knows this command, and no pooler lends one.
+		return true, conn.Exec(ctx, `IDENTIFY_SYSTEM`).Close()
+	}
+	row, err := queryRow(ctx, conn, `select exists (select from pg_catalog.pg_settings where source = 'client'
+		and (name = 'search_path' or name = 'application_name' and setting <> '' and setting = `+Literal(parameters["application_name"])+`))`)
+	return err == nil && string(row[0]) == "t", err
+}
+
+// setParameters sets the startup parameters, except those that are no settings, or that only the start of a session can set.
+func setParameters(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
+	return conn.Exec(ctx, `select pg_catalog.set_config(name, value, false) from `+listSettings(parameters)+`
+		where name not in ('options', 'replication') and name not in (select name from pg_catalog.pg_settings
+			where context in ('backend', 'superuser-backend') or source = 'override')`).Close()
+}
+
+// listSettings returns a FROM item with the columns name and value.
+func listSettings(settings map[string]string) string {
+	var rows []string
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		rows = append(rows, "("+Literal(name)+", "+Literal(settings[name])+")")
+	}
+	return `(values ` + strings.Join(rows, ", ") + `) as s(name, value)`
+}
+
+// queryRow returns the only row of a query. It uses the simple protocol, which a walsender speaks, too.
+func queryRow(ctx context.Context, conn *pgconn.PgConn, sql string) ([][]byte, error) {
+	results, err := conn.Exec(ctx, sql).ReadAll()
+	if err != nil {
+		return nil, err
+	}
+	if len(results) == 0 || len(results[0].Rows) == 0 {
+		return nil, pgx.ErrNoRows
+	}
+	return results[0].Rows[0], nil
 }
 
 // Set changes settings of the session, and passes over those that the server doesn't know. It changes none in a shared session:
-// there, the error is ErrSharedSession if one has another value. Names and values must need no quoting.
+// there, the error is ErrSharedSession if one has another value.
 func Set(ctx context.Context, conn *pgconn.PgConn, settings map[string]string) error {
-	var rows []string
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		rows = append(rows, fmt.Sprintf("('%s', '%s')", name, settings[name]))
-	}
-	known := ` from (values ` + strings.Join(rows, ", ") + `) as s(name, value) where pg_catalog.current_setting(name, true) is not null`
-	if conn.CustomData()[sharedKey] != true {
+	known := ` from ` + listSettings(settings) + ` where pg_catalog.current_setting(name, true) is not null`
+	if session := SessionOf(conn); session.IsOwn || session == (Session{}) {
 		return conn.Exec(ctx, `select pg_catalog.set_config(name, value, false)`+known).Close()
 	}
 	results, err := conn.Exec(ctx, `select name`+known+` and pg_catalog.current_setting(name) not in (value, 'Etc/' || value) limit 1`).ReadAll()

@@ -16,11 +16,26 @@ declare
                        from unnest(columns) with ordinality as c (name, n));
 begin
     select * into published from pg_publication where pubname = publication;
+    -- The slot omits the rows that an open transaction has inserted while they weren't published, and a backfill doesn't see
+    -- them yet. So each repair locks the table, which lets such transactions end first. A first start waits for them itself.
     if not found then
+        if exists (select from {schema}.outbox_relay_checkpoints) then
+            execute format('lock table %s in share row exclusive mode', outbox);
+        end if;
         execute format('create publication %I for table only %s%s'
                        ' with (publish = ''insert'', publish_via_partition_root = true)',
                        publication, outbox, list);
         return;
+    end if;
+
+    -- A publication with another name may be a subscriber's.
+    if starts_with(publication, 'outbox_relay') and not (published.pubinsert and published.pubviaroot) and not published.puballtables
+        and not exists (select from pg_publication_namespace where pnpubid = published.oid)
+    then
+        for entry in select * from pg_publication_rel where prpubid = published.oid order by prrelid loop
+            execute format('lock table %s in share row exclusive mode', entry.prrelid::regclass);
+        end loop;
+        execute format('alter publication %I set (publish = ''insert'', publish_via_partition_root = true)', publication);
     end if;
 
     select * into entry from pg_publication_rel where prpubid = published.oid and prrelid = outbox;
@@ -33,8 +48,6 @@ begin
         then
             return; -- every column of it
         end if;
-        -- A transaction that has written to the table before could go on without the slot's notice, on minor
-        -- releases before April 2025: so it ends first.
         execute format('lock table %s in share row exclusive mode', outbox);
         execute format('alter publication %I add table only %s%s', publication, outbox, list);
         return;
@@ -43,7 +56,7 @@ begin
     if entry.prqual is not null then
         raise exception 'publication % has a row filter for %: the relay would pass events over', quote_ident(publication), outbox
             using errcode = 'object_not_in_prerequisite_state',
-                  hint = format('Take it out: ALTER PUBLICATION %I SET TABLE %s%s', publication, outbox, list);
+                  hint = format('Take it out: run migrate again after ALTER PUBLICATION %I DROP TABLE %s', publication, outbox);
     end if;
     if entry.prattrs is null then
         return; -- every column of it

@@ -29,6 +29,9 @@ var ErrAttributes = errors.New("the server doesn't match target_session_attrs in
 // UTF-8 whatever the encoding of the database. A session lasts as long as it is needed: the timeouts of the role
 // and the database don't end it, nor its statements.
 //
+// Parameters that the caller adds to the result also take effect behind a proxy that drops them. After changing those of a copy,
+// call postgres.PrepareSession on the connection.
+//
 // An error is to be read after the variable's name. It says what is wrong as far as that shows nothing of
 // the password. pgx blanks the password in its errors, but only by best effort: of one with an unescaped
 // space, slash or quote a part stays.
@@ -70,7 +73,7 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 		// A pooler can accept the login, and then have no server for the first statement.
 		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, postgres.ConnectTimeout))
 		defer cancel()
-		return prepareSession(ctx, conn)
+		return prepareSession(ctx, conn, config.RuntimeParams)
 	}
 	nameAttributes(config)
 	return config, nil
@@ -81,16 +84,17 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 // Managed services turn default_transaction_read_only on when the disk is full, and only a relay that writes its
 // checkpoint frees WAL. This runs after the check of target_session_attrs, which so still sees the default. A
 // connection that has asked to be read-only stays so.
-func prepareSession(ctx context.Context, conn *pgconn.PgConn) error {
-	if err := postgres.NoteSharing(ctx, conn); err != nil {
+func prepareSession(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
+	const readOnly = "default_transaction_read_only"
+	if err := postgres.PrepareSession(ctx, conn, parameters); err != nil {
 		return err
 	}
-	results, err := conn.Exec(ctx, `select name from pg_catalog.pg_settings where name = 'default_transaction_read_only' and source <> 'client'`).ReadAll()
-	if err == nil && len(results[0].Rows) > 0 {
-		err = postgres.Set(ctx, conn, map[string]string{"default_transaction_read_only": "off"})
-	}
-	if err != nil {
-		return err
+	// In options, Postgres ignores the case of a name, and reads a dash as an underscore.
+	options := strings.ReplaceAll(strings.ToLower(parameters["options"]), "-", "_")
+	if parameters[readOnly] == "" && !strings.Contains(options, readOnly) {
+		if err := postgres.Set(ctx, conn, map[string]string{readOnly: "off"}); err != nil {
+			return err
+		}
 	}
 	return postgres.NoTransactionTimeout(ctx, conn)
 }

@@ -46,7 +46,7 @@ func TestPublicationChangedWhileRunning(t *testing.T) {
 		{"row filter", `alter publication outbox_relay set table events ` + listed + ` where (version > 0)`,
 			[]string{"publication outbox_relay has a row filter", "remove it"}, `alter publication outbox_relay set table events ` + listed, false},
 		{"inserts left out", `alter publication outbox_relay set (publish = 'truncate')`,
-			[]string{"publication outbox_relay does not publish inserts", "SET (publish = 'insert')"}, `alter publication outbox_relay set (publish = 'insert')`, false},
+			[]string{"publication outbox_relay does not publish inserts", "outbox-relay migrate"}, "", false},
 		{"column dropped", `alter table events drop column event_type cascade`,
 			[]string{`table "public"."events" has no column event_type`, "add it"}, `alter table events add column event_type text not null default 'late'`, false},
 		{"table renamed and made again", `alter table events rename to events_old; create table events (like events_old including all);

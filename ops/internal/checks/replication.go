@@ -59,6 +59,9 @@ func withholdGrant(ctx context.Context, f *facts.Set, lack *fault.Error) *fault.
 }
 
 func describeSenders(room outbox.Room, _ facts.Settings) Result {
+	if room.Senders < 0 {
+		return skip("the role may not read pg_stat_replication")
+	}
 	return pass("%d of %d are in use now (max_wal_senders)", room.Senders, room.MaxSenders)
 }
 

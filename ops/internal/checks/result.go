@@ -41,7 +41,7 @@ type Result struct {
 	faults []*fault.Error
 	// obstacle says why the checks that need this one can't be made. It is empty if they can.
 	obstacle string
-	// isPassable lets these checks run after a fault.
+	// isPassable lets these checks run after a fault, or after a catalog was denied.
 	isPassable bool
 }
 

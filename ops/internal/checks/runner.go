@@ -52,10 +52,10 @@ func (r *runner) findResult(ctx context.Context, name string) Result {
 		result = r.makeCheck(ctx, c)
 	}
 	switch {
-	case result.obstacle != "":
+	case result.obstacle != "", result.isPassable:
 	case result.State == Skipped:
 		result.obstacle = result.Note
-	case result.State == Fault && !result.isPassable:
+	case result.State == Fault:
 		result.obstacle = name + " has failed"
 	}
 	result.Check = c
@@ -95,7 +95,10 @@ func (r *runner) describeError(c *Check, err error) Result {
 	result := skip(failure.What)
 	// A refused login has the same code as a missing privilege.
 	lacksPrivilege := postgres.HasCode(err, pgerrcode.InsufficientPrivilege) && !errors.As(err, new(*pgconn.ConnectError))
-	if lacksPrivilege {
+	switch {
+	case lacksPrivilege && postgres.Names(err, " pg_"): // a catalog, which no grant of migrate covers
+		result.isPassable = true
+	case lacksPrivilege:
 		result.Note = "the role lacks a right that this check needs: see privileges"
 	}
 	if c.isEssential() && !lacksPrivilege && !r.failures[failure.What] {

@@ -77,7 +77,7 @@ func judgeReadOnly(ctx context.Context, f *facts.Set) (Result, error) {
 
 func judgePooler(ctx context.Context, f *facts.Set) (Result, error) {
 	if link, err := f.Link(ctx); err != nil || !link.Proxied {
-		return pass("none: the server itself answers"), err
+		return pass("none: each connection has its own session"), err
 	}
 	return advise(&fault.Error{What: "a pooler or proxy answers instead of the server: the relay needs a direct connection",
 		Remedy: "use the server's own address in OUTBOX_POSTGRES_URL"}), nil
@@ -92,7 +92,7 @@ func judgePostgresTLS(ctx context.Context, f *facts.Set) (Result, error) {
 	return judgeTLS(server.Config, link.TLS), err
 }
 
-// judgeTLS gets the encryption that the server reports, which is empty if there is none. Within the machine, neither encryption
+// judgeTLS gets the encryption of the connection, which is empty if there is none. Within the machine, neither encryption
 // nor a verified certificate is needed.
 func judgeTLS(config *pgx.ConnConfig, inUse string) Result {
 	const remedy = "add sslmode=verify-full and sslrootcert to OUTBOX_POSTGRES_URL"

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
@@ -60,7 +61,9 @@ func connectAndReadDefaults(ctx context.Context, readOnly *pgx.Conn) (Defaults, 
 	config := readOnly.Config()
 	delete(config.RuntimeParams, "default_transaction_read_only")
 	delete(config.RuntimeParams, "TimeZone")
-	config.AfterConnect = nil
+	config.AfterConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		return postgres.PrepareSession(ctx, conn, config.RuntimeParams)
+	}
 	conn, err := pgx.ConnectConfig(ctx, config)
 	if err != nil {
 		return Defaults{}, fmt.Errorf("no second connection to Postgres: %w", err)

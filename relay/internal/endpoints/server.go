@@ -65,6 +65,9 @@ func (s Server) CheckWALLevel() error {
 // ReportReadOnly warns if the relay's sessions override default_transaction_read_only.
 func ReportReadOnly(ctx context.Context, conn *pgx.Conn, r telemetry.Reporter) error {
 	readOnly, err := postgres.IsReadOnlyByDefault(ctx, conn)
+	if postgres.IsDenied(err) { // the survey reports that this isn't checked
+		return nil
+	}
 	if readOnly {
 		r.Board.Raise(problem.ReadOnly, "")
 	} else if err == nil {

@@ -102,6 +102,7 @@ var sentinels = map[Class][]error{
 	Stopped:                                  {context.Canceled, replication.ErrStopped},
 	Environment:                              {ErrWALLevel},
 	BadStream:                                {sink.ErrStream, sink.ErrNoStream, sink.ErrOwner},
+	Unexpected:                               {ErrNoHistory},
 	PermissionDenied:                         {ErrPrivilegeMissing},
 	WalsenderFailed:                          {replication.ErrWalsender},
 	WalsenderFailed | NoPublication:          {replication.ErrPublication},

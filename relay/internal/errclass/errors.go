@@ -23,6 +23,9 @@ var (
 // ErrWALLevel says that wal_level doesn't allow logical decoding.
 var ErrWALLevel = errors.New("wal_level is not logical")
 
+// ErrNoHistory says that the relay needs the history of the server's timeline, and doesn't get it. During a failover, that may pass.
+var ErrNoHistory = errors.New("the server doesn't give its timeline's history")
+
 // ErrPrivilegeMissing says that the catalog confirms a denied privilege.
 var ErrPrivilegeMissing = errors.New("the role lacks a privilege")
 

@@ -2,6 +2,7 @@ package startup
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ import (
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
@@ -32,6 +34,8 @@ type Adoption struct {
 	// owner is the stream configuration that names this relay as the stream's owner.
 	owner sink.StreamConfig
 	conns *endpoints.Conns
+	// historyErr says that the timeline has changed, and that the server withholds its history. It is nil otherwise.
+	historyErr error
 }
 
 // NewAdoption returns an Adoption. Pass a Conns that is configured but not yet connected: Prepare or Apply connects it. The
@@ -96,6 +100,10 @@ func (a *Adoption) connect(ctx context.Context) error {
 // if the operator forgot to set that variable for this command.
 func (a *Adoption) readFacts(ctx context.Context) (recovery.Facts, error) {
 	found, err := ReadFacts(ctx, a.conns, new(Past))
+	if errors.Is(err, errclass.ErrNoHistory) {
+		a.historyErr = err
+		err = nil
+	}
 	if err != nil || found.Checkpoint == nil {
 		return found, err
 	}

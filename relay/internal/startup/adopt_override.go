@@ -1,6 +1,7 @@
 package startup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,7 +68,7 @@ func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) 
 // Normally the relay publishes missed rows from the table. It refuses to start if it can't tell which rows they are, as with
 // OUTBOX_AFTER_PUBLISH=keep.
 func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, error) {
-	if err := AddPublication(ctx, a.conns, &f); err != nil {
+	if err := cmp.Or(a.historyErr, AddPublication(ctx, a.conns, &f)); err != nil {
 		return nil, err
 	}
 	_, refusal := recovery.Decide(f)
@@ -130,7 +131,16 @@ func checkSameStream(f recovery.Facts) error {
 // StreamEnd plans the steps of `adopt --stream-end`. They make the relay continue after the stream's last message, without
 // checking which events are already stored. An operator uses this to change streams, or when the relay can't match the stream's
 // messages with its events.
-func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
+func (a *Adoption) StreamEnd(ctx context.Context, f recovery.Facts) ([]change, error) {
+	steps, err := a.planStreamEnd(ctx, f)
+	// The history serves only to match the stream's last messages with events.
+	if err == nil && a.historyErr != nil {
+		steps = append(steps, a.acceptTimeline())
+	}
+	return steps, err
+}
+
+func (a *Adoption) planStreamEnd(ctx context.Context, f recovery.Facts) (steps []change, _ error) {
 	e := a.conns
 	cp := f.Checkpoint
 	// In these cases a starting relay doesn't compare the stream's messages with events, so there is nothing to override.

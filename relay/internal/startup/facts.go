@@ -47,18 +47,17 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 	case !errors.Is(err, replication.ErrNoSlot):
 		return f, err
 	}
-	// Server.Left is the LSN at which the server left the checkpoint's timeline. It stays 0 if that timeline isn't in the
-	// server's history, and recovery.Decide then refuses to start.
-	if cp := f.Checkpoint; cp != nil && cp.Timeline < f.Server.Timeline {
-		f.Server.Left, err = e.System.Left(cp.Timeline)
-		if err != nil && !errors.Is(err, replication.ErrNotAncestor) {
-			return f, err
-		}
-	}
 	// Changing OUTBOX_STREAM_MODE from "any" to "own" requires a clean stop of the previous relay. While the slot is active,
 	// that relay is still running, so it is too early to check.
 	if f.Checkpoint != nil && !slot.Active {
-		return f, checkMode(e, *f.Checkpoint)
+		if err := checkMode(e, *f.Checkpoint); err != nil {
+			return f, err
+		}
+	}
+	// The timelines of another cluster say nothing here.
+	if cp := f.Checkpoint; cp != nil && cp.Timeline < f.Server.Timeline && cp.SystemID == f.Server.SystemID {
+		f.Server.Left, err = findSwitchPoint(e.System, cp.Timeline)
+		return f, err
 	}
 	return f, nil
 }

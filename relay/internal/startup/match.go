@@ -16,7 +16,6 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
-	"outbox-relay/replication"
 	"outbox-relay/sink/window"
 )
 
@@ -41,7 +40,9 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""
 	from.Found, err = e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers, bound, func(tail []window.Message) (window.Events, error) {
 		e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
-		markUndone(tail, e.System)
+		if err := o.markUndone(tail); err != nil {
+			return window.Events{}, err
+		}
 		if unfinished > 0 {
 			return readBatchEvents(ctx, e.DB, from.Batch, o.origin())
 		}
@@ -103,19 +104,6 @@ func (o *opening) hasFoundPublisher() bool {
 	found := o.from.Found
 	return found.Lost > 0 && o.plan.Left == 0 || found.Others.Messages > 0 && o.conns.Stream.RemovesConsumed ||
 		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !o.isFromTwin(m) })
-}
-
-// markUndone marks the messages whose transactions a failover has undone: they committed on an earlier timeline, after
-// the place where this server has left it. A sequence gives their ids again, so these ids say nothing about rows.
-func markUndone(tail []window.Message, server replication.System) {
-	for i := range tail {
-		m := &tail[i]
-		if m.Timeline >= server.Timeline || m.Commit == 0 {
-			continue
-		}
-		left, err := server.Left(m.Timeline)
-		m.Undone = err == nil && m.Commit >= left
-	}
 }
 
 // recordLanded marks the rows of events as published that had failed, and whose messages are in the stream all

@@ -99,7 +99,9 @@ func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report 
 			return err
 		}
 		if cp.SystemID == e.System.ID { // the LSNs of another cluster say nothing here
-			markUndone(tail, e.System)
+			if err := o.markUndone(tail); err != nil {
+				return err
+			}
 		}
 		without, err := o.recordPart(ctx, cp, tail)
 		if err != nil {

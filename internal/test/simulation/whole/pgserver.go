@@ -133,6 +133,8 @@ func (p *pgClient) query(sql string) {
 	switch {
 	case sql == "IDENTIFY_SYSTEM":
 		p.row([]string{"systemid", "timeline", "xlogpos", "dbname"}, system, "1", p.walEnd(), p.database)
+	case strings.HasPrefix(sql, "select pg_catalog.pg_backend_pid(),"):
+		p.row([]string{"pid", "now", "search_path"}, "0", "0", "pg_catalog")
 	case sql == "select pg_catalog.pg_postmaster_start_time()":
 		p.row([]string{"started"}, p.started)
 	case strings.HasPrefix(sql, "begin isolation level repeatable read"):

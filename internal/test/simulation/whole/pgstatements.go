@@ -20,6 +20,7 @@ import (
 // are rows of Go values.
 var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" as facts, ", (*statementCall).readFacts},
+	{" as lost from ", none},
 	{" as roster, ", (*statementCall).readRoster},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},

@@ -1,0 +1,151 @@
+package e2e
+
+// These tests imitate managed services that refuse or alter a feature of Postgres.
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/pgserver"
+)
+
+// promoteWithoutHistory moves the server to its next timeline, and deletes that timeline's history. The slot survives.
+func (b *bundle) promoteWithoutHistory(timeline int) {
+	b.Helper()
+	data := b.text(`show data_directory`)
+	b.must(b.cluster.Stop(b.Context(), pgserver.Fast))
+	b.must(os.WriteFile(filepath.Join(data, "standby.signal"), nil, 0o644))
+	b.must(b.cluster.Restart(b.Context()))
+	b.sql = b.connect()
+	b.exec(`select pg_promote()`)
+	b.exec(`checkpoint`)
+	b.must(os.Remove(filepath.Join(data, "pg_wal", fmt.Sprintf("%08X.history", timeline))))
+}
+
+func TestTimelineWithoutHistory(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, c := range []struct{ setting, flag string }{
+		{"AFTER_PUBLISH=keep", "--stream-end"},
+		{"STREAM_MODE=any", "--stream-end"},
+		{"AFTER_PUBLISH=mark", "--start-over"},
+	} {
+		t.Run(c.setting, func(t *testing.T) {
+			t.Parallel()
+			b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
+			b.env = b.with(c.setting)
+			if c.setting == "STREAM_MODE=any" {
+				b.declareStream(jetstream.StreamConfig{})
+			}
+			b.promoteWithoutHistory(2)
+			ids := b.crashAfter(b.streaming(), 2)
+			r := b.streaming()
+			b.runToEnd(0, "doctor")
+			b.requireNothingGivenUp(r, ids)
+
+			b.promoteWithoutHistory(3)
+			ids = append(ids, b.insert(2)...)
+			if c.flag == "--stream-end" {
+				ids = append(ids, b.emitMany(1)...)
+			}
+			requireEnd(t, b.start(), 1, "00000003.history", "adopt --stream-end")
+			requireWords(t, b.runToEnd(1, "doctor"), "00000003.history")
+			b.runToEnd(0, "adopt", "--yes", c.flag)
+			b.streaming()
+			b.runToEnd(0, "wait")
+			b.requireStream(ids)
+		})
+	}
+}
+
+func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
+	t.Parallel()
+	for _, wrong := range []string{"0/1", "FFFF/0"} {
+		t.Run(wrong, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			arguments := "boolean, text, text"
+			if b.cluster.Version() >= 17 {
+				arguments += ", boolean"
+			}
+			b.exec(`alter function pg_catalog.pg_logical_emit_message(` + arguments + `) rename to emit_message;
+				create function pg_catalog.pg_logical_emit_message(boolean, text, text) returns pg_lsn language sql
+					as $$ select pg_catalog.emit_message($1, $2, $3); select '` + wrong + `'::pg_lsn $$;
+				set synchronous_commit = off`)
+			requireLeaves(t, b.streaming())
+			b.emitMany(1)
+			waiting := b.startCommand("wait")
+			waiting.WaitLog("no relay reads from slot")
+			b.streaming()
+			requireEnd(t, waiting, 0)
+			for want := uint64(2); want < 6; want++ {
+				b.emitMany(1)
+				b.runToEnd(0, "wait")
+				if got := b.last(); got != want {
+					t.Fatalf("wait has ended with %d of %d events published", got, want)
+				}
+			}
+		})
+	}
+}
+
+func TestRevokedCatalogsStopNothing(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.forgetFailures()
+	b.exec(`revoke select on pg_stat_activity, pg_stat_replication, pg_stat_ssl, pg_locks, pg_prepared_xacts, pg_settings,
+		pg_largeobject_metadata, pg_subscription, pg_default_acl, pg_roles from public`)
+	b.env = b.asRelay(b.with())
+	r := b.streaming()
+	ids := b.insert(2)
+	b.runToEnd(0, "wait")
+	said := b.runToEnd(0, "doctor")
+	requireWords(t, b.runToEnd(0, "status"), "a relay reads from it")
+	requireWords(t, said, "not checked", "pg_stat_replication")
+	if strings.Contains(said, "see privileges") {
+		t.Errorf("doctor blames the relay's grants:\n%s", said)
+	}
+	b.requirePassedCheck("replication_slots", "in use")
+	b.requirePassedCheck("checkpoint", "streaming")
+	b.requireNothingGivenUp(r, ids)
+}
+
+// Postgres decides by the catalog at the time of an insert whether it is published. So a backfill must come after the
+// transactions that have written before the repair, and only migrate waits for them.
+func TestRepairOfThePublicationMissesNoOpenTransaction(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for _, damage := range []string{
+		`alter publication outbox_relay drop table events`,
+		`alter publication outbox_relay set (publish = '')`,
+		`alter publication outbox_relay set table events; alter publication outbox_relay set (publish_via_partition_root = false)`,
+		`drop publication outbox_relay`,
+	} {
+		t.Run(damage, func(t *testing.T) {
+			t.Parallel()
+			b := setupPartitioned(t)
+			requireLeaves(t, b.streaming())
+			b.exec(damage)
+			if said := b.runToEnd(1, "doctor"); strings.Contains(said, "ALTER PUBLICATION") || !strings.Contains(said, "outbox-relay migrate") {
+				t.Fatalf("doctor doesn't advise only migrate:\n%s", said)
+			}
+			open, err := b.connect().Begin(t.Context())
+			b.must(err)
+			ids := insert(b, open, 1)
+			migrate := b.startCommand("migrate")
+			testenv.Eventually(t, "migrate to wait for the writer", func() bool {
+				return b.count(`select count(*) from pg_stat_activity where $1 = any (pg_blocking_pids(pid))`, open.Conn().PgConn().PID()) > 0
+			})
+			b.must(open.Commit(t.Context()))
+			requireEnd(t, migrate, 0)
+			b.streaming()
+			b.requireStream(ids)
+		})
+	}
+}

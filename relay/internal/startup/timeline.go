@@ -1,0 +1,67 @@
+package startup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/replication"
+	"outbox-relay/sink/window"
+)
+
+// findSwitchPoint returns the LSN at which the server left an older timeline, or 0 if it never was on that one. If the server
+// withholds its history, the error wraps errclass.ErrNoHistory.
+func findSwitchPoint(server replication.System, timeline int32) (pglogrepl.LSN, error) {
+	left, err := server.Left(timeline)
+	switch {
+	case errors.Is(err, replication.ErrNotAncestor):
+		return 0, nil
+	case err == nil, errclass.Of(err).Is(errclass.Transient) && !postgres.HasCode(err, pgerrcode.UndefinedFile):
+		return left, err
+	}
+	return 0, &fault.Error{Cause: errclass.ErrNoHistory,
+		What: fmt.Sprintf("%s, so it isn't known which transactions of timeline %d have survived the failover or restore: %s",
+			errclass.ErrNoHistory, timeline, err),
+		Remedy: fmt.Sprintf("restore the file pg_wal/%08X.history; or check that OUTBOX_POSTGRES_URL leads to the current primary, "+
+			"and run `outbox-relay adopt --stream-end`, which loses no event and can repeat the last ones", server.Timeline)}
+}
+
+// markUndone marks the messages whose transactions a failover has undone: they committed on an earlier timeline, after
+// the place where this server has left it. A sequence gives their ids again, so these ids say nothing about rows.
+func (o *opening) markUndone(tail []window.Message) error {
+	server := o.conns.System
+	ours := window.Evidence{Origin: o.origin()}
+	for i := range tail {
+		m := &tail[i]
+		if m.Timeline >= server.Timeline || m.Commit == 0 {
+			continue
+		}
+		left, err := findSwitchPoint(server, m.Timeline)
+		if err != nil && m.Agrees(ours) {
+			return err
+		}
+		m.Undone = left != 0 && m.Commit >= left
+	}
+	return nil
+}
+
+// acceptTimeline returns the step that moves the checkpoint to the server's timeline without comparing the two. Its position
+// stays valid: the server has the checkpoint, and so all transactions that committed before it was written.
+func (a *Adoption) acceptTimeline() change {
+	e := a.conns
+	text := fmt.Sprintf("continue on timeline %d without its history: events of transactions that the server has lost are NOT REPORTED", e.System.Timeline)
+	return change{text, func(ctx context.Context) error {
+		cp, err := e.DB.Store.Read(ctx)
+		if err != nil {
+			return err
+		}
+		cp.Timeline = e.System.Timeline
+		return e.DB.Store.Begin(ctx, cp)
+	}}
+}
