@@ -50,6 +50,8 @@ func (a Admin) shareBlockage(ctx context.Context, r *relay.Relay) {
 }
 
 func (a Admin) writeBlockage(ctx context.Context, r *relay.Relay) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute) // a proxy may lose the connection
+	defer cancel()
 	return a.inspect(ctx, surveySettings(), func(f *facts.Set) error {
 		blockage := newBlockage(ctx, f)
 		record, err := f.Record(ctx)

@@ -22,7 +22,9 @@ const (
 	surveyInterval   = 30 * time.Second
 	// A survey that was asked for comes sooner, but not before minSurveyPause.
 	minSurveyPause = 3 * time.Second
-	surveyPages    = 1000 // that the search for passed rows may read
+	// surveyLimit ends a survey whose connection a proxy has lost.
+	surveyLimit = 10 * time.Minute
+	surveyPages = 1000 // that the search for passed rows may read
 )
 
 // Survey runs the cheap checks of status next to a relay until ctx ends, and puts their results on its board. So its log,
@@ -35,6 +37,8 @@ func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
 	s := surveyor{admin: a, relay: r}
 	when := schedule{wanted: r.Board().SurveyWanted(), first: firstSurveyAfter, then: surveyInterval}
 	when.run(ctx, func(ctx context.Context) time.Duration {
+		ctx, cancel := context.WithTimeout(ctx, surveyLimit)
+		defer cancel()
 		began := time.Now()
 		s.survey(ctx)
 		return restAfter(began, minSurveyPause)

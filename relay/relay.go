@@ -7,7 +7,7 @@
 // metrics, and the little that earlier sessions have shown (past).
 //
 // This package has the exported types, the supervisor (relay.go, failures.go, standby.go, stayup.go) and the wiring of a session
-// (session.go, watch.go). The parts are below internal; docs/internals.md describes them.
+// (session.go, watch.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
 import (
@@ -76,6 +76,8 @@ type Relay struct {
 	lastSession atomic.Pointer[Status]
 	// slotStats is the state of the slot. A standby reads it, too.
 	slotStats telemetry.SlotStats
+	// slotPolledAt is when Postgres last answered that another relay holds the slot, or nil.
+	slotPolledAt atomic.Pointer[time.Time]
 	// takeover checks that a standby could take over.
 	takeover takeoverCheck
 	// halt is the state of a relay with Config.StayUp.
@@ -209,8 +211,15 @@ func (r *Relay) standBy() {
 
 // runSession opens a session and runs it. Its connections to Postgres are closed when it returns.
 func (r *Relay) runSession(ctx context.Context) error {
-	e := endpoints.New(r.config.endpoints(), r.report)
+	config := r.config.endpoints()
+	config.Backends = new(endpoints.Backends)
+	e := endpoints.New(config, r.report)
 	defer e.Close()
+	probing, stopProbing := context.WithCancel(ctx)
+	var prober sync.WaitGroup
+	prober.Go(func() { r.closeLostConnections(probing, config) })
+	defer prober.Wait()
+	defer stopProbing()
 	defer r.starting.End()
 	r.starting.Begin("connecting to Postgres and NATS")
 	if err := r.connect(ctx, e); err != nil {
@@ -283,7 +292,7 @@ func (r *Relay) checkSettings(ctx context.Context, e *endpoints.Conns) error {
 	}
 	err := e.CheckPrivileges(ctx, r.config.Housekeeping.Uses())
 	if err == nil && !e.DB.Table.Several() {
-		err = inspect.CheckLargeObjects(ctx, e.DB.SQL, e.DB.Table)
+		err = inspect.CheckLargeObjectsIfAllowed(ctx, e.DB.SQL, e.DB.Table)
 	}
 	r.hasCheckedSettings = err == nil
 	return err
@@ -328,6 +337,7 @@ func (r *Relay) awaitSlot(ctx context.Context, e *endpoints.Conns) error {
 		case err != nil && !errors.Is(err, replication.ErrNoSlot):
 			return err
 		case err == nil && slot.Active:
+			r.slotPolledAt.Store(new(time.Now()))
 			r.standBy()
 		case waited:
 			return errclass.ErrSlotFree

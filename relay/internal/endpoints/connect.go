@@ -30,6 +30,8 @@ type Config struct {
 	LeavesOldRows bool
 	// PublishPending lets the first session that follows rows sweep up the rows that were pending before.
 	PublishPending bool
+	// Backends gets each connection that is opened with this configuration. It may be nil.
+	Backends *Backends
 }
 
 // connConfig returns how to connect to Postgres. It asks for the URL again each time, since a password can be
@@ -82,7 +84,13 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 		if err := first(ctx, conn); err != nil {
 			return err
 		}
-		return postgres.Set(ctx, conn, all)
+		ctx, cancel := context.WithTimeout(ctx, max(config.ConnectTimeout, postgres.ConnectTimeout))
+		defer cancel()
+		if err := postgres.Set(ctx, conn, all); err != nil {
+			return err
+		}
+		c.Backends.add(application, conn)
+		return nil
 	}
 	return config, nil
 }

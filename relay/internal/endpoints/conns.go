@@ -138,11 +138,22 @@ func (c *Conns) ConnectReplication(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	// Package replication doesn't give out its connection. The driver's last call of this hook has it.
+	var opened *pgconn.PgConn
+	validate := config.ValidateConnect
+	config.ValidateConnect = func(ctx context.Context, conn *pgconn.PgConn) error {
+		opened = conn
+		if validate == nil {
+			return nil
+		}
+		return validate(ctx, conn)
+	}
 	conn, err := replication.Connect(ctx, &config.Config, config.DialFunc)
 	if err != nil {
 		return ExplainConnect(err)
 	}
 	c.Walsender = conn
+	c.Config.Backends.add(postgres.WalsenderName, opened)
 	if c.System, err = conn.Identify(ctx); err != nil {
 		return err
 	}
