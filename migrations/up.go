@@ -275,6 +275,9 @@ func explain(err error, t Target, config *pgx.ConnConfig) error {
 	if remedy := postgres.ExplainPinnedPath(err); remedy != "" {
 		return fmt.Errorf("%w; %s", err, remedy)
 	}
+	if postgres.IsCatalogDenied(err) {
+		return fmt.Errorf("%w; migrate needs this catalog: grant role %s access to it", err, postgres.Name(config.User))
+	}
 	switch pgErr.Code {
 	case pgerrcode.InsufficientPrivilege:
 		return fmt.Errorf("%w; role %s lacks a privilege: migrate as the owner of %s and of the other objects named outbox_relay, "+

@@ -41,3 +41,8 @@ func Names(err error, name string) bool {
 	pgErr, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && strings.Contains(pgErr.Message, name)
 }
+
+// IsCatalogDenied reports whether a statement was denied one of Postgres's own tables, views or functions.
+func IsCatalogDenied(err error) bool {
+	return IsDenied(err) && IsRaisedBy(err, "aclcheck_error") && Names(err, " pg_")
+}

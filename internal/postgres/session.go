@@ -23,6 +23,9 @@ const ConnectTimeout = 10 * time.Second
 // sessionKey is the key of the Session in a connection's custom data.
 const sessionKey = "outbox-relay: session"
 
+// allSettings is a FROM item for the session's settings. Unlike pg_settings, it works where a service withholds that view.
+const allSettings = `pg_catalog.pg_show_all_settings()`
+
 // Session describes the server's end of a connection.
 type Session struct {
 	// PID is pg_backend_pid(). A proxy can tell the client another process id.
@@ -69,7 +72,7 @@ func wasOpenedForUs(ctx context.Context, conn *pgconn.PgConn, parameters map[str
 		// Only a walsender knows this command, and no pooler lends one.
 		return true, conn.Exec(ctx, `IDENTIFY_SYSTEM`).Close()
 	}
-	row, err := queryRow(ctx, conn, `select exists (select from pg_catalog.pg_settings where source = 'client'
+	row, err := queryRow(ctx, conn, `select exists (select from `+allSettings+` where source = 'client'
 		and (name = 'search_path' or name = 'application_name' and setting <> '' and setting = `+Literal(parameters["application_name"])+`))`)
 	return err == nil && string(row[0]) == "t", err
 }
@@ -77,7 +80,7 @@ func wasOpenedForUs(ctx context.Context, conn *pgconn.PgConn, parameters map[str
 // setParameters sets the startup parameters, except those that are no settings, or that only the start of a session can set.
 func setParameters(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
 	return conn.Exec(ctx, `select pg_catalog.set_config(name, value, false) from `+listSettings(parameters)+`
-		where name not in ('options', 'replication') and name not in (select name from pg_catalog.pg_settings
+		where name not in ('options', 'replication') and name not in (select name from `+allSettings+`
 			where context in ('backend', 'superuser-backend') or source = 'override')`).Close()
 }
 

@@ -4,6 +4,7 @@ package e2e
 
 import (
 	"fmt"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -101,7 +102,7 @@ func TestRevokedCatalogsStopNothing(t *testing.T) {
 	b.forgetFailures()
 	b.exec(`revoke select on pg_stat_activity, pg_stat_replication, pg_stat_ssl, pg_locks, pg_prepared_xacts, pg_settings,
 		pg_largeobject_metadata, pg_subscription, pg_default_acl, pg_roles from public`)
-	b.env = b.asRelay(b.with())
+	b.env = b.asRelay(b.with("POSTGRES_URL=" + testenv.WireProxy(t, b.url, imitateNeon)))
 	r := b.streaming()
 	ids := b.insert(2)
 	b.runToEnd(0, "wait")
@@ -148,4 +149,17 @@ func TestRepairOfThePublicationMissesNoOpenTransaction(t *testing.T) {
 			b.requireStream(ids)
 		})
 	}
+}
+
+func TestMigrateWithRevokedCatalogs(t *testing.T) {
+	t.Parallel()
+	cluster := testenv.Postgres(t)
+	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
+	owner := b.slot()
+	b.exec(`create role ` + owner + ` login; alter database ` + b.database() + ` owner to ` + owner + `;
+		revoke select on pg_settings, pg_locks, pg_stat_activity, pg_subscription, pg_largeobject_metadata, pg_roles from public`)
+	b.env = b.with(b.address(func(u *url.URL, _ url.Values) { u.User = url.User(owner) }))
+	requireWords(t, b.runToEnd(1, "migrate"), "pg_roles", "needs this catalog")
+	b.exec(`grant select on pg_roles to public`)
+	b.runToEnd(0, "migrate")
 }

@@ -96,7 +96,7 @@ func (r *runner) describeError(c *Check, err error) Result {
 	// A refused login has the same code as a missing privilege.
 	lacksPrivilege := postgres.HasCode(err, pgerrcode.InsufficientPrivilege) && !errors.As(err, new(*pgconn.ConnectError))
 	switch {
-	case lacksPrivilege && postgres.Names(err, " pg_"): // a catalog, which no grant of migrate covers
+	case lacksPrivilege && postgres.IsCatalogDenied(err): // no grant of migrate covers that
 		result.isPassable = true
 	case lacksPrivilege:
 		result.Note = "the role lacks a right that this check needs: see privileges"

@@ -116,6 +116,8 @@ func ExplainConnect(err error) error {
 		f.Remedy = "check that Postgres is running and that OUTBOX_POSTGRES_URL is right"
 	case pgErr.Code == pgerrcode.InvalidCatalogName:
 		f.Remedy = "correct OUTBOX_POSTGRES_URL, or create the database"
+	case postgres.IsCatalogDenied(err):
+		f.Remedy = "grant the role access to that catalog"
 	case class.Is(errclass.PermissionDenied):
 		f.Remedy, f.SQL = connectGrantHint(err, pgErr)
 	case pgErr.Code == pgerrcode.TooManyConnections:
