@@ -3,6 +3,7 @@ package relay
 // This file decides how the supervisor reacts to the error that has ended a session.
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -96,9 +97,10 @@ func (r *Relay) limitRetries(end sessionEnd) error {
 	if end.at.Sub(r.failingSince) < unexpectedLimit {
 		return end.err
 	}
+	last := fault.Of(r.server.ExplainWalsender(end.err))
 	// The result doesn't wrap the error, so that it no longer counts as unexpected.
-	return &fault.Error{What: fmt.Sprintf("gave up after %s without progress: %s", unexpectedLimit, fault.Of(end.err).What),
-		Remedy: r.server.AdviseOnLastingError(end.err)}
+	return &fault.Error{What: fmt.Sprintf("gave up after %s without progress: %s", unexpectedLimit, last.What),
+		Remedy: cmp.Or(last.Remedy, "fix the cause that the log of Postgres shows, and start the relay: the slot keeps all events")}
 }
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is

@@ -70,10 +70,12 @@ func TestOldMinorVersionIsToBeUpdatedFirst(t *testing.T) {
 	for version, sound := range map[int]string{150002: "15.14", 150013: "15.14", 160009: "16.10", 170005: "17.6", 150014: "", 160010: "", 170006: "", 180000: ""} {
 		r := &Relay{}
 		r.server.Version = version
-		first := fault.Of(r.server.ExplainKnownBugs(err)).Remedy
-		last := r.server.AdviseOnLastingError(err)
-		if !strings.HasPrefix(last, "update Postgres to "+sound) || (first == last) != (sound != "") {
-			t.Errorf("%d: the first advice is %q, and the last %q", version, first, last)
+		want := "if this lasts, update Postgres"
+		if sound != "" {
+			want = "update Postgres to " + sound
+		}
+		if got := fault.Of(r.server.ExplainWalsender(err)).Remedy; !strings.HasPrefix(got, want) {
+			t.Errorf("%d: the advice is %q, want %q", version, got, want)
 		}
 	}
 }

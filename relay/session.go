@@ -151,12 +151,12 @@ func (s *session) run(ctx context.Context) error {
 	err := s.readSlot(reading, stop)
 	err = s.failures.Judge(s.place(), err)
 	after := s.conns.AfterUnsendable(err)
-	switch class := errclass.Of(err); {
+	switch {
 	case after != 0:
 		err = s.skipUnsendable(reading, after, err)
 	case endpoints.IsPermanent(err, errclass.NoPublication): // the slot is about to be replaced
 		err = cmp.Or(s.finishReadEvents(reading), err)
-	case class.Is(errclass.WalsenderFailed) && class.Is(errclass.Unexpected):
+	case errclass.Of(err).Is(errclass.WalsenderFailed):
 		s.drainAfterFailure(reading)
 	}
 	err = s.conns.ExplainReading(err, s.confirmed)

@@ -28,6 +28,8 @@ type Facts struct {
 	HasEmitted bool `json:"emitted,omitempty"`
 	// SlotGap is the latest time in which such events were lost; nil: none were.
 	SlotGap *SlotGap `json:"slot_gap,omitempty"`
+	// Standstill dates the beginning of such a gap.
+	Standstill Standstill `json:"standstill,omitzero"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.

@@ -4,11 +4,15 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/checkpoint/record"
 )
 
 // SlotGap is a time whose WAL no relay has read. Its rows are published from the table, but its events without a row are lost.
 type SlotGap struct {
-	// From is when the checkpoint was last written, and To when the gap was found.
+	// From is when the checkpoint last advanced, and To when the gap was found.
 	From time.Time `json:"from"`
 	To   time.Time `json:"to"`
 }
@@ -34,11 +38,35 @@ func (r *Record) NoteEmitted(ctx context.Context) error {
 	return r.store(ctx, Facts{HasEmitted: true})
 }
 
-// NoteSlotGap records a gap from that time until now, if the outbox has emitted. An open gap grows, so this can be repeated.
-func (r *Record) NoteSlotGap(ctx context.Context, from time.Time) error {
+// Standstill says since when the checkpoint has been at an LSN. The checkpoint's own time doesn't show that, since each start
+// and each adoption renews it, even if the slot can't be read.
+type Standstill struct {
+	Confirmed pglogrepl.LSN `json:"confirmed"`
+	Since     time.Time     `json:"since"`
+}
+
+// lastAdvanced returns when the checkpoint has reached its LSN.
+func (f *Facts) lastAdvanced(cp record.Checkpoint) time.Time {
+	if cp.Confirmed != 0 && cp.Confirmed == f.Standstill.Confirmed {
+		return f.Standstill.Since
+	}
+	return cp.UpdatedAt
+}
+
+// NoteStandstill keeps the time of the checkpoint's last advance. Call it before a write that doesn't advance the checkpoint.
+func (r *Record) NoteStandstill(ctx context.Context, cp record.Checkpoint) error {
+	if !r.HasEmitted || cp.Confirmed == r.Standstill.Confirmed {
+		return nil
+	}
+	return r.store(ctx, Facts{Standstill: Standstill{Confirmed: cp.Confirmed, Since: cp.UpdatedAt}})
+}
+
+// NoteSlotGap records a gap from this checkpoint until now, if the outbox has emitted. An open gap grows, so this can be repeated.
+func (r *Record) NoteSlotGap(ctx context.Context, cp record.Checkpoint) error {
 	if !r.HasEmitted {
 		return nil
 	}
+	from := r.lastAdvanced(cp)
 	if open := r.OpenSlotGap(); open != nil {
 		from = open.From
 	}

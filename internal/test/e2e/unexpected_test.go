@@ -234,7 +234,7 @@ func TestLastingErrorEndsTheRelay(t *testing.T) {
 	r := b.start(noWindow)
 	b.requireStatus("published", before[len(before)-1:])
 	r.Wait(5 * time.Minute)
-	requireEnd(t, r, 1, "without progress", "injected error", "keeps all events")
+	requireEnd(t, r, 1, "without progress", "injected error", "Keep the slot")
 	if lasted := time.Since(began); lasted < 2*time.Minute {
 		t.Errorf("the relay gave up after %s", lasted)
 	}
@@ -294,4 +294,38 @@ func TestSQLStateAloneEstablishesNoFault(t *testing.T) {
 	b.exec(`select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = $1`, b.slot())
 	in.awaitInjected(r)
 	b.requireNothingGivenUp(r, b.insert(1))
+}
+
+// Each failing session writes the checkpoint. The reported gap must still begin before the events that are lost.
+func TestStartOverAfterWALIsMissing(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	b := setup(t)
+	in := b.useInjector()
+	requireLeaves(t, b.streaming(noWindow))
+	ids := b.commitAround("readable")
+	b.emitOne(`'"failing"'`)
+	in.inject(injection{text: "failing", answer: injectedError("58P01"), times: forever})
+	r := b.start(noWindow)
+	r.WaitLog("#an-unreadable-slot")
+	b.requireStatus("published", ids[len(ids)-1:])
+	// A keepalive can move the checkpoint a little, so take the time of its last move.
+	var confirmed string
+	var stuck time.Time
+	testenv.Eventually(t, "a later session that hasn't moved the checkpoint", func() bool {
+		if now := b.text(`select confirmed_lsn::text from outbox_relay_checkpoints`); now != confirmed {
+			confirmed = now
+			stuck = b.now().Add(time.Second)
+		}
+		return b.count(`select count(*) from outbox_relay_checkpoints where updated_at > $1`, stuck.Add(time.Second)) == 1
+	})
+	requireLeaves(t, r)
+	b.awaitFreeSlot()
+	b.runToEnd(0, "adopt", "--start-over", "--yes")
+	if b.count(`select count(*) from outbox_relay_checkpoints where (facts #>> '{slot_gap,from}')::timestamptz < $1`, stuck) != 1 {
+		t.Error("the gap begins after the relay got stuck")
+	}
+	b.streaming(noWindow)
+	b.runToEnd(0, "wait")
+	b.requireStream(ids)
 }

@@ -4,14 +4,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/decoder"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/relay/internal/errclass"
-	"outbox-relay/replication"
 )
 
 // UnreadableSlot is the error for a slot that always fails at the same event, although Postgres considers the slot valid. It
@@ -77,25 +75,15 @@ func (c *Conns) AfterUnsendable(err error) pglogrepl.LSN {
 	return failure.Place.Position.Commit + 1
 }
 
-// ExplainKnownBugs adds the advice to update Postgres to a failure of the walsender, if this version has bugs that can cause it.
-func (s Server) ExplainKnownBugs(err error) error {
+// ExplainWalsender adds a remedy to a failure of the walsender. An update of Postgres comes first, since it loses nothing.
+func (s Server) ExplainWalsender(err error) error {
 	class := errclass.Of(err)
-	mayBeBug := class.Is(errclass.Unexpected) || postgres.HasCode(err, pgerrcode.OutOfMemory)
-	bugs := postgres.FindDecodingBugs(s.Version)
-	if bugs == nil || !mayBeBug || !errors.Is(err, replication.ErrWalsender) || class.Is(errclass.NoPublication) {
+	if !class.Is(errclass.WalsenderFailed) || class.Is(errclass.NoPublication) {
 		return err
 	}
-	return &fault.Error{What: err.Error(), Cause: err, Remedy: bugs.Remedy + ", and leave the slot as it is: " + bugs.What}
-}
-
-// AdviseOnLastingError returns the remedy for an unexpected error that has ended every session for minutes.
-func (s Server) AdviseOnLastingError(err error) string {
-	if known := fault.Of(s.ExplainKnownBugs(err)).Remedy; known != "" {
-		return known
+	remedy := "if this lasts, update Postgres to its newest minor version, and see its log"
+	if bugs := postgres.FindDecodingBugs(s.Version); bugs != nil {
+		remedy = bugs.Remedy + ", since " + bugs.What
 	}
-	if errclass.Of(err).Is(errclass.Unsendable) {
-		return "update Postgres to its newest minor version, and start the relay: the slot keeps all events. Only if that doesn't help, " +
-			"see docs/operating.md#an-unreadable-slot"
-	}
-	return "fix the cause that the log of Postgres shows, and start the relay: the slot keeps all events"
+	return &fault.Error{What: err.Error(), Cause: err, Remedy: remedy + ". Keep the slot, which has the events: see docs/operating.md#an-unreadable-slot"}
 }

@@ -75,7 +75,7 @@ const (
 	TypeMismatch
 	// Unprintable says that Postgres can't convert a value to text.
 	Unprintable
-	// WalsenderFailed says that the walsender has broken off its stream.
+	// WalsenderFailed says that the walsender has broken off its stream, and that no operator or shutdown has made it.
 	WalsenderFailed
 	// Unsendable says that the walsender fails as it does at a value that it can't convert to text.
 	Unsendable
@@ -104,7 +104,6 @@ var sentinels = map[Class][]error{
 	BadStream:                                {sink.ErrStream, sink.ErrNoStream, sink.ErrOwner},
 	Unexpected:                               {ErrNoHistory},
 	PermissionDenied:                         {ErrPrivilegeMissing},
-	WalsenderFailed:                          {replication.ErrWalsender},
 	WalsenderFailed | NoPublication:          {replication.ErrPublication},
 }
 
@@ -122,6 +121,9 @@ func Of(err error) (class Class) {
 	}
 	if has[*ConfigError](err) {
 		class |= BadConfig
+	}
+	if errors.Is(err, replication.ErrWalsender) && !isIntervention(err) {
+		class |= WalsenderFailed
 	}
 	class |= classifyTLS(err)
 	pgErr, answered := errors.AsType[*pgconn.PgError](err)

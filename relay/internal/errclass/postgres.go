@@ -108,3 +108,8 @@ func classifyWalsender(pgErr *pgconn.PgError) Class {
 	}
 	return 0
 }
+
+// isIntervention reports whether an operator or a shutdown has ended the server's process or its statement.
+func isIntervention(err error) bool {
+	return postgres.HasCode(err, pgerrcode.AdminShutdown, pgerrcode.CrashShutdown, pgerrcode.QueryCanceled)
+}

@@ -57,10 +57,17 @@ func (a *Adoption) claimUnchanged(ctx context.Context, read *record.Checkpoint) 
 		return err
 	}
 	claimed, err := a.conns.DB.Store.Claim(ctx)
-	if err == nil && !claimed.UpdatedAt.Equal(read.UpdatedAt) {
+	if err != nil {
+		return err
+	}
+	if !claimed.UpdatedAt.Equal(read.UpdatedAt) {
 		return errors.New("nothing was done: a relay has published meanwhile")
 	}
-	return err
+	facts, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	return facts.NoteStandstill(ctx, claimed)
 }
 
 // SkipMissed is the Override for a slot that has missed some rows. It lets the relay continue, and leaves those rows unpublished.

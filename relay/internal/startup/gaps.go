@@ -17,7 +17,7 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 	if err != nil {
 		return err
 	}
-	return facts.NoteSlotGap(ctx, cp.UpdatedAt)
+	return facts.NoteSlotGap(ctx, cp)
 }
 
 // recordGapAhead records that events may be lost, because the slot's WAL becomes unreadable further ahead. The session will
@@ -52,6 +52,9 @@ func (o *opening) recordGaps(ctx context.Context) error {
 	}
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
+		return err
+	}
+	if err := facts.NoteStandstill(ctx, o.claimed); err != nil {
 		return err
 	}
 	if facts.IsBackfillOrdered && o.claimed.Phase == record.Creating && !e.Config.Backfill {
