@@ -28,8 +28,9 @@ begin
         return;
     end if;
 
-    -- A publication with another name may be a subscriber's.
-    if starts_with(publication, 'outbox_relay') and not (published.pubinsert and published.pubviaroot) and not published.puballtables
+    -- A publication may be a subscriber's if it has another name, or publishes other changes besides inserts.
+    if starts_with(publication, 'outbox_relay') and not published.puballtables
+        and not (published.pubinsert and (published.pubviaroot or published.pubupdate or published.pubdelete or published.pubtruncate))
         and not exists (select from pg_publication_namespace where pnpubid = published.oid)
     then
         for entry in select * from pg_publication_rel where prpubid = published.oid order by prrelid loop

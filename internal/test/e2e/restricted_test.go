@@ -97,6 +97,7 @@ func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
 }
 
 func TestRevokedCatalogsStopNothing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
@@ -107,7 +108,7 @@ func TestRevokedCatalogsStopNothing(t *testing.T) {
 	ids := b.insert(2)
 	b.runToEnd(0, "wait")
 	said := b.runToEnd(0, "doctor")
-	requireWords(t, b.runToEnd(0, "status"), "a relay reads from it")
+	requireWords(t, b.runToEnd(0, "status"), "wal_status reserved")
 	requireWords(t, said, "not checked", "pg_stat_replication")
 	if strings.Contains(said, "see privileges") {
 		t.Errorf("doctor blames the relay's grants:\n%s", said)
@@ -152,6 +153,7 @@ func TestRepairOfThePublicationMissesNoOpenTransaction(t *testing.T) {
 }
 
 func TestMigrateWithRevokedCatalogs(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	cluster := testenv.Postgres(t)
 	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
