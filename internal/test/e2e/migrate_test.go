@@ -209,7 +209,7 @@ func TestMigrateRefusesWithNothingChanged(t *testing.T) {
 		"unusable payload":        {complete + `alter table events alter payload type xml using null`, "is of type xml", ""},
 		"a view":                  {`create view events as select 1 as id`, "is not a table", ""},
 		"the application's ULID":  {`create function gen_random_ulid() returns text return 'mine'`, "is not the outbox's", ""},
-		"unusable publication":    {`create publication outbox_relay with (publish = 'delete')`, "does not publish inserts", ""},
+		"unusable publication":    {`create publication outbox_relay with (publish = 'insert, delete')`, "publishes more than inserts", ""},
 		"unknown role":            {`select`, "role nobody does not exist", "--grant-relay nobody"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -73,6 +73,10 @@ func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
 				b.runEach(check.SQL)
 				pasted++
 			}
+			if strings.HasPrefix(check.Name, "publication") && check.Shell == "outbox-relay migrate" {
+				b.migrate(c.variable)
+				pasted++
+			}
 		}
 	}
 	if after := b.text(others); after != before || pasted < 7 {
