@@ -351,3 +351,14 @@ func (b *bundle) requireReady(address string, code int, text string) {
 		return err == nil && answer.StatusCode == code && strings.Contains(string(body), text)
 	})
 }
+
+// address returns the assignment of POSTGRES_URL with the relay's URL, after edit has changed it and its query.
+func (b *bundle) address(edit func(*url.URL, url.Values)) string {
+	b.Helper()
+	u, err := url.Parse(b.url)
+	b.must(err)
+	query := u.Query()
+	edit(u, query)
+	u.RawQuery = query.Encode()
+	return "POSTGRES_URL=" + u.String()
+}

@@ -191,17 +191,6 @@ var paths = map[string]func(*bundle, *testenv.Network) []string{
 	},
 }
 
-// address is the variable of the relay's URL, changed.
-func (b *bundle) address(edit func(*url.URL, url.Values)) string {
-	b.Helper()
-	u, err := url.Parse(b.url)
-	b.must(err)
-	query := u.Query()
-	edit(u, query)
-	u.RawQuery = query.Encode()
-	return "POSTGRES_URL=" + u.String()
-}
-
 // limits are what an administrator may have set for a database and for a role in it;
 // the server has a wal_sender_timeout of 1 s.
 var limits = map[string]string{
