@@ -76,7 +76,9 @@ func setupEmpty(t testing.TB, cluster *pgserver.Cluster, options testenv.NATSOpt
 
 func setupDatabase(t testing.TB, cluster *pgserver.Cluster, database string, options testenv.NATSOptions) *bundle {
 	t.Helper()
-	testenv.RelayBinary(t) // compiled before there is any load
+	// The relay and the commands are compiled before there is any load.
+	testenv.RelayBinary(t)
+	testenv.Binary(t, ".")
 	b := &bundle{TB: t, cluster: cluster, url: database, nats: testenv.NATS(t, options), granted: map[string]bool{}}
 	b.sql = b.connect()
 	b.env = map[string]string{

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -28,8 +29,15 @@ type Process struct {
 // it and, if the test failed, shows its output and the stacks of its goroutines.
 func StartRelay(tb testing.TB, env map[string]string, args ...string) *Relay {
 	tb.Helper()
+	if len(args) > 0 && slices.Contains(frequentCommands, args[0]) {
+		return StartBinary(tb, Binary(tb, "."), env, args...)
+	}
 	return StartBinary(tb, RelayBinary(tb), env, args...)
 }
+
+// frequentCommands run without the race detector, since tests start them for their setup and in loops. The packages ops and
+// migrations have their code, and are tested with it.
+var frequentCommands = []string{"migrate", "status", "doctor", "wait"}
 
 // StartProgram starts another program in the relay's place: pkg is its import
 // path, or its folder relative to the module's root ("./internal/x").
