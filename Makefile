@@ -59,7 +59,7 @@ test-all:
 		test-workload-17 test-workload-16
 
 test-e2e:
-	RELAY_RACE=1 $(FULL) $(E2E)
+	RELAY_RACE=main $(FULL) $(E2E)
 
 # NATS runs inside these test processes, with the race detector. With more tests at once, next to test-e2e, it and doctor miss their timeouts.
 test-race:

@@ -31,7 +31,7 @@ type program struct {
 
 // RelayBinary builds the relay, once per test binary, and returns its path. It is there until Main ends.
 // With RELAY_RACE=1 in the environment it has the race detector, and ends with code 66 on the first race;
-// see OneVersion for the exception.
+// see hasRaceDetector for the exceptions.
 func RelayBinary(tb testing.TB) string {
 	tb.Helper()
 	return program{pkg: ".", race: hasRaceDetector(tb)}.require(tb)

@@ -108,7 +108,7 @@ var roleSettings = []string{
 	`standard_conforming_strings = off`,
 	`client_min_messages = error`,
 	`search_path = ''`,
-	`jit_above_cost = 0`,
+	`jit_above_cost = 1`, // with 0, every connection would load LLVM for the statement that turns JIT off
 	`work_mem = '64kB'`,
 }
 

@@ -25,10 +25,14 @@ func NotShort(tb testing.TB) {
 	}
 }
 
+// fullTests has the names of the tests that have called Full.
+var fullTests sync.Map
+
 // Full skips the test unless it is built with the tag full.
 func Full(tb testing.TB) {
 	tb.Helper()
 	NotShort(tb)
+	fullTests.Store(tb.Name(), true)
 	if !fullTier {
 		tb.Skip("belongs to the last tier: run with -tags full, after .ci/install")
 	}
@@ -47,14 +51,24 @@ func OneVersion(tb testing.TB) {
 	}
 }
 
-// hasRaceDetector reports whether the relays of a test are built with the race detector.
+// hasRaceDetector reports whether the relays of a test are built with the race detector. RELAY_RACE=1 asks for that in
+// every tier, and RELAY_RACE=main in all but the last.
 func hasRaceDetector(tb testing.TB) bool {
+	if isListed(tb, &oneVersionTests) {
+		return false
+	}
+	scope := os.Getenv("RELAY_RACE")
+	return scope == "1" || scope == "main" && !isListed(tb, &fullTests)
+}
+
+// isListed reports whether the name of the test, or of one of its parents, is among the keys of names.
+func isListed(tb testing.TB, names *sync.Map) bool {
 	for name := tb.Name(); name != "."; name = path.Dir(name) {
-		if _, exempt := oneVersionTests.Load(name); exempt {
-			return false
+		if _, found := names.Load(name); found {
+			return true
 		}
 	}
-	return os.Getenv("RELAY_RACE") == "1"
+	return false
 }
 
 // Program places the test in the last tier, and returns the path of a program of the host. It fails
