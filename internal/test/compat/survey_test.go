@@ -69,6 +69,10 @@ func (s *survey) collectDefaultRelay() {
 		status := s.sendRequest(http.MethodGet, "/api/status", "").body
 		return !strings.Contains(status, `"problems":`) || strings.Contains(status, `"kind":"parked"`)
 	})
+	// It also counts the rows in the background.
+	testenv.Eventually(s.t, "the count of the rows", func() bool {
+		return !strings.Contains(s.sendRequest(http.MethodGet, "/api/status", "").body, `"rows":null`)
+	})
 	s.collectMetrics()
 	s.collectRoutes()
 	s.collectDoctor()
