@@ -31,6 +31,7 @@ type lazyCluster struct {
 var (
 	shared lazyCluster // runs, and has the databases of many tests
 	seed   lazyCluster // is stopped, and only copied
+	blank  lazyCluster // likewise, without the seasoned templates
 )
 
 // get starts the cluster, and lets prepare work on it before anybody else gets it. prepare may be nil.
@@ -72,13 +73,26 @@ func Postgres(tb testing.TB) *pgserver.Cluster {
 // logToStderr shows progress at once, which tb.Log does not.
 func logToStderr(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
-// OwnPostgres starts a cluster for this test alone, with settings for its
-// postgresql.conf. A failing test logs the end of the server's log.
+// copiesOfBlank has the names of the tests that have a copy of the blank cluster.
+var copiesOfBlank sync.Map
+
+// OwnPostgres starts a cluster for this test alone, with settings for its postgresql.conf. A failing test logs the end of the
+// server's log. No other cluster of the test has its system identifier.
 func OwnPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 	tb.Helper()
-	return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) {
-		return pgserver.Start(ctx, pgserver.Options{Settings: settings, Logf: logToStderr})
-	})
+	NotShort(tb)
+	// A copy costs a fraction of initdb, but keeps the identifier. So only a test's first cluster is one.
+	if isListed(tb, &copiesOfBlank) {
+		return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) {
+			return pgserver.Start(ctx, pgserver.Options{Settings: settings, Logf: logToStderr, InMemory: true})
+		})
+	}
+	copiesOfBlank.Store(tb.Name(), true)
+	original, err := blank.get(func(ctx context.Context, c *pgserver.Cluster) error { return c.Stop(ctx, pgserver.Fast) })
+	if err != nil {
+		tb.Fatalf("make the blank cluster: %v", err)
+	}
+	return startCopy(tb, original, settings)
 }
 
 // SeasonedPostgres is OwnPostgres for a test that takes a seasoned or inhabited database. It copies a cluster that has
@@ -92,6 +106,11 @@ func SeasonedPostgres(tb testing.TB, settings map[string]string) *pgserver.Clust
 	if err != nil {
 		tb.Fatalf("make the seasoned cluster: %v", err)
 	}
+	return startCopy(tb, original, settings)
+}
+
+func startCopy(tb testing.TB, original *pgserver.Cluster, settings map[string]string) *pgserver.Cluster {
+	tb.Helper()
 	c := CopyPostgres(tb, original, "", settings)
 	if err := c.Restart(tb.Context()); err != nil {
 		tb.Fatal(err)

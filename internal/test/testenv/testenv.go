@@ -37,7 +37,7 @@ func run(m *testing.M) int {
 		return 1
 	}
 	code := m.Run()
-	err := errors.Join(shared.close(), seed.close(), built.remove())
+	err := errors.Join(shared.close(), seed.close(), blank.close(), built.remove())
 	if code == 0 {
 		err = errors.Join(err, findLeaks())
 	}
