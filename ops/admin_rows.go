@@ -137,9 +137,7 @@ func (a Admin) Park(ctx context.Context, id, reason string, gone bool) error {
 		if a.Table.Mode == outbox.Keep {
 			fmt.Fprintln(a.Err, "With OUTBOX_AFTER_PUBLISH=keep a row reads pending whether it is published or not: make sure that this one was not.")
 		}
-		if a.usesAnyStream() {
-			printLine(a.Out, "If the event waits for its stream, the relay passes it once no earlier event waits.")
-		}
+		printLine(a.Out, "If the event waits for its stream, the relay passes it once no earlier event waits.")
 		next := "restart the relay"
 		if a.StayUp {
 			next = "wait for its next attempt"

@@ -1,7 +1,6 @@
 package ops
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"slices"
@@ -19,7 +18,13 @@ import (
 
 // sharedKinds leaves out the problems of the recorder, during which nothing can be written there. Commands find those as NotAdvancing.
 var sharedKinds = []*problem.Kind{problem.Interrupted, problem.EventWaits, problem.EventAwaitsTable, problem.RequestAwaitsLock, problem.Invisible,
-	problem.StandbySlotBehind}
+	problem.StandbySlotBehind, problem.RowsUnreadable, problem.Late, problem.BulkUnderWay}
+
+const (
+	// blockageValidity is how long a record counts, and blockageRenewal is the longest pause before it is written again.
+	blockageValidity = 30 * time.Second
+	blockageRenewal  = 10 * time.Second
+)
 
 // listBlockage returns the problems to share. It is empty unless this relay holds the slot.
 func listBlockage(r *relay.Relay) []problem.Problem {
@@ -31,26 +36,28 @@ func listBlockage(r *relay.Relay) []problem.Problem {
 
 // shareBlockage keeps that record up to date until ctx ends. It connects only while there is a problem, and once more at its end.
 func (a Admin) shareBlockage(ctx context.Context, r *relay.Relay) {
-	var began, next time.Time // of the present blockage, and of the next write
+	var shared []*problem.Kind // the kinds of the last attempt to write
+	var changedAt, next time.Time
 	for wait.For(ctx, time.Second) == nil {
-		isBlocked := len(listBlockage(r)) > 0
+		var present []*problem.Kind
+		for _, p := range listBlockage(r) {
+			present = append(present, p.Kind)
+		}
 		now := time.Now()
-		if isBlocked && now.Before(next) || !isBlocked && began.IsZero() {
+		if !slices.Equal(present, shared) {
+			shared = present
+			changedAt = now
+		} else if len(present) == 0 || now.Before(next) {
 			continue
 		}
-		err := a.writeBlockage(ctx, r) // the relay and its survey report a database that fails
-		began = cmp.Or(began, now)
-		if !isBlocked && (err == nil || now.After(next.Add(surveyInterval))) {
-			began = time.Time{}
-			next = time.Time{}
-		} else if isBlocked {
-			next = now.Add(min(now.Sub(began)/4, surveyInterval))
-		}
+		// After a failure, the last record expires, and commands say what they couldn't check.
+		_ = a.writeBlockage(ctx, r)
+		next = now.Add(min(now.Sub(changedAt)/4, blockageRenewal)) // the words of a new problem still change
 	}
 }
 
 func (a Admin) writeBlockage(ctx context.Context, r *relay.Relay) error {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute) // a proxy may lose the connection
+	ctx, cancel := context.WithTimeout(ctx, blockageValidity) // a proxy may lose the connection
 	defer cancel()
 	return a.inspect(ctx, surveySettings(), func(f *facts.Set) error {
 		blockage := newBlockage(ctx, f)
@@ -77,7 +84,8 @@ func newBlockage(ctx context.Context, f *facts.Set) provenance.Blockage {
 	}
 	progress, _ := f.Progress(ctx) // HasRunningRelay has read both
 	slot, _ := f.Slot(ctx)
-	return provenance.Blockage{Walsender: slot.Reader.PID, Checkpoint: progress.Checkpoint.UpdatedAt.UnixMicro()}
+	return provenance.Blockage{Walsender: slot.Reader.PID, Checkpoint: progress.Checkpoint.UpdatedAt.UnixMicro(),
+		Expires: progress.At.Add(blockageValidity).UnixMicro()}
 }
 
 // readBlockage returns the recorded problems if they are still valid.
@@ -87,8 +95,12 @@ func readBlockage(ctx context.Context, f *facts.Set) ([]problem.Problem, error) 
 	if err != nil {
 		return nil, err
 	}
+	b := record.Blockage
+	if b == nil || b.Walsender == 0 || b.Walsender != now.Walsender {
+		return nil, nil
+	}
 	var recorded []Problem
-	if b := record.Blockage; b != nil && b.Walsender != 0 && b.Walsender == now.Walsender && b.Checkpoint == now.Checkpoint {
+	if record.Now.At.UnixMicro() < b.Expires || b.Expires == 0 && b.Checkpoint == now.Checkpoint {
 		_ = json.Unmarshal(b.Problems, &recorded) // only a relay writes it
 	}
 	return fromProblems(recorded), nil

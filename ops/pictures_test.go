@@ -76,6 +76,11 @@ func TestPageTellsWhatIsWrong(t *testing.T) {
 	b.says("danger", `^Another relay \(127\.0\.0\.1\) holds the slot\.$`)
 	b.await("neutral colours", `document.body.dataset.state === "neutral"`)
 	b.picture("status-standby", "dark", "light", `true`)
+
+	nats.Refuse(true)
+	nats.Cut()
+	b.says("state", `^The active relay can't publish$`)
+	b.says("cause", `^publishing to the stream is interrupted`)
 }
 
 // says waits until an element shows a text that matches the pattern.

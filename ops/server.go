@@ -58,6 +58,7 @@ type Server struct {
 	latest    *cache[latest]
 	consumers *consumerWatch
 	rows      *rowsWatch
+	holder    *cache[holderReading]
 	searching sync.Mutex // held during a search
 }
 
@@ -66,7 +67,7 @@ func NewServer(what Serving) *Server {
 	what.Admin.streams = newCache(what.Admin.readRoutes)
 	return &Server{Serving: what, about: what.about(), history: newHistory(),
 		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
-		consumers: newConsumerWatch(what.Admin, what.Relay), rows: newRowsWatch(what.Admin)}
+		consumers: newConsumerWatch(what.Admin, what.Relay), rows: newRowsWatch(what.Admin), holder: newCache(what.Admin.readHolder)}
 }
 
 // Run serves on the listener until ctx ends. It returns when all requests have been answered, or after 2 s,
@@ -94,6 +95,7 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	observer.Go(func() { observe(observing, s.Relay, s.history) })
 	observer.Go(func() { s.consumers.list.run(observing) })
 	observer.Go(func() { s.rows.count.run(observing) })
+	observer.Go(func() { s.holder.run(observing) })
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

@@ -28,7 +28,7 @@ func askRelays(f *facts.Set, addr string) facts.Fact[facts.Report] {
 		for _, p := range recorded {
 			i := slices.IndexFunc(report.Problems, func(own problem.Problem) bool { return own.Kind == p.Kind })
 			switch {
-			case i < 0 && (report.State == "" || report.State == relay.Standby):
+			case i < 0 && (!isPublishing(report.State)):
 				report.Problems = append(report.Problems, p)
 			case i >= 0 && quote.HideValues(p.What) != p.What: // the record only adds the values that HTTP hides
 				report.Problems[i] = p
@@ -66,7 +66,7 @@ func askRelay(ctx context.Context, addr, slot string) facts.Report {
 			reported[i].What = "the relay on this machine is " + at.State + ": " + p.What
 		}
 	}
-	return facts.Report{State: relay.State(at.State), Trouble: at.Trouble, Problems: reported}
+	return facts.Report{State: relay.State(at.State), Trouble: at.Trouble, HasMeasured: at.IsLate != nil, Problems: reported}
 }
 
 func isPublishing(state relay.State) bool {

@@ -64,11 +64,13 @@ func wrap(text string, width int) []string {
 }
 
 // text is the status for people: one paragraph for each part, and the problems at the end, where a terminal
-// leaves them in view. One that stops all events also comes first.
+// leaves them in view. One that stops all events also comes first, or otherwise that events are late.
 func (s *Status) text() string {
 	var r report
 	if i := slices.IndexFunc(s.found, func(p problem.Problem) bool { return p.Kind.StopsAllEvents() }); i >= 0 {
 		r.line("BLOCKED", "%s", s.found[i].What)
+	} else if i := slices.IndexFunc(s.found, func(p problem.Problem) bool { return p.Kind == problem.Late }); i >= 0 {
+		r.line("LATE", "%s", s.found[i].What)
 	}
 	if s.Relay != nil {
 		r.line("relay", "%s, here", s.Relay.State)
@@ -95,6 +97,9 @@ func (s *Status) slotText(r *report) {
 	use := "no relay reads from it"
 	if s.Slot.Active {
 		use = "a relay reads from it"
+		if s.Slot.ConfirmedLSN == "0/0" {
+			use = "a relay is creating it"
+		}
 		if s.Slot.ActivePID != nil {
 			use += fmt.Sprintf(" (walsender %d)", *s.Slot.ActivePID)
 		}

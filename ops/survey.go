@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/streamview"
@@ -14,6 +16,7 @@ import (
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/outbox"
 	"outbox-relay/relay"
+	"outbox-relay/sink"
 )
 
 // Limits of a survey, which a relay makes for as long as it runs.
@@ -51,6 +54,7 @@ type surveyor struct {
 	relay     *relay.Relay
 	routes    deniedFact[facts.Routes]
 	consumers deniedFact[facts.Consumers]
+	account   deniedFact[jetstream.AccountInfo]
 }
 
 // surveySettings lets no write of an observation wait for a standby.
@@ -77,6 +81,7 @@ func (s *surveyor) survey(ctx context.Context) {
 		f.Report = facts.Known(facts.Report{State: before.State, Problems: firstHand}, nil)
 		f.Routes = s.routes.rest(f.Routes, deniedRoutesPause)
 		f.Consumers = s.consumers.rest(f.Consumers, deniedPause)
+		f.Account = s.account.rest(f.Account, deniedPause)
 		results = checks.Run(ctx, f, func(c *checks.Check) bool { return checks.ForSurvey(c) && (before.NATS || !c.ReadsNATS()) })
 		if before.NATS {
 			recordObservations(ctx, f)
@@ -128,7 +133,7 @@ func (d *deniedFact[T]) rest(read facts.Fact[T], pause time.Duration) facts.Fact
 			return value, d.denial
 		}
 		value, err = read(ctx)
-		if errors.Is(err, streamview.ErrDenied) {
+		if errors.Is(err, streamview.ErrDenied) || errors.As(err, new(*sink.DeniedError)) {
 			*d = deniedFact[T]{denial: err, at: time.Now()}
 		}
 		return value, err

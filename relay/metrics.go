@@ -41,9 +41,11 @@ var gauges = []struct {
 }
 
 var (
-	stateMetric    = telemetry.Describe("state", "1 for the state that the relay is in.", "state")
-	troubleMetric  = telemetry.Describe("trouble", "1 for the relay's present problem; all are 0 if none is known.", "reason")
-	problemsMetric = telemetry.Describe("problems", "Present problems of the relay, up to 100 of a kind.", "kind", "effect")
+	stateMetric     = telemetry.Describe("state", "1 for the state that the relay is in.", "state")
+	troubleMetric   = telemetry.Describe("trouble", "1 for the relay's present problem; all are 0 if none is known.", "reason")
+	problemsMetric  = telemetry.Describe("problems", "Present problems of the relay, up to 100 of a kind.", "kind", "effect")
+	eventWaitMetric = telemetry.Describe("event_wait_seconds", "How long the oldest event that was read has waited since its commit; absent without a session.")
+	unreadWALMetric = telemetry.Describe("unread_wal_seconds", "Age of the oldest WAL that is not read, too low by up to 5 seconds; absent without a session.")
 )
 
 // Describe implements prometheus.Collector.
@@ -51,6 +53,8 @@ func (m statusMetrics) Describe(to chan<- *prometheus.Desc) {
 	to <- stateMetric
 	to <- troubleMetric
 	to <- problemsMetric
+	to <- eventWaitMetric
+	to <- unreadWALMetric
 	for _, g := range gauges {
 		to <- g.desc
 	}
@@ -67,6 +71,11 @@ func (m statusMetrics) Collect(to chan<- prometheus.Metric) {
 	}
 	for _, reason := range Reasons {
 		to <- prometheus.MustNewConstMetric(troubleMetric, prometheus.GaugeValue, telemetry.Indicator(s.Trouble.Reason == reason), string(reason))
+	}
+	if session := m.relay.session.Load(); session != nil {
+		reading := session.measureLateness()
+		to <- prometheus.MustNewConstMetric(eventWaitMetric, prometheus.GaugeValue, reading.Event.Seconds())
+		to <- prometheus.MustNewConstMetric(unreadWALMetric, prometheus.GaugeValue, reading.UnreadWAL.Seconds())
 	}
 	present := map[*problem.Kind]float64{}
 	for _, p := range m.relay.report.Board.List() {

@@ -13,7 +13,7 @@ import (
 
 // sessionProblems are the kinds that only a running session can observe.
 var sessionProblems = []*problem.Kind{problem.RecordingRefused, problem.Invisible, problem.StandbySlotBehind, problem.Unrecorded, problem.Stalled,
-	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate, problem.EventWaits}
+	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate, problem.EventWaits, problem.Late, problem.BulkUnderWay}
 
 // Board returns the present problems of the relay. It is meant for package ops, which shows them. Safe for concurrent use.
 func (r *Relay) Board() *problem.Board {
@@ -61,7 +61,11 @@ func (r *Relay) refreshProblems() {
 	board := r.report.Board
 	state := r.attemptState()
 	if step, taken := r.starting.Current(); state == Starting && taken > slowAfter {
-		board.Raise(problem.SlowStart, "", "reason", fmt.Sprintf("%s has taken %s so far", step, rough(taken)))
+		reason := fmt.Sprintf("%s has taken %s so far", step, rough(taken))
+		if failure := r.natsFailure.Load(); failure != nil {
+			reason += fmt.Sprintf(" (last attempt to reach NATS: %s)", *failure)
+		}
+		board.Raise(problem.SlowStart, "", "reason", reason)
 	} else {
 		board.Clear(problem.SlowStart, "")
 	}
@@ -73,6 +77,7 @@ func (r *Relay) refreshProblems() {
 	if s := r.session.Load(); s != nil {
 		interruption = s.interruption()
 		slow = s.slowRecord()
+		defer s.reportLateness() // after the problems that can explain it
 	}
 	if interruption != nil {
 		board.Raise(problem.Interrupted, "", "reason", interruption)

@@ -7,7 +7,7 @@
 // metrics, and the little that earlier sessions have shown (past).
 //
 // This package has the exported types, the supervisor (relay.go, failures.go, standby.go, stayup.go) and the wiring of a session
-// (session.go, watch.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
+// (session.go, watch.go, lateness.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
 import (
@@ -76,6 +76,10 @@ type Relay struct {
 	lastSession atomic.Pointer[Status]
 	// slotStats is the state of the slot. A standby reads it, too.
 	slotStats telemetry.SlotStats
+	// meter measures how late the sessions are.
+	meter sharedMeter
+	// natsFailure is why the latest attempt to make the first connection to NATS has failed, or nil.
+	natsFailure atomic.Pointer[error]
 	// slotPolledAt is when Postgres last answered that another relay holds the slot, or nil.
 	slotPolledAt atomic.Pointer[time.Time]
 	// takeover checks that a standby could take over.
@@ -235,7 +239,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 	r.starting.End()
 	r.report.Board.Clear(problem.SessionFailed, "")
 	r.phase.Store(&phase{state: Starting})
-	s := newSession(r.config, e, from, &r.slotStats, &r.past.SlotFailures)
+	s := r.newSession(e, from)
 	r.session.Store(s)
 	defer func() {
 		last := Status{}
@@ -247,6 +251,8 @@ func (r *Relay) runSession(ctx context.Context) error {
 		r.handled = max(r.handled, s.tracker.Safe())
 		r.hasRecorded.Store(r.recorded())
 		r.phase.Store(&phase{state: s.endState()})
+		r.refreshing.Lock() // so that nobody raises a problem of this session after its end
+		defer r.refreshing.Unlock()
 		r.session.Store(nil)
 		r.report.Board.Withdraw(sessionProblems...)
 	}()
@@ -318,6 +324,8 @@ func (r *Relay) connectNATS(ctx context.Context, e *endpoints.Conns) (err error)
 	if e.Client = r.client.Load(); e.Client != nil && !e.Client.Closed() {
 		return nil
 	}
+	defer r.natsFailure.Store(nil)
+	ctx = wait.WithObserver(ctx, func(failure error) { r.natsFailure.Store(&failure) })
 	if e.Client, err = sink.Connect(ctx, r.config.Sink(e.System), r.report.Log); err != nil {
 		return err
 	}

@@ -15,6 +15,7 @@ import (
 	"outbox-relay/decoder"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -53,6 +54,8 @@ type session struct {
 	keeper    *housekeeping.Housekeeper
 	guard     *housekeeping.SyncGuard
 	watch     *watch
+	meter     *sharedMeter // the supervisor's
+	prober    walProber
 	jobs      []housekeeping.Job // all periodic work
 
 	limits window.Limits // of the events in flight, for Status
@@ -64,8 +67,11 @@ type session struct {
 const streamLookEvery = 30 * time.Second
 
 // newSession creates the parts of a session and connects them. Nothing runs before run.
-func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotStats *telemetry.SlotStats, failures *endpoints.SlotFailures) *session {
-	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed, failures: failures,
+func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session {
+	config := r.config
+	slotStats := &r.slotStats
+	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed, failures: &r.past.SlotFailures,
+		meter: &r.meter, prober: walProber{lease: postgres.OnTimeLease{Slot: conns.DB.Table.Slot}},
 		decoder: conns.DB.NewDecoder(from.Checkpoint.Position), watch: newWatch(config.StallAfter, time.Now()),
 		tracker: checkpoint.NewTracker(MaxUnrecorded, from.Checkpoint.Sequence, from.WAL.Confirmed())}
 	s.state.Store(Backfilling)
@@ -83,6 +89,7 @@ func newSession(config Config, conns *endpoints.Conns, from startup.Point, slotS
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.guard.Guard},
 		{Step: s.observe},
+		{Step: s.probeWAL},
 	})
 	if s.sweeper = housekeeping.NewSweeper(conns, s.pipeline); conns.DB.Table.Columns.FollowsRows && !conns.DB.Tables.Interim {
 		s.jobs = append(s.jobs, housekeeping.Job{Step: s.sweeper.Step, Wake: s.pipeline.SweepWanted()})
@@ -184,6 +191,10 @@ func (s *session) run(ctx context.Context) error {
 // readSlot runs the pipeline. The slot is registered first, so that outbox_emit defers no event once the relay streams.
 func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) error {
 	if err := s.recorder.RegisterSlot(ctx); err != nil && ctx.Err() == nil {
+		return err
+	}
+	// The first probe comes before the log says "streaming", so that status has its evidence by then.
+	if _, err := s.probeWAL(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
 	return s.pipeline.Read(ctx, stop, s.wal)

@@ -311,6 +311,12 @@ func (s *anySender) Oldest() time.Time {
 	return time.Time{}
 }
 
+// CountQueued is keyed.Window.CountQueued.
+func (s *anySender) CountQueued() (events int, hasAggregateID bool) {
+	s.do(func(w *keyed.Window) { events, hasAggregateID = w.CountQueued() })
+	return events, hasAggregateID
+}
+
 func (s *anySender) readOldest() (m *keyed.Message, cause error) {
 	s.do(func(w *keyed.Window) { m, cause = w.Oldest() })
 	return m, cause

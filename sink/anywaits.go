@@ -75,6 +75,9 @@ func (s *anySender) reportFailure(now time.Time) (isFailing bool) {
 	case now.Sub(s.failingAt) < reportAfter:
 	case blocksAll:
 		s.client.causes.publishing.Again("publishing is interrupted", "error", why)
+		if s.window.FindOutage(now) != nil { // it may have begun like the trouble of one event
+			s.listener.Waiting(nil)
+		}
 	default:
 		s.listener.Waiting(why)
 	}
@@ -116,9 +119,14 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 		remedy += fmt.Sprintf(". Behind a leaf node, check that the hub's max_payload is above this event's %d bytes", m.CountBytes())
 	}
 	remedy += ". The relay keeps trying; " + fault.RestartRepeats
-	if isReplay := m.Event.Run != "" && !m.Event.Swept; !isReplay {
-		remedy += ". To continue without this event: `outbox-relay park " + quote.Operand(id) + "`"
+	if outage := s.window.FindOutage(time.Now()); outage != nil {
+		if !errors.Is(cause, outage) {
+			what = fmt.Sprintf("none of our streams answers (%s); %s", fault.Of(outage).What, what)
+			remedy = "check that a majority of the NATS servers is running, and the hub of a leaf node. The relay keeps trying; " + fault.RestartRepeats
+		}
+		return &fault.Error{What: what, Remedy: remedy}, reason, true
 	}
+	remedy += adviseParking(&m.Event)
 	return &fault.Error{What: what, Remedy: remedy}, reason, blocksAll
 }
 

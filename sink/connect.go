@@ -7,8 +7,8 @@
 //
 //   - Connection: connect.go with auth.go. wire.go dials, wireconn.go writes what the chain and the client
 //     library have to say, socket.go knows what arrives, and patience.go gives requests their time.
-//   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, ack.go reads answers,
-//     and message.go writes messages.
+//   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, parked.go passes an event that an
+//     operator has parked, ack.go reads answers, and message.go writes messages.
 //   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and
 //     anywaits.go for events that fail. Package keyed decides for them.
 //   - Stream: stream.go creates, checks and reads it, and resume.go matches its end with the events of a
@@ -196,6 +196,7 @@ func (c *Client) options() []nats.Option {
 				(*sender).fail(fmt.Errorf("connection to NATS lost: %w", err))
 			}
 		}),
+		nats.ReconnectErrHandler(func(_ *nats.Conn, err error) { c.noteReconnectFailure(err) }),
 		nats.ReconnectHandler(func(nc *nats.Conn) {
 			c.wire.connected(nc)
 			c.reconnects.Add(1)
@@ -216,6 +217,17 @@ func (c *Client) options() []nats.Option {
 		nats.ErrorHandler(c.asyncError),
 	}, c.auth...)
 }
+
+// noteReconnectFailure keeps the reason why the connection can't be made again, for explain.
+func (c *Client) noteReconnectFailure(err error) {
+	if c.wire.life.Err() != nil {
+		return
+	}
+	c.reported.Store(&err)
+	c.causes.away.Again("can't connect to NATS again", "error", err, "remedy", cmp.Or(remedy(err), checkNATSURL))
+}
+
+const checkNATSURL = "check that NATS is running and that OUTBOX_NATS_URL is right"
 
 const grantPermission = "grant the permission to the relay's user: add that subject to the list of deploy/nats/permissions.conf"
 
@@ -280,7 +292,8 @@ func (c *Client) dial(ctx context.Context) error {
 		if permanent(err) {
 			return fmt.Errorf("connect to NATS: %w", err)
 		}
-		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: "check that NATS is running and that OUTBOX_NATS_URL is right"}
+		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: checkNATSURL}
+		wait.ReportFailure(ctx, err)
 		c.causes.away.Again("waiting for NATS", "error", err, "remedy", unreached.Remedy)
 		if unreached.Cause = wait.For(ctx, Backoff(attempt)); unreached.Cause != nil {
 			return unreached

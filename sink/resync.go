@@ -305,10 +305,14 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 			return false, err
 		}
 	}
+	failure := ch.whyBroken()
 	ch.do(func(w *window.Window) {
 		w.SendAgain(stream.window())
 		ch.takeConfig(stream)
 	})
+	if mayBeCausedByEvent(failure) {
+		ch.refuseIfParked(ctx)
+	}
 	behind := suspect != ""
 	for number, c := ch.buildNext(ctx, 0); c.Sequence != 0; number, c = ch.buildNext(ctx, number+1) {
 		if err := ch.send(ctx, c); err != nil {
@@ -467,7 +471,7 @@ func (ch *Chain) Interrupted() (since time.Time, why error) {
 	if ch.outage.began.IsZero() {
 		return time.Time{}, nil
 	}
-	return ch.outage.began, ch.client.explain(ch.outage.why)
+	return ch.outage.began, ch.offerParking(ch.client.explain(ch.outage.why))
 }
 
 // interrupted begins an outage or continues it. It returns how many attempts were made to end it.
@@ -515,6 +519,10 @@ func (c *Client) publishes() {
 // explain adds to an error why no answer came: the permission that NATS denies, or why it refuses the
 // connection. Where the remedy is known, the result is a *fault.Error.
 func (c *Client) explain(err error) error {
+	if last := c.reported.Load(); last != nil && !c.Connected() && !errors.Is(err, *last) {
+		both := fmt.Errorf("%w (%w)", err, *last)
+		return &fault.Error{What: both.Error(), Remedy: remedy(*last), Cause: both}
+	}
 	if remedy := c.adviseNoRoom(err); remedy != "" {
 		return &fault.Error{What: err.Error(), Remedy: remedy, Cause: err}
 	}
@@ -526,9 +534,6 @@ func (c *Client) explain(err error) error {
 		return &fault.Error{What: fmt.Sprintf("%s (%s)", err, *denied), Remedy: adviseDenied(*denied), Cause: err}
 	case isBroken && breakage.Reason == window.Shifted && time.Now().Before(landing):
 		return &fault.Error{What: err.Error(), Remedy: fault.AwaitPause(landing), Cause: err}
-	}
-	if last := c.reported.Load(); last != nil && !c.Connected() && !errors.Is(err, *last) {
-		return fmt.Errorf("%w (%w)", err, *last)
 	}
 	return err
 }

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/fault"
 )
@@ -199,14 +198,7 @@ func (b *Board) Has(k *Kind) bool {
 }
 
 // List returns the problems, the gravest first. Their texts have no values of rows, so anybody may see them.
-func (b *Board) List() []Problem {
-	problems := b.ListWithValues()
-	for i, p := range problems {
-		problems[i].What = quote.HideValues(p.What)
-		problems[i].Remedy = quote.HideValues(p.Remedy)
-	}
-	return problems
-}
+func (b *Board) List() []Problem { return HideValues(b.ListWithValues()) }
 
 // ListWithValues is List for readers of the database.
 func (b *Board) ListWithValues() (problems []Problem) {

@@ -162,6 +162,16 @@ var (
 		Remedy: "the relay tries again every 5 s; `outbox-relay doctor` lists missing privileges"})
 )
 
+// These say that events wait, whatever the cause. They follow the kinds that can explain them.
+var (
+	Late = declare(Kind{Name: "late", Effect: DelaysTable, DescribedByAttr: true, LogsFirstOnly: true,
+		Message: "publishing is more than 30 s late", Ended: "publishing is on time again",
+		Remedy: "fix the cause that `outbox-relay status` names, or look where it says: the relay then catches up by itself"})
+	BulkUnderWay = declare(Kind{Name: "bulk_under_way", Effect: Notice, DescribedByAttr: true, LogsFirstOnly: true, Level: slog.LevelInfo,
+		Message: "new events wait for a backfill or replay that is advancing", Ended: "new events no longer wait for a backfill or replay",
+		Remedy: "none needed: they follow when it ends"})
+)
+
 // These hold up no event.
 var (
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
@@ -195,6 +205,12 @@ var (
 	StreamSettings = declare(Kind{Name: "stream_settings", Effect: Notice,
 		Message: "the stream lacks replicas or limits that its variables give it", Ended: "the stream has its replicas and limits again",
 		Remedy: "stop the client that declares the stream, and restore its settings; or change the variables"})
+	StreamFilling = declare(Kind{Name: "stream_filling", Effect: Notice,
+		Message: "a stream has used 80% of a limit at which it refuses messages", Ended: "no stream is near its limit any more",
+		Remedy: "raise the limit, or make room: at the limit, events wait in the slot"})
+	ReplicaOffline = declare(Kind{Name: "replica_offline", Effect: Notice,
+		Message: "a replica of a stream stays offline", Ended: "no replica is offline any more",
+		Remedy: "start that NATS server: without a majority of its replicas, the stream takes no events"})
 	OtherMarks = declare(Kind{Name: "other_marks", Effect: Notice, Lapses: true, Check: "other_publisher",
 		Message: "somebody else marks rows that the relay publishes", Ended: "no more rows marked by somebody else",
 		Remedy: "stop the poller that still reads the table: consumers may get these events twice"})

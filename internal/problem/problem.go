@@ -22,7 +22,8 @@ const (
 	BlocksAll Effect = "blocks_all"
 	// Loses leaves some events unpublished until an operator acts.
 	Loses Effect = "loses"
-	// DelaysTable makes the events of one table or subject wait. They are published once the cause is fixed.
+	// DelaysTable makes events wait, such as those of one table or subject, and leaves the relay ready. They are published once
+	// the cause is fixed.
 	DelaysTable Effect = "delays_table"
 	// Notice holds up no event.
 	Notice Effect = "notice"
@@ -82,6 +83,16 @@ func FromFault(k *Kind, f *fault.Error) Problem {
 // Fault returns the problem's words as an error.
 func (p Problem) Fault() *fault.Error {
 	return &fault.Error{What: p.What, Remedy: p.Remedy, SQL: p.SQL, Shell: p.Shell}
+}
+
+// HideValues returns a copy of the problems whose texts have no values of rows.
+func HideValues(problems []Problem) (hidden []Problem) {
+	for _, p := range problems {
+		p.What = quote.HideValues(p.What)
+		p.Remedy = quote.HideValues(p.Remedy)
+		hidden = append(hidden, p)
+	}
+	return hidden
 }
 
 // Sort puts the gravest problems first. Those of one kind keep their order.

@@ -172,31 +172,42 @@ let ourStreams = [];
 const noNATS = ["stream", "NATS unreachable", "Check that NATS is running and that the relay can connect to it. Publishing then resumes by itself, and no event is lost."];
 const noPostgres = ["slot", "Postgres unavailable", "Check that Postgres is running and accepts the relay's role. The relay then resumes by itself."];
 
-const slotAtRisk = ["slot", "The slot is about to be lost", "Raise max_slot_wal_keep_size, so that Postgres keeps its WAL until the relay has caught up."];
+const slotAtRisk = ["slot", "The slot is about to be lost", "Raise max_slot_wal_keep_size, so that Postgres keeps its WAL until the cause is fixed."];
 
 const sentence = (text) => (text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "");
 
-// headlineOf returns the problem that stops all events. The relay's trouble is its text, and can end with its remedy.
-const headlineOf = (s) => s.problems.find((p) => s.trouble.startsWith(p.what));
+// ownHeadlineOf returns the problem that stops all events. The relay's trouble is its text, and can end with its remedy.
+const ownHeadlineOf = (s) => s.problems.find((p) => s.trouble.startsWith(p.what));
+
+// problemsOf adds to a spare's problems those of the relay that holds the slot.
+const problemsOf = (s) => [...(s.holder_problems ?? []), ...s.problems];
+const blockageOf = (s) => s.holder_problems?.find((p) => p.effect === "blocks_all");
+const latenessOf = (s) => problemsOf(s).find((p) => p.kind === "late");
+
+// headlineOf returns the problem that leads the page.
+const headlineOf = (s) => blockageOf(s) ?? (s.trouble ? ownHeadlineOf(s) : latenessOf(s));
 
 // troubleOf returns what is wrong: its station, its name and what to do; undefined: nothing is.
 function troubleOf(s) {
   const [station, name] = troubles[s.reason] ?? ["window", ""];
   const advice = sentence(headlineOf(s)?.remedy);
+  if (blockageOf(s)) return ["", "The active relay can't publish", advice];
   if (s.stalled) return [station, "Stalled", advice];
   if (s.state === "halted") return ["window", "Halted", advice];
   if (s.reason === "waiting" && !s.postgres) return noPostgres;
   if ((s.reason === "waiting" || s.reason === "interrupted") && !s.nats) return noNATS;
   if (name) return [station, name, advice];
+  if (!s.trouble && latenessOf(s)) return ["", s.state === "standby" ? "The active relay is late" : "Publishing is late", advice];
   return s.wal_status === "unreserved" ? slotAtRisk : undefined;
 }
 
 // grave counts the problems that hold up some events while others flow. Parked events have their own line.
-const grave = (s) => s.problems.filter((p) => p.effect !== "notice" && p.kind !== "parked").length;
+const grave = (s) => problemsOf(s).filter((p) => p.effect !== "notice" && p.kind !== "parked").length;
 
 function fine(s, last) {
   if (grave(s) > 0) return "Some events are not published";
   if (s.state === "starting") return "The relay is starting";
+  if (s.state === "standby" && !s.holder_problems) return "Checking the active relay";
   if (s.state === "standby") return "Ready to take over";
   if (s.state === "stopping") return "The relay is stopping";
   if (s.state === "backfilling") return `Backfilling ${rate(last?.events ?? 0)}, ${count(s.backfill_left)} rows to go`;
@@ -214,7 +225,7 @@ function endangered(s, since) {
   return `${waits}; Postgres keeps up to ${size(s.wal_held + s.wal_safe)} for the slot${left ? `, enough for about ${span(left)} more` : ""}.`;
 }
 
-const holder = (s) => s.reader && `Another relay (${s.reader}) holds the slot.`;
+const holder = (s) => s.reader && `Another relay (${s.reader}) holds the slot.${!s.trouble && troubleOf(s) ? " This one takes over if it stops." : ""}`;
 
 // timeLeft estimates in how many seconds so many bytes of WAL are written, at the rate since the trouble began;
 // 0: it is too early to tell, or takes more than a week.
@@ -226,6 +237,8 @@ function timeLeft(bytes, since) {
 }
 
 function mood(s, trouble) {
+  if (blockageOf(s)) return "bad";
+  if (headlineOf(s)?.kind === "late") return "trouble";
   if (trouble) return s.reason === "no_takeover" || trouble[0] === "recorder" && !s.stalled ? "trouble" : "bad";
   if (grave(s) > 0) return "trouble";
   return s.state === "streaming" || s.state === "backfilling" ? "well" : "neutral";
@@ -240,12 +253,12 @@ function show(id, text) {
 let hasUnfolded = false; // the pipeline opens by itself only once, so that it can be closed
 
 function showState(s, last) {
-  const trouble = troubleOf(s), since = last?.since;
+  const trouble = troubleOf(s), since = blockageOf(s) ? 0 : last?.since;
   document.body.dataset.state = mood(s, trouble);
   document.body.dataset.relay = s.state;
   const flows = last?.events > 0;
   document.body.toggleAttribute("data-flow", flows);
-  $("badge").textContent = document.body.dataset.state === "bad" && !flows ? "Not publishing" : said[s.state];
+  $("badge").textContent = document.body.dataset.state === "bad" && !flows && s.state !== "standby" ? "Not publishing" : said[s.state];
   $("state").textContent = trouble ? trouble[1] + (since ? ` for ${span(Math.round((last.at - since) / 1000))}` : "") : fine(s, last);
   show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
   showAdvice(trouble ? trouble[2] : "");
@@ -281,7 +294,7 @@ let listedProblems = "";
 // showProblems lists the problems that neither the headline nor the parked events show. It leaves an unchanged list
 // alone, so that a remedy can be selected and copied.
 function showProblems(s) {
-  const problems = s.problems.filter((p) => p !== headlineOf(s) && p.kind !== "parked");
+  const problems = problemsOf(s).filter((p) => p !== headlineOf(s) && p.kind !== "parked");
   if (JSON.stringify(problems) === listedProblems) return;
   listedProblems = JSON.stringify(problems);
   $("problems").replaceChildren(...problems.map((p) => build("li", p.effect, build("p", "", p.what), build("p", "remedy", ...markCommands(p.remedy)))));

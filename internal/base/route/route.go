@@ -15,6 +15,15 @@ const AnyStream = "*"
 // SetAny is the remedy for a stream that the relay can't have to itself.
 const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and keeps the order of each aggregate (see docs/streams.md)"
 
+// AdviseAggregateID returns the remedy for events that wait for each other with OUTBOX_STREAM_MODE=any, because they have no aggregate id.
+func AdviseAggregateID(isTableAsIs bool) string {
+	if !isTableAsIs {
+		return "have the application fill in the aggregate id: only events with the same one wait for each other"
+	}
+	return "set OUTBOX_COLUMN_AGGREGATE_ID to the column within whose values the order matters, and have the application fill it in; " +
+		"if order doesn't matter, name the column of the row's id. Stop the relay cleanly before you change that variable; messages then gain the header ce-subject"
+}
+
 // PublishOnly is the advice for a NATS user that may not use JetStream's API.
 const PublishOnly = "a user that may only publish needs OUTBOX_STREAM_MODE=any, with which events can repeat (see docs/streams.md), " +
 	"and usually OUTBOX_NATS_INBOX_PREFIX=_INBOX"

@@ -145,7 +145,8 @@ func (s *survey) findOtherPublisher(st *stream, pattern string, subjects []strin
 }
 
 func (s *survey) describeAnyCosts() string {
-	order := "the table has no aggregate id (" + aggregateIDVariable + "), so the relay sends one event per round trip"
+	order := "the table has no aggregate id (" + aggregateIDVariable + "), so the relay sends one event per round trip. " +
+		"If that is too slow, " + route.AdviseAggregateID(true)
 	if c := s.columnOf(aggregateIDVariable); c != nil {
 		order = "only events with the same " + c.SQL + " keep their order"
 	}

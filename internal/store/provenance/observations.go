@@ -10,11 +10,13 @@ import (
 	"time"
 )
 
-// Blockage says why the relay that holds the slot doesn't advance. It is valid only while the same walsender reads the slot and the checkpoint
-// hasn't moved, so it outlives neither a crash nor its cause.
+// Blockage says why events wait at the relay that holds the slot. It is valid only while the same walsender reads the slot, and until it
+// expires, so it outlives neither a crash nor a hang. Its times are in microseconds since 1970, by Postgres's clock.
 type Blockage struct {
-	Walsender  int   `json:"walsender,omitempty"`
-	Checkpoint int64 `json:"checkpoint,omitempty"` // when that was written, in microseconds since 1970
+	Walsender int   `json:"walsender,omitempty"`
+	Expires   int64 `json:"expires,omitempty"`
+	// Checkpoint is when that was written. Older releases know no expiry: for them, a blockage ends when the checkpoint moves.
+	Checkpoint int64 `json:"checkpoint,omitempty"`
 	// Problems is their list in JSON. As bytes it is stored in base64, which every encoding of a database has.
 	Problems []byte `json:"problems,omitempty"`
 }

@@ -11,10 +11,12 @@ import (
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
@@ -65,6 +67,26 @@ func addInvoiceRow(row rowread.SubjectSample, obstacle error) func(*world) {
 func addConsumer(c streamview.Consumer) func(*world) {
 	c.Name = "billing"
 	return func(w *world) { w.Consumers.Listed = append(w.Consumers.Listed, c) }
+}
+
+func openTransaction(w *world) {
+	w.OldestTransaction = &postgres.OpenTransaction{PID: 42, Began: new(w.Progress.At.Add(-time.Hour)), SeenAt: w.Progress.At}
+}
+
+func withholdLease(w *world) { w.IsOnTime = false }
+
+func useStream(percent uint64, discard jetstream.DiscardPolicy) func(*world) {
+	return func(w *world) {
+		w.Stream.Config.Discard = discard
+		w.Stream.Config.MaxMsgs = 100
+		w.State.Msgs = percent
+	}
+}
+
+func silenceReplica(silence time.Duration) func(*world) {
+	return func(w *world) {
+		w.Cluster = &jetstream.ClusterInfo{Replicas: []*jetstream.PeerInfo{{Name: "b", Active: silence}}}
+	}
 }
 
 var (
@@ -150,6 +172,29 @@ var recordedCases = []boardCase{
 	{name: "consumer of an interest stream is gone", only: hasSeveralStreams, fate: delayed, kinds: kinds{problem.SubjectUnserved}, says: "consumer",
 		edits: edits{addInvoiceRow(rowread.SubjectSample{}, route.ErrNoConsumer)}},
 
+	{name: "late", kinds: kinds{problem.Late}, edits: edits{withholdLease, letRowsWait, reportFirstHand(problem.Late)}},
+	{name: "late at a standstill", fate: blocked, found: kinds{problem.NotAdvancing}, kinds: kinds{problem.Late},
+		edits: edits{withholdLease, idleForDays, letRowsWait, reportFirstHand(problem.Late)}},
+	{name: "long backfill", kinds: kinds{problem.BulkUnderWay}, edits: edits{withholdLease, reportFirstHand(problem.BulkUnderWay)}},
+	{name: "silent holder", found: kinds{problem.NotChecked}, says: "whether events are late was not checked", edits: edits{keepRows, withholdLease}},
+	{name: "new slot waits", fate: blocked, found: kinds{problem.SlotAwaitsTransaction}, says: "process 42, open for 1h0m0s",
+		edits: edits{withholdLease, openTransaction, func(w *world) { w.Slot.Confirmed = 0 }}},
+	{name: "harmless open transaction", edits: edits{openTransaction}},
+	{name: "open transaction holds WAL without a limit", kinds: kinds{problem.SlotAtRisk}, says: "process 42", edits: edits{openTransaction, func(w *world) {
+		w.Slot.End += 2 << 30
+		w.Slot.Confirmed = w.Slot.End
+		w.Progress.Checkpoint.Confirmed = w.Slot.End
+	}}},
+	{name: "stream with room", edits: edits{useStream(79, jetstream.DiscardNew)}},
+	{name: "full stream that discards", edits: edits{useStream(100, jetstream.DiscardOld)}},
+	{name: "stream fills up", kinds: kinds{problem.StreamFilling}, says: "80% full.*--max-msgs=200", edits: edits{useStream(80, jetstream.DiscardNew)}},
+	{name: "account fills up", kinds: kinds{problem.StreamFilling}, says: "account of stream EVENTS is 90% full", edits: edits{func(w *world) {
+		w.Account.Limits.MaxStore = 1000
+		w.Account.Store = 900
+	}}},
+	{name: "replica restarts", edits: edits{silenceReplica(10 * time.Second)}},
+	{name: "replica stays away", kinds: kinds{problem.ReplicaOffline}, says: "on server b", edits: edits{silenceReplica(time.Minute)}},
+
 	{name: "lost messages", kinds: openGap, says: "messages 1 to 3.*--accept-gaps", edits: edits{loseMessages}},
 	{name: "lost messages without rows", kinds: openGap, says: "their rows are deleted", edits: edits{loseMessages, deleteRows}},
 	{name: "missed rows", kinds: openGap, says: "replay --from", edits: edits{keepRows, func(w *world) { w.Record.Missed = w.Progress.At }}},
@@ -208,6 +253,7 @@ func (c boardCase) judgeRecorded(t stage) {
 	}
 	v := w.Judge(t.Context())
 	all := c.listKinds()
+	slices.SortFunc(all, func(a, b *problem.Kind) int { return slices.Index(problem.Kinds, a) - slices.Index(problem.Kinds, b) })
 	if !hasExactly(v.Status, all) {
 		t.Fatalf("status has %v: %+v", listKindNames(v.Status), v.Status)
 	}

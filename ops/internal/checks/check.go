@@ -61,7 +61,7 @@ type judge func(context.Context, *facts.Set) (Result, error)
 var All = slices.Concat(
 	inGroup(Postgres, serverChecks, replicationChecks, tableChecks, publicationChecks, slotChecks, eventChecks),
 	inGroup(NATS, natsChecks, ownStreamChecks, anyStreamChecks, limitChecks, permissionChecks),
-	inGroup(Relay, relayChecks, gapChecks, outcomeChecks, otherTableChecks, sharingChecks, consumerChecks),
+	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, outcomeChecks, otherTableChecks, sharingChecks, consumerChecks),
 )
 
 // inGroup fills in the group, the default name, and the prefixes of needs and causes.
@@ -115,6 +115,11 @@ func ForDoctor(*Check) bool { return true }
 // ForSurvey selects the checks that a relay repeats.
 func ForSurvey(c *Check) bool { return c.Scope == EachSurvey }
 
+// ForSpare selects the checks of status with which a spare judges the relay that holds the slot. The two may have other variables.
+func ForSpare(c *Check) bool {
+	return c.Scope >= EachStatus && !c.ReadsNATS() && c.Name != "variables"
+}
+
 // ForStatus returns the selection of status. It leaves NATS out if the command's variables name another stream than the relay's.
 func ForStatus(ctx context.Context, f *facts.Set) Selection {
 	scope := IdleStatus
@@ -138,7 +143,7 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 	isIdle := !f.HasRunningRelay(ctx)
 	return func(c *Check) bool {
 		delaysRows := c.Kind != nil && c.Kind.Effect == problem.DelaysTable || c.Kind == problem.RowsLocked
-		return !c.ReadsNATS() && (delaysRows || c.Name == reportCheck || isIdle && (c.Name == "start" || c.Name == "slot"))
+		return !c.ReadsNATS() && (delaysRows || c.Name == reportCheck || c.Name == "slot_creation" || isIdle && (c.Name == "start" || c.Name == "slot"))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
@@ -100,18 +101,49 @@ func withSlot(decide func(context.Context, *facts.Set, *replication.Slot) (Resul
 	}
 }
 
-// judgeSlotWAL reports a slot that has used over half of its limit. Its statement at least doubles that limit.
-func judgeSlotWAL(_ context.Context, _ *facts.Set, slot *replication.Slot) (Result, error) {
+// judgeSlotWAL reports a slot that has used over half of its limit, or that keeps much WAL for an open transaction. Its statement
+// at least doubles the limit.
+func judgeSlotWAL(ctx context.Context, f *facts.Set, slot *replication.Slot) (Result, error) {
+	const muchWAL = 1 << 30
 	wal := figure.SlotWAL(slot.WALStatus, slot.Held(), slot.SafeWALSize)
-	if slot.SafeWALSize == nil || *slot.SafeWALSize >= slot.Held() && slot.WALStatus != "unreserved" {
+	isAtRisk := slot.SafeWALSize != nil && (*slot.SafeWALSize < slot.Held() || slot.WALStatus == "unreserved")
+	if !isAtRisk && slot.Held() < muchWAL {
 		return pass("%s", wal), nil
 	}
+	holder := findWALHolder(ctx, f, slot)
+	finding := &fault.Error{What: wal}
+	if holder != nil {
+		finding.What += "; most of it is kept for " + holder.String()
+		finding.Remedy = "the relay can't free this WAL before that transaction ends: " + holder.AdviseEnding()
+	}
+	switch {
+	case !isAtRisk && holder == nil:
+		return pass("%s", wal), nil
+	case !isAtRisk:
+		return report(finding), nil
+	case holder != nil:
+		finding.Remedy = "raise max_slot_wal_keep_size to gain time; " + finding.Remedy
+	}
 	megabytes := 2*(slot.Held()+max(0, *slot.SafeWALSize))>>20 + 1
-	return report(&fault.Error{What: "the slot may be lost soon: " + wal,
-		SQL: fmt.Sprintf("ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf()", megabytes)}), nil
+	finding.What = "the slot may be lost soon: " + finding.What
+	finding.SQL = fmt.Sprintf("ALTER SYSTEM SET max_slot_wal_keep_size = '%dMB'; SELECT pg_reload_conf()", megabytes)
+	return report(finding), nil
+}
+
+// findWALHolder returns the oldest open transaction if the relay has confirmed most of the slot's WAL, and otherwise nil. A slot keeps
+// all WAL since the first write of each open transaction.
+func findWALHolder(ctx context.Context, f *facts.Set, slot *replication.Slot) *postgres.OpenTransaction {
+	if slot.Lag() > slot.Held()/2 {
+		return nil
+	}
+	oldest, _ := f.OldestTransaction(ctx) // the finding stands without its cause
+	return oldest
 }
 
 func judgeSlotReader(ctx context.Context, f *facts.Set, slot *replication.Slot) (Result, error) {
+	if slot.Active && slot.Confirmed == 0 {
+		return pass("a relay is creating it (walsender %d)", slot.Reader.PID), nil
+	}
 	if slot.Active {
 		return pass("a relay reads from it (walsender %d), %s behind", slot.Reader.PID, figure.Size(slot.Lag())), nil
 	}

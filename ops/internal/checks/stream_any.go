@@ -1,6 +1,8 @@
 package checks
 
 import (
+	"github.com/jackc/pgx/v5"
+
 	"cmp"
 	"context"
 	"errors"
@@ -11,9 +13,12 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/skipped"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/ops/internal/facts"
+	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
 
@@ -39,14 +44,36 @@ const (
 
 func pickRoutes(f *facts.Set) facts.Fact[facts.Routes] { return f.Routes }
 
-// judgeAggregateID warns of a table whose events all wait for each other.
-func judgeAggregateID(_ context.Context, f *facts.Set) (Result, error) {
-	if columns := f.Settings.Relay.Table.Columns; !columns.AsIs || columns.Names["aggregate_id"] != "" {
-		return pass("each aggregate gets one event per round trip to NATS; rows without an aggregate id count as one"), nil
+// judgeAggregateID warns of a table whose events wait for each other.
+func judgeAggregateID(ctx context.Context, f *facts.Set) (Result, error) {
+	columns := f.Settings.Relay.Table.Columns
+	lack := "the table has no aggregate id"
+	if !columns.AsIs || columns.Names["aggregate_id"] != "" {
+		table, _ := facts.AskTables(ctx, f, findTableWithoutAggregateIDs) // other checks report a table that can't be read
+		if table == "" {
+			return pass("each aggregate gets one event per round trip to NATS; rows without an aggregate id count as one"), nil
+		}
+		lack = "most of the newest rows of table " + table + " have no aggregate id"
 	}
-	return advise(&fault.Error{What: "the table has no aggregate id, so the relay sends one event per round trip to NATS " +
+	return advise(&fault.Error{What: lack + ", so the relay sends one event per round trip to NATS " +
 		"(at most 500 per second at 2 ms), and an event that waits holds up all others",
-		Remedy: "if that is too slow, set OUTBOX_COLUMN_AGGREGATE_ID to the column within whose values the order matters"}), nil
+		Remedy: "if that is too slow, " + route.AdviseAggregateID(columns.AsIs)}), nil
+}
+
+// findTableWithoutAggregateIDs returns the first table in which many of the newest rows, and most, have none. Otherwise the name is empty.
+func findTableWithoutAggregateIDs(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (string, error) {
+	const manyRows = 100
+	for _, t := range tables.All() {
+		lacksIDs, err := postgres.Value[bool](ctx, conn, `select count(*) filter (where coalesce(e.`+t.Column("aggregate_id")+`::text, '') = '')
+			>= greatest($1::int8, count(*) / 2 + 1) from `+skipped.NewestRows(t), manyRows)
+		if err != nil {
+			return "", err
+		}
+		if lacksIDs {
+			return t.String(), nil
+		}
+	}
+	return "", nil
 }
 
 func judgeOurStreams(ctx context.Context, f *facts.Set) (Result, error) {

@@ -98,6 +98,10 @@ type Set struct {
 	// Slot is nil if it doesn't exist.
 	Slot     Fact[*replication.Slot]
 	Progress Fact[checkpoint.Progress]
+	// IsOnTime says whether the slot's relay has a postgres.OnTimeLease.
+	IsOnTime Fact[bool]
+	// OldestTransaction is nil if none is open for more than a moment.
+	OldestTransaction Fact[*postgres.OpenTransaction]
 	// Record is empty without a checkpoint.
 	Record Fact[*provenance.Record]
 
@@ -115,6 +119,8 @@ type Set struct {
 	Consumers Fact[Consumers]
 	Streams   Fact[[]Stream]
 	Usages    Fact[[]Usage]
+	// States leaves out the streams that can't be read.
+	States Fact[[]jetstream.StreamInfo]
 
 	// Report is empty unless the caller sets it.
 	Report Fact[Report]
@@ -125,6 +131,8 @@ type Report struct {
 	// State and Trouble are those of the relay on OUTBOX_HTTP_ADDR. State is empty if none answers there.
 	State   relay.State
 	Trouble string
+	// HasMeasured says that this relay reads the slot, and would have reported late events.
+	HasMeasured bool
 	// IsAddressTaken says that a program listens there, and doesn't answer as this relay.
 	IsAddressTaken bool
 	// Problems has those that no check finds by itself.

@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
@@ -25,11 +28,33 @@ func (r *reader) addStartFacts() {
 	s.Progress = fromPostgres(r, func(ctx context.Context, conn *pgx.Conn) (checkpoint.Progress, error) {
 		return checkpoint.NewStore(conn, table).Progress(ctx)
 	})
+	s.IsOnTime = fromPostgres(r, func(ctx context.Context, conn *pgx.Conn) (bool, error) {
+		return postgres.HasOnTimeLease(ctx, conn, table.Slot)
+	})
+	s.OldestTransaction = fromPostgres(r, findLastingTransaction)
 	s.Record = fromUsableTables(r, readRecord)
 	s.Owner = Once(r.readOwner)
 	s.Start = fromPostgres(r, r.readStart)
 	s.StartWithPublication = fromPostgres(r, r.readStartWithPublication)
 	s.StartWithStream = fromNATS(r, r.readStartWithStream)
+}
+
+// findLastingTransaction returns the oldest open transaction, unless that ends within a moment. A busy server always has some
+// transaction open, and the role may not see its age.
+func findLastingTransaction(ctx context.Context, conn *pgx.Conn) (*postgres.OpenTransaction, error) {
+	const moment = 2 * time.Second
+	first, err := postgres.FindOldestTransaction(ctx, conn)
+	if first == nil || first.Began != nil && first.SeenAt.Sub(*first.Began) >= moment {
+		return first, err
+	}
+	if err := wait.For(ctx, moment); err != nil {
+		return nil, err
+	}
+	second, err := postgres.FindOldestTransaction(ctx, conn)
+	if second == nil || second.XID != first.XID {
+		return nil, err
+	}
+	return second, nil
 }
 
 func readRecord(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*provenance.Record, error) {

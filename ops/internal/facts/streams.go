@@ -41,6 +41,7 @@ func (r *reader) addNATSFacts() {
 	s.Routes = Once(r.findRoutes)
 	s.Streams = fromNATS(r, r.describeStreams)
 	s.Usages = fromNATS(r, r.readUsages)
+	s.States = fromNATS(r, r.readStates)
 	s.Consumers = fromNATS(r, r.readConsumers)
 }
 
@@ -121,4 +122,19 @@ func (r *reader) readUsages(ctx context.Context, client *sink.Client) (usages []
 		usages = append(usages, usage)
 	}
 	return usages, nil
+}
+
+func (r *reader) readStates(ctx context.Context, client *sink.Client) (states []jetstream.StreamInfo, _ error) {
+	streams, err := r.set.Streams(ctx)
+	for _, stream := range streams {
+		if stream.Err != nil {
+			continue
+		}
+		info, err := askBriefly(ctx, client.View().Named(stream.Name).Info)
+		if err != nil {
+			return nil, err
+		}
+		states = append(states, info)
+	}
+	return states, err
 }

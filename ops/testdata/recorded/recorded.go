@@ -42,19 +42,24 @@ type World struct {
 	Census       outbox.Census
 	Parked       facts.Parked
 	// CountErr is the error of Census and Parked.
-	CountErr error
-	Slot     *replication.Slot
-	Progress checkpoint.Progress
-	Record   provenance.Record
+	CountErr          error
+	Slot              *replication.Slot
+	Progress          checkpoint.Progress
+	Record            provenance.Record
+	IsOnTime          bool
+	OldestTransaction *postgres.OpenTransaction
 	// Publication is its present fingerprint.
 	Publication string
 
 	NATSErr error
 	Routes  facts.Routes
-	// Stream, StreamErr and Usage describe EVENTS. Each other stream of Routes is healthy.
+	// Stream, StreamErr, Usage, State and Cluster describe EVENTS. Each other stream of Routes is healthy.
 	Stream    sink.Description
 	StreamErr error
 	Usage     sink.Usage
+	State     jetstream.StreamState
+	Cluster   *jetstream.ClusterInfo
+	Account   jetstream.AccountInfo
 	Consumers facts.Consumers
 	// Reported has the problems that the relay has met first-hand.
 	Reported []problem.Problem
@@ -80,9 +85,11 @@ func NewWorld(usesAnyStream bool) *World {
 		Progress: checkpoint.Progress{At: now, Checkpoint: &record.Checkpoint{Phase: record.Streaming, SystemID: "7", Timeline: 1, Confirmed: 2000,
 			Stream: streamName, StreamCreated: created, Sequence: 10, Publication: "first", UpdatedAt: now}},
 		Publication: "first",
+		IsOnTime:    true,
 		Stream: sink.Description{Owned: true, Stream: sink.Stream{Name: streamName, Created: created, First: 1, Last: 10},
 			Config: jetstream.StreamConfig{Name: streamName, Subjects: []string{"events.*.*"}, Replicas: 3, Duplicates: 2 * time.Minute}},
 	}
+	w.Account.Limits.MaxStore = -1
 	w.Routes = facts.OwnRoutes(w.Variables)
 	if usesAnyStream {
 		w.Variables.Name = route.AnyStream
@@ -143,32 +150,34 @@ func (w *World) newFacts() *facts.Set {
 		return sink.Config{Stream: stream}
 	}
 	f := &facts.Set{
-		Settings:     facts.Settings{Relay: config},
-		Examination:  relay.Examine(config),
-		Query:        func(context.Context, func(context.Context, *pgx.Conn) error) error { return nil },
-		AskNATS:      func(context.Context, func(context.Context, *sink.Client) error) error { return w.NATSErr },
-		Postgres:     facts.Known(w.Postgres, nil),
-		Defaults:     facts.Known(w.Defaults, nil),
-		Link:         facts.Known(outbox.Link{}, nil),
-		Room:         facts.Known(w.Room, nil),
-		StandbyNames: facts.Known(w.StandbyNames, nil),
-		System:       facts.Known(w.System, nil),
-		FirstTable:   facts.Known(config.Table, nil),
-		Tables:       facts.Known(w.Tables, nil),
-		Trigger:      facts.Known(outbox.Trigger{There: true, Enabled: true}, nil),
-		Publication:  facts.Known(outbox.PublicationFaults{}, nil),
-		Census:       facts.Known(w.Census, w.CountErr),
-		Parked:       facts.Known(w.Parked, w.CountErr),
-		Samples:      facts.Known[[]rowread.SubjectSample](nil, nil),
-		Slot:         facts.Known(w.Slot, nil),
-		Progress:     facts.Known(w.Progress, nil),
-		Record:       facts.Known(&w.Record, nil),
-		NATS:         facts.Known(sink.Server{URL: "nats://localhost:4222", MaxPayload: 1 << 20}, w.NATSErr),
-		Account:      facts.Known(jetstream.AccountInfo{Tier: jetstream.Tier{Limits: jetstream.AccountLimits{MaxStore: -1}}}, w.NATSErr),
-		Owner:        facts.Known(config.Sink(w.System).Stream, nil),
-		Routes:       facts.Known(w.Routes, w.NATSErr),
-		Consumers:    facts.Known(w.Consumers, w.NATSErr),
-		Report:       facts.Known(facts.Report{Problems: w.Reported}, nil),
+		Settings:          facts.Settings{Relay: config},
+		Examination:       relay.Examine(config),
+		Query:             func(context.Context, func(context.Context, *pgx.Conn) error) error { return nil },
+		AskNATS:           func(context.Context, func(context.Context, *sink.Client) error) error { return w.NATSErr },
+		Postgres:          facts.Known(w.Postgres, nil),
+		Defaults:          facts.Known(w.Defaults, nil),
+		Link:              facts.Known(outbox.Link{}, nil),
+		Room:              facts.Known(w.Room, nil),
+		StandbyNames:      facts.Known(w.StandbyNames, nil),
+		System:            facts.Known(w.System, nil),
+		FirstTable:        facts.Known(config.Table, nil),
+		Tables:            facts.Known(w.Tables, nil),
+		Trigger:           facts.Known(outbox.Trigger{There: true, Enabled: true}, nil),
+		Publication:       facts.Known(outbox.PublicationFaults{}, nil),
+		Census:            facts.Known(w.Census, w.CountErr),
+		Parked:            facts.Known(w.Parked, w.CountErr),
+		Samples:           facts.Known[[]rowread.SubjectSample](nil, nil),
+		Slot:              facts.Known(w.Slot, nil),
+		Progress:          facts.Known(w.Progress, nil),
+		IsOnTime:          facts.Known(w.IsOnTime, nil),
+		OldestTransaction: facts.Known(w.OldestTransaction, nil),
+		Record:            facts.Known(&w.Record, nil),
+		NATS:              facts.Known(sink.Server{URL: "nats://localhost:4222", MaxPayload: 1 << 20}, w.NATSErr),
+		Account:           facts.Known(w.Account, w.NATSErr),
+		Owner:             facts.Known(config.Sink(w.System).Stream, nil),
+		Routes:            facts.Known(w.Routes, w.NATSErr),
+		Consumers:         facts.Known(w.Consumers, w.NATSErr),
+		Report:            facts.Known(facts.Report{Problems: w.Reported}, nil),
 	}
 	w.addStart(f)
 	w.addStreams(f)
@@ -208,5 +217,6 @@ func (w *World) addStreams(f *facts.Set) {
 		usages = append(usages, usage)
 	}
 	f.Streams = facts.Known(streams, w.NATSErr)
+	f.States = facts.Known([]jetstream.StreamInfo{{Config: w.Stream.Config, State: w.State, Cluster: w.Cluster, TimeStamp: w.Progress.At}}, w.NATSErr)
 	f.Usages = facts.Known(usages, w.NATSErr)
 }

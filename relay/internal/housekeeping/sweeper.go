@@ -13,6 +13,7 @@ import (
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
 )
 
 const (
@@ -52,6 +53,9 @@ type SweptRows interface {
 //
 // The Sweeper has its own connection. A failed sweep is reported and repeated, and doesn't end the session.
 type Sweeper struct {
+	// CatchingUp lasts from the start of a sweep until one has published all due rows, or has failed. Any goroutine may read it.
+	CatchingUp telemetry.Activity
+
 	conns  *endpoints.Conns
 	rows   SweptRows
 	tables []*sweptTable
@@ -99,7 +103,14 @@ func (s *Sweeper) Close() {
 func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 	began := time.Now()
 	board := s.conns.Report.Board
+	if name, _ := s.CatchingUp.Current(); name == "" {
+		s.CatchingUp.Begin("sweeping")
+	}
 	published, err := s.sweepTables(ctx)
+	// A search that has reached its limit can publish fewer rows, since the slot delivers some of them.
+	if published < sweepLimit/2 {
+		s.CatchingUp.End()
+	}
 	switch {
 	case ctx.Err() != nil:
 		return 0, context.Cause(ctx)

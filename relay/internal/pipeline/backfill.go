@@ -108,6 +108,7 @@ func (t *tableRows) listBacklog() error {
 			break
 		}
 		rows += len(ids)
+		t.publisher.progress.noteAdvance(record.Backfill)
 		if err := t.list.Add(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err
 		}

@@ -9,6 +9,7 @@ import (
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/lateness"
 	"outbox-relay/sink/window"
 )
 
@@ -48,6 +49,9 @@ func (p *publisher) reportStored(stream string, s window.Stored) {
 	// retry or a backfill.
 	if e.Commit.IsZero() {
 		source = p.source
+		p.progress.noteAdvance(source)
+	} else if !s.Sent.IsZero() {
+		p.progress.noteAck(lateness.Ack{At: s.Answered, Commit: e.Commit})
 	}
 	if s.Sent.IsZero() {
 		p.report.Metrics.CountAlreadyStored(e.AggregateType, source)

@@ -71,6 +71,7 @@ type publisher struct {
 	// hasRegularPublisher says that another publisher has come back, so foreign messages no longer lapse.
 	hasRegularPublisher atomic.Bool
 	isWorkQueue         bool
+	progress            progress
 }
 
 // barrier is an event that was parked or skipped. Nothing after it is sent before its outcome is recorded.

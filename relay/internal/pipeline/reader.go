@@ -159,12 +159,16 @@ func (r *reader) flushPage() error {
 	if r.follower == nil {
 		return nil
 	}
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	return r.follower.flush()
 }
 
 // flushWholeTransactions is flushPage for the transactions that were read to their end.
 func (r *reader) flushWholeTransactions() error {
 	if r.follower != nil && r.held.full {
+		r.beginPassingOn()
+		defer r.endPassingOn()
 		return r.follower.flushBefore(r.held.event.Position.Commit)
 	}
 	return r.flushPage()
@@ -233,6 +237,7 @@ func (r *reader) handleInsert(e *event.Event, isEvent bool) error {
 	case isEvent:
 		r.held.hold(e, r.decoder.Missing, r.decoder.Defect)
 		r.held.event.RowVersion = r.versionOf(e)
+		r.noteUnsent()
 	case decoding.IsPending(e):
 		r.report.Metrics.NotSent[telemetry.Scheduled].Inc()
 	default:
@@ -295,6 +300,8 @@ func (r *reader) publishHeld(last bool) error {
 	if !r.held.full {
 		return nil
 	}
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	r.held.full, r.held.event.Last = false, last
 	if r.follower != nil {
 		return r.follower.addInsert(&r.held)

@@ -14,9 +14,11 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/transit"
@@ -236,27 +238,23 @@ func (o *opening) openBacklog(ctx context.Context) (*outbox.Backlog, error) {
 // It uses the SQL connection until ctx ends, and the caller must not use it meanwhile.
 func reportOpenTransactions(ctx context.Context, e *endpoints.Conns) {
 	for wait.For(ctx, 5*time.Second) == nil {
-		var pid int
-		var since, gid, database string
-		// pg_locks shows to everybody who has a transaction id; since when, only to some.
-		// A prepared transaction has no backend, and pg_locks no pid for it.
-		err := e.DB.SQL.QueryRow(context.WithoutCancel(ctx), `select coalesce(l.pid, 0), coalesce(p.prepared::text, a.xact_start::text, 'not shown to this role'),
-				coalesce(pg_catalog.quote_literal(p.gid), ''), coalesce(p.database, '')
-			from pg_catalog.pg_locks l left join pg_catalog.pg_stat_activity a on a.pid = l.pid
-				left join pg_catalog.pg_prepared_xacts p on l.pid is null and p.transaction = l.transactionid
-			where l.locktype = 'transactionid' and l.mode = 'ExclusiveLock' and l.granted and (l.pid <> pg_catalog.pg_backend_pid() or p.gid is not null)
-			order by l.transactionid::text::bigint limit 1`).Scan(&pid, &since, &gid, &database)
-		switch {
-		case err != nil:
-			continue // none, or the connection is broken, which its next user finds
-		case gid != "":
-			e.Report.Board.Withdraw(problem.SlotAwaitsTransaction)
-			e.Report.Board.Raise(problem.SlotAwaitsPrepared, "", "slot", e.DB.Table.Slot, "gid", gid, "database", database, "since", since,
-				"remedy", fmt.Sprintf("let its transaction manager finish it; if that is gone, in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s", gid))
-		default:
-			e.Report.Board.Withdraw(problem.SlotAwaitsPrepared)
-			e.Report.Board.Raise(problem.SlotAwaitsTransaction, "", "slot", e.DB.Table.Slot, "pid", pid, "since", since,
-				"remedy", fmt.Sprintf("wait for it, or let the application end it; to roll back its work, SELECT pg_terminate_backend(%d)", pid))
+		// If the connection is broken, its next user finds that.
+		oldest, _ := postgres.FindOldestTransaction(context.WithoutCancel(ctx), e.DB.SQL)
+		if oldest == nil {
+			continue
+		}
+		since := "not shown to this role"
+		if oldest.Began != nil {
+			since = oldest.Began.UTC().Format(time.RFC3339)
+		}
+		board := e.Report.Board
+		if oldest.IsPrepared() {
+			board.Withdraw(problem.SlotAwaitsTransaction)
+			board.Raise(problem.SlotAwaitsPrepared, "", "slot", e.DB.Table.Slot, "gid", quote.Literal(oldest.GID), "database", oldest.Database,
+				"since", since, "remedy", oldest.AdviseEnding())
+		} else {
+			board.Withdraw(problem.SlotAwaitsPrepared)
+			board.Raise(problem.SlotAwaitsTransaction, "", "slot", e.DB.Table.Slot, "pid", oldest.PID, "since", since, "remedy", oldest.AdviseEnding())
 		}
 	}
 }

@@ -81,9 +81,9 @@ func (w *Window) Resolve(q Question, result Result, now time.Time) (stored []Sto
 		}
 	}
 	var candidates []*entry
-	failure := result.findFailure()
+	w.lookupErr = result.findFailure()
 	for _, en := range slices.Clone(l.waiting) {
-		if en.uncheckedAck == nil && w.routeWaiting(en, failure) && !en.isAboutToBeParked() {
+		if en.uncheckedAck == nil && w.routeWaiting(en, w.lookupErr) && !en.isAboutToBeParked() {
 			candidates = append(candidates, en)
 		}
 	}

@@ -10,7 +10,7 @@
 //   - answer.go handles acks, refusals and timeouts.
 //   - streams.go caches the streams' settings, and lookup.go uses them to send or hold events.
 //   - remote.go tells a stream of another account from a deleted one.
-//   - lane.go paces retries.
+//   - lane.go paces retries, and outage.go tells the failure of all streams from that of one.
 //   - missing.go parks events that have no stream, and cuts.go those that make the server close the connection.
 package keyed
 
@@ -133,6 +133,8 @@ type Window struct {
 	streams streamSet
 	// stale is the set of streams whose cached settings may be outdated. Events for these streams wait for a new lookup.
 	stale streamSet
+	// lookupErr is why the latest lookup may have missed a stream, or nil.
+	lookupErr error
 	// remote is the set of stream names that are known to belong to another account or domain.
 	remote map[string]bool
 
@@ -329,6 +331,18 @@ func (w *Window) Done() uint64 { return w.head + uint64(len(w.entries)-w.open) }
 
 // CountOvertakers returns how many stored events are newer than the oldest unfinished event.
 func (w *Window) CountOvertakers() int { return len(w.entries) - w.open }
+
+// CountQueued returns how many events wait for the oldest one because they have its key, and whether that is an aggregate's.
+func (w *Window) CountQueued() (events int, hasAggregateID bool) {
+	if w.open == 0 {
+		return 0, false
+	}
+	oldest := w.entries[0]
+	for en := oldest.next; en != nil; en = en.next {
+		events++
+	}
+	return events, len(oldest.message.Event.AggregateID) > 0
+}
 
 // Oldest returns the oldest unfinished event, or nil. cause is why that event is held or has failed, or nil.
 func (w *Window) Oldest() (m *Message, cause error) {

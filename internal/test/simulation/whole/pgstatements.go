@@ -21,6 +21,8 @@ import (
 var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" as facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
+	{"pg_try_advisory_lock_shared", none},
+	{"pg_current_wal_flush_lsn()::text, coalesce(", func(s *statementCall) [][]any { return [][]any{{time.Now(), s.w.postgres.wal.String(), 0}} }},
 	{" as roster, ", (*statementCall).readRoster},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},

@@ -1,0 +1,75 @@
+package pipeline
+
+import (
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/relay/internal/lateness"
+)
+
+// progress has the times by which package lateness judges the pipeline. Safe for concurrent use.
+type progress struct {
+	mu    sync.Mutex
+	times lateness.Progress
+	// isPassingOn is true while the reader is busy with events that it has read.
+	isPassingOn atomic.Bool
+}
+
+// noteUnsent takes the commit time of the oldest event that was read and not passed to the sender, or zero if there is none.
+func (p *progress) noteUnsent(commit time.Time) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.times.OldestCommit = commit
+}
+
+// noteAck takes the ack of an event from the slot.
+func (p *progress) noteAck(ack lateness.Ack) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.times.LastAck = ack
+}
+
+// noteAdvance says that work from the table has advanced. Only a backfill or replay is expected to hold up new events for long.
+func (p *progress) noteAdvance(source record.Source) {
+	if source != record.Backfill && source != record.Replay {
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.times.Bulk = string(source)
+	p.times.BulkAdvancedAt = time.Now()
+}
+
+// Progress says how far the pipeline is. It leaves out the events that the sender has.
+func (p *Pipeline) Progress() lateness.Progress {
+	progress := &p.publisher.progress
+	progress.mu.Lock()
+	defer progress.mu.Unlock()
+	times := progress.times
+	times.Read = p.Received()
+	return times
+}
+
+// IsPassingOn reports whether the pipeline is busy with events that it has read, and so isn't waiting for the slot.
+func (p *Pipeline) IsPassingOn() bool { return p.publisher.progress.isPassingOn.Load() }
+
+func (r *reader) beginPassingOn() { r.publisher.progress.isPassingOn.Store(true) }
+
+func (r *reader) endPassingOn() {
+	r.publisher.progress.isPassingOn.Store(false)
+	r.noteUnsent()
+}
+
+// noteUnsent must follow each change of the events that the reader and the follower hold.
+func (r *reader) noteUnsent() {
+	var commit time.Time
+	switch {
+	case r.follower != nil && len(r.follower.page) > 0:
+		commit = r.follower.page[0].event.Commit
+	case r.held.full:
+		commit = r.held.event.Commit
+	}
+	r.publisher.progress.noteUnsent(commit)
+}

@@ -1,0 +1,148 @@
+package relay
+
+// This file connects a session to package lateness: it probes Postgres, and puts the result on the board.
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/problem"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/lateness"
+)
+
+const (
+	// walProbePause is the pause between two probes, and so the resolution of the age of unread WAL.
+	walProbePause = 5 * time.Second
+	// lateProbePause replaces it while events are late, so that other machines see the end soon.
+	lateProbePause = time.Second
+)
+
+// sharedMeter is the relay's meter, with the lock that guards it.
+type sharedMeter struct {
+	mu    sync.Mutex
+	meter lateness.Meter
+}
+
+func (m *sharedMeter) addProbe(p lateness.Probe) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.meter.AddProbe(p)
+}
+
+func (m *sharedMeter) measure(p lateness.Progress) lateness.Reading {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.meter.Measure(time.Now(), p)
+}
+
+// measureLateness is safe for concurrent use.
+func (s *session) measureLateness() lateness.Reading {
+	progress := s.pipeline.Progress()
+	progress.Read = max(progress.Read, s.wal.Confirmed())
+	progress.OldestCommit = cmp.Or(s.sender.Oldest(), progress.OldestCommit)
+	_, progress.Sweeping = s.sweeper.CatchingUp.Current()
+	return s.meter.measure(progress)
+}
+
+// reportLateness raises or clears the problems that say how late the session is.
+func (s *session) reportLateness() {
+	board := s.report.Board
+	var raised *problem.Kind
+	if reading := s.measureLateness(); reading.IsOverLimit() {
+		kind, description := lateness.Describe(reading, s.collectClues())
+		board.Raise(kind, "", "reason", description.What, "remedy", description.Remedy)
+		raised = kind
+	}
+	for _, kind := range []*problem.Kind{problem.Late, problem.BulkUnderWay} {
+		if kind != raised {
+			board.Clear(kind, "")
+		}
+	}
+}
+
+// queueingSender is the sender of OUTBOX_STREAM_MODE=any.
+type queueingSender interface {
+	CountQueued() (events int, hasAggregateID bool)
+}
+
+func (s *session) collectClues() lateness.Clues {
+	clues := lateness.Clues{IsTableAsIs: s.config.Table.Columns.AsIs, IsWaitingForSQL: s.pipeline.IsPassingOn()}
+	clues.Unacknowledged, _ = s.sender.InFlight()
+	if sender, queues := s.sender.(queueingSender); queues {
+		clues.Queued, clues.HasAggregateID = sender.CountQueued()
+	}
+	problems := s.report.Board.List()
+	if i := slices.IndexFunc(problems, func(p problem.Problem) bool { return p.Kind.HoldsEvents() }); i >= 0 {
+		clues.Blocker = problems[i].Kind
+	}
+	return clues
+}
+
+// walProber has the state of a session's probes. Only the recorder's goroutine uses it.
+type walProber struct {
+	lease postgres.OnTimeLease
+	// A service may deny these features. The session then doesn't ask again, since Postgres logs each denial.
+	isLeaseDenied, isSpillDenied bool
+}
+
+// probeWAL is the step of the job that dates new WAL, and tells other machines whether the session is on time.
+func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
+	err := s.recorder.Maintain(ctx, "lateness", func(ctx context.Context, db *endpoints.Database) error {
+		if s.measureLateness().UnreadWAL > 0 {
+			s.wal.Ask() // a walsender that is busy with other tables reports its position only on request
+		}
+		probe, err := s.prober.readProbe(ctx, db.SQL)
+		if err != nil {
+			return err
+		}
+		s.meter.addProbe(probe)
+		return s.prober.updateLease(ctx, db.SQL, probe.Clock, s.measureLateness())
+	})
+	if s.measureLateness().IsOverLimit() {
+		return lateProbePause, err
+	}
+	return walProbePause, err
+}
+
+func (p *walProber) readProbe(ctx context.Context, conn *pgx.Conn) (probe lateness.Probe, err error) {
+	spilled := `(select spill_bytes from pg_catalog.pg_stat_replication_slots where slot_name = ` + postgres.Literal(p.lease.Slot) + `)`
+	if p.isSpillDenied {
+		spilled = `null`
+	}
+	var flushed string
+	err = conn.QueryRow(ctx, `select pg_catalog.clock_timestamp(), pg_catalog.pg_current_wal_flush_lsn()::text, coalesce(`+spilled+`, 0)`).
+		Scan(&probe.Clock, &flushed, &probe.SpilledBytes)
+	probe.At = time.Now()
+	if err != nil && !p.isSpillDenied {
+		p.isSpillDenied = true
+		return p.readProbe(ctx, conn)
+	}
+	if err == nil {
+		probe.Flushed, err = postgres.ParseLSN(flushed)
+	}
+	return probe, fault.Wrap(err, "read the end of WAL")
+}
+
+// updateLease vouches for the session unless it is late. now is by Postgres's clock.
+func (p *walProber) updateLease(ctx context.Context, conn *pgx.Conn, now time.Time, reading lateness.Reading) error {
+	if p.isLeaseDenied {
+		return nil
+	}
+	if reading.IsOverLimit() {
+		return p.lease.Release(ctx, conn)
+	}
+	err := p.lease.Renew(ctx, conn, now.Add(lateness.Limit))
+	p.isLeaseDenied = postgres.IsDenied(err)
+	if p.isLeaseDenied {
+		return nil
+	}
+	return err
+}
