@@ -1,8 +1,9 @@
 # Alerts for outbox-relay: load them by rule_files. What each means and what to do
 # is in docs/operating.md. Where the scrape job has another name, change it in
-# OutboxRelayDown; all others go by the metrics.
+# OutboxRelayDown and OutboxRelayRestarting; all others go by the metrics.
 #
 # One incident pages once: the clauses with ALERTS keep a rule quiet while another one reports the same outage.
+# A failed scrape ends every series of its target, and would start a rule's wait again. So the rules that wait or page read ranges.
 groups:
   - name: outbox-relay
     rules:
@@ -18,14 +19,29 @@ groups:
           description: It does not run, or Prometheus does not reach it. While no relay runs, Postgres keeps WAL for the slot.
           runbook_url: docs/operating.md#outboxrelaydown
 
+      - alert: OutboxRelayRestarting # such a relay can be up, and even streaming, at most scrapes
+        expr: |
+          (
+            changes(process_start_time_seconds[5m]) > 1 and on (job, instance) last_over_time(outbox_relay_outbox_info[5m])
+            or changes(up{job=~".*outbox-relay.*"}[5m]) > 2 and avg_over_time(up[5m]) < 0.5
+          )
+          unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Down|Halted|NoProgress|Blocked)", alertstate="firing"}
+          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+        for: 7m
+        labels: {severity: critical}
+        annotations:
+          summary: The process of relay {{ $labels.instance }} ends again and again
+          description: The last line before each start in its log says why.
+          runbook_url: docs/operating.md#outboxrelayrestarting
+
       - alert: OutboxRelayNotStreaming
         expr: |
           max by (namespace, job, slot, stream) (
-            sum without (state) (outbox_relay_state{state=~"streaming|backfilling"})
-            * on (job, instance) group_left (slot, stream) outbox_relay_outbox_info
+            last_over_time(outbox_relay_outbox_info[2m])
+            * on (job, instance) group_left sum without (state) (last_over_time(outbox_relay_state{state=~"streaming|backfilling"}[2m]))
           ) == 0
           unless on (namespace, job, slot, stream) (
-            outbox_relay_outbox_info and on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress|Blocked)", alertstate="firing"}
+            last_over_time(outbox_relay_outbox_info[2m]) and on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress|Blocked)", alertstate="firing"}
           )
         for: 5m
         labels: {severity: critical}
@@ -35,7 +51,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelaynotstreaming
 
       - alert: OutboxRelayHalted # the range bridges the relay's attempts to resume
-        expr: max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1
+        expr: max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1 or last_over_time(outbox_relay_trouble{reason=~"halted_.*"}[2m]) == 1
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -47,7 +63,7 @@ groups:
         expr: |
           min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|Blocked)", alertstate="firing"}
-          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -57,9 +73,9 @@ groups:
 
       - alert: OutboxRelayBlocked # it waits longer than the three rules above, which say more
         expr: |
-          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="blocks_all", kind!="no_takeover"}[1m])) > 0
+          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="blocks_all", kind!="no_takeover"}[2m])) > 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress)", alertstate="firing"}
-          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
         for: 7m
         labels: {severity: critical}
         annotations:
@@ -67,10 +83,21 @@ groups:
           description: outbox-relay status has the cause and the remedy.
           runbook_url: docs/operating.md#outboxrelayblocked
 
+      - alert: OutboxRelayLate # it waits longest, since the rules above name a cause
+        expr: |
+          max without (kind, effect) (max_over_time(outbox_relay_problems{kind="late"}[2m])) > 0
+          unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Restarting|Halted|NoProgress|Blocked)", alertstate="firing"}
+        for: 8m
+        labels: {severity: critical}
+        annotations:
+          summary: Events of relay {{ $labels.instance }} are more than 30 s late
+          description: outbox-relay status has the cause, or says where to look.
+          runbook_url: docs/operating.md#outboxrelaylate
+
       - alert: OutboxRelayCannotTakeOver
         expr: |
-          max without (kind, effect) (max_over_time(outbox_relay_problems{kind="no_takeover"}[1m])) > 0
-          unless on (job, instance) (outbox_relay_outbox_info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayStandbyMissing"})
+          max without (kind, effect) (max_over_time(outbox_relay_problems{kind="no_takeover"}[2m])) > 0
+          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayStandbyMissing"})
         for: 7m
         labels: {severity: warning}
         annotations:
@@ -89,7 +116,7 @@ groups:
 
       - alert: OutboxRelayEventsDelayed
         expr: |
-          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="delays_table"}[1m])) > 0
+          max without (kind, effect) (max_over_time(outbox_relay_problems{effect="delays_table", kind!="late"}[2m])) > 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(TablesBlocked|Halted|NoProgress|Blocked)"}
         for: 7m
         labels: {severity: warning}
@@ -97,6 +124,15 @@ groups:
           summary: Events of a table or subject wait at relay {{ $labels.instance }}
           description: outbox-relay status has the cause and the remedy.
           runbook_url: docs/operating.md#outboxrelayeventsdelayed
+
+      - alert: OutboxRelayStreamAtRisk
+        expr: max_over_time(outbox_relay_problems{kind=~"stream_filling|replica_offline"}[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A stream of relay {{ $labels.instance }} may soon take no events ({{ $labels.kind }})
+          description: It is 80% full, or one of its replicas stays offline. outbox-relay status names it.
+          runbook_url: docs/operating.md#outboxrelaystreamatrisk
 
       - alert: OutboxRelaySlotLagGrowing
         expr: min_over_time(outbox_relay_slot_lag_seconds[5m]) > 60 and deriv(outbox_relay_slot_lag_bytes[10m]) > 0
@@ -108,7 +144,9 @@ groups:
           runbook_url: docs/operating.md#outboxrelayslotlaggrowing
 
       - alert: OutboxRelaySafeWalSizeLow
-        expr: outbox_relay_slot_safe_wal_bytes / (outbox_relay_slot_safe_wal_bytes + outbox_relay_slot_retained_bytes) < 0.25
+        expr: |
+          last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
+          / (last_over_time(outbox_relay_slot_safe_wal_bytes[2m]) + last_over_time(outbox_relay_slot_retained_bytes[2m])) < 0.25
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -117,7 +155,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelaysafewalsizelow
 
       - alert: OutboxRelayWalRetained # without max_slot_wal_keep_size; adapt the size to your disk
-        expr: outbox_relay_slot_retained_bytes > 10e9 unless outbox_relay_slot_safe_wal_bytes
+        expr: last_over_time(outbox_relay_slot_retained_bytes[2m]) > 10e9 unless last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -126,7 +164,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelaywalretained
 
       - alert: OutboxRelaySlotInDanger
-        expr: outbox_relay_slot_wal_status{status=~"unreserved|lost"} == 1
+        expr: last_over_time(outbox_relay_slot_wal_status{status=~"unreserved|lost"}[2m]) == 1
         labels: {severity: critical}
         annotations:
           summary: The wal_status of the slot of relay {{ $labels.instance }} is {{ $labels.status }}
@@ -136,7 +174,7 @@ groups:
       - alert: OutboxRelayEventsParked # the sum exists before the first event of its type is parked; the second line: as a relay starts
         expr: |
           increase((sum without (aggregate_type) (outbox_relay_events_parked_total))[15m:30s]) > 0
-          or (sum without (aggregate_type) (outbox_relay_events_parked_total) > 0 unless sum without (aggregate_type) (outbox_relay_events_parked_total offset 15m))
+          or (sum without (aggregate_type) (outbox_relay_events_parked_total) > 0 unless sum without (aggregate_type) (last_over_time(outbox_relay_events_parked_total[2m] offset 15m)))
           or max without (kind, effect) (max_over_time(outbox_relay_problems{kind=~"parked|parked_without_row"}[2m])) > 0
         labels: {severity: warning}
         annotations:
@@ -152,18 +190,21 @@ groups:
           description: "{{ $value | humanize }} times in 15 minutes it had to ask the stream what is stored."
           runbook_url: docs/operating.md#outboxrelayresyncsfrequent
 
-      - alert: OutboxRelaySessionsLost
-        expr: increase(outbox_relay_sessions_lost_total[15m]) > 5
+      - alert: OutboxRelaySessionsLost # it counts minutes, since one restart of Postgres fails many attempts
+        expr: |
+          count_over_time((
+            last_over_time(outbox_relay_sessions_lost_total[2m]) > last_over_time(outbox_relay_sessions_lost_total[2m] offset 1m)
+          )[15m:1m]) > 5
         labels: {severity: warning}
         annotations:
           summary: The relay {{ $labels.instance }} starts again and again
-          description: "{{ $value | humanize }} sessions with Postgres ended by an error in 15 minutes."
+          description: Sessions with Postgres have ended by an error in {{ $value }} of the last 15 minutes.
           runbook_url: docs/operating.md#outboxrelaysessionslost
 
       - alert: OutboxRelayCheckpointOld
         expr: |
-          time() - outbox_relay_checkpoint_timestamp_seconds > 300
-          and (outbox_relay_unrecorded_events > 0 or outbox_relay_slot_lag_seconds > 60)
+          time() - last_over_time(outbox_relay_checkpoint_timestamp_seconds[2m]) > 300
+          and (last_over_time(outbox_relay_unrecorded_events[2m]) > 0 or last_over_time(outbox_relay_slot_lag_seconds[2m]) > 60)
         for: 2m
         labels: {severity: warning}
         annotations:
@@ -174,7 +215,7 @@ groups:
       - alert: OutboxRelayForeignMessages # the second half: a relay that finds them as it starts
         expr: |
           increase(outbox_relay_foreign_messages_total[1h]) > 0
-          or (outbox_relay_foreign_messages_total > 0 unless outbox_relay_foreign_messages_total offset 1h)
+          or (last_over_time(outbox_relay_foreign_messages_total[2m]) > 0 unless last_over_time(outbox_relay_foreign_messages_total[2m] offset 1h))
         labels: {severity: critical}
         annotations:
           summary: Others publish into the stream of relay {{ $labels.instance }}
@@ -184,7 +225,7 @@ groups:
       - alert: OutboxRelayBrokerForgot
         expr: |
           increase(outbox_relay_broker_forgot_total[1h]) > 0
-          or (outbox_relay_broker_forgot_total > 0 unless outbox_relay_broker_forgot_total offset 1h)
+          or (last_over_time(outbox_relay_broker_forgot_total[2m]) > 0 unless last_over_time(outbox_relay_broker_forgot_total[2m] offset 1h))
         labels: {severity: critical}
         annotations:
           summary: NATS lost messages that it had acknowledged to relay {{ $labels.instance }}
@@ -194,7 +235,7 @@ groups:
       - alert: OutboxRelayPhantomEvents
         expr: |
           increase(outbox_relay_phantom_events_total[1h]) > 0
-          or (outbox_relay_phantom_events_total > 0 unless outbox_relay_phantom_events_total offset 1h)
+          or (last_over_time(outbox_relay_phantom_events_total[2m]) > 0 unless last_over_time(outbox_relay_phantom_events_total[2m] offset 1h))
         labels: {severity: critical}
         annotations:
           summary: The stream of relay {{ $labels.instance }} has events whose transactions are lost
@@ -202,7 +243,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelayphantomevents
 
       - alert: OutboxRelayRowsLocked # unless most of the waiting rows are refused
-        expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0 unless outbox_relay_rows_refused >= clamp_max(outbox_relay_rows_waiting / 2, 10000)
+        expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0 unless last_over_time(outbox_relay_rows_refused[2m]) >= clamp_max(last_over_time(outbox_relay_rows_waiting[2m]) / 2, 10000)
         for: 30m
         labels: {severity: warning}
         annotations:
@@ -211,7 +252,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelayrowslocked
 
       - alert: OutboxRelayRowsRefused
-        expr: outbox_relay_rows_refused > 0 and outbox_relay_rows_waiting > 0
+        expr: last_over_time(outbox_relay_rows_refused[2m]) > 0 and last_over_time(outbox_relay_rows_waiting[2m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -222,8 +263,8 @@ groups:
       - alert: OutboxRelayEventsSkipped
         expr: |
           increase(outbox_relay_skipped_total[1h]) > 0
-          or (outbox_relay_skipped_total > 0 unless outbox_relay_skipped_total offset 1h)
-          or (outbox_relay_skipped_total > 0 and on (job, instance) outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"} > 0)
+          or (last_over_time(outbox_relay_skipped_total[2m]) > 0 unless last_over_time(outbox_relay_skipped_total[2m] offset 1h))
+          or (last_over_time(outbox_relay_skipped_total[2m]) > 0 and on (job, instance) last_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[2m]) > 0)
           or on (job, instance) max without (kind, effect) (max_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[2m])) > 0
         labels: {severity: critical}
         annotations:
@@ -232,7 +273,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelayeventsskipped
 
       - alert: OutboxRelayTablesBlocked
-        expr: outbox_relay_tables_blocked > 0 unless on (job, instance) outbox_relay_state{state="standby"} == 1
+        expr: last_over_time(outbox_relay_tables_blocked[2m]) > 0 unless on (job, instance) last_over_time(outbox_relay_state{state="standby"}[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -241,7 +282,7 @@ groups:
           runbook_url: docs/operating.md#outboxrelaytablesblocked
 
       - alert: OutboxRelayMatchesStandbyNames
-        expr: outbox_relay_synchronous_standby_match == 1
+        expr: last_over_time(outbox_relay_synchronous_standby_match[2m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -252,8 +293,8 @@ groups:
       - alert: OutboxRelayConsumerStuck
         expr: |
           max by (namespace, job, stream, consumer) (
-            outbox_relay_consumer_pending_messages + outbox_relay_consumer_unacknowledged_messages > 0
-            unless (changes(outbox_relay_consumer_ack_floor_sequence[5m]) > 0 and time() - outbox_relay_consumer_last_activity_timestamp_seconds < 600)
+            last_over_time(outbox_relay_consumer_pending_messages[2m]) + last_over_time(outbox_relay_consumer_unacknowledged_messages[2m]) > 0
+            unless (changes(outbox_relay_consumer_ack_floor_sequence[5m]) > 0 and time() - last_over_time(outbox_relay_consumer_last_activity_timestamp_seconds[2m]) < 600)
           )
         for: 15m
         labels: {severity: warning}

@@ -634,3 +634,65 @@ tests:
           - {labels: '{alertname="OutboxRelayEventsMissing"}', value: 1}
           - {labels: '{alertname="OutboxRelayEventsDelayed"}', value: 1}
           - {labels: '{alertname="OutboxRelayCannotTakeOver"}', value: 1}
+
+  - name: one restart of Postgres fails many attempts
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_sessions_lost_total{job="outbox-relay", instance="a:8080"}', values: '0x20 30 70 90x100'}
+    promql_expr_test:
+      - eval_time: 30m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+        exp_samples: []
+
+  - name: the process restarts three times, and later again and again
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_outbox_info{job="outbox-relay", instance="a:8080", slot="outbox_relay"}', values: '1x200'}
+      - {series: 'process_start_time_seconds{job="outbox-relay", instance="a:8080"}', values: '0x10 300 330 360x47 1800+30x60'}
+    promql_expr_test:
+      - eval_time: 29m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[29m]))
+        exp_samples: []
+      - eval_time: 45m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[45m]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayRestarting"}', value: 1}
+
+  - name: events are late for three minutes, and later for good
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a:8080", kind="late", effect="delays_table"}', values: '1x6 0x33 1x60'}
+    promql_expr_test:
+      - eval_time: 19m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[19m]))
+        exp_samples: []
+      - eval_time: 30m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[30m]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayLate"}', value: 1}
+
+  - name: late events with a known cause page once
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a:8080", kind="late", effect="delays_table"}', values: '0 1x60'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a:8080", kind="interrupted", effect="blocks_all"}', values: '1x60'}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[20m]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayBlocked"}', value: 1}
+
+  - name: a stream fills up
+    interval: 30s
+    input_series:
+      - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
+      - {series: 'outbox_relay_problems{job="outbox-relay", instance="a:8080", kind="stream_filling", effect="notice"}', values: '1x60'}
+    promql_expr_test:
+      - eval_time: 6m
+        expr: max by (alertname) (max_over_time(ALERTS{alertstate="firing"}[6m]))
+        exp_samples:
+          - {labels: '{alertname="OutboxRelayStreamAtRisk"}', value: 1}

@@ -30,8 +30,8 @@ func TestAlerts(t *testing.T) {
 // Each alert is tested, and leads to what an operator does about it.
 func TestAlertsHaveARunbook(t *testing.T) {
 	alerts := regexp.MustCompile(`(?s)- alert: (\w+).*?runbook_url: (\S+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml")+read(t, rules+"standby.yml"), -1)
-	if len(alerts) != 26 {
-		t.Errorf("%d alerts have a runbook, want 26", len(alerts))
+	if len(alerts) != 29 {
+		t.Errorf("%d alerts have a runbook, want 29", len(alerts))
 	}
 	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/operating.md")
 	for _, match := range alerts {
@@ -50,12 +50,11 @@ func TestAlertsHaveARunbook(t *testing.T) {
 
 // Each kind that blocks, loses or delays events has exactly one alert, for as long as it lasts.
 func TestEveryGraveProblemHasAnAlert(t *testing.T) {
-	alerts, err := filepath.Abs(rules + "alerts.yml")
-	cases := fmt.Sprintf("rule_files: [%q]\nevaluation_interval: 2m\ntests:\n- interval: 30s\n  input_series:\n", alerts)
+	cases := "evaluation_interval: 2m\ntests:\n- interval: 30s\n  input_series:\n"
 	var firing []string
 	for _, k := range problem.Kinds {
 		cases += fmt.Sprintf("  - {series: 'outbox_relay_problems{instance=%q, kind=%[1]q, effect=%q}', values: '1x360 0x30'}\n", k.Name, k.Effect)
-		if k.Effect != problem.Notice {
+		if k.Effect != problem.Notice || k == problem.StreamFilling || k == problem.ReplicaOffline {
 			firing = append(firing, fmt.Sprintf("{labels: '{instance=%q}', value: 1}", k.Name))
 		}
 	}
@@ -64,7 +63,15 @@ func TestEveryGraveProblemHasAnAlert(t *testing.T) {
 		cases += fmt.Sprintf(`  - {eval_time: %s, expr: 'count by (instance) (ALERTS{alertstate="firing", instance!=""})', exp_samples: [%s]}`+"\n",
 			at, strings.Join(samples, ", "))
 	}
-	file := filepath.Join(t.TempDir(), "kinds.yml")
+	testRules(t, cases)
+}
+
+// testRules runs tests in the format of promtool on alerts.yml.
+func testRules(t *testing.T, cases string) {
+	t.Helper()
+	alerts, err := filepath.Abs(rules + "alerts.yml")
+	cases = fmt.Sprintf("rule_files: [%q]\n%s", alerts, cases)
+	file := filepath.Join(t.TempDir(), "cases.yml")
 	if err := errors.Join(err, os.WriteFile(file, []byte(cases), 0o600)); err != nil {
 		t.Fatal(err)
 	}
