@@ -55,16 +55,19 @@ func (s *session) measureLateness() lateness.Reading {
 // reportLateness raises or clears the problems that say how late the session is.
 func (s *session) reportLateness() {
 	board := s.report.Board
-	var raised *problem.Kind
-	if reading := s.measureLateness(); reading.IsOverLimit() {
-		kind, description := lateness.Describe(reading, s.collectClues())
-		board.Raise(kind, "", "reason", description.What, "remedy", description.Remedy)
-		raised = kind
-	}
-	for _, kind := range []*problem.Kind{problem.Late, problem.BulkUnderWay} {
-		if kind != raised {
-			board.Clear(kind, "")
-		}
+	reading := s.measureLateness()
+	switch {
+	case !reading.IsOverLimit():
+		board.Clear(problem.Late, "")
+		board.Clear(problem.BulkUnderWay, "")
+	case reading.Bulk != "":
+		described := lateness.Describe(reading, s.collectClues())
+		board.Raise(problem.BulkUnderWay, "", "reason", described.What, "remedy", described.Remedy)
+		board.Withdraw(problem.Late)
+	default:
+		described := lateness.Describe(reading, s.collectClues())
+		board.Raise(problem.Late, "", "reason", described.What, "remedy", described.Remedy)
+		board.Withdraw(problem.BulkUnderWay)
 	}
 }
 

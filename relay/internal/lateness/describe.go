@@ -32,11 +32,11 @@ type Clues struct {
 	IsTableAsIs bool
 }
 
-// Describe returns the problem for a reading that is over the limit.
-func Describe(r Reading, c Clues) (*problem.Kind, *fault.Error) {
+// Describe returns the words for a reading that is over the limit.
+func Describe(r Reading, c Clues) *fault.Error {
 	if r.Bulk == "" {
 		cause, remedy := explain(r, c)
-		return problem.Late, &fault.Error{What: describeSymptom(r) + ": " + cause, Remedy: remedy}
+		return &fault.Error{What: describeSymptom(r) + ": " + cause, Remedy: remedy}
 	}
 	f := &fault.Error{Remedy: problem.BulkUnderWay.Remedy,
 		What: fmt.Sprintf("a %s is advancing, and new events wait for it: the relay is %s behind", r.Bulk, round(max(r.Event, r.UnreadWAL, r.Sweep)))}
@@ -45,7 +45,7 @@ func Describe(r Reading, c Clues) (*problem.Kind, *fault.Error) {
 		f.What += "; " + cause
 		f.Remedy = "if that is too slow, " + remedy
 	}
-	return problem.BulkUnderWay, f
+	return f
 }
 
 func describeSymptom(r Reading) string {

@@ -33,7 +33,7 @@ func TestReadings(t *testing.T) {
 			{name: "caught up after a late ack", probes: behind, progress: Progress{Read: 20, LastAck: Ack{at(190), commit(100)}}},
 			{name: "failover to less WAL", probes: []Probe{probe(0, 90, 0), probe(190, 20, 0)}, progress: Progress{Read: 20}},
 			{name: "old event", probes: behind, progress: Progress{Read: 30, OldestCommit: commit(126)}, clues: Clues{Unacknowledged: 1},
-				want: "late: events are 1m10s late: the relay waits for acks"},
+				want: "events are 1m10s late: the relay waits for acks"},
 			{name: "unread WAL", probes: behind, progress: Progress{Read: 19}, want: "40s behind in WAL, so events may be late: the slot delivers slowly"},
 			{name: "late ack", probes: behind, progress: Progress{Read: 20, LastAck: Ack{at(199), commit(99)}}, want: "events are 1m40s late"},
 			{name: "spill", probes: []Probe{probe(0, 10, 7), probe(150, 15, 57), probe(160, 20, 107)}, progress: Progress{Read: 15}, want: "spilled 100 MiB"},
@@ -41,8 +41,8 @@ func TestReadings(t *testing.T) {
 			{name: "known cause", probes: behind, clues: Clues{Blocker: problem.Interrupted, Queued: 50}, want: "publishing is interrupted"},
 			{name: "no aggregate id", probes: behind, clues: Clues{Queued: 50, IsTableAsIs: true}, want: "the row's id. Stop the relay cleanly"},
 			{name: "busy aggregate", probes: behind, clues: Clues{Queued: 50, HasAggregateID: true}, want: "the same aggregate id"},
-			{name: "backfill advances", probes: behind, progress: Progress{Bulk: "backfill", BulkAdvancedAt: at(190)}, want: "bulk_under_way: a backfill"},
-			{name: "backfill stands", probes: behind, progress: Progress{Bulk: "backfill", BulkAdvancedAt: at(160)}, want: "late: the relay is 3m20s behind"},
+			{name: "backfill advances", probes: behind, progress: Progress{Bulk: "backfill", BulkAdvancedAt: at(190)}, want: "a backfill is advancing"},
+			{name: "backfill stands", probes: behind, progress: Progress{Bulk: "backfill", BulkAdvancedAt: at(160)}, want: "the relay is 3m20s behind in WAL"},
 		} {
 			var meter Meter
 			for _, p := range c.probes {
@@ -50,8 +50,7 @@ func TestReadings(t *testing.T) {
 			}
 			var got string
 			if reading := meter.Measure(at(200), c.progress); reading.IsOverLimit() {
-				kind, description := Describe(reading, c.clues)
-				got = kind.Name + ": " + description.Error()
+				got = Describe(reading, c.clues).Error()
 			}
 			if !strings.Contains(got, c.want) || c.want == "" && got != "" {
 				t.Errorf("%s, with Postgres's clock %d s ahead: got %q, want %q", c.name, skew, got, c.want)
