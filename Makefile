@@ -14,9 +14,9 @@ VERSIONS ?= 15 16 17 18
 LINTER_VERSION = 2.12.2
 LINTER ?= $(shell command -v golangci-lint || echo $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v$(LINTER_VERSION))
 
-# The packages whose tests run the product's goroutines in their own process. The pure packages have no
-# goroutines, and the other suites start the binary: see RELAY_RACE.
-RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./migrations ./ops ./outbox ./relay/... ./replication/... ./sink
+# The packages whose tests run the goroutines that publish in their own process. The race detector watches the others
+# in the binary: see RELAY_RACE.
+RACE = ./checkpoint ./internal/base/progress ./internal/base/repeat ./relay/... ./replication/... ./sink
 
 # The packages that speak SQL or the replication protocol themselves, and all that depend on the version of Postgres.
 PROTOCOL = ./checkpoint ./decoder ./internal/postgres/dsn ./migrations ./outbox ./replication
@@ -28,6 +28,16 @@ E2E = ./internal/test/e2e
 # The files whose tests test-all repeats on the newest Postgres: those of slots, publications, failover and migrate.
 VERSIONED = $(addsuffix _test.go,$(addprefix $(E2E)/,slot heal badinput_publication neighbours partitioned names failover synchronous \
 	migrate migrate_owners migrate_print restricted) ./ops/doctor_postgres ./ops/invalidated ./internal/test/simulation/slot)
+
+# The files of E2E whose tests always run on the oldest Postgres, and with the race detector unless they are in the last tier.
+CORE = $(VERSIONED) $(addsuffix _test.go,$(addprefix $(E2E)/,relay kill follow any several retry emit workload))
+
+# The tests that `make test` has just passed on the newest Postgres. .ci/run sets it, so that test-all repeats fewer of them.
+PASSED ?=
+
+# list-tests returns the names of the tests in some files, and match-tests a pattern for exactly these names.
+list-tests = $(shell sed -n 's/^func \(Test[[:alnum:]]*\).*/\1/p' $(1))
+match-tests = '^($(shell echo $(1) | tr ' ' '|'))$$'
 
 # .ci/run replaces this command with one that reports times.
 GOTEST = $(GO) test
@@ -58,22 +68,22 @@ test-all:
 		test-e2e test-rest test-race test-containers test-newest test-protocol-18 test-protocol-17 test-protocol-16 \
 		test-workload-17 test-workload-16
 
-test-e2e:
-	RELAY_RACE=main $(FULL) $(E2E)
+test-e2e: $(CORE)
+	@RELAY_RACE=main $(FULL) $(E2E) -skip $(call match-tests,$(filter-out $(call list-tests,$^),$(PASSED)))
 
-# NATS runs inside these test processes, with the race detector. With more tests at once, next to test-e2e, it and doctor miss their timeouts.
+# NATS runs inside these test processes, with the race detector. With more tests at once, next to test-e2e, it misses its timeouts.
 test-race:
 	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -parallel 4 -race $(RACE)
 
 test-rest:
-	@$(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
+	@RELAY_RACE=main $(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
 
 test-newest: $(VERSIONED)
 	@POSTGRES_VERSION=18 POSTGRES_ADDITIONAL=1 $(FULL) $(sort $(dir $(VERSIONED))) \
-		-run "^($$(sed -n 's/^func \(Test[[:alnum:]]*\).*/\1/p' $^ | paste -s -d '|' -))$$"
+		-run $(call match-tests,$(filter-out $(PASSED),$(call list-tests,$^)))
 
 test-protocol-%:
-	POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 $(FULL) $(PROTOCOL)
+	@POSTGRES_VERSION=$* POSTGRES_ADDITIONAL=1 $(FULL) $(PROTOCOL) -skip $(call match-tests,$(if $(filter 18,$*),$(PASSED)))
 
 test-workload-%:
 	POSTGRES_VERSION=$* $(FULL) -run '^TestRandomTransactions$$' $(E2E)

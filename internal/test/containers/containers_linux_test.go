@@ -60,7 +60,9 @@ func TestContainers(t *testing.T) {
 	}
 	layers := "docker inspect --format '{{.RootFS.Layers}}' outbox-relay:1.0.0"
 	first := run(t, layers)
-	run(t, strings.Replace(steps[0], "docker build", "docker build --no-cache", 1))
+	// An empty TARGETOS means the same system. It repeats the steps that write the image's files, and unlike --no-cache
+	// it keeps the compiled packages.
+	run(t, strings.Replace(steps[0], "docker build", "docker build --build-arg TARGETOS=", 1))
 	if again := run(t, layers); again != first {
 		t.Errorf("the same commit gives an image of %s, and then of %s", first, again)
 	}

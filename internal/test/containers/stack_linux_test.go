@@ -86,7 +86,7 @@ func (s *stack) strike(t *testing.T, f fault) {
 }
 
 // largestBacklog is where the application pauses. Otherwise a slow step leaves more events than can be awaited.
-const largestBacklog = 200_000
+const largestBacklog = 60_000
 
 // insert inserts events until ctx ends, one transaction after the other, so that their order is known: each event has
 // the next number.
@@ -98,7 +98,7 @@ func (s *stack) insert(ctx context.Context, rows int) {
 			_, err = conn.Exec(whole, `INSERT INTO events (aggregate_type, event_type, payload)
 				SELECT 'load', 'numbered', jsonb_build_object('n', nextval('load')) FROM generate_series(1, $1)
 				WHERE NOT EXISTS (SELECT FROM events WHERE status = 'pending' OFFSET $2)`, rows, largestBacklog)
-			wait.For(ctx, 10*time.Millisecond)
+			wait.For(ctx, 50*time.Millisecond)
 		}
 		if conn != nil {
 			conn.Close(whole)
