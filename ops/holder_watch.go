@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/checks"
@@ -15,9 +16,11 @@ import (
 
 const (
 	// maxHolderRest bounds the pause after a slow reading, so that the page follows an outage.
-	maxHolderRest = 15 * time.Second
+	maxHolderRest = 10 * time.Second
 	// holderValidity is how long a reading may be shown, and how long it may take.
-	holderValidity = 45 * time.Second
+	holderValidity = 25 * time.Second
+	// holderPatience is how long a request waits for a reading.
+	holderPatience = 2 * time.Second
 )
 
 // holderReading has the problems that status finds in Postgres.
@@ -29,7 +32,7 @@ type holderReading struct {
 // readHolder doesn't ask NATS: the holder records the trouble that it has there, and the spare's variables may differ.
 func (a Admin) readHolder(ctx context.Context) (holderReading, time.Duration) {
 	if a.Postgres == nil { // Serving doesn't require an Admin
-		return holderReading{}, maxHolderRest
+		return holderReading{at: time.Now()}, maxHolderRest
 	}
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(ctx, holderValidity)
@@ -47,10 +50,16 @@ func (a Admin) readHolder(ctx context.Context) (holderReading, time.Duration) {
 	return holderReading{at: time.Now(), problems: found}, min(restAfter(began, minSurveyPause), maxHolderRest)
 }
 
-// listHolderProblems returns nil if there is no recent reading, and asks for the next one.
-func (s *Server) listHolderProblems(hidesValues bool) []Problem {
-	reading := s.holder.peek()
-	if time.Since(reading.at) > holderValidity {
+// listHolderProblems returns nil if it gets no recent reading in time. It asks for the next one.
+func (s *Server) listHolderProblems(ctx context.Context, hidesValues bool) []Problem {
+	ctx, cancel := context.WithTimeout(ctx, holderPatience)
+	defer cancel()
+	var reading holderReading
+	err := wait.Until(ctx, 50*time.Millisecond, func() (bool, error) {
+		reading = s.holder.peek()
+		return time.Since(reading.at) <= holderValidity, nil
+	})
+	if err != nil {
 		return nil
 	}
 	if hidesValues {

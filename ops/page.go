@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"net/http"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -46,8 +45,6 @@ type pageStatus struct {
 	NATS     bool `json:"nats"`
 	// Problems has all that are on the relay's board, the gravest first.
 	Problems []Problem `json:"problems"`
-	// IsLate says whether they include the kind "late"; null: this relay doesn't read the slot.
-	IsLate *bool `json:"late"`
 	// HolderProblems are those of the relay that holds the slot; null: this relay is no spare, or hasn't read them yet.
 	HolderProblems []Problem `json:"holder_problems"`
 	History        []point   `json:"history"` // points that the caller does not have yet, oldest first
@@ -150,11 +147,8 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 		status.Rows = s.rows.count.peek()
 		status.Problems = addEnvFiles(status.Problems)
 		if at.State == relay.Standby {
-			status.HolderProblems = s.listHolderProblems(hidden)
+			status.HolderProblems = s.listHolderProblems(r.Context(), hidden)
 		}
-	}
-	if isPublishing(at.State) {
-		status.IsLate = new(slices.ContainsFunc(status.Problems, func(p Problem) bool { return p.Kind == problem.Late.Name }))
 	}
 	if at.WAL.End != 0 {
 		status.End, status.Received, status.Confirmed = at.WAL.End.String(), at.WAL.Received.String(), at.WAL.Confirmed.String()

@@ -66,7 +66,7 @@ func askRelay(ctx context.Context, addr, slot string) facts.Report {
 			reported[i].What = "the relay on this machine is " + at.State + ": " + p.What
 		}
 	}
-	return facts.Report{State: relay.State(at.State), Trouble: at.Trouble, HasMeasured: at.IsLate != nil, Problems: reported}
+	return facts.Report{State: relay.State(at.State), Trouble: at.Trouble, Problems: reported}
 }
 
 func isPublishing(state relay.State) bool {

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
@@ -21,8 +22,9 @@ import (
 const (
 	// walProbePause is the pause between two probes, and so the resolution of the age of unread WAL.
 	walProbePause = 5 * time.Second
-	// lateProbePause replaces it while events are late, so that other machines see the end soon.
-	lateProbePause = time.Second
+	// While the session doesn't vouch for itself, the pause grows between these two, so that commands soon see that it does.
+	firstProbePause = 100 * time.Millisecond
+	lateProbePause  = time.Second
 )
 
 // sharedMeter is the relay's meter, with the lock that guards it.
@@ -43,10 +45,12 @@ func (m *sharedMeter) measure(p lateness.Progress) lateness.Reading {
 	return m.meter.Measure(time.Now(), p)
 }
 
+func (s *session) readUpTo() pglogrepl.LSN { return max(s.pipeline.Received(), s.wal.Confirmed()) }
+
 // measureLateness is safe for concurrent use.
 func (s *session) measureLateness() lateness.Reading {
 	progress := s.pipeline.Progress()
-	progress.Read = max(progress.Read, s.wal.Confirmed())
+	progress.Read = s.readUpTo()
 	progress.OldestCommit = cmp.Or(s.sender.Oldest(), progress.OldestCommit)
 	_, progress.Sweeping = s.sweeper.CatchingUp.Current()
 	return s.meter.measure(progress)
@@ -71,13 +75,9 @@ func (s *session) reportLateness() {
 	}
 }
 
-// queueingSender is the sender of OUTBOX_STREAM_MODE=any.
-type queueingSender interface {
-	CountQueued() (events int, hasAggregateID bool)
-}
-
 func (s *session) collectClues() lateness.Clues {
-	clues := lateness.Clues{IsTableAsIs: s.config.Table.Columns.AsIs, IsWaitingForSQL: s.pipeline.IsPassingOn()}
+	clues := lateness.Clues{IsTableAsIs: s.config.Table.Columns.AsIs, IsWaitingForSQL: s.pipeline.IsPassingOn(),
+		IsSessionNew: time.Since(s.began) < lateness.Limit/2}
 	clues.Unacknowledged, _ = s.sender.InFlight()
 	if sender, queues := s.sender.(queueingSender); queues {
 		clues.Queued, clues.HasAggregateID = sender.CountQueued()
@@ -92,14 +92,17 @@ func (s *session) collectClues() lateness.Clues {
 // walProber has the state of a session's probes. Only the recorder's goroutine uses it.
 type walProber struct {
 	lease postgres.OnTimeLease
+	// inherited is the end of WAL at the first probe. The WAL before it can have any age, so a restart must not look like a cure.
+	inherited pglogrepl.LSN
 	// A service may deny these features. The session then doesn't ask again, since Postgres logs each denial.
 	isLeaseDenied, isSpillDenied bool
 }
 
 // probeWAL is the step of the job that dates new WAL, and tells other machines whether the session is on time.
 func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
+	var isOnTime bool
 	err := s.recorder.Maintain(ctx, "lateness", func(ctx context.Context, db *endpoints.Database) error {
-		if s.measureLateness().UnreadWAL > 0 {
+		if s.measureLateness().UnreadWAL > lateProbePause {
 			s.wal.Ask() // a walsender that is busy with other tables reports its position only on request
 		}
 		probe, err := s.prober.readProbe(ctx, db.SQL)
@@ -107,12 +110,15 @@ func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
 			return err
 		}
 		s.meter.addProbe(probe)
-		return s.prober.updateLease(ctx, db.SQL, probe.Clock, s.measureLateness())
+		s.prober.inherited = cmp.Or(s.prober.inherited, probe.Flushed)
+		reading := s.measureLateness()
+		isOnTime = !reading.IsOverLimit() && (s.readUpTo() >= s.prober.inherited || reading.Bulk != "")
+		return s.prober.updateLease(ctx, db.SQL, probe.Clock, isOnTime)
 	})
-	if s.measureLateness().IsOverLimit() {
-		return lateProbePause, err
+	if err != nil || isOnTime {
+		return walProbePause, err
 	}
-	return walProbePause, err
+	return min(firstProbePause+time.Since(s.began), lateProbePause), nil
 }
 
 func (p *walProber) readProbe(ctx context.Context, conn *pgx.Conn) (probe lateness.Probe, err error) {
@@ -134,12 +140,12 @@ func (p *walProber) readProbe(ctx context.Context, conn *pgx.Conn) (probe latene
 	return probe, fault.Wrap(err, "read the end of WAL")
 }
 
-// updateLease vouches for the session unless it is late. now is by Postgres's clock.
-func (p *walProber) updateLease(ctx context.Context, conn *pgx.Conn, now time.Time, reading lateness.Reading) error {
+// updateLease vouches for the session, or stops doing so. now is by Postgres's clock.
+func (p *walProber) updateLease(ctx context.Context, conn *pgx.Conn, now time.Time, isOnTime bool) error {
 	if p.isLeaseDenied {
 		return nil
 	}
-	if reading.IsOverLimit() {
+	if !isOnTime {
 		return p.lease.Release(ctx, conn)
 	}
 	err := p.lease.Renew(ctx, conn, now.Add(lateness.Limit))

@@ -37,6 +37,7 @@ import (
 // and then confirms the LSN to the slot.
 type session struct {
 	config    Config
+	began     time.Time
 	report    telemetry.Reporter
 	conns     *endpoints.Conns        // the connections, which the parts below now own
 	wal       *replication.Session    // reads from the slot, and confirms
@@ -62,6 +63,12 @@ type session struct {
 	state  atomic.Value  // State: Backfilling, Streaming or Stopping
 }
 
+// queueingSender is the sender of OUTBOX_STREAM_MODE=any, in which an event waits for the previous one of its aggregate.
+type queueingSender interface {
+	CountQueued() (events int, hasAggregateID bool)
+	DropQueued()
+}
+
 // streamLookEvery is how often the stream's configuration is checked while nothing fails: it may have been
 // changed to one that acknowledges messages without keeping them.
 const streamLookEvery = 30 * time.Second
@@ -71,7 +78,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 	config := r.config
 	slotStats := &r.slotStats
 	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed, failures: &r.past.SlotFailures,
-		meter: &r.meter, prober: walProber{lease: postgres.OnTimeLease{Slot: conns.DB.Table.Slot}},
+		began: time.Now(), meter: &r.meter, prober: walProber{lease: postgres.OnTimeLease{Slot: conns.DB.Table.Slot}},
 		decoder: conns.DB.NewDecoder(from.Checkpoint.Position), watch: newWatch(config.StallAfter, time.Now()),
 		tracker: checkpoint.NewTracker(MaxUnrecorded, from.Checkpoint.Sequence, from.WAL.Confirmed())}
 	s.state.Store(Backfilling)
@@ -193,10 +200,6 @@ func (s *session) readSlot(ctx context.Context, stop context.CancelCauseFunc) er
 	if err := s.recorder.RegisterSlot(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
-	// The first probe comes before the log says "streaming", so that status has its evidence by then.
-	if _, err := s.probeWAL(ctx); err != nil && ctx.Err() == nil {
-		return err
-	}
 	return s.pipeline.Read(ctx, stop, s.wal)
 }
 
@@ -242,6 +245,10 @@ func (s *session) drainAtStop(work context.Context) {
 	s.state.Store(Stopping)
 	events, _ := s.sender.InFlight()
 	log.Info("stopping", "events", events)
+	// A long queue would outlast the grace, and the stop would cut off an event that was sent. The rest stays in the slot instead.
+	if sender, queues := s.sender.(queueingSender); queues {
+		defer time.AfterFunc(s.config.Grace/3, sender.DropQueued).Stop()
+	}
 	switch err := s.drain(work); {
 	case err != nil:
 		log.Warn("stopped before everything was published: the next start continues", "error", err)

@@ -317,6 +317,9 @@ func (s *anySender) CountQueued() (events int, hasAggregateID bool) {
 	return events, hasAggregateID
 }
 
+// DropQueued is keyed.Window.DropQueued.
+func (s *anySender) DropQueued() { s.do((*keyed.Window).DropQueued) }
+
 func (s *anySender) readOldest() (m *keyed.Message, cause error) {
 	s.do(func(w *keyed.Window) { m, cause = w.Oldest() })
 	return m, cause

@@ -97,7 +97,7 @@ var (
 		Remedy:  "start a relay: `outbox-relay run`; the last relay's log says why it ended"})
 	NotAdvancing = declare(Kind{Name: "not_advancing", Effect: BlocksAll,
 		Message: "rows are pending, and the checkpoint doesn't move",
-		Remedy:  "see /readyz and the log of the relay that holds the slot"})
+		Remedy:  "see /readyz?verbose and the log of the relay that holds the slot"})
 )
 
 // These leave events unpublished until an operator acts.

@@ -182,6 +182,7 @@ const ownHeadlineOf = (s) => s.problems.find((p) => s.trouble.startsWith(p.what)
 // problemsOf adds to a spare's problems those of the relay that holds the slot.
 const problemsOf = (s) => [...(s.holder_problems ?? []), ...s.problems];
 const blockageOf = (s) => s.holder_problems?.find((p) => p.effect === "blocks_all");
+const isHolderUnchecked = (s) => s.holder_problems?.some((p) => p.kind === "not_checked");
 const latenessOf = (s) => problemsOf(s).find((p) => p.kind === "late");
 
 // headlineOf returns the problem that leads the page.
@@ -208,6 +209,7 @@ function fine(s, last) {
   if (grave(s) > 0) return "Some events are not published";
   if (s.state === "starting") return "The relay is starting";
   if (s.state === "standby" && !s.holder_problems) return "Checking the active relay";
+  if (isHolderUnchecked(s)) return "Can't tell whether events flow";
   if (s.state === "standby") return "Ready to take over";
   if (s.state === "stopping") return "The relay is stopping";
   if (s.state === "backfilling") return `Backfilling ${rate(last?.events ?? 0)}, ${count(s.backfill_left)} rows to go`;
@@ -240,7 +242,7 @@ function mood(s, trouble) {
   if (blockageOf(s)) return "bad";
   if (headlineOf(s)?.kind === "late") return "trouble";
   if (trouble) return s.reason === "no_takeover" || trouble[0] === "recorder" && !s.stalled ? "trouble" : "bad";
-  if (grave(s) > 0) return "trouble";
+  if (grave(s) > 0 || isHolderUnchecked(s)) return "trouble";
   return s.state === "streaming" || s.state === "backfilling" ? "well" : "neutral";
 }
 
@@ -260,9 +262,14 @@ function showState(s, last) {
   document.body.toggleAttribute("data-flow", flows);
   $("badge").textContent = document.body.dataset.state === "bad" && !flows && s.state !== "standby" ? "Not publishing" : said[s.state];
   $("state").textContent = trouble ? trouble[1] + (since ? ` for ${span(Math.round((last.at - since) / 1000))}` : "") : fine(s, last);
-  show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
+  if (headlineOf(s)?.kind === "late") { // its remedy makes sense only after its cause
+    show("danger", sentence(headlineOf(s).what));
+    show("cause", "");
+  } else {
+    show("danger", s.state === "standby" ? holder(s) : trouble ? endangered(s, since) : "");
+    show("cause", headlineOf(s)?.what ?? s.trouble);
+  }
   showAdvice(trouble ? trouble[2] : "");
-  show("cause", headlineOf(s)?.what ?? s.trouble);
   if ((trouble || s.state === "standby") && !hasUnfolded) $("pipeline").open = hasUnfolded = true;
   for (const station of document.querySelectorAll(".rail li")) station.classList.toggle("failing", station.id === trouble?.[0]);
   announce(trouble ? trouble[1] : said[s.state]);

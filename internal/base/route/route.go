@@ -21,7 +21,7 @@ func AdviseAggregateID(isTableAsIs bool) string {
 		return "have the application fill in the aggregate id: only events with the same one wait for each other"
 	}
 	return "set OUTBOX_COLUMN_AGGREGATE_ID to the column within whose values the order matters, and have the application fill it in; " +
-		"if order doesn't matter, name the column of the row's id. Stop the relay cleanly before you change that variable; messages then gain the header ce-subject"
+		"if order doesn't matter, name the column of the row's id. Stop all relays cleanly (SIGTERM) before you change that variable; messages then gain the header ce-subject"
 }
 
 // PublishOnly is the advice for a NATS user that may not use JetStream's API.

@@ -98,7 +98,7 @@ func (s *stack) insert(ctx context.Context, rows int) {
 			_, err = conn.Exec(whole, `INSERT INTO events (aggregate_type, event_type, payload)
 				SELECT 'load', 'numbered', jsonb_build_object('n', nextval('load')) FROM generate_series(1, $1)
 				WHERE NOT EXISTS (SELECT FROM events WHERE status = 'pending' OFFSET $2)`, rows, largestBacklog)
-			wait.For(ctx, 50*time.Millisecond)
+			_ = wait.For(ctx, 50*time.Millisecond)
 		}
 		if conn != nil {
 			conn.Close(whole)

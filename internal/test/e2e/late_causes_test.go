@@ -3,6 +3,7 @@ package e2e
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -149,4 +150,41 @@ func TestDoctorFindsRowsWithoutAggregateID(t *testing.T) {
 	if said := b.runToEnd(0, "doctor"); strings.Contains(said, "warning  aggregate_id") {
 		t.Errorf("doctor says:\n%s", said)
 	}
+}
+
+// The new variable changes the ids of the messages, so JetStream would drop no repeat.
+func TestAdviceForAggregateIDsRepeatsNothing(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	follow := func(isBackfill bool, variables ...string) func(*testing.T) {
+		return func(t *testing.T) {
+			g := stage{t, "any"}.setupGuest(variables...)
+			g.env = g.with("SHUTDOWN_GRACE=30s")
+			if !isBackfill {
+				g.publishAndStop(func() {})
+			}
+			var ids []string
+			g.must(g.sql.QueryRow(t.Context(), `with new as (insert into box (n) select generate_series(1, 300) returning id)
+				select array_agg(id::text) from new`).Scan(&ids))
+			exposure, setDelay := delayNATS(g.bundle)
+			setDelay(true)
+			r := g.start(exposure)
+			testenv.Eventually(t, "the first events", func() bool { return g.last() > 1 })
+			r.Terminate()
+			requireWords(t, r.Logs(), "msg=stopped ")
+			g.env = g.with("COLUMN_AGGREGATE_ID=id")
+			g.streaming()
+			g.runToEnd(0, "wait")
+			var stored []string
+			for _, m := range g.messages() {
+				stored = append(stored, m.id)
+			}
+			slices.Sort(stored)
+			slices.Sort(ids)
+			if difference := firstDifference(stored, ids); difference != "" {
+				t.Error(difference)
+			}
+		}
+	}
+	runSideBySide(t, map[string]func(*testing.T){"inserts": follow(false), "rows": follow(false, "FOLLOW=rows"), "backfill": follow(true)})
 }

@@ -274,3 +274,20 @@ func TestAdvancingBulkIsShownAsThat(t *testing.T) {
 	}
 	runSideBySide(t, map[string]func(*testing.T){"backfill": slowDown("backfill"), "replay": slowDown("replay")})
 }
+
+func TestRestartIsNoAllClear(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupServed(t)
+	b.publishAndStop(func() {})
+	b.emitMany(1)
+	exposure, setDelay := delayMessages(time.Hour, isWALData)(b)
+	setDelay(true)
+	b.streaming(exposure)
+	if said := b.runToEnd(0, "status"); strings.Contains(said, "Nothing is wrong") || !strings.Contains(said, " late") {
+		t.Errorf("status says:\n%s", said)
+	}
+	setDelay(false)
+	b.requireNothingWrong()
+}

@@ -40,10 +40,11 @@ var mayImport = map[string][]string{
 var partsMayImport = map[string][]string{
 	"errclass":     {},
 	"decoding":     {},
+	"lateness":     {},
 	"telemetry":    {"errclass"},
 	"endpoints":    {"errclass", "telemetry"},
 	"startup":      {"errclass", "telemetry", "endpoints", "decoding"},
-	"pipeline":     {"errclass", "telemetry", "decoding"},
+	"pipeline":     {"errclass", "telemetry", "decoding", "lateness"},
 	"recording":    {"errclass", "telemetry", "endpoints"},
 	"housekeeping": {"errclass", "telemetry", "endpoints"},
 }

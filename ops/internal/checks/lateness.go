@@ -5,8 +5,10 @@ import (
 	"slices"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/facts"
+	"outbox-relay/relay"
 	"outbox-relay/replication"
 )
 
@@ -40,12 +42,16 @@ func judgeSlotCreation(ctx context.Context, f *facts.Set, slot *replication.Slot
 func judgeLateness(ctx context.Context, f *facts.Set, slot *replication.Slot) (Result, error) {
 	reported, err := f.Report(ctx)
 	isMeasurement := func(p problem.Problem) bool { return p.Kind == problem.Late || p.Kind == problem.BulkUnderWay }
-	if err != nil || !slot.Active || reported.HasMeasured || slices.ContainsFunc(reported.Problems, isMeasurement) {
+	if err != nil || !slot.Active || slices.ContainsFunc(reported.Problems, isMeasurement) {
 		return report(), err
 	}
-	if isOnTime, err := f.IsOnTime(ctx); isOnTime || err != nil {
+	isOnTime, err := f.IsOnTime(ctx)
+	if postgres.IsDenied(err) && reported.State == relay.Streaming { // the relay on this machine would have reported late events
+		return report(), nil
+	}
+	if isOnTime || err != nil {
 		return report(), err
 	}
 	return reportAs(Skipped, problem.NotChecked, &fault.Error{What: latenessUnread + ": the relay that holds the slot doesn't report that it is on time",
-		Remedy: "see /readyz?verbose and the log of that relay: it may be starting, waiting for Postgres, or of an older release"}), nil
+		Remedy: "see /readyz?verbose and the log of that relay: it may be starting, catching up after a start, waiting for Postgres, or of an older release"}), nil
 }

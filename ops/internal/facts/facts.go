@@ -131,8 +131,6 @@ type Report struct {
 	// State and Trouble are those of the relay on OUTBOX_HTTP_ADDR. State is empty if none answers there.
 	State   relay.State
 	Trouble string
-	// HasMeasured says that this relay reads the slot, and would have reported late events.
-	HasMeasured bool
 	// IsAddressTaken says that a program listens there, and doesn't answer as this relay.
 	IsAddressTaken bool
 	// Problems has those that no check finds by itself.

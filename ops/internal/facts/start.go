@@ -29,7 +29,7 @@ func (r *reader) addStartFacts() {
 		return checkpoint.NewStore(conn, table).Progress(ctx)
 	})
 	s.IsOnTime = fromPostgres(r, func(ctx context.Context, conn *pgx.Conn) (bool, error) {
-		return postgres.HasOnTimeLease(ctx, conn, table.Slot)
+		return awaitLease(ctx, conn, table.Slot)
 	})
 	s.OldestTransaction = fromPostgres(r, findLastingTransaction)
 	s.Record = fromUsableTables(r, readRecord)
@@ -37,6 +37,16 @@ func (r *reader) addStartFacts() {
 	s.Start = fromPostgres(r, r.readStart)
 	s.StartWithPublication = fromPostgres(r, r.readStartWithPublication)
 	s.StartWithStream = fromNATS(r, r.readStartWithStream)
+}
+
+// awaitLease gives a relay that has just started or caught up a moment to say that it is on time.
+func awaitLease(ctx context.Context, conn *pgx.Conn, slot string) (hasLease bool, err error) {
+	deadline := time.Now().Add(5 * time.Second)
+	err = wait.Until(ctx, 250*time.Millisecond, func() (_ bool, err error) {
+		hasLease, err = postgres.HasOnTimeLease(ctx, conn, slot)
+		return hasLease || time.Now().After(deadline), err
+	})
+	return hasLease, err
 }
 
 // findLastingTransaction returns the oldest open transaction, unless that ends within a moment. A busy server always has some

@@ -28,6 +28,8 @@ type Clues struct {
 	HasAggregateID bool
 	// IsWaitingForSQL says that the relay has an event to send, and isn't reading from the slot.
 	IsWaitingForSQL bool
+	// IsSessionNew says that most of the delay is from before the session.
+	IsSessionNew bool
 	// IsTableAsIs is true with OUTBOX_TABLE_LAYOUT=as-is.
 	IsTableAsIs bool
 }
@@ -62,9 +64,11 @@ func describeSymptom(r Reading) string {
 func explain(r Reading, c Clues) (cause, remedy string) {
 	switch {
 	case c.Blocker != nil:
-		return c.Blocker.Message, "fix that problem (" + c.Blocker.Name + "): the relay then catches up by itself"
+		return c.Blocker.Message, "fix that problem (" + c.Blocker.Name + ") first"
 	case c.Queued >= longQueue:
 		return explainQueue(c)
+	case c.IsSessionNew:
+		return "the relay has just begun a session", "none needed if it catches up; if its sessions keep ending, its log says why"
 	case c.Unacknowledged > 0:
 		return "the relay waits for acks of NATS",
 			"check the network to NATS, and the load and disks of its servers; publish_duration_seconds in the metrics shows how long an ack takes"

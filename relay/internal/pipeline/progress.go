@@ -42,14 +42,12 @@ func (p *progress) noteAdvance(source record.Source) {
 	p.times.BulkAdvancedAt = time.Now()
 }
 
-// Progress says how far the pipeline is. It leaves out the events that the sender has.
+// Progress has the times that the pipeline knows. It leaves out the events that the sender has.
 func (p *Pipeline) Progress() lateness.Progress {
 	progress := &p.publisher.progress
 	progress.mu.Lock()
 	defer progress.mu.Unlock()
-	times := progress.times
-	times.Read = p.Received()
-	return times
+	return progress.times
 }
 
 // IsPassingOn reports whether the pipeline is busy with events that it has read, and so isn't waiting for the slot.

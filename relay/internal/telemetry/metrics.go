@@ -128,7 +128,7 @@ func NewMetrics(registry prometheus.Registerer) *Metrics {
 	}
 	histogram := func(name, help string) prometheus.Histogram {
 		h := prometheus.NewHistogram(prometheus.HistogramOpts{Namespace: Namespace, Name: name, Help: help,
-			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 16)})
+			Buckets: prometheus.ExponentialBuckets(0.0005, 2, 22)})
 		registry.MustRegister(h)
 		return h
 	}

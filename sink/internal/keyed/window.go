@@ -16,6 +16,7 @@ package keyed
 
 import (
 	"hash/fnv"
+	"slices"
 	"time"
 
 	"outbox-relay/internal/base/route"
@@ -342,6 +343,24 @@ func (w *Window) CountQueued() (events int, hasAggregateID bool) {
 		events++
 	}
 	return events, len(oldest.message.Event.AggregateID) > 0
+}
+
+// DropQueued forgets the newest events, as far as they still wait for an earlier one of their aggregate. They get no outcome, so the
+// checkpoint stops before them. No event that was sent follows them, and none may be pushed afterwards.
+func (w *Window) DropQueued() {
+	for _, en := range slices.Backward(w.entries) {
+		if en == nil || en.state != queued {
+			break
+		}
+		w.entries = w.entries[:len(w.entries)-1]
+		w.open--
+		w.bytes -= en.message.CountBytes()
+	}
+	for _, en := range w.entries {
+		if en != nil && en.next != nil && w.find(en.next.number) == nil {
+			en.next = nil
+		}
+	}
 }
 
 // Oldest returns the oldest unfinished event, or nil. cause is why that event is held or has failed, or nil.
