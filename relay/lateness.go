@@ -98,10 +98,12 @@ type walProber struct {
 	isLeaseDenied, isSpillDenied bool
 }
 
-// probeWAL is the step of the job that dates new WAL, and tells other machines whether the session is on time.
+// probeWAL is the step of the job that dates new WAL, and tells other machines whether the session is on time. Publishing doesn't
+// depend on it, so only a broken connection ends the session.
 func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
-	var isOnTime bool
-	err := s.recorder.Maintain(ctx, "lateness", func(ctx context.Context, db *endpoints.Database) error {
+	var isOnTime, isBroken bool
+	err := s.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		defer func() { isBroken = db.SQL.IsClosed() }()
 		if s.measureLateness().UnreadWAL > lateProbePause {
 			s.wal.Ask() // a walsender that is busy with other tables reports its position only on request
 		}
@@ -115,8 +117,17 @@ func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
 		isOnTime = !reading.IsOverLimit() && (s.readUpTo() >= s.prober.inherited || reading.Bulk != "")
 		return s.prober.updateLease(ctx, db.SQL, probe.Clock, isOnTime)
 	})
-	if err != nil || isOnTime {
-		return walProbePause, err
+	const job = "lateness"
+	if err != nil {
+		if ctx.Err() != nil || isBroken {
+			return 0, err
+		}
+		s.report.Board.Raise(problem.HousekeepingPaused, job, "chore", job, "error", err)
+		return walProbePause, nil
+	}
+	s.report.Board.Clear(problem.HousekeepingPaused, job)
+	if isOnTime {
+		return walProbePause, nil
 	}
 	return min(firstProbePause+time.Since(s.began), lateProbePause), nil
 }
@@ -130,7 +141,7 @@ func (p *walProber) readProbe(ctx context.Context, conn *pgx.Conn) (probe latene
 	err = conn.QueryRow(ctx, `select pg_catalog.clock_timestamp(), pg_catalog.pg_current_wal_flush_lsn()::text, coalesce(`+spilled+`, 0)`).
 		Scan(&probe.Clock, &flushed, &probe.SpilledBytes)
 	probe.At = time.Now()
-	if err != nil && !p.isSpillDenied {
+	if err != nil && !p.isSpillDenied && !conn.IsClosed() {
 		p.isSpillDenied = true
 		return p.readProbe(ctx, conn)
 	}

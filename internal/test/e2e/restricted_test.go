@@ -165,3 +165,24 @@ func TestMigrateWithRevokedCatalogs(t *testing.T) {
 	b.exec(`grant select on pg_roles to public`)
 	b.runToEnd(0, "migrate")
 }
+
+func TestPublishingNeedsNoMeasureOfLateness(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for denied, says := range map[string]string{
+		"pg_stat_replication_slots":                      "Nothing is wrong.",
+		"function pg_try_advisory_lock_shared(int, int)": "whether events are late was not checked",
+		"function pg_current_wal_flush_lsn()":            "whether events are late was not checked",
+	} {
+		t.Run(denied, func(t *testing.T) {
+			b := setupServed(t)
+			b.exec(`revoke all on ` + denied + ` from public`)
+			b.streaming()
+			b.requireStatus("published", b.insert(1))
+			b.awaitStatusFromAfar(says)
+			if lost := b.metric("outbox_relay_sessions_lost_total"); lost > 0 {
+				t.Errorf("%v sessions have ended", lost)
+			}
+		})
+	}
+}
