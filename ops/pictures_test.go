@@ -14,12 +14,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/chromedp/chromedp"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/ops"
+	"outbox-relay/replication"
 )
 
 // The page tells an operator how the relay is: events flow, some are parked, NATS is unreachable, or another relay
@@ -77,6 +80,12 @@ func TestPageTellsWhatIsWrong(t *testing.T) {
 	b.await("neutral colours", `document.body.dataset.state === "neutral"`)
 	b.picture("status-standby", "dark", "light", `true`)
 
+	// The holder's survey shares its problems.
+	holder := e.config()
+	admin := ops.Admin{Postgres: holder.Postgres, Table: holder.Table, Sink: holder.Sink(replication.System{})}
+	var surveying sync.WaitGroup
+	surveying.Go(func() { admin.Survey(t.Context(), s.relay) })
+	t.Cleanup(surveying.Wait)
 	nats.Refuse(true)
 	nats.Cut()
 	b.says("state", `^The active relay can't publish$`)

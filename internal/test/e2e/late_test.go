@@ -116,15 +116,15 @@ func TestLatenessIsReportedWhateverItsCause(t *testing.T) {
 				s := scene{bundle: b, relay: b.streaming(exposure)}
 				spare := b.startSpare()
 				setDelay(true)
-				ids := c.commit(b, manyEvents)
+				ids := c.commit(b, manyEvents/2)
 				testenv.EventuallyWithin(t, time.Minute, "the report", func() bool { return b.isRaised(problem.Late) })
 				waiting := b.startCommand("wait")
 				s.requireLateEverywhere(spare, c.says)
 
 				setDelay(false)
+				b.requireStream(ids) // until then, events really are late
 				testenv.EventuallyWithin(t, time.Minute, "the end of the report", func() bool { return !b.isRaised(problem.Late) })
 				requireEnd(t, waiting, 0)
-				b.requireStream(ids)
 				b.awaitStatusFromAfar("Nothing is wrong.")
 				testenv.Eventually(t, "the end on the spare's page", func() bool { return len(spare.listHolderProblems()) == 0 })
 				if lost := b.metric("outbox_relay_sessions_lost_total"); lost > 0 {

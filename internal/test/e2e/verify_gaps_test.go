@@ -172,10 +172,10 @@ func TestShowAfterFilterWasWidened(t *testing.T) {
 	requireWords(t, b.runToEnd(0, "show", messages[0].id), "mail: passed")
 }
 
+// It runs alone. NATS is in this process, and next to other tests it can't encode such messages within a request's timeout.
 func TestVerifyAndShowLargeEvents(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
-	t.Parallel()
 	b := setupFreshOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) { o.MaxPayload = 8 << 20 }})
 	b.streaming()
 	b.exec(`insert into events (aggregate_type, aggregate_id, event_type, payload) select 'a', 'large', 'b', to_jsonb(repeat('x', 7000000)) from generate_series(1, 12)`)

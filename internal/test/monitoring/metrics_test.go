@@ -28,6 +28,8 @@ var elsewhere = map[string]string{
 	"outbox_relay_automatic_retries_total":     "TestAutomaticRetries",
 	"outbox_relay_backfill_rows_left":          "TestBackfillProgress",
 	"outbox_relay_slot_lag_seconds":            "TestVitals",
+	"outbox_relay_event_wait_seconds":          "TestLatenessIsReportedWhateverItsCause",
+	"outbox_relay_unread_wal_seconds":          "TestLatenessIsReportedWhateverItsCause",
 	"outbox_relay_trouble":                     "TestSlowRecordIsToldBeforeItIsAStall",
 	"outbox_relay_record_seconds":              "TestSlowRecordIsToldBeforeItIsAStall",
 	"outbox_relay_skipped_total":               "TestUnknownStatusIsReported",
