@@ -28,7 +28,7 @@ func askRelays(f *facts.Set, addr string) facts.Fact[facts.Report] {
 		for _, p := range recorded {
 			i := slices.IndexFunc(report.Problems, func(own problem.Problem) bool { return own.Kind == p.Kind })
 			switch {
-			case i < 0 && (!isPublishing(report.State)):
+			case i < 0 && !isPublishing(report.State):
 				report.Problems = append(report.Problems, p)
 			case i >= 0 && quote.HideValues(p.What) != p.What: // the record only adds the values that HTTP hides
 				report.Problems[i] = p

@@ -162,6 +162,6 @@ func (s *session) describe(to *Status) {
 	to.RowsWaiting = recorder.RowsWaiting
 	_, to.Recording = s.recording.Current()
 	confirmed := s.wal.Confirmed()
-	to.WAL = WAL{End: recorder.WALEnd, Received: max(s.pipeline.Received(), confirmed), Confirmed: confirmed,
+	to.WAL = WAL{End: recorder.WALEnd, Received: s.readUpTo(), Confirmed: confirmed,
 		Age: recorder.WALAge}
 }

@@ -113,7 +113,7 @@ func judgeSlotWAL(ctx context.Context, f *facts.Set, slot *replication.Slot) (Re
 	holder := findWALHolder(ctx, f, slot)
 	finding := &fault.Error{What: wal}
 	if holder != nil {
-		finding.What += "; most of it is kept for " + holder.String()
+		finding.What += "; most of it is probably kept for " + holder.String()
 		finding.Remedy = "the relay can't free this WAL before that transaction ends: " + holder.AdviseEnding()
 	}
 	switch {

@@ -1,14 +1,14 @@
 package checks
 
 import (
-	"github.com/jackc/pgx/v5"
-
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
