@@ -166,13 +166,14 @@ func (s *Store) advancing(ctx context.Context, a Advance, o Outcomes) ([]*statem
 	case a.Keep > 0:
 		q.text += s.sql(keepOlder)
 	}
-	return q.record(ctx, o)
+	return q.record(ctx, o, stayIfWritten)
 }
 
 // Record records outcomes without moving the checkpoint.
 func (s *Store) Record(ctx context.Context, o Outcomes) (r Recorded, err error) {
 	defer s.dropParts(ctx)
-	steps, err := s.beginAhead(o.Items).record(ctx, o)
+	first, laterHead := s.beginAhead(o.Items)
+	steps, err := first.record(ctx, o, laterHead)
 	if err != nil {
 		return r, err
 	}
@@ -199,6 +200,11 @@ const advance = `with advanced as (
 // stay replaces advance in a statement that doesn't move the checkpoint: "advanced" has a row if our epoch
 // still holds.
 var stay = `with advanced as (select slot, ctid from {checkpoints}` + postgres.WhereSlot("@slot", "epoch = @epoch") + `)`
+
+// stayIfWritten begins the later statements of a transaction whose first one updates the checkpoint. "advanced" has a row only if
+// that update has happened, so the outcomes of all tables commit together with it, or none does.
+var stayIfWritten = `with advanced as (select slot, ctid from {checkpoints}` +
+	postgres.WhereSlot("@slot", "epoch = @epoch", "xmin = pg_catalog.pg_current_xact_id_if_assigned()::xid") + `)`
 
 // stepBatch counts the rows of the batch that are done.
 const stepBatch = `,
@@ -277,8 +283,8 @@ const hold = `,
 			union all select id, 'failed', reason, event, version, 0 from unnest(@bad::text[], @reasons::text[], @events::text[], @bad_versions::text[]) as f(id, reason, event, version)) as h
 		order by id, n desc on conflict (slot, id) {on conflict})`
 
-// record adds the outcomes to the statement, and returns it with those for further tables.
-func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, err error) {
+// record adds the outcomes to the statement, and returns it with those for additional tables, which begin with laterHead.
+func (q *statement) record(ctx context.Context, o Outcomes, laterHead string) (all []*statement, err error) {
 	table := q.store.table
 	if o.Hold[""] || !table.Several() {
 		return []*statement{q}, q.outcomes(ctx, table, o)
@@ -290,7 +296,7 @@ func (q *statement) record(ctx context.Context, o Outcomes) (all []*statement, e
 	}
 	for _, part := range table.Parts(ids) {
 		if len(all) > 0 {
-			q = q.store.begin(stay, pgx.NamedArgs{})
+			q = q.store.begin(laterHead, pgx.NamedArgs{})
 		}
 		q.rows = part.Table.String()
 		hold := o.Hold[q.rows]

@@ -47,8 +47,8 @@ func (s *Store) withVersion(text, version string) string {
 //
 // A restarting relay reads the stream's messages after the checkpoint, and marks their rows as published. With
 // OUTBOX_FOLLOW=rows, a message must not cause that twice. So the statement adds the items' stream sequences to the
-// checkpoint's column marked_ahead, which lists the messages to skip.
-func (s *Store) beginAhead(items []tracker.Item) *statement {
+// checkpoint's column marked_ahead, which lists the messages to skip. laterHead begins the statements for additional tables.
+func (s *Store) beginAhead(items []tracker.Item) (first *statement, laterHead string) {
 	var sequences []uint64
 	for _, item := range items {
 		if item.Sequence > 0 && s.table.Columns.FollowsRows {
@@ -56,11 +56,11 @@ func (s *Store) beginAhead(items []tracker.Item) *statement {
 		}
 	}
 	if len(sequences) == 0 {
-		return s.begin(stay, pgx.NamedArgs{})
+		return s.begin(stay, pgx.NamedArgs{}), stay
 	}
 	s.version = ""
 	return s.begin(`with advanced as (update {checkpoints} set `+postgres.AssignMarkedAhead("@sequences")+`
-		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences})
+		where slot = @slot and epoch = @epoch returning slot, ctid)`, pgx.NamedArgs{"sequences": sequences}), stayIfWritten
 }
 
 // afterOwnWrite is the SQL that updates a row's remembered version after the relay itself has written to the row. A version has
