@@ -197,7 +197,7 @@ func (b *Backlog) read(ctx context.Context, table Table) error {
 		behind, args["after"] = " and ("+m.Rank()+", "+table.order()+") > ("+at+", "+after+")", b.After
 	}
 	if m.Has("due_at") && !b.Scheduled {
-		behind += " and " + m.IsDue()
+		behind += " and " + m.IsDueForBackfill()
 	}
 	var err error
 	b.rows, err = b.conn.Query(ctx, `select id from (select id, min(at) as at from (

@@ -42,7 +42,10 @@ func (t Table) firstInZone(wall string) string {
 
 // DueRanges returns conditions of which one holds if the row is due now. An index on the due column serves each. Just after the clocks
 // have changed, one also holds for some rows that aren't due: see IsLocalTimeDue.
-func (t Table) DueRanges() []string {
+func (t Table) DueRanges() []string { return t.dueRangesAt("now()") }
+
+// dueRangesAt is DueRanges for the time of an SQL expression.
+func (t Table) dueRangesAt(time string) []string {
 	if !t.Has("due_at") {
 		return []string{"true"}
 	}
@@ -50,11 +53,11 @@ func (t Table) DueRanges() []string {
 	ranges := []string{column + " is null"}
 	switch t.typeOf("due_at") {
 	case "timestamp with time zone":
-		return append(ranges, column+" <= now()")
+		return append(ranges, column+" <= "+time)
 	case Timestamp, "date":
-		return append(ranges, column+" <= greatest("+t.inZone("now()")+", "+t.inEarlierZone("now()")+")")
+		return append(ranges, column+" <= greatest("+t.inZone(time)+", "+t.inEarlierZone(time)+")")
 	}
-	const now = "floor(extract(epoch from now()) * %s)::bigint"
+	now := "floor(extract(epoch from " + time + ") * %s)::bigint"
 	ranges = append(ranges, fmt.Sprintf("%s <= "+now, column, "1"))
 	for _, unit := range []struct {
 		from      int64
@@ -66,14 +69,24 @@ func (t Table) DueRanges() []string {
 }
 
 // IsDue returns the condition that the row is due now. It is never null.
-func (t Table) IsDue() string {
-	return "((" + strings.Join(t.DueRanges(), " or ") + ") and " + t.IsLocalTimeDue() + ")"
+func (t Table) IsDue() string { return t.isDueAt("now()") }
+
+// IsDueForBackfill returns a condition that holds for each visible row that the slot would have delivered as due. It doesn't use
+// now(), which is the beginning of the transaction, and so can be older than the snapshot.
+func (t Table) IsDueForBackfill() string {
+	return t.isDueAt(fmt.Sprintf("(pg_catalog.statement_timestamp() + interval '%d ms')", pgtime.DueMargin.Milliseconds()))
+}
+
+func (t Table) isDueAt(time string) string {
+	return "((" + strings.Join(t.dueRangesAt(time), " or ") + ") and " + t.isLocalTimeDueAt(time) + ")"
 }
 
 // IsLocalTimeDue returns the condition that completes DueRanges.
-func (t Table) IsLocalTimeDue() string {
+func (t Table) IsLocalTimeDue() string { return t.isLocalTimeDueAt("now()") }
+
+func (t Table) isLocalTimeDueAt(time string) string {
 	if kind := t.typeOf("due_at"); t.Columns.Zone == nil || kind != Timestamp && kind != "date" {
 		return "true"
 	}
-	return "(" + t.DueTime() + " <= now()) is not false"
+	return "(" + t.DueTime() + " <= " + time + ") is not false"
 }

@@ -6,6 +6,10 @@ import (
 	"time"
 )
 
+// DueMargin is how early a scheduled row may be published. It allows for clock skew: if the application's clock is ahead, a row
+// scheduled for "now" is still in the future for Postgres.
+const DueMargin = time.Second
+
 // IsAfter reports whether a timestamptz, a timestamp or a number since 1970 is later than a time. NULL is not. A
 // number from MicrosecondsBelow on counts nanoseconds.
 func IsAfter(text []byte, than time.Time) bool {

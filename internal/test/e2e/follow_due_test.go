@@ -70,3 +70,18 @@ func TestUpgradeAfterCrashBeforeClocksGoBack(t *testing.T) {
 	f.awaitRows(2, "box where sent is not null")
 	f.requirePayloads("now")
 }
+
+// The backfill's transaction begins before the slot is created, and gets its snapshot afterwards.
+func TestRowsThatCommitDuringTheFirstStartAreBackfilled(t *testing.T) {
+	f := setupFollowed(t, "time")
+	release := f.holdOpen(`select pg_current_xact_id()`)
+	f.start()
+	f.awaitRows(1, "pg_replication_slots where slot_name = '"+f.slot()+"'")
+	f.run(`insert into {} (id, payload, due) values (1, 'due at once', now()), (2, 'clock ahead', now() + '0.5 s'), (3, 'scheduled', now() + '1 day')`)
+	release("")
+	for _, m := range f.requirePayloads("due at once", "clock ahead") {
+		if strings.Contains(m.id, "sweep") {
+			t.Errorf("message %s comes from a sweep", m.id)
+		}
+	}
+}

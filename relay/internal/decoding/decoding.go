@@ -44,12 +44,10 @@ func Check(d *decoder.Decoder, start pglogrepl.LSN, kind decoder.Kind, err error
 // be missing because its column was renamed after the insert.
 func IsPending(e *event.Event) bool { return e.Status == nil || string(e.Status) == "pending" }
 
-// dueMargin is how early a scheduled row may be published. It allows for clock skew: if the application's clock is ahead, a row
-// scheduled for "now" is still in the future for Postgres.
-const dueMargin = time.Second
-
 // IsDue reports whether an event may be published at the given time.
-func IsDue(e *event.Event, at time.Time) bool { return !pgtime.IsAfter(e.DueAt, at.Add(dueMargin)) }
+func IsDue(e *event.Event, at time.Time) bool {
+	return !pgtime.IsAfter(e.DueAt, at.Add(pgtime.DueMargin))
+}
 
 // IsEvent reports whether an insert is to be published from the slot. The answer depends only on WAL, so it is the same after a crash.
 //
