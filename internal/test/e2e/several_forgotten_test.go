@@ -49,3 +49,25 @@ func (f followed) loseSecondMessage() {
 	requireLeaves(f, r)
 	broker.cutPower()
 }
+
+func TestLostMessageOfADeletedRowMayDiffer(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "delete", "CONFIRM_DELAY=1h", noWindow)
+	broker := &forgetful{bundle: f.bundle}
+	r := f.streaming()
+	f.upsert(1, "kept")
+	f.awaitRows(0, "box")
+	broker.save()
+	f.run(`insert into {} (id, payload) values (2, 'draft'); update {} set payload = 'final'`)
+	f.awaitRows(0, "box")
+	requireLeaves(t, r)
+	broker.cutPower()
+	r = f.streaming()
+	testenv.Eventually(t, "the message again", func() bool { return f.last() == 2 })
+	r.WaitLog("may differ")
+	requireWords(t, r.Logs(), "ids=[2]")
+	requireNotLogged(t, r, problem.RowsGone.Message, problem.OtherMarks.Message)
+	if got := string(f.messages()[1].Data); got != "draft" {
+		t.Errorf("the message has %q, want the insert", got)
+	}
+}

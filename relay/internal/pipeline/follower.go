@@ -8,7 +8,6 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
-	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
@@ -38,6 +37,9 @@ type follower struct {
 	// memory holds the column values of the buffered inserts in f.page. Its length is the part in use.
 	memory []byte
 	hasher rowversion.Hasher
+
+	// resentInserts has the ids of lost messages that were sent again as inserted, because their rows are gone. They are not logged yet.
+	resentInserts []string
 
 	// hasNamedPause ensures that reportNotSent writes its log line only once per session.
 	hasNamedPause bool
@@ -143,6 +145,7 @@ func (f *follower) flushBefore(open pglogrepl.LSN) error {
 // flushAllBut is like flush, but leaves the given number of inserts at the end of the buffer.
 func (f *follower) flushAllBut(kept int) error {
 	f.awaitsCommit.Store(false)
+	defer f.reportResentInserts()
 	all := f.page
 	for len(f.page) > kept {
 		// Send nothing once the session is stopping, even if the slot still delivers inserts.
@@ -273,9 +276,7 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 		return err
 	}
 	if row == nil {
-		if !e.Emitted {
-			f.report.Board.Raise(problem.RowsGone, "", "id", r.insert.id)
-		}
+		f.noteDeletedRow(r.insert)
 		return f.sendWithoutRow(r.insert)
 	}
 	committed := &row.Event

@@ -2,9 +2,11 @@ package pipeline
 
 import (
 	"bytes"
+	"slices"
 
 	"outbox-relay/outbox/event"
 
+	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/decoding"
@@ -21,6 +23,27 @@ func (f *follower) reportNotSent(was origin, id string, reason telemetry.NotSent
 		f.hasNamedPause = true
 		f.report.Log.Info("skipping a row that an earlier session may have sent: publishing can pause for up to 30s", "id", id, "reason", string(reason))
 	}
+}
+
+// noteDeletedRow reports that an insert is sent with its values from WAL. If it replaces a message that the stream has lost, that
+// message had the row's committed content, which nobody has any more.
+func (f *follower) noteDeletedRow(in *insert) {
+	switch {
+	case in.event.Emitted:
+	case f.isRepeat(&in.event):
+		f.resentInserts = append(f.resentInserts, in.id)
+	default:
+		f.report.Board.Raise(problem.RowsGone, "", "id", in.id)
+	}
+}
+
+// reportResentInserts logs the ids that noteDeletedRow has collected.
+func (f *follower) reportResentInserts() {
+	for ids := range slices.Chunk(f.resentInserts, 100) {
+		f.report.Log.Warn("lost messages of deleted rows are sent again as they were inserted: these events may differ from the lost ones", "ids", ids,
+			"remedy", "if the application updates rows after their insert, check these events, and write them again if necessary")
+	}
+	f.resentInserts = nil
 }
 
 // isRepeat reports whether the relay is resending the event because the stream has lost messages. The event must then be sent
