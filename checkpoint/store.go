@@ -13,6 +13,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -144,7 +145,15 @@ func (s *Store) read(ctx context.Context) (record.Checkpoint, error) {
 // in turn.
 func (s *Store) Claim(ctx context.Context) (record.Checkpoint, error) {
 	s.notReplicated, s.version, s.hasNoRecords = false, "", false
-	c, epoch, err := scan(s.row(ctx, `update {checkpoints} set epoch = epoch + 1 where slot = $1 returning epoch, `+columns, s.table.Slot))
+	hasFacts, err := s.hasColumn(ctx, postgres.CheckpointsTable, "facts")
+	if err != nil {
+		return record.Checkpoint{}, err
+	}
+	set := `epoch = epoch + 1`
+	if hasFacts {
+		set += carrySettings
+	}
+	c, epoch, err := scan(s.row(ctx, `update {checkpoints} set `+set+` where slot = $1 returning epoch, `+columns, s.table.Slot))
 	s.epoch, s.claimed, s.claimedPosition, s.stream = epoch, c.Publication, c.Position, c.Stream
 	if err == nil {
 		err = known(c)
@@ -153,6 +162,18 @@ func (s *Store) Claim(ctx context.Context) (record.Checkpoint, error) {
 		err = s.prepareVersions(ctx)
 	}
 	return c, s.explain("claim", s.durable(err))
+}
+
+// carrySettings keeps the record of the last session's settings valid: see package tableset. That record counts only while it has
+// the checkpoint's epoch, so the claim of a release that doesn't know it, and may have other settings, makes it void.
+const carrySettings = `, facts = case facts #> '{settings,epoch}' when pg_catalog.to_jsonb(epoch)
+	then pg_catalog.jsonb_set(facts, '{settings,epoch}', pg_catalog.to_jsonb(epoch + 1)) else facts end`
+
+// hasColumn reports whether migrate has added a column to one of the relay's own tables.
+func (s *Store) hasColumn(ctx context.Context, table, column string) (bool, error) {
+	exists, err := postgres.Value[bool](ctx, s.conn, `select exists (select from pg_catalog.pg_attribute
+		where attrelid = pg_catalog.to_regclass($1) and attname = $2::name)`, s.table.Kept(table), column)
+	return exists, fault.Wrap(err, "read the columns of %s", s.table.Kept(table))
 }
 
 // Epoch returns the epoch that was claimed last.

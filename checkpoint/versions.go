@@ -11,7 +11,6 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -19,15 +18,14 @@ import (
 
 // prepareVersions decides whether row versions are stored in outbox_relay_leftovers. That needs the column "version", which the
 // migrate command adds. With OUTBOX_FOLLOW=inserts, the column is optional.
-func (s *Store) prepareVersions(ctx context.Context) error {
+func (s *Store) prepareVersions(ctx context.Context) (err error) {
 	m := s.table.Mapping()
 	s.storesVersions = m.Columns.FollowsRows
 	if s.storesVersions || !m.ChecksVersions() {
 		return nil
 	}
-	err := s.conn.QueryRow(ctx, `select exists (select from pg_catalog.pg_attribute where attrelid = pg_catalog.to_regclass($1) and attname = 'version')`,
-		s.table.Kept("outbox_relay_leftovers")).Scan(&s.storesVersions)
-	return fault.Wrap(err, "read the columns of %s", s.table.Kept("outbox_relay_leftovers"))
+	s.storesVersions, err = s.hasColumn(ctx, "outbox_relay_leftovers", "version")
+	return err
 }
 
 // withVersion completes an SQL template that inserts into outbox_relay_leftovers, the table of postponed writes to outbox rows.

@@ -84,9 +84,17 @@ func (a Adopt) Run(ctx context.Context) error {
 }
 
 func (a Adopt) runOverride(ctx context.Context) error {
-	needless, question := "No such fault stops the relay", "Are the URLs and variables those of the relay, and do you accept this?"
-	if a.Override == "stream-lost" {
-		needless, question = "The stream reaches the checkpoint", "Is this the right NATS, and are the messages lost for good?"
+	needless := "No such fault stops the relay"
+	question := "Are the URLs and variables those of the relay, and do you accept this?"
+	done := "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap."
+	switch a.Override {
+	case "stream-lost":
+		needless = "The stream reaches the checkpoint"
+		question = "Is this the right NATS, and are the messages lost for good?"
+	case "publish-again":
+		needless = "With these variables, no rows of former settings stop a start"
+		question = "Are these the new variables, and may consumers get all these rows now?"
+		done = "Done. Start the relay with these variables. The consent holds for this one change."
 	}
 	approved := false
 	err := relay.Override(ctx, a.Config, a.Log, a.Override, func(steps []string) (_ bool, err error) {
@@ -104,7 +112,7 @@ func (a Adopt) runOverride(ctx context.Context) error {
 		return approved, err
 	})
 	if approved && err == nil {
-		printAdvice(a.Out, "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap.")
+		printAdvice(a.Out, "%s", done)
 	}
 	return err
 }

@@ -46,9 +46,9 @@ var errFindings = errors.New("verify has findings: docs/verifying.md explains th
 func (v Verify) check(table outbox.Table) error {
 	hasRange := !v.From.IsZero() || !v.To.IsZero()
 	switch {
-	case v.AcceptGaps && (v.Repair || v.DryRun || hasRange || v.Of != ""):
-		return fmt.Errorf("%w: --accept-gaps is for the whole stream: pass only --yes or --json with it", ErrUsage)
-	case !v.Repair && (v.DryRun || v.All || v.Force || v.Yes && !v.AcceptGaps):
+	case v.AcceptGaps && (v.Repair || hasRange || v.Of != ""):
+		return fmt.Errorf("%w: --accept-gaps is for the whole stream: pass only --dry-run, --yes or --json with it", ErrUsage)
+	case !v.Repair && (v.All || v.Force || (v.DryRun || v.Yes) && !v.AcceptGaps):
 		return fmt.Errorf("%w: --dry-run, --all, --force and --yes need --repair", ErrUsage)
 	case v.All && hasRange:
 		return fmt.Errorf("%w: --all stands in place of a range: leave out --all, or --from and --to", ErrUsage)

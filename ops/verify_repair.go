@@ -18,6 +18,7 @@ import (
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 )
@@ -107,12 +108,13 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 	}
 	f := a.newFacts(conn)
 	defer f.Close()
-	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
-		printLine(a.Err, "To accept: %s.", gap.What)
-	}
+	a.listToAccept(ctx, f, checks.ForGaps)
 	routes, _ := f.Routes(ctx) // without NATS, no subject is retired
 	for _, orphan := range routes.ListOrphans() {
 		printLine(a.Err, "To accept: stream %s takes no more events on %s.", orphan.Stream, orphan.Pattern)
+	}
+	if v.DryRun {
+		return nil
 	}
 	if !v.Yes {
 		if err := a.confirm(ctx, "Accept for good that the streams lack the events that status reports?"); err != nil {
@@ -126,6 +128,15 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 	return nil
 }
 
+// listToAccept prints the findings of some checks, and returns their number.
+func (a Admin) listToAccept(ctx context.Context, f *facts.Set, selected checks.Selection) int {
+	found := checks.Run(ctx, f, selected).ListProblems()
+	for _, gap := range found {
+		printLine(a.Err, "To accept: %s.", gap.What)
+	}
+	return len(found)
+}
+
 // acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
 func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamview.Stream, v Verify) error {
 	result, err := a.compare(ctx, conn, stream, v)
@@ -134,10 +145,14 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	}
 	result.Close()
 	report := &result.Report
-	if report.Missing.Count+report.Gaps.Count == 0 && !result.Facts.HasMissedRows() && !result.Facts.WantsKeptRows() && result.Facts.OpenSlotGap() == nil {
+	f := a.newFacts(conn)
+	defer f.Close()
+	hasTakenOut := len(result.Facts.ListTakenOut()) > 0 && a.listToAccept(ctx, f, checks.ForTakenOut) > 0
+	hasRecordedGap := result.Facts.HasMissedRows() || result.Facts.WantsKeptRows() || result.Facts.OpenSlotGap() != nil
+	if report.Missing.Count+report.Gaps.Count == 0 && !hasRecordedGap && !hasTakenOut {
 		return a.endRepair(ctx, result, v)
 	}
-	if err := show(a.Err, (*verifyReport)(report), false); err != nil {
+	if err := show(a.Err, (*verifyReport)(report), false); err != nil || v.DryRun {
 		return err
 	}
 	if !v.Yes {
@@ -145,6 +160,9 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 			figure.Grouped(report.Missing.Count+report.Gaps.Count))
 		if result.Facts.OpenSlotGap() != nil {
 			question += " That includes the events of outbox_emit that the slot has lost."
+		}
+		if hasTakenOut {
+			question += " That includes the pending rows of the tables that were taken out."
 		}
 		if err := a.confirm(ctx, question); err != nil {
 			return err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -40,6 +41,11 @@ func (t Table) OpenBacklog(ctx context.Context, conn *pgx.Conn) (*Backlog, error
 		return nil, fmt.Errorf("begin to read the backlog of %s: %w", t, err)
 	}
 	return &Backlog{table: t, conn: conn, left: t.All(), Known: map[string]bool{}, Retried: map[string]int{}}, nil
+}
+
+// LimitTo leaves out the rows of all tables but those with these OIDs. Call it before Next.
+func (b *Backlog) LimitTo(oids []uint32) {
+	b.left = slices.DeleteFunc(b.left, func(t Table) bool { return !slices.Contains(oids, t.Layout.OID) })
 }
 
 // Close ends the snapshot and closes the connection. It does nothing for nil, or a second time.

@@ -6,6 +6,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/transit"
 )
 
 // Move says what separates an outbox from its stream after one of them has moved.
@@ -43,7 +44,7 @@ func Adopt(f Facts, owned bool) (Move, error) {
 	case m.Stream && cp.Phase != record.Creating && (cp.MessageID == "" || f.Stream.Gone):
 		return m, &fault.Error{What: fmt.Sprintf("stream %s no longer has message %d, which would show that it is stream %s", f.Outbox.Stream, cp.Sequence, cp.Stream),
 			Remedy: "check OUTBOX_STREAM; if this stream is a copy, pass --stream-end"}
-	case m.Rows && f.Outbox.Keep && (cp.Bound > 0 || f.Stream.Last != cp.Sequence):
+	case m.Rows && f.Outbox.Keep && (!transit.StoppedCleanly(*cp) || f.Stream.Last != cp.Sequence):
 		return m, &fault.Error{What: fmt.Sprintf("with OUTBOX_AFTER_PUBLISH=keep the rows don't show what was published, and the copy was made before the other relay had stopped: the stream ends at sequence %d, and the checkpoint is at %d",
 			f.Stream.Last, cp.Sequence), Remedy: "stop the other relay, make the copy again, and adopt that"}
 	}

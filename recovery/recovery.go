@@ -36,6 +36,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/transit"
 )
 
 // Facts are what is known when a relay starts. The slot, the checkpoint and the server must be known. The
@@ -185,8 +186,8 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 	}
 	// Rows of the table can be read before standbys have them. A clean stop proves nothing after a failover, which may
 	// have lost the start of a later session.
-	replaced := plan.Left != 0 && (!f.Replicated || f.LastSent >= plan.Left || cp.Phase != record.Streaming || cp.Bound == 0)
-	plan.AwaitCopies = replaced || (cp.Phase == record.Creating || plan.Missed != "") && cp.Bound > 0
+	replaced := plan.Left != 0 && (!f.Replicated || f.LastSent >= plan.Left || cp.Phase != record.Streaming || transit.StoppedCleanly(*cp))
+	plan.AwaitCopies = replaced || (cp.Phase == record.Creating || plan.Missed != "") && !transit.StoppedCleanly(*cp)
 	if plan.Forgotten = f.Forgotten(); plan.Forgotten != "" {
 		if plan.GoBack = f.older(); plan.GoBack == nil {
 			return Plan{}, f.forgot(plan.Forgotten)

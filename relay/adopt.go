@@ -73,15 +73,18 @@ func AdoptLostStream(ctx context.Context, config Config, log *slog.Logger, appro
 	return Override(ctx, config, log, "stream-lost", approve)
 }
 
+// publishAgain is the decision that can be made next to a running relay, since it doesn't move the checkpoint.
+const publishAgain = "publish-again"
+
 var overrides = map[string]startup.Override{
 	"stream-lost": (*startup.Adoption).StreamLost, "stream-end": (*startup.Adoption).StreamEnd,
 	"skip-missed": (*startup.Adoption).SkipMissed, "start-over": (*startup.Adoption).StartOver,
 }
 
 // Override carries out an operator's decision where a start refuses. name is that of a flag of the command adopt: stream-lost, stream-end,
-// skip-missed or start-over. approve is as for AdoptLostStream.
+// skip-missed, start-over or publish-again. approve is as for AdoptLostStream.
 func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
-	if overrides[name] == nil {
+	if overrides[name] == nil && name != publishAgain {
 		return fmt.Errorf("nothing was done: adopt has no flag --%s", name)
 	}
 	if name == "stream-lost" && config.Sink(replication.System{}).Stream.Name == route.AnyStream {
@@ -90,5 +93,8 @@ func Override(ctx context.Context, config Config, log *slog.Logger, name string,
 	}
 	a := newAdoption(config, log)
 	defer a.Close()
+	if name == publishAgain {
+		return a.PublishAgain(ctx, approve)
+	}
 	return a.Apply(ctx, overrides[name], approve)
 }

@@ -230,6 +230,7 @@ func (r *Relay) runSession(ctx context.Context) error {
 		return err
 	}
 	r.starting.Begin("opening the slot and reading the checkpoint")
+	r.past.Clearance = r.takeover.recentClearance()
 	from, err := startup.Open(ctx, e, &r.past, r.config.BackfillAll)
 	if err != nil {
 		return err

@@ -18,6 +18,7 @@ import (
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/startup"
 	"outbox-relay/sink"
 )
 
@@ -26,6 +27,8 @@ const (
 	takeoverNATSLimit = 5 * time.Second  // for connecting to NATS in it
 	// recheck is the pause after a check that failed, so that a correction shows soon.
 	recheck = 10 * time.Second
+	// handoverLimit is how long a rolling update may take to stop the old relay, after the spare has last shown that it is ready.
+	handoverLimit = 2 * time.Minute
 )
 
 // takeoverCheck checks again and again whether this relay could take over, while another one holds the slot. A
@@ -38,6 +41,17 @@ type takeoverCheck struct {
 	begins    chan struct{} // receives when the relay begins to stand by; has room for one
 	checked   atomic.Bool   // a check has ended since the relay began to stand by
 	succeeded atomic.Bool   // one has succeeded, so the configuration was right once: see Relay.isFatal
+	// clearance is that of the last check that has succeeded, or nil.
+	clearance atomic.Pointer[startup.Clearance]
+}
+
+// recentClearance returns the clearance if a rolling update can still rely on it, and otherwise nil.
+func (r *takeoverCheck) recentClearance() *startup.Clearance {
+	clearance := r.clearance.Load()
+	if clearance == nil || time.Since(clearance.At) > r.config.CheckEvery+handoverLimit {
+		return nil
+	}
+	return clearance
 }
 
 // wake has the next check begin at once.
@@ -77,30 +91,38 @@ func (r *takeoverCheck) checkOnce(ctx context.Context) error {
 	defer cancel()
 	e := Examine(r.config)
 	defer e.Close()
-	facts, err := e.checkTakeoverInPostgres(ctx)
+	facts, clearance, err := e.checkTakeoverInPostgres(ctx)
 	if err != nil {
 		return errclass.WithGrantHint(err)
 	}
-	return e.checkTakeoverInNATS(ctx, facts, r.config.Sink(e.conns.System).Stream.Create)
+	if err := e.checkTakeoverInNATS(ctx, facts, r.config.Sink(e.conns.System).Stream.Create); err != nil {
+		return err
+	}
+	r.clearance.Store(clearance)
+	return nil
 }
 
 // checkTakeoverInPostgres makes the checks of a start in Postgres, and returns the facts for those of the stream.
-func (e *Examination) checkTakeoverInPostgres(ctx context.Context) (f recovery.Facts, err error) {
+func (e *Examination) checkTakeoverInPostgres(ctx context.Context) (f recovery.Facts, _ *startup.Clearance, err error) {
 	if _, err := e.Postgres(ctx); err != nil {
-		return f, err
+		return f, nil, err
 	}
 	if err := endpoints.InOrder(ctx, e.conns.CheckServer, e.conns.LoadTables, e.conns.ConnectReplication, e.checkGrants, e.conns.CheckSlot); err != nil {
-		return f, err
+		return f, nil, err
 	}
 	e.conns.Walsender.Close() // the walsenders are limited, and others may need this one
 	if f, err = e.Facts(ctx); err != nil {
-		return f, err
+		return f, nil, err
 	}
 	if err := e.AddPublication(ctx, &f); err != nil {
-		return f, err
+		return f, nil, err
 	}
-	_, err = recovery.Decide(f)
-	return f, err
+	plan, err := recovery.Decide(f)
+	if err != nil {
+		return f, nil, err
+	}
+	clearance, err := startup.CheckRowsAsSpare(ctx, e.conns, plan)
+	return f, clearance, err
 }
 
 // checkGrants checks the rights that a start needs later than a check comes: those of recording and of
@@ -140,6 +162,11 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 	}
 	if err := cmp.Or(described.Faults.First(), e.checkMayPublish(ctx, described), client.TryRead(ctx, described.Stream)); err != nil {
 		return err
+	}
+	if f.Checkpoint != nil && f.Checkpoint.Stream == route.AnyStream { // a takeover would change the mode
+		if err := e.CheckStreamUnused(ctx, described.Stream); err != nil {
+			return err
+		}
 	}
 	if err := e.AddStream(ctx, &f); err != nil {
 		return err

@@ -16,6 +16,7 @@ var adoptDecisions = []struct{ flag, usage string }{
 	{"stream-end", "continue after the stream's last message; events can repeat"},
 	{"skip-missed", "continue without the rows that the slot has missed"},
 	{"start-over", "drop the slot, and begin with a new one; events can be lost"},
+	{"publish-again", "let changed variables publish rows that were published before, or are scheduled"},
 	{"forget-publishers", "only record that nobody else publishes to the stream any more"},
 }
 

@@ -36,7 +36,7 @@ func newVerifyCommand(std streams) *cobra.Command {
 	flags.BoolVar(&verify.All, "all", false, "with --repair: every row without a message that may be the relay's")
 	flags.BoolVar(&verify.Force, "force", false, "with --repair: even if that pushes unread messages out of the stream")
 	flags.BoolVar(&verify.AcceptGaps, "accept-gaps", false, "record that the events which are missing or gone by now are no findings")
-	flags.BoolVar(&verify.DryRun, "dry-run", false, "only show what --repair would replay")
+	flags.BoolVar(&verify.DryRun, "dry-run", false, "only show what --repair or --accept-gaps would do")
 	flags.BoolVar(&verify.Yes, "yes", false, "do not ask")
 	return cmd
 }

@@ -36,8 +36,11 @@ type Version struct {
 	Xmin   uint32 // the transaction that wrote the row; 0: it is not known
 }
 
-// None is a version that no row has.
+// None is a version that no row has. It stands for content that was sent and isn't known.
 var None = Version{Digest: Digest{1}}
+
+// DontMark is the version of an outcome that must leave its row as it is. An outcome is written only to a row that has its version.
+var DontMark = None
 
 // String returns the stored form, "<digest>/<xmin>". A part that is not known is empty, and so is the zero value.
 func (v Version) String() string {

@@ -6,6 +6,7 @@ package transit
 import (
 	"slices"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/sink/window"
 )
 
@@ -30,10 +31,25 @@ func (h *History) Claim(epoch int64, timeline int32) (followsOther bool) {
 	return followsOther
 }
 
-// FollowsCleanStop reports whether the last session saw all its copies answered. bound is the checkpoint's. A restored
+// StoppedCleanly reports whether the checkpoint says that no event after it was sent. Its stored form is a Bound of 0.
+func StoppedCleanly(cp record.Checkpoint) bool { return cp.Bound == 0 }
+
+// AfterCleanStop returns the checkpoint with the record of a clean stop.
+func AfterCleanStop(cp record.Checkpoint) record.Checkpoint {
+	cp.Bound = 0
+	return cp
+}
+
+// WithoutCleanStop returns the checkpoint without the record of a clean stop, because a relay may have run since.
+func WithoutCleanStop(cp record.Checkpoint) record.Checkpoint {
+	cp.Bound = max(cp.Bound, 1)
+	return cp
+}
+
+// FollowsCleanStop reports whether the last session saw all its copies answered. A restored
 // checkpoint can tell of an older stop; the stream then has unmatched events.
-func FollowsCleanStop(bound int, found window.Found) bool {
-	return bound == 0 && found.Proved == 0 && !hasUnmatchedEvents(found)
+func FollowsCleanStop(cp record.Checkpoint, found window.Found) bool {
+	return StoppedCleanly(cp) && found.Proved == 0 && !hasUnmatchedEvents(found)
 }
 
 // hasUnmatchedEvents reports whether a relay of this outbox has published events that the slot lacks.

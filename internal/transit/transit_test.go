@@ -3,6 +3,7 @@ package transit
 import (
 	"testing"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/sink/window"
 )
 
@@ -29,7 +30,10 @@ func TestClaims(t *testing.T) {
 func TestCleanStop(t *testing.T) {
 	stray := window.Found{Unmatched: []window.Message{{Stranger: "events.a.b"}}}
 	lostEvent := window.Found{Unmatched: []window.Message{{ID: "7"}}}
-	if !FollowsCleanStop(0, stray) || FollowsCleanStop(1, stray) || FollowsCleanStop(0, lostEvent) || FollowsCleanStop(0, window.Found{Proved: 1}) {
+	crashed := WithoutCleanStop(record.Checkpoint{})
+	stopped := AfterCleanStop(crashed)
+	if !FollowsCleanStop(stopped, stray) || FollowsCleanStop(crashed, stray) || FollowsCleanStop(stopped, lostEvent) ||
+		FollowsCleanStop(stopped, window.Found{Proved: 1}) {
 		t.Error("only a checkpoint without a bound and without later events shows a clean stop")
 	}
 }

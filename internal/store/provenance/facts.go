@@ -74,6 +74,8 @@ type Table struct {
 	Backfills bool `json:"backfills,omitempty"`
 	// Away says that the table wasn't among the relay's at the last start.
 	Away bool `json:"away,omitempty"`
+	// TakenOut is when a start first found that OUTBOX_TABLE no longer names the table. It is zero while it does.
+	TakenOut time.Time `json:"taken_out,omitzero"`
 
 	// Keeps says that published rows stay pending. KeptUntil is when that last ended.
 	Keeps     bool   `json:"keeps,omitempty"`
@@ -155,6 +157,7 @@ type Start struct {
 	Now     Moment
 	Members []outbox.Table // all tables of the session
 	Usable  []outbox.Table // those whose columns are known
+	Roster  []uint32       // the OIDs of the tables that the relay still knows, including those that were renamed or unpublished
 	LeftOut bool           // pending rows of a table that joins now are not published
 	// Earlier is when the relay began, if it has published before there were facts; otherwise nil.
 	Earlier *Moment
@@ -175,7 +178,13 @@ func (f *Facts) noteStart(s Start) {
 		f.Find(t).noteMember(t, s)
 	}
 	for i := range f.Tables {
-		f.Tables[i].Away = !members[f.Tables[i].OID]
+		known := &f.Tables[i]
+		known.Away = !members[known.OID]
+		if !known.Away || slices.Contains(s.Roster, known.OID) {
+			known.TakenOut = time.Time{}
+		} else if known.TakenOut.IsZero() {
+			known.TakenOut = s.Now.At
+		}
 	}
 	for _, t := range s.Usable {
 		if known := f.Find(t); known != nil {
@@ -278,6 +287,12 @@ func (f *Facts) OpenLosses() []Loss {
 
 // HasMissedRows reports whether the rows of Missed are neither repaired nor accepted.
 func (f *Facts) HasMissedRows() bool { return f.isOpen(f.Missed) }
+
+// ListTakenOut returns the tables that were taken out of OUTBOX_TABLE since an operator last accepted all gaps. It leaves out
+// those whose published rows stay pending.
+func (f *Facts) ListTakenOut() []Table {
+	return slices.DeleteFunc(slices.Clone(f.Tables), func(t Table) bool { return !t.TakenOut.After(f.Accepted.At) || t.Keeps })
+}
 
 // KeepsRows reports whether the last relay had OUTBOX_AFTER_PUBLISH=keep.
 func (f *Facts) KeepsRows() bool {

@@ -31,7 +31,7 @@ func ReadLeftOut(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (isNe
 	xid, err := postgres.Value[*uint32](ctx, conn, `select (select xid % (1::bigint << 32)
 		from (select * from `+tables.Kept(postgres.CheckpointsTable)+postgres.WhereSlot("$1")+`) c,
 			cast(pg_catalog.to_jsonb(c) ->> 'left_out_xid' as bigint) xid
-		where pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, maxXIDAge)
+		where pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint - xid between 0 and $2)`, tables.Slot, MaxXIDAge)
 	if err != nil || xid == nil {
 		return "", fault.Wrap(err, "read which rows are left out")
 	}

@@ -56,16 +56,16 @@ func ReadClock(ctx context.Context, conn *pgx.Conn, t outbox.Table, now Moment) 
 	return c, fault.Wrap(err, "read when %s was altered", t)
 }
 
-// maxXIDAge is how old a moment's transaction id may be, since a row's wraps around. maxXIDLead allows for transactions since now.
+// MaxXIDAge is how old a moment's transaction id may be, since a row's wraps around. maxXIDLead allows for transactions since now.
 const (
-	maxXIDAge  = 1 << 30
+	MaxXIDAge  = 1 << 30
 	maxXIDLead = 1 << 28
 )
 
 // CompareWrite places the row's last write by its transaction alone.
 func (c Clock) CompareWrite(r Row, m Moment) Order {
 	switch sinceNow := int64(int32(r.Xmin - uint32(c.now))); {
-	case m.XID == 0 || c.now-m.XID > maxXIDAge || r.Xmin == 0:
+	case m.XID == 0 || c.now-m.XID > MaxXIDAge || r.Xmin == 0:
 		return Unknown
 	case c.now+sinceNow < m.XID || sinceNow > maxXIDLead:
 		return Before

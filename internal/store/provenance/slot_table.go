@@ -70,3 +70,26 @@ func judgeTableOfSlot(slot string, table catalogTable, catalog []catalogTable, r
 	}
 	return &fault.Error{What: what, Remedy: fault.NameEnvFile + ", or set both OUTBOX_SLOT and OUTBOX_TABLE; the environment overrides a file"}
 }
+
+// FindTakenOut returns the tables of ListTakenOut that still exist under their names, and that no other slot has taken over. Of
+// each, only Schema and Name are set.
+func (r *Record) FindTakenOut(ctx context.Context) (found []outbox.Table, err error) {
+	var names []string
+	for _, t := range r.ListTakenOut() {
+		names = append(names, t.Name)
+	}
+	if names == nil {
+		return nil, nil
+	}
+	rows, _ := r.conn.Query(ctx, `select c.oid, nspname::text, relname::text, '{}'::oid[]
+		from pg_catalog.pg_class c join pg_catalog.pg_namespace n on n.oid = relnamespace
+		where relkind in ('r', 'p') and '"' || replace(nspname, '"', '""') || '"."' || replace(relname, '"', '""') || '"' = any ($1::text[]) order by 2, 3`, names)
+	catalog, err := pgx.CollectRows(rows, pgx.RowToStructByPos[catalogTable])
+	relays := ListRelays(ctx, r.conn)
+	for _, table := range catalog {
+		if !slices.ContainsFunc(relays, func(relay Relay) bool { return relay.hasTable(table) }) {
+			found = append(found, outbox.Table{Schema: table.Schema, Name: table.Name})
+		}
+	}
+	return found, fault.Wrap(err, "look for tables that were taken out of OUTBOX_TABLE")
+}

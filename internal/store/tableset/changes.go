@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/outbox"
 )
 
@@ -55,26 +57,39 @@ func (s *Set) checkAgain(ctx context.Context, m *Member) error {
 	return err
 }
 
-// KeptMemberships reports whether the publication, which has this fingerprint now, has only gained or lost
-// additional tables since the checkpoint was written. Then the slot has missed nothing of the tables that stay.
-// Call it before Begin.
-func (s *Set) KeptMemberships(fingerprint string) bool {
-	was := strings.Fields(s.recorded.fingerprint)
-	now := strings.Fields(fingerprint)
-	if min(len(was), len(now)) < firstTableWords || !slices.Equal(was[:firstTableWords], now[:firstTableWords]) {
+// HasKeptMemberships reports whether the publication, which had this fingerprint a moment ago, has only gained or lost additional
+// tables since the checkpoint was written. Then the slot has missed nothing of the tables that stay.
+func HasKeptMemberships(ctx context.Context, conn *pgx.Conn, first outbox.Table, fingerprint string) (bool, error) {
+	was, err := readRecord(ctx, conn, first)
+	if err != nil {
+		return false, err
+	}
+	now, err := readCatalog(ctx, conn, first, was.roster.OIDs(), false)
+	return err == nil && hasKeptMemberships(was, now, fingerprint), err
+}
+
+func hasKeptMemberships(was record, now catalog, fingerprint string) bool {
+	before := strings.Fields(was.fingerprint)
+	after := strings.Fields(fingerprint)
+	if min(len(before), len(after)) < firstTableWords || !slices.Equal(before[:firstTableWords], after[:firstTableWords]) {
 		return false
 	}
-	for oid, e := range s.recorded.roster {
-		if table := s.catalog[oid]; table.isMember() && e.Membership != "" && e.Membership != table.membership {
+	for oid, e := range was.roster {
+		if table := now[oid]; table.isMember() && e.Membership != "" && e.Membership != table.membership {
 			return false
 		}
 	}
-	return s.recorded.roster != nil || len(was) == firstTableWords
+	return was.roster != nil || len(before) == firstTableWords
 }
 
 // NeedsBackfill reports whether a table has a backlog that is due and can be read.
 func (s *Set) NeedsBackfill() bool {
 	return slices.ContainsFunc(s.Members, func(m *Member) bool { return s.Entry(m).BacklogDue && s.Entry(m).Problem == "" })
+}
+
+// ListBacklogsDue returns the OIDs of the tables that may have pending rows which the slot doesn't deliver.
+func (s *Set) ListBacklogsDue() []uint32 {
+	return slices.DeleteFunc(s.Roster.OIDs(), func(oid uint32) bool { return !s.Roster[oid].BacklogDue })
 }
 
 // Postpone records that pending rows of a table are skipped for this cause. A later session backfills them.

@@ -3,6 +3,8 @@ package tableset
 import (
 	"context"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -44,6 +46,29 @@ func (s *Set) keepRecordedFollows() {
 	}
 }
 
+// CheckMigrated returns a fault if OUTBOX_FOLLOW=rows needs a column of the relay's own tables that migrate hasn't added.
+func CheckMigrated(ctx context.Context, conn *pgx.Conn, first outbox.Table) error {
+	if !first.Columns.FollowsRows {
+		return nil
+	}
+	needed := [][]string{{postgres.CheckpointsTable, "follows"}, {postgres.CheckpointsTable, "marked_ahead"},
+		{"outbox_relay_batches", "versions"}, {"outbox_relay_leftovers", "version"}, {postgres.ChangesTable, "version"}}
+	if first.Columns.AsIs {
+		needed = append(needed, []string{postgres.FailuresTable, "version"})
+	}
+	var tables, columns []string
+	for _, pair := range needed {
+		tables = append(tables, first.Kept(pair[0]))
+		columns = append(columns, pair[1])
+	}
+	isMigrated, err := postgres.Value[bool](ctx, conn, `select bool_and(exists (select from pg_catalog.pg_attribute
+		where attrelid = pg_catalog.to_regclass(own) and attname = needed)) from unnest($1::text[], $2::name[]) as wanted(own, needed)`, tables, columns)
+	if err == nil && !isMigrated {
+		return needsMigration(first)
+	}
+	return fault.Wrap(err, "read the columns of %s", tables[0])
+}
+
 // HasFollowedRows reports whether the last relay had OUTBOX_FOLLOW=rows.
 func (s *Set) HasFollowedRows() bool { return s.recorded.follows.Rows }
 
@@ -69,8 +94,6 @@ func (s *Set) RecordFollows(ctx context.Context, epoch int64) error {
 		older as (delete from `+t.Kept("outbox_relay_history")+` h using changed where h.slot = changed.slot)
 		select exists (select from changed)`, t.Slot, epoch, value)
 	switch {
-	case postgres.IsMissingColumn(err):
-		return needsMigration(t)
 	case err != nil:
 		return fault.Wrap(err, "record what slot %s follows", t.Slot)
 	case !claimed:

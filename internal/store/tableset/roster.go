@@ -86,9 +86,10 @@ func nextRoster(was record, now catalog, wasOurs map[uint32]bool) Roster {
 	taken := map[Name]bool{}
 	for oid, table := range now {
 		if table.isMember() {
-			e, known := was.roster[oid]
-			next[oid] = Entry{Name: table.name, Membership: table.membership, ResendsUntil: e.ResendsUntil,
-				BacklogDue: e.BacklogDue || e.LeavesAt != 0 || !known && was.roster != nil}
+			e := was.roster[oid]
+			// The new roster replaces the evidence of a broken membership, so it must say that the table's backlog is due.
+			mayHaveMissed := was.roster != nil && e.Membership != table.membership
+			next[oid] = Entry{Name: table.name, Membership: table.membership, ResendsUntil: e.ResendsUntil, BacklogDue: e.BacklogDue || mayHaveMissed}
 		}
 		taken[table.name] = true
 	}

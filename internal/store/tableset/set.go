@@ -26,15 +26,24 @@ type Set struct {
 	Members []*Member
 	// Roster is nil if the first table is the only one that the relay can have.
 	Roster Roster
-	// Interim says that the session has the tables and settings of its predecessor, which didn't stop cleanly. It is to record
-	// the events that the stream has, and then to end.
+	// Interim is true if tables or settings have changed after an unclean stop. The session then has its predecessor's tables and
+	// OUTBOX_FOLLOW. It only records the events that the stream has, and ends.
 	Interim bool
 
-	conn     *pgx.Conn
-	first    outbox.Table // inspected, without the additional tables
-	recorded record
-	catalog  catalog      // as of Load
-	epoch    func() int64 // set by Begin
+	conn *pgx.Conn
+	// configured is the first table, inspected and without the additional ones. first is the same with the session's settings.
+	configured, first outbox.Table
+	earlier           Earlier
+	upcoming          upcoming
+	recorded          record
+	catalog           catalog      // as of Load
+	epoch             func() int64 // set by Begin
+}
+
+// upcoming describes the tables that OUTBOX_TABLE names today. An interim session has others.
+type upcoming struct {
+	additional  []outbox.Table // those that can be used
+	backlogsDue []uint32
 }
 
 // Load finds and inspects the tables. Only a fault of the first table or of the publication is an error. If there
@@ -42,16 +51,21 @@ type Set struct {
 func Load(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (*Set, error) {
 	first, err := Check(ctx, conn, configured)
 	if err == nil {
+		err = CheckMigrated(ctx, conn, first)
+	}
+	if err == nil {
 		first.Columns.Charset, err = postgres.LoadCharset(ctx, conn)
 	}
 	if err != nil {
 		return nil, err
 	}
-	s := &Set{Table: first, Members: []*Member{{Table: first}}, conn: conn, first: first}
+	s := &Set{Table: first, Members: []*Member{{Table: first}}, conn: conn, configured: first, first: first}
 	if s.recorded, err = readRecord(ctx, conn, first); err != nil {
 		return nil, err
 	}
+	s.earlier = s.recorded.describeEarlier(first)
 	s.keepRecordedFollows()
+	s.Interim = s.Interim || s.recorded.needsInterim(s.first)
 	if !first.Several() && (s.recorded.roster == nil || !s.recorded.unrecorded) {
 		return s, nil
 	}
@@ -60,6 +74,9 @@ func Load(ctx context.Context, conn *pgx.Conn, configured outbox.Table) (*Set, e
 	}
 	if err := s.chooseRoster(ctx); err != nil {
 		return nil, err
+	}
+	if s.recorded.lacksRosterColumn && len(s.upcoming.backlogsDue) > 0 { // a spare must know that before it tries to record them
+		return nil, needsMigration(first)
 	}
 	return s, s.noteProblems(ctx)
 }
@@ -73,7 +90,7 @@ func (s *Set) chooseRoster(ctx context.Context) (err error) {
 	was := s.recorded
 	first := s.first.Layout.OID
 	if was.roster == nil && len(strings.Fields(was.fingerprint)) == firstTableWords {
-		was.roster = Roster{first: {Name: s.catalog[first].name, BacklogDue: true}} // the change causes a backfill
+		was.roster = Roster{first: {Name: s.catalog[first].name, Membership: s.catalog[first].membership}} // the fingerprint covers it
 	}
 	wasOurs := map[uint32]bool{}
 	for oid, e := range was.roster {
@@ -91,6 +108,7 @@ func (s *Set) chooseRoster(ctx context.Context) (err error) {
 			s.update(m, func(e *Entry) { e.Excluded = true })
 		}
 	}
+	s.upcoming = upcoming{additional: s.Usable().All()[1:], backlogsDue: s.ListBacklogsDue()}
 	if was.unrecorded && was.roster != nil && (!s.first.Several() || !maps.Equal(was.roster.decodedNames(), s.Roster.decodedNames())) {
 		s.Interim = true
 		return s.loadMembers(ctx, interimRoster(was, s.catalog))
@@ -175,6 +193,11 @@ func (s *Set) Usable() outbox.Table {
 	}))
 }
 
+// HasFaultyTables reports whether Usable leaves out a table that can come back.
+func (s *Set) HasFaultyTables() bool {
+	return slices.ContainsFunc(s.Members, func(m *Member) bool { return m.Fault != nil })
+}
+
 // Signers returns the tables that exist, and whose requests and emitted events are taken from the slot.
 func (s *Set) Signers() (tables []outbox.Table) {
 	for _, m := range s.Members {
@@ -198,6 +221,11 @@ func (s *Set) Begin(ctx context.Context, epoch func() int64) error {
 	if now.follows != s.recorded.follows || now.unrecorded && now.follows != followsOf(s.first) {
 		return ErrChanged
 	}
+	hasOtherHistory := now.describeEarlier(s.configured).Digest != s.earlier.Digest || now.history.Consent != s.recorded.history.Consent
+	if hasOtherHistory || now.needsInterim(s.first) && !s.Interim {
+		return ErrChanged
+	}
+	s.recorded.history = now.history
 	s.epoch = epoch
 	return s.save(ctx)
 }

@@ -13,18 +13,25 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 )
 
 // record is the checkpoint's roster, with the facts that decide whether it may change.
 type record struct {
-	roster      Roster // nil: none was recorded in this database
-	follows     follows
-	unrecorded  bool          // the stream may have events after the checkpoint
-	fingerprint string        // of the publication: see outbox.State
-	confirmed   pglogrepl.LSN // of the slot
-	walEnd      pglogrepl.LSN
-	waiting     []string // prefixes of the leaving tables that have outcomes waiting for their rows
+	roster   Roster // nil: none was recorded in this database
+	follows  follows
+	history  history
+	database string            // see postgres.CheckpointDatabase; empty: there is no checkpoint
+	written  provenance.Moment // when the checkpoint's row was last written
+	stream   string
+	// lacksRosterColumn is true before migrate has added it.
+	lacksRosterColumn bool
+	unrecorded        bool          // the stream may have events after the checkpoint
+	fingerprint       string        // of the publication: see outbox.State
+	confirmed         pglogrepl.LSN // of the slot
+	walEnd            pglogrepl.LSN
+	waiting           []string // prefixes of the leaving tables that have outcomes waiting for their rows
 }
 
 // hasLeft reports whether the relay is done with a leaving table.
@@ -34,13 +41,22 @@ func (r record) hasLeft(e Entry) bool {
 
 // readRecord ignores the roster of a restored dump. It also works before migrate has added the roster's column.
 func readRecord(ctx context.Context, conn *pgx.Conn, first outbox.Table) (r record, err error) {
-	err = conn.QueryRow(ctx, `select pg_catalog.to_jsonb(c) -> 'tables' -> `+postgres.CheckpointDatabase+` as roster, coalesce(nullif(pg_catalog.to_jsonb(c) -> 'follows', 'null'), '{}'),
+	var epoch int64
+	var xmin uint32
+	err = conn.QueryRow(ctx, `select whole -> 'tables' -> `+postgres.CheckpointDatabase+` as roster, coalesce(nullif(whole -> 'follows', 'null'), '{}'),
 			unrecorded_bound > 0, coalesce(publication_state, ''),
-			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text
-		from `+first.Kept("outbox_relay_checkpoints")+` c`+postgres.WhereSlot("$1"), first.Slot).
-		Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd)
+			coalesce((select confirmed_flush_lsn from pg_catalog.pg_replication_slots where slot_name = c.slot), '0/0')::text, pg_catalog.pg_current_wal_insert_lsn()::text,
+			whole -> 'tables' is null, coalesce(whole -> 'facts', '{}'), epoch, stream, `+postgres.CheckpointDatabase+`,
+			updated_at, c.xmin, pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint
+		from `+first.Kept("outbox_relay_checkpoints")+` c, pg_catalog.to_jsonb(c) as whole`+postgres.WhereSlot("$1"), first.Slot).
+		Scan(&r.roster, &r.follows, &r.unrecorded, &r.fingerprint, &r.confirmed, &r.walEnd,
+			&r.lacksRosterColumn, &r.history, &epoch, &r.stream, &r.database, &r.written.At, &xmin, &r.written.XID)
 	if errors.Is(err, pgx.ErrNoRows) {
 		return r, nil
+	}
+	r.written.XID -= int64(uint32(r.written.XID) - xmin) // the row has only the lower half of its transaction's id
+	if last := r.history.Last; last != nil && last.Epoch != epoch {
+		r.history.Last = nil
 	}
 	var leaving []string
 	for _, e := range r.roster {

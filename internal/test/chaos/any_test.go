@@ -18,6 +18,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/store/sweep"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
 )
@@ -28,26 +29,65 @@ const anySeasonName = "any stream"
 const oldestNATS = "v2.10.27"
 
 // anySeason has two outboxes with equal ids and a direct publisher on one stream, with OUTBOX_STREAM_MODE=any. A payload is a number that
-// identifies its event and rises within each aggregate. The rows at the end say what was committed.
+// identifies its event and rises within each aggregate. The table public.committed says what was committed.
 type anySeason struct {
 	*season
+	outboxes  []anyOutbox
 	primary   *testenv.Proxy // leads the writer to Postgres
 	others    *bystanders    // nil: the season has none
 	payloads  atomic.Int64   // that were given
-	mayRepeat [][2]uint64    // the stream's sequences before and after each fault that allows repeats
+	mayRepeat []span         // around each fault that allows repeats
+	failovers []span         // a failover can lose the record of a sweep, whose rows are then swept again
 }
 
-var anySchemas = []string{"shop", "bank"}
+// span is the stream's sequences before and after a fault.
+type span struct{ before, after uint64 }
+
+func isInSpans(spans []span, sequence uint64) bool {
+	return slices.ContainsFunc(spans, func(s span) bool { return s.before < sequence && sequence <= s.after })
+}
+
+// anyOutbox is the schema of one relay. One that follows rows has due times.
+type anyOutbox struct {
+	schema, follow, after string
+	hasSecondTable        bool
+}
+
+// anyOutboxes has the two relays of each season.
+var anyOutboxes = [][]anyOutbox{
+	{{"shop", "inserts", "delete", true}, {"bank", "rows", "mark", false}},
+	{{"shop", "inserts", "mark", false}, {"bank", "rows", "delete", true}},
+}
+
+func (o anyOutbox) tables() []string {
+	if o.hasSecondTable {
+		return []string{o.schema + ".events", o.schema + ".more"}
+	}
+	return []string{o.schema + ".events"}
+}
+
+func (o anyOutbox) variables() map[string]string {
+	env := map[string]string{"OUTBOX_STREAM_MODE": "any", "OUTBOX_TABLE": strings.Join(o.tables(), ","), "OUTBOX_SLOT": o.schema,
+		"OUTBOX_PUBLICATION": o.schema, "OUTBOX_COLUMN_ID": "id", "OUTBOX_FOLLOW": o.follow, "OUTBOX_AFTER_PUBLISH": o.after}
+	if o.follow == "rows" {
+		env["OUTBOX_COLUMN_DUE_AT"] = "due_at"
+	}
+	return env
+}
 
 // anyPartitions continues the definitions of the tables that are partitioned.
-var anyPartitions = map[string]string{"bank": ` partition by range (id);
+var anyPartitions = map[string]string{"bank.events": ` partition by range (id);
 	create table bank.events_idle partition of bank.events for values from (minvalue) to (0);
 	create table bank.events_live partition of bank.events default`}
 
-const lostSlot = "failover without the slots"
+const (
+	failover         = "failover"
+	lostSlot         = "failover without the slots"
+	killedAndChanged = "killed, and started with another header"
+)
 
 // allowsRepeats lists the faults after which the promise does. The duplicate window outlasts a season.
-var allowsRepeats = []string{lostSlot, "NATS kill -9", "NATS SIGTERM", "NATS down", "two NATS nodes killed", "a follower killed"}
+var allowsRepeats = []string{lostSlot, killedAndChanged, "NATS kill -9", "NATS SIGTERM", "NATS down", "two NATS nodes killed", "a follower killed"}
 
 // listFaults has the faults of this mode first, so that a short run has them.
 func (s *anySeason) listFaults(short bool) []fault {
@@ -60,20 +100,30 @@ func (s *anySeason) listFaults(short bool) []fault {
 			s.declareStream("events.*.even")
 			return injury{s.between(1000, 2000), func() { s.declareStream("events.*.*") }}
 		}},
-		{name: "failover", strike: func(*season) injury { return s.failOver(false) }},
+		{name: failover, strike: func(*season) injury { return s.failOver(false) }},
 		{name: lostSlot, strike: func(*season) injury { return s.failOver(true) }},
 		relayFaults[0],
+		{name: "stopped, and started with another header", strike: func(*season) injury { return s.changeHeader(s.seats[0].terminate) }},
+		{name: killedAndChanged, strike: func(*season) injury { return s.changeHeader(s.seats[0].relay.Kill) }},
 	}, others...)
+}
+
+// changeHeader ends the first relay, and starts it with a setting that gives its rows other versions.
+func (s *anySeason) changeHeader(end func()) injury {
+	first := s.seats[0]
+	end()
+	first.applyVariables(first.drawHeader())
+	return injury{s.between(0, 1000), first.start}
 }
 
 // anySeasons lets one fault strike for every five of the other seasons, on the oldest nats-server and on that of the run.
 func (r *run) anySeasons(t *testing.T) {
 	for i, version := range []string{oldestNATS, r.nats} {
 		t.Run(cmp.Or(version, "newest"), func(t *testing.T) {
-			s := newAnySeason(t, testenv.NATSBinary(t, version), 3, ".", rand.New(rand.NewPCG(r.seed, uint64(2+i)<<32)))
+			s := newAnySeason(t, testenv.NATSBinary(t, version), 3, ".", anyOutboxes[i], rand.New(rand.NewPCG(r.seed, uint64(2+i)<<32)))
 			outboxes := []string{"shop.events", "bank.events"}
 			s.others = newBystanders(s.season, []string{outboxes[i], outboxes[1-i]})
-			if found := s.run(max(5, r.settings.faults/5), r.short); !found.clean() {
+			if found := s.run(max(6, r.settings.faults/5), r.short); !found.clean() {
 				t.Fatalf("the promise is broken:\n%s", found.details())
 			}
 		})
@@ -91,7 +141,7 @@ func TestAnySeasonNeedsItsRules(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			mutant := testenv.MutantBinary(t, "sink/internal/keyed/"+c.file, c.rule, c.without)
-			s := newAnySeason(t, testenv.NATSBinary(t, ""), 1, mutant, rand.New(rand.NewPCG(1, 1)))
+			s := newAnySeason(t, testenv.NATSBinary(t, ""), 1, mutant, anyOutboxes[0], rand.New(rand.NewPCG(1, 1)))
 			if found := s.run(1, true); found[c.want].count == 0 {
 				t.Errorf("the checker finds %s, want some %s", &found, c.want)
 			}
@@ -99,8 +149,8 @@ func TestAnySeasonNeedsItsRules(t *testing.T) {
 	}
 }
 
-func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, random *rand.Rand) *anySeason {
-	s := &anySeason{season: &season{T: t, random: random, plan: plan{after: "mark", nodes: nodes, retention: kept}, relay: executable{program: program}}}
+func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, outboxes []anyOutbox, random *rand.Rand) *anySeason {
+	s := &anySeason{outboxes: outboxes, season: &season{T: t, random: random, plan: plan{after: "mark", nodes: nodes, retention: kept}, relay: executable{program: program}}}
 	s.nats.nodes = testenv.NATSProcesses(t, natsBinary, nodes)
 	s.dial()
 	s.declareStream("events.*.*")
@@ -108,12 +158,15 @@ func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, ra
 	s.database = database{cluster: cluster, url: cluster.URL("postgres")}
 	s.primary = testenv.NewProxy(t, addressOf(cluster))
 	s.Cleanup(s.hangUp)
-	for i, schema := range anySchemas {
-		s.exec(`create schema ` + schema + `; create table ` + schema + `.events (id bigserial primary key, aggregate_type text default 'order',
-			aggregate_id text, event_type text, payload text)` + anyPartitions[schema])
+	s.exec(`create table committed (outbox text, aggregate_id text, payload int primary key, due_at timestamptz, may_be_swept boolean)`)
+	for _, outbox := range outboxes {
+		s.exec(`create schema ` + outbox.schema)
+		for _, table := range outbox.tables() {
+			s.exec(`create table ` + table + ` (id bigserial primary key, aggregate_type text default 'order',
+				aggregate_id text, event_type text, payload text, due_at timestamptz)` + anyPartitions[table])
+		}
 		st := s.newSeat()
-		maps.Copy(st.env, map[string]string{"OUTBOX_STREAM_MODE": "any", "OUTBOX_TABLE": schema + ".events", "OUTBOX_SLOT": schema, "OUTBOX_PUBLICATION": schema,
-			"OUTBOX_COLUMN_ID": "id", "OUTBOX_FOLLOW": []string{"inserts", "rows"}[i]})
+		maps.Copy(st.env, outbox.variables())
 		if code := testenv.StartProgram(s, program, st.env, "migrate").Wait(recovery); code != 0 {
 			s.Fatalf("migrate: exit code %d", code)
 		}
@@ -162,7 +215,10 @@ func (s *anySeason) run(faults int, short bool) findings {
 		}
 		s.awaitNewMarks()
 		if slices.Contains(allowsRepeats, f.name) {
-			s.mayRepeat = append(s.mayRepeat, [2]uint64{before, s.stream().State.LastSeq})
+			s.mayRepeat = append(s.mayRepeat, span{before, s.stream().State.LastSeq})
+		}
+		if f.name == failover {
+			s.failovers = append(s.failovers, span{before, s.stream().State.LastSeq})
 		}
 		s.Logf("%s after %s", f.name, time.Since(began).Round(time.Millisecond))
 	}
@@ -186,30 +242,47 @@ func (s *anySeason) writeEvents(ctx context.Context, url string) {
 		for i := 0; err == nil && wait.For(ctx, 25*time.Millisecond) == nil; i++ {
 			last := s.payloads.Add(10)
 			_ = s.nats.nc.PublishMsg(&nats.Msg{Subject: besides, Header: nats.Header{"Nats-Msg-Id": {fmt.Sprint(last)}}}) // NATS may be down
-			_, err = conn.Exec(context.WithoutCancel(ctx), `insert into `+anySchemas[i%2]+`.events (aggregate_id, event_type, payload)
-				select n % 7, (array['even', 'odd'])[1 + n % 2], n from generate_series($1::int - 9, $1::int) n`, last)
+			outbox := s.outboxes[i%2]
+			_, err = conn.Exec(context.WithoutCancel(ctx), outbox.insertSQL(outbox.tables()[i/2%len(outbox.tables())]), last)
 		}
 		hangUp(conn)
 	}
 }
 
-const anyRows = `(select tableoid, aggregate_id, payload, status from shop.events
-	union all select tableoid, aggregate_id, payload, status from bank.events) as e`
+// insertSQL returns the statement that commits the ten payloads up to $1. With due times, one of them is scheduled, and the others
+// are due at once. A sweep also publishes the rows of one of several tables that a migration has locked.
+func (o anyOutbox) insertSQL(table string) string {
+	hasDueTimes := o.follow == "rows"
+	return fmt.Sprintf(`with inserted as (insert into %[1]s (aggregate_id, event_type, payload, due_at)
+			select n %% 7, (array['even', 'odd'])[1 + n %% 2], n, case when %[2]t then now() + (n %% 10 = 0)::int * interval '2 s' end
+			from generate_series($1::int - 9, $1::int) n returning aggregate_id, payload, due_at)
+		insert into committed select '%[1]s', aggregate_id, payload::int, due_at, %[3]t or (due_at > now()) is true from inserted`,
+		table, hasDueTimes, hasDueTimes && o.hasSecondTable)
+}
 
-// awaitNewMarks waits until both outboxes have published events that are committed from now on, and all before them.
+func (s *anySeason) listTables() (all []string) {
+	for _, outbox := range s.outboxes {
+		all = append(all, outbox.tables()...)
+	}
+	return all
+}
+
+// awaitNewMarks waits until all tables have published events that are committed from now on, and all before them.
 func (s *anySeason) awaitNewMarks() {
 	given := s.payloads.Load()
 	s.await("new rows", func() bool {
-		return ask[bool](s.season, `select count(distinct tableoid) = 2 from `+anyRows+` where payload::int > $1`, given)
+		return ask[int](s.season, `select count(distinct outbox) from committed where payload > $1`, given) == len(s.listTables())
 	})
 	s.awaitMarks(s.payloads.Load())
 }
 
 func (s *anySeason) awaitMarks(upTo int64) {
-	s.await("the rows to be marked", func() bool {
-		time.Sleep(100 * time.Millisecond) // the query reads both tables
-		return !ask[bool](s.season, `select exists (select from `+anyRows+` where status <> 'published' and payload::int <= $1)`, upTo)
-	})
+	for _, table := range s.listTables() {
+		s.await("the rows of "+table+" to be marked or deleted", func() bool {
+			time.Sleep(50 * time.Millisecond) // the query reads the whole table
+			return !ask[bool](s.season, `select exists (select from `+table+` where status <> 'published' and payload::int <= $1)`, upTo)
+		})
+	}
 }
 
 // failOver promotes a standby that lacks the last transactions, so ids and LSNs are given again.
@@ -238,35 +311,40 @@ func (s *anySeason) compareWithRows(found findings) findings {
 	for _, fault := range faults {
 		s.Errorf("the stream: %s", fault)
 	}
-	firstArrival := map[digest]uint64{}
+	firstArrival := map[digest]message{}
 	allowed := 0
 	for payload := range s.payloads.Load() {
-		firstArrival[digestOf(fmt.Append(nil, payload+1))] = 0
+		firstArrival[digestOf(fmt.Append(nil, payload+1))] = message{}
 	}
 	for _, m := range messages {
 		switch first, wasGiven := firstArrival[m.body]; {
 		case !wasGiven:
 			found.add(phantom, "message %d has a payload that no outbox had", m.sequence)
-		case first == 0:
-			firstArrival[m.body] = m.sequence
-		case slices.ContainsFunc(s.mayRepeat, func(span [2]uint64) bool { return span[0] < m.sequence && m.sequence <= span[1] }):
+		case first.sequence == 0:
+			firstArrival[m.body] = m
+		case isInSpans(s.mayRepeat, m.sequence), isInSpans(s.failovers, m.sequence) && (m.isSwept() || first.isSwept()):
 			allowed++
 		default:
-			found.add(duplicate, "message %d repeats message %d", m.sequence, first)
+			found.add(duplicate, "message %d repeats message %d", m.sequence, first.sequence)
 		}
 	}
 	s.once(func(ctx context.Context, conn *pgx.Conn) error {
 		var aggregate, payload string
+		var due time.Time
+		var mayBeSwept bool
 		previous := map[string]uint64{}
-		rows, _ := conn.Query(ctx, `select tableoid::regclass || ' ' || aggregate_id, payload from `+anyRows+` order by payload::int`)
-		read, err := pgx.ForEachRow(rows, []any{&aggregate, &payload}, func() error {
+		rows, _ := conn.Query(ctx, `select outbox || ' ' || aggregate_id, payload::text, coalesce(due_at, 'epoch'), may_be_swept from committed c order by c.payload`)
+		read, err := pgx.ForEachRow(rows, []any{&aggregate, &payload, &due, &mayBeSwept}, func() error {
 			switch arrival := firstArrival[digestOf([]byte(payload))]; {
-			case arrival == 0:
+			case arrival.sequence == 0:
 				found.add(lost, "event %s of %s", payload, aggregate)
-			case arrival < previous[aggregate]:
-				found.add(disorder, "event %s of %s is message %d, and an earlier one is message %d", payload, aggregate, arrival, previous[aggregate])
+			case arrival.stored.Add(dueMargin).Before(due):
+				found.add(notDue, "event %s of %s was stored at %s, and is due at %s", payload, aggregate, clock(arrival.stored), clock(due))
+			case mayBeSwept && (arrival.isSwept() || strings.HasSuffix(payload, "0")):
+			case arrival.sequence < previous[aggregate]:
+				found.add(disorder, "event %s of %s is message %d, and an earlier one is message %d", payload, aggregate, arrival.sequence, previous[aggregate])
 			default:
-				previous[aggregate] = arrival
+				previous[aggregate] = arrival.sequence
 			}
 			return nil
 		})
@@ -274,4 +352,9 @@ func (s *anySeason) compareWithRows(found findings) findings {
 		return err
 	})
 	return found
+}
+
+func (m message) isSwept() bool {
+	_, isSwept := sweep.RowID(m.id)
+	return isSwept
 }

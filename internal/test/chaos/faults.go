@@ -108,5 +108,5 @@ func (s *season) await(what string, done func() bool) {
 
 // allFaults lists every kind.
 func allFaults() []fault {
-	return slices.Concat(relayFaults, postgresFaults, brokerFaults, streamFaults, linkFaults(), tableFaults, upkeepFaults, renameFaults, rowFaults)
+	return slices.Concat(relayFaults, postgresFaults, brokerFaults, streamFaults, linkFaults(), tableFaults, upkeepFaults, renameFaults, rowFaults, settingFaults)
 }

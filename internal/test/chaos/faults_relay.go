@@ -42,11 +42,7 @@ func (s *season) killRelays() (start func()) {
 	for _, st := range s.seats {
 		st.relay.Kill()
 	}
-	return func() {
-		for _, st := range s.seats {
-			st.start()
-		}
-	}
+	return s.startRelays
 }
 
 // perhapsKillRelays kills them half of the times.

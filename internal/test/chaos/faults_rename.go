@@ -33,9 +33,7 @@ func (s *season) finishRenames() {
 		return
 	}
 	s.Logf("%d outcomes wait after the stop: starting the relays again", countWaiting())
-	for _, st := range s.seats {
-		st.start()
-	}
+	s.startRelays()
 	s.await("the waiting outcomes", func() bool { return countWaiting() == 0 })
 	s.stopRelays()
 }

@@ -12,19 +12,37 @@ func followsRows(p plan) bool { return p.rows }
 const editedUnmarked = "rows edited between send and mark"
 
 var rowFaults = []fault{
-	{name: editedUnmarked, on: relay | postgres | broker | stream | links, weight: 2, fits: followsRows, strike: editUnmarkedRows},
+	{name: editedUnmarked, on: everything, weight: 2, fits: followsRows, strike: editUnmarkedRows},
 	{name: "reader of rows or sweep terminated", on: postgres, fits: followsRows, strike: func(s *season) injury {
 		return s.terminateBackend([]string{"outbox-relay rows", "outbox-relay sweep"}[s.random.IntN(2)])
 	}},
 }
 
-// editUnmarkedRows changes rows whose messages are stored, while a lock on the checkpoint keeps the relay from marking them.
-// Half of the times the relay is killed before the lock ends.
-func editUnmarkedRows(s *season) injury {
+// editUnmarkedRows changes rows whose messages are stored. Half of the times the relay is killed before it can mark them.
+func editUnmarkedRows(s *season) (result injury) {
 	s.Helper()
 	resume := s.writers.pause() // the relay would wait for the checkpoint at the first row that they cancel
 	defer resume()
 	s.awaitArrival(s.insertMarker(), true)
+	s.editWhileUnmarked(func() {
+		if s.random.IntN(2) == 0 {
+			result = injury{s.between(0, 1000), s.killUnrecorded()}
+		}
+	})
+	return result
+}
+
+// killUnrecorded kills all relays while the checkpoint is locked, and returns what starts them again.
+func (s *season) killUnrecorded() (start func()) {
+	start = s.killRelays()
+	s.terminateBackend("outbox-relay recorder") // its statement would run once the lock has ended
+	return start
+}
+
+// editWhileUnmarked inserts rows and changes them once their messages are stored, while a lock on the checkpoint keeps the relay
+// from marking them. It calls then before the lock ends. The writers must be paused.
+func (s *season) editWhileUnmarked(then func()) {
+	s.Helper()
 	holder, err := pgx.Connect(s.Context(), s.database.url)
 	s.must(err)
 	defer hangUp(holder)
@@ -48,10 +66,5 @@ func editUnmarkedRows(s *season) injury {
 		}
 		return nil
 	})
-	if s.random.IntN(2) == 0 {
-		return injury{}
-	}
-	back := s.killRelays()
-	s.terminateBackend("outbox-relay recorder") // its statement would run once the lock has ended
-	return injury{s.between(0, 1000), back}
+	then()
 }

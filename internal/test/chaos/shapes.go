@@ -85,7 +85,7 @@ func (s *season) openOwnDatabase() {
 		open = testenv.InhabitedDatabase
 	}
 	s.database.url = open(s.T, s.database.cluster)
-	s.exec(`create type public.stage as enum ('waiting', 'done', 'dead'); create sequence public.event_ids;
+	s.exec(`create type public.stage as enum ('waiting', 'postponed', 'done', 'dead'); create sequence public.event_ids;
 		alter database ` + pg.Quote(ask[string](s, `select current_database()`)) + ` set search_path = public, outbox_relay`)
 	s.hangUp()
 }
@@ -94,7 +94,7 @@ func (s *season) openOwnDatabase() {
 func (s *season) addOwnTable(schema string) {
 	s.Helper()
 	create := `create table if not exists ` + schema + `.events (` + s.shape.columns + `, aggregate_type text not null,
-		aggregate_id text, event_type text not null, payload jsonb, headers jsonb, published_at timestamptz)`
+		aggregate_id text, event_type text not null, payload jsonb, headers jsonb, published_at timestamptz, never_set_at timestamptz)`
 	if s.partitioned {
 		create += ` partition by hash (id)`
 		for i := range partitions {

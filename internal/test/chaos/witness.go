@@ -98,7 +98,7 @@ func (w *witness) fetch(consumer jetstream.Consumer, delivered *uint64) (n int, 
 		if *delivered++; !w.workQueue && meta.Sequence.Consumer != *delivered {
 			return n, errDeliveryGap
 		}
-		id := ofTable.ReplaceAllString(msg.Headers().Get("Nats-Msg-Id"), "") // ids are unique in all tables together
+		id := ofTable.ReplaceAllString(cmp.Or(msg.Headers().Get("Outbox-Id"), msg.Headers().Get("Nats-Msg-Id")), "") // ids are unique in all tables together
 		w.record(msg.Subject() != besides, message{meta.Sequence.Stream, id, digestOf(msg.Data()), meta.Timestamp, msg.Headers().Get("Outbox-Position")})
 		n++
 		if w.workQueue {

@@ -382,6 +382,13 @@ var liveCases = []boardCase{
 		b.reject(1) // the problems of the other table still show
 		return scene{b.bundle, r, b.fixBy(`alter table tenant_1.renamed rename to events; delete from events where event_type = 'rejected'`)}
 	}},
+	{kinds: kinds{problem.TableTakenOut}, wait: waitPasses, cause: func(t stage) scene {
+		b := t.setupTenant()
+		requireLeaves(t, b.streaming())
+		b.exec(insertTenant)
+		b.env["OUTBOX_TABLE"] = "public.events"
+		return scene{b.bundle, b.streaming(), b.acceptGaps}
+	}},
 	{kinds: kinds{problem.EventsDeferred}, wait: waitHolds, cause: func(t stage) scene {
 		b := t.useMode(setupServed(t.T))
 		b.emitMany(1)

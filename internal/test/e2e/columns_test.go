@@ -69,7 +69,8 @@ func TestInitKeepsEveryColumn(t *testing.T) {
 	if check := g.findCheck("time_zone"); check.State != "ok" {
 		t.Errorf("doctor finds %+v", check)
 	}
-	g.expect(0, "OUTBOX_TIME_ZONE=America/Los_Angeles", "doctor", "TIME_ZONE=UTC")
+	// In the wrong zone, the row that is due in an hour would be published now.
+	requireWords(t, g.expect(1, "OUTBOX_TIME_ZONE=America/Los_Angeles", "doctor", "TIME_ZONE=UTC"), "old_rows")
 
 	g.expect(0, "", "replay --all --yes --after "+g.text(`select event_id::text from outbox where payload = '2'`))
 	var replayed []string

@@ -231,7 +231,7 @@ func (s *session) resume(t *task) {
 		s.relay.w.rare["events had come past the slot"]++
 	}
 	s.matchStart(t)
-	if transit.FollowsCleanStop(earlier, from.found) {
+	if transit.FollowsCleanStop(record.Checkpoint{Bound: earlier}, from.found) {
 		s.relay.landing = t.w.now
 	}
 	s.reopenBacklog(t)

@@ -147,5 +147,8 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 	}
 }
 
-// ForGaps selects the check of the recorded gaps.
-func ForGaps(c *Check) bool { return c.Name == problem.StreamGap.Name }
+// ForGaps selects the checks of the recorded gaps, which an operator can accept.
+func ForGaps(c *Check) bool { return c.Name == problem.StreamGap.Name || ForTakenOut(c) }
+
+// ForTakenOut selects the check of the tables that were taken out of OUTBOX_TABLE.
+func ForTakenOut(c *Check) bool { return c.Kind == problem.TableTakenOut }

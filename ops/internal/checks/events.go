@@ -75,28 +75,6 @@ func judgeMarker(ctx context.Context, f *facts.Set) (Result, error) {
 	return searchTables(findInEach(check), "no type or constraint refuses the values that the relay writes")(ctx, f)
 }
 
-// judgeOldRows reports pending rows for which the next start would stop.
-func judgeOldRows(ctx context.Context, f *facts.Set) (Result, error) {
-	const note = "none stops the next start"
-	config := f.Settings.Relay
-	if config.Table.Columns.FollowsRows && !config.PublishPending {
-		isFirstSweep, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) (bool, error) {
-			return postgres.Value[bool](ctx, conn, `select coalesce((select pg_catalog.to_jsonb(c) #> '{follows,rows}' is null
-				from `+config.Table.Kept(postgres.CheckpointsTable)+` c where slot = $1), $2)`, config.Table.Slot, !config.Backfill)
-		})
-		if err != nil {
-			return Result{}, err
-		}
-		if isFirstSweep {
-			return searchForAdvice(findUnsweptRows, note)(ctx, f)
-		}
-	}
-	if progress, err := f.Progress(ctx); err != nil || progress.Checkpoint != nil || !config.Backfill || config.BackfillAll {
-		return pass(note), err
-	}
-	return searchTables(findInEach(inspect.CheckOldRows), note)(ctx, f)
-}
-
 func judgePayloads(ctx context.Context, f *facts.Set) (Result, error) {
 	found, err := facts.AskTables(ctx, f, findInEach(inspect.CheckLargeObjects))
 	if len(found) > 0 && f.Settings.HasSeveralTables() { // a start doesn't stop for one of several tables
@@ -143,21 +121,6 @@ func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) tabl
 		}
 		return found, nil
 	}
-}
-
-// findUnsweptRows reports the tables that have pending rows. Only a start can tell which of them the slot delivers.
-func findUnsweptRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
-	for _, t := range tables.All() {
-		pending, err := postgres.Value[bool](ctx, conn, `select exists (select from `+t.String()+` e where `+t.Mapping().State()+` = 'pending')`)
-		if err != nil {
-			return nil, fault.Wrap(err, "look for pending rows of %s", t)
-		}
-		if pending {
-			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
-				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks or deletes them"})
-		}
-	}
-	return found, nil
 }
 
 // checkUniqueIDs looks at the newest rows of an application's table, where no constraint may ensure it.

@@ -138,7 +138,7 @@ func judgeStreamOwner(ctx context.Context, f *facts.Set, stream sink.Description
 			Remedy: "if no other relay uses the stream, reserve it: " + owner.OwnCommand(), Shell: owner.OwnCommand()}), nil
 	case last.Origin == owner.Origin():
 		return pass("its metadata names no relay; its last event is this relay's"), nil
-	case start.Checkpoint == nil:
+	case start.Checkpoint == nil || start.Checkpoint.Stream == route.AnyStream:
 		if err := f.Examination.CheckStreamUnused(ctx, stream.Stream); err != nil {
 			return sortError(err, "")
 		}

@@ -19,6 +19,7 @@ import (
 var otherTableChecks = []*Check{
 	{Kind: problem.TableUnpublished, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: judgeUnpublishedTables},
 	{Kind: problem.TableMissing, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeMissingTable)},
+	{Kind: problem.TableTakenOut, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: judgeTakenOutTables},
 	{Kind: problem.TableFailing, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeFailingTables)},
 	{Kind: problem.EventsDeferred, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: searchTables(FindDeferred, "")},
 }
@@ -75,6 +76,42 @@ func judgeMissingTable(tables facts.Tables, _ facts.Settings) Result {
 		return report()
 	}
 	return report(&fault.Error{What: tables.Missing.What})
+}
+
+func judgeTakenOutTables(ctx context.Context, f *facts.Set) (Result, error) {
+	record, err := f.Record(ctx)
+	if err != nil || len(record.ListTakenOut()) == 0 {
+		return report(), err
+	}
+	found, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, _ error) {
+		takenOut, err := record.FindTakenOut(ctx)
+		for _, table := range tables.WithTables(takenOut).All()[1:] {
+			if rows := describePendingRows(ctx, conn, table); rows != "" {
+				found = append(found, &fault.Error{What: "table " + table.String() + " was taken out of OUTBOX_TABLE, and " + rows})
+			}
+		}
+		return found, err
+	})
+	return report(found...), err
+}
+
+// describePendingRows returns an empty string if the table has none. A table may have been taken out because it can't be read.
+func describePendingRows(ctx context.Context, conn *pgx.Conn, table outbox.Table) string {
+	var census outbox.Census
+	table, err := table.Resolve(ctx, conn)
+	if err == nil {
+		census, err = table.Census(ctx, conn, time.Time{})
+	}
+	switch rows := census.Pending + census.Scheduled; {
+	case err != nil:
+		return "its pending rows can't be counted: " + fault.Of(err).What
+	case rows == 0:
+		return ""
+	case census.Exact:
+		return fmt.Sprintf("has %d pending rows", rows)
+	default:
+		return fmt.Sprintf("has about %d pending rows", rows)
+	}
 }
 
 func judgeFailingTables(tables facts.Tables, _ facts.Settings) Result {

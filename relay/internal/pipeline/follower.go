@@ -299,7 +299,7 @@ func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
 		f.noteFound(was.index, id, row.Event.RowVersion.Digest)
 		return
 	}
-	f.publisher.tracker.SetVersion(was.index, rowversion.None)
+	f.publisher.tracker.SetVersion(was.index, rowversion.DontMark)
 	if row != nil && row.Pending() {
 		f.publisher.reportResend(id)
 	}
@@ -315,7 +315,7 @@ func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, reco
 	// again. Meanwhile the application might set the row to pending to have it sent once more, and our update would overwrite
 	// that request.
 	if string(e.Status) == "published" {
-		p.tracker.SetVersion(index, rowversion.None)
+		p.tracker.SetVersion(index, rowversion.DontMark)
 	} else {
 		p.tracker.SetVersion(index, e.RowVersion)
 	}
@@ -339,7 +339,7 @@ func (f *follower) sendWithoutRow(in *insert) error {
 		}
 		e.RowVersion.Digest = f.hasher.Sum()
 	}
-	f.publisher.tracker.SetVersion(in.index, rowversion.None)
+	f.publisher.tracker.SetVersion(in.index, rowversion.DontMark)
 	e.Emitted = true
 	return f.publisher.sendInsert(in.index, e, in.missing, in.defect)
 }

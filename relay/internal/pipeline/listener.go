@@ -22,7 +22,7 @@ func (p *publisher) Stored(s window.Stored) {
 		p.streamJournal.ForgetForeignAt(s.Sequence)
 	}
 	if s.Inferred && p.isDoubtful(s.Index) {
-		p.tracker.SetVersion(s.Index, rowversion.None)
+		p.tracker.SetVersion(s.Index, rowversion.DontMark)
 		p.reportResend(string(e.ID))
 	}
 	p.tracker.Stored(s.Index, s.Sequence, s.Divides && p.found.allowsCheckpointAt(s.Index))

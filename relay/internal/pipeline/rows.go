@@ -218,10 +218,10 @@ func (t *tableRows) publishRow(b record.TableBatch, place int, row *outbox.Row) 
 	// This is a replay with OUTBOX_FOLLOW=rows. Don't mark the row as published. The application might have set it to pending
 	// to have it sent once more, and our update would overwrite that request.
 	case t.follower != nil && (row == nil || string(row.Event.Status) == "published" || isStored && string(row.Event.Status) != "failed"):
-		p.tracker.SetVersion(index, rowversion.None)
+		p.tracker.SetVersion(index, rowversion.DontMark)
 	case isStored && t.follower != nil:
 		// An earlier session has already replayed this failed row. Mark the row as published only if it hasn't changed since.
-		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.None.Digest)})
+		p.tracker.SetVersion(index, rowversion.Version{Digest: cmp.Or(m.version, rowversion.DontMark.Digest)})
 	case row != nil:
 		p.tracker.SetVersion(index, row.Event.RowVersion)
 	}

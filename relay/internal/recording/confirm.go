@@ -150,7 +150,7 @@ func (r *Recorder) publicationChanged(ctx context.Context, state outbox.State) (
 		return false, nil
 	}
 	err = db.CheckSchema(ctx)
-	if err == nil {
+	if err == nil && db.Tables.Roster == nil { // with several tables, only a start can tell a join from damage
 		_, err = r.outbox.PublicationChanged()
 	}
 	switch {

@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
@@ -230,7 +231,7 @@ func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
 	if _, err := a.conns.DB.Store.Claim(ctx); err != nil {
 		return err
 	}
-	if err := switchMode(ctx, a.conns, a.Facts.Checkpoint); err != nil {
+	if err := switchMode(ctx, a.conns, a.Facts.Checkpoint, new(Past)); err != nil {
 		return err
 	}
 	for _, s := range a.steps() {
@@ -292,9 +293,8 @@ func (a *Adoption) awaitSilence(ctx context.Context) error {
 func (a *Adoption) recordRows(ctx context.Context) error {
 	e := a.conns
 	cp := a.Facts.Checkpoint
-	// A Bound above 0 means that the last relay didn't stop cleanly. Always assume that here: the checkpoint is from a copy of
-	// the database, and the old relay may have kept publishing after the copy was made.
-	cp.Bound = max(cp.Bound, 1)
+	// The checkpoint is from a copy of the database, and the old relay may have kept publishing after the copy was made.
+	*cp = transit.WithoutCleanStop(*cp)
 	o := &opening{conns: e, past: &Past{}, claimed: *cp}
 	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
 		if len(without) > 0 {
@@ -328,8 +328,8 @@ func (a *Adoption) renew(ctx context.Context) error {
 	cp.Phase = record.Creating
 	cp.Position = event.Position{}
 	cp.Confirmed = 0
-	// Record a clean stop. An earlier step, awaitSilence, has waited for the previous relay's last messages to arrive.
-	cp.Bound = 0
+	// An earlier step, awaitSilence, has waited for the previous relay's last messages to arrive.
+	cp = transit.AfterCleanStop(cp)
 	if a.Facts.Outbox.Keep {
 		cp.Phase = record.Streaming
 		cp.Position.Commit = slot.Confirmed

@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 )
@@ -91,9 +92,9 @@ func (a *Adoption) SkipMissed(ctx context.Context, f recovery.Facts) ([]change, 
 	cp.Publication = f.Publication
 	cp.Confirmed = max(cp.Confirmed, plan.Confirmed)
 	// cp.Foreign makes the relay expect messages that match no event from the slot. recovery.Decide sets it in case the missed
-	// rows were already published. After a clean stop (Bound is 0), nothing was published beyond the checkpoint, so keep the
+	// rows were already published. After a clean stop, nothing was published beyond the checkpoint, so keep the
 	// flag's old value.
-	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && cp.Bound > 0
+	cp.Foreign = f.Checkpoint.Foreign || cp.Foreign && !transit.StoppedCleanly(cp)
 	begin := func(ctx context.Context) error {
 		if hasSkippedWAL(plan.Confirmed, *f.Checkpoint) {
 			if err := recordSlotGap(ctx, a.conns, *f.Checkpoint); err != nil {

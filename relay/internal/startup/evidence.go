@@ -4,10 +4,8 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"time"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -21,17 +19,6 @@ import (
 // cluster's messages.
 func (o *opening) origin() string {
 	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
-}
-
-// serverStart returns Postgres's start time if that is later than the checkpoint's last update, and otherwise zero.
-//
-// A restart can be the only sign that the database was restored from a disk snapshot, since such a restore doesn't change the timeline.
-func (o *opening) serverStart() time.Time {
-	started, err := pgtime.Parse(o.conns.System.Started)
-	if err != nil || o.claimed.UpdatedAt.After(started) {
-		return time.Time{}
-	}
-	return started
 }
 
 // evidenceBytes limits the total size of the rows that one statement reads.
@@ -62,38 +49,74 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 	return nil
 }
 
-// compareWithRows finds the rows that are already in the stream, by comparing each message with the row of the same id. It
-// returns the versions of the matching rows, by id.
-//
-// If row and message differ, the row was edited or replaced, and must still be published. The message's own event is then no
-// longer in the database, so the message is flagged as Undone.
-func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) (stored map[string]rowversion.Version, err error) {
-	origin := o.origin()
-	var ids, namesakes []string
+// verdictKind says how a message relates to the row with its id.
+type verdictKind int
+
+const (
+	// withoutRow is for a message of this outbox whose row is gone, or that never had one.
+	withoutRow verdictKind = iota
+	// sameAsRow says that the row is in the stream already.
+	sameAsRow
+	// differsFromRow says that the row was edited or replaced, and must still be published.
+	differsFromRow
+	// notOfThisDatabase is for a message of another outbox, or of a transaction that a failover has undone.
+	notOfThisDatabase
+)
+
+// rowVerdict is the result of comparing one message with its row.
+type rowVerdict struct {
+	kind verdictKind
+	// version is the row's, if the kind is sameAsRow.
+	version rowversion.Version
+}
+
+// judgeByRows returns a verdict for each message. rows has the evidence of the existing rows, by id.
+func judgeByRows(messages []window.Message, rows map[string]window.Evidence, origin string) []rowVerdict {
+	verdicts := make([]rowVerdict, len(messages))
+	for i, m := range messages {
+		switch row, exists := rows[m.ID]; {
+		case m.Undone, !exists && !m.Agrees(window.Evidence{Origin: origin}):
+			verdicts[i].kind = notOfThisDatabase
+		case !exists:
+			verdicts[i].kind = withoutRow
+		case m.Agrees(row):
+			verdicts[i] = rowVerdict{kind: sameAsRow, version: rowversion.Version{Digest: row.Version}}
+		default:
+			verdicts[i].kind = differsFromRow
+		}
+	}
+	return verdicts
+}
+
+// flagUndone returns a copy of the messages, in which those are Undone whose events the database no longer has.
+func flagUndone(messages []window.Message, verdicts []rowVerdict) []window.Message {
+	flagged := slices.Clone(messages)
+	for i, verdict := range verdicts {
+		flagged[i].Undone = verdict.kind == differsFromRow || verdict.kind == notOfThisDatabase
+	}
+	return flagged
+}
+
+// compareWithRows compares each message with the row of the same id, and warns of those that differ.
+func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) ([]rowVerdict, error) {
+	var ids, differing []string
 	for _, m := range messages {
 		if !m.Undone && o.conns.DB.CanBeID(m.ID) {
 			ids = append(ids, m.ID)
 		}
 	}
-	evidence, err := readRowEvidence(ctx, o.conns.DB, ids, origin)
+	rows, err := readRowEvidence(ctx, o.conns.DB, ids, o.origin())
 	if err != nil {
 		return nil, err
 	}
-	stored = map[string]rowversion.Version{}
-	for i, m := range messages {
-		switch row, exists := evidence[m.ID]; {
-		case m.Undone:
-		case !exists:
-			messages[i].Undone = !m.Agrees(window.Evidence{Origin: origin})
-		case m.Agrees(row):
-			stored[m.ID] = rowversion.Version{Digest: row.Version}
-		default:
-			messages[i].Undone = true
-			namesakes = append(namesakes, m.ID)
+	verdicts := judgeByRows(messages, rows, o.origin())
+	for i, verdict := range verdicts {
+		if verdict.kind == differsFromRow {
+			differing = append(differing, messages[i].ID)
 		}
 	}
-	o.reportNamesakes(namesakes)
-	return stored, nil
+	o.reportNamesakes(differing)
+	return verdicts, nil
 }
 
 // readBatchEvents returns the remaining events of a batch of rows that the last session began to publish. The caller looks for

@@ -11,6 +11,8 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/store/tableset"
+	"outbox-relay/internal/transit"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
@@ -50,7 +52,7 @@ func ReadFacts(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Fa
 	// Changing OUTBOX_STREAM_MODE from "any" to "own" requires a clean stop of the previous relay. While the slot is active,
 	// that relay is still running, so it is too early to check.
 	if f.Checkpoint != nil && !slot.Active {
-		if err := checkMode(e, *f.Checkpoint); err != nil {
+		if err := checkMode(*f.Checkpoint, usesAnyStream(e), past.isCleared(e)); err != nil {
 			return f, err
 		}
 	}
@@ -76,20 +78,29 @@ func readCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Checkpoint
 
 // AddPublication adds the publication's fingerprint to the facts. If the fingerprint has changed since the checkpoint,
 // AddPublication also validates the table and the publication. The operator then gets a specific error if either is broken.
+//
+// The fingerprint also changes if an additional table joins or leaves. The slot has missed nothing by that, so the checkpoint in
+// the facts then gets the new one.
 func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error {
-	state, err := e.DB.Table.State(ctx, e.DB.SQL)
+	db := e.DB
+	state, err := db.Table.State(ctx, db.SQL)
 	if err != nil {
 		return err
 	}
 	f.Publication = state.Publication
-	if f.Checkpoint != nil && e.Config.Backfill && e.DB.Tables != nil && e.DB.Tables.NeedsBackfill() {
-		// Make recovery.Decide plan a backfill, by pretending that the publication has changed. This alters only the checkpoint in memory.
-		f.Checkpoint.Publication += " backlog due"
-	}
 	if cp := f.Checkpoint; cp == nil || cp.Publication == "" || cp.Publication == state.Publication {
 		return nil
 	}
-	return cmp.Or(e.DB.Table.CheckFirst(f.Checkpoint.Publication), e.DB.CheckSchema(ctx))
+	if err := cmp.Or(db.Table.CheckFirst(f.Checkpoint.Publication), db.CheckSchema(ctx)); err != nil {
+		return err
+	}
+	isIntact, err := tableset.HasKeptMemberships(ctx, db.SQL, db.Table, state.Publication)
+	if isIntact {
+		accepted := *f.Checkpoint
+		accepted.Publication = state.Publication
+		f.Checkpoint = &accepted
+	}
+	return err
 }
 
 // AddStream sets f.Stream to the stream's current state. That includes the stream's last sequence, and the id of the message at
@@ -184,5 +195,23 @@ func decide(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan,
 	if err != nil {
 		return recovery.Plan{}, err
 	}
-	return recovery.Decide(f)
+	plan, err := recovery.Decide(f)
+	if e.Config.Backfill && e.DB.Tables.NeedsBackfill() {
+		plan = addBackfill(plan)
+	}
+	return plan, err
+}
+
+// addBackfill returns the plan for a start that must publish rows of a table that has joined, or that can be used again. These
+// rows take the places of events that an earlier session may have sent.
+func addBackfill(plan recovery.Plan) recovery.Plan {
+	if plan.Action != recovery.Resume {
+		return plan
+	}
+	plan.AwaitCopies = plan.AwaitCopies || !transit.StoppedCleanly(plan.Checkpoint)
+	if plan.Checkpoint.Phase == record.Streaming {
+		plan.Checkpoint.Phase = record.Backfilling
+		plan.Checkpoint.Backfilled = 0
+	}
+	return plan
 }

@@ -3,6 +3,7 @@ package startup
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -18,25 +19,27 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint.
-//
-// If the setting has just changed to "rows", recordFollows first checks for old pending rows. That mode would publish all of
-// them, which could surprise the operator.
+// recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint, and reads the versions that earlier sessions have sent.
 func (o *opening) recordFollows(ctx context.Context) (err error) {
 	db := o.conns.DB
-	if db.Tables.BeginsToFollowRows() {
-		// Delete any row ids that an earlier attempt has left in outbox_relay_backlog.
-		if err := db.Store.BeginBacklog(ctx); err != nil {
-			return err
-		}
-		if err := o.checkUndeliveredRows(ctx); err != nil {
-			return err
-		}
-	}
 	if err = db.Tables.RecordFollows(ctx, db.Store.Epoch()); err == nil && db.Table.Columns.FollowsRows {
 		o.from.Changes, err = rowread.ReadChanges(ctx, db.SQL, db.Table)
 	}
 	return err
+}
+
+// checkFirstSweep looks for old pending rows if OUTBOX_FOLLOW has just changed to "rows". That mode would publish all of them,
+// which could surprise the operator.
+func (o *opening) checkFirstSweep(ctx context.Context) error {
+	db := o.conns.DB
+	if !db.Tables.BeginsToFollowRows() {
+		return nil
+	}
+	// Delete any row ids that an earlier attempt has left in outbox_relay_backlog.
+	if err := db.Store.BeginBacklog(ctx); err != nil {
+		return err
+	}
+	return o.checkUndeliveredRows(ctx)
 }
 
 // listPart is how many ids checkUndeliveredRows stores with one statement.
@@ -68,14 +71,15 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		case err != nil:
 			return err
 		case len(ids) == 0 && len(backlog.Unread) > 0:
-			return &fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
-				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"}
+			return o.waiveIfCleared(&fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
+				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"})
 		case len(ids) == 0 && rows == 0:
 			return nil
 		case len(ids) == 0:
 			sql := strings.Join(slices.Compact(statements), "; ")
-			return &fault.Error{What: fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows),
-				Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; only if none of them is ever to be published, " + quote.Statement(sql)}
+			return o.waiveIfCleared(&fault.Error{
+				What:   fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows),
+				Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; only if none of them is ever to be published, " + quote.Statement(sql)})
 		}
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err
@@ -105,30 +109,33 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 // preventSecondMarks makes sure that each message in the stream causes its row to be marked as published only once. The
 // application can set a published row back to pending, to have it sent again. If the old message marked the row a second time,
 // the row would not be sent.
-//
-// A row is marked only if its content hash (its "version") equals the message's. So for messages that have already marked their
-// rows, this function substitutes a hash that no row has.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
 	// Reload the list of messages whose rows are already marked as published. Earlier steps of this startup may have added to it.
 	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
-	found := &o.from.Found
-	for i, sequence := range found.Stored {
-		if o.marked.Has(sequence) {
-			if found.Versions == nil {
-				found.Versions = map[int]rowversion.Digest{}
-			}
-			found.Versions[i] = rowversion.None.Digest
-		}
-	}
-	for id, m := range o.from.Unmatched {
-		if o.marked.Has(m.Sequence) {
-			m.Version = rowversion.None.Digest
-			o.from.Unmatched[id] = m
-		}
-	}
+	o.from.Found, o.from.Unmatched = withoutSecondMarks(o.from.Found, o.from.Unmatched, o.marked.Has)
 	return nil
+}
+
+// withoutSecondMarks returns copies in which the messages that have marked their rows already have the version rowversion.DontMark.
+func withoutSecondMarks(found window.Found, unmatched map[string]window.Message, hasMarked func(sequence uint64) bool) (window.Found, map[string]window.Message) {
+	versions := map[int]rowversion.Digest{}
+	maps.Copy(versions, found.Versions)
+	for i, sequence := range found.Stored {
+		if hasMarked(sequence) {
+			versions[i] = rowversion.DontMark.Digest
+		}
+	}
+	found.Versions = versions
+	unmatched = maps.Clone(unmatched)
+	for id, m := range unmatched {
+		if hasMarked(m.Sequence) {
+			m.Version = rowversion.DontMark.Digest
+			unmatched[id] = m
+		}
+	}
+	return found, unmatched
 }
 
 func isSwept(m window.Message) bool {

@@ -8,6 +8,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
 	"outbox-relay/relay/internal/endpoints"
 )
 
@@ -17,9 +18,10 @@ import (
 func usesAnyStream(e *endpoints.Conns) bool { return e.Outbox().Stream == route.AnyStream }
 
 // checkMode refuses to change OUTBOX_STREAM_MODE from "any" to "own" after an unclean stop. The relay can't tell which events
-// the last session stored, and would store them again.
-func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
-	if cp.Stream != route.AnyStream || usesAnyStream(e) || cp.Bound == 0 {
+// the last session stored, and would store them again. A spare that was ready takes over all the same: it couldn't foresee that
+// stop, and the mode "any" allows these events to repeat.
+func checkMode(cp record.Checkpoint, staysAny, wasReady bool) error {
+	if cp.Stream != route.AnyStream || staysAny || transit.StoppedCleanly(cp) || wasReady {
 		return nil
 	}
 	return &fault.Error{What: "the last relay had OUTBOX_STREAM_MODE=any and didn't stop cleanly, so own would repeat events",
@@ -29,12 +31,16 @@ func checkMode(e *endpoints.Conns, cp record.Checkpoint) error {
 
 // switchMode updates the checkpoint if OUTBOX_STREAM_MODE has changed. The checkpoint's position stays the same, so no event is
 // lost. The caller must own the checkpoint.
-func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
+func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, past *Past) error {
 	if (cp.Stream == route.AnyStream) == usesAnyStream(e) {
 		return nil
 	}
-	if err := checkMode(e, *cp); err != nil {
+	if err := checkMode(*cp, usesAnyStream(e), past.isCleared(e)); err != nil {
 		return err
+	}
+	if !usesAnyStream(e) && !transit.StoppedCleanly(*cp) {
+		e.Report.Log.Warn("taking over from a relay with OUTBOX_STREAM_MODE=any that didn't stop cleanly: its last events may repeat",
+			"after_position", cp.Position.String(), "remedy", "none needed: consumers of that mode drop repeats")
 	}
 	// Read the stream's last sequence again. Another relay may have published more before we took ownership of the checkpoint.
 	if err := e.OpenStream(ctx, cp); err != nil {
@@ -73,7 +79,7 @@ func (o *opening) beginAnyStream() {
 	if cp.Phase == record.Backfilling && o.claimed.Phase != record.Backfilling {
 		e.Stream.Created = time.Now().UTC().Truncate(time.Microsecond)
 	}
-	if cp.Bound > 0 || o.plan.Left != 0 {
+	if !transit.StoppedCleanly(*cp) || o.plan.Left != 0 {
 		e.Report.Log.Info("the last session didn't stop cleanly: events in this range may repeat", "after_position", cp.Position.String(),
 			"before_lsn", o.from.Earlier.End.String(), "from_table", cp.Phase == record.Backfilling || len(o.from.Batch.Left()) > 0)
 	}

@@ -21,6 +21,8 @@ type Past struct {
 	Streamed bool
 	// HasReachedSlot is true once a start has passed its checks and asked for the slot's stream, even if only for a lookahead.
 	HasReachedSlot bool
+	// Clearance is that of this relay's last check as a spare. It is nil unless such a check has succeeded lately.
+	Clearance *Clearance
 	// SlotFailures says where the walsender has failed.
 	SlotFailures endpoints.SlotFailures
 	// Unreadable describes a slot that can't be read any further, or is nil.

@@ -9,6 +9,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/errclass"
@@ -41,14 +42,14 @@ func (o *opening) recreate(ctx context.Context) error {
 	}
 	sentSince := false
 	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
-		sentSince = sentSince || slices.ContainsFunc(without, o.isFromTwin)
+		sentSince = sentSince || slices.ContainsFunc(without, o.lineage().isFromTwin)
 		return o.reportUnmatched(window.Found{Unmatched: without}, true)
 	})
 	if err != nil {
 		return err
 	}
 	if sentSince || plan.Left != 0 { // a relay may have run after this checkpoint's clean stop, and its messages may still arrive
-		cp.Bound = max(cp.Bound, 1)
+		*cp = transit.WithoutCleanStop(*cp)
 	}
 	if plan.DropSlot {
 		if err := o.dropSlot(ctx); err != nil {
@@ -117,23 +118,13 @@ func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report 
 // that have no row.
 func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []window.Message) (without []window.Message, err error) {
 	e := o.conns
-	var present []window.Message
-	id := "" // of the last message
-	advance := checkpoint.Advance{Position: cp.Position, Sequence: min(cp.Sequence+tailPart, e.Stream.Last), MessageID: &id, Confirm: cp.Confirmed}
-	for _, m := range tail {
-		// A message that is gone may have been an event that was stored and not recorded. After a clean
-		// stop there was none, so it was somebody else's.
-		if m.Gone && cp.Bound > 0 {
-			return nil, o.ambiguousTail(*cp, m.Sequence)
-		}
-		if !m.Gone && m.Other == "" {
-			present = append(present, m)
-		}
-		if id = ""; !m.Gone && m.Sequence == advance.Sequence {
-			id = m.ID
-		}
+	end := min(cp.Sequence+tailPart, e.Stream.Last)
+	part := splitTail(*cp, tail, end)
+	if part.doubtful != 0 {
+		return nil, o.ambiguousTail(*cp, part.doubtful)
 	}
-	without, items, err := o.findStoredRows(ctx, present)
+	advance := checkpoint.Advance{Position: cp.Position, Sequence: end, MessageID: &part.lastID, Confirm: cp.Confirmed}
+	without, items, err := o.findStoredRows(ctx, part.candidates)
 	if err != nil {
 		return nil, err
 	}
@@ -141,9 +132,39 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 		return e.DB.Store.Advance(ctx, advance, outcomes)
 	})
 	if err == nil {
-		cp.Sequence, cp.MessageID = advance.Sequence, id
+		cp.Sequence = end
+		cp.MessageID = part.lastID
 	}
 	return without, err
+}
+
+// tailVerdict describes messages after the checkpoint for a start that has no slot to match them with.
+type tailVerdict struct {
+	// candidates are the messages that can belong to rows.
+	candidates []window.Message
+	// lastID is the id of the message at the part's end, or empty if that is gone.
+	lastID string
+	// doubtful is the first sequence whose message is gone and may have been an event, or 0.
+	doubtful uint64
+}
+
+// splitTail judges the messages up to the sequence end. One that is gone may have been an event that was stored and not recorded.
+// After a clean stop there was no such event, so it was somebody else's.
+func splitTail(cp record.Checkpoint, tail []window.Message, end uint64) (verdict tailVerdict) {
+	for _, m := range tail {
+		switch {
+		case m.Gone && !transit.StoppedCleanly(cp):
+			return tailVerdict{doubtful: m.Sequence}
+		case m.Gone:
+			continue
+		case m.Other == "":
+			verdict.candidates = append(verdict.candidates, m)
+		}
+		if m.Sequence == end {
+			verdict.lastID = m.ID
+		}
+	}
+	return verdict
 }
 
 // ambiguousTail returns the operator's choice if a message is gone that may have been an event: without the
@@ -188,13 +209,13 @@ func (o *opening) recordStored(ctx context.Context, items []tracker.Item) error 
 // row. It must come before the outcomes are written, which may delete the rows.
 func (o *opening) findStoredRows(ctx context.Context, messages []window.Message) (without []window.Message, items []tracker.Item, err error) {
 	messages, items = o.takeVersioned(messages, func(m window.Message) bool { return !m.Undone || isSwept(m) })
-	stored, err := o.compareWithRows(ctx, messages)
+	verdicts, err := o.compareWithRows(ctx, messages)
 	if err != nil {
 		return nil, nil, err
 	}
-	for _, m := range messages {
-		if version, agrees := stored[m.ID]; agrees && !m.Undone {
-			items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence, Version: version})
+	for i, m := range flagUndone(messages, verdicts) {
+		if verdicts[i].kind == sameAsRow {
+			items = append(items, tracker.Item{ID: []byte(m.ID), Outcome: tracker.Stored, Sequence: m.Sequence, Version: verdicts[i].version})
 		} else {
 			without = append(without, m)
 		}

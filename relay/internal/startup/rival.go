@@ -61,37 +61,20 @@ func describeRival(stream sink.Stream, m window.Message) string {
 // If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
 // messages from the original.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
-	cp := o.claimed
-	hasPublished := cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
-	o.from.Newcomer = !hasPublished && !o.conns.Stream.Owned
-	if i := slices.IndexFunc(found.Unmatched, o.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
+	lineage := o.lineage()
+	o.from.Newcomer = !hasPublished(o.claimed, found) && !o.conns.Stream.Owned
+	if i := slices.IndexFunc(found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
 		return otherOutboxFault(o.conns, found.Unmatched[i])
 	}
-	if !o.past.Streamed && o.mayBeCopy() && slices.ContainsFunc(found.Unmatched, o.isFromTwin) {
+	if !o.past.Streamed && lineage.mayBeCopy() && slices.ContainsFunc(found.Unmatched, lineage.isFromTwin) {
 		return o.awaitSilentOriginal(ctx)
 	}
 	return nil
 }
 
-// mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
-// written, or the slot is new.
-func (o *opening) mayBeCopy() bool {
-	return o.claimed.Timeline != o.conns.System.Timeline || o.claimed.Phase == record.Creating || !o.serverStart().IsZero()
-}
-
-// isFromOtherOutbox reports whether a message comes from another outbox. The caller has found no event of ours that matches the message.
-//
-// If the header Outbox-Origin-Id differs from ours, the answer is yes. A commit LSN in the message also points to another
-// outbox: the event came from a slot, but not from ours. The LSN is ignored if there could be another explanation, such as a
-// cloned database or missed events.
-func (o *opening) isFromOtherOutbox(m window.Message) bool {
-	return m.Origin != "" && m.Origin != o.origin() || m.Commit != 0 && !o.mayBeCopy() && o.plan.Missed == "" && !o.claimed.Foreign
-}
-
-// isFromTwin reports whether the message may come from another copy of this database (a "twin"). Examples are the database from
-// which ours was cloned, and the old primary after a failover.
-func (o *opening) isFromTwin(m window.Message) bool {
-	return m.Timeline != 0 && m.Timeline <= o.conns.System.Timeline && (m.Origin == "" || m.Origin == o.origin())
+// hasPublished reports whether the checkpoint or the stream shows an event of this relay.
+func hasPublished(cp record.Checkpoint, found window.Found) bool {
+	return cp.Position.Ordinal > 0 || cp.MessageID != "" || cp.Backfilled > 0 || found.Proved > 0
 }
 
 // otherOutboxFault returns the error for a new relay that finds another outbox's messages in its stream. The error never
@@ -152,7 +135,7 @@ func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
 	}
 	tail, err := o.conns.Client.Tail(ctx, stream, max(o.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
 	o.arrivals.after = max(o.arrivals.after, stream.Last)
-	i := slices.IndexFunc(tail, o.isFromTwin)
+	i := slices.IndexFunc(tail, o.lineage().isFromTwin)
 	if i < 0 {
 		return nil, err
 	}

@@ -6,6 +6,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
+	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/telemetry"
 )
 
@@ -14,11 +15,10 @@ import (
 //
 // It fails if the set has changed since this session loaded it. Otherwise the checkpoint could describe a publication with a
 // table that the session doesn't know.
-func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
+func (o *opening) beginTables(ctx context.Context) error {
 	e := o.conns
 	tables := o.conns.DB.Tables
 	was := tables.Recorded()
-	nothingMissed := tables.KeptMemberships(fingerprint) && o.from.Confirmed <= o.from.Checkpoint.Confirmed
 	if err := tables.CheckCatalog(ctx); err != nil {
 		return err
 	}
@@ -26,8 +26,13 @@ func (o *opening) beginTables(ctx context.Context, fingerprint string) error {
 		return err
 	}
 	reportTableChanges(e.Report, was, tables.Roster)
+	for _, name := range listTakenOut(was, tables.Roster, e.DB.Table) {
+		e.Report.Log.Warn("table was taken out of OUTBOX_TABLE: its pending rows are not published", "table", name.String(),
+			"remedy", "to publish them, put it back; `outbox-relay status` counts them")
+		e.Report.Board.AskForSurvey()
+	}
 	o.past.carrySecrets(tables)
-	if o.plan.Missed != "" && !nothingMissed {
+	if o.plan.Missed != "" {
 		e.Report.Log.Warn("recovering missed events from the table", "reason", o.plan.Missed)
 		e.Report.Metrics.Stream.Healed.Inc()
 	}
@@ -57,6 +62,7 @@ func (o *opening) recordFacts(ctx context.Context) error {
 	}
 	start := provenance.Start{Now: record.Now, Usable: db.Tables.Usable().All(), LeftOut: o.conns.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
 	start.Now.Sequence = o.conns.Stream.Last
+	start.Roster = db.Tables.Roster.OIDs()
 	for _, m := range db.Tables.Members {
 		start.Members = append(start.Members, m.Table)
 	}
@@ -86,4 +92,18 @@ func reportTableChanges(r telemetry.Reporter, was, now tableset.Roster) {
 			r.Log.Info("table renamed: its next events have the new name", "table", e.Name.String(), "old_name", old.Name.String())
 		}
 	}
+}
+
+// listTakenOut returns the additional tables that OUTBOX_TABLE no longer names. A table that was dropped, unpublished or renamed
+// is not among them: it stays in the roster until its events are published.
+func listTakenOut(was, now tableset.Roster, first outbox.Table) (names []tableset.Name) {
+	for _, oid := range was.OIDs() {
+		old := was[oid]
+		_, stays := now[oid]
+		isFirst := oid == first.Layout.OID || old.Name.String() == first.String()
+		if !stays && !isFirst && !old.Left && old.LeavesAt == 0 {
+			names = append(names, old.Name)
+		}
+	}
+	return names
 }

@@ -24,6 +24,7 @@ var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{"pg_try_advisory_lock_shared", none},
 	{"pg_current_wal_flush_lsn()::text, coalesce(", func(s *statementCall) [][]any { return [][]any{{time.Now(), s.w.postgres.wal.String(), 0}} }},
 	{" as roster, ", (*statementCall).readRoster},
+	{" set facts = facts || $3::jsonb", (*statementCall).writeSettings},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
 	{"select pg_catalog.pg_current_snapshot()::text,", (*statementCall).readState},
@@ -217,6 +218,7 @@ func (s *statementCall) readFacts() [][]any {
 
 func (s *statementCall) claim() [][]any {
 	s.w.postgres.epoch++
+	s.carrySettings()
 	s.write(s.w.postgres.checkpoint)
 	return s.read()
 }

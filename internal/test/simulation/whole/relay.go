@@ -52,21 +52,22 @@ type servers struct {
 
 	serving sync.WaitGroup // goroutines of the servers
 
-	mu      sync.Mutex // guards the fields below, and w
-	moved   sync.Cond  // WAL has grown, or the slot's reader has changed
-	w       *world
-	down    bool                      // Postgres takes no connections
-	version int                       // of the checkpoint's row
-	tables  fromTable                 // the relay's own, besides the checkpoint
-	roster  any                       // the checkpoint's, as JSON
-	follows any                       // the checkpoint's, as JSON
-	changes map[event.Position]string // the versions in outbox_relay_changes
-	marked  map[int64]bool            // the checkpoint's marked_ahead
-	renamed string                    // the second table's name; empty: it has its original one
-	conns   []*conn                   // the clients' ends of all connections
-	reader  *pgClient                 // that reads from the slot; nil: nobody does
-	created time.Time                 // of the stream; zero: there is none
-	config  jetstream.StreamConfig    // of the stream
+	mu       sync.Mutex // guards the fields below, and w
+	moved    sync.Cond  // WAL has grown, or the slot's reader has changed
+	w        *world
+	down     bool                      // Postgres takes no connections
+	version  int                       // of the checkpoint's row
+	tables   fromTable                 // the relay's own, besides the checkpoint
+	roster   any                       // the checkpoint's, as JSON
+	follows  any                       // the checkpoint's, as JSON
+	settings map[string]any            // the members of the checkpoint's facts that are about settings
+	changes  map[event.Position]string // the versions in outbox_relay_changes
+	marked   map[int64]bool            // the checkpoint's marked_ahead
+	renamed  string                    // the second table's name; empty: it has its original one
+	conns    []*conn                   // the clients' ends of all connections
+	reader   *pgClient                 // that reads from the slot; nil: nobody does
+	created  time.Time                 // of the stream; zero: there is none
+	config   jetstream.StreamConfig    // of the stream
 }
 
 // layout is what the catalog says of a table.

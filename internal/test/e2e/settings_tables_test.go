@@ -1,0 +1,85 @@
+package e2e
+
+import (
+	"testing"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// These tests change OUTBOX_TABLE.
+
+func TestJoiningTableIsBackfilledAlone(t *testing.T) {
+	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
+	f.publishAndLeave("kept")
+	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'before the join')`)
+	f.env = f.with("AFTER_PUBLISH=mark", "TABLE=box,box*")
+	f.migrate()
+	if check := f.findCheck("publication_state"); check.State != "ok" {
+		t.Errorf("doctor finds %+v", check)
+	}
+	r := f.streaming()
+	f.exec(`create table box3 (like box including all); insert into box3 (id, payload) values (1, 'next tenant')`)
+	f.migrate()
+	f.awaitRows(1, "box3 where sent is not null")
+	f.exec(`update box set sent = now()`)
+	f.requirePayloads("kept", "before the join", "next tenant")
+	requireNotLogged(t, r, "recovering missed events")
+}
+
+func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
+	f.publishAndLeave("kept")
+	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'before the join')`)
+	f.env = f.with("AFTER_PUBLISH=mark", "TABLE=box,box2")
+	f.migrate()
+	f.exec(`create function fail() returns trigger language plpgsql as $$ begin raise 'not now'; end $$;
+		create trigger fail before insert on outbox_relay.outbox_relay_backlog execute function fail()`)
+	r := f.start()
+	r.WaitLog("not now")
+	r.Kill()
+	f.exec(`drop function fail() cascade`)
+	f.streaming()
+	f.exec(`update box set sent = now()`)
+	f.requirePayloads("kept", "before the join")
+}
+
+func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
+	join := func(table string) {
+		f.exec(`create table ` + table + ` (like box including all)`)
+		f.migrate()
+		f.exec(`insert into ` + table + ` (id, payload) values (1, '` + table + `')`)
+	}
+	r := f.streaming()
+	join("box2")
+	f.requirePayloads("box2")
+	requireLeaves(t, r)
+	f.awaitFreeSlot()
+	join("box3")
+	f.expect(0, "", "doctor")
+	f.expect(0, "nothing to do", "adopt --skip-missed --yes")
+	r = f.streaming()
+	f.requirePayloads("box2", "box3")
+	requireLeaves(t, r)
+
+	f.exec(`alter publication outbox_relay drop table box2; alter publication outbox_relay add table box2`)
+	f.requireRefusal("may have been missed")
+}
+
+func TestTableThatIsTakenOutIsReported(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	f.publishAndLeave("a")
+	f.upsert(2, "left behind")
+	r := f.streaming("TABLE=box")
+	r.WaitLog("table was taken out of OUTBOX_TABLE")
+	r.WaitLog("has 1 pending rows")
+	f.expect(0, "", "wait", "TABLE=box")
+	requireWords(t, f.status(f.with("TABLE=box")), "box2", "taken out")
+	requireLeaves(t, r)
+	f.streaming()
+	f.requirePayloads("a", "left behind")
+	f.awaitStatusCommand("Nothing is wrong")
+}

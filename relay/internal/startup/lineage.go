@@ -1,0 +1,68 @@
+package startup
+
+import (
+	"slices"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/sink/window"
+)
+
+// lineage says how this database relates to the one that wrote the checkpoint. It decides where a message may come from that
+// belongs to none of our events.
+type lineage struct {
+	// origin identifies this outbox in its messages.
+	origin string
+	// claimed is the checkpoint as this start has found it.
+	claimed record.Checkpoint
+	// timeline is the server's present one.
+	timeline int32
+	// hasFailedOver is true if the server has left the checkpoint's timeline.
+	hasFailedOver bool
+	// restartedAt is Postgres's start time if that is later than the checkpoint's last update, and otherwise zero. A restart can
+	// be the only sign that the database was restored from a disk snapshot, since such a restore keeps the timeline.
+	restartedAt time.Time
+	// hasMissed is true if events may have bypassed the slot.
+	hasMissed bool
+}
+
+func (o *opening) lineage() lineage {
+	server := o.conns.System
+	l := lineage{origin: o.origin(), claimed: o.claimed, timeline: server.Timeline, hasFailedOver: o.plan.Left != 0, hasMissed: o.plan.Missed != ""}
+	if started, err := pgtime.Parse(server.Started); err == nil && !o.claimed.UpdatedAt.After(started) {
+		l.restartedAt = started
+	}
+	return l
+}
+
+// mayBeRestored reports whether the database may have lost transactions since the checkpoint, and given their ids to other rows.
+func (l lineage) mayBeRestored() bool { return l.hasFailedOver || !l.restartedAt.IsZero() }
+
+// mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
+// written, or the slot is new.
+func (l lineage) mayBeCopy() bool {
+	return l.claimed.Timeline != l.timeline || l.claimed.Phase == record.Creating || !l.restartedAt.IsZero()
+}
+
+// isFromOtherOutbox reports whether a message comes from another outbox.
+//
+// If the header Outbox-Origin-Id differs from ours, the answer is yes. A commit LSN in the message also points to another
+// outbox: the event came from a slot, but not from ours. The LSN is ignored if there could be another explanation, such as a
+// cloned database or missed events.
+func (l lineage) isFromOtherOutbox(m window.Message) bool {
+	return m.Origin != "" && m.Origin != l.origin || m.Commit != 0 && !l.mayBeCopy() && !l.hasMissed && !l.claimed.Foreign
+}
+
+// isFromTwin reports whether the message may come from another copy of this database (a "twin"). Examples are the database from
+// which ours was cloned, and the old primary after a failover.
+func (l lineage) isFromTwin(m window.Message) bool {
+	return m.Timeline != 0 && m.Timeline <= l.timeline && (m.Origin == "" || m.Origin == l.origin)
+}
+
+// hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains. Those on
+// other subjects count only in a work queue, where nothing but a sequence remains of them.
+func (l lineage) hasFoundPublisher(found window.Found, removesConsumed bool) bool {
+	return found.Lost > 0 && !l.hasFailedOver || found.Others.Messages > 0 && removesConsumed ||
+		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !l.isFromTwin(m) })
+}

@@ -1,0 +1,141 @@
+package startup
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/store/tableset"
+	"outbox-relay/internal/transit"
+	"outbox-relay/outbox"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink/window"
+)
+
+// This file has the steps that keep changed settings from reinterpreting earlier rows and messages. Package tableset compares
+// the settings, and package inspect finds the rows.
+
+// checkFormerRowsEarly refuses a start that is sure to publish all pending rows, if some are pending only because the settings
+// have changed. It comes before the first claim, so a rollback finds nothing changed. planBacklog checks any other backfill.
+func (o *opening) checkFormerRowsEarly(ctx context.Context) error {
+	if o.conns.Config.Table.Columns.FollowsRows {
+		return o.waiveIfCleared(checkSweep(ctx, o.conns))
+	}
+	if o.plan.Action == recovery.Resume {
+		return nil
+	}
+	return o.waiveIfCleared(checkBackfill(ctx, o.conns, nil))
+}
+
+// checkSweep is the check for OUTBOX_FOLLOW=rows.
+func checkSweep(ctx context.Context, e *endpoints.Conns) error {
+	tables := e.DB.Tables
+	return inspect.CheckSweep(ctx, e.DB.SQL, tables.AsConfigured(), tables.Earlier(), e.Config.PublishPending)
+}
+
+// checkBackfill is the check for OUTBOX_FOLLOW=inserts. only has the OIDs of the backfill's tables, or is nil for all.
+func checkBackfill(ctx context.Context, e *endpoints.Conns, only []uint32) error {
+	if e.Config.Table.Columns.FollowsRows || !e.Config.Backfill {
+		return nil
+	}
+	tables := slices.DeleteFunc(e.DB.Tables.AsConfigured().All(), func(t outbox.Table) bool {
+		return only != nil && !slices.Contains(only, t.Layout.OID)
+	})
+	return inspect.CheckFormerRows(ctx, e.DB.SQL, tables, e.DB.Tables.Earlier().Formers)
+}
+
+// formerRowsLimit is how long a start looks for rows of which it only warns.
+const formerRowsLimit = 3 * time.Second
+
+// recordSettings records the session's settings, and the former ones whose rows a later start must look for.
+func (o *opening) recordSettings(ctx context.Context) error {
+	tables := o.conns.DB.Tables
+	formers := tables.Earlier().Formers
+	hasSeenAll := !tables.HasFaultyTables()
+	switch {
+	case tables.Interim:
+	case o.conns.Config.Table.Columns.FollowsRows:
+		if hasSeenAll || o.hasWaived {
+			formers = nil
+		}
+	case tables.Earlier().HasNewFormer:
+		if mayHaveRows := o.warnOfFormerRows(ctx, formers); hasSeenAll && !mayHaveRows {
+			formers = nil
+		}
+	}
+	return tables.RecordSettings(ctx, o.backlog.only, formers)
+}
+
+// warnOfFormerRows tells the operator of rows that only a backfill would publish. A search that fails or takes long stops nothing.
+func (o *opening) warnOfFormerRows(ctx context.Context, formers []tableset.Former) (mayHaveRows bool) {
+	e := o.conns
+	var found *fault.Error
+	conn, err := e.ConnectAgain(ctx, "outbox-relay backfill", map[string]string{"statement_timeout": formerRowsLimit.String()})
+	if err == nil {
+		defer endpoints.CloseSQL(conn)
+		found, err = inspect.FindFormerRows(ctx, conn, e.DB.Tables.AsConfigured().All(), formers)
+	}
+	if err != nil {
+		found = &fault.Error{What: "they weren't counted: " + cmp.Or(fault.Of(err).Cause, err).Error(), Remedy: "run `outbox-relay doctor`"}
+	}
+	if found != nil {
+		e.Report.Log.Warn("the settings have changed, and old rows look pending: they are not published, and would stop a backfill after a lost slot",
+			"reason", found.What, "remedy", found.Remedy)
+	}
+	return found != nil
+}
+
+// withoutContent returns the events with only the evidence that doesn't depend on settings: id, commit and origin.
+//
+// Two kinds of events keep all their evidence, since a restore may have given their ids to other events: those that committed
+// after the earlier sessions, and rows from the table, which have no commit.
+func withoutContent(events window.Events, mayBeRestored bool) window.Events {
+	events.Evidence = slices.Clone(events.Evidence)
+	for i, evidence := range events.Evidence[:events.Old] {
+		if evidence.Commit != 0 || !mayBeRestored {
+			events.Evidence[i] = window.Evidence{Commit: evidence.Commit, Origin: evidence.Origin}
+		}
+	}
+	return events
+}
+
+// withoutVersions returns the messages as if they were gone, so that their rows are compared with their inserts.
+func withoutVersions(messages map[string]window.Message) map[string]window.Message {
+	stripped := make(map[string]window.Message, len(messages))
+	for id, m := range messages {
+		m.Version = rowversion.Digest{}
+		stripped[id] = m
+	}
+	return stripped
+}
+
+// checkMatchAfterChange refuses the result of matching if it rests on settings that have changed. matchErr is the error of
+// matching. A gone message is counted as the next event, which is right only if the same inserts are events as before. The rows
+// of a batch are listed, so they don't depend on that.
+//
+// A refusal records nothing, so a start with the former variables can still match these messages.
+func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, hasBatch bool, found window.Found, matchErr error) error {
+	_, isAmbiguous := errors.AsType[*window.AmbiguousError](matchErr)
+	isOurs := func(m window.Message) bool { return m.Stranger == "" && m.Timeline != 0 && !m.Undone }
+	var why string
+	switch {
+	case transit.StoppedCleanly(cp):
+		return nil
+	case change.Events && !hasBatch && (isAmbiguous || len(found.Counted) > 0):
+		why = "another marker, and its last messages are gone"
+	case change.IDs && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
+		why = "another OUTBOX_COLUMN_ID, and its last messages have other ids"
+	default:
+		return nil
+	}
+	return &fault.Error{What: "the last relay didn't stop cleanly and had " + why + ": it isn't known which events they were",
+		Remedy: "start once with the former variables, run `outbox-relay wait`, and stop with SIGTERM; " +
+			"or run `outbox-relay adopt --stream-end`, which loses nothing and can repeat these events"}
+}
