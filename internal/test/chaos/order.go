@@ -126,7 +126,7 @@ func (c *checker) rank(m *message, e *event, run string, ranks *ranking) {
 // committed before a slot began, or skipped by the publication, or failed
 // before.
 func (c *checker) rankTable(m *message, e *event, number uint64, ranks *ranking) {
-	if e.rejected || e.large {
+	if e.rejected || e.large || c.wasLocked(e) {
 		return
 	}
 	c.since[m] = e.end
@@ -143,8 +143,13 @@ func compareIDs(a, b string) int { return cmp.Or(cmp.Compare(len(a), len(b)), cm
 
 // needsSweep reports whether the sweep may publish a row that no editor has changed: the slot or the read missed it, or it failed and was fixed.
 func (c *checker) needsSweep(e *event) bool {
-	return c.unheard(e) || e.rejected || slices.Contains(c.renamed, e.table) ||
-		slices.ContainsFunc(c.locked, func(g gap) bool { return g.from < e.end && e.end <= g.to })
+	return c.unheard(e) || e.rejected || slices.Contains(c.renamed, e.table) || c.wasLocked(e)
+}
+
+// wasLocked reports whether the relay may have skipped the event's row, because a migration had locked one of several tables.
+// If that lock also stops a sweep, a backfill of the table publishes the row before the next sweep can.
+func (c *checker) wasLocked(e *event) bool {
+	return slices.ContainsFunc(c.locked, func(g gap) bool { return g.from < e.end && e.end <= g.to })
 }
 
 // unheard reports whether a slot could not bring the event.

@@ -114,7 +114,7 @@ func (p *publisher) markFound(index, sequence uint64, aggregateType []byte) {
 
 // reportResend reports a row that stays pending, since nobody knows which version of it an earlier session has sent.
 func (p *publisher) reportResend(id string) {
-	p.report.Resends.Again("a row may have changed, and its message is gone: publishing it again", "id", id,
+	p.report.Resends.Again("a row may have changed, and its message is gone or had other settings: publishing it again", "id", id,
 		"remedy", "none needed: consumers can drop a repetition by ce-id and Outbox-Version")
 	p.report.Resends.Lapse("no more rows published again")
 }
