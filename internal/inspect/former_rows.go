@@ -1,134 +1,131 @@
 package inspect
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"strconv"
-	"time"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
-	"outbox-relay/internal/postgres/pgtime"
-	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 )
 
 // This file finds rows that look pending and due only because the settings have changed. A start, a spare and doctor share it.
 
-// maxFormerRows is where the count of one table's rows ends.
-const maxFormerRows = 1000
+// The search for one kind of rows ends at these numbers.
+const (
+	maxFormerRows   = 1000
+	maxFormerTables = 10
+)
 
 // consentRemedy ends each remedy.
 const consentRemedy = "run `outbox-relay adopt --publish-again` with the new variables"
 
-// formerRows describes one kind of such rows in one table.
+// formerRows are the rows of one kind in all tables.
 type formerRows struct {
-	// condition selects them among the pending rows e.
-	condition string
-	// what says what they are, and restore how to get the earlier settings back.
-	what, restore string
-	// fix says how to make the new settings fit them.
-	fix string
+	// kind is that of the first table.
+	kind       formerKind
+	count      int
+	tables     []string
+	statements []string
 }
 
-// describeFormerRows returns the kinds of rows that the former settings may have left in a table. Only the first of several
-// tables can have been a relay's with OUTBOX_AFTER_PUBLISH=keep.
-func describeFormerRows(t outbox.Table, former tableset.Former) (kinds []formerRows) {
-	const restoreMarker = "restore the former OUTBOX_COLUMN_STATUS, OUTBOX_COLUMN_PUBLISHED_AT and OUTBOX_STATUS_ variables"
-	m := t.Mapping()
-	old := mapFormer(m, former)
-	switch column := former.Lost.Marker.Column(); {
-	case former.Lost.Keeps && provenance.Prefix(t) == "":
-		kinds = append(kinds, describeOlderRows(m, former, "are from the time of OUTBOX_AFTER_PUBLISH=keep", "restore that setting"))
-	case column == "":
-	case !t.Layout.Columns[column]:
-		kinds = append(kinds, describeOlderRows(m, former, "are from the time of the marker "+postgres.Quote(column)+", which is gone", ""))
-	default:
-		isDone := old.Marker() + " = 'published'"
-		kinds = append(kinds, formerRows{condition: isDone, restore: restoreMarker,
-			what: "are done by the former marker " + postgres.Quote(column),
-			fix:  "give them the new marker while no relay with the former one runs: " + adviseMarking(m, isDone)})
-	}
-	if t.Layout.Columns[former.Lost.DueAt] {
-		kinds = append(kinds, formerRows{condition: "not " + old.IsDue() + " and " + m.IsDue(),
-			what:    "are scheduled for later by " + postgres.Quote(former.Lost.DueAt) + " in the zone " + former.Lost.Zone,
-			restore: "restore the former OUTBOX_FOLLOW, OUTBOX_COLUMN_DUE_AT and OUTBOX_TIME_ZONE",
-			fix:     "mark or delete those that are not to be published"})
-	}
-	return kinds
+func (r *formerRows) hasReachedLimit() bool {
+	return r.count >= maxFormerRows || len(r.tables) >= maxFormerTables
 }
 
-// mapFormer returns the mapping with the former marker and due column. Every row that is done counts as published.
-func mapFormer(m mapping.Table, former tableset.Former) mapping.Table {
-	marker := former.Lost.Marker
-	zone, _ := pgtime.LoadZone(cmp.Or(former.Lost.Zone, "UTC")) // an earlier start has accepted it
-	m.Columns = event.Columns{AsIs: true, DueAt: former.Lost.DueAt, Zone: zone,
-		Names:    map[string]string{"status": marker.Status, "published_at": marker.PublishedAt},
-		Statuses: event.Statuses{Pending: marker.Pending, Published: marker.Done}}
-	return m
-}
-
-// describeOlderRows is for settings that have left no trace in the rows, so that only their age tells them apart. The last of
-// them may not have been published. Marking such a row would cancel its event with OUTBOX_FOLLOW=rows, so no statement is offered then.
-func describeOlderRows(m mapping.Table, former tableset.Former, origin, restore string) formerRows {
-	isOlder := "true"
-	switch {
-	case former.Until.XID != 0 && !m.NoSystemColumns:
-		isOlder = fmt.Sprintf("pg_catalog.age(e.xmin) not between 0 and pg_catalog.age('%d'::xid)", uint32(former.Until.XID))
-	case m.Has("created_at"):
-		isOlder = "(" + m.Time("created_at") + " > " + postgres.Literal(former.Until.At.UTC().Format(time.RFC3339Nano)) + "::timestamptz) is not true"
-	}
-	rows := formerRows{condition: isOlder + " and " + m.IsDue(), restore: restore,
-		what: origin + ", and may have been published",
-		fix:  "mark those that were published"}
-	if !m.Columns.FollowsRows && isOlder != "true" {
-		rows.fix += "; only if all were, " + adviseMarking(m, isOlder)
-	}
-	return rows
-}
-
-// adviseMarking returns the statement that marks or deletes the pending rows of a condition.
-func adviseMarking(m mapping.Table, condition string) string {
-	return quote.Statement(m.PublishByHand(m.Marker() + " = 'pending' AND " + condition))
-}
-
-// FindFormerRows describes the first kind of pending rows that were published or scheduled under former settings. It returns nil
+// FindFormerRows describes the pending rows that were published, withheld or scheduled under former settings. It returns nil
 // if no table has any. It changes nothing, and can read whole tables.
 func FindFormerRows(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, formers []tableset.Former) (*fault.Error, error) {
+	var found []formerRows
+	for _, former := range formers {
+		ofFormer, err := searchFormerRows(ctx, conn, tables, former)
+		if err != nil {
+			return nil, err
+		}
+		found = append(found, ofFormer...)
+	}
+	if len(found) == 0 {
+		return nil, nil
+	}
+	return describeFormerRows(found, tables[0].Columns.FollowsRows), nil
+}
+
+func searchFormerRows(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, former tableset.Former) (found []formerRows, err error) {
 	for _, t := range tables {
-		for _, former := range formers {
-			for _, kind := range describeFormerRows(t, former) {
-				switch n, err := countPendingRows(ctx, conn, t, kind.condition); {
-				case err != nil:
-					return nil, err
-				case n > 0:
-					return kind.describe(t, n), nil
-				}
+		for _, kind := range listFormerKinds(t, former) {
+			i := slices.IndexFunc(found, func(r formerRows) bool { return r.kind.what == kind.what })
+			if i < 0 {
+				i = len(found)
+				found = append(found, formerRows{kind: kind})
+			}
+			if err := found[i].add(ctx, conn, t, kind); err != nil {
+				return nil, err
 			}
 		}
 	}
-	return nil, nil
+	return slices.DeleteFunc(found, func(r formerRows) bool { return r.count == 0 }), nil
 }
 
-func (r formerRows) describe(t outbox.Table, n int) *fault.Error {
-	count := strconv.Itoa(n)
-	if n == maxFormerRows {
+// add counts the rows of one more table.
+func (r *formerRows) add(ctx context.Context, conn *pgx.Conn, t outbox.Table, kind formerKind) error {
+	if r.hasReachedLimit() {
+		return nil
+	}
+	n, err := countPendingRows(ctx, conn, t, kind.condition)
+	if n == 0 {
+		return err
+	}
+	r.count += n
+	r.tables = append(r.tables, t.String())
+	if kind.statement != "" {
+		r.statements = append(r.statements, kind.statement)
+	}
+	return err
+}
+
+func (r *formerRows) describe() string {
+	count := strconv.Itoa(r.count)
+	if r.hasReachedLimit() {
 		count = "at least " + count
 	}
-	remedy := r.fix + "; or, to publish them all, " + consentRemedy
-	if r.restore != "" {
-		remedy = r.restore + "; or " + remedy
+	return fmt.Sprintf("%s pending rows of table %s %s", count, strings.Join(r.tables, ", "), r.kind.what)
+}
+
+func (r *formerRows) advise() string {
+	if len(r.statements) == 0 {
+		return r.kind.fix
 	}
-	return &fault.Error{What: fmt.Sprintf("%s pending rows of table %s %s", count, t, r.what), Remedy: remedy}
+	return r.kind.fix + " " + quote.Statement(strings.Join(r.statements, "; "))
+}
+
+// describeFormerRows names every kind, since a consent lets them all be published.
+func describeFormerRows(found []formerRows, followsRows bool) *fault.Error {
+	var findings, restores, fixes []string
+	for _, rows := range found {
+		findings = append(findings, rows.describe())
+		fixes = append(fixes, rows.advise())
+		if restore := rows.kind.restore; restore != "" && !slices.Contains(restores, restore) {
+			restores = append(restores, restore)
+		}
+	}
+	var choices []string
+	if len(restores) > 0 {
+		choices = append(choices, strings.Join(restores, ", and "))
+	}
+	choices = append(choices, strings.Join(slices.Compact(fixes), "; and "))
+	purpose := "to let a backfill publish them all"
+	if followsRows {
+		purpose = "to publish them all"
+	}
+	return &fault.Error{What: strings.Join(findings, "; "), Remedy: strings.Join(choices, "; or ") + "; or, " + purpose + ", " + consentRemedy}
 }
 
 // countPendingRows counts up to maxFormerRows. A row whose outcome waits among the leftovers would not be published.

@@ -27,7 +27,8 @@ func CheckStayingRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) 
 	var pending []string
 	for _, t := range tables.All() {
 		m := t.Mapping()
-		ids, err := postgres.Value[[]string](ctx, conn, `select array(select `+t.Known(m.ID())+` from `+m.Name+` e where `+m.State()+` = 'pending' limit $1)`, maxStayingRows)
+		ids, err := postgres.Value[[]string](ctx, conn, `select array(select `+t.Known(m.ID())+` from `+m.Name+` e
+			where `+m.State()+` = 'pending' limit $1)`, maxStayingRows)
 		if err != nil {
 			return fault.Wrap(err, "look for pending rows of %s", t)
 		}

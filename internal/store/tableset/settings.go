@@ -45,8 +45,9 @@ type Marker struct {
 	// PublishedAt is set only without a status column, since it decides nothing next to one.
 	PublishedAt string   `json:"published_at,omitempty"`
 	Pending     []string `json:"pending,omitempty"`
-	// Done has the values of published, failed and ignored rows.
-	Done []string `json:"done,omitempty"`
+	Published   []string `json:"published,omitempty"`
+	// Withheld has the values of failed and ignored rows.
+	Withheld []string `json:"withheld,omitempty"`
 }
 
 func settingsOf(t outbox.Table) settings {
@@ -61,15 +62,16 @@ func settingsOf(t outbox.Table) settings {
 func markerOf(c event.Columns) Marker {
 	switch {
 	case !c.AsIs:
-		return Marker{Status: "status", Pending: []string{"pending"}, Done: []string{"failed", "published"}}
+		return Marker{Status: "status", Pending: []string{"pending"}, Published: []string{"published"}, Withheld: []string{"failed"}}
 	case c.Name("status") == "":
 		return Marker{PublishedAt: c.Name("published_at")}
 	}
 	values := c.Statuses
 	return Marker{
-		Status:  c.Name("status"),
-		Pending: slices.Sorted(slices.Values(values.Pending)),
-		Done:    slices.Sorted(slices.Values(slices.Concat(values.Published, values.Failed, values.Ignored))),
+		Status:    c.Name("status"),
+		Pending:   slices.Sorted(slices.Values(values.Pending)),
+		Published: slices.Sorted(slices.Values(values.Published)),
+		Withheld:  slices.Sorted(slices.Values(slices.Concat(values.Failed, values.Ignored))),
 	}
 }
 
@@ -92,7 +94,9 @@ func digestMessage(c event.Columns) string {
 // digest identifies the states for a consent, which holds only for them.
 func (s States) digest() string {
 	m := s.Marker
-	return digest(slices.Concat([]string{m.Status, m.PublishedAt, strconv.FormatBool(s.Keeps), s.DueAt, s.Zone}, m.Pending, []string{""}, m.Done))
+	separator := []string{""}
+	return digest(slices.Concat([]string{m.Status, m.PublishedAt, strconv.FormatBool(s.Keeps), s.DueAt, s.Zone},
+		m.Pending, separator, m.Published, separator, m.Withheld))
 }
 
 func digest(parts []string) string {
@@ -107,12 +111,12 @@ func (m Marker) hasSameColumn(other Marker) bool {
 	return m.Status == other.Status && m.PublishedAt == other.PublishedAt
 }
 
-// revives reports whether a row that is done by the earlier marker can be pending by this one.
+// revives reports whether a row that is published, failed or ignored by the earlier marker can be pending by this one.
 func (m Marker) revives(earlier Marker) bool {
 	if !m.hasSameColumn(earlier) {
 		return earlier.Column() != ""
 	}
-	return slices.ContainsFunc(m.Pending, func(value string) bool { return slices.Contains(earlier.Done, value) })
+	return slices.ContainsFunc(slices.Concat(earlier.Published, earlier.Withheld), func(value string) bool { return slices.Contains(m.Pending, value) })
 }
 
 // Change says how a session's settings differ from those with which the messages after the checkpoint were made.

@@ -54,7 +54,7 @@ func TestChangesOfSettings(t *testing.T) {
 		"pending values reordered":  {was: []edit{status([]string{"a", "b"}, "done")}, now: []edit{status([]string{"b", "a"}, "done")}},
 		"another published value":   {was: []edit{isNew}, now: []edit{status([]string{"new"}, "sent")}},
 		"published becomes pending": {was: []edit{isNew}, now: []edit{status([]string{"new", "done"}, "sent")}, change: Change{Events: true},
-			lost: States{Marker: Marker{Status: "state", Pending: []string{"new"}, Done: []string{"done"}}}},
+			lost: States{Marker: Marker{Status: "state", Pending: []string{"new"}, Published: []string{"done"}}}},
 		"delete with the marker":    {now: []edit{mode(outbox.Delete)}},
 		"delete without the marker": {now: []edit{mode(outbox.Delete), column("published_at", "")}, change: Change{Events: true}, lost: States{Marker: timeMarker}},
 		"a marker after delete":     {was: []edit{mode(outbox.Delete), column("published_at", "")}, change: Change{Events: true}},
@@ -82,7 +82,7 @@ func TestChangesOfSettings(t *testing.T) {
 // Digests are stored. With other ones, an upgrade would count as a change, and a consent would lapse.
 func TestDigestsOfSettingsStay(t *testing.T) {
 	s := settingsOf(tableWith(due("at"), status([]string{"new"}, "done")))
-	if got := s.Message + " " + s.States.digest(); got != "3a08e98ec16a626a 81a086dd9eeeffbb" {
+	if got := s.Message + " " + s.States.digest(); got != "3a08e98ec16a626a 85e69615493c184c" {
 		t.Errorf("the digests are %s", got)
 	}
 }

@@ -150,7 +150,8 @@ func TestAnySeasonNeedsItsRules(t *testing.T) {
 }
 
 func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, outboxes []anyOutbox, random *rand.Rand) *anySeason {
-	s := &anySeason{outboxes: outboxes, season: &season{T: t, random: random, plan: plan{after: "mark", nodes: nodes, retention: kept}, relay: executable{program: program}}}
+	s := &anySeason{outboxes: outboxes,
+		season: &season{T: t, random: random, plan: plan{after: "mark", nodes: nodes, retention: kept}, relay: executable{program: program}}}
 	s.nats.nodes = testenv.NATSProcesses(t, natsBinary, nodes)
 	s.dial()
 	s.declareStream("events.*.*")

@@ -70,7 +70,7 @@ func TestNewMarkerPublishesNoRowAgain(t *testing.T) {
 	f := setupChanging(t)
 	f.publishAndLeave("a", "b")
 	f.upsert(3, "c")
-	refusal := f.requireRefusal(`2 pending rows of table "public"."box" are done by the former marker "sent"`, append(newMarker, "PUBLISH_PENDING=true")...)
+	refusal := f.requireRefusal(`2 pending rows of table "public"."box" are published by the former marker "sent"`, append(newMarker, "PUBLISH_PENDING=true")...)
 	f.expect(1, "old_rows", "doctor", newMarker...)
 
 	requireLeaves(t, f.streaming()) // a rollback finds nothing changed
@@ -80,6 +80,22 @@ func TestNewMarkerPublishesNoRowAgain(t *testing.T) {
 	f.upsert(4, "d")
 	f.env = f.with(newMarker...)
 	f.requirePayloads("a", "b", "c", "d")
+}
+
+// The statement must not pass a failed row off as published, and the consent must name all that it lets out.
+func TestNewMarkerNamesEachKindOfRows(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t, append(newMarker, "COLUMN_PUBLISHED_AT=", "STATUS_IGNORED=skipped", "COLUMN_DUE_AT=due")...)
+	f.publishAndLeave("a")
+	f.run(`insert into {} (id, state, due) values (2, 'skipped', null), (3, 'new', now() + '30 days')`)
+	f.env = f.with("COLUMN_STATUS=", "STATUS_PENDING=", "STATUS_PUBLISHED=", "STATUS_FAILED=", "STATUS_IGNORED=", timedMarker, "COLUMN_DUE_AT=")
+	f.migrate()
+	for _, kind := range []string{"are published by", "are failed or ignored by", "are scheduled for later"} {
+		f.expect(0, `1 pending rows of table "public"."box" `+kind, "adopt --publish-again --dry-run")
+	}
+	f.runPrintedStatement(f.requireRefusal(oldRowsRefusal))
+	f.awaitRows(2, "box where sent is null and id > 1")
+	f.awaitRows(1, "box where sent is not null")
 }
 
 func TestConsentCountsForOneChange(t *testing.T) {
@@ -119,6 +135,30 @@ func TestDroppedMarkerPublishesNoRowAgain(t *testing.T) {
 	f.run(`update {} set state = 'sent' where id = 1`)
 	f.streaming()
 	f.requirePayloads("a", "b")
+}
+
+// A migration gives old rows a new xmin.
+func TestRewrittenRowsAreNotPublishedAgain(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for name, c := range map[string]struct {
+		migration string
+		variables []string
+	}{
+		"an update":       {migration: `update box set tenant = 'u'`},
+		"a rewrite":       {`alter table box alter tenant type varchar(9)`, []string{"AFTER_PUBLISH=delete"}},
+		"a creation time": {`update box set due = '2020-01-01'`, []string{"AFTER_PUBLISH=delete", "COLUMN_CREATED_AT=due"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setupChanging(t)
+			f.publishAndLeave("a")
+			f.exec(`alter table box drop column sent cascade`)
+			f.exec(c.migration)
+			f.env = f.with(slices.Concat(newMarker, c.variables, []string{"COLUMN_PUBLISHED_AT="})...)
+			f.migrate()
+			f.requireRefusal(`1 pending rows of table "public"."box" were written later, but may be from the time of the marker "sent"`)
+		})
+	}
 }
 
 // With inserts, a change publishes nothing by itself. A lost slot does, however much later.
