@@ -149,7 +149,7 @@ func (a *Admin) use(ctx context.Context, settings map[string]string, do func(con
 		return err
 	}
 	defer hangUp(conn)
-	return a.explainGrants(ctx, conn, do(conn))
+	return a.explainByCatalog(ctx, conn, do(conn))
 }
 
 // useAndRetry is use for work that is safe to repeat after a lock conflict.
@@ -164,8 +164,14 @@ func (a Admin) retryLocked(ctx context.Context, attempt func() error) error {
 	return postgres.RetryLocked(ctx, cmp.Or(a.lockLimit, postgres.CommandLockLimit), attempt)
 }
 
-// explainGrants is explain for a command's error. Where the role lacks rights, it names them as statements.
-func (a Admin) explainGrants(ctx context.Context, conn *pgx.Conn, err error) error {
+// explainByCatalog is explain for a command's error. It names a configured column that a table lacks, and the rights that the role lacks.
+func (a Admin) explainByCatalog(ctx context.Context, conn *pgx.Conn, err error) error {
+	if postgres.IsMissingColumn(err) {
+		_, inspected := a.Table.InspectAsOwner(ctx, conn)
+		if unfit, isFault := errors.AsType[*fault.Error](inspected); isFault {
+			return unfit
+		}
+	}
 	if postgres.IsDenied(err) {
 		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: !a.onlyReads})
 		if asked == nil && len(missing) > 0 {

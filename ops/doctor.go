@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -68,10 +69,13 @@ func (d Doctor) Run(ctx context.Context, asJSON bool) error {
 	if err := show(d.Out, diagnosis, asJSON); err != nil {
 		return err
 	}
-	if diagnosis.Faults > 0 {
-		return fmt.Errorf("doctor: %d checks failed", diagnosis.Faults)
+	switch diagnosis.Faults {
+	case 0:
+		return nil
+	case 1:
+		return errors.New("doctor: 1 check failed")
 	}
-	return nil
+	return fmt.Errorf("doctor: %d checks failed", diagnosis.Faults)
 }
 
 func (d Doctor) examine(ctx context.Context) Diagnosis {

@@ -148,7 +148,8 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	f := a.newFacts(conn)
 	defer f.Close()
 	hasTakenOut := len(result.Facts.ListTakenOut()) > 0 && a.listToAccept(ctx, f, checks.ForTakenOut) > 0
-	hasRecordedGap := result.Facts.HasMissedRows() || result.Facts.WantsKeptRows() || result.Facts.OpenSlotGap() != nil
+	hasRecordedGap := result.Facts.HasMissedRows() || result.Facts.WantsKeptRows() || result.Facts.OpenSlotGap() != nil ||
+		len(result.Facts.ListOpenReturns()) > 0
 	if report.Missing.Count+report.Gaps.Count == 0 && !hasRecordedGap && !hasTakenOut {
 		return a.endRepair(ctx, result, v)
 	}

@@ -98,7 +98,8 @@ func listOlderKinds(m mapping.Table, former tableset.Former, era, restore string
 	switch {
 	case former.Until.XID != 0 && !m.NoSystemColumns:
 		isOlder = fmt.Sprintf("pg_catalog.age(e.xmin) not between 0 and pg_catalog.age('%d'::xid)", uint32(former.Until.XID))
-		others = []formerKind{{what: "were written later, but may be from " + era, restore: restore, fix: older.fix,
+		others = []formerKind{{what: "were written later, but may be from " + era, restore: restore,
+			fix:       "mark those of the later ones that were published",
 			condition: "not (" + isOlder + ") and (" + isCreatedEarlier + " or " + mayBeRewritten(m) + ") and " + m.IsDue()}}
 	case m.Has("created_at"):
 		isOlder = isCreatedEarlier
@@ -107,6 +108,9 @@ func listOlderKinds(m mapping.Table, former tableset.Former, era, restore string
 	if !m.Columns.FollowsRows && isOlder != "true" {
 		older.fix += "; only if all were,"
 		older.statement = markPending(m, isOlder)
+	}
+	if m.Columns.FollowsRows && former.Lost.Keeps {
+		older.fix += ", for which a start without OUTBOX_PUBLISH_PENDING prints a statement"
 	}
 	return append([]formerKind{older}, others...)
 }

@@ -150,7 +150,8 @@ var (
 		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate`"})
 	TableTakenOut = declare(Kind{Name: "table_taken_out", Effect: DelaysTable,
 		Message: "a table was taken out of OUTBOX_TABLE, and has pending rows", Ended: "no more pending rows in tables that were taken out",
-		Remedy: "to publish them, put the table back into OUTBOX_TABLE; if they need no events, run `outbox-relay verify --accept-gaps`"})
+		Remedy: "to publish them, put the table back into OUTBOX_TABLE, and with OUTBOX_BACKFILL=false replay them; " +
+			"if they need no events, run `outbox-relay verify --accept-gaps`"})
 	TableFailing = declare(Kind{Name: "table_failing", Effect: DelaysTable,
 		Message: "a table can't be used: its rows stay pending, and the others continue", Ended: "no more tables that can't be used",
 		Remedy:         "run `outbox-relay doctor`",

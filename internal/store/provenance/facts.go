@@ -7,6 +7,7 @@ package provenance
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -34,6 +35,8 @@ type Facts struct {
 	Accepted Moment `json:"accepted,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
 	Missed time.Time `json:"missed,omitzero"`
+	// Returns says by name when a table last came back with pending rows, for which OUTBOX_BACKFILL=false made no backfill.
+	Returns map[string]time.Time `json:"returns,omitempty"`
 	// IsBackfillOrdered says that `adopt --start-over` has left missed rows to the start that creates the next slot.
 	// It stays set, since every later slot replaces a lost one, too.
 	IsBackfillOrdered bool `json:"backfill_ordered,omitempty"`
@@ -287,6 +290,11 @@ func (f *Facts) OpenLosses() []Loss {
 
 // HasMissedRows reports whether the rows of Missed are neither repaired nor accepted.
 func (f *Facts) HasMissedRows() bool { return f.isOpen(f.Missed) }
+
+// ListOpenReturns returns the names of the Returns since an operator last accepted all gaps.
+func (f *Facts) ListOpenReturns() []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.Returns)), func(name string) bool { return !f.Returns[name].After(f.Accepted.At) })
+}
 
 // ListTakenOut returns the tables that were taken out of OUTBOX_TABLE since an operator last accepted all gaps. It leaves out
 // those whose published rows stay pending.

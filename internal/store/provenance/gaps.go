@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/outbox"
 )
 
 // SlotGap is a time whose WAL no relay has read. Its rows are published from the table, but its events without a row are lost.
@@ -71,6 +72,18 @@ func (r *Record) NoteSlotGap(ctx context.Context, cp record.Checkpoint) error {
 		from = open.From
 	}
 	return r.store(ctx, Facts{SlotGap: &SlotGap{From: from, To: r.Now.At}})
+}
+
+// NoteReturn adds a table to Facts.Returns, unless it is new to the relay.
+func (r *Record) NoteReturn(ctx context.Context, t outbox.Table) error {
+	if r.Find(t) == nil {
+		return nil
+	}
+	if r.Returns == nil {
+		r.Returns = map[string]time.Time{}
+	}
+	r.Returns[t.String()] = r.Now.At
+	return r.store(ctx, Facts{Returns: r.Returns})
 }
 
 // AnnounceLoss is for a command that is about to change the stream so that its loss no longer shows. If the command fails, it may

@@ -3,6 +3,7 @@ package tableset
 import (
 	"context"
 	"reflect"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -16,6 +17,18 @@ import (
 
 // This file keeps the history of settings in the checkpoint's facts.
 
+// These refuse a start that can't tell which events a crashed relay has stored.
+var (
+	ErrOtherEvents = refuseMatch("another marker, and its last messages are gone")
+	ErrOtherIDs    = refuseMatch("another OUTBOX_COLUMN_ID, and its last messages have other ids")
+)
+
+func refuseMatch(why string) error {
+	return &fault.Error{What: "the last relay didn't stop cleanly and had " + why + ": it isn't known which events they were",
+		Remedy: "start once with the former variables, run `outbox-relay wait`, and stop with SIGTERM; " +
+			"or run `outbox-relay adopt --stream-end`, which loses nothing: these events can repeat, or be parked as duplicates"}
+}
+
 // Earlier describes the relays before a start, as far as they decide which rows it may publish.
 type Earlier struct {
 	HasCheckpoint bool
@@ -27,10 +40,17 @@ type Earlier struct {
 	HasNewFormer bool
 	// Digest identifies the last relay's settings.
 	Digest string
+	// Change compares them with the configured ones.
+	Change Change
+}
+
+// HasKeptRows reports whether one of the Formers had OUTBOX_AFTER_PUBLISH=keep.
+func (e Earlier) HasKeptRows() bool {
+	return slices.ContainsFunc(e.Formers, func(f Former) bool { return f.Lost.Keeps })
 }
 
 func (r record) describeEarlier(configured outbox.Table) Earlier {
-	earlier := Earlier{HasCheckpoint: r.database != "", FollowedRows: r.follows.Rows}
+	earlier := Earlier{HasCheckpoint: r.database != "", FollowedRows: r.follows.Rows, Change: r.history.findChange(settingsOf(configured))}
 	earlier.Formers, earlier.HasNewFormer = r.history.listFormers(settingsOf(configured).States, Former{Until: r.written, Database: r.database})
 	for i := range earlier.Formers {
 		former := &earlier.Formers[i]

@@ -83,3 +83,25 @@ func TestTableThatIsTakenOutIsReported(t *testing.T) {
 	f.requirePayloads("a", "left behind")
 	f.awaitStatusCommand("Nothing is wrong")
 }
+
+// OUTBOX_BACKFILL=false is for the rows of a new table. Those of a table that was away are missed events.
+func TestTableThatReturnsWithoutBackfillIsReported(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
+	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'left out')`)
+	f.migrate()
+	r := f.streaming()
+	f.awaitStatusCommand("Nothing is wrong")
+	requireLeaves(t, r)
+	r = f.streaming("TABLE=box")
+	f.exec(`insert into box2 (id, payload) values (2, 'missed')`)
+	f.upsert(1, "a")
+	f.requirePayloads("a")
+	requireLeaves(t, r)
+
+	f.streaming()
+	f.awaitStatusCommand("has left the rows of that time pending")
+	f.expect(0, "", `replay --yes --id "public"."box2":2`)
+	f.expect(0, "", "verify --accept-gaps --yes")
+	f.awaitStatusCommand("Nothing is wrong")
+}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -182,6 +183,7 @@ func TestBackfillLeavesRowsOfFormerSettings(t *testing.T) {
 			r.WaitLog("old rows look pending")
 			f.upsert(3, "c")
 			testenv.Eventually(t, "the next event", func() bool { return f.last() == 3 })
+			f.awaitStatusCommand("the relay has passed old rows: 2 pending rows")
 			requireLeaves(t, r)
 			requireLeaves(t, f.streaming())
 
@@ -193,6 +195,36 @@ func TestBackfillLeavesRowsOfFormerSettings(t *testing.T) {
 			f.streaming()
 			f.requirePayloads("a", "b", "c", "d")
 		})
+	}
+}
+
+func TestKeptRowsStopTheFirstSweep(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
+	f.publishAndLeave("a")
+	f.upsert(2, "b")
+	f.env = f.with("FOLLOW=rows", "AFTER_PUBLISH=mark")
+	f.migrate()
+	f.awaitFreeSlot()
+	f.expect(1, "old_rows", "doctor")
+	f.requireRefusal(oldRowsRefusal, "PUBLISH_PENDING=true")
+	f.runPrintedStatement(f.requireRefusal("even those that were published with OUTBOX_AFTER_PUBLISH=keep"))
+	f.streaming()
+	f.requirePayloads("a", "b")
+}
+
+func TestCommandsNameAColumnThatIsMissing(t *testing.T) {
+	testenv.Full(t)
+	f := setupChanging(t)
+	f.publishAndLeave("a")
+	f.upsert(2, "b")
+	for _, change := range []string{"COLUMN_PUBLISHED_AT=nope", "COLUMN_ID=nope", "COLUMN_DUE_AT=nope", "COLUMN_PAYLOAD=nope", "HEADER_COLUMNS=nope"} {
+		for _, command := range []string{"status", "wait --timeout 1s", "verify", "show 1", "failed", "doctor", "replay --dry-run --id 1"} {
+			r := testenv.StartRelay(t, f.with(change), strings.Fields(command)...)
+			if r.Wait(time.Minute); strings.Contains(r.Logs(), "SQLSTATE") {
+				t.Errorf("%s with %s prints: %s", command, change, r.Logs())
+			}
+		}
 	}
 }
 
@@ -266,7 +298,11 @@ func TestCrashAndThenOtherEvents(t *testing.T) {
 			f.createWorkQueue()
 			f.crashWithUnrecorded(`insert into {} (id, state) values (1, 'queued'), (2, 'new')`, 1)
 			f.consume(1)
-			f.requireRefusal("another marker", change)
+			if log := f.requireRefusal("another marker", change); strings.Contains(log, "count as stored") {
+				t.Errorf("the refused start has counted events: %s", log)
+			}
+			f.awaitFreeSlot()
+			f.expect(1, "another marker", "doctor", change)
 			f.awaitRows(1, "box where state = 'queued'")
 			f.awaitFreeSlot()
 			c.remedy(f)

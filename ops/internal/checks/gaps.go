@@ -10,6 +10,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
@@ -53,6 +54,10 @@ func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 		gaps = append(gaps, &fault.Error{Remedy: afterMiss,
 			What: "the stream can lack rows that the slot had missed before adopt ran at " + figure.Time(record.Missed)})
 	}
+	for _, table := range record.ListOpenReturns() {
+		gaps = append(gaps, &fault.Error{Remedy: replayAndAccept,
+			What: "table " + table + " was taken out or couldn't be used, and OUTBOX_BACKFILL=false has left the rows of that time pending"})
+	}
 	if gap := record.OpenSlotGap(); gap != nil {
 		gaps = append(gaps, &fault.Error{What: gap.String(), Remedy: "nothing can replay them: " + writeAndAccept})
 	}
@@ -76,7 +81,21 @@ func judgePassedRows(ctx context.Context, f *facts.Set) (Result, error) {
 		return report(), err
 	}
 	found, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]*fault.Error, error) {
-		return inspect.FindPassedRows(ctx, conn, tables, f.Settings.MaxPages, config.Backfill || tables.Columns.FollowsRows)
+		passed, err := inspect.FindPassedRows(ctx, conn, tables, f.Settings.MaxPages, config.Backfill || tables.Columns.FollowsRows)
+		if len(passed) > 0 && err == nil {
+			passed = preferFormerRows(ctx, conn, tables, passed)
+		}
+		return passed, err
 	})
 	return report(found...), err
+}
+
+// preferFormerRows reports the rows of former settings instead of the passed ones, if it finds some. The usual remedy would replay them.
+func preferFormerRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, passed []*fault.Error) []*fault.Error {
+	earlier, _ := tableset.ReadEarlier(ctx, conn, tables) // the passed rows are reported in any case
+	former, _ := inspect.FindFormerRows(ctx, conn, tables.All(), earlier.Formers)
+	if former == nil {
+		return passed
+	}
+	return []*fault.Error{{What: "the settings have changed, and the relay has passed old rows: " + former.What, Remedy: former.Remedy}}
 }

@@ -43,7 +43,8 @@ func judgeRowsOfSweep(ctx context.Context, f *facts.Set, earlier tableset.Earlie
 	isFirstSweep := !earlier.FollowedRows && !config.PublishPending
 	isRunning := f.HasRunningRelay(ctx)
 	_, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (struct{}, error) {
-		err := inspect.CheckSweep(ctx, conn, tables, earlier, config.PublishPending)
+		// Kept rows stop a first sweep in any case. Next to a running relay, they are among the rows that stay.
+		err := inspect.CheckSweep(ctx, conn, tables, earlier, config.PublishPending || !isRunning)
 		if err == nil && isFirstSweep && isRunning {
 			err = inspect.CheckStayingRows(ctx, conn, tables)
 		}

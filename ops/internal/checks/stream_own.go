@@ -13,6 +13,8 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/tableset"
+	"outbox-relay/internal/transit"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -200,7 +202,22 @@ func judgeStreamCheckpoint(ctx context.Context, f *facts.Set) (Result, error) {
 	if refusal == nil && plan.Forgotten != "" {
 		return report(&fault.Error{What: plan.Forgotten}), nil
 	}
+	if refusal == nil && hasGoneMessagesOfOtherEvents(ctx, f, *start.Checkpoint) {
+		return report(fault.Of(tableset.ErrOtherEvents)), nil
+	}
 	return reportRefusal(refusal, "the stream has, or had, the checkpoint's message"), nil
+}
+
+// hasGoneMessagesOfOtherEvents reports whether a relay with another marker has crashed, and its first unrecorded message is gone.
+// Other checks report the errors.
+func hasGoneMessagesOfOtherEvents(ctx context.Context, f *facts.Set, cp record.Checkpoint) bool {
+	if transit.StoppedCleanly(cp) || f.HasRunningRelay(ctx) {
+		return false
+	}
+	earlier, _ := facts.AskTables(ctx, f, tableset.ReadEarlier)
+	progress, _ := f.Progress(ctx)
+	streams, _ := f.Streams(ctx)
+	return earlier.Change.Events && progress.Batch == nil && len(streams) > 0 && streams[0].Description.Stream.First > cp.Sequence+1
 }
 
 // routeOwnSamples compares the rows' subjects with the relay's own stream, which needn't exist yet.

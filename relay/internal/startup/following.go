@@ -76,10 +76,7 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		case len(ids) == 0 && rows == 0:
 			return nil
 		case len(ids) == 0:
-			sql := strings.Join(slices.Compact(statements), "; ")
-			return o.waiveIfCleared(&fault.Error{
-				What:   fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows),
-				Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; only if none of them is ever to be published, " + quote.Statement(sql)})
+			return o.waiveIfCleared(refuseFirstSweep(rows, slices.Compact(statements), e.DB.Tables.Earlier().HasKeptRows()))
 		}
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err
@@ -87,6 +84,16 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		rows += len(ids)
 		statements = append(statements, markListedRows(e.DB.Table.Parts(ids)[0].Table))
 	}
+}
+
+func refuseFirstSweep(rows int, statements []string, hasKeptRows bool) error {
+	what := fmt.Sprintf("%d pending rows won't come from the slot, and OUTBOX_FOLLOW=rows would publish them, each when it is due", rows)
+	marking := "only if none of them is ever to be published, " + quote.Statement(strings.Join(statements, "; "))
+	if hasKeptRows {
+		return &fault.Error{What: what + ", even those that were published with OUTBOX_AFTER_PUBLISH=keep",
+			Remedy: "to publish them all again, set OUTBOX_PUBLISH_PENDING=true and run `outbox-relay adopt --publish-again`; " + marking}
+	}
+	return &fault.Error{What: what, Remedy: "to publish them, set OUTBOX_PUBLISH_PENDING=true; " + marking}
 }
 
 // markListedRows returns SQL for the operator to run. The SQL marks the rows that are listed in outbox_relay_backlog as

@@ -30,14 +30,15 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	// A message that is gone can be another publisher's if one was seen, or if the stream has a subject for one.
 	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""
 	bound := limitUnrecorded(*cp, from.Batch)
-	from.Found, err = e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers, bound, func(tail []window.Message) (window.Events, error) {
+	change := e.DB.Tables.Change()
+	hasOtherEvents := mayHaveOtherEvents(change, *cp, from.Batch)
+	from.Found, err = e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers || hasOtherEvents, bound, func(tail []window.Message) (window.Events, error) {
 		return o.listCandidates(ctx, tail, bound, end)
 	})
 	if rival := o.checkRivals(ctx, from.Found); rival != nil {
 		return rival
 	}
-	change := e.DB.Tables.Change()
-	if refusal := checkMatchAfterChange(change, *cp, len(from.Batch.Left()) > 0, from.Found, err); refusal != nil {
+	if refusal := checkMatchAfterChange(change, *cp, from.Batch, from.Found, err); refusal != nil {
 		return refusal
 	}
 	o.reportNamesakes(from.Found.Namesakes)

@@ -171,28 +171,28 @@ func TestWithoutContent(t *testing.T) {
 }
 
 func TestCheckMatchAfterChange(t *testing.T) {
-	counted := window.Found{Counted: []string{"a"}}
+	ambiguous := &window.AmbiguousError{}
 	events := tableset.Change{Events: true}
 	ids := tableset.Change{IDs: true}
 	for name, c := range map[string]struct {
 		change     tableset.Change
 		checkpoint record.Checkpoint
-		hasBatch   bool
+		batch      record.TableBatch
 		found      window.Found
 		err        error
 		isRefused  bool
 	}{
-		"gone messages, and no change":  {checkpoint: crashed, found: counted},
-		"and other content":             {change: tableset.Change{Messages: true}, checkpoint: crashed, found: counted},
-		"and another marker":            {change: events, checkpoint: crashed, found: counted, isRefused: true},
-		"that are too many to count":    {change: events, checkpoint: crashed, err: &window.AmbiguousError{}, isRefused: true},
-		"that are rows of a batch":      {change: events, checkpoint: crashed, hasBatch: true, found: counted},
+		"gone messages, and no change":  {checkpoint: crashed, err: ambiguous},
+		"and other content":             {change: tableset.Change{Messages: true}, checkpoint: crashed, err: ambiguous},
+		"and another marker":            {change: events, checkpoint: crashed, err: ambiguous, isRefused: true},
+		"after a clean stop":            {change: events, checkpoint: stopped, err: ambiguous},
+		"that are rows of a batch":      {change: events, checkpoint: crashed, batch: record.TableBatch{IDs: []string{"a"}}, err: ambiguous},
 		"another marker, and all there": {change: events, checkpoint: crashed, found: window.Found{Proved: 2}},
 		"a renamed id column":           {change: ids, checkpoint: crashed, found: window.Found{Proved: 2, Unmatched: []window.Message{stray}}},
 		"other ids":                     {change: ids, checkpoint: crashed, found: unmatched(fromSlot), isRefused: true},
 		"other ids after a clean stop":  {change: ids, checkpoint: stopped, found: unmatched(fromSlot)},
 	} {
-		if err := checkMatchAfterChange(c.change, c.checkpoint, c.hasBatch, c.found, c.err); (err != nil) != c.isRefused {
+		if err := checkMatchAfterChange(c.change, c.checkpoint, c.batch, c.found, c.err); (err != nil) != c.isRefused {
 			t.Errorf("%s: got %v", name, err)
 		}
 	}

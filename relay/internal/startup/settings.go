@@ -86,7 +86,7 @@ func (o *opening) warnOfFormerRows(ctx context.Context, formers []tableset.Forme
 		found = &fault.Error{What: "they weren't counted: " + cmp.Or(fault.Of(err).Cause, err).Error(), Remedy: "run `outbox-relay doctor`"}
 	}
 	if found != nil {
-		e.Report.Log.Warn("the settings have changed, and old rows look pending: they are not published, and would stop a backfill after a lost slot",
+		e.Report.Log.Warn("the settings have changed, and old rows look pending: they are published only if their inserts are still in the slot, and would stop a backfill",
 			"reason", found.What, "remedy", found.Remedy)
 	}
 	return found != nil
@@ -116,26 +116,23 @@ func withoutVersions(messages map[string]window.Message) map[string]window.Messa
 	return stripped
 }
 
-// checkMatchAfterChange refuses the result of matching if it rests on settings that have changed. matchErr is the error of
-// matching. A gone message is counted as the next event, which is right only if the same inserts are events as before. The rows
-// of a batch are listed, so they don't depend on that.
+// mayHaveOtherEvents reports whether the messages after the checkpoint may be those of inserts that are no events today, or the
+// other way round. A gone message then can't be counted as the next event. The rows of a batch are listed, so they can.
+func mayHaveOtherEvents(change tableset.Change, cp record.Checkpoint, batch record.TableBatch) bool {
+	return change.Events && !transit.StoppedCleanly(cp) && len(batch.Left()) == 0
+}
+
+// checkMatchAfterChange refuses the result of matching if it rests on settings that have changed. matchErr is the error of matching.
 //
 // A refusal records nothing, so a start with the former variables can still match these messages.
-func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, hasBatch bool, found window.Found, matchErr error) error {
+func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, batch record.TableBatch, found window.Found, matchErr error) error {
 	_, isAmbiguous := errors.AsType[*window.AmbiguousError](matchErr)
 	isOurs := func(m window.Message) bool { return m.Stranger == "" && m.Timeline != 0 && !m.Undone }
-	var why string
 	switch {
-	case transit.StoppedCleanly(cp):
-		return nil
-	case change.Events && !hasBatch && (isAmbiguous || len(found.Counted) > 0):
-		why = "another marker, and its last messages are gone"
-	case change.IDs && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
-		why = "another OUTBOX_COLUMN_ID, and its last messages have other ids"
-	default:
-		return nil
+	case isAmbiguous && mayHaveOtherEvents(change, cp, batch):
+		return tableset.ErrOtherEvents
+	case change.IDs && !transit.StoppedCleanly(cp) && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
+		return tableset.ErrOtherIDs
 	}
-	return &fault.Error{What: "the last relay didn't stop cleanly and had " + why + ": it isn't known which events they were",
-		Remedy: "start once with the former variables, run `outbox-relay wait`, and stop with SIGTERM; " +
-			"or run `outbox-relay adopt --stream-end`, which loses nothing and can repeat these events"}
+	return nil
 }

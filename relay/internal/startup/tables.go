@@ -2,8 +2,10 @@ package startup
 
 import (
 	"context"
+	"slices"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
@@ -28,7 +30,7 @@ func (o *opening) beginTables(ctx context.Context) error {
 	reportTableChanges(e.Report, was, tables.Roster)
 	for _, name := range listTakenOut(was, tables.Roster, e.DB.Table) {
 		e.Report.Log.Warn("table was taken out of OUTBOX_TABLE: its pending rows are not published", "table", name.String(),
-			"remedy", "to publish them, put it back; `outbox-relay status` counts them")
+			"remedy", "to publish them, put it back, and with OUTBOX_BACKFILL=false replay them; `outbox-relay status` counts them")
 		e.Report.Board.AskForSurvey()
 	}
 	o.past.carrySecrets(tables)
@@ -43,8 +45,37 @@ func (o *opening) beginTables(ctx context.Context) error {
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}
-	e.Report.Log.Warn("tables have joined or can be used again: their earlier pending rows are not published", "remedy", "park and retry them, or replay them")
+	if err := o.reportUnlistedRows(ctx); err != nil {
+		return err
+	}
 	return tables.NoteListed(ctx, nil)
+}
+
+// reportUnlistedRows warns of the pending rows for which OUTBOX_BACKFILL=false makes no backfill. That is what the setting is
+// for, if their table is new. If the table was the relay's before, they are missed events, so a gap is recorded.
+func (o *opening) reportUnlistedRows(ctx context.Context) error {
+	e := o.conns
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return err
+	}
+	due := e.DB.Tables.ListBacklogsDue()
+	for _, t := range e.DB.Tables.Usable().All() {
+		if !slices.Contains(due, t.Layout.OID) || t.Columns.FollowsRows {
+			continue
+		}
+		// A table that can't be read right now may have some.
+		if hasPending, err := t.HasPending(ctx, e.DB.SQL); err == nil && !hasPending {
+			continue
+		}
+		e.Report.Log.Warn("table has joined or can be used again: with OUTBOX_BACKFILL=false, its earlier pending rows are not published",
+			"table", t.String(), "remedy", "if they need events, run "+fault.Replay)
+		if err := facts.NoteReturn(ctx, t); err != nil {
+			return err
+		}
+		e.Report.Board.AskForSurvey()
+	}
+	return nil
 }
 
 // recordFacts records when the relay took over each table, for the verify command.
