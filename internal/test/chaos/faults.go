@@ -29,7 +29,7 @@ type fault struct {
 }
 
 // often is the weight of faults that a run of 300 is to have 15 times or more.
-const often = 6
+const often = 7
 
 // injury is a fault that struck: how long it is to last, and what ends it.
 type injury struct {
