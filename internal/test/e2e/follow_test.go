@@ -355,7 +355,9 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 					requireLeaves(t, r)
 					f.upsert(3, "in the slot")
 				}
-				if check := f.findCheck("old_rows"); check.State != "warning" {
+				if before == "AFTER_PUBLISH=keep" {
+					f.expect(1, "old_rows", "doctor")
+				} else if check := f.findCheck("old_rows"); check.State != "warning" {
 					t.Errorf("doctor finds %+v", check)
 				}
 				log := f.expect(1, "2 pending rows won't come from the slot", "run")
@@ -363,6 +365,7 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 				f.upsert(4, "meanwhile")
 				if publishes {
 					f.env = f.with("PUBLISH_PENDING=true")
+					f.expect(0, "", consentCommand)
 					want = append(want, "old", "old")
 				} else {
 					f.exec(regexp.MustCompile(`UPDATE .*'\)`).FindString(log))

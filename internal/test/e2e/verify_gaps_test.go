@@ -100,6 +100,7 @@ func TestRowThatWaitsTooLongIsAFinding(t *testing.T) {
 			r := g.streaming("AFTER_PUBLISH=keep", "FOLLOW=inserts")
 			g.requireIDs("1")
 			requireLeaves(t, r)
+			g.expect(0, "Done", consentCommand)
 			r = g.streaming()
 			g.expect(0, "No findings", "verify")
 			requireLeaves(t, r)

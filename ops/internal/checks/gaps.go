@@ -83,19 +83,23 @@ func judgePassedRows(ctx context.Context, f *facts.Set) (Result, error) {
 	found, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]*fault.Error, error) {
 		passed, err := inspect.FindPassedRows(ctx, conn, tables, f.Settings.MaxPages, config.Backfill || tables.Columns.FollowsRows)
 		if len(passed) > 0 && err == nil {
-			passed = preferFormerRows(ctx, conn, tables, passed)
+			passed = prependFormerRows(ctx, conn, tables, passed)
 		}
 		return passed, err
 	})
 	return report(found...), err
 }
 
-// preferFormerRows reports the rows of former settings instead of the passed ones, if it finds some. The usual remedy would replay them.
-func preferFormerRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, passed []*fault.Error) []*fault.Error {
+// prependFormerRows puts the rows of former settings first, if it finds some. They are among the passed ones, and must not be replayed unseen.
+func prependFormerRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, passed []*fault.Error) []*fault.Error {
 	earlier, _ := tableset.ReadEarlier(ctx, conn, tables) // the passed rows are reported in any case
 	former, _ := inspect.FindFormerRows(ctx, conn, tables.All(), earlier.Formers)
 	if former == nil {
 		return passed
 	}
-	return []*fault.Error{{What: "the settings have changed, and the relay has passed old rows: " + former.What, Remedy: former.Remedy}}
+	found := []*fault.Error{{What: "the settings have changed, and the relay has passed old rows: " + former.What, Remedy: former.Remedy}}
+	for _, rows := range passed {
+		found = append(found, &fault.Error{What: rows.What, Remedy: "only for rows that were neither published nor scheduled under the former settings: " + rows.Remedy})
+	}
+	return found
 }
