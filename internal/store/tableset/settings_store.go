@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 )
@@ -148,6 +149,24 @@ func (s *Set) writeHistory(ctx context.Context, next history) error {
 		return checkpoint.ErrSuperseded
 	}
 	return fault.Wrap(err, "record the settings of slot %s", t.Slot)
+}
+
+// ForgetWaitingVersions lets the rows whose outcomes wait among the leftovers be deleted without a comparison, if their versions were
+// made with other settings. It returns their number. Call it before RecordSettings.
+//
+// With OUTBOX_FOLLOW=inserts, a version is only a digest of the message, and no row has such a version under today's settings. So
+// these rows would stay, and a backfill would publish them again. With rows, an edit is an event, and xmin shows that there was none.
+func (s *Set) ForgetWaitingVersions(ctx context.Context) (int64, error) {
+	t := s.first
+	if !s.Change().Messages || t.Mode != outbox.Delete || t.Columns.FollowsRows || s.earlier.FollowedRows {
+		return 0, nil
+	}
+	tag, err := s.conn.Exec(ctx, `update `+t.Kept("outbox_relay_leftovers")+` set version = null where slot = $1 and waiting and version <> $3
+		and exists (select from `+t.Kept(postgres.CheckpointsTable)+` where slot = $1 and epoch = $2)`, t.Slot, s.epoch(), rowversion.DontMark.String())
+	if postgres.IsMissingColumn(err) {
+		return 0, nil
+	}
+	return tag.RowsAffected(), fault.Wrap(err, "update the leftovers of slot %s", t.Slot)
 }
 
 // RecordConsent lets the next start with these settings publish the rows of all former ones. A relay may be running.

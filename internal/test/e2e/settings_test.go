@@ -275,6 +275,35 @@ func TestCrashAndThenAnotherMessage(t *testing.T) {
 	}
 }
 
+// A row that is locked when its event is stored gets its outcome later. A row of a savepoint has another xmin than its transaction.
+func TestOutcomeWaitsAcrossAnotherMessage(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for variables, pending := range map[string]string{
+		"FOLLOW=inserts AFTER_PUBLISH=delete": "box",
+		"FOLLOW=inserts AFTER_PUBLISH=mark":   "box where sent is null",
+		"FOLLOW=rows AFTER_PUBLISH=delete":    "box",
+	} {
+		t.Run(variables, func(t *testing.T) {
+			f := setupChanging(t, strings.Fields(variables)...)
+			requireLeaves(t, f.streaming())
+			f.run(`begin; insert into {} (id, payload) values (1, 'a'); savepoint orm; insert into {} (id, payload) values (2, 'b'); commit`)
+			unlock := f.holdOpen(`select from box for update`)
+			r := f.streaming()
+			f.awaitRows(2, "outbox_relay.outbox_relay_leftovers")
+			requireLeaves(t, r)
+			unlock("")
+			f.env = f.with("HEADER_COLUMNS=tenant")
+			f.streaming()
+			f.awaitRows(0, "outbox_relay.outbox_relay_leftovers")
+			if n := f.count("select count(*) from " + pending); n > 0 {
+				t.Errorf("%d published rows are still pending", n)
+			}
+			f.requirePayloads("a", "b")
+		})
+	}
+}
+
 // Gone messages are counted off against the events, so both relays must take the same inserts for events.
 func TestCrashAndThenOtherEvents(t *testing.T) {
 	const change = "STATUS_PENDING=new,queued"

@@ -70,6 +70,14 @@ func (o *opening) recordSettings(ctx context.Context) error {
 			formers = nil
 		}
 	}
+	rows, err := tables.ForgetWaitingVersions(ctx)
+	if err != nil {
+		return err
+	}
+	if rows > 0 {
+		o.conns.Report.Log.Warn("the settings have changed: published rows that wait for their deletion are deleted even if they were updated", "rows", rows,
+			"remedy", "none needed: with OUTBOX_FOLLOW=inserts, an update is no event")
+	}
 	return tables.RecordSettings(ctx, o.backlog.only, formers)
 }
 
