@@ -38,6 +38,9 @@ type anySeason struct {
 	payloads  atomic.Int64   // that were given
 	mayRepeat []span         // around each fault that allows repeats
 	failovers []span         // a failover can lose the record of a sweep, whose rows are then swept again
+	// resumptions are around each fault after which the relay that follows rows of several tables has begun a session. If a table is
+	// locked then, it publishes the unrecorded rows from that table, with other ids: see docs/streams.md.
+	resumptions []span
 }
 
 // span is the stream's sequences before and after a fault.
@@ -208,6 +211,7 @@ func (s *anySeason) run(faults int, short bool) findings {
 		f := kinds[i%len(kinds)]
 		began := time.Now()
 		before := s.stream().State.LastSeq
+		sessions := s.countSessionsOfSeveralTables()
 		s.random.Shuffle(2, func(i, j int) { s.seats[i], s.seats[j] = s.seats[j], s.seats[i] }) // faults strike the first one
 		if s.others == nil {
 			s.strike(f)
@@ -221,6 +225,9 @@ func (s *anySeason) run(faults int, short bool) findings {
 		if f.name == failover {
 			s.failovers = append(s.failovers, span{before, s.stream().State.LastSeq})
 		}
+		if s.countSessionsOfSeveralTables() != sessions {
+			s.resumptions = append(s.resumptions, span{before, s.stream().State.LastSeq})
+		}
 		s.Logf("%s after %s", f.name, time.Since(began).Round(time.Millisecond))
 	}
 	var found findings
@@ -231,6 +238,16 @@ func (s *anySeason) run(faults int, short bool) findings {
 	s.awaitMarks(s.payloads.Load())
 	s.awaitWitness()
 	return s.compareWithRows(found)
+}
+
+// countSessionsOfSeveralTables returns the epoch of the relay that follows rows of several tables, or 0 if the season has none.
+func (s *anySeason) countSessionsOfSeveralTables() int64 {
+	for _, outbox := range s.outboxes {
+		if outbox.follow == "rows" && outbox.hasSecondTable {
+			return ask[int64](s.season, `select epoch from `+outbox.schema+`.outbox_relay_checkpoints`)
+		}
+	}
+	return 0
 }
 
 // writeEvents commits about 400 events per second, of 7 aggregates in each outbox. It also publishes directly, with ids that rows have too.
@@ -325,6 +342,8 @@ func (s *anySeason) compareWithRows(found findings) findings {
 			firstArrival[m.body] = m
 		case isInSpans(s.mayRepeat, m.sequence), isInSpans(s.failovers, m.sequence) && (m.isSwept() || first.isSwept()):
 			allowed++
+		case isInSpans(s.resumptions, m.sequence) && m.isFromTable() && !first.isFromTable():
+			allowed++
 		default:
 			found.add(duplicate, "message %d repeats message %d", m.sequence, first.sequence)
 		}
@@ -358,4 +377,10 @@ func (s *anySeason) compareWithRows(found findings) findings {
 func (m message) isSwept() bool {
 	_, isSwept := sweep.RowID(m.id)
 	return isSwept
+}
+
+// isFromTable reports whether a sweep or a backfill has published the message.
+func (m message) isFromTable() bool {
+	commit, _, hasPosition := parsePosition(m.position)
+	return m.isSwept() || hasPosition && commit == 0
 }

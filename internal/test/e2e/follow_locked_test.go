@@ -2,6 +2,9 @@ package e2e
 
 import (
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/test/testenv"
@@ -45,4 +48,19 @@ func TestLockedRowOfForgottenMessage(t *testing.T) {
 	if m := f.messages(); len(m) != 3 || string(m[1].Data) != "forgotten" {
 		t.Errorf("the stream has %d messages, want the lost one as the second of three", len(m))
 	}
+}
+
+// With any, a start can't tell which unrecorded events are stored. It leaves those of a locked table to the sweep, whose ids differ.
+func TestLockedTableRepeatsUnrecordedEventsWithAnyStream(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	f.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
+	f.crashWithUnrecorded(`insert into {} (id, payload) values (1, 'unrecorded')`, 1)
+	unlock := f.holdOpen(`lock table box2`)
+	r := f.streaming()
+	f.exec(`insert into box (id, payload) values (2, 'other table')`)
+	f.awaitRows(1, "box where sent is not null")
+	unlock("")
+	f.requirePayloads("unrecorded", "other table", "unrecorded")
+	requireWords(t, r.Logs(), "events in this range may repeat")
 }
