@@ -90,8 +90,3 @@ func (s schedule) run(ctx context.Context, job func(context.Context) (rest time.
 		}
 	}
 }
-
-// restAfter returns the rest after a job that began at that time. A costly job gets a twentieth of the time.
-func restAfter(began time.Time, least time.Duration) time.Duration {
-	return max(least, min(20*time.Since(began), 10*time.Minute))
-}

@@ -18,12 +18,14 @@ type rowsWatch struct {
 }
 
 func newRowsWatch(admin Admin) *rowsWatch {
-	return &rowsWatch{hasDueColumn: admin.Table.Columns.DueAt != "", count: newCache(admin.countRows)}
+	var pacer loadPacer
+	count := newCache(func(ctx context.Context) (*RowsStatus, time.Duration) { return admin.countRows(ctx, &pacer) })
+	return &rowsWatch{hasDueColumn: admin.Table.Columns.DueAt != "", count: count}
 }
 
 // countRows returns only an error's text if the rows can't be counted. Only the time of counting prolongs the
 // rest, so that the numbers return soon after an outage.
-func (a Admin) countRows(ctx context.Context) (_ *RowsStatus, rest time.Duration) {
+func (a Admin) countRows(ctx context.Context, pacer *loadPacer) (_ *RowsStatus, rest time.Duration) {
 	rest = minSurveyPause
 	if a.Postgres == nil { // Serving doesn't require an Admin
 		return &RowsStatus{Error: new("the page has no connection to Postgres")}, rest
@@ -37,7 +39,7 @@ func (a Admin) countRows(ctx context.Context) (_ *RowsStatus, rest time.Duration
 		status.At = progress.At
 		began := time.Now()
 		err = status.readRows(ctx, f)
-		rest = restAfter(began, minSurveyPause)
+		rest = pacer.chooseRest(began, f.QueryTime)
 		return err
 	})
 	if err != nil {

@@ -40,7 +40,7 @@ func (a Admin) readRoutes(ctx context.Context) (reading routesReading, validFor 
 	if errors.Is(reading.err, streamview.ErrDenied) {
 		return reading, deniedRoutesPause
 	}
-	return reading, min(restAfter(began, streamsValid), surveyInterval)
+	return reading, restAfter(began, streamsValid)
 }
 
 // findRoutes asks the servers only with OUTBOX_STREAM_MODE=any.

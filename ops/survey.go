@@ -38,13 +38,13 @@ func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
 	defer sharing.Wait()
 	sharing.Go(func() { a.shareBlockage(ctx, r) })
 	s := surveyor{admin: a, relay: r}
+	var pacer loadPacer
 	when := schedule{wanted: r.Board().SurveyWanted(), first: firstSurveyAfter, then: surveyInterval}
 	when.run(ctx, func(ctx context.Context) time.Duration {
 		ctx, cancel := context.WithTimeout(ctx, surveyLimit)
 		defer cancel()
 		began := time.Now()
-		s.survey(ctx)
-		return restAfter(began, minSurveyPause)
+		return pacer.chooseRest(began, s.survey(ctx))
 	})
 }
 
@@ -66,11 +66,11 @@ func surveySettings() map[string]string {
 }
 
 // survey makes one survey if the relay is streaming. A standby leaves it to the relay that holds the slot, and a
-// backfill gives the table enough to do.
-func (s *surveyor) survey(ctx context.Context) {
+// backfill gives the table enough to do. It returns how long its queries took.
+func (s *surveyor) survey(ctx context.Context) (queryTime time.Duration) {
 	before := s.relay.Status()
 	if before.State != relay.Streaming {
-		return
+		return 0
 	}
 	board := s.relay.Board()
 	wasHolding := holdsEvents(board)
@@ -86,6 +86,7 @@ func (s *surveyor) survey(ctx context.Context) {
 		if before.NATS {
 			recordObservations(ctx, f)
 		}
+		queryTime = f.QueryTime
 		return nil
 	})
 	switch {
@@ -97,6 +98,7 @@ func (s *surveyor) survey(ctx context.Context) {
 	default:
 		results.UpdateBoard(board)
 	}
+	return queryTime
 }
 
 func holdsEvents(board *problem.Board) bool {

@@ -77,6 +77,8 @@ type Set struct {
 	// Query and AskNATS lend a connection, for a question that only one check has. Query repeats it while a table is locked.
 	Query   func(context.Context, func(context.Context, *pgx.Conn) error) error
 	AskNATS func(context.Context, func(context.Context, *sink.Client) error) error
+	// QueryTime is how long all calls of Query have taken, without the attempts that met a lock.
+	QueryTime time.Duration
 
 	Postgres     Fact[Postgres]
 	Defaults     Fact[Defaults]
@@ -204,7 +206,15 @@ func (r *reader) query(ctx context.Context, do func(context.Context, *pgx.Conn) 
 	if err != nil {
 		return err
 	}
-	err = postgres.RetryLocked(ctx, r.lockLimit, func() error { return do(ctx, conn) })
+	err = postgres.RetryLocked(ctx, r.lockLimit, func() error {
+		began := time.Now()
+		earlier := r.set.QueryTime // do may read other facts, whose time must not count twice
+		err := do(ctx, conn)
+		if !postgres.IsLockConflict(err) {
+			r.set.QueryTime = earlier + time.Since(began)
+		}
+		return err
+	})
 	if postgres.IsLockConflict(err) {
 		r.lockLimit = 0
 	}
