@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"maps"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/postgres/dsn"
 	"outbox-relay/outbox"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
@@ -71,7 +71,7 @@ func (e *Examination) Postgres(ctx context.Context) (*pgx.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	maps.Copy(config.RuntimeParams, readOnly)
+	dsn.AddSettings(config, readOnly)
 	if err := e.conns.ConnectSQL(ctx, config); err != nil {
 		return e.conns.DB.SQL, err
 	}

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"maps"
 
 	"github.com/jackc/pgx/v5"
 
@@ -22,7 +21,7 @@ func Postgres(ctx context.Context, url string, settings map[string]string) (*pgx
 	if err != nil {
 		return nil, fmt.Errorf("OUTBOX_POSTGRES_URL %w", err)
 	}
-	maps.Copy(config.RuntimeParams, settings)
+	dsn.AddSettings(config, settings)
 	// By this name, postgres.PrepareSession tells a proxy from a pooler.
 	config.RuntimeParams["application_name"] = cmp.Or(config.RuntimeParams["application_name"], "outbox-relay command")
 	config.DialFunc = replication.Dial

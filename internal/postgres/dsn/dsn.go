@@ -85,7 +85,6 @@ func Parse(s string) (*pgx.ConnConfig, error) {
 // checkpoint frees WAL. This runs after the check of target_session_attrs, which so still sees the default. A
 // connection that has asked to be read-only stays so.
 func prepareSession(ctx context.Context, conn *pgconn.PgConn, parameters map[string]string) error {
-	const readOnly = "default_transaction_read_only"
 	if err := postgres.PrepareSession(ctx, conn, parameters); err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/nats-io/nats-server/v2/server"
 
+	"outbox-relay/internal/dial"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -135,5 +136,21 @@ func TestCommaInThePasswordOfNATS(t *testing.T) {
 				t.Errorf("with OUTBOX_NATS_URL=%s:\n%s", address, logs)
 			}
 		})
+	}
+}
+
+// These commands make their sessions read-only, which must not make the server seem so.
+func TestReadOnlyCommandsAcceptAWritableServer(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.env = b.with("POSTGRES_URL=" + b.url + "&target_session_attrs=read-write")
+	b.runToEnd(0, "doctor")
+	b.runToEnd(0, "init")
+
+	conn, err := dial.Postgres(t.Context(), b.env["OUTBOX_POSTGRES_URL"], map[string]string{"default_transaction_read_only": "on"})
+	b.must(err)
+	defer func() { b.must(conn.Close(t.Context())) }()
+	if conn.PgConn().ParameterStatus("default_transaction_read_only") != "on" {
+		t.Error("the session can write")
 	}
 }
