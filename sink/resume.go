@@ -40,7 +40,8 @@ func (c *Client) reportGone(stream string, found window.Found) {
 		c.counted.Add(uint64(n))
 		c.log.Warn("events count as stored, though their messages are gone",
 			"stream", stream, "events", n, "first_id", found.Counted[0], "last_id", found.Counted[n-1],
-			"remedy", "none needed if only the relay publishes to the stream; otherwise replay these events")
+			"remedy", "replay these events if others publish to the stream, or if you rolled back a setting around a failover or restore; "+
+				"otherwise none needed")
 	}
 	if found.Deleted > 0 {
 		c.log.Warn("messages were deleted before they could be compared: if they were events, these are published again",

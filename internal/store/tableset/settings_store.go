@@ -20,14 +20,29 @@ import (
 
 // These refuse a start that can't tell which events a crashed relay has stored.
 var (
-	ErrOtherEvents = refuseMatch("another marker, and its last messages are gone")
+	errOtherEvents = refuseMatch("another marker, and its last messages are gone")
 	ErrOtherIDs    = refuseMatch("another OUTBOX_COLUMN_ID, and its last messages have other ids")
+	// ErrOtherEventsAfterFailover doesn't offer the former variables. The failover may have lost the record of a session that had
+	// today's, and its gone messages would then count for rows that were never sent.
+	ErrOtherEventsAfterFailover = &fault.Error{
+		What:   "the marker has changed around a failover, and the last messages are gone: it isn't known which events they were",
+		Remedy: adoptStreamEnd}
 )
+
+const adoptStreamEnd = "run `outbox-relay adopt --stream-end`, which loses nothing: these events can repeat, or be parked as duplicates"
+
+// RefuseOtherEvents returns the refusal for gone messages that a relay with another marker may have sent.
+func RefuseOtherEvents(hasFailedOver bool) error {
+	if hasFailedOver {
+		return ErrOtherEventsAfterFailover
+	}
+	return errOtherEvents
+}
 
 func refuseMatch(why string) error {
 	return &fault.Error{What: "the last relay didn't stop cleanly and had " + why + ": it isn't known which events they were",
-		Remedy: "start once with the former variables, run `outbox-relay wait`, and stop with SIGTERM; " +
-			"or run `outbox-relay adopt --stream-end`, which loses nothing: these events can repeat, or be parked as duplicates"}
+		Remedy: "unless the database was restored, start once with the former variables, run `outbox-relay wait`, and stop with SIGTERM; " +
+			"or " + adoptStreamEnd}
 }
 
 // Earlier describes the relays before a start, as far as they decide which rows it may publish.

@@ -26,10 +26,20 @@ type pair struct {
 	link    *testenv.Proxy // from the standby to the primary
 }
 
-// setupPair needs slots that are synchronized to standbys: Postgres 17.
 func setupPair(t *testing.T) *pair {
 	t.Helper()
-	b := setupOn(t, testenv.OwnPostgresSince(t, 17, map[string]string{"hot_standby_feedback": "on"}), testenv.NATSOptions{})
+	return addStandby(t, setupOn(t, startPrimary(t), testenv.NATSOptions{}))
+}
+
+// startPrimary needs Postgres 17, which can synchronize slots to standbys.
+func startPrimary(t *testing.T) *pgserver.Cluster {
+	t.Helper()
+	return testenv.OwnPostgresSince(t, 17, map[string]string{"hot_standby_feedback": "on"})
+}
+
+// addStandby copies the bundle's server, which comes from startPrimary.
+func addStandby(t *testing.T, b *bundle) *pair {
+	t.Helper()
 	b.exec(`select pg_create_physical_replication_slot('standby')`)
 	p := &pair{bundle: b, link: testenv.NewProxy(t, fmt.Sprintf("127.0.0.1:%d", b.cluster.Port()))}
 	b.must(b.cluster.Stop(t.Context(), pgserver.Fast))

@@ -203,7 +203,7 @@ func judgeStreamCheckpoint(ctx context.Context, f *facts.Set) (Result, error) {
 		return report(&fault.Error{What: plan.Forgotten}), nil
 	}
 	if refusal == nil && hasGoneMessagesOfOtherEvents(ctx, f, *start.Checkpoint) {
-		return report(fault.Of(tableset.ErrOtherEvents)), nil
+		return report(fault.Of(tableset.RefuseOtherEvents(plan.Left != 0))), nil
 	}
 	return reportRefusal(refusal, "the stream has, or had, the checkpoint's message"), nil
 }

@@ -38,8 +38,8 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if rival := o.checkRivals(ctx, from.Found); rival != nil {
 		return rival
 	}
-	if refusal := checkMatchAfterChange(change, *cp, from.Batch, from.Found, err); refusal != nil {
-		return refusal
+	if refusal := checkMatchAfterChange(change, *cp, from.Batch, o.plan.Left != 0, from.Found, err); refusal != nil {
+		return o.recordRefusal(ctx, refusal)
 	}
 	o.reportNamesakes(from.Found.Namesakes)
 	if err == nil {

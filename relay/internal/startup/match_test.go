@@ -192,8 +192,10 @@ func TestCheckMatchAfterChange(t *testing.T) {
 		"other ids":                     {change: ids, checkpoint: crashed, found: unmatched(fromSlot), isRefused: true},
 		"other ids after a clean stop":  {change: ids, checkpoint: stopped, found: unmatched(fromSlot)},
 	} {
-		if err := checkMatchAfterChange(c.change, c.checkpoint, c.batch, c.found, c.err); (err != nil) != c.isRefused {
-			t.Errorf("%s: got %v", name, err)
+		for _, hasFailedOver := range []bool{false, true} {
+			if err := checkMatchAfterChange(c.change, c.checkpoint, c.batch, hasFailedOver, c.found, c.err); (err != nil) != c.isRefused {
+				t.Errorf("%s, failover %t: got %v", name, hasFailedOver, err)
+			}
 		}
 	}
 }

@@ -131,16 +131,24 @@ func mayHaveOtherEvents(change tableset.Change, cp record.Checkpoint, batch reco
 }
 
 // checkMatchAfterChange refuses the result of matching if it rests on settings that have changed. matchErr is the error of matching.
-//
-// A refusal records nothing, so a start with the former variables can still match these messages.
-func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, batch record.TableBatch, found window.Found, matchErr error) error {
+func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, batch record.TableBatch, hasFailedOver bool,
+	found window.Found, matchErr error) error {
 	_, isAmbiguous := errors.AsType[*window.AmbiguousError](matchErr)
 	isOurs := func(m window.Message) bool { return m.Stranger == "" && m.Timeline != 0 && !m.Undone }
 	switch {
 	case isAmbiguous && mayHaveOtherEvents(change, cp, batch):
-		return tableset.ErrOtherEvents
+		return tableset.RefuseOtherEvents(hasFailedOver)
 	case change.IDs && !transit.StoppedCleanly(cp) && (isAmbiguous || slices.ContainsFunc(found.Unmatched, isOurs)):
 		return tableset.ErrOtherIDs
 	}
 	return nil
+}
+
+// recordRefusal returns a refusal of checkMatchAfterChange. Usually it records nothing, so that a start with the former variables
+// can still match the messages. After a failover, that start must not count the gone ones either.
+func (o *opening) recordRefusal(ctx context.Context, refusal error) error {
+	if errors.Is(refusal, tableset.ErrOtherEventsAfterFailover) {
+		return cmp.Or(o.conns.DB.Store.NoteForeign(ctx), refusal)
+	}
+	return refusal
 }
