@@ -313,7 +313,7 @@ func (s *anySeason) failOver(losesSlots bool) injury {
 	s.hangUp()
 	s.database = database{cluster: standby, url: standby.URL("postgres")}
 	s.startPostgres()
-	s.exec(`select pg_promote()`)
+	s.promote()
 	if losesSlots {
 		s.exec(`select pg_drop_replication_slot(slot_name) from pg_replication_slots`)
 	}
@@ -321,6 +321,18 @@ func (s *anySeason) failOver(losesSlots bool) injury {
 		proxy.Redirect(addressOf(standby))
 	}
 	return injury{}
+}
+
+// promote repeats its statement after an error, which can come when the promotion has already begun.
+func (s *anySeason) promote() {
+	if !ask[bool](s.season, `select pg_is_in_recovery()`) {
+		s.Fatal("the copy has not started as a standby")
+	}
+	s.query(func(ctx context.Context, conn *pgx.Conn) error {
+		_, err := conn.Exec(ctx, `select pg_promote() where pg_is_in_recovery()`)
+		s.explain(err)
+		return err
+	})
 }
 
 // compareWithRows checks the stream by content, and adds to the findings. Events that a failover has lost stay in the stream.

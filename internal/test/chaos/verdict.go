@@ -75,7 +75,9 @@ func (s *season) requireNoStrangers() {
 		for _, r := range append(st.ended, st.relay) {
 			for line := range strings.Lines(r.Logs()) {
 				isExpected := s.shared && (strings.Contains(line, "no more messages") || strings.Contains(line, problem.StreamShared.Message))
-				if strings.Contains(line, "publisher") && !isExpected {
+				// A survey that loses its connection names the check other_publisher, and has found nothing.
+				isUnchecked := strings.Contains(line, problem.NotChecked.Message)
+				if strings.Contains(line, "publisher") && !isExpected && !isUnchecked {
 					s.Errorf("nobody but relays publishes, and one says: %s", line)
 				}
 			}
