@@ -223,8 +223,8 @@ var (
 		Remedy: fixRefusal + ", or grant a missing privilege with `outbox-relay migrate --grant-relay ROLE`: the relay tries again once a minute, and at `outbox-relay wait`"})
 	TableUnavailable = declare(Kind{Name: "table_unavailable", Effect: Notice,
 		Message: "a table is locked or was changed: its outcomes wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
-		Remedy:         "if the table is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
-		RemedyInDoctor: "if the table is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
+		Remedy:         "if the table, or a row that its triggers need, is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
+		RemedyInDoctor: "if the table, or a row that its triggers need, is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	RowsLocked = declare(Kind{Name: "rows_locked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "outcomes wait for rows that the application has locked", Ended: "no more outcomes wait for locked rows",
 		Remedy: "if this lasts, end the transactions that hold them, or fix the table that is reported"})

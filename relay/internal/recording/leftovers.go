@@ -95,9 +95,10 @@ func (w *rowWriter) writeLeftovers(ctx context.Context, batch []checkpoint.Lefto
 	}
 	untouched := w.untouchedTables()
 	for _, of := range w.db.Table.Parts(ids) {
-		if untouched[of.Table.String()] {
+		if untouched[""] || untouched[of.Table.String()] {
 			continue
 		}
+		delete(w.unavailable, "")
 		delete(w.unavailable, of.Table.String())
 		var own []checkpoint.Leftover
 		for _, id := range of.IDs {

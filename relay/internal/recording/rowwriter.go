@@ -1,16 +1,21 @@
 package recording
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
@@ -32,8 +37,11 @@ type rowWriter struct {
 	leftovers leftovers
 	// faulty is the set of tables that were unusable at startup. This session doesn't write to them.
 	faulty checkpoint.Tables
-	// unavailable lists the tables that were found locked or missing. The value says when to try the table again.
+	// unavailable lists the tables that were found locked or missing. The value says when to try the table again. The empty
+	// name stands for all tables.
 	unavailable map[string]time.Time
+	// lockConflicts counts the writes of outcomes that have failed to get a lock, since the last one that reached its rows.
+	lockConflicts int
 	// retryAsked is true if the row updates that Postgres has refused should be retried at the next opportunity. They are kept
 	// in outbox_relay_leftovers. Other goroutines set this field.
 	retryAsked atomic.Bool
@@ -64,16 +72,36 @@ func (w *rowWriter) untouchedTables() checkpoint.Tables {
 	return tables
 }
 
-// noteUnavailable reports whether err says that one of several tables is unavailable. If so, it suspends writes to that table
-// for unavailablePause.
+// maxLockConflicts is how many writes in a row may fail to get a lock before their outcomes become leftovers. A trigger can need a
+// row for which the application's transactions queue. Each lock timeout gives up our place in that queue, so we may never get it.
+const maxLockConflicts = 3
+
+// noteUnavailable reports whether err says that a table's rows can't be written for now. If so, it suspends writes to that table
+// for unavailablePause. That happens at once for one of several tables, and otherwise after repeated lock conflicts.
 func (w *rowWriter) noteUnavailable(err error) bool {
-	var of *checkpoint.TableError
-	if !errors.As(err, &of) || !errclass.Of(err).Is(errclass.TableUnavailable) {
+	table, _ := errclass.RefusingTable(err)
+	switch {
+	case isCheckpointLocked(err):
+		return false
+	case table != "" && errclass.Of(err).Is(errclass.TableUnavailable):
+	case postgres.IsLockConflict(err):
+		w.lockConflicts++
+		if w.lockConflicts < maxLockConflicts {
+			return false
+		}
+	default:
 		return false
 	}
-	w.unavailable[of.Table] = time.Now().Add(unavailablePause)
-	w.report.Board.Raise(problem.TableUnavailable, of.Table, "table", of.Table, "error", errclass.Summarize(err))
+	w.unavailable[table] = time.Now().Add(unavailablePause)
+	w.report.Board.Raise(problem.TableUnavailable, table, "table", cmp.Or(table, w.db.Table.String()), "error", errclass.Summarize(err))
 	return true
+}
+
+// isCheckpointLocked reports whether a statement has waited for the checkpoint's row, which leftovers would need, too. Postgres
+// names the row's table only in the error's context. Source: XactLockTableWaitErrorCb in src/backend/storage/lmgr/lmgr.c.
+func isCheckpointLocked(err error) bool {
+	var pgErr *pgconn.PgError
+	return postgres.IsLockConflict(err) && errors.As(err, &pgErr) && strings.Contains(pgErr.Where, postgres.CheckpointsTable)
 }
 
 // isFailing reports whether writes to this table are failing, and row updates are waiting to be retried. It is meaningful only
@@ -122,6 +150,7 @@ func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	if len(items) == 0 || held[""] {
 		return
 	}
+	w.lockConflicts = 0
 	took := []string{""}
 	if len(w.refusals.tables) > 0 {
 		ids := make([]string, len(items))

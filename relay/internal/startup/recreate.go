@@ -9,6 +9,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
@@ -128,7 +129,7 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 	if err != nil {
 		return nil, err
 	}
-	err = o.recordOrHold(items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+	err = o.recordOrHold(ctx, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
 		return e.DB.Store.Advance(ctx, advance, outcomes)
 	})
 	if err == nil {
@@ -200,7 +201,7 @@ func (o *opening) recordStored(ctx context.Context, items []tracker.Item) error 
 			o.from.Backlog.Known[string(it.ID)] = true
 		}
 	}
-	return o.recordOrHold(items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
+	return o.recordOrHold(ctx, items, func(outcomes checkpoint.Outcomes) (checkpoint.Recorded, error) {
 		return e.DB.Store.Record(ctx, outcomes)
 	})
 }
@@ -223,17 +224,22 @@ func (o *opening) findStoredRows(ctx context.Context, messages []window.Message)
 	return without, items, nil
 }
 
-// recordOrHold records the outcomes of these events with write. Those of tables whose rows Postgres refuses to change become
-// leftovers. No message marks its row a second time.
-func (o *opening) recordOrHold(items []tracker.Item, write func(checkpoint.Outcomes) (checkpoint.Recorded, error)) error {
+// recordOrHold records the outcomes of these events with write. They become leftovers if Postgres refuses to change their table's
+// rows, or if a lock stays out of reach. No message marks its row a second time.
+func (o *opening) recordOrHold(ctx context.Context, items []tracker.Item, write func(checkpoint.Outcomes) (checkpoint.Recorded, error)) error {
 	items = slices.DeleteFunc(slices.Clone(items), func(item tracker.Item) bool { return o.marked.Has(item.Sequence) })
 	for held := (checkpoint.Tables{}); ; {
-		_, err := write(checkpoint.Outcomes{Items: items, Hold: held})
+		err := postgres.RetryLocked(ctx, postgres.CheckLockLimit, func() error {
+			_, err := write(checkpoint.Outcomes{Items: items, Hold: held})
+			return err
+		})
 		table, refused := errclass.RefusingTable(err)
-		if !refused || held[table] {
+		if held[table] || !refused && !postgres.IsLockConflict(err) {
 			return err
 		}
-		o.conns.Report.RowsRefused(err)
+		if refused {
+			o.conns.Report.RowsRefused(err)
+		}
 		held[table] = true
 	}
 }
