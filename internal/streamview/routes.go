@@ -17,6 +17,8 @@ type Lookup struct {
 	names    map[string][]string // by subject
 	namesErr error               // the first request for names that has failed; the others would fail as slowly
 	streams  map[string]lookedUp // by name
+	// unrouted has the latest patterns that overlap no stream.
+	unrouted []string
 }
 
 type lookedUp struct {
@@ -29,8 +31,46 @@ func (s *Stream) NewLookup() *Lookup {
 	return &Lookup{view: s, names: map[string][]string{}, streams: map[string]lookedUp{}}
 }
 
-// ListNames returns the names of the streams whose subjects overlap the pattern.
+// maxUnrouted limits the length of Lookup.unrouted.
+const maxUnrouted = 64
+
+// ListNames returns the names of the streams whose subjects overlap the pattern. Subjects can be as many as events, so it asks
+// NATS only if the answer doesn't follow from earlier ones.
 func (l *Lookup) ListNames(ctx context.Context, pattern string) ([]string, error) {
+	if stream := l.findKnownStream(pattern); stream != nil && l.namesErr == nil {
+		return []string{stream.Name}, nil
+	}
+	if route.MatchesAny(l.unrouted, pattern) {
+		return nil, nil
+	}
+	names, err := l.requestNames(ctx, pattern)
+	if err == nil && len(names) == 0 {
+		l.noteUnrouted(ctx, pattern)
+	}
+	return names, err
+}
+
+// findKnownStream returns the stream that has every subject of the pattern, if it was read. The streams of an account can't overlap.
+func (l *Lookup) findKnownStream(pattern string) *route.Stream {
+	for _, known := range l.streams {
+		if known.err == nil && known.stream.Has(pattern) {
+			return known.stream
+		}
+	}
+	return nil
+}
+
+// noteUnrouted remembers that a pattern overlaps no stream. If a similar one doesn't either, it asks whether that holds for all of
+// their kind, as it does when NATS maps them.
+func (l *Lookup) noteUnrouted(ctx context.Context, pattern string) {
+	wider := route.Widen(pattern, l.unrouted)
+	if names, err := l.requestNames(ctx, wider); err == nil && len(names) == 0 {
+		pattern = wider
+	}
+	l.unrouted = append(l.unrouted[max(0, len(l.unrouted)+1-maxUnrouted):], pattern)
+}
+
+func (l *Lookup) requestNames(ctx context.Context, pattern string) ([]string, error) {
 	if names, isKnown := l.names[pattern]; isKnown {
 		return names, nil
 	}
@@ -48,10 +88,8 @@ func (l *Lookup) ListNames(ctx context.Context, pattern string) ([]string, error
 // FindStreams returns the stream that has the subject or, if none has, those that it has reached by one of the mappings.
 // If there is none, the error is route.ErrNoStream.
 func (l *Lookup) FindStreams(ctx context.Context, subject string, mappings []route.Mapping) ([]*route.Stream, error) {
-	for _, known := range l.streams {
-		if known.err == nil && known.stream.Has(subject) {
-			return []*route.Stream{known.stream}, nil
-		}
+	if stream := l.findKnownStream(subject); stream != nil {
+		return []*route.Stream{stream}, nil
 	}
 	mappings = slices.DeleteFunc(slices.Clone(mappings), func(m route.Mapping) bool { return !route.MatchesAny([]string{m.Subject}, subject) })
 	pattern := subject

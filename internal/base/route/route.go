@@ -70,6 +70,33 @@ func Overlaps(a, b string) bool {
 	return len(first) == len(second)
 }
 
+// Widen puts a wildcard in place of each token in which the pattern differs from the most similar of the others. It returns the
+// pattern itself if no other has the same length and a token in common.
+func Widen(pattern string, others []string) string {
+	tokens := strings.Split(pattern, ".")
+	wider := pattern
+	mostShared := 0
+	for _, other := range others {
+		merged := strings.Split(other, ".")
+		if len(merged) != len(tokens) {
+			continue
+		}
+		shared := 0
+		for i, token := range tokens {
+			if merged[i] == token {
+				shared++
+			} else {
+				merged[i] = "*"
+			}
+		}
+		if shared > mostShared {
+			mostShared = shared
+			wider = strings.Join(merged, ".")
+		}
+	}
+	return wider
+}
+
 // IsLiteral reports whether a pattern has no wildcard.
 func IsLiteral(pattern string) bool { return !strings.ContainsAny(pattern, "*>") }
 

@@ -4,6 +4,7 @@ package rowread
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +29,15 @@ type Page struct {
 	Unreadable bool
 
 	waiting map[string]rowversion.Version // the rows' leftovers, by id
+	bytes   int                           // the size of the rows
+}
+
+// CountBytes returns the size of the pages' rows.
+func CountBytes(pages []*Page) (bytes int) {
+	for _, page := range pages {
+		bytes += page.bytes
+	}
+	return bytes
 }
 
 // HasOutcome reports whether an outcome for this version of a row waits among the leftovers.
@@ -96,59 +106,100 @@ func selectRows(table outbox.Table, m mapping.Table) string {
 	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
 }
 
-// Read reads the rows of the first ids, until they have so many bytes. The connection
-// needs outbox.LookupSettings.
-func (r *Reader) Read(ctx context.Context, conn *pgx.Conn, wanted Wanted, bytes int) (*Page, error) {
-	ids := wanted.IDs[:min(len(wanted.IDs), r.step, 1+bytes/(r.rowBytes+1))]
+// Request asks a table's Reader for rows, and takes the result.
+type Request struct {
+	Reader *Reader
+	Wanted Wanted
+	// Page takes the rows. It is valid only if Err is nil.
+	Page *Page
+	Err  error
+	// Earlier are the pages whose rows count toward the size limit, too. If they reach it, Page answers no id.
+	Earlier []*Page
+}
+
+// ReadAll reads the rows of each request's first ids, until they have so many bytes. The requests share a round trip, and each fails
+// alone. The connection needs outbox.LookupSettings.
+func ReadAll(ctx context.Context, conn *pgx.Conn, requests []*Request, bytes int) {
+	postgres.ReadTogether(ctx, conn, requests, func(q *Request, send postgres.Send) { q.Err = q.Reader.read(ctx, conn, send, q, bytes) })
+}
+
+func (r *Reader) read(ctx context.Context, conn *pgx.Conn, send postgres.Send, q *Request, bytes int) error {
+	ids := q.Wanted.IDs[:min(len(q.Wanted.IDs), r.step, 1+bytes/(r.rowBytes+1))]
 	own := make([]string, len(ids))
 	for i, id := range ids {
 		own[i] = strings.TrimPrefix(id, r.table.Naming.Prefix)
 	}
-	page := &Page{Rows: make(map[string]*outbox.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
-	take := func(id string, row *outbox.Row) {
-		if known := r.table.Naming.Name(id); known != id {
-			id = known
-			row.Event.ID = []byte(known)
-		}
-		page.Rows[id] = row
-	}
+	page := q.Page
+	*page = Page{Rows: make(map[string]*outbox.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
+	hadRecords := r.hasRecords
 	var batch pgx.Batch
 	r.plans.QueueDiscard(&batch, time.Now())
 	r.queueFacts(&batch, ids, page)
-	query := r.plainRows
-	hadRecords := r.hasRecords
-	if hadRecords {
-		query = r.rows
-	}
-	if query != "" {
-		batch.Queue(query, r.mapping.Argument(own...)).Query(func(rows pgx.Rows) (err error) {
-			var size int
-			page.Answered, size, err = r.scanner.ScanFirst(rows, own, bytes, func(id string, row *mapping.Row) { take(id, (*outbox.Row)(row)) })
-			if len(page.Rows) > 0 {
-				r.rowBytes = size / len(page.Rows)
-			}
-			return err
-		})
-	}
-	err := conn.SendBatch(ctx, &batch).Close()
+	r.queueRows(&batch, own, q.Wanted.Created).Query(func(rows pgx.Rows) (err error) {
+		take := func(id string, row *mapping.Row) { r.addRow(page, id, (*outbox.Row)(row)) }
+		page.Answered, _, err = r.scanner.ScanFirst(rows, own, bytes-CountBytes(q.Earlier), take)
+		return err
+	})
+	err := send(&batch)
 	hasFacts := !page.Now.IsZero() && (!hadRecords || page.waiting != nil)
 	switch {
 	case err != nil && (!hasFacts || !outbox.Unprintable(err)):
-		return nil, fmt.Errorf("read rows of %s: %w", r.table, err)
+		return fmt.Errorf("read rows of %s: %w", r.table, err)
 	case r.hasRecords && !hadRecords:
-		return r.Read(ctx, conn, wanted, bytes)
-	case err != nil || query == "":
-		// The slot can deliver a commit before others see it. Its rows would be searched in every partition, in vain.
-		own = own[:min(len(own), wanted.countVisible(page.Snapshot))]
-		var rows map[string]*outbox.Row
-		rows, page.Answered, err = r.table.CreatedBetween(wanted.Created.Bounds()).FirstRows(ctx, conn, own, bytes)
-		clear(page.Rows)
-		for id, row := range rows {
-			take(id, row)
-		}
+		return r.read(ctx, conn, send, q, bytes)
+	case err != nil || r.table.ByTime && page.lacksVisibleRow(q.Wanted):
+		err = r.searchRows(ctx, conn, q, own, bytes-CountBytes(q.Earlier))
+	}
+	if len(page.Rows) > 0 {
+		r.rowBytes = page.bytes / len(page.Rows)
 	}
 	r.step = min(max(r.step, 8*page.Answered), lastStep)
-	return page, err
+	return err
+}
+
+// queueRows queues the query for the rows with the table's own ids. With partitions by time, it looks only where they are expected.
+func (r *Reader) queueRows(batch *pgx.Batch, ids []string, created pgtime.Span) *pgx.QueuedQuery {
+	switch {
+	case r.table.ByTime:
+		args := pgx.NamedArgs{}
+		l := r.table.CreatedBetween(created.Bounds()).NewList(args, "listed", ids)
+		return batch.Queue(r.scanner.Select(l.Unnested()+", lateral ("+l.Found(r.scanner.Columns(r.table.Layout.Columns, "0"))+") as r"), args)
+	case r.hasRecords:
+		return batch.Queue(r.rows, r.mapping.Argument(ids...))
+	}
+	return batch.Queue(r.plainRows, r.mapping.Argument(ids...))
+}
+
+// addRow adds the row with one of the table's own ids to the page.
+func (r *Reader) addRow(page *Page, id string, row *outbox.Row) {
+	known := r.table.Naming.Name(id)
+	if known != id {
+		row.Event.ID = []byte(known)
+	}
+	page.Rows[known] = row
+	page.bytes += row.Event.Size()
+}
+
+// lacksVisibleRow reports whether the page has found no row for an insert that its snapshot sees.
+func (p *Page) lacksVisibleRow(wanted Wanted) bool {
+	ids := wanted.IDs[:min(p.Answered, wanted.countVisible(p.Snapshot))]
+	return slices.ContainsFunc(ids, func(id string) bool { return p.Rows[id] == nil })
+}
+
+// searchRows replaces the rows of the request's page in several round trips. It gets past rows that Postgres can't send, and finds
+// those that are in an unexpected partition.
+func (r *Reader) searchRows(ctx context.Context, conn *pgx.Conn, q *Request, ids []string, bytes int) error {
+	page := q.Page
+	clear(page.Rows)
+	page.bytes = 0
+	// The slot can deliver a commit before others see it. Its rows would be searched in every partition, in vain.
+	ids = ids[:min(len(ids), q.Wanted.countVisible(page.Snapshot))]
+	rows, answered, err := r.table.CreatedBetween(q.Wanted.Created.Bounds()).FirstRows(ctx, conn, ids, bytes)
+	page.Answered = answered
+	for id, row := range rows {
+		r.addRow(page, id, row)
+	}
+	return err
 }
 
 // queueFacts queues the statements that come before the rows. An outcome that leaves the leftovers meanwhile shows in its row.

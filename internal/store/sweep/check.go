@@ -30,7 +30,7 @@ func withSettings(ctx context.Context, conn *pgx.Conn, settings map[string]strin
 // Inspect is Prepare for a connection with any settings.
 func Inspect(ctx context.Context, conn *pgx.Conn, table outbox.Table) (q Query, err error) {
 	err = withSettings(ctx, conn, outbox.LookupSettings(), func() (err error) {
-		q, err = Prepare(ctx, conn, table)
+		q, err = Prepare(postgres.SendAlone(ctx, conn), table)
 		return err
 	})
 	return q, err
@@ -89,7 +89,7 @@ func timeSweep(ctx context.Context, conn *pgx.Conn, queries []Query) (took time.
 	err = withSettings(ctx, conn, settings, func() (err error) {
 		for i := 0; i < len(queries) && err == nil && took < maxTrial; i++ {
 			var work time.Duration
-			_, work, err = queries[i].Find(ctx, conn, 1)
+			_, work, err = queries[i].Find(postgres.SendAlone(ctx, conn), 1)
 			took += work
 		}
 		return err

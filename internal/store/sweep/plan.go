@@ -1,13 +1,13 @@
 package sweep
 
 import (
-	"context"
 	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -45,8 +45,8 @@ func (n planNode) readsOnlyMatches(keys []string, due string) bool {
 }
 
 // isServed asks the planner whether a query of the table reads only the rows and index entries that it returns.
-func isServed(ctx context.Context, conn *pgx.Conn, t outbox.Table, query string) (bool, error) {
-	plans, _, err := queryWithoutSorts[[]struct{ Plan planNode }](ctx, conn, t, "explain (verbose, format json) "+query)
+func isServed(send postgres.Send, t outbox.Table, query string) (bool, error) {
+	plans, _, err := queryWithoutSorts[[]struct{ Plan planNode }](send, t, "explain (verbose, format json) "+query)
 	if err != nil {
 		return false, err
 	}
@@ -68,7 +68,7 @@ func isServed(ctx context.Context, conn *pgx.Conn, t outbox.Table, query string)
 		})
 	}
 	if batch.Len() > 0 {
-		err = conn.SendBatch(ctx, &batch).Close()
+		err = send(&batch)
 	}
 	return served && err == nil, err
 }
@@ -81,12 +81,12 @@ const selectIndexKeys = `select array(select pg_catalog.pg_get_indexdef(c.oid, k
 
 // explain reports whether indexes find the rows with these markers, and whether they also leave out the rows that
 // aren't due. Without a marker, all rows are pending, so that no scan reads a row in vain.
-func explain(ctx context.Context, conn *pgx.Conn, t outbox.Table, markers []string) (findsPending, findsDue bool, err error) {
+func explain(send postgres.Send, t outbox.Table, markers []string) (findsPending, findsDue bool, err error) {
 	id := t.Mapping().ID()
-	if findsDue, err = isServed(ctx, conn, t, selectDue(t, markers, id, "true", firstByDueTime(t, "1000"))); findsDue || err != nil {
+	if findsDue, err = isServed(send, t, selectDue(t, markers, id, "true", firstByDueTime(t, "1000"))); findsDue || err != nil {
 		return findsDue, findsDue, err
 	}
 	t.Columns.DueAt = ""
-	findsPending, err = isServed(ctx, conn, t, selectDue(t, markers, id, "true", ""))
+	findsPending, err = isServed(send, t, selectDue(t, markers, id, "true", ""))
 	return findsPending, false, err
 }

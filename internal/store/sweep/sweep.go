@@ -2,7 +2,6 @@
 package sweep
 
 import (
-	"context"
 	"fmt"
 	"strings"
 	"time"
@@ -28,8 +27,8 @@ type Query struct {
 // an index is the best one, the sweep looks only for that marker.
 //
 // The connection needs outbox.LookupSettings, or else the planner ignores the indexes of a small table.
-func Prepare(ctx context.Context, conn *pgx.Conn, table outbox.Table) (Query, error) {
-	complete, usual, err := readMarkers(ctx, conn, table)
+func Prepare(send postgres.Send, table outbox.Table) (Query, error) {
+	complete, usual, err := readMarkers(send, table)
 	// A partial index serves all markers as one condition, and an index on the marker's column serves each by itself.
 	asOne := []string{anyOf(complete)}
 	q := Query{Table: table, markers: asOne, complete: complete}
@@ -39,7 +38,7 @@ func Prepare(ctx context.Context, conn *pgx.Conn, table outbox.Table) (Query, er
 			break
 		}
 		var findsPending bool
-		if findsPending, q.Indexed, err = explain(ctx, conn, table, markers); q.Indexed || findsPending && !hasIndex {
+		if findsPending, q.Indexed, err = explain(send, table, markers); q.Indexed || findsPending && !hasIndex {
 			q.markers = markers
 			hasIndex = true
 		}
@@ -78,7 +77,7 @@ func firstByDueTime(t outbox.Table, limit string) string {
 // that no row is pending, the planner would otherwise as soon take a poller's index, which also has the scheduled rows.
 //
 // work is the time from the query's beginning to its end by Postgres's clock, so it has no round trip.
-func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, t outbox.Table, sql string, args ...any) (value T, work time.Duration, err error) {
+func queryWithoutSorts[T any](send postgres.Send, t outbox.Table, sql string, args ...any) (value T, work time.Duration, err error) {
 	var began, ended time.Time
 	var batch pgx.Batch       // it is one transaction
 	if t.Layout.Partitioned { // planning all partitions takes longer than reading them
@@ -88,13 +87,13 @@ func queryWithoutSorts[T any](ctx context.Context, conn *pgx.Conn, t outbox.Tabl
 	batch.Queue(readClock + ` from pg_catalog.set_config('enable_sort', 'off', true)`).QueryRow(func(row pgx.Row) error { return row.Scan(&began) })
 	batch.Queue(sql, args...).QueryRow(func(row pgx.Row) error { return row.Scan(&value) })
 	batch.Queue(readClock).QueryRow(func(row pgx.Row) error { return row.Scan(&ended) })
-	err = conn.SendBatch(ctx, &batch).Close()
+	err = send(&batch)
 	return value, max(0, ended.Sub(began)), err
 }
 
 // Find lists the first rows that are pending and due, and that are not parked and have no outcome waiting. They are ordered by
 // due time, and then as in a backfill. The ids are those that the relay knows. The duration is how long Postgres has worked.
-func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, time.Duration, error) {
+func (q Query) Find(send postgres.Send, limit int) ([]string, time.Duration, error) {
 	t := q.Table
 	m := q.Table.Mapping()
 	isFree := m.IsLocalTimeDue() + ` and ` + m.State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
@@ -106,7 +105,7 @@ func (q Query) Find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, t
 	}
 	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
 	// that one which doesn't convert fails no statement.
-	ids, work, err := queryWithoutSorts[[][]byte](ctx, conn, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
+	ids, work, err := queryWithoutSorts[[][]byte](send, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
 		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
 	if err != nil {
 		return nil, 0, fmt.Errorf("look for pending rows of %s: %w", t, err)

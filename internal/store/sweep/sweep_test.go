@@ -86,7 +86,7 @@ func (b box) insert(n int, marker, due string) {
 
 func (b box) prepare(isIndexed bool) Query {
 	b.Helper()
-	q, err := Prepare(b.Context(), b.conn, b.table)
+	q, err := Prepare(postgres.SendAlone(b.Context(), b.conn), b.table)
 	b.must(err)
 	if q.Indexed != isIndexed {
 		b.Fatalf("Indexed is %t; the index would be %s", q.Indexed, q.CreateIndex())
@@ -96,7 +96,7 @@ func (b box) prepare(isIndexed bool) Query {
 
 func (b box) requireFound(q Query, limit int, want string) {
 	b.Helper()
-	ids, _, err := q.Find(b.Context(), b.conn, limit)
+	ids, _, err := q.Find(postgres.SendAlone(b.Context(), b.conn), limit)
 	b.must(err)
 	if strings.Join(ids, " ") != want {
 		b.Errorf("the sweep finds %v, want %s", ids, want)
@@ -114,7 +114,7 @@ func (b box) countBlocks(q Query) int {
 	b.exec(`begin`)
 	defer b.exec(`rollback`)
 	before := count()
-	_, _, err := q.Find(b.Context(), b.conn, 100)
+	_, _, err := q.Find(postgres.SendAlone(b.Context(), b.conn), 100)
 	b.must(err)
 	return count() - before
 }

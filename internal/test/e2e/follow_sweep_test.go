@@ -32,14 +32,3 @@ func TestDistantPostgresIsSweptOnTime(t *testing.T) {
 	}
 	requireNotLogged(t, r, "sweep is slow")
 }
-
-// Each table takes a round trip, so enough of them make rows late, whatever their indexes are.
-func TestManyDistantTablesAreReportedLate(t *testing.T) {
-	testenv.Full(t)
-	f := setupFollowed(t, "time", "TABLE=box,box_*")
-	f.exec(`do $$ begin for i in 1..10 loop execute format('create table box_%s (like box including all)', i); end loop; end $$`)
-	f.migrate()
-	r := f.streamFromAfar()
-	r.WaitLog("sweep is slow")
-	r.WaitLog("closer to Postgres")
-}

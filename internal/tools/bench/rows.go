@@ -172,14 +172,14 @@ func timeEmptySweep(ctx context.Context, d *measure.Database) (time.Duration, er
 	if err != nil {
 		return 0, err
 	}
-	query, err := sweep.Prepare(ctx, conn, table)
+	query, err := sweep.Prepare(postgres.SendAlone(ctx, conn), table)
 	if err != nil {
 		return 0, err
 	}
 	times := make([]time.Duration, 200)
 	for i := range times {
 		began := time.Now()
-		ids, _, err := query.Find(ctx, conn, pollBatch)
+		ids, _, err := query.Find(postgres.SendAlone(ctx, conn), pollBatch)
 		if err != nil {
 			return 0, err
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
@@ -64,6 +65,8 @@ type Sweeper struct {
 	// hasCaughtUp is true once the relay has read the WAL from before the sweeper started. Until then the sweeper doesn't
 	// search: it would mostly find rows that the slot is about to deliver anyway.
 	hasCaughtUp bool
+	// discarded is when the connection's cached plans were last discarded.
+	discarded time.Time
 }
 
 // sweptTable holds the query that finds one table's pending rows, and the timings by which that query is scheduled.
@@ -76,8 +79,10 @@ type sweptTable struct {
 	// took holds the time that Postgres spent on each of the query's last three runs. If a run fails or finds many rows, all
 	// three are set to 0, so that the query runs again soon.
 	took [3]time.Duration
-	// trips holds the network round-trip time of each of the query's last three runs.
-	trips [3]time.Duration
+	// found holds the ids that the current sweep has found.
+	found []string
+	// err is why the last search has failed, or nil.
+	err error
 }
 
 // cost estimates how long the table's query takes. It uses the quickest recent run, since a single slow run may be due to other load.
@@ -133,9 +138,20 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 	if s.conn == nil || s.conn.IsClosed() {
 		settings := outbox.LookupSettings()
 		settings["synchronous_commit"] = "local"
+		// Planning takes longer than searching a table without pending rows, and that adds up.
+		if len(s.tables) > 1 {
+			settings["plan_cache_mode"] = "force_generic_plan"
+		}
 		if s.conn, err = s.conns.ConnectAgain(ctx, "outbox-relay sweep", settings); err != nil {
 			return 0, err
 		}
+	}
+	// A plan that was made for a small table gets slow as the table grows.
+	if time.Since(s.discarded) >= planEvery {
+		if _, err := s.conn.Exec(ctx, "discard plans"); err != nil {
+			return 0, fault.Wrap(err, "discard the plans of the sweep")
+		}
+		s.discarded = time.Now()
 	}
 	var find func() [][]string
 	if s.hasCaughtUp {
@@ -148,55 +164,82 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 }
 
 // findRows returns the ids of the rows that are pending and due, grouped by table. If a table's query fails, findRows reports
-// the error and continues with the next table.
+// the error and returns the rows of the other tables.
 func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	board := s.conns.Report.Board
 	isAwaited := s.rows.TakeMark()
-	room := sweepLimit
 	began := time.Now()
-	for _, t := range s.tables {
-		if room == 0 || s.conn.IsClosed() || !isAwaited && began.Add(sweepEvery/2).Before(t.next) {
-			continue
-		}
+	due := slices.DeleteFunc(slices.Clone(s.tables), func(t *sweptTable) bool { return !isAwaited && began.Add(sweepEvery/2).Before(t.next) })
+	s.searchFairly(ctx, due)
+	for _, t := range due {
 		name := t.query.Table.String()
-		ids, err := t.find(ctx, s.conn, room)
-		if err != nil {
+		if t.err != nil {
 			// A lost connection is not this table's problem. The next call of Step reconnects.
 			if !s.conn.IsClosed() {
-				board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(err))
+				board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(t.err))
 			}
 			continue
 		}
 		board.Clear(problem.RowsUnreadable, name)
 		t.next = began
-		if len(ids) > 0 {
-			found = append(found, ids)
-			room -= len(ids)
+		if len(t.found) > 0 {
+			found = append(found, t.found)
+			t.found = nil
 		}
 	}
 	s.scheduleTables(began)
 	return found
 }
 
-// find returns the ids of up to limit pending and due rows, and records how long the query took.
-func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]string, error) {
-	if time.Since(t.planned) >= planEvery {
-		// Discard cached plans: a plan that was made for a small table gets slow as the table grows.
-		if _, err := conn.Exec(ctx, "discard plans"); err != nil {
-			return nil, err
+// searchFairly gives each table an equal share of sweepLimit. If much of the limit stays unused, the tables that have filled their
+// shares are searched again, with larger ones.
+func (s *Sweeper) searchFairly(ctx context.Context, tables []*sweptTable) {
+	room := sweepLimit
+	for len(tables) > 0 {
+		share := max(room/len(tables), 1)
+		s.searchTables(ctx, tables, share)
+		var full []*sweptTable
+		for _, t := range tables {
+			if len(t.found) == share {
+				full = append(full, t)
+			} else {
+				room -= len(t.found)
+			}
 		}
-		query, err := sweep.Prepare(ctx, conn, t.query.Table)
+		if len(full) == len(tables) || room-share*len(full) < sweepLimit/4 {
+			return
+		}
+		tables = full
+	}
+}
+
+// searchTables searches the tables in one round trip. Those that failed last time go apart, since an error makes pgx prepare all
+// statements of its round trip again.
+func (s *Sweeper) searchTables(ctx context.Context, tables []*sweptTable, limit int) {
+	var working, failing []*sweptTable
+	for _, t := range tables {
+		if t.err == nil {
+			working = append(working, t)
+		} else {
+			failing = append(failing, t)
+		}
+	}
+	for _, group := range [][]*sweptTable{working, failing} {
+		postgres.ReadTogether(ctx, s.conn, group, func(t *sweptTable, send postgres.Send) { t.found, t.err = t.find(send, limit) })
+	}
+}
+
+// find returns the ids of up to limit pending and due rows, and records how long the query took.
+func (t *sweptTable) find(send postgres.Send, limit int) ([]string, error) {
+	if time.Since(t.planned) >= planEvery {
+		query, err := sweep.Prepare(send, t.query.Table)
 		if err != nil {
 			return nil, err
 		}
 		t.query = query
 		t.planned = time.Now()
 	}
-	began := time.Now()
-	ids, work, err := t.query.Find(ctx, conn, limit)
-	if err == nil {
-		t.trips = [3]time.Duration{t.trips[1], t.trips[2], time.Since(began) - work}
-	}
+	ids, work, err := t.query.Find(send, limit)
 	if err == nil && len(ids) < min(limit, fewRows) {
 		t.took = [3]time.Duration{t.took[1], t.took[2], work}
 	} else {
@@ -212,27 +255,27 @@ func (t *sweptTable) find(ctx context.Context, conn *pgx.Conn, limit int) ([]str
 // separate totals, so that a slow table doesn't delay the quick ones.
 func (s *Sweeper) scheduleTables(swept time.Time) {
 	costs := map[bool]time.Duration{}
-	var trips time.Duration
 	for _, t := range s.tables {
 		costs[t.cost() > slowSweep] += t.cost()
-		trips += slices.Min(t.trips[:])
 	}
+	board := s.conns.Report.Board
 	var late []string
-	if trips > lateSweep {
-		late = append(late, "")
-		s.conns.Report.Board.Raise(problem.SweepLate, "", "duration", trips.Round(time.Second),
-			"remedy", "each table takes a round trip: run the relay closer to Postgres")
-	}
 	for _, t := range s.tables {
 		pause := sweepShare * costs[t.cost() > slowSweep]
 		if t.next.Equal(swept) {
 			t.next = swept.Add(pause)
 		}
 		name := t.query.Table.String()
-		if pause > lateSweep {
+		switch {
+		case pause <= lateSweep:
+		case !t.query.Indexed || t.cost() > slowSweep:
 			late = append(late, name)
-			s.conns.Report.Board.Raise(problem.SweepLate, name, "table", name, "duration", pause.Round(time.Second))
+			board.Raise(problem.SweepLate, name, "table", name, "duration", pause.Round(time.Second))
+		case !slices.Contains(late, ""):
+			late = append(late, "")
+			board.Raise(problem.SweepLate, "", "duration", pause.Round(time.Second),
+				"remedy", "the searches of all tables add up: end old transactions and vacuum the tables, or accept the delay, which new rows don't have")
 		}
 	}
-	s.conns.Report.Board.ClearOthers(problem.SweepLate, late...)
+	board.ClearOthers(problem.SweepLate, late...)
 }

@@ -34,6 +34,9 @@ type follower struct {
 	recordedBefore event.Position
 
 	page []insert
+	// readLimit is the maximum number of inserts whose rows are read at once. It shrinks if the rows exceed pageRowBytes, since
+	// the rest is read in vain.
+	readLimit int
 	// memory holds the column values of the buffered inserts in f.page. Its length is the part in use.
 	memory []byte
 	hasher rowversion.Hasher
@@ -182,73 +185,6 @@ func (f *follower) flushAllBut(kept int) error {
 	return nil
 }
 
-// reading pairs an insert with the result of the query for its row. The page field is nil for an event of outbox_emit, which has no row.
-type reading struct {
-	insert *insert
-	page   *rowread.Page
-	// isSendable is true if judgeInsert has already decided that this insert is to be sent.
-	isSendable bool
-}
-
-// row returns the insert's current row. It returns nil if the row was deleted, or if the event never had one.
-func (r reading) row() *outbox.Row {
-	if r.page == nil {
-		return nil
-	}
-	return r.page.Rows[r.insert.id]
-}
-
-// readRows reads the current rows of the inserts, with one query per table. It stops at a size limit, or at an insert whose
-// transaction isn't visible yet. So the result can be shorter than the input, but it always includes the first insert.
-func (f *follower) readRows(inserts []insert) ([]reading, error) {
-	wantedByTable := map[string]rowread.Wanted{}
-	for i := range inserts {
-		if in := &inserts[i]; !in.event.Emitted {
-			table, _ := event.CutTable(in.id)
-			wanted := wantedByTable[table]
-			wanted.IDs = append(wanted.IDs, in.id)
-			wanted.XIDs = append(wanted.XIDs, in.event.XID)
-			wanted.Created.Add(f.publisher.partitionTime(&in.event))
-			wantedByTable[table] = wanted
-		}
-	}
-	readings := make([]reading, 0, len(inserts))
-	pages := map[string]*rowread.Page{}
-	taken := map[string]int{}
-	room := pageRowBytes
-	for i := range inserts {
-		in := &inserts[i]
-		if in.event.Emitted {
-			readings = append(readings, reading{insert: in})
-			continue
-		}
-		table, _ := event.CutTable(in.id)
-		page := pages[table]
-		if page == nil && room > 0 {
-			// Wait only for the first insert's transaction to become visible. Waiting for later transactions would delay rows
-			// that can be sent already.
-			var awaited uint32
-			if i == 0 {
-				awaited = in.event.XID
-			}
-			var err error
-			if page, err = f.readPage(in, wantedByTable[table], awaited, room); err != nil {
-				return nil, err
-			}
-			for _, row := range page.Rows {
-				room -= row.Event.Size()
-			}
-			pages[table] = page
-		}
-		taken[table]++
-		if page == nil || taken[table] > page.Answered || !page.Unreadable && !page.Snapshot.Visible(in.event.XID) {
-			break
-		}
-		readings = append(readings, reading{insert: in, page: page})
-	}
-	return readings, nil
-}
-
 // publishInsert sends the current content of an inserted row. If the row has been deleted, it sends the values from WAL
 // instead. It skips a row that must not be sent, such as a cancelled one.
 //
@@ -270,6 +206,12 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 		return err
 	case reason != "":
 		f.reportNotSent(was, r.insert.id, reason)
+		switch reason {
+		case telemetry.Scheduled, telemetry.Reused:
+			p.notePostponed(was.index, &row.Event)
+		case telemetry.Unreadable:
+			p.notePostponed(was.index, e)
+		}
 		return p.skipEvent(r.insert.index, e.Position.Commit)
 	}
 	if e.Last, err = f.endsTransaction(r.insert, later, recorded); err != nil {

@@ -4,6 +4,7 @@ package pipeline
 // rows publishes them later. This file has the two cases in which that would lose or repeat an event.
 
 import (
+	"slices"
 	"time"
 
 	"outbox-relay/internal/base/wait"
@@ -12,22 +13,26 @@ import (
 	"outbox-relay/internal/store/rowread"
 )
 
-// readPage reads the wanted rows of one table, starting with that of the given insert.
+// readPages reads the wanted rows, and returns a page for each table.
 //
-// If the insert is being resent because the stream has lost its message, readPage waits until the table can be read. The row is
+// If an insert is being resent because the stream has lost its message, readPages waits until its table can be read. The row is
 // already marked as published, so no search for pending rows would find it later.
-func (f *follower) readPage(first *insert, wanted rowread.Wanted, xid uint32, bytes int) (*rowread.Page, error) {
+func (f *follower) readPages(groups tableGroups, xid uint32) ([]*rowread.Page, error) {
 	p := f.publisher
-	if !f.isRepeat(&first.event) {
-		return f.rows.Read(p.ctx, wanted, xid, p.sender.LargestEvent(), bytes)
+	if len(groups.wanted) == 0 {
+		return nil, nil
 	}
-	defer f.report.Board.Clear(problem.RequestAwaitsLock, "")
+	if f.isRepeat(&groups.first[0].event) {
+		defer f.report.Board.Clear(problem.RequestAwaitsLock, "")
+	}
 	for {
-		page, err := f.rows.Read(p.ctx, wanted, xid, p.sender.LargestEvent(), bytes)
-		if err != nil || !page.Unreadable {
-			return page, err
+		pages, err := f.rows.Read(p.ctx, groups.wanted, xid, p.sender.LargestEvent(), pageRowBytes)
+		// Resent inserts come before all others, so only the first unreadable table needs the test.
+		table := slices.IndexFunc(pages, func(page *rowread.Page) bool { return page.Unreadable })
+		if table < 0 || !f.isRepeat(&groups.first[table].event) {
+			return pages, err
 		}
-		f.report.Board.Raise(problem.RequestAwaitsLock, "", "id", first.id)
+		f.report.Board.Raise(problem.RequestAwaitsLock, "", "id", groups.first[table].id)
 		if err := wait.For(p.ctx, time.Second); err != nil {
 			return nil, err
 		}

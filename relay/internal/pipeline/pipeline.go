@@ -100,7 +100,7 @@ type Pipeline struct {
 func New(c Config) *Pipeline {
 	columns := c.Tables.Columns
 	p := &publisher{tracker: c.Tracker, journal: c.Journal, streamJournal: c.StreamJournal, rows: c.Rows, report: c.Report, trace: c.Tracer,
-		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message,
+		stream: c.Stream.Name, isWorkQueue: c.Stream.RemovesConsumed, message: c.Message, postponed: map[aggregate]uint64{},
 		halt: c.Halt, position: c.Checkpoint.Position, followsRows: columns.FollowsRows, takesOver: c.TakesOver,
 		byTime: slices.ContainsFunc(c.Tables.All(), func(t outbox.Table) bool { return t.ByTime }),
 		found:  foundEvents{found: c.Found, overtaken: c.Found.Overtaken(), unmatched: c.Unmatched, end: c.Earlier.End, columns: columns}}
@@ -110,7 +110,7 @@ func New(c Config) *Pipeline {
 	p.sender = c.NewSender(p)
 	var rows *follower
 	if columns.FollowsRows {
-		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent,
+		rows = &follower{publisher: p, rows: c.CommittedRows, report: c.Report, sent: &p.sent, readLimit: pageInserts,
 			duplicateWindow: c.DuplicateWindow, recordedBefore: c.RecordedBefore,
 			changes: changes{rows: c.CommittedRows, earlier: c.Earlier, stored: c.Changes}}
 	}

@@ -107,9 +107,9 @@ type Rows interface {
 
 // CommittedRows reads the current content of rows, for OUTBOX_FOLLOW=rows. Only the reader's goroutine calls it.
 type CommittedRows interface {
-	// Read reads the wanted rows of one table in order, until their total size reaches the given number of bytes. Unless xid is
-	// 0, it first waits until that transaction is visible.
-	Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error)
+	// Read reads the wanted rows of each table in order, until their total size reaches the given number of bytes. It returns a page
+	// for each table, of which the first answers at least one id. Unless xid is 0, it first waits until that transaction is visible.
+	Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, largestEvent, bytes int) ([]*rowread.Page, error)
 	// WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. It
 	// also deletes the obsolete digests in the given span.
 	WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error

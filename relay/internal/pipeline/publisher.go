@@ -8,8 +8,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/jackc/pglogrepl"
-
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
@@ -40,7 +38,7 @@ type publisher struct {
 	report        telemetry.Reporter
 	trace         Tracer
 	halt          bool   // stop before an event that can't be published, instead of parking it
-	stream        string // for the tracer
+	stream        string // the stream's name, or route.AnyStream
 	message       sink.MessageConfig
 	followsRows   bool
 	byTime        bool     // a table is partitioned by created_at
@@ -60,6 +58,8 @@ type publisher struct {
 	found foundEvents
 	// barrier is the last event that was not sent: nothing after it may be sent before it is recorded.
 	barrier barrier
+	// postponed has the index of each aggregate's last event that was skipped while its row stayed pending. See notePostponed.
+	postponed map[aggregate]uint64
 	// halted says before which event the relay stops, and why; nil: it doesn't. The reader or the chain
 	// sets it.
 	halted atomic.Pointer[Halt]
@@ -73,20 +73,6 @@ type publisher struct {
 	isWorkQueue         bool
 	progress            progress
 }
-
-// barrier is an event that was parked or skipped. Nothing after it is sent before its outcome is recorded.
-// So no such event is ever between the checkpoint and the stream's end, and after a crash events and
-// sequences can be matched by their order alone.
-type barrier struct {
-	index uint64 // of the event in the tracker
-	up    bool   // its outcome may not be recorded yet
-	bytes int    // of the events skipped since the barrier was last down: the tracker holds parked ones whole
-	// judged is the commit of the event that Publish has rejected, after reading the stream's settings; nil: the barrier is up for another reason.
-	judged *pglogrepl.LSN
-}
-
-// barrierBytes is how much may be skipped without waiting until that is recorded.
-const barrierBytes = 1 << 20
 
 // trackEvent adds an event of the slot to the tracker, and blocks while that is full.
 func (p *publisher) trackEvent(e *event.Event) (index uint64, err error) {
@@ -158,6 +144,7 @@ func (p *publisher) sendEvent(index uint64, e *event.Event) error {
 	if created := p.partitionTime(e); !created.IsZero() {
 		p.tracker.SetCreated(index, created)
 	}
+	p.raiseBarrierOfAggregate(e)
 	var err error
 	if p.barrier.up {
 		err = p.rejectEarly(e)
@@ -211,15 +198,6 @@ func (p *publisher) rejectEvent(index uint64, e *event.Event, reason string) err
 	return p.park(p.ctx, index, e, reason)
 }
 
-// skipEvent records that an event is not to be published. commit is that of its position.
-func (p *publisher) skipEvent(index uint64, commit pglogrepl.LSN) error {
-	err := p.raiseBarrier(index, commit)
-	if err == nil {
-		p.tracker.Skip(index)
-	}
-	return err
-}
-
 // skipRequest lets the checkpoint pass a request that has nothing to publish. The chain needn't know: no
 // earlier session can have sent a message for it.
 func (p *publisher) skipRequest(end event.Position, xid uint32) error {
@@ -229,29 +207,6 @@ func (p *publisher) skipRequest(end event.Position, xid uint32) error {
 	}
 	p.tracker.Skip(index)
 	p.position, p.barrier.index, p.barrier.up = end, index, true
-	return nil
-}
-
-// raiseBarrier raises the barrier after an event that is not sent, and returns when its outcome may be recorded.
-func (p *publisher) raiseBarrier(index uint64, commit pglogrepl.LSN) error {
-	p.barrier.index, p.barrier.up = index, true
-	return p.sender.PassedOver(p.ctx, index, commit)
-}
-
-// awaitBarrier waits until the last event that was not sent is recorded. It waits for the acks of the events before it first,
-// so that one round of the recorder takes them all, with no pause before it.
-func (p *publisher) awaitBarrier() error {
-	if !p.barrier.up {
-		return nil
-	}
-	if err := p.sender.Drain(p.ctx); err != nil {
-		return err
-	}
-	p.journal.Hurry()
-	if err := p.tracker.WaitRecorded(p.ctx, p.barrier.index); err != nil {
-		return err
-	}
-	p.barrier = barrier{}
 	return nil
 }
 

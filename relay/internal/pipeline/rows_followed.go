@@ -9,6 +9,7 @@ import (
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/telemetry"
 )
 
 // This file has the methods of tableRows that are used only with OUTBOX_FOLLOW=rows.
@@ -55,12 +56,15 @@ func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, er
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
 	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
-	page, err := t.follower.rows.Read(p.ctx, wanted, 0, p.sender.LargestEvent(), pageRowBytes)
-	for i := 0; err == nil && i < page.Answered; i++ {
-		err = t.publishFollowedRow(b, place+i, page, recorded)
-	}
+	pages, err := t.follower.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
 	if err != nil {
 		return 0, err
+	}
+	page := pages[0]
+	for i := range page.Answered {
+		if err := t.publishFollowedRow(b, place+i, page, recorded); err != nil {
+			return 0, err
+		}
 	}
 	return page.Answered, nil
 }
@@ -91,6 +95,13 @@ func (t *tableRows) publishFollowedRow(b record.TableBatch, place int, page *row
 	}
 	if reason := judgeRow(row, page, nil); reason != "" {
 		f.reportNotSent(announced, id, reason)
+		switch reason {
+		case telemetry.Scheduled:
+			p.notePostponed(index, &row.Event)
+		case telemetry.Unreadable:
+			// The row stays pending, and its aggregate is unknown.
+			p.barrier.raiseTo(index)
+		}
 		return p.skipEvent(index, p.position.Commit)
 	}
 	e := &row.Event

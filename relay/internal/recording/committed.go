@@ -57,15 +57,15 @@ func (c *CommittedRows) Close() {
 	c.conn = nil
 }
 
-// Read reads the wanted rows in order, until their total size reaches the given number of bytes. If xid is not 0, it repeats
-// the query until the transaction with that id is visible. That usually takes only a moment, so the first pauses are short.
-func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uint32, largestEvent, bytes int) (*rowread.Page, error) {
+// Read reads the wanted rows of each table in order, until their total size reaches the given number of bytes. If xid is not 0, it
+// repeats the queries until the transaction with that id is visible. That usually takes only a moment, so the first pauses are short.
+func (c *CommittedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, largestEvent, bytes int) ([]*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
-		page, err := c.readOrPause(ctx, c.tables.WithMaxBytes(largestEvent), wanted, bytes)
-		isInvisible := err == nil && !page.Unreadable && xid != 0 && !page.Snapshot.Visible(xid)
+		pages, err := c.readOrPause(ctx, wanted, largestEvent, bytes)
+		isInvisible := err == nil && !pages[0].Unreadable && xid != 0 && !pages[0].Snapshot.Visible(xid)
 		c.recorder.shared.awaitsVisibility.Store(isInvisible)
 		if !isInvisible {
-			return page, err
+			return pages, err
 		}
 		if err := wait.For(ctx, pause); err != nil {
 			return nil, err
@@ -74,29 +74,48 @@ func (c *CommittedRows) Read(ctx context.Context, wanted rowread.Wanted, xid uin
 }
 
 // readOrPause reads the wanted rows. If the relay has one table, it waits while that table is locked. With several tables, it
-// skips an unreadable table for a while, and returns a page with Unreadable set.
-func (c *CommittedRows) readOrPause(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (*rowread.Page, error) {
-	board := c.recorder.report.Board
-	prefix, _ := event.CutTable(wanted.IDs[0])
-	if time.Now().After(c.paused[prefix]) {
-		page, err := c.readPage(ctx, tables, wanted, bytes)
-		if !tables.Several() && postgres.IsLockConflict(err) {
-			err = c.retryLocked(ctx, wanted.IDs[0], func() (err error) {
-				page, err = c.readPage(ctx, tables, wanted, bytes)
-				return err
+// skips an unreadable table for a while, and returns a page with Unreadable set for it.
+func (c *CommittedRows) readOrPause(ctx context.Context, wanted []rowread.Wanted, largestEvent, bytes int) ([]*rowread.Page, error) {
+	pages := make([]*rowread.Page, len(wanted))
+	var requests []*rowread.Request
+	for i, w := range wanted {
+		pages[i] = &rowread.Page{Answered: len(w.IDs), Unreadable: true}
+		prefix, _ := event.CutTable(w.IDs[0])
+		if time.Now().After(c.paused[prefix]) {
+			reader := c.readerOf(c.tableOf(w).WithMaxBytes(largestEvent))
+			requests = append(requests, &rowread.Request{Reader: reader, Wanted: w, Page: pages[i], Earlier: pages[:i]})
+		}
+	}
+	c.readPages(ctx, requests, bytes)
+	for _, q := range requests {
+		if !c.tables.Several() && postgres.IsLockConflict(q.Err) {
+			q.Err = c.retryLocked(ctx, q.Wanted.IDs[0], func() error {
+				c.readPages(ctx, requests, bytes)
+				return q.Err
 			})
 		}
-		if err == nil {
-			return page, nil
+		if q.Err == nil {
+			continue
 		}
-		if fatal := c.explainFailure(ctx, err); fatal != nil {
+		if fatal := c.explainFailure(ctx, q.Err); fatal != nil {
 			return nil, fatal
 		}
-		c.paused[prefix] = time.Now().Add(unavailablePause)
-		table := tables.Parts(wanted.IDs[:1])[0].Table.String()
-		board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(err))
+		c.pauseTable(q)
 	}
-	return &rowread.Page{Answered: len(wanted.IDs), Unreadable: true}, nil
+	return pages, nil
+}
+
+// pauseTable reports the table of a failed request, and leaves it alone for a while.
+func (c *CommittedRows) pauseTable(q *rowread.Request) {
+	*q.Page = rowread.Page{Answered: len(q.Wanted.IDs), Unreadable: true}
+	prefix, _ := event.CutTable(q.Wanted.IDs[0])
+	c.paused[prefix] = time.Now().Add(unavailablePause)
+	table := c.tableOf(q.Wanted).String()
+	c.recorder.report.Board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(q.Err))
+}
+
+func (c *CommittedRows) tableOf(wanted rowread.Wanted) outbox.Table {
+	return c.tables.Parts(wanted.IDs[:1])[0].Table
 }
 
 // retryLocked repeats a read for as long as it fails with a lock conflict. If that takes long, it reports a problem: the event
@@ -130,27 +149,35 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	})
 }
 
-// readPage reads the wanted rows, and connects first if necessary. If the connection turns out to have been closed while it was
-// idle, readPage reconnects and tries one more time.
-func (c *CommittedRows) readPage(ctx context.Context, tables outbox.Table, wanted rowread.Wanted, bytes int) (page *rowread.Page, err error) {
-	reader := c.readerOf(tables.Parts(wanted.IDs[:1])[0].Table.WithMaxBytes(tables.Columns.MaxBytes))
+// readPages answers the requests, and connects first if necessary. If the connection turns out to have been closed while it was
+// idle, readPages reconnects and tries one more time.
+func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Request, bytes int) {
 	if c.conn != nil {
-		if page, err = reader.Read(ctx, c.conn, wanted, bytes); err == nil || !c.conn.IsClosed() {
-			return page, err
+		rowread.ReadAll(ctx, c.conn, requests, bytes)
+		if !c.conn.IsClosed() {
+			return
 		}
 	}
+	if err := c.connect(ctx); err != nil {
+		for _, q := range requests {
+			q.Err = err
+		}
+		return
+	}
+	rowread.ReadAll(ctx, c.conn, requests, bytes)
+}
+
+func (c *CommittedRows) connect(ctx context.Context) (err error) {
 	settings := outbox.LookupSettings()
 	// Publishing waits for the commits on this connection, so don't let them wait for a standby.
 	settings["synchronous_commit"] = "local"
 	// Force generic plans, since planning costs more than reading one row. Tables that are partitioned by time are an
 	// exception: they need custom plans for partition pruning.
-	if !slices.ContainsFunc(tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
+	if !slices.ContainsFunc(c.tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"
 	}
-	if c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings); err != nil {
-		return nil, err
-	}
-	return reader.Read(ctx, c.conn, wanted, bytes)
+	c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings)
+	return err
 }
 
 func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
