@@ -30,6 +30,8 @@ type Page struct {
 
 	waiting map[string]rowversion.Version // the rows' leftovers, by id
 	bytes   int                           // the size of the rows
+	// hasRecords is true if leftovers were waiting, or failures were recorded, before the rows were read.
+	hasRecords bool
 }
 
 // CountBytes returns the size of the pages' rows.
@@ -145,7 +147,7 @@ func (r *Reader) read(ctx context.Context, conn *pgx.Conn, send postgres.Send, q
 	switch {
 	case err != nil && (!hasFacts || !outbox.Unprintable(err)):
 		return fmt.Errorf("read rows of %s: %w", r.table, err)
-	case r.hasRecords && !hadRecords:
+	case page.hasRecords && !hadRecords:
 		return r.read(ctx, conn, send, q, bytes)
 	case err != nil || r.table.ByTime && page.lacksVisibleRow(q.Wanted):
 		err = r.searchRows(ctx, conn, q, own, bytes-CountBytes(q.Earlier))
@@ -206,7 +208,8 @@ func (r *Reader) searchRows(ctx context.Context, conn *pgx.Conn, q *Request, ids
 func (r *Reader) queueFacts(batch *pgx.Batch, ids []string, page *Page) {
 	batch.Queue(r.facts, r.table.Slot).QueryRow(func(row pgx.Row) (err error) {
 		var snapshot string
-		if err = row.Scan(&snapshot, &page.Now, &r.hasRecords); err == nil {
+		if err = row.Scan(&snapshot, &page.Now, &page.hasRecords); err == nil {
+			r.hasRecords = page.hasRecords
 			*page.Snapshot, err = outbox.ParseSnapshot(snapshot)
 		}
 		return err
