@@ -61,6 +61,9 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) == 2 && args[0] == "floor" { // likewise
 		return runFloor(ctx, args[1])
 	}
+	if len(args) == 3 && args[0] == "delay" { // likewise
+		return runDelayProxy(ctx, args[1], args[2])
+	}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	quick := flags.Bool("quick", false, "small backlogs, read once")
 	rounds := flags.Int("rounds", 0, "how often everything is measured (3, quick 1)")

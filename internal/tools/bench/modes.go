@@ -1,11 +1,9 @@
 package main
 
 import (
-	"bytes"
 	"context"
+	"errors"
 	"fmt"
-	"io"
-	"net"
 	"os"
 	"strings"
 	"sync"
@@ -71,13 +69,12 @@ func (s *servers) withMode(ctx context.Context, c modeCase, use func(publisher) 
 		defer others.Wait()
 		defer cancel()
 		if c.roundTrip > 0 {
-			listener, err := net.Listen("tcp", loopback+":0")
-			if err != nil {
+			var proxy delayProxy
+			if proxy, err = startDelayProxy(strings.TrimPrefix(p.broker.url(), "nats://"), c.roundTrip); err != nil {
 				return err
 			}
-			defer func() { _ = listener.Close() }()
-			settings = append(settings, "OUTBOX_NATS_URL=nats://"+listener.Addr().String())
-			others.Go(func() { delayAnswers(listener, strings.TrimPrefix(p.broker.url(), "nats://"), c.roundTrip) })
+			defer func() { err = errors.Join(err, proxy.process.stop()) }()
+			settings = append(settings, "OUTBOX_NATS_URL=nats://"+proxy.address)
 		}
 		others.Go(func() {
 			for c.hasNeighbour && wait.For(ctx, 10*time.Millisecond) == nil {
@@ -88,42 +85,6 @@ func (s *servers) withMode(ctx context.Context, c modeCase, use func(publisher) 
 		})
 		return use(p)
 	})
-}
-
-// delayAnswers forwards connections to a server until the listener is closed and they have ended.
-func delayAnswers(listener net.Listener, address string, delay time.Duration) {
-	type chunk struct {
-		data []byte
-		due  time.Time
-	}
-	var links sync.WaitGroup
-	defer links.Wait()
-	for client, err := listener.Accept(); err == nil; client, err = listener.Accept() {
-		server, err := net.Dial("tcp", address)
-		if err != nil {
-			_ = client.Close()
-			continue
-		}
-		answers := make(chan chunk, 4096)
-		links.Go(func() {
-			_, _ = io.Copy(server, client)
-			_ = server.Close()
-		})
-		links.Go(func() {
-			defer close(answers)
-			buffer := make([]byte, 64<<10)
-			for n, err := server.Read(buffer); err == nil; n, err = server.Read(buffer) {
-				answers <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(delay)}
-			}
-		})
-		links.Go(func() {
-			for answer := range answers {
-				time.Sleep(time.Until(answer.due))
-				_, _ = client.Write(answer.data)
-			}
-			_ = client.Close()
-		})
-	}
 }
 
 var modeBacklogColumns = []string{"a backlog, stream mode", "events/s", "ratio to own"}

@@ -18,7 +18,7 @@ import (
 
 const stream = "EVENTS"
 
-// relay is a running relay, or the poller in its place.
+// relay is a running relay, or another program that the bench has started, such as the poller.
 type relay struct {
 	*child.Process
 	log bytes.Buffer
