@@ -29,6 +29,9 @@ var comparisons = []comparison{
 	{"rows that fall due", fallingDueColumns, (*servers).compareFallingDue},
 	{"stream modes on a backlog", modeBacklogColumns, (*servers).compareModesOnBacklogs},
 	{"stream modes at a steady rate", modeLatencyColumns, (*servers).compareModesAtSteadyRate},
+	{"distance, latency", distantLatencyColumns, (*servers).compareDistantLatency},
+	{"distance, backlog", distantBacklogColumns, (*servers).compareDistantBacklogs},
+	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }
 
 // runComparisons adds the tables of the plan's comparisons to the report.

@@ -4,13 +4,14 @@
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
 // poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart,
-// following rows, latency, and an idle relay.
+// following rows, servers at a distance, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about half an hour
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
+//	go run ./internal/tools/bench -only distance -relay ./outbox-relay   another build of the relay
 //	go run ./internal/tools/bench -network             also over a network, for root
 //	go run ./internal/tools/bench -from bench.json -svg bench.svg
 //	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)
@@ -69,6 +70,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	rounds := flags.Int("rounds", 0, "how often everything is measured (3, quick 1)")
 	only := flags.String("only", "", "regular expression: the cases whose name matches")
 	network := flags.Bool("network", false, "also with the relay on a host of its own, in a network namespace: for root")
+	relayBinary := flags.String("relay", "", "path of a relay to measure instead of this checkout's")
 	from := flags.String("from", "", "a report in JSON to show instead of measuring")
 	asJSON := flags.String("json", "", "file for the report in JSON")
 	asSVG := flags.String("svg", "", "file for the picture")
@@ -83,16 +85,16 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if *from != "" {
 		r, err = readReport(*from)
 	} else {
-		r, err = newPlan(*quick, *rounds, pattern, *network).run(ctx, os.Stderr)
+		r, err = newPlan(*quick, *rounds, pattern, *network).run(ctx, *relayBinary, os.Stderr)
 	}
 	// What was measured before a fault, or before Ctrl-C, is shown all the same.
 	return errors.Join(err, r.show(out), r.save(*asJSON), r.draw(*asSVG))
 }
 
 // run measures. With an error, the report has what came before it.
-func (p plan) run(ctx context.Context, progress io.Writer) (Report, error) {
+func (p plan) run(ctx context.Context, relayBinary string, progress io.Writer) (Report, error) {
 	r := p.report()
-	s, err := newServers(ctx, slices.ContainsFunc(p.workloads, func(w Workload) bool { return w.Remote }))
+	s, err := newServers(ctx, slices.ContainsFunc(p.workloads, func(w Workload) bool { return w.Remote }), relayBinary)
 	if err == nil {
 		r.Postgres = s.outboxes.Postgres.Version()
 		err = errors.Join(s.runComparisons(ctx, p, &r, progress), s.throughput(ctx, p, &r, progress), s.responsiveness(ctx, p, &r, progress))

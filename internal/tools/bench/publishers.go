@@ -29,7 +29,8 @@ type publisher struct {
 const pollerMode = "poller"
 
 // withPublisher calls use with a publisher that isn't running yet. Its table has so many published rows.
-func (s *servers) withPublisher(ctx context.Context, mode string, history, replicas int, use func(publisher) error) (err error) {
+// The statements in prepare run before the relay has a slot.
+func (s *servers) withPublisher(ctx context.Context, mode string, history, replicas int, use func(publisher) error, prepare ...string) (err error) {
 	b, err := s.startBroker(ctx, replicas, nil)
 	if err != nil {
 		return err
@@ -44,9 +45,12 @@ func (s *servers) withPublisher(ctx context.Context, mode string, history, repli
 		return err
 	}
 	defer func() { err = errors.Join(err, d.Drop(ctx)) }()
+	if err := postgres.Each(ctx, d.SQL, prepare...); err != nil {
+		return err
+	}
 	p := publisher{db: d, broker: b}
 	if mode == pollerMode {
-		p.start = func() (*relay, error) { return startPoller(d, b) }
+		p.start = func() (*relay, error) { return startPoller(d.URL, b.url(), b.certificate) }
 		p.recorded = fmt.Sprintf(`select processed_at is not null from events where id = $1 + %d`, history)
 		_, err = b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: replicas})
 	} else {
@@ -65,12 +69,15 @@ func (s *servers) newRelayPublisher(ctx context.Context, d *measure.Database, b 
 	return p, s.makeRelaySlot(ctx, d, b, settings...)
 }
 
-func startPoller(d *measure.Database, b *broker) (*relay, error) {
+// startPoller starts a poller that trusts the certificate in that file, if one is named.
+func startPoller(postgresURL, natsURL, certificate string) (*relay, error) {
 	program, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
-	return startLogged(exec.Command(program, "poll", d.URL, b.url()))
+	cmd := exec.Command(program, "poll", postgresURL, natsURL)
+	cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+certificate)
+	return startLogged(cmd)
 }
 
 // drain starts the publisher, calls then as soon as so many events are recorded, and stops it.

@@ -40,6 +40,7 @@ func relayEnvironment(postgresURL string, d *measure.Database, b *broker, settin
 	return append([]string{
 		"OUTBOX_POSTGRES_URL=" + postgresURL,
 		"OUTBOX_NATS_URL=" + b.url(),
+		"OUTBOX_NATS_CA=" + b.certificate,
 		"OUTBOX_SLOT=" + d.Slot("relay"),
 		"OUTBOX_STREAM=" + stream,
 		"OUTBOX_HTTP_ADDR=",

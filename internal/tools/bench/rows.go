@@ -26,12 +26,14 @@ var follows = []string{"inserts", "rows"}
 type follower struct {
 	follow               string
 	published, scheduled int
+	replicas             int // of the stream; 0: one
 }
 
 func (f follower) settings() []string {
 	w := base
 	w.AfterPublish = "mark"
 	w.OwnID = "bigint"
+	w.Replicas = max(f.replicas, 1)
 	if f.follow == "inserts" {
 		return w.settings()
 	}
@@ -40,7 +42,7 @@ func (f follower) settings() []string {
 
 // withFollower is withPublisher for a follower.
 func (s *servers) withFollower(ctx context.Context, f follower, use func(publisher) error) (err error) {
-	b, err := s.startBroker(ctx, 1, nil)
+	b, err := s.startBroker(ctx, max(f.replicas, 1), nil)
 	if err != nil {
 		return err
 	}
@@ -123,7 +125,7 @@ func (s *servers) compareScheduled(ctx context.Context, p plan, round int, sheet
 	sizes := []int{0, 10 * p.backlog}
 	runs := make([]scheduleCosts, len(sizes))
 	for i := range measure.Turns(len(sizes), round) {
-		err := s.withFollower(ctx, follower{"rows", p.backlog, sizes[i]}, func(pub publisher) (err error) {
+		err := s.withFollower(ctx, follower{follow: "rows", published: p.backlog, scheduled: sizes[i]}, func(pub publisher) (err error) {
 			runs[i], err = pub.measureScheduleCosts(ctx)
 			return err
 		})

@@ -27,7 +27,7 @@ func scale(ctx context.Context, args []string, out io.Writer) error {
 	if len(args) == 0 || scales[args[0]] == nil {
 		return fmt.Errorf("say what is to grow: one of %s", strings.Join(slices.Sorted(maps.Keys(scales)), ", "))
 	}
-	s, err := newServers(ctx, false)
+	s, err := newServers(ctx, false, "")
 	if err == nil {
 		fmt.Fprintf(out, "Postgres %d, NATS %s, load average %s\n\n", s.outboxes.Postgres.Version(), natsVersion, machine.Load())
 		err = scales[args[0]](ctx, s, args[1:], out)

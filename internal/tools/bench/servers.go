@@ -33,19 +33,21 @@ type servers struct {
 	dir      string
 	outboxes *measure.Server
 	network  *machine.Network // where the relays of remote workloads run; nil: there are none
+
+	// certificate is the file with the certificate and key for new brokers. If it is empty, they don't use TLS.
+	certificate string
 }
 
 // newServers starts Postgres. With a network, it also listens to a host of its own there.
-func newServers(ctx context.Context, network bool) (*servers, error) {
+// relayBinary is the path of the relay to measure. If it is empty, the relay is built.
+func newServers(ctx context.Context, network bool, relayBinary string) (*servers, error) {
 	s := &servers{}
 	var err error
 	if s.dir, err = os.MkdirTemp("", "outbox-relay-bench-"); err != nil {
 		return s, err
 	}
-	for program, pkg := range map[string]string{"relay": "outbox-relay", "nats-server": "github.com/nats-io/nats-server/v2"} {
-		if _, err := machine.RunGo(ctx, "", []string{"CGO_ENABLED=0"}, "build", "-o", s.path(program), pkg); err != nil {
-			return s, err
-		}
+	if err := s.installPrograms(ctx, relayBinary); err != nil {
+		return s, err
 	}
 	settings := map[string]string{"shared_buffers": "256MB"}
 	if network {
@@ -58,6 +60,25 @@ func newServers(ctx context.Context, network bool) (*servers, error) {
 		return s, err
 	}
 	return s, s.outboxes.Admin(ctx, `copy (select 'host all all `+s.network.Guest+`/32 trust') to program 'cat >> pg_hba.conf'`, `select pg_reload_conf()`)
+}
+
+// installPrograms puts nats-server and the relay into s.dir.
+func (s *servers) installPrograms(ctx context.Context, relayBinary string) error {
+	build := func(program, pkg string) error {
+		_, err := machine.RunGo(ctx, "", []string{"CGO_ENABLED=0"}, "build", "-o", s.path(program), pkg)
+		return err
+	}
+	if err := build("nats-server", "github.com/nats-io/nats-server/v2"); err != nil {
+		return err
+	}
+	if relayBinary == "" {
+		return build("relay", "outbox-relay")
+	}
+	program, err := os.ReadFile(relayBinary)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(s.path("relay"), program, 0o700)
 }
 
 func (s *servers) close() error {
@@ -81,11 +102,12 @@ type broker struct {
 	nc           *nats.Conn
 	js           jetstream.JetStream
 	remote       *machine.Network // where its relays run; nil: here
+	certificate  string           // as in servers
 }
 
 // startBroker starts n servers with an empty store, on files. remote is where their relays run; nil: here.
 func (s *servers) startBroker(ctx context.Context, n int, remote *machine.Network) (*broker, error) {
-	b := &broker{program: s.path("nats-server"), dir: s.path("nats"), remote: remote}
+	b := &broker{program: s.path("nats-server"), dir: s.path("nats"), remote: remote, certificate: s.certificate}
 	if err := b.start(ctx, n, s.natsArgs); err != nil {
 		return nil, errors.Join(err, b.close())
 	}
@@ -101,6 +123,9 @@ func (b *broker) start(ctx context.Context, n int, args []string) error {
 	if err != nil {
 		return err
 	}
+	if b.certificate != "" {
+		args = append([]string{"--tls", "--tlscert", b.certificate, "--tlskey", b.certificate}, args...)
+	}
 	for _, node := range nodes {
 		process, err := child.Start(exec.Command(b.program, append(node.Args, args...)...), syscall.SIGKILL)
 		if err != nil {
@@ -115,7 +140,7 @@ func (b *broker) start(ctx context.Context, n int, args []string) error {
 func (b *broker) connect(ctx context.Context) error {
 	err := await(ctx, "NATS to accept connections", 5*time.Millisecond, func() (bool, error) {
 		var err error
-		b.nc, err = nats.Connect(b.url())
+		b.nc, err = b.dial(b.url())
 		return err == nil, nil
 	})
 	if err != nil {
@@ -131,6 +156,23 @@ func (b *broker) connect(ctx context.Context) error {
 		}
 		return true, b.js.DeleteStream(ctx, config.Name)
 	})
+}
+
+// dial connects to a URL of the broker, with TLS if the broker requires it.
+func (b *broker) dial(url string) (*nats.Conn, error) {
+	if b.certificate == "" {
+		return nats.Connect(url)
+	}
+	return nats.Connect(url, nats.RootCAs(b.certificate))
+}
+
+// checkMessageCount returns an error unless the stream has stored exactly so many messages.
+func (b *broker) checkMessageCount(ctx context.Context, want int) error {
+	stored, err := b.last(ctx)
+	if err == nil && stored != uint64(want) {
+		return fmt.Errorf("the stream has %d messages, not %d", stored, want)
+	}
+	return err
 }
 
 func (b *broker) url() string { return strings.Join(b.urls, ",") }

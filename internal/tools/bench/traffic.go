@@ -34,6 +34,9 @@ type traffic struct {
 	inserted atomic.Int64
 	arrived  atomic.Int64
 	inserts  []insert
+
+	// isStopped ends the inserts early. Any goroutine may set it.
+	isStopped atomic.Bool
 }
 
 type insert struct {
@@ -99,7 +102,7 @@ func rehearse(ctx context.Context, conn *pgx.Conn) error {
 
 // write inserts what comes next until the turn is over.
 func (t *traffic) write(ctx context.Context, conn *pgx.Conn) error {
-	for time.Since(t.begin) < t.longest {
+	for time.Since(t.begin) < t.longest && !t.isStopped.Load() {
 		number := t.next.Add(1) - 1
 		if number >= t.end {
 			return nil
@@ -160,6 +163,11 @@ func (t *traffic) summary() LatencyRun {
 		Rate: t.rate(), Commit: measure.Quantile(commit, 0.5), CommitP99: measure.Quantile(commit, 0.99),
 		P50: measure.Quantile(arrival, 0.5), P99: measure.Quantile(arrival, 0.99), P999: measure.Quantile(arrival, 0.999),
 	}
+}
+
+// delayAfterCommit returns a quantile of the time from the answer to a commit until the consumer has the event, in milliseconds.
+func (t *traffic) delayAfterCommit(quantile float64) float64 {
+	return measure.Quantile(t.sorted(func(i insert) time.Duration { return i.arrived.Sub(i.committed) }), quantile)
 }
 
 func (t *traffic) sorted(figure func(insert) time.Duration) []time.Duration {

@@ -27,7 +27,7 @@ func benchVerify(ctx context.Context, args []string, out io.Writer) (err error) 
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
-	s, err := newServers(ctx, false)
+	s, err := newServers(ctx, false, "")
 	defer func() { err = errors.Join(err, s.close()) }()
 	if err != nil {
 		return err

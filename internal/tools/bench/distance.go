@@ -1,0 +1,129 @@
+package main
+
+// The relay and the poller at a distance from both servers, with fsync, TLS and three replicas.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"outbox-relay/internal/tools/bench/measure"
+)
+
+var (
+	// distantModes are the poller, which is the baseline, and the values of OUTBOX_FOLLOW.
+	distantModes = append([]string{pollerMode}, follows...)
+	// distantRates are in events per second.
+	distantRates = []int{200, 2000}
+)
+
+var distantLatencyColumns = []string{"at a distance, from commit to consumer", "events/s", "p50 ms", "ratio to the poller", "p99 ms", "ratio to the poller",
+	"insert and commit, p50 ms", "ping, ms: Postgres", "NATS"}
+
+// distantLatency has the figures of one publisher.
+type distantLatency struct {
+	trips   roundTrips
+	traffic []*traffic // for each of distantRates
+}
+
+func (s *servers) compareDistantLatency(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
+	runs := make([]distantLatency, len(distantModes))
+	for i := range measure.Turns(len(distantModes), round) {
+		err := s.withDistantPublisher(ctx, distantModes[i], p.backlog, func(pub distantPublisher) (err error) {
+			runs[i], err = pub.measureLatency(ctx, p.pace*2/3)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", distantModes[i], err)
+		}
+	}
+	for j, rate := range distantRates {
+		poller := runs[0].traffic[j]
+		for i, run := range runs {
+			t := run.traffic[j]
+			p50 := t.delayAfterCommit(0.5)
+			p99 := t.delayAfterCommit(0.99)
+			sheet.Add(fmt.Sprintf("%d/s, %s", rate, distantModes[i]), t.rate(), p50, p50/poller.delayAfterCommit(0.5), p99, p99/poller.delayAfterCommit(0.99),
+				t.summary().Commit, run.trips.postgres, run.trips.nats)
+		}
+	}
+	return nil
+}
+
+// measureLatency holds each of distantRates for the given time.
+func (p distantPublisher) measureLatency(ctx context.Context, length time.Duration) (run distantLatency, err error) {
+	if run.trips, err = p.checkServers(ctx); err != nil {
+		return run, err
+	}
+	for _, rate := range distantRates {
+		run.traffic = append(run.traffic, paced(float64(rate), length))
+	}
+	warmUp := paced(200, length/4) // backends plan their statements again for the first five runs
+	events := 1
+	err = p.publishFirstEvent(ctx, func(*relay) error {
+		if err := p.checkSessionsUseTLS(ctx); err != nil {
+			return err
+		}
+		for _, t := range append([]*traffic{warmUp}, run.traffic...) {
+			if err := t.drive(ctx, p.db, p.broker, stream, len(t.inserts)); err != nil {
+				return err
+			}
+			events += len(t.made())
+		}
+		return nil
+	})
+	if err != nil {
+		return run, err
+	}
+	return run, p.broker.checkMessageCount(ctx, events)
+}
+
+var distantBacklogColumns = []string{"at a distance, a backlog", "events/s", "ratio to the poller", "ratio from the process's start",
+	"Postgres, CPU us per event", "NATS", "the process", "the proxies", "ping, ms: Postgres", "NATS"}
+
+// distantBacklog has the figures of one publisher.
+type distantBacklog struct {
+	trips    roundTrips
+	drained  drained
+	proxyCPU time.Duration
+}
+
+func (s *servers) compareDistantBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
+	runs := make([]distantBacklog, len(distantModes))
+	for i := range measure.Turns(len(distantModes), round) {
+		err := s.withDistantPublisher(ctx, distantModes[i], p.backlog, func(pub distantPublisher) (err error) {
+			runs[i], err = pub.measureBacklog(ctx, p.backlog)
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", distantModes[i], err)
+		}
+	}
+	poller := runs[0].drained
+	perEvent := func(cpu time.Duration) float64 { return measure.Each(cpu, p.backlog) }
+	for i, run := range runs {
+		d := run.drained
+		took := d.fromFirst.Seconds()
+		sheet.Add(distantModes[i], float64(p.backlog)/took, poller.fromFirst.Seconds()/took, poller.fromStart.Seconds()/d.fromStart.Seconds(),
+			perEvent(d.postgres), perEvent(d.nats), perEvent(d.process), perEvent(run.proxyCPU), run.trips.postgres, run.trips.nats)
+	}
+	return nil
+}
+
+func (p distantPublisher) measureBacklog(ctx context.Context, events int) (run distantBacklog, err error) {
+	if run.trips, err = p.checkServers(ctx); err != nil {
+		return run, err
+	}
+	if err := (measure.Backlog{Events: events, PerTransaction: base.PerTransaction}).Write(ctx, p.db); err != nil {
+		return run, err
+	}
+	before, err := sumCPU(p.proxyPids)
+	if err != nil {
+		return run, err
+	}
+	run.drained, err = p.measureDraining(ctx, events)
+	after, cpuErr := sumCPU(p.proxyPids)
+	run.proxyCPU = after - before
+	return run, errors.Join(err, cpuErr)
+}
