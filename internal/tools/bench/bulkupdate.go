@@ -28,12 +28,16 @@ type bulkUpdateRun struct {
 	spilledBytes int64
 }
 
+// compareBulkUpdates takes minutes, so it measures only in the last round, like a Workload with Once.
 func (s *servers) compareBulkUpdates(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
+	if round < p.rounds-1 {
+		return nil
+	}
 	rows := 30 * p.backlog
 	modes := []string{pollerMode, "mark"}
 	updates := []bulkUpdate{{rows, bulkBatch}, {rows, rows}}
 	runs := make([][]bulkUpdateRun, len(modes))
-	for i := range measure.Turns(len(modes), round) {
+	for i := range modes {
 		use := func(pub publisher) (err error) {
 			runs[i], err = pub.measureBulkUpdates(ctx, updates)
 			return err

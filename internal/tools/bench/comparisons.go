@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/tools/bench/measure"
 )
 
-// comparison is a measurement with a table of its own. Each call of addRound adds to every line.
+// comparison is a measurement with a table of its own. Each call of addRound adds to every line, or to none.
 type comparison struct {
 	name     string // for -only
 	columns  []string
