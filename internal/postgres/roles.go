@@ -20,7 +20,7 @@ func IsApplicationRole(ctx context.Context, conn *pgx.Conn, outbox, publication 
 
 // HidesRows reports whether row level security applies to the session in a table, which is quoted for SQL. Its rows must not be read then: a policy
 // can fail without the application's settings. The caller's next statement reports an error.
-func HidesRows(ctx context.Context, conn *pgx.Conn, table string) bool {
+func HidesRows(ctx context.Context, conn Queryer, table string) bool {
 	isActive, _ := Value[bool](ctx, conn, `select pg_catalog.row_security_active(pg_catalog.to_regclass($1)) is true`, table)
 	return isActive
 }
