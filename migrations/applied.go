@@ -29,15 +29,6 @@ func Drift(ctx context.Context, conn *pgx.Conn, t Target) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	var found []string
-	for _, s := range steps {
-		applies, err := s.evaluate(ctx, conn)
-		if err != nil {
-			return nil, err
-		}
-		if applies {
-			found = append(found, s.drift)
-		}
-	}
-	return slices.Compact(found), nil
+	found, err := findApplying(ctx, conn, steps)
+	return slices.Compact(found), err
 }

@@ -57,7 +57,7 @@ func (t Target) expandSteps(steps []step) []step {
 }
 
 // evaluate reports whether the step applies. A refusal is returned as a *fault.Error.
-func (s step) evaluate(ctx context.Context, conn *pgx.Conn) (applies bool, err error) {
+func (s step) evaluate(ctx context.Context, conn postgres.Queryer) (applies bool, err error) {
 	for _, condition := range s.when {
 		holds, err := postgres.Value[bool](ctx, conn, "select ("+condition+") is true", pgx.QueryExecModeExec)
 		if err != nil || !holds {
@@ -73,23 +73,26 @@ func (s step) evaluate(ctx context.Context, conn *pgx.Conn) (applies bool, err e
 	return false, err
 }
 
-// anyApplies evaluates the steps until one applies or refuses.
-func anyApplies(ctx context.Context, conn *pgx.Conn, steps []step) (bool, error) {
-	for _, s := range steps {
-		if applies, err := s.evaluate(ctx, conn); err != nil || applies {
-			return applies, err
+// findApplying returns the drift of each step that applies, or the first refusal. The steps share their round trips.
+func findApplying(ctx context.Context, conn *pgx.Conn, steps []step) (found []string, _ error) {
+	results, err := postgres.ReadEach(ctx, conn, steps, func(ctx context.Context, conn postgres.Queryer, s step) (bool, error) {
+		return s.evaluate(ctx, conn)
+	})
+	for i, applies := range results {
+		if applies {
+			found = append(found, steps[i].drift)
 		}
 	}
-	return false, nil
+	return found, err
 }
 
 // stepsToRun checks that the existing objects can be trusted, and returns t's steps; none if a newer release
 // has migrated the database. migrator is an expression for the OID of the role that migrates.
 func (t Target) stepsToRun(ctx context.Context, conn *pgx.Conn, migrator string) ([]step, error) {
-	if _, err := anyApplies(ctx, conn, t.ownerRefusals(migrator)); err != nil {
+	if _, err := findApplying(ctx, conn, t.ownerRefusals(migrator)); err != nil {
 		return nil, err
 	}
-	if newer, err := anyApplies(ctx, conn, t.newerSchemaSigns()); err != nil || newer {
+	if newer, err := findApplying(ctx, conn, t.newerSchemaSigns()); err != nil || len(newer) > 0 {
 		return nil, err
 	}
 	return t.steps(), nil

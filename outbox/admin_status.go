@@ -59,63 +59,10 @@ func earlier(a, b *time.Time) *time.Time {
 	return a
 }
 
-// Census counts the rows in one statement. Its parts: newest has the rows with the newest ids, and counted
-// their numbers; size is how many pages the table and its partitions have; every is the step between two
-// pages that are read, with a random start, or nothing where newest had all rows; older reads these pages
-// by ranges of ctid, of each partition by the same numbers, and leaves out what newest has counted. since is for
-// Census.OldestSince.
+// Census counts the rows of the first table in one statement. since is for Census.OldestSince.
 func (t Table) Census(ctx context.Context, conn *pgx.Conn, since time.Time) (Census, error) {
-	var c Census
-	var older, olderPublished, olderScheduled int64
-	m, newest := t.Mapping(), CensusNewest
-	if m.Unindexed { // finding the highest ids would read the whole table
-		newest = 0
-	}
-	status, waitsSince := m.State(), t.finiteCreation()
-	if m.Has("due_at") {
-		status = `case when not ` + m.IsDue() + ` and ` + status + ` = 'pending' then 'scheduled' else ` + status + ` end`
-		waitsSince = `case when ` + waitsSince + ` is not null then greatest(` + waitsSince + `, ` + m.DueTime() + `) end`
-	}
-	rows := `select ` + t.order() + ` as id, ` + status + ` as status, ` + waitsSince + ` as created_at from ` + m.Name + ` e`
-	err := conn.QueryRow(ctx, `with newest as materialized (`+rows+`
-			order by `+t.order()+` desc limit $2
-		), counted as materialized (
-			select count(*) as rows, (select id from newest order by id limit 1) as edge,
-				count(*) filter (where status = 'pending') as pending,
-				count(*) filter (where status = 'published') as published,
-				count(*) filter (where status = 'scheduled') as scheduled,
-				min(created_at) filter (where status = 'pending') as oldest,
-				min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
-			from newest
-		), size as `+postgres.TableSize("pg_catalog.to_regclass($1)")+`, every as materialized (
-			select greatest(1, ceil(pages / $3::bigint))::bigint as step, longest, random() as start from size
-			where (select rows from counted) = $2
-		), older as (
-			select sum(sample.pending) as pending, sum(sample.published) as published, sum(sample.scheduled) as scheduled,
-				min(sample.oldest) as oldest, min(sample.since) as since
-			from every, counted,
-				generate_series(floor(start * step)::bigint, longest - 1, step) as pages(page),
-				lateral (select
-						count(*) filter (where status = 'pending') as pending,
-						count(*) filter (where status = 'published') as published,
-						count(*) filter (where status = 'scheduled') as scheduled,
-						min(created_at) filter (where status = 'pending') as oldest,
-						min(created_at) filter (where status = 'pending' and created_at >= $4::timestamptz) as since
-					from (`+rows+` where e.ctid >= format('(%s,0)', pages.page)::tid and e.ctid < format('(%s,0)', pages.page + 1)::tid offset 0) as page
-					where (id < edge) is not false) as sample
-		)
-		select c.rows, c.pending, c.published, c.scheduled, coalesce((select step from every), 0),
-			coalesce(o.pending, 0)::bigint, coalesce(o.published, 0)::bigint, coalesce(o.scheduled, 0)::bigint, least(c.oldest, o.oldest), least(c.since, o.since)
-		from counted as c, older as o`, t.String(), newest, CensusPages, since).
-		Scan(&c.Newest, &c.NewestPending, &c.Published, &c.Scheduled, &c.Step, &older, &olderPublished, &olderScheduled, &c.OldestPending, &c.OldestSince)
-	if err != nil {
-		return c, fmt.Errorf("count the rows of %s: %w", t, err)
-	}
-	c.Pending = c.NewestPending + older*c.Step
-	c.Published += olderPublished * c.Step
-	c.Scheduled += olderScheduled * c.Step
-	c.Exact = c.Step <= 1
-	return c, nil
+	c, err := t.Mapping().CountRows(ctx, conn, CensusNewest, CensusPages, since)
+	return Census(c), err
 }
 
 // FailedRow is a failed row as people see it: in `status --json` and on the status page, whose names of
@@ -135,22 +82,25 @@ type FailedRow struct {
 func (t Table) Failures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
 	tables := t.set()
 	exact, newest = true, []FailedRow{}
-	for _, one := range tables.tables {
+	lists, err := postgres.ReadEach(ctx, conn, tables.tables, func(ctx context.Context, conn postgres.Queryer, one Table) ([]FailedRow, error) {
 		n, all, rows, err := one.readFailures(ctx, conn, list)
-		if err != nil {
-			return 0, false, nil, err
-		}
 		for i := range rows {
 			rows[i].ID = tables.storedID(Part{Table: one}, rows[i].ID)
 		}
-		failed, exact, newest = failed+n, exact && all, append(newest, rows...)
+		failed += n
+		exact = exact && all
+		return rows, err
+	})
+	if err != nil {
+		return 0, false, nil, err
 	}
+	newest = append(newest, slices.Concat(lists...)...)
 	slices.SortStableFunc(newest, func(a, b FailedRow) int { return b.FailedAt.Compare(a.FailedAt) })
 	return failed, exact, newest[:min(list, len(newest))], nil
 }
 
 // readFailures is Failures for one table, with its own ids.
-func (t Table) readFailures(ctx context.Context, conn *pgx.Conn, list int) (failed int64, exact bool, newest []FailedRow, err error) {
+func (t Table) readFailures(ctx context.Context, conn postgres.Queryer, list int) (failed int64, exact bool, newest []FailedRow, err error) {
 	m := t.Mapping()
 	rows := `select f.id, ` + m.Text("aggregate_type") + ` as aggregate_type, ` + m.Text("event_type") + ` as event_type,
 			f.failed_at, ` + m.LastReason() + ` as reason, f.failed_attempts, ` + m.State() + ` as status from ` + m.WithFailures()

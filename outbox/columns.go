@@ -79,12 +79,6 @@ func (t Table) Mapping() mapping.Table {
 	return m
 }
 
-// finiteCreation is the creation time of the row e, or null if Go has no such time.
-func (t Table) finiteCreation() string {
-	at := t.Mapping().Time("created_at")
-	return "case when isfinite(" + at + ") then " + at + "::timestamptz end"
-}
-
 // checkZone refuses a zone that Postgres doesn't know.
 func checkZone(ctx context.Context, conn *pgx.Conn, zone *time.Location) error {
 	if zone == nil {

@@ -54,7 +54,7 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 		select (select count(*) from walked), (select count(*) from removed), (select count(*) from old) - (select count(*) from removed), now() - $2::interval,
 			last.id::text, coalesce(last.created_at, 'epoch'), final.id::text, coalesce(final.created_at, 'epoch')
 		from (select id, created_at from walked order by id desc limit 1) last, final`,
-		t, limit, t.Kept("outbox_relay_leftovers"), t.Kept("outbox_relay_batches"), m.Key(), t.finiteCreation(), t.Known(m.ID()),
+		t, limit, t.Kept("outbox_relay_leftovers"), t.Kept("outbox_relay_batches"), m.Key(), m.FiniteCreation(), t.Known(m.ID()),
 		t.followsInWalk(after), m.Marker(), m.RetainedSince(), deleting.LockFirst("first_lock", "published", "")), after, age, t.Slot).
 		Scan(&r.Walked, &r.Removed, &r.Unchanged, &cutoff, &last.id, &last.at, &final.id, &final.at)
 	switch {

@@ -29,7 +29,7 @@ type rule struct {
 
 // CheckMarkerValues refuses a marker value that the table's types or CHECK constraints refuse. It evaluates expressions of
 // the table's owner, as an update would.
-func CheckMarkerValues(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckMarkerValues(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	return checkRules(ctx, conn, t, func(rule) string { return selectPendingRow(t) })
 }
 
@@ -41,7 +41,7 @@ func selectPendingRow(t outbox.Table) string {
 type rowSource func(rule) string
 
 // checkRules applies each rule to a row of the source, for each state that the relay writes.
-func checkRules(ctx context.Context, conn *pgx.Conn, t outbox.Table, source rowSource) error {
+func checkRules(ctx context.Context, conn postgres.Queryer, t outbox.Table, source rowSource) error {
 	rows, _ := conn.Query(ctx, `select name, condition,
 			(select jsonb_object_agg(attname, format_type(atttypid, -1)) from pg_attribute where attrelid = to_regclass($1) and attnum = any (columns)),
 			exists (select from pg_trigger where tgrelid = to_regclass($1) and tgtype & 19 = 19) -- BEFORE UPDATE FOR EACH ROW
@@ -64,7 +64,7 @@ func checkRules(ctx context.Context, conn *pgx.Conn, t outbox.Table, source rowS
 }
 
 // check applies the rule to a row that gets this state.
-func (r rule) check(ctx context.Context, conn *pgx.Conn, t outbox.Table, state string, source rowSource) error {
+func (r rule) check(ctx context.Context, conn postgres.Queryer, t outbox.Table, state string, source rowSource) error {
 	row := r.selectMarkedRow(t, state, source)
 	if row == "" {
 		return nil

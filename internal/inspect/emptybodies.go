@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgx/v5"
-
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -13,7 +11,7 @@ import (
 
 // CheckEmptyBodies warns of pending rows without a payload. Before a first backfill, they are likely to be older than the trigger
 // that fills the column. It can read the whole table.
-func CheckEmptyBodies(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckEmptyBodies(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	m := t.Mapping()
 	if !t.Columns.AsIs || t.Columns.Name("payload") == "" || postgres.HidesRows(ctx, conn, m.Name) {
 		return nil

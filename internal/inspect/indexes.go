@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/jackc/pgx/v5"
-
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
@@ -15,7 +13,7 @@ import (
 // CheckIndexes names the indexes that can slow down a table whose published rows are deleted. Its statistics often say that it has
 // no rows. Every index that has the id then looks equally cheap, although one with another first key is read whole for each id.
 // It leaves out unique indexes, whose keys the user can't change, and partial ones, which no such lookup can use.
-func CheckIndexes(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckIndexes(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	if t.Mode != outbox.Delete {
 		return nil
 	}

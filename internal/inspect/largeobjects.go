@@ -22,7 +22,7 @@ func CheckLargeObjectsIfAllowed(ctx context.Context, conn *pgx.Conn, t outbox.Ta
 
 // CheckLargeObjects refuses a payload whose values are the numbers of large objects, as with JPA's @Lob. It reads a few rows, and
 // none in a database without large objects, or under row level security.
-func CheckLargeObjects(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckLargeObjects(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	m := t.Mapping()
 	columns := slices.DeleteFunc(append([]string{t.Columns.Name("payload")}, t.Columns.PayloadColumns...), func(name string) bool {
 		return !slices.Contains([]string{"oid", "text", "character varying"}, m.Types[name])

@@ -16,30 +16,27 @@ import (
 
 // FindLostParkedRows returns a fault for each table with parked rows that were deleted or marked as published, unless its rows show
 // their failures. It checks each table's outbox.CensusFailed oldest failures, which a cleanup reaches first.
-func FindLostParkedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
-	for _, table := range tables.All() {
-		if !table.Mapping().HidesFailures() {
-			continue
+func FindLostParkedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]*fault.Error, error) {
+	return FindInEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
+		if !t.Mapping().HidesFailures() {
+			return nil
 		}
-		ids, err := readLostIDs(ctx, conn, table)
-		if err != nil {
-			return nil, fmt.Errorf("look for the parked rows of %s: %w", table, err)
+		ids, err := readLostIDs(ctx, conn, t)
+		if err != nil || len(ids) == 0 {
+			return fault.Wrap(err, "look for the parked rows of %s", t)
 		}
-		if len(ids) > 0 {
-			found = append(found, describeLostRows(table, ids))
-		}
-	}
-	return found, nil
+		return describeLostRows(t, ids)
+	})
 }
 
 // readLostIDs returns the ids of failures that have no unpublished row, oldest first.
-func readLostIDs(ctx context.Context, conn *pgx.Conn, table outbox.Table) ([]string, error) {
+func readLostIDs(ctx context.Context, conn postgres.Queryer, table outbox.Table) ([]string, error) {
 	m := table.Mapping()
 	return postgres.Value[[]string](ctx, conn, `with parked as materialized (select id, failed_at from `+m.Failures+`
 			where outbox = $1::text::regclass and status = 'failed' order by failed_at limit $2)
 		select array(select id from parked where id not in (
 			select `+m.ID()+` collate "default" from `+m.Name+` e where `+m.IsAmong("array(select id from parked)")+` and (`+m.Marker()+` <> 'published') is true)
-			order by failed_at, id)`, pgx.QueryExecModeDescribeExec, table.String(), outbox.CensusFailed)
+			order by failed_at, id)`, table.String(), outbox.CensusFailed)
 }
 
 // describeLostRows returns the fault, with a statement that deletes the table's failures that have no unpublished row.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/jackc/pgx/v5"
-
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -14,7 +12,7 @@ import (
 
 // CheckOldRows refuses pending rows that have a publication time: a first backfill would probably publish them a
 // second time. It can read the whole table.
-func CheckOldRows(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckOldRows(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	m := t.Mapping()
 	if t.Columns.Names == nil || !m.Has("status") || !m.Has("published_at") {
 		return nil

@@ -15,7 +15,7 @@ import (
 
 // CheckFirstMarks is CheckMarkerValues, but makes up a pending row if there is none: a poller that keeps up leaves none. Its
 // published rows won't do, since it may write more than the marker.
-func CheckFirstMarks(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckFirstMarks(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	if err := CheckMarkerValues(ctx, conn, t); err != nil || !t.Columns.AsIs || !t.Mapping().HasMarker() {
 		return err
 	}
@@ -43,7 +43,7 @@ type newValue struct {
 
 // readNewRow assumes that the application fills the columns of the message and those that need a value, and no others.
 // It evaluates no default but a literal, since a function can have effects.
-func readNewRow(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]newValue, error) {
+func readNewRow(ctx context.Context, conn postgres.Queryer, t outbox.Table) ([]newValue, error) {
 	rows, _ := conn.Query(ctx, `select attname::text, format_type(declared.base, -1), coalesce(case when declared.literal !~ '[[:alnum:]_"][(]' then declared.literal end,
 			case when not declared.not_null and declared.default_value is null and attgenerated = '' then 'null' end, '')
 		from pg_attribute a cross join lateral `+postgres.TypeOfColumn+` declared

@@ -49,6 +49,7 @@ var errBehind = &fault.Error{What: "it is behind", Remedy: "run `outbox-relay wa
 // pendingRows are rows of one table that were pending whenever they were read.
 type pendingRows struct {
 	table        outbox.Table
+	condition    string      // in SQL; only rows e that meet it are listed
 	ids          [][]byte    // in the database's encoding, which may not convert
 	xmins        []string    // the transactions that had written them when they were listed
 	mayBeLeftOut bool        // an earlier OUTBOX_BACKFILL=false can be the cause
@@ -71,23 +72,22 @@ func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, ma
 	for _, table := range all {
 		// The relay's settings count, since this command may lack its variables.
 		known := cmp.Or(facts.Find(table), &provenance.Table{})
-		condition := cmp.Or(isNewer, "true")
 		if known.Keeps {
 			continue
 		}
-		rows := pendingRows{table: table, mayBeLeftOut: known.Backfills && isNewer != ""}
+		rows := pendingRows{table: table, condition: cmp.Or(isNewer, "true"), mayBeLeftOut: known.Backfills && isNewer != ""}
 		if rows.mayBeLeftOut {
-			condition = "true"
+			rows.condition = "true"
 		}
-		if err := rows.list(ctx, conn, condition, max(maxPages/len(all), 100)); err != nil {
+		pending = append(pending, rows)
+	}
+	if tables.Columns.FollowsRows {
+		if err := limitToUnswept(ctx, conn, pending); err != nil {
 			return nil, err
 		}
-		if len(rows.ids) > 0 {
-			pending = append(pending, rows)
-		}
 	}
-	if len(pending) == 0 {
-		return nil, nil
+	if pending, err = listPending(ctx, conn, pending, max(maxPages/len(all), 100)); err != nil || len(pending) == 0 {
+		return nil, err
 	}
 	if err := wait.For(ctx, usualDelay); err != nil {
 		return nil, err
@@ -102,13 +102,10 @@ func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, ma
 	if pending, err = dropAwaitingBackfill(ctx, conn, tables, cp, pending); err != nil {
 		return nil, err
 	}
-	pending, err = keepPassed(ctx, conn, pending)
-	for i := 0; i < len(pending) && err == nil; i++ {
-		var f *fault.Error
-		f, err = describePassedRows(ctx, conn, pending[i])
-		found = append(found, f)
+	if pending, err = keepPassed(ctx, conn, pending); err != nil {
+		return nil, err
 	}
-	return found, err
+	return postgres.ReadEach(ctx, conn, pending, describePassedRows)
 }
 
 // selectPending returns a query for the pending rows among these rows e. It leaves out rows whose outcome waits in
@@ -119,16 +116,38 @@ func selectPending(t outbox.Table, rows, condition string) string {
 			where l.slot = $1 and l.id = (` + t.Known(t.ID("e")) + `) collate "default" and l.waiting offset 0)`
 }
 
-// list finds the pending rows that meet a condition or, if the relay follows rows, that the sweep misses. It reads a table of at
-// most maxPages whole. Of a larger one it reads the newest rows, and that many pages, spread over the table.
-func (rows *pendingRows) list(ctx context.Context, conn *pgx.Conn, condition string, maxPages int) (err error) {
-	t := rows.table
-	if t.Columns.FollowsRows {
-		if rows.sweep, err = sweep.Inspect(ctx, conn, t); err != nil {
-			return err
-		}
-		condition = rows.sweep.IsPending() + " is not true and " + t.Mapping().IsDue()
+// limitToUnswept changes each table's condition to the due rows that its sweep misses.
+func limitToUnswept(ctx context.Context, conn *pgx.Conn, pending []pendingRows) error {
+	var tables []outbox.Table
+	for _, rows := range pending {
+		tables = append(tables, rows.table)
 	}
+	queries, err := sweep.InspectAll(ctx, conn, tables)
+	for i, q := range queries {
+		pending[i].sweep = q
+		pending[i].condition = q.IsPending() + " is not true and " + q.Table.Mapping().IsDue()
+	}
+	return err
+}
+
+// listPending fills in the rows of each table, and returns the tables that have some.
+func listPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows, maxPages int) ([]pendingRows, error) {
+	listed, err := postgres.ReadEach(ctx, conn, pending, func(ctx context.Context, conn postgres.Queryer, rows pendingRows) (pendingRows, error) {
+		err := rows.list(ctx, conn, maxPages)
+		return rows, err
+	})
+	return dropEmpty(listed), err
+}
+
+func dropEmpty(pending []pendingRows) []pendingRows {
+	return slices.DeleteFunc(pending, func(rows pendingRows) bool { return len(rows.ids) == 0 })
+}
+
+// list finds the pending rows that meet the condition. It reads a table of at most maxPages whole. Of a larger one it reads
+// the newest rows, and that many pages, spread over the table.
+func (rows *pendingRows) list(ctx context.Context, conn postgres.Queryer, maxPages int) error {
+	t := rows.table
+	condition := rows.condition
 	pages, err := postgres.Value[int](ctx, conn, `select pages::bigint from `+postgres.TableSize("$1::text::regclass")+` size`, t.String())
 	if err != nil {
 		return fault.Wrap(err, "read the size of %s", t)
@@ -144,7 +163,7 @@ func (rows *pendingRows) list(ctx context.Context, conn *pgx.Conn, condition str
 
 // keepPending returns those of the rows that are still pending, and whether some of these were written since they were listed.
 func keepPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows) (kept []pendingRows, written bool, err error) {
-	for _, rows := range pending {
+	kept, err = postgres.ReadEach(ctx, conn, pending, func(ctx context.Context, conn postgres.Queryer, rows pendingRows) (pendingRows, error) {
 		t := rows.table
 		differs := false
 		among := t.Mapping().IsAmong(`array(select pg_catalog.convert_from(unnest($2::bytea[]), pg_catalog.getdatabaseencoding()))`)
@@ -152,15 +171,10 @@ func keepPending(ctx context.Context, conn *pgx.Conn, pending []pendingRows) (ke
 			select array_agg(id order by id), array_agg(listed.xmin order by id), coalesce(bool_or(listed.xmin <> present.xmin), false)
 			from present join unnest($2::bytea[], $3::text[]) as listed (id, xmin) using (id)`,
 			t.Slot, rows.ids, rows.xmins).Scan(&rows.ids, &rows.xmins, &differs)
-		if err != nil {
-			return nil, false, fault.Wrap(err, "read the pending rows of %s", t)
-		}
-		if len(rows.ids) > 0 {
-			kept = append(kept, rows)
-			written = written || differs
-		}
-	}
-	return kept, written, nil
+		written = written || differs
+		return rows, fault.Wrap(err, "read the pending rows of %s", t)
+	})
+	return dropEmpty(kept), written, err
 }
 
 // keepPassed is keepPending once the relay has passed the mark. A row that was written since may be a new one with the
@@ -221,7 +235,7 @@ func dropAwaitingBackfill(ctx context.Context, conn *pgx.Conn, tables outbox.Tab
 }
 
 // describePassedRows returns a fault whose command publishes the first of the rows.
-func describePassedRows(ctx context.Context, conn *pgx.Conn, rows pendingRows) (*fault.Error, error) {
+func describePassedRows(ctx context.Context, conn postgres.Queryer, rows pendingRows) (*fault.Error, error) {
 	t := rows.table
 	n := len(rows.ids)
 	ids, err := postgres.Value[[]string](ctx, conn, `select array(select pg_catalog.convert_from(unnest($1::bytea[]), pg_catalog.getdatabaseencoding()))`, rows.ids[:min(n, namedRows)])

@@ -24,18 +24,18 @@ const (
 // CheckStayingRows predicts the refusal of a first start with OUTBOX_FOLLOW=rows, while another relay holds the slot. Only that
 // start can ask the slot which rows it delivers. But a row that the running relay leaves pending is none of them.
 func CheckStayingRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) error {
-	var pending []string
-	for _, t := range tables.All() {
+	ofTables, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) ([]string, error) {
 		m := t.Mapping()
 		ids, err := postgres.Value[[]string](ctx, conn, `select array(select `+t.Known(m.ID())+` from `+m.Name+` e
 			where `+m.State()+` = 'pending' limit $1)`, maxStayingRows)
-		if err != nil {
-			return fault.Wrap(err, "look for pending rows of %s", t)
-		}
-		pending = append(pending, ids...)
+		return ids, fault.Wrap(err, "look for pending rows of %s", t)
+	})
+	if err != nil {
+		return err
 	}
+	pending := slices.Concat(ofTables...)
 	deadline := time.Now().Add(markLimit)
-	err := wait.Until(ctx, 250*time.Millisecond, func() (bool, error) {
+	err = wait.Until(ctx, 250*time.Millisecond, func() (bool, error) {
 		if len(pending) == 0 {
 			return true, nil
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -53,7 +54,7 @@ var (
 
 // CheckUniqueKeys describes the keys through which a row that is sent, and not marked yet, can absorb a later change: the application's
 // INSERT ... ON CONFLICT then leaves nothing new to publish.
-func CheckUniqueKeys(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func CheckUniqueKeys(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	if t.Mode == outbox.Keep { // no write of the relay frees a key
 		return nil
 	}

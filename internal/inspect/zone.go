@@ -21,7 +21,7 @@ func ReadDatabaseZone(ctx context.Context, conn *pgx.Conn) (string, error) {
 
 // CheckZone reports a timestamp that the relay uses, and whose default writes the time of another zone than the configured one.
 // session is the database's zone.
-func CheckZone(ctx context.Context, conn *pgx.Conn, t outbox.Table, session string) error {
+func CheckZone(ctx context.Context, conn postgres.Queryer, t outbox.Table, session string) error {
 	var column, value string
 	var found error
 	configured := pgtime.ZoneName(t.Columns.Zone)

@@ -2,7 +2,7 @@
 // so that they are the same for the built-in table and for one that is used as it is. In each piece, e is the row.
 //
 // mapping.go reads values, key.go finds rows, state.go tells their states, and outcome.go changes them.
-// due.go says when a row is due, and version.go whether it has changed.
+// due.go says when a row is due, and version.go whether it has changed. census.go counts rows by their states.
 package mapping
 
 import (

@@ -36,15 +36,15 @@ const (
 // SampleSubjects returns the subjects of the rows with the highest and the lowest ids, and of those on the table's last pages, where new rows
 // with random ids are. Of the lowest ids, only pending rows count. A table that can't be read adds to the error, and the others are still read.
 func SampleSubjects(ctx context.Context, conn *pgx.Conn, tables outbox.Table, message sink.MessageConfig) (samples []SubjectSample, err error) {
-	for _, t := range tables.All() {
+	failures, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (failure, _ error) {
 		r := newSubjectReader(t, message)
-		rows, _ := conn.Query(ctx, selectSample(t, r.values), pgx.QueryExecModeDescribeExec)
-		err = cmp.Or(err, r.visitRows(rows, func(sample SubjectSample) error {
+		rows, _ := conn.Query(ctx, selectSample(t, r.values))
+		return r.visitRows(rows, func(sample SubjectSample) error {
 			samples = append(samples, sample)
 			return nil
-		}))
-	}
-	return samples, err
+		}), nil
+	})
+	return samples, cmp.Or(err, cmp.Or(failures...))
 }
 
 // VisitChosenSubjects visits all subjects of the rows that a replay has chosen. None counts as pending.

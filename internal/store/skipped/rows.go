@@ -7,6 +7,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
 )
@@ -23,7 +24,7 @@ func NewestRows(t outbox.Table) string {
 
 // CountUnknownStatuses counts the newest rows whose status the relay doesn't know, and quotes one such status. If ids
 // don't show which rows are new, thorough makes it read the whole table.
-func CountUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table, thorough bool) (n int64, example string, err error) {
+func CountUnknownStatuses(ctx context.Context, conn postgres.Queryer, t outbox.Table, thorough bool) (n int64, example string, err error) {
 	m := t.Mapping()
 	rows := NewestRows(t)
 	if !m.Has("status") {

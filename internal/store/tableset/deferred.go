@@ -40,7 +40,7 @@ func EmitDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (int, err
 }
 
 // HasDeferred reports whether the table has deferred events.
-func HasDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (bool, error) {
+func HasDeferred(ctx context.Context, conn postgres.Queryer, t outbox.Table) (bool, error) {
 	exist, err := postgres.Value[bool](ctx, conn, `select exists (select from `+postgres.Quote(t.Schema, "outbox_relay_deferred")+`
 		where outbox = to_regclass($1) or outbox_name = $2)`, t.String(), t.Name)
 	return exist, fault.Wrap(err, "look for deferred events of %s", t)

@@ -2,7 +2,6 @@ package checks
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/jackc/pgx/v5"
@@ -23,7 +22,7 @@ import (
 // eventChecks find events that would be published never, twice or late.
 var eventChecks = []*Check{
 	{Name: "statuses", Scope: EachSurvey, Kind: problem.UnknownStatuses, needs: []string{"relay.parked"},
-		judge: searchTables(findUnknownStatuses, "the newest rows have a known status")},
+		judge: searchTables(findInEach(checkStatuses), "the newest rows have a known status")},
 	{Name: "skipped", Scope: EachSurvey, Kind: problem.Skipped, needs: []string{"migrations"},
 		judge: searchTables(findSkips, "the relay has recorded no skipped row or message")},
 	{Name: "other_publisher", Scope: EachSurvey, Kind: problem.OtherMarks, needs: []string{"migrations"},
@@ -94,7 +93,7 @@ func judgeEmptyBodies(ctx context.Context, f *facts.Set) (Result, error) {
 
 func judgeTimeZone(ctx context.Context, f *facts.Set) (Result, error) {
 	defaults, _ := f.Defaults(ctx) // CheckZone also takes an unknown zone
-	check := func(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	check := func(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 		return inspect.CheckZone(ctx, conn, t, defaults.Zone)
 	}
 	note := "no default writes the time of another zone than " + pgtime.ZoneName(f.Settings.Relay.Table.Columns.Zone)
@@ -109,22 +108,14 @@ func judgeSweep(ctx context.Context, f *facts.Set) (Result, error) {
 }
 
 // findInEach returns a finder for the faults of a check of each table.
-func findInEach(check func(context.Context, *pgx.Conn, outbox.Table) error) tableFinder {
-	return func(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, _ error) {
-		for _, table := range t.All() {
-			err := check(ctx, conn, table)
-			if f, ok := errors.AsType[*fault.Error](err); ok {
-				found = append(found, f)
-			} else if err != nil {
-				return nil, err
-			}
-		}
-		return found, nil
+func findInEach(check inspect.TableCheck) tableFinder {
+	return func(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*fault.Error, error) {
+		return inspect.FindInEach(ctx, conn, t.All(), check)
 	}
 }
 
 // checkUniqueIDs looks at the newest rows of an application's table, where no constraint may ensure it.
-func checkUniqueIDs(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+func checkUniqueIDs(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	if t.Columns.Names == nil {
 		return nil
 	}
@@ -153,19 +144,13 @@ func findSkips(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fa
 	return found, err
 }
 
-// findUnknownStatuses describes the tables whose newest rows have a status that the relay doesn't know. The relay
+// checkStatuses reports a table whose newest rows have a status that the relay doesn't know. The relay
 // has no record of those that are older than its slot.
-func findUnknownStatuses(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []*fault.Error, err error) {
-	remedy := skipped.RemedyForStatuses(t)
-	for _, table := range t.All() {
-		n, example, err := skipped.CountUnknownStatuses(ctx, conn, table, false)
-		if err != nil {
-			return nil, err
-		}
-		if n > 0 {
-			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", table, figure.Rows(n), example),
-				Remedy: remedy})
-		}
+func checkStatuses(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
+	n, example, err := skipped.CountUnknownStatuses(ctx, conn, t, false)
+	if err != nil || n == 0 {
+		return err
 	}
-	return found, nil
+	return &fault.Error{What: fmt.Sprintf("table %s has %s with a status that the relay doesn't publish, such as %s", t, figure.Rows(n), example),
+		Remedy: skipped.RemedyForStatuses(t)}
 }

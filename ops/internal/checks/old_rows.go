@@ -51,7 +51,7 @@ func judgeRowsOfSweep(ctx context.Context, f *facts.Set, earlier tableset.Earlie
 		return struct{}{}, err
 	})
 	if err == nil && isFirstSweep && !isRunning {
-		return searchForAdvice(findUnsweptRows, noOldRows)(ctx, f)
+		return searchForAdvice(findInEach(checkUnsweptRows), noOldRows)(ctx, f)
 	}
 	return sortError(err, noOldRows)
 }
@@ -87,17 +87,12 @@ func judgeRowsOfBackfill(ctx context.Context, f *facts.Set, formers []tableset.F
 	return advise(&fault.Error{What: "a backfill after a lost slot would stop: " + found.What, Remedy: found.Remedy}), nil
 }
 
-// findUnsweptRows reports the tables that have pending rows. Only a start can tell which of them the slot delivers.
-func findUnsweptRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, err error) {
-	for _, t := range tables.All() {
-		pending, err := postgres.Value[bool](ctx, conn, `select exists (select from `+t.String()+` e where `+t.Mapping().State()+` = 'pending')`)
-		if err != nil {
-			return nil, fault.Wrap(err, "look for pending rows of %s", t)
-		}
-		if pending {
-			found = append(found, &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
-				Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks or deletes them"})
-		}
+// checkUnsweptRows reports a table that has pending rows. Only a start can tell which of them the slot delivers.
+func checkUnsweptRows(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
+	pending, err := postgres.Value[bool](ctx, conn, `select exists (select from `+t.String()+` e where `+t.Mapping().State()+` = 'pending')`)
+	if err != nil || !pending {
+		return fault.Wrap(err, "look for pending rows of %s", t)
 	}
-	return found, nil
+	return &fault.Error{What: fmt.Sprintf("table %s has pending rows: the first start with OUTBOX_FOLLOW=rows stops unless the slot delivers them", t),
+		Remedy: "set OUTBOX_PUBLISH_PENDING=true to publish them; otherwise that start prints a statement that marks or deletes them"}
 }

@@ -63,17 +63,22 @@ func judgeAggregateID(ctx context.Context, f *facts.Set) (Result, error) {
 // findTableWithoutAggregateIDs returns the first table in which many of the newest rows, and most, have none. Otherwise the name is empty.
 func findTableWithoutAggregateIDs(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (string, error) {
 	const manyRows = 100
-	for _, t := range tables.All() {
+	var first string
+	_, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (struct{}, error) {
+		if first != "" {
+			return struct{}{}, nil
+		}
 		lacksIDs, err := postgres.Value[bool](ctx, conn, `select count(*) filter (where coalesce(e.`+t.Column("aggregate_id")+`::text, '') = '')
 			>= greatest($1::int8, count(*) / 2 + 1) from `+skipped.NewestRows(t), manyRows)
-		if err != nil {
-			return "", err
-		}
 		if lacksIDs {
-			return t.String(), nil
+			first = cmp.Or(first, t.String())
 		}
+		return struct{}{}, err
+	})
+	if first != "" { // the error of a later table doesn't matter
+		return first, nil
 	}
-	return "", nil
+	return "", err
 }
 
 func judgeOurStreams(ctx context.Context, f *facts.Set) (Result, error) {

@@ -9,6 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/ops/internal/facts"
@@ -124,14 +126,11 @@ func FindDeferred(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found []
 	if err != nil {
 		return nil, err
 	}
-	for _, table := range tables {
-		switch exist, err := tableset.HasDeferred(ctx, conn, table); {
-		case err != nil:
-			return nil, err
-		case exist:
-			found = append(found, &fault.Error{What: fmt.Sprintf("events of outbox_emit for table %s wait in outbox_relay_deferred", table),
-				Remedy: "start a relay of this release, or see its log"})
+	return inspect.FindInEach(ctx, conn, tables, func(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
+		if exist, err := tableset.HasDeferred(ctx, conn, t); err != nil || !exist {
+			return err
 		}
-	}
-	return found, nil
+		return &fault.Error{What: fmt.Sprintf("events of outbox_emit for table %s wait in outbox_relay_deferred", t),
+			Remedy: "start a relay of this release, or see its log"}
+	})
 }

@@ -124,15 +124,16 @@ func (r *reader) countRows(ctx context.Context, conn *pgx.Conn, tables outbox.Ta
 	if progress.Checkpoint != nil {
 		since = progress.Checkpoint.UpdatedAt.Add(-StandsAfter)
 	}
-	for i, table := range tables.All() {
-		switch census, err := table.Census(ctx, conn, since); {
-		case err != nil:
-			return all, explainSlowCount(err, table)
-		case i == 0:
-			all = census
-		default:
-			all.Add(census)
-		}
+	counts, err := postgres.ReadEach(ctx, conn, tables.All(), func(ctx context.Context, conn postgres.Queryer, t outbox.Table) (outbox.Census, error) {
+		census, err := t.Mapping().CountRows(ctx, conn, outbox.CensusNewest, outbox.CensusPages, since)
+		return outbox.Census(census), explainSlowCount(err, t)
+	})
+	if err != nil {
+		return all, err
+	}
+	all = counts[0]
+	for _, census := range counts[1:] {
+		all.Add(census)
 	}
 	return all, nil
 }
