@@ -61,7 +61,7 @@ func TestRoundTripsOfStatusAndDoctor(t *testing.T) {
 			}
 			b.runToEnd(0, "migrate")
 			requireFewTrips := func(when string) {
-				for command, limit := range map[string]int64{"status": 130, "doctor": 900} {
+				for command, limit := range map[string]int64{"status": 130, "doctor": 650} {
 					trips, output := b.countCommandTrips(command)
 					t.Logf("%s %s: %d round trips", command, when, trips)
 					if trips > limit {
