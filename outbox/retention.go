@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
 )
 
 // Removal is the result of one step of a walk through the table, in the order of ids.
@@ -41,12 +42,14 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	m := t.Mapping()
 	deleting := m
 	deleting.Deletes = true
+	leftovers := t.Kept("outbox_relay_leftovers")
+	mayWait := postgres.MayBeAmong(`(`+t.Known(m.ID())+`) collate "default"`, `select l.id from `+leftovers+` l where l.slot = $3`)
 	err := conn.QueryRow(ctx, fmt.Sprintf(`with %[11]s,
 		walked as materialized (
 			select %[5]s as id, %[6]s as created_at from %[1]s e where %[8]s order by %[5]s limit %[2]d),
 		old as materialized (select %[5]s as id from %[1]s e where %[5]s = any (array(select id from walked))
 				and %[9]s = 'published' and %[10]s < now() - $2::interval
-				and not exists (select from %[3]s l where l.slot = $3 and l.id = %[7]s and l.waiting)
+				and not (%[12]s and exists (select from %[3]s l where l.slot = $3 and l.id = (%[7]s) collate "default" and l.waiting offset 0))
 				and not exists (select from %[4]s b, unnest(b.ids[b.done + 1:]) as u(id) where u.id = %[7]s)
 			for update of e skip locked),
 		removed as (delete from %[1]s e where %[5]s = any (array(select id from old)) returning 1),
@@ -54,8 +57,8 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 		select (select count(*) from walked), (select count(*) from removed), (select count(*) from old) - (select count(*) from removed), now() - $2::interval,
 			last.id::text, coalesce(last.created_at, 'epoch'), final.id::text, coalesce(final.created_at, 'epoch')
 		from (select id, created_at from walked order by id desc limit 1) last, final`,
-		t, limit, t.Kept("outbox_relay_leftovers"), t.Kept("outbox_relay_batches"), m.Key(), m.FiniteCreation(), t.Known(m.ID()),
-		t.followsInWalk(after), m.Marker(), m.RetainedSince(), deleting.LockFirst("first_lock", "published", "")), after, age, t.Slot).
+		t, limit, leftovers, t.Kept("outbox_relay_batches"), m.Key(), m.FiniteCreation(), t.Known(m.ID()),
+		t.followsInWalk(after), m.Marker(), m.RetainedSince(), deleting.LockFirst("first_lock", "published", ""), mayWait), after, age, t.Slot).
 		Scan(&r.Walked, &r.Removed, &r.Unchanged, &cutoff, &last.id, &last.at, &final.id, &final.at)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // nothing is behind after

@@ -133,9 +133,7 @@ func countPendingRows(ctx context.Context, conn *pgx.Conn, t outbox.Table, condi
 	m := t.Mapping()
 	var batch pgx.Batch // it is one transaction
 	batch.Queue(`select pg_catalog.set_config('enable_seqscan', 'on', true)`)
-	batch.Queue(`select count(*) from (select from `+m.Name+` e where `+m.State()+` = 'pending' and `+condition+`
-		and not exists (select from `+t.Kept("outbox_relay_leftovers")+` l
-			where l.slot = $1 and l.id = (`+t.Known(m.ID())+`) collate "default" and l.waiting offset 0) limit $2) as former`,
+	batch.Queue(`select count(*) from (select from `+m.Name+` e where `+lacksOutcomeSQL(t)+` and `+condition+` limit $2) as former`,
 		t.Slot, maxFormerRows).QueryRow(func(row pgx.Row) error { return row.Scan(&n) })
 	err = conn.SendBatch(ctx, &batch).Close()
 	if postgres.HasCode(err, pgerrcode.QueryCanceled, pgerrcode.UndefinedFunction, pgerrcode.DatatypeMismatch) && ctx.Err() == nil {

@@ -112,8 +112,16 @@ func FindPassedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table, ma
 // the leftovers. The slot's name is its first parameter.
 func selectPending(t outbox.Table, rows, condition string) string {
 	return `select pg_catalog.convert_to(` + t.ID("e") + `, pg_catalog.getdatabaseencoding()) as id, e.xmin::text as xmin from ` + rows + `
-		where ` + condition + ` and ` + t.Mapping().State() + ` = 'pending' and not exists (select from ` + t.Kept("outbox_relay_leftovers") + ` l
-			where l.slot = $1 and l.id = (` + t.Known(t.ID("e")) + `) collate "default" and l.waiting offset 0)`
+		where ` + condition + ` and ` + lacksOutcomeSQL(t)
+}
+
+// lacksOutcomeSQL returns the condition that the row e is pending, and that no outcome for it waits in the leftovers of the slot $1.
+// Without CASE, Postgres searches nearly empty leftovers first, and so for each published row, too.
+func lacksOutcomeSQL(t outbox.Table) string {
+	m := t.Mapping()
+	return m.State() + ` = 'pending' and case when ` + m.Marker() + ` in ('pending', 'failed') then not exists (
+		select from ` + t.Kept("outbox_relay_leftovers") + ` l
+		where l.slot = $1 and l.id = (` + t.Known(m.ID()) + `) collate "default" and l.waiting offset 0) end`
 }
 
 // limitToUnswept changes each table's condition to the due rows that its sweep misses.

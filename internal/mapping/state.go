@@ -80,6 +80,15 @@ func (t Table) HasHiddenFailures() string {
 // Attempts returns how often the row was retried.
 func (t Table) Attempts() string { return "coalesce(" + t.failure("retried_attempts") + ", 0)" }
 
+// AttemptsOfMany is Attempts for a statement that reads many rows, of which few have ever failed.
+func (t Table) AttemptsOfMany() string {
+	if !t.Columns.AsIs || t.Failures == "" {
+		return t.Attempts()
+	}
+	mayHaveFailed := postgres.MayBeAmong(t.ID()+` collate "default"`, "select f.id from "+t.ownFailures())
+	return "case when " + mayHaveFailed + " then " + t.Attempts() + " else 0 end"
+}
+
 // LastReason returns why the row last failed. It is empty if the row never did.
 func (t Table) LastReason() string {
 	return "coalesce(" + t.failure("failed_reasons[cardinality(failed_reasons)]") + ", '')"

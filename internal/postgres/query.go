@@ -28,3 +28,10 @@ func Each(ctx context.Context, conn *pgx.Conn, statements ...string) error {
 	}
 	return nil
 }
+
+// MayBeAmong returns a condition that is false only if a query doesn't return the value. It spares most rows of a statement a lookup
+// in a table that is usually almost empty. Postgres hashes the query's rows once. If these are many, the condition is always true.
+func MayBeAmong(value, query string) string {
+	const many = 1000
+	return fmt.Sprintf(`((select count(*) = %[3]d from (%[2]s limit %[3]d) as few) or %[1]s in (%[2]s limit %[3]d))`, value, query, many)
+}

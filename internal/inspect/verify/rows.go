@@ -94,7 +94,8 @@ func (r *rowReader) readPages(ctx context.Context, table outbox.Table, first, en
 	)
 	m := table.Mapping()
 	bound := binding.New(table.Columns, &row)
-	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.tableoid", "e.xmin", m.Attempts(), "s.is_large", r.hasLifetime(m)}
+	columns := []string{"s.state", m.Time("created_at") + "::timestamptz", m.Time("published_at") + "::timestamptz", m.DueTime(), "e.tableoid", "e.xmin",
+		m.AttemptsOfMany(), "s.is_large", r.hasLifetime(m)}
 	targets := []any{&state, &created, &marked, &due, &partition, &xmin, &attempts, &isLarge, &hasTTL}
 	sizes := []string{"0"}
 	for _, field := range bound.Fields {
