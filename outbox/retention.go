@@ -37,19 +37,22 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	var r Removal
 	var last, final made
 	var cutoff time.Time
-	// walked is the step; old are its rows that may go, locked; removed are those that Postgres did delete.
+	// walked is the step; waiting are its rows whose outcome is still in the leftovers;
+	// old are its rows that may go, locked; removed are those that Postgres did delete.
 	// last and final are the step's last row and the table's, for noneOlder.
 	m := t.Mapping()
 	deleting := m
 	deleting.Deletes = true
 	leftovers := t.Kept("outbox_relay_leftovers")
-	mayWait := postgres.MayBeAmong(`(`+t.Known(m.ID())+`) collate "default"`, `select l.id from `+leftovers+` l where l.slot = $3`)
+	mayWait := postgres.MayBeAmong("known", `select l.id from `+leftovers+` l where l.slot = $3`)
 	err := conn.QueryRow(ctx, fmt.Sprintf(`with %[11]s,
 		walked as materialized (
-			select %[5]s as id, %[6]s as created_at from %[1]s e where %[8]s order by %[5]s limit %[2]d),
+			select %[5]s as id, (%[7]s) collate "default" as known, %[6]s as created_at from %[1]s e where %[8]s order by %[5]s limit %[2]d),
+		waiting as (select l.id from (select known from walked where %[12]s offset 0) w,
+			lateral (select id from %[3]s where slot = $3 and id = w.known and waiting offset 0) l),
 		old as materialized (select %[5]s as id from %[1]s e where %[5]s = any (array(select id from walked))
 				and %[9]s = 'published' and %[10]s < now() - $2::interval
-				and not (%[12]s and exists (select from %[3]s l where l.slot = $3 and l.id = (%[7]s) collate "default" and l.waiting offset 0))
+				and (%[7]s) collate "default" <> all (array(select id from waiting))
 				and not exists (select from %[4]s b, unnest(b.ids[b.done + 1:]) as u(id) where u.id = %[7]s)
 			for update of e skip locked),
 		removed as (delete from %[1]s e where %[5]s = any (array(select id from old)) returning 1),
