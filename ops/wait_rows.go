@@ -2,7 +2,6 @@ package ops
 
 import (
 	"context"
-	"fmt"
 	"slices"
 
 	"outbox-relay/internal/fault"
@@ -31,20 +30,25 @@ func (w *waiter) listPending(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, table := range w.admin.Table.All() {
+	listed, err := postgres.ReadEach(ctx, w.conn, w.admin.Table.All(), func(ctx context.Context, conn postgres.Queryer, table outbox.Table) (pendingRows, error) {
 		if known := record.Find(table); known != nil && (known.Keeps || known.LeftOut && !known.Backfills) { // the command may lack these variables
-			continue
+			return pendingRows{}, nil
 		}
-		ids, err := postgres.Value[[][]byte](ctx, w.conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding())
+		ids, err := postgres.Value[[][]byte](ctx, conn, `select array(select convert_to(`+table.ID("e")+`, getdatabaseencoding())
 			from `+skipped.NewestRows(table)+` where `+isAwaited(table)+`)`)
-		if err != nil {
-			return fmt.Errorf("list the pending rows of %s: %w", table, err)
-		}
-		if len(ids) > 0 {
-			w.pending = append(w.pending, pendingRows{table, ids})
+		return pendingRows{table, ids}, fault.Wrap(err, "list the pending rows of %s", table)
+	})
+	w.addPending(listed)
+	return err
+}
+
+// addPending notes rows to wait for, in parts that one query can check.
+func (w *waiter) addPending(listed []pendingRows) {
+	for _, rows := range listed {
+		for some := range slices.Chunk(rows.ids, outbox.CensusNewest) {
+			w.pending = append(w.pending, pendingRows{rows.table, some})
 		}
 	}
-	return nil
 }
 
 // isAwaited returns the condition that the row e is pending and due.
@@ -58,20 +62,16 @@ func (w *waiter) listUnswept(ctx context.Context) error {
 	if !w.admin.Table.Columns.FollowsRows {
 		return nil
 	}
-	for _, table := range w.admin.Table.All() {
-		query, err := sweep.Inspect(ctx, w.conn, table)
-		if err != nil {
-			return err
-		}
-		ids, err := query.ListAll(ctx, w.conn)
-		if err != nil {
-			return err
-		}
-		for some := range slices.Chunk(ids, outbox.CensusNewest) {
-			w.pending = append(w.pending, pendingRows{table, some})
-		}
+	queries, err := sweep.InspectAll(ctx, w.conn, w.admin.Table.All())
+	if err != nil {
+		return err
 	}
-	return nil
+	listed, err := postgres.ReadEach(ctx, w.conn, queries, func(ctx context.Context, conn postgres.Queryer, q sweep.Query) (pendingRows, error) {
+		ids, err := q.ListAll(ctx, conn)
+		return pendingRows{q.Table, ids}, err
+	})
+	w.addPending(listed)
+	return err
 }
 
 // awaitPending waits until it has seen each of these rows not pending, or a problem shows that waiting doesn't help.

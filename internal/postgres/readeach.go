@@ -2,6 +2,7 @@ package postgres
 
 // This file lets the queries about many tables share their round trips. The code for one table stays sequential: it runs as a
 // coroutine, which pauses at each query. The queries of all paused coroutines then go to Postgres in one batch.
+// It prepares no statement, so it is for queries that run once. ReadTogether is for frequent ones.
 
 import (
 	"cmp"

@@ -1,6 +1,7 @@
 package postgres
 
-// This file lets reads of many tables share their round trips, while each is written as if it were alone.
+// This file lets reads of many tables share their round trips, while each is written as if it were alone. It is for the
+// relay's frequent reads, whose statements stay prepared. ReadEach is for queries that run once.
 
 import (
 	"context"
@@ -29,9 +30,9 @@ func ReadTogether[T any](ctx context.Context, conn *pgx.Conn, items []T, read fu
 		read(items[0], SendAlone(ctx, conn))
 		return
 	}
-	calls := make([]*readCall, len(items))
+	calls := make([]*batchCall, len(items))
 	for i, item := range items {
-		call := &readCall{}
+		call := &batchCall{}
 		// Each coroutine runs to its end, so it needs no stop.
 		call.resume, _ = iter.Pull(func(yield func(*pgx.Batch) bool) {
 			read(item, func(batch *pgx.Batch) error {
@@ -46,13 +47,13 @@ func ReadTogether[T any](ctx context.Context, conn *pgx.Conn, items []T, read fu
 			call.batch, _ = call.resume()
 			call.err = nil
 		}
-		calls = slices.DeleteFunc(calls, func(call *readCall) bool { return call.batch == nil })
+		calls = slices.DeleteFunc(calls, func(call *batchCall) bool { return call.batch == nil })
 		sendBatches(ctx, conn, calls)
 	}
 }
 
-// readCall is the state of one call of ReadTogether's function.
-type readCall struct {
+// batchCall is the state of one call of ReadTogether's function.
+type batchCall struct {
 	// resume lets the call continue until it sends a batch or returns.
 	resume func() (*pgx.Batch, bool)
 	// batch is the batch that the call waits for, or nil if the call has returned.
@@ -61,14 +62,14 @@ type readCall struct {
 	err error
 }
 
-// maxMerged limits the batches in one round trip. Preparing their statements locks all of their tables at once.
-const maxMerged = 256
+// maxMerged limits the batches in one round trip. Preparing their statements locks all of their tables at once. See also maxBatchBytes.
+const maxMerged = 100
 
 // sendBatches runs the batch of each call, and sets its result.
 //
 // After an error, pgx prepares every statement of that round trip again. So the next round trips begin small. Otherwise the work
 // would grow with the square of the number of failing tables.
-func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*readCall) {
+func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*batchCall) {
 	waiting := slices.Clone(calls)
 	limit := maxMerged
 	for len(waiting) > 0 {
@@ -85,7 +86,7 @@ func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*readCall) {
 
 // sendMerged runs the calls' batches in one round trip, and returns how many of them, from the front, have succeeded. An error
 // belongs to calls[failed]. No callback of the remaining calls has run.
-func sendMerged(ctx context.Context, conn *pgx.Conn, calls []*readCall) (done, failed int, err error) {
+func sendMerged(ctx context.Context, conn *pgx.Conn, calls []*batchCall) (done, failed int, err error) {
 	if len(calls) == 1 {
 		if err := conn.SendBatch(ctx, calls[0].batch).Close(); err != nil {
 			return 0, 0, err

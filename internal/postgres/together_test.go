@@ -11,17 +11,8 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-func TestMain(m *testing.M) { testenv.Main(m) }
-
 func TestReadsTogetherStayApart(t *testing.T) {
-	conn, err := pgx.Connect(t.Context(), testenv.Database(t, testenv.Postgres(t)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer conn.Close(t.Context())
-	if _, err := conn.Exec(t.Context(), `create table box as select 'row' as name`); err != nil {
-		t.Fatal(err)
-	}
+	conn := connectAndRun(t, testenv.Database(t, testenv.Postgres(t)), `create table box as select 'row' as name`)
 	type read struct{ sql, want string }
 	reads := []read{
 		{`select name from box, set_config('enable_sort', 'off', true)`, "row"},

@@ -1,6 +1,7 @@
 package sweep
 
 import (
+	"context"
 	"slices"
 	"strings"
 
@@ -11,7 +12,7 @@ import (
 
 // readMarkers returns the rule of mapping.Table.Marker as conditions that an index can serve. Each begins with its column of
 // the row e. usual has only the condition for the value that the application writes; nil: that is not known, or there is no other.
-func readMarkers(send postgres.Send, t outbox.Table) (complete, usual []string, err error) {
+func readMarkers(ctx context.Context, conn postgres.Queryer, t outbox.Table) (complete, usual []string, err error) {
 	m := t.Mapping()
 	marker := "status"
 	switch {
@@ -25,12 +26,9 @@ func readMarkers(send postgres.Send, t outbox.Table) (complete, usual []string, 
 	var notNull bool
 	var placeholder *string // the column's default, if that is a literal
 	var cast string         // a domain over an enum has no operators
-	var batch pgx.Batch
-	batch.Queue(`select not_null, literal,
-			case when domains <> '{}' and exists (select from pg_catalog.pg_enum where enumtypid = base) then '::' || base::regtype else '' end
+	err = conn.QueryRow(ctx, `select not_null, literal, case when domains <> '{}' and exists (select from pg_catalog.pg_enum where enumtypid = base) then '::' || base::regtype else '' end
 		from pg_catalog.pg_attribute a, lateral `+postgres.TypeOfColumn+` declared where attrelid = $1::text::regclass and attname = $2`,
-		t.String(), t.Columns.Name(marker)).QueryRow(func(row pgx.Row) error { return row.Scan(&notNull, &placeholder, &cast) })
-	err = send(&batch)
+		t.String(), t.Columns.Name(marker)).Scan(&notNull, &placeholder, &cast)
 	column := "e." + t.Column(marker) + cast
 	switch {
 	case marker == "status":

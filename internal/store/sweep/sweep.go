@@ -8,7 +8,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
@@ -21,29 +20,6 @@ type Query struct {
 
 	markers  []string // conditions on the row e, of which one holds if the sweep takes it for pending
 	complete []string // the markers that miss no pending row
-}
-
-// Prepare returns the sweep of a table. A poller's partial index covers only the marker that the application writes. If such
-// an index is the best one, the sweep looks only for that marker.
-//
-// The connection needs outbox.LookupSettings, or else the planner ignores the indexes of a small table.
-func Prepare(send postgres.Send, table outbox.Table) (Query, error) {
-	complete, usual, err := readMarkers(send, table)
-	// A partial index serves all markers as one condition, and an index on the marker's column serves each by itself.
-	asOne := []string{anyOf(complete)}
-	q := Query{Table: table, markers: asOne, complete: complete}
-	hasIndex := false
-	for _, markers := range [][]string{asOne, complete, usual} {
-		if err != nil || markers == nil || q.Indexed {
-			break
-		}
-		var findsPending bool
-		if findsPending, q.Indexed, err = explain(send, table, markers); q.Indexed || findsPending && !hasIndex {
-			q.markers = markers
-			hasIndex = true
-		}
-	}
-	return q, fault.Wrap(err, "plan the sweep of %s", table)
 }
 
 // IsPending returns the condition by which the sweep takes the row e for pending.
@@ -77,7 +53,7 @@ func firstByDueTime(t outbox.Table, limit string) string {
 // that no row is pending, the planner would otherwise as soon take a poller's index, which also has the scheduled rows.
 //
 // work is the time from the query's beginning to its end by Postgres's clock, so it has no round trip.
-func queryWithoutSorts[T any](send postgres.Send, t outbox.Table, sql string, args ...any) (value T, work time.Duration, err error) {
+func queryWithoutSorts(send postgres.Send, t outbox.Table, sql string, args ...any) (value [][]byte, work time.Duration, err error) {
 	var began, ended time.Time
 	var batch pgx.Batch       // it is one transaction
 	if t.Layout.Partitioned { // planning all partitions takes longer than reading them
@@ -105,7 +81,7 @@ func (q Query) Find(send postgres.Send, limit int) ([]string, time.Duration, err
 	}
 	// OFFSET 0 keeps the planner from reading the whole table in the order of its ids. The ids come in the database's encoding, so
 	// that one which doesn't convert fails no statement.
-	ids, work, err := queryWithoutSorts[[][]byte](send, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
+	ids, work, err := queryWithoutSorts(send, t, `select array(select pg_catalog.convert_to(id::text, pg_catalog.getdatabaseencoding())
 		from (select id from (`+selectDue(t, q.markers, columns, isFree, tail)+` offset 0) as pending order by due nulls first, at, id limit $2) as first)`, t.Slot, limit)
 	if err != nil {
 		return nil, 0, fmt.Errorf("look for pending rows of %s: %w", t, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 	"strings"
 	"testing"
 
@@ -87,13 +86,8 @@ func (b box) insert(n int, marker, due string) {
 
 func (b box) prepare(isIndexed bool) Query {
 	b.Helper()
-	q, err := Prepare(postgres.SendAlone(b.Context(), b.conn), b.table)
+	q, err := Inspect(b.Context(), b.conn, b.table)
 	b.must(err)
-	all, err := InspectAll(b.Context(), b.conn, []outbox.Table{b.table})
-	b.must(err)
-	if all[0].Indexed != q.Indexed || !slices.Equal(all[0].markers, q.markers) {
-		b.Errorf("the commands choose %q (indexed: %t), and the relay %q (%t)", all[0].markers, all[0].Indexed, q.markers, q.Indexed)
-	}
 	if q.Indexed != isIndexed {
 		b.Fatalf("Indexed is %t; the index would be %s", q.Indexed, q.CreateIndex())
 	}

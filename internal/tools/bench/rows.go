@@ -174,7 +174,7 @@ func timeEmptySweep(ctx context.Context, d *measure.Database) (time.Duration, er
 	if err != nil {
 		return 0, err
 	}
-	query, err := sweep.Prepare(postgres.SendAlone(ctx, conn), table)
+	query, err := sweep.Inspect(ctx, conn, table)
 	if err != nil {
 		return 0, err
 	}

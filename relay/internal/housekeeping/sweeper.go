@@ -223,20 +223,39 @@ func (s *Sweeper) searchTables(ctx context.Context, tables []*sweptTable, limit 
 		}
 	}
 	for _, group := range [][]*sweptTable{working, failing} {
+		group = s.planTables(ctx, group)
 		postgres.ReadTogether(ctx, s.conn, group, func(t *sweptTable, send postgres.Send) { t.found, t.err = t.find(send, limit) })
 	}
 }
 
+// planTables chooses the tables' queries again if that is due. It returns the tables for which that hasn't failed.
+func (s *Sweeper) planTables(ctx context.Context, tables []*sweptTable) []*sweptTable {
+	if !slices.ContainsFunc(tables, func(t *sweptTable) bool { return time.Since(t.planned) >= planEvery }) {
+		return tables
+	}
+	var described []outbox.Table
+	for _, t := range tables {
+		described = append(described, t.query.Table)
+	}
+	queries, err := sweep.InspectAll(ctx, s.conn, described)
+	switch {
+	case err == nil:
+		for i, t := range tables {
+			t.query = queries[i]
+			t.planned = time.Now()
+		}
+		return tables
+	case len(tables) == 1:
+		tables[0].found = nil
+		tables[0].err = err
+		return nil
+	}
+	half := len(tables) / 2
+	return slices.Concat(s.planTables(ctx, tables[:half]), s.planTables(ctx, tables[half:]))
+}
+
 // find returns the ids of up to limit pending and due rows, and records how long the query took.
 func (t *sweptTable) find(send postgres.Send, limit int) ([]string, error) {
-	if time.Since(t.planned) >= planEvery {
-		query, err := sweep.Prepare(send, t.query.Table)
-		if err != nil {
-			return nil, err
-		}
-		t.query = query
-		t.planned = time.Now()
-	}
 	ids, work, err := t.query.Find(send, limit)
 	if err == nil && len(ids) < min(limit, fewRows) {
 		t.took = [3]time.Duration{t.took[1], t.took[2], work}
