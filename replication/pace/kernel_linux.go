@@ -55,6 +55,15 @@ func (k *kernel) counters() (now counters, err error) {
 	return now, err
 }
 
+// countUnread returns how many bytes wait in the receive buffer, or 0 after an error.
+func (k *kernel) countUnread() (bytes int) {
+	_ = k.control(func(fd int) (err error) {
+		bytes, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
+		return err
+	})
+	return bytes
+}
+
 // drain appends everything that waits in the receive buffer. It ignores errors: the next reader of the
 // connection finds them again.
 func (k *kernel) drain(to []byte) []byte {

@@ -42,11 +42,13 @@ const (
 // It belongs below TLS, which reads one message of the walsender at a time.
 type Conn struct {
 	net.Conn
-	Idle func() // called before each read from the socket; to be set while nobody reads
+	Idle func() // called before each read from the socket that may wait; to be set while nobody reads
 
 	near   bool   // the connection is within this machine, and its receive buffer has a fixed size
 	buf    []byte // what the socket is read into
 	unread []byte // what was read and not returned yet; in buf, or in what relief held
+	// sinceIdle counts the bytes that were read since the last call of Idle.
+	sinceIdle int
 
 	mu     sync.Mutex // held during a read from the socket; guards relief
 	relief relief     // what was read while the reader was blocked
@@ -100,9 +102,12 @@ func (c *Conn) Read(dst []byte) (int, error) {
 
 // fill reads from the socket, or takes what was read in its place while the reader was blocked.
 func (c *Conn) fill() error {
-	c.Idle()
-	if c.busy && !c.more {
-		Nap(c.pause)
+	if !c.continuesAtOnce() {
+		c.sinceIdle = 0
+		c.Idle()
+		if c.busy && !c.more {
+			Nap(c.pause)
+		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,12 +116,20 @@ func (c *Conn) fill() error {
 	}
 	n, err := c.Conn.Read(c.buf)
 	c.unread = c.buf[:n]
+	c.sinceIdle += n
 	c.measure(n, time.Now())
 	c.adapt(n)
 	if n > 0 {
 		return nil
 	}
 	return err
+}
+
+// continuesAtOnce reports whether more of a backlog has arrived already. A small receive buffer cuts a backlog into many reads, and
+// Idle can cost a round trip for each.
+func (c *Conn) continuesAtOnce() bool {
+	kernel := c.relief.kernel
+	return c.sinceIdle >= drained && c.sinceIdle < readBuffer && kernel != nil && kernel.countUnread() >= drained
 }
 
 // measure decides once per window whether there is load, and whether there is a backlog.
