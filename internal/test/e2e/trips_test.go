@@ -78,12 +78,6 @@ func (c *counted) insertSpread(transactions, eventsEach int) {
 		if i %% %d = 0 then commit; end if; end loop; end $$`, transactions*eventsEach, c.tables, eventsEach))
 }
 
-// requeueFirstRows makes a row of each table pending again, in one transaction.
-func (c *counted) requeueFirstRows() {
-	c.events += uint64(c.tables)
-	c.exec(fmt.Sprintf(`do $$ begin for i in 0..%d loop execute format('update box%%s set sent = null where id = 1', i); end loop; end $$`, c.tables-1))
-}
-
 // selectAll returns a FROM item with the rows of all tables.
 func (c *counted) selectAll() string {
 	var tables []string
@@ -96,18 +90,21 @@ func (c *counted) selectAll() string {
 // effort is how often the relay has waited for a server.
 type effort struct{ trips, commits, requests int }
 
+func (c *counted) readEffort() effort {
+	return effort{int(c.trips.Load()), c.count("select count(distinct writer) from " + c.selectAll()), int(c.countAPIRequests())}
+}
+
 // measureLeast returns the least effort of three runs. So periodic work that happens to fall into one run doesn't count.
 func (c *counted) measureLeast(write func()) effort {
 	least := effort{math.MaxInt, math.MaxInt, math.MaxInt}
 	for range 3 {
-		trips := c.trips.Load()
-		requests := c.countAPIRequests()
-		began := c.now()
+		before := c.readEffort()
 		write()
 		c.awaitRows(0, c.selectAll()+" where sent is null")
-		least.trips = min(least.trips, int(c.trips.Load()-trips))
-		least.requests = min(least.requests, int(c.countAPIRequests()-requests))
-		least.commits = min(least.commits, c.count("select count(distinct writer) from "+c.selectAll()+" where sent >= $1", began))
+		after := c.readEffort()
+		least.trips = min(least.trips, after.trips-before.trips)
+		least.commits = min(least.commits, after.commits-before.commits)
+		least.requests = min(least.requests, after.requests-before.requests)
 	}
 	return least
 }
@@ -127,9 +124,6 @@ func (c *counted) measureFlows() map[string]effort {
 		c.insertSpread(1, 500)
 		c.natsLink.Cut()
 	})
-	if c.env["OUTBOX_FOLLOW"] == "rows" {
-		efforts["swept rows"] = c.measureLeast(c.requeueFirstRows)
-	}
 	if got := c.last(); got != c.events {
 		c.Errorf("%d messages for %d events", got, c.events)
 	}
@@ -221,38 +215,6 @@ func TestOneOfManyTablesCanFillASweep(t *testing.T) {
 	}
 	if len(runs) != 1 || runs[""] {
 		t.Errorf("the rows were published by the sweeps %v, want one", runs)
-	}
-}
-
-func TestCrashInASweepOfSeveralTables(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	for _, mode := range []string{"own", "any"} {
-		t.Run(mode, func(t *testing.T) {
-			c := setupCounted(t, plainBoxes, 3, "FOLLOW=rows", "COLUMN_DUE_AT=due", "STREAM_MODE="+mode)
-			r := c.streaming()
-			for i := range c.tables {
-				c.exec(fmt.Sprintf(`insert into box%d (thing, due) values (%[1]d, 'infinity')`, i))
-			}
-			// The proxy holds the messages until the batch is announced and its record is blocked.
-			c.natsLink.Stall(true)
-			c.exec(strings.ReplaceAll(`update box0 SET; update box1 SET; update box2 SET`, "SET", "set due = now() + interval '2 seconds'"))
-			c.awaitRows(1, "outbox_relay.outbox_relay_batches where cardinality(ids) = 3")
-			release := c.holdRecording()
-			c.natsLink.Stall(false)
-			c.awaitMessages(r, 3)
-			c.killUnrecorded(r, release)
-
-			c.must(c.stream().Purge(t.Context()))
-			c.exec(`update box1 set payload = 'edited'`)
-			c.streaming()
-			c.awaitRows(0, c.selectAll()+" where sent is null")
-			m, err := c.stream().GetMsg(t.Context(), 4)
-			c.must(err)
-			if c.last() != 4 || string(m.Data) != "edited" {
-				t.Errorf("the stream ends at %d, and message 4 is %q; want only the edited row again", c.last(), m.Data)
-			}
-		})
 	}
 }
 

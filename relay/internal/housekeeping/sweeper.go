@@ -43,7 +43,7 @@ type SweptRows interface {
 	// publishes the rows that are still pending.
 	//
 	// If find is nil, SweepRows only lets the slot catch up.
-	SweepRows(ctx context.Context, find func() (ids []string), write func(prefix, content string) error) (int, error)
+	SweepRows(ctx context.Context, find func() (idsByTable [][]string), write func(prefix, content string) error) (int, error)
 	// TakeMark reports whether the slot has delivered a mark since the last call. A mark is a WAL message by which a command
 	// such as `outbox-relay wait` asks the relay to catch up.
 	TakeMark() bool
@@ -153,9 +153,9 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 		}
 		s.discarded = time.Now()
 	}
-	var find func() []string
+	var find func() [][]string
 	if s.hasCaughtUp {
-		find = func() []string { return s.findRows(ctx) }
+		find = func() [][]string { return s.findRows(ctx) }
 	}
 	return s.rows.SweepRows(ctx, find, func(prefix, content string) error {
 		_, err := s.conn.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, $1::text, $2::text)`, prefix, content)
@@ -165,7 +165,7 @@ func (s *Sweeper) sweepTables(ctx context.Context) (published int, err error) {
 
 // findRows returns the ids of the rows that are pending and due, grouped by table. If a table's query fails, findRows reports
 // the error and returns the rows of the other tables.
-func (s *Sweeper) findRows(ctx context.Context) (found []string) {
+func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	board := s.conns.Report.Board
 	isAwaited := s.rows.TakeMark()
 	began := time.Now()
@@ -182,8 +182,10 @@ func (s *Sweeper) findRows(ctx context.Context) (found []string) {
 		}
 		board.Clear(problem.RowsUnreadable, name)
 		t.next = began
-		found = append(found, t.found...)
-		t.found = nil
+		if len(t.found) > 0 {
+			found = append(found, t.found)
+			t.found = nil
+		}
 	}
 	s.scheduleTables(began)
 	return found

@@ -34,8 +34,8 @@ type follower struct {
 	recordedBefore event.Position
 
 	page []insert
-	// readLimit is the maximum number of rows that are read at once. It shrinks if the rows of several tables exceed pageRowBytes, since
-	// the rest is read in vain.
+	// readLimit is the maximum number of inserts whose rows are read at once. It shrinks if the rows of several tables exceed
+	// pageRowBytes, since the rest is read in vain.
 	readLimit int
 	// memory holds the column values of the buffered inserts in f.page. Its length is the part in use.
 	memory []byte

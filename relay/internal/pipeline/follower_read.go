@@ -68,17 +68,11 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 		return nil, err
 	}
 	readings := groups.pairWithPages(inserts, pages)
-	f.adjustReadLimit(pages, len(readings))
-	return readings, nil
-}
-
-// adjustReadLimit is called after a read, with the number of its ids that the caller can use. One table's reader limits itself.
-func (f *follower) adjustReadLimit(pages []*rowread.Page, used int) {
+	f.readLimit = min(2*f.readLimit, pageInserts)
 	if len(pages) > 1 && rowread.CountBytes(pages) >= pageRowBytes {
-		f.readLimit = used
-	} else {
-		f.readLimit = min(2*f.readLimit, pageInserts)
+		f.readLimit = len(readings)
 	}
+	return readings, nil
 }
 
 // pairWithPages returns a reading for each insert, up to the first one that its table's page doesn't answer.

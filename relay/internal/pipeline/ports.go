@@ -78,7 +78,7 @@ type StreamJournal interface {
 	WhileClaimed(ctx context.Context, read func(context.Context) error) error
 }
 
-// Rows reads rows of the outbox. Except for PeekStates, all ids in one call must belong to the same table.
+// Rows reads rows of the outbox. All ids in one call must belong to the same table.
 //
 // The methods States and Read can return errclass.ErrPostponed. That error means that the table is unreadable for now, and that
 // the caller should leave the rows to a later backfill.
@@ -87,8 +87,6 @@ type Rows interface {
 	AwaitVisible(ctx context.Context, xid uint32) error
 	// States returns the status, retry count and version of each row, by id. It omits ids that have no row.
 	States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error)
-	// PeekStates returns the status and version of rows of several tables. It can omit any row, for which the caller then calls States.
-	PeekStates(ctx context.Context, ids []string) (map[string]outbox.RowState, error)
 	// Read reads the rows with the given ids, up to a size limit. The result covers ids[:n], and omits deleted rows.
 	//
 	// Unless isReplay is set, it also omits rows that were published but couldn't be marked as such yet.

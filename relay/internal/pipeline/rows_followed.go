@@ -2,8 +2,6 @@ package pipeline
 
 import (
 	"errors"
-	"maps"
-	"slices"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/rowversion"
@@ -16,42 +14,13 @@ import (
 
 // This file has the methods of tableRows that are used only with OUTBOX_FOLLOW=rows.
 
-// splitByTable cuts a list of ids wherever their table changes.
-func splitByTable(ids []string) (runs []rowread.Wanted) {
-	var previous string
-	for i, id := range ids {
-		table, _ := event.CutTable(id)
-		if i == 0 || table != previous {
-			runs = append(runs, rowread.Wanted{})
-			previous = table
-		}
-		last := &runs[len(runs)-1]
-		last.IDs = append(last.IDs, id)
+// readStates reads the states of rows of one table. If the table can't be read at present, the result is empty.
+func (t *tableRows) readStates(ids []string) (map[string]outbox.RowState, error) {
+	states, err := t.rows.States(t.publisher.ctx, ids, false)
+	if errors.Is(err, errclass.ErrPostponed) {
+		return nil, nil
 	}
-	return runs
-}
-
-// readStates reads the states of rows. It omits those of a table that can't be read at present.
-func (t *tableRows) readStates(ids []string) (states map[string]outbox.RowState, err error) {
-	states = map[string]outbox.RowState{}
-	tables := splitByTable(ids)
-	if len(tables) > 1 {
-		if states, err = t.rows.PeekStates(t.publisher.ctx, ids); err != nil {
-			return nil, err
-		}
-	}
-	for _, table := range tables {
-		missing := slices.DeleteFunc(table.IDs, func(id string) bool { return states[id].Status != "" })
-		if len(missing) == 0 {
-			continue
-		}
-		found, err := t.rows.States(t.publisher.ctx, missing, false)
-		if err != nil && !errors.Is(err, errclass.ErrPostponed) {
-			return nil, err
-		}
-		maps.Copy(states, found)
-	}
-	return states, nil
+	return states, err
 }
 
 // selectPending returns the batch without the rows that are no longer pending. It also fills in b.Versions for the remaining rows.
@@ -81,30 +50,23 @@ func (t *tableRows) addVersions(b *record.TableBatch) error {
 	return err
 }
 
-// publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one round trip, starting at
+// publishFollowedPage is publishPage for OUTBOX_FOLLOW=rows. It reads as many rows as fit into one query, starting at
 // b.IDs[place], and publishes them. It returns how many ids it has handled.
 func (t *tableRows) publishFollowedPage(b record.TableBatch, place int) (int, error) {
 	p := t.publisher
 	_, recorded := p.tracker.Progress()
-	wanted := splitByTable(b.IDs[place:min(place+t.follower.readLimit, len(b.IDs))])
-	pages, err := t.follower.rows.Read(p.ctx, wanted, 0, p.sender.LargestEvent(), pageRowBytes)
+	wanted := rowread.Wanted{IDs: b.IDs[place:min(place+pageInserts, len(b.IDs))]}
+	pages, err := t.follower.rows.Read(p.ctx, []rowread.Wanted{wanted}, 0, p.sender.LargestEvent(), pageRowBytes)
 	if err != nil {
 		return 0, err
 	}
-	handled := 0
-	for table, page := range pages {
-		for range page.Answered {
-			if err := t.publishFollowedRow(b, place+handled, page, recorded); err != nil {
-				return 0, err
-			}
-			handled++
-		}
-		if page.Answered < len(wanted[table].IDs) {
-			break
+	page := pages[0]
+	for i := range page.Answered {
+		if err := t.publishFollowedRow(b, place+i, page, recorded); err != nil {
+			return 0, err
 		}
 	}
-	t.follower.adjustReadLimit(pages, handled)
-	return handled, nil
+	return page.Answered, nil
 }
 
 // publishFollowedRow publishes the row b.IDs[place] if it is still pending and due, and the stream doesn't have it yet.

@@ -36,9 +36,8 @@ type sweeps struct {
 
 // sweepRequest asks the slot's reader to publish the pending rows that the sweeper has found.
 type sweepRequest struct {
-	token string
-	// ids lists the rows that were found, table by table.
-	ids []string
+	token      string
+	idsByTable [][]string
 	// recorded is the number of this session's events that the checkpoint covered when the search began. Rows of later events
 	// can look pending to the search although they were already sent.
 	recorded uint64
@@ -48,18 +47,21 @@ type sweepRequest struct {
 
 // dropSent removes already sent rows from the request. The search finds such rows if they are not yet marked as published.
 func (r *sweepRequest) dropSent(sent *sentRows) {
-	r.ids = slices.DeleteFunc(r.ids, func(id string) bool { return sent.hasSince(id, r.recorded) })
+	for i, ids := range r.idsByTable {
+		r.idsByTable[i] = slices.DeleteFunc(ids, func(id string) bool { return sent.hasSince(id, r.recorded) })
+	}
+	r.idsByTable = slices.DeleteFunc(r.idsByTable, func(ids []string) bool { return len(ids) == 0 })
 }
 
 // SweepRows publishes the pending rows that the find callback returns, and reports how many it has published. It first lets the
 // slot catch up: see housekeeping.SweptRows. It must not be called concurrently.
-func (p *Pipeline) SweepRows(ctx context.Context, find func() []string, write func(prefix, content string) error) (int, error) {
+func (p *Pipeline) SweepRows(ctx context.Context, find func() [][]string, write func(prefix, content string) error) (int, error) {
 	request := &sweepRequest{token: rand.Text(), done: make(chan int, 1)}
 	_, request.recorded = p.publisher.tracker.Progress()
 	if find != nil {
-		request.ids = find()
+		request.idsByTable = find()
 		request.dropSent(p.reader.follower.sent)
-		if len(request.ids) == 0 {
+		if len(request.idsByTable) == 0 {
 			return 0, nil
 		}
 	}
@@ -113,35 +115,40 @@ func (r *reader) handleSweep(request *sweepRequest) error {
 	if r.first.due {
 		// Publish nothing yet, because startup work such as a backfill must run first. If the rows stay pending, a later search
 		// finds them again.
-		request.ids = nil
+		request.idsByTable = nil
 	}
 	e := &r.decoder.Event
-	published, err := r.fromTable.publishSwept(request.ids, event.Position{Commit: e.Position.Commit}, e.Commit)
+	published, err := r.fromTable.publishSwept(request.idsByTable, event.Position{Commit: e.Position.Commit}, e.Commit)
 	request.done <- published
 	return err
 }
 
 // publishSwept publishes the rows that the sweeper has found, unless they are no longer pending. It returns how many it has
 // published. Their messages all carry the commit LSN of the given position, and are numbered from 1.
-func (t *tableRows) publishSwept(all []string, at event.Position, asked time.Time) (published int, err error) {
-	for ids := range slices.Chunk(all, backfillRows) {
-		if err := t.publisher.drain(); err != nil {
-			return published, err
-		}
-		batch, err := t.selectPending(record.TableBatch{Source: record.Sweep, Run: sweep.Run(asked), IDs: ids})
-		if err != nil {
-			return published, err
-		}
-		if len(batch.IDs) == 0 {
-			continue
-		}
-		published += len(batch.IDs)
-		batch.End = event.Position{Commit: at.Commit, Ordinal: uint64(published)}
-		if err := t.journal.BeginBatch(t.publisher.ctx, batch); err != nil {
-			return published, err
-		}
-		if err := t.publishBatch(batch, nil); err != nil {
-			return published, err
+//
+// Each table gets its own batches, although these cost round trips. An older release takes an unfinished batch for one table's,
+// so a rollback after a crash would repeat the events of the others.
+func (t *tableRows) publishSwept(idsByTable [][]string, at event.Position, asked time.Time) (published int, err error) {
+	for _, all := range idsByTable {
+		for ids := range slices.Chunk(all, backfillRows) {
+			if err := t.publisher.drain(); err != nil {
+				return published, err
+			}
+			batch, err := t.selectPending(record.TableBatch{Source: record.Sweep, Run: sweep.Run(asked), IDs: ids})
+			if err != nil {
+				return published, err
+			}
+			if len(batch.IDs) == 0 {
+				continue
+			}
+			published += len(batch.IDs)
+			batch.End = event.Position{Commit: at.Commit, Ordinal: uint64(published)}
+			if err := t.journal.BeginBatch(t.publisher.ctx, batch); err != nil {
+				return published, err
+			}
+			if err := t.publishBatch(batch, nil); err != nil {
+				return published, err
+			}
 		}
 	}
 	return published, nil

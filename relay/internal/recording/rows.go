@@ -51,13 +51,6 @@ func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[stri
 	return states, nil
 }
 
-// PeekStates reads the status and version of rows of several tables at once. It can omit any row: see rowread.PeekStates.
-func (t Rows) PeekStates(ctx context.Context, ids []string) (map[string]outbox.RowState, error) {
-	return query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (map[string]outbox.RowState, error) {
-		return rowread.PeekStates(ctx, db.SQL, db.Table, ids), nil
-	})
-}
-
 // Read reads the rows with the given ids, until their total size reaches pageBytes. It also returns how many of the ids it got through.
 func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
 	var rows map[string]*outbox.Row
