@@ -20,13 +20,27 @@ type Uses struct {
 // MissingGrants returns the rights that the role lacks, as the statements that give them. count is how many
 // rights were checked. It needs no right but that to connect.
 func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (missing []string, count int, err error) {
-	for _, other := range t.All()[1:] {
-		lacks, n, err := other.MissingGrants(ctx, conn, uses)
-		if err != nil {
-			return nil, 0, err
-		}
-		missing, count = append(missing, lacks...), count+n
+	type result struct {
+		missing []string
+		count   int
 	}
+	checked := map[grantKey]bool{}
+	results, err := postgres.ReadEach(ctx, conn, t.All(), func(ctx context.Context, conn postgres.Queryer, one Table) (r result, err error) {
+		r.missing, r.count, err = one.findMissingGrants(ctx, conn, uses, checked)
+		return r, err
+	})
+	for _, r := range results {
+		missing = append(missing, r.missing...)
+		count += r.count
+	}
+	return missing, count, err
+}
+
+// grantKey identifies a grant that several tables can need.
+type grantKey struct{ object, kind, of string }
+
+// findMissingGrants is MissingGrants for one table. It doesn't ask again for the grants that are checked, and adds its own to them.
+func (t Table) findMissingGrants(ctx context.Context, conn postgres.Queryer, uses Uses, checked map[grantKey]bool) (missing []string, count int, err error) {
 	var user, database string
 	var connects bool
 	var closed []string
@@ -49,6 +63,12 @@ func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (mi
 	}
 	count += 2
 	for _, g := range t.grants(uses) {
+		count += max(len(g.rights), 1)
+		key := grantKey{g.object, g.kind, g.of}
+		if checked[key] {
+			continue
+		}
+		checked[key] = true
 		lacks, err := g.missing(ctx, conn)
 		if err != nil {
 			return nil, 0, fmt.Errorf("read the role's rights: %w", err)
@@ -56,7 +76,6 @@ func (t Table) MissingGrants(ctx context.Context, conn *pgx.Conn, uses Uses) (mi
 		for _, right := range lacks {
 			missing = append(missing, "GRANT "+right+" ON "+g.object+to)
 		}
-		count += max(len(g.rights), 1)
 	}
 	return missing, count, nil
 }
@@ -148,7 +167,7 @@ func (t Table) executeGrant(signature string) grant {
 
 // missing returns the rights that the role lacks on the object. An object that does not exist has none to
 // lack: other checks report it.
-func (g grant) missing(ctx context.Context, conn *pgx.Conn) (lacks []string, err error) {
+func (g grant) missing(ctx context.Context, conn postgres.Queryer) (lacks []string, err error) {
 	switch g.kind {
 	// One right for all missing columns, in the order of the grant. What the table lacks is left out.
 	case "columns":

@@ -245,3 +245,11 @@ func TestFunctionsOfOthersAreNotCalled(t *testing.T) {
 		t.Errorf("they were called %d times", n)
 	}
 }
+
+func TestDoctorNamesAPrivilegeOfAnotherTable(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	f.expect(0, "", "doctor")
+	f.exec(`revoke select on box2 from ` + f.role)
+	f.expect(1, `GRANT SELECT ON "public"."box2"`, "doctor")
+}

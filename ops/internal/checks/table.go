@@ -51,14 +51,18 @@ func judgePrivileges(ctx context.Context, f *facts.Set) (Result, error) {
 	if err != nil || len(grants) == 0 {
 		return pass("all %d that this configuration needs", needed), err
 	}
-	result := report(withholdGrant(ctx, f, &fault.Error{What: "the role lacks: " + summarizeGrants(grants),
-		Remedy: "run as the owner of the table:", SQL: strings.Join(grants, "; ")}))
+	result := reportMissingGrants(ctx, f, grants)
 	isSchemaClosed, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) (bool, error) {
 		return postgres.Value[bool](ctx, conn, `select exists (select from pg_catalog.pg_namespace
 			where nspname in ($1, $2) and not has_schema_privilege(oid, 'USAGE'))`, config.Table.Schema, config.Table.OwnSchema)
 	})
 	result.isPassable = !isSchemaClosed
 	return result, err
+}
+
+func reportMissingGrants(ctx context.Context, f *facts.Set, grants []string) Result {
+	return report(withholdGrant(ctx, f, &fault.Error{What: "the role lacks: " + summarizeGrants(grants),
+		Remedy: "run as the owner of the table:", SQL: strings.Join(grants, "; ")}))
 }
 
 // summarizeGrants leaves the verb and the role out of GRANT statements.

@@ -28,17 +28,25 @@ var otherTableChecks = []*Check{
 
 func pickTables(f *facts.Set) facts.Fact[facts.Tables] { return f.Tables }
 
-// judgeOtherTables checks the additional tables as a start does.
+// judgeOtherTables checks the additional tables as a start does, and the privileges on them.
 func judgeOtherTables(ctx context.Context, f *facts.Set) (Result, error) {
 	var others int
+	var grants []string
 	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
 		joined, _, err := f.Settings.Relay.Table.Join(ctx, conn)
-		if err == nil {
-			others = len(joined.All()) - 1
-			_, err = tableset.Check(ctx, conn, joined)
+		if err != nil {
+			return err
 		}
+		others = len(joined.All()) - 1
+		if joined, err = tableset.Check(ctx, conn, joined); err != nil {
+			return err
+		}
+		grants, _, err = joined.MissingGrants(ctx, conn, f.Settings.Relay.Housekeeping.Uses())
 		return err
 	})
+	if len(grants) > 0 {
+		return reportMissingGrants(ctx, f, grants), nil
+	}
 	return sortError(err, "%d more are published", others)
 }
 
