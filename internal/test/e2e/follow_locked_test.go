@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -63,4 +64,17 @@ func TestLockedTableRepeatsUnrecordedEventsWithAnyStream(t *testing.T) {
 	unlock("")
 	f.requirePayloads("unrecorded", "other table", "unrecorded")
 	requireWords(t, r.Logs(), "events in this range may repeat")
+}
+
+func TestNewSessionGivesNoFalseAllClear(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	r := f.streaming()
+	f.exec(`revoke select on box2 from ` + f.role)
+	r.WaitLog("the rows of a table can't be read")
+	f.exec(`select pg_terminate_backend($1)`, f.walsender())
+	testenv.Eventually(t, "a new session", func() bool { return strings.Count(r.Logs(), "msg=streaming") > 1 })
+	f.run(`insert into box (id, due) values (1, 'infinity'); update box set due = now()`)
+	f.awaitMessages(r, 1)
+	requireNotLogged(t, r, "can be read again")
 }

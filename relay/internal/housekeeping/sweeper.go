@@ -124,7 +124,10 @@ func (s *Sweeper) Step(ctx context.Context) (time.Duration, error) {
 		board.Raise(problem.RowsUnreadable, "", "error", errclass.WithGrantHint(err))
 		return sweepEvery, nil
 	}
-	board.Clear(problem.RowsUnreadable, "")
+	// The first call reads no table, so it doesn't show that the problems of an earlier session are over.
+	if s.hasCaughtUp {
+		board.Clear(problem.RowsUnreadable, "")
+	}
 	// Don't pause after the first call, which only waits for the slot to catch up. Don't pause after publishing many rows
 	// either: there may be more.
 	if !s.hasCaughtUp || published >= fewRows {
@@ -173,14 +176,17 @@ func (s *Sweeper) findRows(ctx context.Context) (found [][]string) {
 	s.searchFairly(ctx, due)
 	for _, t := range due {
 		name := t.query.Table.String()
+		// A lost connection is not this table's problem. The next call of Step reconnects.
+		if t.err != nil && !s.conn.IsClosed() {
+			board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(t.err))
+		}
+	}
+	// Problems are cleared last, since the log reports the end of all when none is left.
+	for _, t := range due {
 		if t.err != nil {
-			// A lost connection is not this table's problem. The next call of Step reconnects.
-			if !s.conn.IsClosed() {
-				board.Raise(problem.RowsUnreadable, name, "table", name, "error", errclass.Summarize(t.err))
-			}
 			continue
 		}
-		board.Clear(problem.RowsUnreadable, name)
+		board.Clear(problem.RowsUnreadable, t.query.Table.String())
 		t.next = began
 		if len(t.found) > 0 {
 			found = append(found, t.found)
