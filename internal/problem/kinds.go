@@ -227,7 +227,7 @@ var (
 		RemedyInDoctor: "if the table, or a row that its triggers need, is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	RowsLocked = declare(Kind{Name: "rows_locked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "outcomes wait for rows that the application has locked", Ended: "no more outcomes wait for locked rows",
-		Remedy: "if this lasts, end the transactions that hold them, or fix the table that is reported"})
+		Remedy: "if this lasts, end the transactions that hold them or a row that their triggers need, or fix the table that the relay's log names"})
 	UnindexedID = declare(Kind{Name: "unindexed_id", Effect: Notice, Check: "table",
 		Message: "the id column has no index any more: each event reads the whole table", Ended: "the id column has an index again",
 		Remedy:         "run `outbox-relay doctor`, and create the index",

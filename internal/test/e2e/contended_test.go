@@ -36,6 +36,7 @@ func TestCheckpointAdvancesWhileATriggerWaitsForARow(t *testing.T) {
 			f.run(`insert into box (id, payload) values (1, 'a'); insert into {} (id, payload) values (2, 'b')`)
 			f.awaitRows(1, "outbox_relay.outbox_relay_checkpoints where stream_sequence = 2")
 			testenv.Eventually(t, "the problem", func() bool { return f.isRaised(problem.TableUnavailable) })
+			r.WaitLog("function public.count_mark()")
 
 			// The next relay begins with the leftovers, which must not hold it up either.
 			r.Kill()

@@ -65,6 +65,10 @@ func Summarize(err error) string {
 // raisedIn appends a remedy.
 func raisedIn(pgErr *pgconn.PgError) string {
 	where, _, _ := strings.Cut(pgErr.Where, "\n")
+	// The innermost context of a lock conflict is a row. The outermost is the trigger that needs it.
+	if postgres.IsLockConflict(pgErr) {
+		where = pgErr.Where[strings.LastIndex(pgErr.Where, "\n")+1:]
+	}
 	if remedy := postgres.ExplainPinnedPath(pgErr); remedy != "" {
 		where += "; " + remedy
 	}
