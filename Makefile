@@ -186,7 +186,7 @@ govulncheck:
 	GOTOOLCHAIN=$$(sed -n 's/^const newestGo = "\(.*\)"/\1/p' internal/tools/release/main.go) \
 		$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
-## bench: throughput next to the limits, latency and idling, in about half an hour;
+## bench: throughput next to the limits, latency and idling, in about 40 minutes;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
 bench:
 	$(GO) run ./internal/tools/bench $(BENCH)
