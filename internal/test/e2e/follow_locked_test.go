@@ -72,7 +72,7 @@ func TestNewSessionGivesNoFalseAllClear(t *testing.T) {
 	r := f.streaming()
 	f.exec(`revoke select on box2 from ` + f.role)
 	r.WaitLog("the rows of a table can't be read")
-	f.exec(`select pg_terminate_backend($1)`, f.walsender())
+	f.exec(`select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = $1`, f.slot())
 	testenv.Eventually(t, "a new session", func() bool { return strings.Count(r.Logs(), "msg=streaming") > 1 })
 	f.run(`insert into box (id, due) values (1, 'infinity'); update box set due = now()`)
 	f.awaitMessages(r, 1)
