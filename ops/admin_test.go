@@ -183,8 +183,10 @@ func (d *desk) requests() []request {
 	d.Helper()
 	// message: transactional: 1 prefix: outbox_relay:16400, sz: 107 content:<signature> {…}
 	prefix := "message: transactional: 1 prefix: " + ask[string](d, `select 'outbox_relay:' || 'events'::regclass::oid`) + ","
-	rows, err := d.sql.Query(d.Context(), `select lsn::text, data from pg_logical_slot_peek_changes($1, null, null)
-		where data like 'message:%'`, d.slot+"_wal")
+	// A relay records the LSN of the commit. That of the message can be before Asked.Start, if another session writes in between.
+	rows, err := d.sql.Query(d.Context(), `select commit::text, data from (
+			select max(lsn) over (partition by xid::text) as commit, lsn, data from pg_logical_slot_peek_changes($1, null, null)) as changes
+		where data like 'message:%' order by changes.commit, lsn`, d.slot+"_wal")
 	d.must(err)
 	list, err := pgx.CollectRows(rows, func(row pgx.CollectableRow) (r request, err error) {
 		var data string
