@@ -31,7 +31,7 @@ func runWithConfig(std streams, do action) error {
 
 // loadConfig reads the env files and the environment, and writes its warnings to log.
 func loadConfig(log io.Writer, offline bool) (config.Config, error) {
-	if err := loadEnvFiles(log); err != nil {
+	if err := loadEnvFiles(log, false); err != nil {
 		return config.Config{}, err
 	}
 	return readEnvironment(offline)

@@ -32,18 +32,24 @@ func addEnvFileFlag(root *cobra.Command) {
 	}
 }
 
-// loadEnvFiles adds the variables of the env files to the environment, and logs its warnings.
-func loadEnvFiles(warnings io.Writer) error {
+// loadEnvFiles adds the variables of the env files to the environment, and logs its warnings. mayBeEmpty is for init,
+// since a shell empties the file to which it redirects the output.
+func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) error {
 	source := "--" + envFileFlag
 	paths := invocation.EnvFiles()
 	if path := os.Getenv(config.EnvFileVariable); len(paths) == 0 && strings.TrimSpace(path) != "" {
 		source = config.EnvFileVariable
 		paths = []string{path}
 	}
-	if err := config.LoadEnvFiles(paths); err != nil {
+	emptyPaths, err := config.LoadEnvFiles(paths)
+	if err != nil {
 		return exitError{exitUsage, "outbox-relay: " + source + ": " + quote.Line(err.Error())}
 	}
 	log := newLogger(config.Log{JSON: strings.EqualFold(os.Getenv("OUTBOX_LOG_FORMAT"), "json")}, warnings)
+	if len(emptyPaths) > 0 && !mayBeEmpty {
+		log.Warn("an env file sets no variable: only the environment and the defaults apply", "file", strings.Join(emptyPaths, ", "),
+			"remedy", "if init was to write this file, it has failed: fix its error, and run it again")
+	}
 	for _, name := range config.Quoted() {
 		log.Warn("a variable's value includes its quotes", "variable", name,
 			"remedy", "`docker run --env-file` keeps quotes: remove them, or mount the file and pass it to the relay's --env-file")

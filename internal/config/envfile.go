@@ -19,28 +19,46 @@ import (
 // EnvFileVariable names the env file of a command that has no --env-file.
 const EnvFileVariable = prefix + "_ENV_FILE"
 
-// LoadEnvFiles sets the variables that the files have. A later file overrides an earlier one, and the environment
-// overrides all. An error shows no value.
-func LoadEnvFiles(paths []string) error {
+// LoadEnvFiles sets the variables that the files have, and returns the paths of the files that have none. A later file overrides
+// an earlier one, and the environment overrides all. A secret and its _FILE form count as one variable. An error shows no value.
+func LoadEnvFiles(paths []string) (emptyPaths []string, err error) {
 	variables := map[string]string{}
 	for _, path := range paths {
-		if err := readEnvFile(path, variables); err != nil {
-			return err
+		ofFile := map[string]string{}
+		if err := readEnvFile(path, ofFile); err != nil {
+			return nil, err
 		}
+		if len(ofFile) == 0 && path != os.DevNull {
+			emptyPaths = append(emptyPaths, path)
+		}
+		dropOverriddenForms(variables, func(name string) string { return ofFile[name] })
+		maps.Copy(variables, ofFile)
 	}
+	dropOverriddenForms(variables, os.Getenv)
 	// A file that systemd or Compose reads, too, may name itself.
 	if next := variables[EnvFileVariable]; next != "" && !slices.ContainsFunc(paths, func(path string) bool { return isSameFile(path, next) }) {
-		return errors.New("an env file can't name another with " + EnvFileVariable + ": remove that line, and pass each file with --env-file")
+		return nil, errors.New("an env file can't name another with " + EnvFileVariable + ": remove that line, and pass each file with --env-file")
 	}
 	for name, value := range variables {
 		if given, set := os.LookupEnv(name); given != "" || set && name == prefix+"_HTTP_ADDR" { // empty turns HTTP off
 			continue
 		}
 		if err := os.Setenv(name, value); err != nil {
-			return fmt.Errorf("set %s: %w", name, err)
+			return nil, fmt.Errorf("set %s: %w", name, err)
 		}
 	}
-	return nil
+	return emptyPaths, nil
+}
+
+// dropOverriddenForms removes both forms of each secret that a source of higher rank sets in either form.
+func dropOverriddenForms(variables map[string]string, readHigher func(name string) string) {
+	for _, v := range Variables() {
+		plainName, isFile := strings.CutSuffix(v.Name, "_FILE")
+		if isFile && v.Name != EnvFileVariable && readHigher(plainName)+readHigher(v.Name) != "" {
+			delete(variables, plainName)
+			delete(variables, v.Name)
+		}
+	}
 }
 
 func isSameFile(path, other string) bool {

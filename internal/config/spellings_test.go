@@ -121,8 +121,7 @@ func TestEnvFilesReadTheSame(t *testing.T) {
 			for variable, value := range map[string]string{"OUTBOX_TABLE": "", "OUTBOX_NATS_TOKEN": "", "OUTBOX_STREAM": "", "OUTBOX_SLOT": "exported"} {
 				t.Setenv(variable, value)
 			}
-			path := filepath.Join(t.TempDir(), "env")
-			if err := errors.Join(os.WriteFile(path, []byte(content), 0o600), LoadEnvFiles([]string{path})); err != nil {
+			if err := loadEnvText(t, content); err != nil {
 				t.Fatal(err)
 			}
 			if got := os.ExpandEnv("$OUTBOX_TABLE|$OUTBOX_NATS_TOKEN|$OUTBOX_STREAM|$OUTBOX_SLOT"); got != `app."Outbox"|a#b$HOME||exported` {
@@ -130,6 +129,13 @@ func TestEnvFilesReadTheSame(t *testing.T) {
 			}
 		})
 	}
+}
+
+func loadEnvText(t *testing.T, content string) error {
+	path := filepath.Join(t.TempDir(), "env")
+	unwritten := os.WriteFile(path, []byte(content), 0o600)
+	_, err := LoadEnvFiles([]string{path})
+	return errors.Join(unwritten, err)
 }
 
 func TestEnvFileLosesNothing(t *testing.T) {
@@ -145,8 +151,7 @@ func TestEnvFileLosesNothing(t *testing.T) {
 	} {
 		t.Setenv("OUTBOX_NATS_TOKEN", "")
 		t.Setenv("DIR", "")
-		path := filepath.Join(t.TempDir(), "env")
-		err := errors.Join(os.WriteFile(path, []byte(content), 0o600), LoadEnvFiles([]string{path}))
+		err := loadEnvText(t, content)
 		if got := os.Getenv("OUTBOX_NATS_TOKEN"); got != want && (err == nil || !strings.Contains(err.Error(), want)) {
 			t.Errorf("%.50q gives %q and %v, want %q", content, got, err, want)
 		}
