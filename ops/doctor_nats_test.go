@@ -248,7 +248,8 @@ func TestDoctorTriesPermissions(t *testing.T) {
 			c.Servers, c.Auth = []string{n.URL()}, sink.Auth{User: user, Password: func() (string, error) { return "x", nil }}
 		})))
 	}
-	const grant = `publish: { allow: ["events.*.*", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.MSG.GET.EVENTS", "$JS.API.STREAM.CREATE.EVENTS"] }, subscribe: { allow: ["_INBOX_test.>"] }`
+	const grant = `publish: { allow: ["events.*.*", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.MSG.GET.EVENTS", "$JS.API.STREAM.CREATE.EVENTS", ` +
+		`"$SYS.REQ.USER.INFO"] }, subscribe: { allow: ["_INBOX_test.>"] }`
 	if line := as("all")["nats.stream"]; line.State != "ok" {
 		t.Errorf("it may make the stream: %+v", line)
 	}

@@ -38,17 +38,34 @@ func listPublishedSubjects(ctx context.Context, f *facts.Set) []string {
 // adviseGrants gives a denial the permissions of the relay's user as its remedy, in the notation of nats-server's configuration.
 func adviseGrants(ctx context.Context, f *facts.Set, denial error) *fault.Error {
 	config := f.Settings.Sink()
-	api := "$JS.API."
-	if config.Domain != "" {
-		api = "$JS." + config.Domain + ".API."
+	publish := listPublishedSubjects(ctx, f)
+	if len(publish) == 0 {
+		publish = []string{"YOUR_SUBJECTS"}
 	}
-	publish := append(listPublishedSubjects(ctx, f), api+"STREAM.INFO."+config.Stream.Name, api+"STREAM.MSG.GET."+config.Stream.Name)
-	if config.Stream.Create {
-		publish = append(publish, api+"STREAM.CREATE."+config.Stream.Name)
+	for _, request := range listNeededRequests(f.Settings) {
+		publish = append(publish, "$JS.API."+request)
+		// A leaf node checks the subject with the domain, and a server of the domain checks the one without it.
+		if config.Domain != "" {
+			publish = append(publish, "$JS."+config.Domain+".API."+request)
+		}
 	}
+	publish = append(publish, streamview.UserInfoSubject)
 	return &fault.Error{What: fault.Of(denial).What, Cause: denial,
 		Remedy: fmt.Sprintf(`permissions for the relay's user: { publish: { allow: ["%s"] }, subscribe: { allow: ["%s.>"] } }`,
 			strings.Join(publish, `", "`), config.InboxPrefix)}
+}
+
+// listNeededRequests returns the relay's requests to JetStream, without the prefix of the API.
+func listNeededRequests(s facts.Settings) []string {
+	if s.UsesAnyStream() {
+		return []string{"STREAM.NAMES", "STREAM.INFO.*", "CONSUMER.LIST.*"}
+	}
+	stream := s.Sink().Stream
+	requests := []string{"STREAM.INFO." + stream.Name, "STREAM.MSG.GET." + stream.Name}
+	if stream.Create {
+		requests = append(requests, "STREAM.CREATE."+stream.Name)
+	}
+	return requests
 }
 
 // listRowSubjects returns the subjects on which the relay would send the sampled rows. A table that can't be read adds none.
