@@ -53,3 +53,12 @@ func TestDoctorWarnsOfEmptyBodiesBeforeFirstStart(t *testing.T) {
 		t.Errorf("doctor warns of a published row:\n%s", said)
 	}
 }
+
+// A poller gives a row a status of its own while it sends it. After the relay's first start, such a row is stuck.
+func TestDoctorAcceptsClaimedRowBeforeFirstStart(t *testing.T) {
+	g := setupTextbook(t, `insert into box (state) values ('Busy')`)
+	g.migrate()
+	g.expect(0, "if your poller has claimed them", "doctor --json")
+	g.streaming()
+	g.expect(1, "'Busy'", "doctor --json")
+}

@@ -21,8 +21,7 @@ import (
 
 // eventChecks find events that would be published never, twice or late.
 var eventChecks = []*Check{
-	{Name: "statuses", Scope: EachSurvey, Kind: problem.UnknownStatuses, needs: []string{"relay.parked"},
-		judge: searchTables(findInEach(checkStatuses), "the newest rows have a known status")},
+	{Name: "statuses", Scope: EachSurvey, Kind: problem.UnknownStatuses, needs: []string{"relay.parked"}, judge: judgeStatuses},
 	{Name: "skipped", Scope: EachSurvey, Kind: problem.Skipped, needs: []string{"migrations"},
 		judge: searchTables(findSkips, "the relay has recorded no skipped row or message")},
 	{Name: "other_publisher", Scope: EachSurvey, Kind: problem.OtherMarks, needs: []string{"migrations"},
@@ -63,6 +62,21 @@ func searchForAdvice(find tableFinder, note string) judge {
 		}
 		return advise(fault.Join(found)), err
 	}
+}
+
+// judgeStatuses only warns before the first start on an application's table. Its poller is still running, and may give each row
+// a status of its own while it sends it.
+func judgeStatuses(ctx context.Context, f *facts.Set) (Result, error) {
+	found, err := facts.AskTables(ctx, f, findInEach(checkStatuses))
+	if len(found) == 0 {
+		return pass("the newest rows have a known status"), err
+	}
+	if progress, unread := f.Progress(ctx); unread != nil || progress.Checkpoint != nil || !f.Settings.Relay.Table.Columns.AsIs {
+		return report(found...), err
+	}
+	return reportAs(Warning, problem.UnknownStatuses, &fault.Error{What: fault.Join(found).What,
+		Remedy: "if your poller has claimed them, run doctor again after its stop, and set the remaining ones back to pending; " +
+			"otherwise add the value to OUTBOX_STATUS_PENDING, OUTBOX_STATUS_PUBLISHED or OUTBOX_STATUS_IGNORED before the first start"}), err
 }
 
 // judgeMarker predicts the marks of new rows only before the first start. Later, the relay reports those that are refused.
