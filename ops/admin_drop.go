@@ -71,6 +71,14 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 		return err
 	}
 	a.tellDropped(slot != nil, there, dropped)
+	// Nothing above needs the outbox's columns or its rows, so the command succeeds even if it can't read them.
+	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
+		a.printParkedRows(ctx, conn)
+		return nil
+	})
+	if err != nil {
+		printLine(a.Out, parkedUncounted, err)
+	}
 	return nil
 }
 

@@ -156,3 +156,18 @@ func unique(ids []string) []string {
 		return again
 	})
 }
+
+const parkedUncounted = "The parked rows were not counted: %s."
+
+// printParkedRows reports the parked rows, if there are any. A user who goes back to a poller would otherwise leave them behind.
+func (a Admin) printParkedRows(ctx context.Context, conn *pgx.Conn) {
+	f := a.newFacts(conn)
+	defer f.Close()
+	switch parked, err := f.Parked(ctx); {
+	case err != nil:
+		printLine(a.Out, parkedUncounted, err)
+	case parked.Count > 0:
+		printAdvice(a.Out, "Not published: %s%s parked. `outbox-relay retry --all` makes parked rows pending again; for a poller, stop the relay first.",
+			figure.AtLeast(parked.IsExact), figure.RowsAre(parked.Count))
+	}
+}

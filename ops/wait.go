@@ -186,6 +186,7 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
 		printLine(a.Out, "A known gap is left out: %s.", gap.What)
 	}
+	a.printParkedRows(ctx, w.conn)
 	if kept := w.relay.Progress.Kept; kept > 0 {
 		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
 	}

@@ -92,3 +92,17 @@ func TestDropRemedy(t *testing.T) {
 		})
 	}
 }
+
+// A poller skips failed rows, so the way back to it reports them. The remedy also works after the relay is gone.
+func TestWayBackReportsParkedRows(t *testing.T) {
+	g := setupTextbook(t, `create table other (like box including all)`, "TABLE=box,other", "STATUS_FAILED=Bad")
+	g.migrate()
+	r := g.streaming()
+	g.exec(`insert into box (meta) values (` + badHeaders + `), (null); insert into other (meta) values (` + badHeaders + `)`)
+	g.expect(0, "2 rows are parked", "wait")
+	requireLeaves(t, r)
+	g.awaitFreeSlot()
+	requireWords(t, g.expect(0, "dropped slot", "drop "+g.slot(), g.asOwner()), "2 rows are parked", "retry --all")
+	g.expect(0, "2 rows are pending again", "retry --all", g.asOwner())
+	g.awaitRows(2, `(table box union all table other) as e where state = 'New'`)
+}
