@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/mapping/header"
+	"outbox-relay/outbox/event"
 )
 
 // rowHeaders adds the row's own headers to the message.
@@ -32,6 +33,8 @@ func (b *builder) rowHeader(name string, value []byte) error {
 		}
 		// The server recognizes the header only if it is spelled exactly "Nats-TTL".
 		name = header.TTL
+	case b.repeatsID(name, value):
+		return nil
 	case header.IsReserved(name):
 		return rejected("the row's header %q is reserved: rows can't set names that start with Nats- or Outbox-, except Nats-TTL, or the CloudEvents attributes that the relay sets", quote.Cut(name))
 	case !header.IsLegalValue(value):
@@ -55,6 +58,19 @@ func (b *builder) rowHeader(name string, value []byte) error {
 		b.plain(name, value)
 	}
 	return nil
+}
+
+// repeatsID reports whether one of the row's headers only has the row's id, in a place where the relay puts the event's id anyway.
+func (b *builder) repeatsID(name string, value []byte) bool {
+	isIDHeader := strings.EqualFold(name, natsID) || b.config.CloudEvents && strings.EqualFold(name, "ce-id")
+	if !isIDHeader {
+		return false
+	}
+	id := string(b.event.ID)
+	if b.config.Columns.Several() {
+		_, id = event.CutTable(id)
+	}
+	return string(value) == id
 }
 
 // maxTTL is the largest Nats-TTL that the relay accepts. The server computes the expiry time in Unix nanoseconds, which

@@ -116,3 +116,29 @@ func requireEnds(t testing.TB, messages []message, want string) {
 		t.Errorf("the ends of transactions are %s, want %s", got, want)
 	}
 }
+
+// A poller that sends a column as its headers has the message's id there.
+func TestHeadersMayRepeatTheRowsID(t *testing.T) {
+	t.Parallel()
+	for mode, idHeader := range map[string]string{"own": "Nats-Msg-Id", "any": "Outbox-Id"} {
+		t.Run(mode, func(t *testing.T) {
+			g := setupTextbook(t, `create table other (like box including all)`, "TABLE=box,other", "STREAM_MODE="+mode, "SUBJECT=events.a.b")
+			g.declareStream(jetstream.StreamConfig{})
+			g.migrate()
+			g.publishAndStop(func() {
+				g.exec(`insert into box (id, meta) values (1, '{"Nats-Msg-Id": "1", "ce-id": 1}'), (2, '{"Nats-Msg-Id": "1"}');
+					insert into other (id, meta) values (3, '{"Nats-Msg-Id": "3"}')`)
+			})
+			var ids []string
+			for _, m := range g.messages() {
+				ids = append(ids, m.Header[idHeader]...)
+				if len(m.Header["Nats-Msg-Id"]) != 1 || len(m.Header["ce-id"]) != 1 {
+					t.Errorf("a message has not one of each id: %v", m.Header)
+				}
+			}
+			if len(ids) != 2 || ids[0] != "1" || !strings.HasSuffix(ids[1], "3") {
+				t.Errorf("the stream has %q, want the events 1 and 3", ids)
+			}
+		})
+	}
+}
