@@ -150,3 +150,42 @@ func TestInitGivesStepsForCursor(t *testing.T) {
 		"poller deletes":    {sql: dropMarker, sent: sentPlain, given: []string{"AFTER_PUBLISH=delete", "BACKFILL=true"}, never: steps},
 	})
 }
+
+func TestPairsOutrankNames(t *testing.T) {
+	const (
+		addBody      = addLongID + `alter table box add wire jsonb; update box set wire = jsonb_build_object('meta', json_build_object('id', id), 'data', payload);`
+		sentWithID   = `, json_build_object('Nats-Msg-Id', event_id) from box`
+		sentWrapped  = `select 'shop.' || event_type, json_build_object('meta', json_build_object('id', id), 'data', payload)::text` + sentWithID
+		sentWithOwn  = `select 'shop.' || event_type, payload::text, headers from box`
+		addOwnHeader = addLongID + `alter table box add headers jsonb; update box set headers = jsonb_build_object('Region', 'r' || id, `
+	)
+	runPollerCases(t, map[string]pollerCase{
+		"attempt as member and header": {sql: `alter table box add attempt int; update box set attempt = 10 + id`,
+			sent: selectEnvelopes(`'attempt', attempt`, `'Try', attempt::text`),
+			want: "PAYLOAD_COLUMNS=attempt,payload:data|attempt:Try|relay never writes attempt", verdict: same},
+		"attempt that is always the first": {sql: `alter table box add attempt int default 1`,
+			sent: selectEnvelopes(`'attempt', attempt`, ``), want: "PAYLOAD_COLUMNS=attempt,payload:data", verdict: same},
+		"attempts that equal a constant": {sql: `alter table box add attempts int default 1`,
+			sent: selectEnvelopes(`'version', 1`, ``), want: "1:version", verdict: same, never: "never writes"},
+		"column that only the poller fills": {
+			sql:  `alter table box add locked_by text; update box set locked_by = 'w' || id; insert into box (event_type, payload) values ('bill.paid', '{}')`,
+			sent: selectEnvelopes(`'worker', locked_by`, ``) + " where id < 5", verdict: noticed, never: "locked_by:worker"},
+		"body named like an error": {sql: `alter table box rename payload to failure_report`,
+			sent: `select 'shop.' || event_type, failure_report::text, null::json from box`, want: "COLUMN_PAYLOAD=failure_report", verdict: same},
+		"body named like headers": {sql: `alter table box add metadata jsonb; update box set metadata = jsonb_build_object('number', id)`,
+			sent: `select 'shop.' || event_type, metadata::text, null::json from box`, want: "COLUMN_PAYLOAD=metadata", verdict: same, never: "COLUMN_HEADERS"},
+		"body that old rows lack": {sql: addBody + `update box set wire = null where id = 1`, sent: sentWrapped,
+			want: "COLUMN_PAYLOAD=wire|Fill wire", verdict: noticed, never: "let a trigger"},
+		"body with one wrong member": {sql: addBody + `update box set wire = wire || '{"meta": 0}'`, sent: sentWrapped,
+			want: "COLUMN_PAYLOAD=wire|member meta is 0", verdict: noticed},
+		"columns of the manual without a pair": {
+			sql:  addTopic + `alter table box add headers jsonb, add nats_subject text default 'shop.a', add nats_body jsonb default '{}', add nats_headers jsonb`,
+			want: "COLUMN_PAYLOAD=nats_body|COLUMN_HEADERS=nats_headers|{nats_subject>}"},
+		"headers named like a body": {sql: `alter table box add envelope jsonb; update box set envelope = jsonb_build_object('Region', 'r' || id)`,
+			sent: `select 'shop.' || event_type, payload::text, envelope from box`, want: "envelope:*", verdict: same},
+		"headers with the row's id": {sql: addOwnHeader + `'Nats-Msg-Id', event_id, 'ce-id', event_id)`, sent: sentWithOwn,
+			want: "COLUMN_HEADERS=headers", verdict: same, never: "parked"},
+		"headers with another id": {sql: addOwnHeader + `'Nats-Msg-Id', 'x' || id)`, sent: sentWithOwn,
+			want: `its members as headers would get rows parked: the row's header "Nats-Msg-Id"`, verdict: noticed},
+	})
+}

@@ -59,6 +59,11 @@ type column struct {
 	samples []string // the values of some rows, without NULLs
 	nulls   int      // how many of these rows have NULL
 	lead    lead     // of its times in pending rows
+
+	// sampledRows has the whole row of each sample.
+	sampledRows []row
+	// id is the column that has the event's id, once that is decided.
+	id *column
 }
 
 // The checks of a column and those of its domains are looked up apart, since each needs another index of pg_constraint.
@@ -121,17 +126,21 @@ func (t *table) readSamples(ctx context.Context, conn *pgx.Conn) error {
 	var list []string
 	for _, c := range t.Columns {
 		c.samples = nil
+		c.sampledRows = nil
 		c.nulls = 0
 		list = append(list, fmt.Sprintf("left(%s::text, %d)", c.SQL, sampleCharacters))
 	}
 	var values []*string
 	rows, _ := conn.Query(ctx, fmt.Sprintf("select array[%s]::text[] from %s limit %d", strings.Join(list, ", "), t.from(), sampleRows))
 	_, err := pgx.ForEachRow(rows, []any{&values}, func() error {
+		sampled := row{}
 		for i, c := range t.Columns {
 			if values[i] == nil {
 				c.nulls++
 			} else {
 				c.samples = append(c.samples, *values[i])
+				c.sampledRows = append(c.sampledRows, sampled)
+				sampled[c] = *values[i]
 			}
 		}
 		return nil

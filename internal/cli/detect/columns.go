@@ -29,7 +29,7 @@ func (s *survey) chooseAttributes(context.Context) error {
 		{aggregateTypeVariable, named(aggregateTypeNames, kindText, kindEnum)},
 		{aggregateIDVariable, named(aggregateIDNames, kindText, kindUUID, kindInteger)},
 		{eventTypeVariable, findEventType},
-		{headerObjectVariable, findHeaders},
+		{headerObjectVariable, s.findHeaders},
 		{createdVariable, findCreationTime},
 	} {
 		var g guess
@@ -66,10 +66,12 @@ func findEventType(columns []*column) []*column {
 }
 
 // findHeaders leaves a column to chooseHeaders if its values would get their rows parked. Bytes can be anything, so they need samples.
-func findHeaders(columns []*column) []*column {
-	return filter(headerNames.best(columns, kindJSON, kindText, kindBytes), func(c *column) bool {
-		return (len(c.samples) > 0 || !c.is(kindBytes)) && c.checkSamples(event.Columns{}) == nil
+func (s *survey) findHeaders(columns []*column) []*column {
+	bodies := s.learnPayload()
+	found := filter(headerNames.best(columns, kindJSON, kindText, kindBytes), func(c *column) bool {
+		return !slices.Contains(bodies, c) && (len(c.samples) > 0 || !c.is(kindBytes)) && c.checkSamples(event.Columns{}) == nil
 	})
+	return prefer(prefer(found, s.isSentAsHeaders), (*column).isFromRecipe)
 }
 
 // findCreationTime falls back to a time that every row has from its insert on.
@@ -95,13 +97,8 @@ func (c *column) isBookkeeping() bool {
 func (s *survey) choosePayload(context.Context) error {
 	const listVariable = "OUTBOX_PAYLOAD_COLUMNS"
 	candidates := payloadCandidates(s.unused())
-	g := onlyOne(candidates, "is the payload", "its name or content")
 	envelope := s.learnEnvelope(candidates)
-	if bodies := s.learnPayload(); len(bodies) > 0 {
-		g = guess{value: bodies[0].SQL, reason: "it is the body of the poller's messages"}
-	} else if len(envelope) > 0 {
-		g = guess{}
-	}
+	g := s.guessPayload(candidates, envelope)
 	if s.user.Given(listVariable) == "" {
 		payload, err := s.chooseColumn(payloadVariable, g)
 		if err != nil || payload != nil || s.isOpen(payloadVariable) {
@@ -126,6 +123,21 @@ func (s *survey) choosePayload(context.Context) error {
 		}
 	}
 	return nil
+}
+
+// guessPayload goes by the pairs, and only then by the candidates' names. The guess is empty if the envelope gives the body.
+func (s *survey) guessPayload(candidates []*column, envelope headerList) guess {
+	if bodies := prefer(s.learnPayload(), (*column).isFromRecipe); len(bodies) > 0 {
+		return guess{value: bodies[0].SQL, reason: "it is the body of the poller's messages"}
+	}
+	isEnvelopeWhole := len(envelope) > 0 && len(envelope) == len(s.listMemberNames())
+	if closest := s.findClosestBody(); closest != nil && !isEnvelopeWhole {
+		return guess{value: closest.SQL, reason: "it comes closest to the body of the poller's messages"}
+	}
+	if len(envelope) > 0 {
+		return guess{}
+	}
+	return onlyOne(prefer(candidates, (*column).isFromRecipe), "is the payload", "its name or content")
 }
 
 func payloadCandidates(columns []*column) []*column {

@@ -127,7 +127,12 @@ func (s *survey) listDifferences(m *message, ours *nats.Msg, preview string) (fo
 		found = append(found, difference{kind: "with the relay's headers, such a row can exceed max_payload or max_msg_size, and is then parked",
 			remedy: "Raise that limit by 1 KiB."})
 	}
-	if !isSameJSON(ours.Data, m.Payload) {
+	switch payload := s.columnOf(payloadVariable); {
+	case isSameJSON(ours.Data, m.Payload):
+	case payload != nil && m.row[payload] == "":
+		found = append(found, difference{kind: "the relay sends an empty body for a row without a value in " + payload.SQL,
+			remedy: "Fill " + payload.SQL + " in the existing rows, too: docs/switching.md#everything-else-is-sql"})
+	default:
 		found = append(found, m.compareMembers(parseMembers(ours.Data))...)
 	}
 	for _, name := range m.listHeaders() {

@@ -114,6 +114,7 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.warnOfMisreadRows()
 	s.warnOfConstants()
+	s.warnOfSentBookkeeping()
 	s.listUses()
 	return s.proposal, nil
 }

@@ -1,6 +1,7 @@
 package detect
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -77,6 +78,8 @@ func (s *survey) chooseHeaders(context.Context) error {
 	for _, c := range s.unused() {
 		switch class := classOf(c); {
 		case list.has(c), s.uses[c].Role != "" && !s.isUsed(c):
+		case s.isSentAsHeaders(c) && c.checkAsHeader(header.Members) != nil:
+			s.uses[c] = Use{Role: notSent, Reason: "the poller sends it, but its members as headers would get rows parked: " + c.checkAsHeader(header.Members).Error()}
 		case class != nil && c.Type != "xml" && !c.isBookkeeping() && !progressNames.has(c.Name) && (!s.isShownByPairs(c) || list.takesSafely(c)):
 			s.addHeader(&list, c, class.reason)
 		case s.isUsed(c), s.dismiss(c):
@@ -270,16 +273,16 @@ func (c *column) checkAsHeader(name string) error {
 
 // checkSamples returns why a row would be parked if the column were the only header column, or else the column headers.
 func (c *column) checkSamples(columns event.Columns) error {
-	for _, value := range c.samples {
+	for i, value := range c.samples {
 		if utf8.RuneCountInString(value) >= sampleCharacters {
 			return errors.New("a value is too long for headers")
 		}
-		e := &event.Event{ID: []byte("1"), Headers: []byte(value)}
+		e := &event.Event{ID: []byte(cmp.Or(c.sampledRows[i][c.id], "1")), Headers: []byte(value)}
 		if columns.Extra != nil {
 			e.Extra = [][]byte{e.Headers}
 			e.Headers = nil
 		}
-		if _, err := sink.Preview(sink.MessageConfig{Columns: columns}, e); err != nil {
+		if _, err := sink.Preview(sink.MessageConfig{Columns: columns, CloudEvents: true}, e); err != nil {
 			return err
 		}
 	}

@@ -27,6 +27,9 @@ func (s *survey) chooseID(context.Context) error {
 	case !id.Unique && !id.Serial && !id.is(kindUUID):
 		s.warn("no constraint makes %s unique. If two events have the same value, the second can be parked as a duplicate", id.SQL)
 	}
+	for _, c := range s.table.Columns {
+		c.id = id
+	}
 	var g guess
 	if found := prefer(filter(s.unused(), (*column).isSequence), func(c *column) bool { return c.InKey }); len(found) > 0 && !id.is(kindInteger) {
 		g = guess{value: found[0].SQL, reason: "its numbers show the order of the rows, which the id doesn't"}

@@ -22,11 +22,52 @@ func (s *survey) learnID() []*column {
 	})
 }
 
-// sendableColumns returns the columns that a message can be made of, those with a role first.
+// sendableColumns returns the columns that a message can be made of: first those with a role, and last those that are named like a
+// poller's bookkeeping.
 func (s *survey) sendableColumns() []*column {
-	return filter(slices.Concat(filter(s.table.Columns, func(c *column) bool { return s.roles[c] != "" }), s.unused()), func(c *column) bool {
-		return s.roles[c] != statusVariable && s.roles[c] != publishedAtVariable && !bookkeepingNames.has(c.Name)
+	columns := filter(slices.Concat(filter(s.table.Columns, func(c *column) bool { return s.roles[c] != "" }), s.unused()), func(c *column) bool {
+		return s.roles[c] != statusVariable && s.roles[c] != publishedAtVariable
 	})
+	return slices.Concat(filter(columns, func(c *column) bool { return !bookkeepingNames.has(c.Name) }),
+		filter(columns, func(c *column) bool { return bookkeepingNames.has(c.Name) && s.mayBeSent(c) }))
+}
+
+// mayBeSent reports whether the pairs can outweigh a name such as attempt. One plain value can be in all messages by chance, so it
+// counts only under the column's name. A column that only the paired rows have is filled by the poller, and would be empty for the relay.
+func (s *survey) mayBeSent(c *column) bool {
+	paired := listValues(rowsOf(s.pairs), c)
+	isFilledByPoller := !slices.Contains(paired, "") && slices.Contains(listValues(s.rows, c), "")
+	hasItsName := slices.ContainsFunc(slices.Concat(s.listMemberNames(), s.listHeaderNames()), func(name string) bool {
+		return strings.HasSuffix(simplifyName(name), simplifyName(c.Name))
+	})
+	return !isFilledByPoller && (len(paired) > 1 || hasItsName || c.holdsJSON())
+}
+
+// warnOfSentBookkeeping names the columns that are part of the message although the poller may be their writer.
+func (s *survey) warnOfSentBookkeeping() {
+	found := filter(s.table.Columns, func(c *column) bool {
+		return bookkeepingNames.has(c.Name) && s.isUsed(c) && (s.roles[c] == "" || s.roles[c] == subjectVariable)
+	})
+	if len(found) > 0 {
+		s.warn("the relay never writes %s. If the poller changes such a column before it sends a row, consumers will get the application's value instead",
+			listColumns(found))
+	}
+}
+
+// listMemberNames returns the names in the bodies of the pairs.
+func (s *survey) listMemberNames() (names []string) {
+	for _, m := range s.pairs {
+		names = slices.AppendSeq(names, maps.Keys(m.members))
+	}
+	return distinct(names)
+}
+
+// listHeaderNames returns the names in the headers of the pairs.
+func (s *survey) listHeaderNames() (names []string) {
+	for _, m := range s.pairs {
+		names = slices.AppendSeq(names, maps.Keys(m.Header))
+	}
+	return slices.CompactFunc(distinct(names), strings.EqualFold)
 }
 
 // findSource returns the column that has the value of a member or header in every pair; nil if there is none. valueOf returns
@@ -71,13 +112,44 @@ func (s *survey) learnPayload() []*column {
 	})
 }
 
+// findClosestBody returns a column that is the body except for a mistake, such as a trigger's: some rows lack it, or some of its
+// members have other values. It returns nil if there is none.
+func (s *survey) findClosestBody() *column {
+	isBody := func(c *column, m *message) bool {
+		return m.row[c] != "" && s.isSameValue(c, m.row[c], string(m.Payload))
+	}
+	hasMembersOfBody := func(c *column, m *message) bool {
+		return len(m.members) > 0 && maps.EqualFunc(parseMembers([]byte(m.row[c])), m.members, func(_, _ json.RawMessage) bool { return true })
+	}
+	for _, resembles := range []func(*column, *message) bool{isBody, hasMembersOfBody} {
+		found := filter(s.sendableColumns(), func(c *column) bool {
+			return c.is(kindJSON, kindText, kindBytes) && s.isShownByPairs(c) &&
+				s.explainsAll(func(m *message) bool { return m.row[c] == "" || resembles(c, m) })
+		})
+		if len(found) > 0 {
+			return prefer(prefer(found, (*column).isFromRecipe), func(c *column) bool { return payloadNames.has(c.Name) })[0]
+		}
+	}
+	return nil
+}
+
+// isSentAsHeaders reports whether paired rows have members in the column, and the poller has sent each as a header.
+func (s *survey) isSentAsHeaders(c *column) bool {
+	hasMembers := false
+	for _, m := range s.pairs {
+		for name, value := range parseMembers([]byte(m.row[c])) {
+			if string(value) != "null" && string(header.FormatJSON(value)) != m.Header.Get(name) {
+				return false
+			}
+			hasMembers = true
+		}
+	}
+	return hasMembers
+}
+
 // learnEnvelope returns the members of the body that columns or constants explain. It returns none if they would leave out the table's payload.
 func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
-	var names []string
-	for _, m := range s.pairs {
-		names = slices.AppendSeq(names, maps.Keys(m.members))
-	}
-	for _, name := range distinct(names) {
+	for _, name := range s.listMemberNames() {
 		isString := slices.ContainsFunc(s.pairs, func(m *message) bool { return bytes.HasPrefix(m.members[name], []byte(`"`)) })
 		fits := func(c *column) bool { return c.givesString() == isString }
 		c := s.findSource(name, members, fits, func(m *message) string {
@@ -103,13 +175,9 @@ func (s *survey) learnEnvelope(payloads []*column) (members headerList) {
 
 // learnHeaders returns the columns that give the poller's headers, by their values or their members, and the constants.
 func (s *survey) learnHeaders() (list headerList) {
-	var names []string
-	for _, m := range s.pairs {
-		names = slices.AppendSeq(names, maps.Keys(m.Header))
-	}
-	for _, name := range slices.CompactFunc(distinct(names), strings.EqualFold) {
+	for _, name := range s.listHeaderNames() {
 		holders := filter(s.sendableColumns(), func(c *column) bool {
-			return !payloadNames.has(c.Name) && s.roles[c] != payloadVariable && s.explainsAll(func(m *message) bool {
+			return (!payloadNames.has(c.Name) || s.isSentAsHeaders(c)) && s.roles[c] != payloadVariable && s.explainsAll(func(m *message) bool {
 				value := parseMembers([]byte(m.row[c]))[name]
 				return value == nil && m.Header[name] == nil || value != nil && string(header.FormatJSON(value)) == m.Header.Get(name)
 			}) && c.checkAsHeader(header.Members) == nil

@@ -59,7 +59,7 @@ var (
 // Names of columns.
 var (
 	idNames            = words(`id`, noun+`(id|uuid|guid|identifier)|uuid|guid|uid|ulid|identifier|(public|external|unique)id`)
-	payloadNames       = words(noun+`?(json)?payload(json|data|bytes|text)?|`+noun+`(data|body|json|content)|serialized.*`, `(json)?(body|content|data)(json)?`, `message|msg|value|envelope`)
+	payloadNames       = words(noun+`?(json)?payload(json|data|bytes|text)?|`+noun+`(data|body|json|content)|serialized.*|natsbody`, `(json)?(body|content|data)(json)?`, `message|msg|value|envelope`)
 	aggregateTypeNames = words(`(aggregate|agg|entity|resource)(root)?(type|name|kind)`, `aggregate|entity`)
 	aggregateIDNames   = words(`(aggregate|agg|entity|resource)(root)?(id|identifier|uuid|key)`, `(partition|ordering|kafka|`+noun+`)?key`)
 	eventTypeNames     = words(noun+`(type|name|kind|class)(name)?`, `type(name)?|payloadtype`, `event|kind`, `name|action|operation`)
@@ -87,6 +87,11 @@ var (
 	doneFlagNames    = words(`(is|was|has|hasbeen)?` + noun + `?` + done + broker + `(flag)?|issend` + broker)
 	pendingFlagNames = words(`(is)?(pending|(un|not)` + done + `)|needs(publish|send|dispatch|process)(ing)?`)
 )
+
+// recipeNames are those of the columns that docs/switching.md lets a trigger fill. They replace the application's own.
+var recipeNames = words(`nats(subject|body|headers)`)
+
+func (c *column) isFromRecipe() bool { return recipeNames.has(c.Name) }
 
 // Names of columns that become headers.
 var (

@@ -142,7 +142,7 @@ func newRowIndex(messages []*message, rows []row, ids, payloads []*column) rowIn
 				continue
 			}
 			value = normalizeJSON(value)
-			isPayload := slices.Contains(payloads, c) || isBody[value] && c.is(kindJSON, kindText, kindBytes) && classOf(c) == nil
+			isPayload := slices.Contains(payloads, c) || isBody[value] && c.is(kindJSON, kindText, kindBytes) && (classOf(c) == nil || c.holdsJSON())
 			if isPayload && !slices.Contains(index.byPayload[value], i) {
 				index.byPayload[value] = append(index.byPayload[value], i)
 			}

@@ -154,7 +154,7 @@ func adviseOnDots(template string) string {
 
 // findTopicColumn returns the column that is named like a subject, and that every row has; nil if there is none.
 func (s *survey) findTopicColumn(ctx context.Context) *column {
-	for _, c := range topicNames.best(s.unused(), kindText, kindEnum) {
+	for _, c := range prefer(topicNames.best(s.unused(), kindText, kindEnum), (*column).isFromRecipe) {
 		isOptional := c.Nullable && (len(c.samples) == 0 && s.columnOf(eventTypeVariable) != nil || s.hasRow(ctx, c.SQL+" is null"))
 		if !isOptional && templateColumn.MatchString(c.Name) {
 			return c
