@@ -45,9 +45,9 @@ func TestExamplesCompile(t *testing.T) {
 	}
 }
 
-// A library that both modules need is of the same version in both.
+// A library that both modules import is of the same version in both. Dependabot leaves indirect requirements alone.
 func TestExamplesUseTheSameVersions(t *testing.T) {
-	required := regexp.MustCompile(`(?m)^\s(\S+) (v\S+)`)
+	required := regexp.MustCompile(`(?m)^\s(\S+) (v\S+)$`)
 	versions := map[string]string{}
 	for _, line := range required.FindAllStringSubmatch(readFile(t, "go.mod"), -1) {
 		versions[line[1]] = line[2]
