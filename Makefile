@@ -6,8 +6,8 @@ GO ?= go
 export CGO_ENABLED = 0
 export GOFLAGS := -trimpath $(GOFLAGS)
 # The checks spend much of their time in compiler and linker. These are faster with more memory, and without DWARF.
-test test-all lint: export GOGC ?= 300
-test test-all: export GOFLAGS := -ldflags=-w $(GOFLAGS)
+test test-all lint mutants-gate: export GOGC ?= 300
+test test-all mutants-gate: export GOFLAGS := -ldflags=-w $(GOFLAGS)
 VERSIONS ?= 15 16 17 18
 
 # .ci/install reads this version. Where the linter isn't installed, go builds it.
@@ -49,7 +49,7 @@ FULL = $(TEST) -tags full
 NEW_SEED := $(shell date +%s)000000
 
 .PHONY: test test-all test-e2e test-race test-rest test-containers test-newest test-upgrade test-versions workload chaos \
-	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants lint govulncheck \
+	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick build release release-check release-publish demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
@@ -131,9 +131,9 @@ chaos-%:
 ## simulate: the same promise in a million histories of the relay's core, 50,000 of whole relays, and 200,000 of the
 ## mode any, in virtual time.
 ## SIMULATE_SEED repeats a run, SIMULATE sets how many histories it has
-simulate simulate-any simulate-servers: export SIMULATE_SEED ?= $(NEW_SEED)
+simulate simulate-whole simulate-any simulate-servers: export SIMULATE_SEED ?= $(NEW_SEED)
 simulate: export SIMULATE ?= 1000000
-simulate: export SIMULATE_WHOLE ?= 50000
+simulate simulate-whole: export SIMULATE_WHOLE ?= 50000
 simulate simulate-any: export SIMULATE_ANY ?= 200000
 # One thread each, on two cores: in virtual time few goroutines can run at once, and waking another thread for them
 # costs more than it saves. In CI they have all cores, so they run in other orders, too.
@@ -141,7 +141,7 @@ simulate: export GOMAXPROCS ?= 1
 simulate: export GOGC ?= 800
 simulate: export GOMEMLIMIT ?= 3GiB
 simulate:
-	$(MAKE) -j 2 --no-print-directory simulate-core simulate-whole simulate-any
+	$(MAKE) -j 2 --no-print-directory simulate-core simulate-any simulate-whole
 
 ## simulate-short: a part of that, which ends within ten minutes
 simulate-short:
@@ -150,8 +150,13 @@ simulate-short:
 simulate-core:
 	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation
 
-simulate-whole:
-	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation/whole
+# Its histories take longest, so they come in parts, which keep both cores busy until the end. Each part has its own seeds.
+WHOLE_PARTS = 0 1 2 3 4 5 6 7 8 9
+simulate-whole: $(addprefix simulate-whole-,$(WHOLE_PARTS))
+
+simulate-whole-%:
+	each=$$(((SIMULATE_WHOLE - 1) / $(words $(WHOLE_PARTS)) + 1)); SIMULATE_WHOLE=$$each SIMULATE_SEED=$$((SIMULATE_SEED + $* * each)) \
+		$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation/whole
 
 simulate-any:
 	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./sink/internal/keyed
@@ -171,6 +176,10 @@ counts:
 ## in some hours; MUTANTS has flags: MUTANTS="-most 2000 -only tracker"
 mutants:
 	$(GO) run ./internal/test/simulation/mutants $(MUTANTS)
+
+## mutants-gate: whether `make test` catches faults that are put into startup, pipeline and recording
+mutants-gate:
+	$(GO) run ./internal/test/simulation/mutants -gate $(MUTANTS)
 
 ## lint: go vet for Linux and macOS, and golangci-lint on new code, tests included. Nothing runs the code
 ## for macOS, so it is compiled in the quickest way

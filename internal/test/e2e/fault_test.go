@@ -54,7 +54,6 @@ func (b *bundle) insertTooLarge() string {
 }
 
 func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -691,6 +690,7 @@ func TestRecordThatIsOnlyLocal(t *testing.T) {
 // Triggers of the application raise warnings of the SQLSTATE that reports a
 // commit which was not replicated.
 func TestWarningsOfTriggers(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create function warn() returns trigger language plpgsql as $$ begin raise warning 'careful'; return new; end $$`)

@@ -245,7 +245,6 @@ func TestUpdateRacesWithMark(t *testing.T) {
 
 // Nobody can compare a message that was consumed with its row, so only a row that a later transaction has changed is sent again.
 func TestRowsOfConsumedMessagesAfterCrash(t *testing.T) {
-	testenv.Full(t)
 	f := setupFollowed(t, "time")
 	f.createWorkQueue()
 	r := f.streaming()
@@ -263,7 +262,6 @@ func TestRowsOfConsumedMessagesAfterCrash(t *testing.T) {
 
 // Row 2 equals its insert after the crash, but consumers got another version.
 func TestRowIsChangedBackAfterItsMessageWasConsumed(t *testing.T) {
-	testenv.Full(t)
 	f := setupFollowed(t, "time")
 	f.createWorkQueue()
 	r := f.streaming()
@@ -497,7 +495,6 @@ func (f followed) requeue(id int) {
 
 // A start marks the row of a message that it finds, and ends before the checkpoint has passed that message.
 func TestRowIsPendingAgainDuringRecovery(t *testing.T) {
-	testenv.Full(t)
 	f := setupFollowed(t, "second table")
 	r := f.streaming()
 	release := f.holdRecording()
@@ -521,7 +518,6 @@ func TestRowIsPendingAgainDuringRecovery(t *testing.T) {
 
 // The relay goes back to a checkpoint before the first row's message, which the broker still has.
 func TestRowIsPendingAgainWhileBrokerForgets(t *testing.T) {
-	testenv.Full(t)
 	f := setupFollowed(t, "time", "CONFIRM_DELAY=1h", noWindow)
 	broker := &forgetful{bundle: f.bundle}
 	r := f.streaming()

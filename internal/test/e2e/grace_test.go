@@ -69,10 +69,46 @@ func requireRuns(t *testing.T, r *testenv.Relay) {
 
 // A crash is no wrong configuration: systemd starts the relay again only after the former. SIGQUIT ends it as a panic does.
 func TestCrashHasItsOwnExitCode(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	r := setup(t).streaming()
 	r.Signal(syscall.SIGQUIT)
 	if code := r.Wait(time.Minute); code == 2 {
 		t.Error("it ends with the exit code of a wrong configuration")
 	}
+}
+
+// The acks don't arrive within the grace. After a clean stop, the next start would take the consumed messages for another publisher's.
+func TestStopWithoutAcksIsNotClean(t *testing.T) {
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setup(t)
+	b.createWorkQueue()
+	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
+	r := b.streaming(noWindow, "SHUTDOWN_GRACE=3s", "NATS_URL=nats://"+proxy.Addr())
+	b.requireStatus("published", b.insert(1))
+	proxy.StallDirection(testenv.Downstream, true)
+	unanswered := b.insert(1)
+	b.consume(2)
+	r.Terminate()
+
+	b.streaming(noWindow)
+	b.requireStatus("published", unanswered)
+	if n := b.last(); n != 2 {
+		t.Errorf("the stream has got %d messages, want 2", n)
+	}
+}
+
+// The slot delivers recorded events again, as it also does after a crash of Postgres.
+func TestRestartBeforeTheSlotIsConfirmed(t *testing.T) {
+	t.Parallel()
+	b := setup(t)
+	b.env = b.with(noWindow, "CONFIRM_DELAY=1h")
+	r := b.streaming()
+	recorded := b.insert(3)
+	b.requireStatus("published", recorded)
+	requireLeaves(t, r)
+
+	b.streaming()
+	b.requireStream(append(recorded, b.insert(1)...))
 }

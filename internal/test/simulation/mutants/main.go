@@ -4,11 +4,14 @@
 // There are two kinds: each condition of the core negated, and the faults of named.go. It prints a table of them, and what
 // survives. SIMULATE_SEED repeats a run; -most says how many histories a mutant may survive, and -only which mutants are
 // tried: those whose name matches.
+//
+// With -gate, it checks instead that `make test` catches the faults of gate_faults.go, which are outside the core.
 package main
 
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -33,6 +36,7 @@ func main() {
 	most := flag.Int("most", 100_000, "histories that a mutant may survive")
 	only := flag.String("only", "", "regular expression: try only these mutants")
 	play := flag.Bool("play", false, "play histories of this program's own core, and print how many it took until one went wrong")
+	gate := flag.Bool("gate", false, "check that make test catches the faults of startup, pipeline and recording")
 	flag.Parse()
 	seed, _ := strconv.ParseUint(os.Getenv("SIMULATE_SEED"), 10, 64)
 	if *play {
@@ -40,7 +44,13 @@ func main() {
 		fmt.Printf("%d %s", histories, verdict)
 		return
 	}
-	if err := run(*most, regexp.MustCompile(*only)); err != nil {
+	var err error
+	if *gate {
+		err = checkGate(regexp.MustCompile(*only))
+	} else {
+		err = run(*most, regexp.MustCompile(*only))
+	}
+	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
@@ -79,28 +89,41 @@ func run(most int, only *regexp.Regexp) error {
 // patience is how long a mutant may take. One that takes longer hangs, which is found, too.
 const patience = 5 * time.Minute
 
-// try builds this program with the mutant, and lets it play.
-func (m mutant) try(most int) (histories int, verdict string, err error) {
+// withOverlay lends use the path of a file for the compiler's flag -overlay. The file's folder is temporary.
+func (m mutant) withOverlay(use func(overlay string) error) error {
 	dir, err := os.MkdirTemp("", "mutant")
 	if err != nil {
-		return 0, "", err
+		return err
 	}
 	defer os.RemoveAll(dir)
-	program, changed, overlay := filepath.Join(dir, "mutant"), filepath.Join(dir, "changed.go"), filepath.Join(dir, "overlay.json")
-	root, err := filepath.Abs(".")
+	original, err := filepath.Abs(m.file)
 	if err != nil {
-		return 0, "", err
+		return err
 	}
-	replace, err := json.Marshal(map[string]any{"Replace": map[string]string{filepath.Join(root, m.file): changed}})
+	changed := filepath.Join(dir, "changed.go")
+	overlay := filepath.Join(dir, "overlay.json")
+	replace, err := json.Marshal(map[string]map[string]string{"Replace": {original: changed}})
 	if err != nil {
-		return 0, "", err
+		return err
 	}
-	if err := os.WriteFile(changed, m.text, 0o600); err != nil {
-		return 0, "", err
+	if err := errors.Join(os.WriteFile(changed, m.text, 0o600), os.WriteFile(overlay, replace, 0o600)); err != nil {
+		return err
 	}
-	if err := os.WriteFile(overlay, replace, 0o600); err != nil {
-		return 0, "", err
-	}
+	return use(overlay)
+}
+
+// try lets the mutant play histories until one goes wrong.
+func (m mutant) try(most int) (histories int, verdict string, err error) {
+	err = m.withOverlay(func(overlay string) (err error) {
+		histories, verdict, err = playWithOverlay(overlay, most)
+		return err
+	})
+	return histories, verdict, err
+}
+
+// playWithOverlay builds this program with the overlay, and lets it play.
+func playWithOverlay(overlay string, most int) (histories int, verdict string, err error) {
+	program := filepath.Join(filepath.Dir(overlay), "mutant")
 	if out, err := exec.Command("go", "build", "-ldflags=-s -w", "-overlay", overlay, "-o", program, "./internal/test/simulation/mutants").CombinedOutput(); err != nil {
 		return 0, "", fmt.Errorf("build: %w\n%s", err, out)
 	}

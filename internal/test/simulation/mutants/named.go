@@ -82,17 +82,26 @@ var faults = []fault{
 	{"a snapshot of the backlog counts for ever", model + "start.go", `if from.plan.Missed != "" || from.plan.Checkpoint.Bound > 0 {`, "if false {"},
 }
 
-// namedMutants returns them. A text that isn't there any more, or is there twice, is an error: the fault must be put in another way.
+// namedMutants returns a mutant for each of the faults above.
 func namedMutants() (all []mutant, err error) {
 	for _, f := range faults {
-		text, err := os.ReadFile(f.file)
+		m, err := f.apply()
 		if err != nil {
 			return nil, err
 		}
-		if n := bytes.Count(text, []byte(f.is)); n != 1 {
-			return nil, fmt.Errorf("%s: %s has %d times %q", f.name, f.file, n, f.is)
-		}
-		all = append(all, mutant{f.name, f.file, bytes.Replace(text, []byte(f.is), []byte(f.becomes), 1)})
+		all = append(all, m)
 	}
 	return all, nil
+}
+
+// apply puts the fault into a copy of its file. It fails if the text is gone, or is there twice: the fault must then be put in another way.
+func (f fault) apply() (mutant, error) {
+	text, err := os.ReadFile(f.file)
+	if err != nil {
+		return mutant{}, err
+	}
+	if n := bytes.Count(text, []byte(f.is)); n != 1 {
+		return mutant{}, fmt.Errorf("%s: %s has %d times %q", f.name, f.file, n, f.is)
+	}
+	return mutant{f.name, f.file, bytes.Replace(text, []byte(f.is), []byte(f.becomes), 1)}, nil
 }

@@ -73,7 +73,6 @@ func migrated(t *testing.T, mix Mix) *catalog {
 // In every history of whole relays, too, each event is in the stream once and in order. SIMULATE_WHOLE says how many
 // histories there are. All run in one bubble, since the NATS client library keeps timers for all connections.
 func TestHistories(t *testing.T) {
-	testenv.Full(t)
 	seed, histories := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_WHOLE", uint64(500))
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[Mix]*catalog{}

@@ -1,0 +1,105 @@
+package main
+
+// guardedFault is a fault that loses or repeats an event, with a test of `make test` that notices it.
+type guardedFault struct {
+	fault
+	guard guard
+}
+
+// guard names a test, and the folder of its package.
+type guard struct{ folder, test string }
+
+const (
+	startup   = "relay/internal/startup/"
+	pipeline  = "relay/internal/pipeline/"
+	recording = "relay/internal/recording/"
+)
+
+var wholeHistories = guard{"internal/test/simulation/whole", "TestHistories"}
+
+func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
+
+var guardedFaults = []guardedFault{
+	{
+		fault{"pipeline: the version of a changed row isn't saved before it is sent", pipeline + "changes.go", "if len(c.next) == 0 {", "if true {"},
+		endToEnd("TestRowIsChangedBackAfterItsMessageWasConsumed"),
+	},
+	{
+		fault{"pipeline: a row whose message is gone counts as unchanged", pipeline + "changes.go",
+			"return c.sentVersion(o).Proves(row.Event.RowVersion)", "return true"},
+		endToEnd("TestRowIsChangedBackAfterItsMessageWasConsumed"),
+	},
+	{
+		fault{"pipeline: a marked row isn't resent after NATS has lost its message", pipeline + "follower_verdicts.go",
+			"return e.Position.Compare(f.recordedBefore) <= 0", "return false"},
+		endToEnd("TestRowIsPendingAgainWhileBrokerForgets"),
+	},
+	{
+		fault{"pipeline: an insert is skipped if its row was deleted", pipeline + "follower_verdicts.go",
+			"got to it.\n\t\treturn \"\", nil", "got to it.\n\t\treturn telemetry.Gone, nil"},
+		endToEnd("TestCleanupCancelsOnlyScheduledRows"),
+	},
+	{
+		fault{"pipeline: a row is marked whatever version it has by then", pipeline + "follower.go",
+			"p.tracker.SetVersion(index, e.RowVersion)", "p.tracker.SetVersion(index, rowversion.Version{})"},
+		endToEnd("TestUpdateRacesWithMark"),
+	},
+	{
+		fault{"pipeline: recorded events that the slot repeats are sent again", pipeline + "reader.go", " || e.Position.Compare(r.done) <= 0", ""},
+		endToEnd("TestRestartBeforeTheSlotIsConfirmed"),
+	},
+	{
+		fault{"pipeline: events overtake the record of a parked one", pipeline + "barrier.go", "if !p.barrier.up {", "if true {"},
+		endToEnd("TestKilledBetweenParkedEventAndItsRecord"),
+	},
+	{
+		fault{"pipeline: events that a start has found in the stream are sent again", pipeline + "reader.go",
+			"e.ID, e); isStored {", "e.ID, e); isStored && false {"},
+		endToEnd("TestWorkQueueConsumedThenKilled"),
+	},
+	{
+		fault{"startup: marked_ahead is ignored, so a message marks its row twice", startup + "following.go",
+			"if db := o.conns.DB; db.Table.Columns.FollowsRows {", "if db := o.conns.DB; false {"},
+		endToEnd("TestRowIsPendingAgainDuringRecovery"),
+	},
+	{
+		fault{"startup: the saved versions of changed rows are ignored", startup + "following.go",
+			"o.from.Changes, err = rowread.ReadChanges(", "_, err = rowread.ReadChanges("},
+		endToEnd("TestRowsOfConsumedMessagesAfterCrash"),
+	},
+	{
+		fault{"startup: a crash looks like a clean stop", startup + "startup.go", "cp.Bound = max(cp.Bound, UnrecordedBound)", "cp.Bound = 0"},
+		endToEnd("TestWorkQueueConsumedThenKilled"),
+	},
+	{
+		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "recreate.go",
+			"case m.Gone && !transit.StoppedCleanly(cp):", "case false:"},
+		endToEnd("TestSlotLostAndMessagesConsumed"),
+	},
+	{
+		fault{"startup: a backfill includes the rows that the slot delivers", startup + "backlog.go",
+			"known: backlog.Known,", "known: map[string]bool{},"},
+		wholeHistories,
+	},
+	{
+		fault{"startup: a new marker publishes old rows again", startup + "settings.go", "return o.waiveIfCleared(checkSweep(ctx, o.conns))", "return nil"},
+		endToEnd("TestNewMarkerPublishesNoRowAgain"),
+	},
+	{
+		fault{"recording: the slot is confirmed beyond the checkpoint", recording + "confirm.go", "r.wal.Confirm(safe)", "r.wal.Confirm(state.WALEnd)"},
+		wholeHistories,
+	},
+	{
+		fault{"recording: a changed publication goes unnoticed", recording + "confirm.go", "if state.Publication == r.publication.fingerprint {", "if true {"},
+		endToEnd("TestPublicationMadeAgainWhileRunning"),
+	},
+	{
+		fault{"recording: a stop with events in flight counts as clean", recording + "recorder.go",
+			"left == 0 && drained && r.tracker.Safe() >= r.earlierEnd", "left == 0"},
+		endToEnd("TestStopWithoutAcksIsNotClean"),
+	},
+	{
+		fault{"recording: OUTBOX_CONFIRM_DELAY is ignored", recording + "confirm.go", "due: now.Add(c.delay)", "due: now"},
+		endToEnd("TestRowIsPendingAgainWhileBrokerForgets"),
+	},
+}
