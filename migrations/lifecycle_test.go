@@ -61,6 +61,7 @@ func TestUpgradeFromTheFirstRelease(t *testing.T) {
 
 // The index on failed_at must not cost what the fillfactor is for.
 func TestMarkingStaysHOT(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		target Target

@@ -46,6 +46,7 @@ func TestMigrationPassesAutovacuum(t *testing.T) {
 }
 
 func TestMigrationNamesItsBlocker(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	execute(t, conn, `create table events (id serial primary key, aggregate_type text, event_type text, payload jsonb)`)

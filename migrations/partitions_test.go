@@ -13,10 +13,12 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/test/testenv"
 	. "outbox-relay/migrations" // testenv, which other tests here use, imports it
 )
 
 func TestPartitionedOutbox(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	neighbour := Target{Schema: "shop", Table: "order_events", Publication: "p", Partitioned: true}
 	oddly := odd
@@ -62,6 +64,7 @@ func TestPartitionedOutbox(t *testing.T) {
 }
 
 func TestPartitionedNeedsAPartitionedTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := made(t, usual)
 	requireError(t, Up(t.Context(), config, partitioned, quiet()), "public.events", "not partitioned", "OUTBOX_TABLE")
@@ -73,6 +76,7 @@ func TestPartitionedNeedsAPartitionedTable(t *testing.T) {
 }
 
 func TestPartitionKeyThatIsUpdated(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ by, also, want string }{
 		"status":     {by: "list (status)", want: "partitioned by status"},
@@ -122,6 +126,7 @@ func names(t *testing.T, conn *pgx.Conn, sql string, args ...any) []string {
 }
 
 func TestAddPartitions(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, target := range map[string]Target{"usual": partitioned, "odd": {Schema: odd.Schema, Table: odd.Table, Publication: "p", Partitioned: true}} {
 		for _, unit := range []string{"day", "week", "month"} {
@@ -221,6 +226,7 @@ func TestDropPartitions(t *testing.T) {
 }
 
 func TestDropPartitionsInUse(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		use  string
@@ -266,6 +272,7 @@ func TestDropPartitionsNeedsReadCommitted(t *testing.T) {
 }
 
 func TestDropPartitionsOfOtherKeys(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for by, refused := range map[string]bool{
 		"range (created_at)": false, "range (day)": false, "range (local)": false,
@@ -314,6 +321,7 @@ func refused(t *testing.T, conn *pgx.Conn, sql, code string) {
 }
 
 func TestDropPartitionsRefuses(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := made(t, partitioned)
 	past := pastPartition(t, conn, 2020)

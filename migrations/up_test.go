@@ -235,6 +235,7 @@ func runAlone(t *testing.T, config *pgx.ConnConfig, rendered []File) {
 }
 
 func TestFilesAlone(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	withColumn := Target{Schema: "shop", Table: "order_events", Publication: "p", Columns: []string{"retried_at"}}
 	for name, target := range map[string]Target{"usual": usual, "odd": odd, "column": withColumn, "partitioned": partitioned} {
@@ -256,6 +257,7 @@ func TestFilesAlone(t *testing.T) {
 }
 
 func TestOutboxesSideBySide(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	execute(t, conn, "create schema shop; create schema "+postgres.Quote(odd.Schema))
@@ -421,6 +423,7 @@ func TestRightsAreGrantedBeforePublishing(t *testing.T) {
 }
 
 func TestPublicationOfAllColumnsIsLeftAlone(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, of := range []string{"for all tables", "for tables in schema public", "for table events"} {
 		t.Run(of, func(t *testing.T) {
@@ -438,6 +441,7 @@ func TestPublicationOfAllColumnsIsLeftAlone(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	withColumn := usual
 	withColumn.Columns = []string{"tenant"}
@@ -490,6 +494,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestLackingPrivilege(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	role := "migrator_" + testenv.SlotName(t, config.ConnString())
@@ -522,6 +527,7 @@ func TestLackingPrivilege(t *testing.T) {
 }
 
 func TestWALLevelIsWarnedOf(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	c := testenv.OwnPostgres(t, map[string]string{"wal_level": "replica"})
 	log := up(t, parse(t, c.URL("postgres")), usual)
@@ -550,6 +556,7 @@ func TestUpCallsNoFunctionsOfOthers(t *testing.T) {
 
 // Somebody reads the table for long, such as pg_dump. Whoever inserts must not wait for that, too.
 func TestInsertsWhileUpWaitsForALock(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	execute(t, conn, `create table events (id uuid primary key default gen_random_uuid(), aggregate_type text, event_type text, payload jsonb)`)

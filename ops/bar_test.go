@@ -115,6 +115,7 @@ func forms(t *testing.T, run func(t *testing.T, terminal bool)) {
 }
 
 func TestMigrateShowsProgress(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	forms(t, func(t *testing.T, terminal bool) {

@@ -169,6 +169,7 @@ func TestDoctorOfStreams(t *testing.T) {
 
 // A stream that the checkpoint knows and that is gone, or was made again.
 func TestDoctorOfALostStream(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	r := d.relay()
@@ -192,6 +193,7 @@ func TestDoctorOfALostStream(t *testing.T) {
 }
 
 func TestDoctorFindsNoNATS(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	d := setup(t)
@@ -224,6 +226,7 @@ func TestDoctorFindsNoNATS(t *testing.T) {
 
 // What the relay's user may not do is found by trying it, and nothing is stored.
 func TestDoctorTriesPermissions(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	allowed := func(publish, subscribe string) *server.Permissions {
@@ -336,6 +339,7 @@ func closing(t *testing.T, target string, n int64) (addr string, passed *atomic.
 
 // Whenever NATS ends the connection for good, the doctor reports it, and continues.
 func TestDoctorWhoseNATSCloses(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	r := d.relay()
@@ -367,6 +371,7 @@ func TestDoctorWhoseNATSCloses(t *testing.T) {
 // The copies that a stream republishes carry the relay's headers: another stream silently refuses those whose
 // expected sequence doesn't fit. The doctor warns of it, and of nothing where no stream takes them.
 func TestDoctorOfRepublishedEvents(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	js := d.js()

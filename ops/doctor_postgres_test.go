@@ -92,6 +92,7 @@ func remove(c *relay.Config) { c.Table.Mode = outbox.Delete }
 // Each fault of table, publication and slot that a relay refuses has a line with
 // its remedy; a remedy in SQL fixes it.
 func TestDoctorBeforeTheFirstRun(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const partitioned = `drop table events;
 		create table events (id text, version int, aggregate_type text, event_type text, payload jsonb, status text, created_at timestamptz,
@@ -154,6 +155,7 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 
 // What has happened since a relay ran: what the next start fixes is a warning.
 func TestDoctorAfterARun(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const remade = `begin; drop publication outbox_relay; create publication outbox_relay for table events with (publish = 'insert', publish_via_partition_root = true); commit`
 	d := setup(t)
@@ -211,6 +213,7 @@ func TestDoctorFindsNoPostgres(t *testing.T) {
 
 // A server that was never set up for it: what is at fault hides nothing else.
 func TestDoctorOfAServer(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, map[string]string{"wal_level": "replica", "max_replication_slots": "1", "max_wal_senders": "1"})
 	d := setupOn(t, cluster)
@@ -373,6 +376,7 @@ func TestDoctorCompilesNoStatement(t *testing.T) {
 
 // The command: its exit codes, and its text.
 func TestDoctorCommand(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	code, out := d.command("doctor")

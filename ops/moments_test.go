@@ -71,6 +71,7 @@ func TestCommandsBesideAnUnmigratedTable(t *testing.T) {
 
 // While somebody holds the table locked, status says so.
 func TestStatusOfALockedTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	d.exec(`begin`)
@@ -82,6 +83,7 @@ func TestStatusOfALockedTable(t *testing.T) {
 
 // An old row that stays pending, here since OUTBOX_BACKFILL was false, doesn't hide that the relay stands still.
 func TestStatusBesideAnOldPendingRow(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setupFresh(t)
 	d.exec(`update events set created_at = now() - interval '2 h' where id = $1`, d.insert(1, "order", "placed")[0])
@@ -166,6 +168,7 @@ func TestParkedByHandAndPublished(t *testing.T) {
 // The status page is open to whoever reaches it, and logs are read by many: neither has payloads, also if Postgres reports a
 // whole row.
 func TestRefusalsWithoutPayload(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	d := setup(t)
 	port := testenv.FreePort(t)
@@ -193,6 +196,7 @@ func TestRefusalsWithoutPayload(t *testing.T) {
 
 // A proxy for the outside, as Docker can give every container one, doesn't come between a health check and its relay.
 func TestHealthcheckBesideAProxy(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -39,6 +39,7 @@ func (e *ends) lockTable(t *testing.T, table string) (release func()) {
 
 // A record that takes long shows long before it is a stall.
 func TestSlowRecordIsToldBeforeItIsAStall(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
@@ -121,6 +122,7 @@ func TestRestartThatDoesNotHelpIsNotRepeated(t *testing.T) {
 
 // A start that waits says for what.
 func TestLongStartIsTold(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := newEnds(t)
 	tx, err := e.sql.Begin(t.Context())

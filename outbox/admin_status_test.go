@@ -99,6 +99,7 @@ func (b *bundle) survey(conn *pgx.Conn) outbox.Census {
 // What a status costs does not grow with the table, and the relay's role may ask
 // for it.
 func TestStatusCostIsFlat(t *testing.T) {
+	testenv.Full(t)
 	b := alone(t)
 	conn, asked := b.asRelay()
 	b.fill(30, "published")
@@ -122,6 +123,7 @@ func TestStatusCostIsFlat(t *testing.T) {
 // Rows that wait since an outage are found however many there are, and a few
 // among many exactly.
 func TestCensus(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	requireAbout := func(what string, got, want, off int64) {
@@ -163,6 +165,7 @@ func TestCensus(t *testing.T) {
 
 // A partitioned table is counted like one in one piece.
 func TestCensusOfAPartitionedTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.exec(`create table parts (like events) partition by range (id)`)

@@ -7,12 +7,14 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )
 
 // What is wrong with a further table is said of that table.
 func TestFaultOfAnotherTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for sql, want := range map[string]string{
 		``: ``,

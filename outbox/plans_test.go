@@ -337,6 +337,7 @@ func TestManyOtherTables(t *testing.T) {
 
 // A table in each of hundreds of schemas is found by reading the catalog once, and not once for each schema.
 func TestTablesOfManySchemas(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	p := planned(t, layouts[0])
 	const schemas = 500

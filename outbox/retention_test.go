@@ -142,6 +142,7 @@ func TestRetentionIsRefused(t *testing.T) {
 // Each step finds its rows by the primary key, however large the table is and
 // however often the statement was used.
 func TestRetentionReadsNoWholeTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.insert(20_000)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
 )
@@ -78,6 +79,7 @@ func TestRetriesOfOneMoment(t *testing.T) {
 }
 
 func TestDueFailuresAreFoundByTheIndex(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	ids := b.insert(20_000)

@@ -150,6 +150,7 @@ var dueTimes = map[string]dueTime{
 
 // With the index that CreateIndex proposes, a sweep reads neither published nor scheduled rows.
 func TestProposedIndexServesTheSweep(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	conn := connect(t)
 	for markerName, m := range markers {
@@ -211,6 +212,7 @@ func TestIndexOfAPoller(t *testing.T) {
 
 // Postgres can apply a condition to any column of an index, but only its first columns limit the part that it reads.
 func TestIndexThatIsReadWhole(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	conn := connect(t)
 	for _, c := range []struct {

@@ -176,6 +176,7 @@ func TestDevWithAUserWhoMayOnlyPublish(t *testing.T) {
 }
 
 func TestAUserWhoMayOnlyPublishIsLedToAny(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	g := setupGuest(t, textbookTable, textbookVariables...)
 	g.migrate()

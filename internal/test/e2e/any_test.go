@@ -115,6 +115,7 @@ func TestAnyStreamEndsWithTheLastEvent(t *testing.T) {
 }
 
 func TestAnyStreamInTheCommands(t *testing.T) {
+	testenv.Full(t)
 	b := setupAny(t, orderStream, billStream, jetstream.StreamConfig{Name: "AUDIT", Subjects: []string{"events.audit.>"}})
 	b.env = b.with("AFTER_PUBLISH=delete", "NATS_USER=", "NATS_PASSWORD=")
 	for _, stream := range []string{"EVENTS", "BILLS", "AUDIT"} {

@@ -274,6 +274,7 @@ func TestBackfillOutlastsTimeouts(t *testing.T) {
 
 // Commands take as long as they need, too, whatever the role's or the database's timeouts are.
 func TestCommandsOutlastTimeouts(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())

@@ -141,6 +141,7 @@ func (b *bundle) ids() []string {
 // What does not matter to the message may change under a running relay, and
 // what does is read by its name.
 func TestTableAlteredWhileRunning(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -212,6 +213,7 @@ func TestPublicationExtendedBeneathARunningRelay(t *testing.T) {
 // relay ends by its name, and with the name back what was inserted meanwhile is
 // delivered, since the row still has it.
 func TestNeededColumnRenamedWhileRunning(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, column := range []string{"payload", "event_type", "status", "created_at"} {
 		t.Run(column, func(t *testing.T) {
@@ -241,6 +243,7 @@ func TestNeededColumnRenamedWhileRunning(t *testing.T) {
 // A column that the table may lack is not taken for missing when it has another
 // name: the message would come without it.
 func TestColumnThatMayBeMissingRenamedWhileRunning(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

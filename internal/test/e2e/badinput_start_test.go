@@ -149,6 +149,7 @@ func withPassword(t *testing.T, address, password string) string {
 }
 
 func TestPostgresAwayAndItsPasswordWrong(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, passwordPostgres(t, "first-secret"), testenv.NATSOptions{})
 	r := b.start("POSTGRES_URL=" + withPassword(t, b.url, "wrong-secret"))
@@ -233,6 +234,7 @@ func TestSilentServersAtStart(t *testing.T) {
 }
 
 func TestNATSRefusesThePassword(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
 		o.Users = []*server.User{{Username: "test", Password: "test"}, {Username: "relay", Password: "right-secret"}}
@@ -247,6 +249,7 @@ func TestNATSRefusesThePassword(t *testing.T) {
 }
 
 func TestJetStreamIsNotEnabled(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{NoJetStream: true})
 	requireEnd(t, b.start(), 1, "JetStream is not enabled", "start nats-server with -js")
@@ -256,6 +259,7 @@ func TestJetStreamIsNotEnabled(t *testing.T) {
 }
 
 func TestNATSServerIsTooOld(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireEnd(t, b.start("NATS_URL="+testenv.OldNATS(t, "2.10.26")), 1, "the NATS server is version 2.10.26", "2.10.27 or newer")
@@ -263,6 +267,7 @@ func TestNATSServerIsTooOld(t *testing.T) {
 }
 
 func TestTableIsMissing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireEnd(t, b.start("TABLE=shop.orders"), 1, `table "shop"."orders" does not exist (OUTBOX_TABLE)`, "outbox-relay migrate")
@@ -286,6 +291,7 @@ func TestNotMigrated(t *testing.T) {
 }
 
 func TestColumnIsMissing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`alter table events drop column version cascade`)
@@ -378,6 +384,7 @@ func TestSlotIsNotTheRelays(t *testing.T) {
 
 // A second service of the cluster with the first one's slot is no standby of it.
 func TestSlotOfAnotherDatabase(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b, other := setup(t), setup(t)
 	requireRefusal := func() {
@@ -393,6 +400,7 @@ func TestSlotOfAnotherDatabase(t *testing.T) {
 }
 
 func TestRelayThatStandsByLeavesAtOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	first := b.streaming()
@@ -406,6 +414,7 @@ func TestRelayThatStandsByLeavesAtOnce(t *testing.T) {
 
 // Who holds the slot need not be a relay.
 func TestSlotHeldByAnotherProgram(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.requireWorks()
@@ -483,6 +492,7 @@ func (b *bundle) loseWAL() {
 }
 
 func TestHTTPAddressIsTaken(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -76,6 +76,7 @@ func (b *bundle) makeStream(config jetstream.StreamConfig) {
 
 // Subjects that overlap another stream's cannot be had.
 func TestStreamCannotBeMade(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.makeStream(jetstream.StreamConfig{Name: "OTHER", Subjects: []string{"events.>"}})

@@ -310,6 +310,7 @@ func (b *bundle) runStatement(remedy string) {
 
 // Text from a row doesn't make a line of the log, or a problem, as long as itself. The page hides it.
 func TestLongTextIsCutInLogAndBoard(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupServed(t)
 	r := b.streaming("LOG_FORMAT=text")

@@ -110,6 +110,7 @@ func TestRefusedLoginIsToldOnce(t *testing.T) {
 
 // And a stream that is full.
 func TestFullStreamIsToldOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.serveMetrics()
@@ -134,6 +135,7 @@ func TestFullStreamIsToldOnce(t *testing.T) {
 
 // Rows that are inserted with another status than pending are told of once.
 func TestIgnoredInsertsAreToldOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

@@ -26,6 +26,7 @@ func (b *bundle) insertWithHeaders(payload, headers string) string {
 
 // The relay reports, or parks, exactly the events that the CloudEvents SDK refuses.
 func TestCloudEventsSDKReadsEvents(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	const refused = ""

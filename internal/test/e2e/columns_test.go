@@ -29,6 +29,7 @@ const inLosAngeles = `do $$ begin execute format('alter database %I set timezone
 
 // The settings of init give the same whole message from the table and from the slot, in the order of the inserts, and at the right times.
 func TestInitKeepsEveryColumn(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const trace = "00-11111111111111111111111111111111-2222222222222222-01"
 	insert := func(first, last int) string {

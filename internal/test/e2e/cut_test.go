@@ -9,6 +9,7 @@ import (
 
 // No text of a row makes a reason or the list of failures long, and the ids stay whole.
 func TestRowTextIsCut(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id text primary key, kind text, meta jsonb, payload text, sent timestamptz);
 		create function refuse() returns trigger language plpgsql as 'begin raise ''no %'', new.payload; end';

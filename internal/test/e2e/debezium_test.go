@@ -72,6 +72,7 @@ func (o owned) await(status string, ids []string) {
 // were: the rows that are there already, new ones, a crash, one that can't be
 // stored, a retry, and a replay.
 func TestDebeziumOutbox(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	o := setupOwned(t, fmt.Sprintf(debezium, "jsonb"))
 	before := o.insertOrders(3)
@@ -148,6 +149,7 @@ func TestDebeziumOutboxThatIsAlwaysEmpty(t *testing.T) {
 // Other types of payload and time, and columns of the application's that carry
 // headers: the body is what the application wrote, to the byte.
 func TestDebeziumOutboxTypes(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const moment = `'2026-11-25 12:30:00.5+00'`
 	for _, c := range []struct {
@@ -192,6 +194,7 @@ func TestDebeziumOutboxTypes(t *testing.T) {
 // What migrate can't work with, it refuses before it changes anything, and names
 // the remedy.
 func TestDebeziumOutboxMigrateRefuses(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		create  string

@@ -193,6 +193,7 @@ func TestDevContinuesAfterResets(t *testing.T) {
 
 // A suite empties the tables right before each test, so ids repeat within milliseconds.
 func TestDevKeepsUpWithCleaner(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for shape := range laptopShapes {
 		t.Run(shape, func(t *testing.T) {
@@ -215,6 +216,7 @@ func TestDevKeepsUpWithCleaner(t *testing.T) {
 
 // A cleaner locks one table after another, and a record needs several of them. The cleaner must not be a deadlock's victim.
 func TestDevGivesWayToCleaner(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, lockedFirst := range []string{"events", "outbox_relay_checkpoints", "outbox_relay_leftovers"} {
 		t.Run(lockedFirst, func(t *testing.T) {
@@ -347,6 +349,7 @@ func readDocumentedDrop(t *testing.T) string {
 }
 
 func TestDevRefusesWhatRunHasUsed(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	l := setupSharedLaptop(t, "built-in")
 	l.startDev()
@@ -380,6 +383,7 @@ func TestDevRefusesWhatRunHasUsed(t *testing.T) {
 
 // The second dev on one NATS server takes a stream of its own, and the commands follow it.
 func TestDevOfTwoDatabases(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	first := setupSharedLaptop(t, "built-in")
 	second := setupSharedLaptop(t, "built-in")

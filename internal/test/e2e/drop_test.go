@@ -56,6 +56,7 @@ func TestDropRecords(t *testing.T) {
 
 // Neither of the README's roles may do all that drop does. The remedy that each is told works without a superuser.
 func TestDropRemedy(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for role, lacks := range map[string]string{"relay": "ownership of publication", "owner": "lacks REPLICATION"} {
 		t.Run(role, func(t *testing.T) {

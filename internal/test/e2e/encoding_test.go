@@ -148,6 +148,7 @@ func TestTableHasRowsThatDoNotConvert(t *testing.T) {
 // An id that has such bytes names no row: the event is kept as a leftover, and others are
 // published. A list of pending rows can't have it, and the relay says how to find it.
 func TestIDThatDoesNotConvert(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, encoding := range []string{"WIN1252", "WIN1253", "SQL_ASCII"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -194,6 +195,7 @@ func TestHaltBeforeRowsThatDoNotConvert(t *testing.T) {
 
 // What an operator looks at shows such rows.
 func TestRowsThatDoNotConvertAreShown(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, encoding := range []string{"WIN1252", "SQL_ASCII"} {
 		t.Run(encoding, func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 )
 
 func TestEveryCommandReadsAnEnvFile(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -81,6 +81,7 @@ func listenSilently(t *testing.T, acceptsLogin bool) map[string]string {
 }
 
 func TestEveryCommandHasOneWayIn(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	const wasRead = "OUTBOX_POSTGRES_URL is a bare port"
@@ -128,6 +129,7 @@ func TestEveryCommandHasOneWayIn(t *testing.T) {
 }
 
 func TestLargeFilesAreRefusedByName(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	names := strings.Fields(`OUTBOX_NATS_CA OUTBOX_NATS_CERT OUTBOX_NATS_KEY OUTBOX_NATS_CREDS OUTBOX_NATS_NKEY_FILE OUTBOX_NATS_PASSWORD_FILE

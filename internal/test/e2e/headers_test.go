@@ -42,6 +42,7 @@ func TestHeadersThatARowSets(t *testing.T) {
 
 // What the server would refuse is parked, and what it would ignore is written as it knows it.
 func TestLifetimesAsTheServerReadsThem(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, AllowMsgTTL: true})

@@ -95,6 +95,7 @@ func (c pollerCase) run(t *testing.T) {
 }
 
 func TestInitLearnsFromPoller(t *testing.T) {
+	testenv.Full(t)
 	const (
 		plain = sentPlain
 		same  = verdictSame
@@ -170,6 +171,7 @@ func TestInitAvoidsSlotOfAnotherDatabase(t *testing.T) {
 }
 
 func TestDoctorChecksSubjectsOfRows(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, polledTable, "COLUMN_PUBLISHED_AT=sent_at", "SUBJECT=events.{event_type>}")
@@ -198,6 +200,7 @@ func TestDoctorChecksSubjectsOfRows(t *testing.T) {
 }
 
 func TestCommandsWithoutVariables(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, polledTable, "COLUMN_PUBLISHED_AT=sent_at", "STREAM_MODE=any")

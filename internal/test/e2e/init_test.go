@@ -38,6 +38,7 @@ func (b *bundle) sourceFile(file string) {
 }
 
 func TestInitAsksWhereItIsNotSure(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	cluster := testenv.Postgres(t)

@@ -23,6 +23,7 @@ func selectEnvelopes(members, headers string) string {
 }
 
 func TestInitProposesConstants(t *testing.T) {
+	testenv.Full(t)
 	runPollerCases(t, map[string]pollerCase{
 		"structured CloudEvent": {sent: selectEnvelopes(`'specversion', '1.0', 'source', 'it''s,a:b', 'revision', 2`, `'Producer', 'shop'`),
 			want: `PAYLOAD_COLUMNS="payload:data,2:revision,'it''s,a:b':source,'1.0':specversion"|HEADER_COLUMNS="'shop':Producer|OUTBOX_HEADERS=minimal|` +
@@ -35,6 +36,7 @@ func TestInitProposesConstants(t *testing.T) {
 }
 
 func TestInitWarnsOnlyOfDifferences(t *testing.T) {
+	testenv.Full(t)
 	const addTime = `alter table box add created_at timestamptz default '2026-01-02 03:04:05.678901Z'; create index on box (id) where sent_at is null;`
 	runPollerCases(t, map[string]pollerCase{
 		"columns that were never sent": {sent: sentPlain, want: verdictSame, never: "Warning",
@@ -52,6 +54,7 @@ func TestInitWarnsOnlyOfDifferences(t *testing.T) {
 }
 
 func TestInitComparesWithoutPairs(t *testing.T) {
+	testenv.Full(t)
 	given := []string{"SUBJECT=shop.{event_type>}"}
 	runPollerCases(t, map[string]pollerCase{
 		"other members": {sent: `select 'shop.' || event_type, '{"packet": "hush"}', '{"Kind": "hush"}'::json from box`, given: given,
@@ -65,6 +68,7 @@ func TestInitComparesWithoutPairs(t *testing.T) {
 }
 
 func TestInitWithSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	const addOther = addLongID + `create table other (like box including all);`
 	given := []string{"TABLE=box,other"}
 	runPollerCases(t, map[string]pollerCase{
@@ -74,6 +78,7 @@ func TestInitWithSeveralTables(t *testing.T) {
 }
 
 func TestInitKeepsSubjectsOfCoreNATS(t *testing.T) {
+	testenv.Full(t)
 	const kept = "\nOUTBOX_SUBJECT='{topic>}'|\nOUTBOX_STREAM_SUBJECTS=bill.paid,order.placed|answers requests|" + verdictUncompared
 	runPollerCases(t, map[string]pollerCase{
 		"name is taken": {sql: addTopic, streams: []jetstream.StreamConfig{{}}, code: 1, want: "Set OUTBOX_STREAM,"},

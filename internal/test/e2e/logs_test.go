@@ -5,11 +5,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // In JSON every line is an object, also the last one of a relay that ends by an
 // error, which says why.
 func TestLogsInJSON(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.start("LOG_FORMAT=json")

@@ -38,6 +38,7 @@ func (b *bundle) metric(name string) float64 {
 
 // What a lost slot leaves to the table is counted.
 func TestMetricsOfLostSlot(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.serveMetrics()

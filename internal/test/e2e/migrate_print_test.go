@@ -10,6 +10,8 @@ import (
 	"github.com/golang-migrate/migrate/v4/source/iofs"
 	"github.com/jackc/pgx/v5/stdlib"
 	"github.com/pressly/goose/v3"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // nextMigration is the application's, and records the session in which it runs.
@@ -53,6 +55,7 @@ func (b *bundle) applyByGolangMigrate(script string) {
 
 // Under each tool, the printed SQL does all that migrate does, and leaves the session as it was.
 func TestPrintedMigration(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, apply := range map[string]func(*bundle, string){
 		"psql":                  func(b *bundle, script string) { b.runPsql(script + script + nextMigration) },

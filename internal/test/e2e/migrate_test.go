@@ -88,6 +88,7 @@ func (b *bundle) requireOutboxWorks(schema, name string) {
 
 // Whatever happened to the definitions, the doctor sees it, one migrate repairs it, and a second runs no DDL.
 func TestMigrateRepairs(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ damage, schema, table string }{
 		"tables emptied":    {damage: `truncate outbox_relay_secret, events_migrations`},
@@ -126,6 +127,7 @@ func TestMigrateRepairs(t *testing.T) {
 }
 
 func TestMigrateAfterASchemaOnlyDump(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	schema := setup(t).dumpSchema()
 	b := setupDatabase(t, testenv.Postgres(t), testenv.Database(t, testenv.Postgres(t)), testenv.NATSOptions{})
@@ -145,6 +147,7 @@ func TestMigrateAfterASchemaOnlyDump(t *testing.T) {
 
 // A repair touches no checkpoint, secret or publication, and the relay's role keeps working without new grants.
 func TestMigrateKeepsHistory(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())
@@ -176,6 +179,7 @@ func TestMigrateKeepsHistory(t *testing.T) {
 }
 
 func TestMigrateAfterTheOutboxChangedItsSchema(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())
@@ -199,6 +203,7 @@ func (b *bundle) requireOwnIDIsKept(id string) {
 }
 
 func TestMigrateRefusesWithNothingChanged(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	const complete = applicationOutbox + `alter table events add version int, add status text, add published_at timestamptz, add failed_at timestamptz,
 		add failed_reasons text[], add failed_attempts int, add retried_at timestamptz, add retried_attempts int;`
@@ -223,6 +228,7 @@ func TestMigrateRefusesWithNothingChanged(t *testing.T) {
 
 // Schema 11 put its trigger on the application's table, and then failed.
 func TestMigrateRemovesABrokenTrigger(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.exec(applicationOutbox + `create function audit() returns trigger language plpgsql as 'begin return new; end';
@@ -295,6 +301,7 @@ func TestMigrateAfterASubscription(t *testing.T) {
 }
 
 func TestMigrateReportsAnEditedTriggerAfterARename(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(b.text(`select replace(pg_get_functiondef('on_events_create'::regproc), '''event_''', '''evt_''')`))
@@ -305,6 +312,7 @@ func TestMigrateReportsAnEditedTriggerAfterARename(t *testing.T) {
 }
 
 func TestMigrateGrantsOnlyOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.env["OUTBOX_TABLE"] = "orders"
@@ -314,6 +322,7 @@ func TestMigrateGrantsOnlyOnce(t *testing.T) {
 }
 
 func TestMigrateLeavesANewerSchemaAlone(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`alter function outbox_retry set work_mem = '1MB'; insert into events_migrations (version_id, is_applied) values (1000, true)`)
@@ -332,6 +341,7 @@ func TestMigrateLeavesANewerSchemaAlone(t *testing.T) {
 }
 
 func TestAnyTableName(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for name, table := range map[string]string{
 		"longest":      strings.Repeat("é", 31) + "x",

@@ -96,6 +96,7 @@ func TestPublicationOfAllTables(t *testing.T) {
 // Where default privileges let nobody execute new functions, what roles.sql grants is
 // enough for all that the relay does, and the commands as its role.
 func TestFunctionsAreForNobody(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	b.exec(`alter default privileges revoke execute on functions from public`)

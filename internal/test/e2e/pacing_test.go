@@ -19,6 +19,7 @@ func (b *bundle) watchRecords() (count func() int) {
 
 // An even flow never leaves the recorder a round without outcomes. It must come to rest all the same.
 func TestEvenFlowIsRecordedRarely(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.migrate()
@@ -42,6 +43,7 @@ func TestEvenFlowIsRecordedRarely(t *testing.T) {
 // The publication's fingerprint costs Postgres more than the rest of a record, so records in quick succession don't read it each time.
 // Parked events cause such records: the next event is sent only after theirs.
 func TestPublicationIsComparedOncePerSecond(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.migrate()
@@ -69,6 +71,7 @@ func TestPublicationIsComparedOncePerSecond(t *testing.T) {
 
 // A script's time limit ends wait with a line that says what is in doubt.
 func TestWaitIsInterrupted(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.migrate()

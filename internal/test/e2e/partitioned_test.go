@@ -13,6 +13,7 @@ import (
 // partitions at once goes out under the root's name, by id and in commit order,
 // and its rows are recorded where they are.
 func TestPartitionedOutbox(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {

@@ -43,6 +43,7 @@ func (b *bundle) requireNothingWrong() {
 
 // The oldest of 20,000 rows, and a row of another table, whose id must name that table.
 func TestPassedRowsOfSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.forgetFailures()

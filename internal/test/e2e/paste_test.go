@@ -69,6 +69,7 @@ func TestPrintedCommandsCanBePasted(t *testing.T) {
 }
 
 func TestPrintedStatementsCanBePasted(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})

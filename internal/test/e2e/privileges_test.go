@@ -117,6 +117,7 @@ func TestWriterOnlyInserts(t *testing.T) {
 // these tests, has no permission too many: each one that is taken away is named,
 // and is all that is missing.
 func TestPermissionIsMissing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	user := testenv.RelayUser(t)
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -193,6 +194,7 @@ func TestPermissionComesBack(t *testing.T) {
 
 // migrate can grant the rights of roles that exist: with them a relay runs, and an application inserts.
 func TestMigrateGrants(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	migrate := func(code int, want string) {

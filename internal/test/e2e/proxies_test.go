@@ -32,6 +32,7 @@ func imitateNeon(link *testenv.WireLink) {
 
 // The database and the relay's role have defaults with which no relay could work.
 func TestProxyThatDropsStartupParameters(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()

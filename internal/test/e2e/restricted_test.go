@@ -66,6 +66,7 @@ func TestTimelineWithoutHistory(t *testing.T) {
 }
 
 func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, wrong := range []string{"0/1", "FFFF/0"} {
 		t.Run(wrong, func(t *testing.T) {

@@ -65,6 +65,7 @@ func (b *bundle) runEach(statements string) {
 }
 
 func TestScheduledRows(t *testing.T) {
+	testenv.Full(t)
 	g := setupSchedule(t, scheduleTable)
 	g.exec(`insert into box (made, due) values ('2020-01-01', '2100-01-01 00:00+00'), ('2020-01-01', 'infinity'), ('2020-01-01', now() - interval '1 min')`)
 	if rows := g.countRows(); *rows.Scheduled != 2 || *rows.Pending != 1 || *rows.LagSeconds < 60 || *rows.LagSeconds > 3600 {
@@ -101,6 +102,7 @@ func TestScheduledRows(t *testing.T) {
 
 // An old row that is pending again is not among the newest, and BACKFILL=false doesn't excuse it.
 func TestRowWithSeveralMessages(t *testing.T) {
+	testenv.Full(t)
 	g := setupSchedule(t, scheduleTable, "BACKFILL=false")
 	g.exec(`insert into box (made, sent) select '2020-01-01', '2020-01-01' from generate_series(1, 11000)`)
 	g.streaming()

@@ -108,6 +108,7 @@ func TestRefusedSecretsAreHidden(t *testing.T) {
 }
 
 func TestCollectorSecretsAreHidden(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	w := setupWithSecrets(t)
 	collector := httptest.NewServer(http.HandlerFunc(func(answer http.ResponseWriter, r *http.Request) {

@@ -217,6 +217,7 @@ func (b *tenants) requireLeftoversOf(schema string) {
 
 // The commands know all tables.
 func TestCommandsOfSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
 	r := b.streaming(noWindow)
@@ -239,6 +240,7 @@ func TestCommandsOfSeveralTables(t *testing.T) {
 // docs/streams.md: the relay has OUTBOX_SUBJECT=events.{schema}.…, and to add a tenant, one runs migrate with its table in the
 // list. Everything else of the environment is the relay's.
 func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	subject := "SUBJECT=events.{schema}.{aggregate_type}.{event_type}"
@@ -276,6 +278,7 @@ func TestTenantJoinsWithoutGrants(t *testing.T) {
 
 // The first events of a table that joins are published, also those without a row, which no table has.
 func TestTenantJoinsAndEmits(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestSpareChecksPermissionsWithoutPublishing(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	spares := map[string]struct {

@@ -205,6 +205,7 @@ func TestTracingNeverBlocks(t *testing.T) {
 
 // Off by default, and by the standard ways; what the relay can't do is a fault.
 func TestTracingVariables(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

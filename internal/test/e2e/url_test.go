@@ -28,6 +28,7 @@ func keywords(t *testing.T, address string) string {
 // What libpq reads and means nothing to the relay is left out; settings of Postgres are
 // the sessions', except for those that the relay pins, whatever their case.
 func TestParametersOfTheURLThatMeanNothing(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create schema app`)
@@ -67,6 +68,7 @@ func TestParametersOfTheURLThatMeanNothing(t *testing.T) {
 // What is neither is named before anything is connected, with the same remedy by each
 // command; what may be a part of the password is not named.
 func TestParametersOfTheURLThatAreRefused(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	inKeywords := keywords(t, b.url)
@@ -122,6 +124,7 @@ func TestRemediesOfConnectingAreTheSame(t *testing.T) {
 
 // A password in OUTBOX_NATS_URL has special characters as %XX, as the relay's own errors ask for.
 func TestCommaInThePasswordOfNATS(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	delete(b.env, "OUTBOX_NATS_USER")
@@ -141,6 +144,7 @@ func TestCommaInThePasswordOfNATS(t *testing.T) {
 
 // These commands make their sessions read-only, which must not make the server seem so.
 func TestReadOnlyCommandsAcceptAWritableServer(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.env = b.with("POSTGRES_URL=" + b.url + "&target_session_attrs=read-write")

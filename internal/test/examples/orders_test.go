@@ -61,6 +61,7 @@ func TestEachVersionIsHandledOnce(t *testing.T) {
 
 // Neither minimal headers nor examples/consumer next to it cost the service an event.
 func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	s.publishMinimal("event_1", order)
@@ -129,6 +130,7 @@ func TestDeathBeforeCommit(t *testing.T) {
 
 // SIGTERM lets a consumer finish what it has begun, with its ack.
 func TestConsumerStopsInOrder(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	consumer := s.start("inventory", "msg=consuming")
@@ -144,6 +146,7 @@ func TestConsumerStopsInOrder(t *testing.T) {
 
 // An error that passes lets the event come again later, before those behind it.
 func TestErrorThatPasses(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	consumer := s.start("inventory", "msg=consuming")
@@ -189,6 +192,7 @@ func TestMalformedEvent(t *testing.T) {
 
 // Order, event and reservation are there together or not at all.
 func TestShop(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	service := s.start("shop", "msg=serving")
@@ -234,6 +238,7 @@ func TestShop(t *testing.T) {
 
 // Two outboxes with OUTBOX_STREAM_MODE=any and minimal headers have the same id, and one repeats its event.
 func TestInboxWithAnyStream(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	for i, origin := range []string{"shop", "bank", "shop"} {

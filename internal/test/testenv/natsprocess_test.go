@@ -49,6 +49,7 @@ func TestNATSProcess(t *testing.T) {
 // Three servers form a cluster that takes a stream with three replicas, and messages
 // without one of them.
 func TestNATSProcessesFormACluster(t *testing.T) {
+	Full(t)
 	nodes := NATSProcesses(t, NATSBinary(t, ""), 3)
 	nc, err := nats.Connect(nodes[0].URL())
 	if err != nil {

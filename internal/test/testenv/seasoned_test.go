@@ -4,6 +4,7 @@ import "testing"
 
 // What makes a database seasoned is there, in each of two that are made at once.
 func TestSeasonedDatabase(t *testing.T) {
+	Full(t)
 	for range 2 {
 		t.Run("one", func(t *testing.T) {
 			t.Parallel()

@@ -92,6 +92,7 @@ func TestDecodesLogically(t *testing.T) {
 }
 
 func TestPassword(t *testing.T) {
+	testenv.Full(t)
 	c := start(t, pgserver.Options{Password: "s3cret/?"})
 	connect(t, c.URL("postgres"))
 	_, err := pgx.Connect(t.Context(), strings.Replace(c.URL("postgres"), "s3cret", "wrong", 1))
@@ -101,6 +102,7 @@ func TestPassword(t *testing.T) {
 }
 
 func TestRestartKeepsDataAndPort(t *testing.T) {
+	testenv.Full(t)
 	for name, end := range map[string]func(*pgserver.Cluster) error{
 		"running":   func(*pgserver.Cluster) error { return nil },
 		"smart":     func(c *pgserver.Cluster) error { return c.Stop(t.Context(), pgserver.Smart) },
@@ -135,6 +137,7 @@ func TestRestartKeepsDataAndPort(t *testing.T) {
 }
 
 func TestSmartStopWaitsForClients(t *testing.T) {
+	testenv.Full(t)
 	c := start(t, pgserver.Options{})
 	connect(t, c.URL("postgres"))
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
@@ -148,6 +151,7 @@ func TestSmartStopWaitsForClients(t *testing.T) {
 }
 
 func TestKillWithBusyBackend(t *testing.T) {
+	testenv.Full(t)
 	c := start(t, pgserver.Options{})
 	conn := connect(t, c.URL("postgres"))
 	asleep := make(chan error, 1)
@@ -167,6 +171,7 @@ func TestKillWithBusyBackend(t *testing.T) {
 }
 
 func TestCloseLeavesNothing(t *testing.T) {
+	testenv.Full(t)
 	c := start(t, pgserver.Options{})
 	if err := syscall.Kill(c.Pid(), syscall.SIGSTOP); err != nil { // not even frozen
 		t.Fatal(err)
@@ -199,7 +204,7 @@ func TestBadSettingShowsTheLog(t *testing.T) {
 // TestOrphan kills a process that has a cluster: the server must end too, and
 // the next cluster's start removes the folder.
 func TestOrphan(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.Full(t)
 	temp := t.TempDir()
 	openParents(t, temp)
 	t.Setenv("TMPDIR", temp)
