@@ -13,6 +13,7 @@ func newDropCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "drop SLOT",
 		Short:   "remove a relay for good: slot, publication and checkpoint",
+		Long:    "It asks nothing. It leaves the table, its rows, the stream, and a publication that others share.",
 		Example: "outbox-relay drop retired_slot --env-file retired.env",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			// The configuration names the slot, too. The argument confirms which relay is meant.
@@ -24,6 +25,6 @@ func newDropCommand(std streams) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "drop it even if this deletes the only copy of parked or skipped events")
+	cmd.Flags().BoolVar(&force, "force", false, "drop it even if this deletes the only copy of parked or skipped events,\nor leaves published rows unmarked")
 	return cmd
 }

@@ -16,7 +16,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the messages into docs/logs.md")
+var update = flag.Bool("update", false, "write the generated parts of docs/commands.md, logs.md and problems.md")
 
 // levels are the methods that log, by how bad what they tell is.
 var levels = []string{"Error", "Warn", "Info", "Debug"}
