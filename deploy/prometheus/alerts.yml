@@ -1,5 +1,5 @@
 # Alerts for outbox-relay: load them by rule_files. What each means and what to do
-# is in docs/operating.md. Where the scrape job has another name, change it in
+# is in docs/incidents.md. Where the scrape job has another name, change it in
 # OutboxRelayDown and OutboxRelayRestarting; all others go by the metrics.
 #
 # One incident pages once: the clauses with ALERTS keep a rule quiet while another one reports the same outage.
@@ -17,7 +17,7 @@ groups:
         annotations:
           summary: The relay {{ or $labels.instance $labels.job }} can't be scraped
           description: It does not run, or Prometheus does not reach it. While no relay runs, Postgres keeps WAL for the slot.
-          runbook_url: docs/operating.md#outboxrelaydown
+          runbook_url: docs/incidents.md#outboxrelaydown
 
       - alert: OutboxRelayRestarting # such a relay can be up, and even streaming, at most scrapes
         expr: |
@@ -32,7 +32,7 @@ groups:
         annotations:
           summary: The process of relay {{ $labels.instance }} ends again and again
           description: The last line before each start in its log says why.
-          runbook_url: docs/operating.md#outboxrelayrestarting
+          runbook_url: docs/incidents.md#outboxrelayrestarting
 
       - alert: OutboxRelayNotStreaming
         expr: |
@@ -48,7 +48,7 @@ groups:
         annotations:
           summary: No relay publishes from slot {{ $labels.slot }} to stream {{ $labels.stream }}
           description: Relays run, and each of them waits for something. Postgres keeps WAL for the slot.
-          runbook_url: docs/operating.md#outboxrelaynotstreaming
+          runbook_url: docs/incidents.md#outboxrelaynotstreaming
 
       - alert: OutboxRelayHalted # the range bridges the relay's attempts to resume
         expr: max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1 or last_over_time(outbox_relay_trouble{reason=~"halted_.*"}[2m]) == 1
@@ -57,7 +57,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} has halted ({{ $labels.reason }})
           description: It stays up and publishes nothing until the cause is fixed. Its /readyz has the cause and the remedy.
-          runbook_url: docs/operating.md#outboxrelayhalted
+          runbook_url: docs/incidents.md#outboxrelayhalted
 
       - alert: OutboxRelayNoProgress
         expr: |
@@ -69,7 +69,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} has events and makes no progress
           description: "{{ $value }} events were read, and for 5 minutes no outcome was recorded."
-          runbook_url: docs/operating.md#outboxrelaynoprogress
+          runbook_url: docs/incidents.md#outboxrelaynoprogress
 
       - alert: OutboxRelayBlocked # it waits longer than the three rules above, which say more
         expr: |
@@ -81,7 +81,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} can't publish
           description: outbox-relay status has the cause and the remedy.
-          runbook_url: docs/operating.md#outboxrelayblocked
+          runbook_url: docs/incidents.md#outboxrelayblocked
 
       - alert: OutboxRelayLate # it waits longest, since the rules above name a cause
         expr: |
@@ -92,7 +92,7 @@ groups:
         annotations:
           summary: Events of relay {{ $labels.instance }} are more than 30 s late
           description: outbox-relay status has the cause, or says where to look.
-          runbook_url: docs/operating.md#outboxrelaylate
+          runbook_url: docs/incidents.md#outboxrelaylate
 
       - alert: OutboxRelayCannotTakeOver
         expr: |
@@ -103,7 +103,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} stands by, and couldn't take over
           description: Its /readyz has the cause.
-          runbook_url: docs/operating.md#outboxrelaycannottakeover
+          runbook_url: docs/incidents.md#outboxrelaycannottakeover
 
       - alert: OutboxRelayEventsMissing # parked and skipped events have their own rules
         expr: |
@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: Consumers miss events of relay {{ $labels.instance }} ({{ $labels.kind }})
           description: That lasts until you act. outbox-relay status has the cause and the remedy.
-          runbook_url: docs/operating.md#outboxrelayeventsmissing
+          runbook_url: docs/incidents.md#outboxrelayeventsmissing
 
       - alert: OutboxRelayEventsDelayed
         expr: |
@@ -123,7 +123,7 @@ groups:
         annotations:
           summary: Events of a table or subject wait at relay {{ $labels.instance }}
           description: outbox-relay status has the cause and the remedy.
-          runbook_url: docs/operating.md#outboxrelayeventsdelayed
+          runbook_url: docs/incidents.md#outboxrelayeventsdelayed
 
       - alert: OutboxRelayStreamAtRisk
         expr: max_over_time(outbox_relay_problems{kind=~"stream_filling|replica_offline"}[2m]) > 0
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: A stream of relay {{ $labels.instance }} may soon take no events ({{ $labels.kind }})
           description: It is 80% full, or one of its replicas stays offline. outbox-relay status names it.
-          runbook_url: docs/operating.md#outboxrelaystreamatrisk
+          runbook_url: docs/incidents.md#outboxrelaystreamatrisk
 
       - alert: OutboxRelaySlotLagGrowing
         expr: min_over_time(outbox_relay_slot_lag_seconds[5m]) > 60 and deriv(outbox_relay_slot_lag_bytes[10m]) > 0
@@ -141,7 +141,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} falls behind
           description: The oldest WAL that it has not done with is {{ $value | humanizeDuration }} old, and the lag grows.
-          runbook_url: docs/operating.md#outboxrelayslotlaggrowing
+          runbook_url: docs/incidents.md#outboxrelayslotlaggrowing
 
       - alert: OutboxRelaySafeWalSizeLow
         expr: |
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: The slot of relay {{ $labels.instance }} may be lost soon
           description: Of the WAL that max_slot_wal_keep_size allows the slot, {{ $value | humanizePercentage }} is left.
-          runbook_url: docs/operating.md#outboxrelaysafewalsizelow
+          runbook_url: docs/incidents.md#outboxrelaysafewalsizelow
 
       - alert: OutboxRelayWalRetained # without max_slot_wal_keep_size; adapt the size to your disk
         expr: last_over_time(outbox_relay_slot_retained_bytes[2m]) > 10e9 unless last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
@@ -161,7 +161,7 @@ groups:
         annotations:
           summary: Postgres retains much WAL for the slot of relay {{ $labels.instance }}
           description: It retains {{ $value | humanize1024 }}B, and no limit keeps it from filling the disk.
-          runbook_url: docs/operating.md#outboxrelaywalretained
+          runbook_url: docs/incidents.md#outboxrelaywalretained
 
       - alert: OutboxRelaySlotInDanger
         expr: last_over_time(outbox_relay_slot_wal_status{status=~"unreserved|lost"}[2m]) == 1
@@ -169,7 +169,7 @@ groups:
         annotations:
           summary: The wal_status of the slot of relay {{ $labels.instance }} is {{ $labels.status }}
           description: "unreserved: Postgres removes WAL that the slot needs at its next checkpoint. lost: it has."
-          runbook_url: docs/operating.md#outboxrelayslotindanger
+          runbook_url: docs/incidents.md#outboxrelayslotindanger
 
       - alert: OutboxRelayEventsParked # the sum exists before the first event of its type is parked; the second line: as a relay starts
         expr: |
@@ -180,7 +180,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} has parked events
           description: They can't be stored as they are, and their rows read failed, with the reason.
-          runbook_url: docs/operating.md#outboxrelayeventsparked
+          runbook_url: docs/incidents.md#outboxrelayeventsparked
 
       - alert: OutboxRelayResyncsFrequent
         expr: sum without (reason) (increase(outbox_relay_resyncs_total[15m])) > 5
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} is interrupted again and again
           description: "{{ $value | humanize }} times in 15 minutes it had to ask the stream what is stored."
-          runbook_url: docs/operating.md#outboxrelayresyncsfrequent
+          runbook_url: docs/incidents.md#outboxrelayresyncsfrequent
 
       - alert: OutboxRelaySessionsLost # it counts minutes, since one restart of Postgres fails many attempts
         expr: |
@@ -199,7 +199,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} starts again and again
           description: Sessions with Postgres have ended by an error in {{ $value }} of the last 15 minutes.
-          runbook_url: docs/operating.md#outboxrelaysessionslost
+          runbook_url: docs/incidents.md#outboxrelaysessionslost
 
       - alert: OutboxRelayCheckpointOld
         expr: |
@@ -210,7 +210,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} does not write its checkpoint
           description: The checkpoint is {{ $value | humanizeDuration }} old, and there is something to record.
-          runbook_url: docs/operating.md#outboxrelaycheckpointold
+          runbook_url: docs/incidents.md#outboxrelaycheckpointold
 
       - alert: OutboxRelayForeignMessages # the second half: a relay that finds them as it starts
         expr: |
@@ -220,7 +220,7 @@ groups:
         annotations:
           summary: Others publish into the stream of relay {{ $labels.instance }}
           description: Messages that are not the relay's stand among its events.
-          runbook_url: docs/operating.md#outboxrelayforeignmessages
+          runbook_url: docs/incidents.md#outboxrelayforeignmessages
 
       - alert: OutboxRelayBrokerForgot
         expr: |
@@ -230,7 +230,7 @@ groups:
         annotations:
           summary: NATS lost messages that it had acknowledged to relay {{ $labels.instance }}
           description: The relay went back to an older checkpoint and sent them again.
-          runbook_url: docs/operating.md#outboxrelaybrokerforgot
+          runbook_url: docs/incidents.md#outboxrelaybrokerforgot
 
       - alert: OutboxRelayPhantomEvents
         expr: |
@@ -240,7 +240,7 @@ groups:
         annotations:
           summary: The stream of relay {{ $labels.instance }} has events whose transactions are lost
           description: A failover or a restore lost transactions whose events were published.
-          runbook_url: docs/operating.md#outboxrelayphantomevents
+          runbook_url: docs/incidents.md#outboxrelayphantomevents
 
       - alert: OutboxRelayRowsLocked # unless most of the waiting rows are refused
         expr: min_over_time(outbox_relay_rows_waiting[30m]) > 0 unless last_over_time(outbox_relay_rows_refused[2m]) >= clamp_max(last_over_time(outbox_relay_rows_waiting[2m]) / 2, 10000)
@@ -249,7 +249,7 @@ groups:
         annotations:
           summary: The application holds rows of relay {{ $labels.instance }} locked
           description: "{{ $value }} rows can't be marked, for an hour: a transaction is open for that long."
-          runbook_url: docs/operating.md#outboxrelayrowslocked
+          runbook_url: docs/incidents.md#outboxrelayrowslocked
 
       - alert: OutboxRelayRowsRefused
         expr: last_over_time(outbox_relay_rows_refused[2m]) > 0 and last_over_time(outbox_relay_rows_waiting[2m]) > 0
@@ -258,7 +258,7 @@ groups:
         annotations:
           summary: Postgres refuses to change rows of relay {{ $labels.instance }}
           description: "A constraint, trigger or privilege keeps {{ $value }} rows from being marked."
-          runbook_url: docs/operating.md#outboxrelayrowsrefused
+          runbook_url: docs/incidents.md#outboxrelayrowsrefused
 
       - alert: OutboxRelayEventsSkipped
         expr: |
@@ -270,7 +270,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} has skipped events{{ with $labels.reason }} ({{ . }}){{ end }}
           description: They are neither published nor parked. outbox-relay status lists them.
-          runbook_url: docs/operating.md#outboxrelayeventsskipped
+          runbook_url: docs/incidents.md#outboxrelayeventsskipped
 
       - alert: OutboxRelayTablesBlocked
         expr: last_over_time(outbox_relay_tables_blocked[2m]) > 0 unless on (job, instance) last_over_time(outbox_relay_state{state="standby"}[2m]) == 1
@@ -279,7 +279,7 @@ groups:
         annotations:
           summary: The relay {{ $labels.instance }} leaves events of some tables unpublished ({{ $labels.reason }})
           description: "{{ $value }} tables are affected. outbox-relay status names them."
-          runbook_url: docs/operating.md#outboxrelaytablesblocked
+          runbook_url: docs/incidents.md#outboxrelaytablesblocked
 
       - alert: OutboxRelayMatchesStandbyNames
         expr: last_over_time(outbox_relay_synchronous_standby_match[2m]) == 1
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: synchronous_standby_names matches relay {{ $labels.instance }}
           description: List only the real standbys in synchronous_standby_names, by their application_name.
-          runbook_url: docs/operating.md#outboxrelaymatchesstandbynames
+          runbook_url: docs/incidents.md#outboxrelaymatchesstandbynames
 
       - alert: OutboxRelayConsumerStuck
         expr: |
@@ -301,4 +301,4 @@ groups:
         annotations:
           summary: Consumer {{ $labels.consumer }} of stream {{ $labels.stream }} is stuck
           description: "{{ $value }} messages wait, and its acks don't advance."
-          runbook_url: docs/operating.md#outboxrelayconsumerstuck
+          runbook_url: docs/incidents.md#outboxrelayconsumerstuck

@@ -13,4 +13,4 @@ groups:
         annotations:
           summary: No relay stands by for slot {{ $labels.slot }} and stream {{ $labels.stream }}
           description: If the active relay dies, no other relay takes over. A standby that is not ready to take over, as its /readyz says, doesn't count.
-          runbook_url: docs/operating.md#outboxrelaystandbymissing
+          runbook_url: docs/incidents.md#outboxrelaystandbymissing

@@ -126,7 +126,7 @@ var (
 		Remedy: "fix the cause, then `outbox-relay retry ID…` or `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "outbox_relay_leftovers has parked events without a row", Ended: "no more parked events without a row",
-		Remedy: "these are their only copies: publish them as in docs/operating.md#events-without-a-row, and delete only those that nobody needs"})
+		Remedy: "these are their only copies: publish them as in docs/incidents.md#events-without-a-row, and delete only those that nobody needs"})
 	ParkedRowsLost = declare(Kind{Name: "parked_rows_lost", Effect: Loses,
 		Message: "rows of parked events were deleted or marked as published", Ended: "no more lost rows of parked events",
 		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})

@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-var update = flag.Bool("update", false, "write testdata/*.golden from what the commands print now")
+var update = flag.Bool("update", false, "write testdata/*.golden and the manual's output from what the commands print now")
 
 // varyingOutput matches what differs between two runs: lines of progress, and times, sizes, positions and generated names.
 var varyingOutput = []struct {

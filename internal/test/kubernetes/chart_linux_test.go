@@ -92,7 +92,7 @@ func (c *cluster) requireCoherent(kinds map[string]object) {
 	}
 	rules, err := json.Marshal(kinds["PrometheusRule"])
 	c.must(err)
-	links := strings.Count(string(rules), `"runbook_url":"https://example.com/relay/operating.md#`)
+	links := strings.Count(string(rules), `"runbook_url":"https://example.com/relay/incidents.md#`)
 	if alerts := strings.Count(string(rules), `"alert":`); alerts == 0 || links != alerts {
 		c.Errorf("%d of %d alerts link to their runbook", links, alerts)
 	}

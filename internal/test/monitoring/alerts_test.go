@@ -33,14 +33,14 @@ func TestAlertsHaveARunbook(t *testing.T) {
 	if len(alerts) != 29 {
 		t.Errorf("%d alerts have a runbook, want 29", len(alerts))
 	}
-	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/operating.md")
+	tested, runbook := read(t, rules+"alerts_test.yml"), read(t, "../../../docs/incidents.md")
 	for _, match := range alerts {
 		name := match[1]
-		if want := "docs/operating.md#" + strings.ToLower(name); match[2] != want {
+		if want := "docs/incidents.md#" + strings.ToLower(name); match[2] != want {
 			t.Errorf("%s leads to %s, want %s", name, match[2], want)
 		}
-		if !strings.Contains(runbook, "\n### "+name+"\n") {
-			t.Errorf("docs/operating.md has no heading %s", name)
+		if !strings.Contains(runbook, `<a id="`+strings.ToLower(name)+`"></a>`+name+" |") {
+			t.Errorf("docs/incidents.md has no row for %s", name)
 		}
 		if !strings.Contains(tested, `alertname="`+name+`"`) {
 			t.Errorf("no test has %s fire", name)
