@@ -39,7 +39,7 @@ type anySeason struct {
 	mayRepeat []span         // around each fault that allows repeats
 	failovers []span         // a failover can lose the record of a sweep, whose rows are then swept again
 	// resumptions are around each fault after which the relay that follows rows of several tables has begun a session. If a table is
-	// locked then, it publishes the unrecorded rows from that table, with other ids: see docs/streams.md.
+	// locked then, it publishes the unrecorded rows from that table, with other ids: see docs/limits.md.
 	resumptions []span
 }
 

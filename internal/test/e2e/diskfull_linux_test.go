@@ -49,7 +49,7 @@ func (b *bundle) received() int64 {
 
 // A known loss: nats-server 2.15.2 counts a message that it could not write as one that is gone, where it would
 // have been the first in a file of the stream. A message that was consumed looks the same, and the relay takes it for
-// stored. Once this fails, docs/faults.md has a row less, and chaos may fill the disk of an empty stream.
+// stored. Once this fails, docs/limits.md has an entry less, and chaos may fill the disk of an empty stream.
 func TestDiskIsFullAtTheFirstMessage(t *testing.T) {
 	t.Parallel()
 	var disk *testenv.Disk

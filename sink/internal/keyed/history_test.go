@@ -27,7 +27,7 @@ const (
 
 // TestHistories drives a Window through seeded faults in virtual time. It checks the order of each aggregate's events, and how
 // often they are sent. It also checks that every event is stored or parked in the end, and that none is lost except as
-// docs/streams.md allows.
+// docs/limits.md allows.
 func TestHistories(t *testing.T) {
 	first := testenv.Number(t, "SIMULATE_SEED", uint64(1))
 	count := testenv.Number(t, "SIMULATE_ANY", uint64(1500))
@@ -373,7 +373,7 @@ func (h *history) noteKept(e *modelEvent) {
 	e.isKept = true
 }
 
-// mayBeLost reports whether docs/streams.md allows this event to be lost by a stream with interest retention. One case is that
+// mayBeLost reports whether docs/limits.md allows this event to be lost by a stream with interest retention. One case is that
 // the event's consumer had just been deleted. The other is that a newly created stream dropped the event, and the relay then
 // crashed.
 func (h *history) mayBeLost(e *modelEvent) bool {

@@ -320,7 +320,7 @@ func (h *history) strike() {
 	i, kind, late := h.w.IntN(len(h.processes)), h.w.IntN(7), h.w.one(2)
 	p := h.processes[i]
 	h.w.faults++
-	// A rename comes together with the fault. A restore that undoes one can repeat events: see docs/streams.md.
+	// A rename comes together with the fault. A restore that undoes one can repeat events: see docs/limits.md.
 	if h.w.mix.Several && !h.w.mix.Restores && h.w.one(3) {
 		h.renameTable()
 	}
