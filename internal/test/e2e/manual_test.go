@@ -11,13 +11,16 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// omittedOutput matches the long lists that the manual replaces with an ellipsis: init's reasons, and the checks that pass.
+// omittedOutput matches the parts that the manual replaces with an ellipsis: init's reasons and additional headers,
+// most names of the checks that pass, and the problems after the first.
 var omittedOutput = []struct {
 	pattern *regexp.Regexp
 	with    string
 }{
 	{regexp.MustCompile(`(?s)^OUTBOX_TABLE=.*\n(Rows that the first run)`), "…\n$1"},
+	{regexp.MustCompile(`(?m)^    Outbox-Position: .*\n(    \S+: .*\n)+`), "    …\n"},
 	{regexp.MustCompile(`(?m)^(  ok .*,)(\n {21}.*)+`), "$1 …"},
+	{regexp.MustCompile(`(?s)(\n! .*?\n)\n! .*`), "$1…\n"},
 }
 
 // The manual shows real runs of init, doctor and a blocked status. After a change:
@@ -57,6 +60,7 @@ func TestOutputInTheManual(t *testing.T) {
 	stream.Discard = jetstream.DiscardNew
 	g.declareStream(stream)
 	g.exec(insertEvents, 12)
+	relay.WaitLog("publishing is interrupted")
 	relay.WaitLog("acknowledgements free no space")
 	g.requireOutputInPage("incidents.md", "status", g.expect(0, "BLOCKED", "status"))
 }
@@ -66,6 +70,7 @@ func TestOutputInTheManual(t *testing.T) {
 func (g guest) requireOutputInPage(page, command, output string) {
 	g.Helper()
 	output = strings.ReplaceAll(output, g.database(), "shop")
+	output = regexp.MustCompile(`(?m) +$`).ReplaceAllString(output, "")
 	for _, omitted := range omittedOutput {
 		output = omitted.pattern.ReplaceAllString(output, omitted.with)
 	}
