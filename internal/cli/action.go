@@ -31,10 +31,13 @@ func runWithConfig(std streams, do action) error {
 
 // loadConfig reads the env files and the environment, and writes its warnings to log.
 func loadConfig(log io.Writer, offline bool) (config.Config, error) {
-	if err := loadEnvFiles(log, false); err != nil {
+	emptyPaths, err := loadEnvFiles(log, false)
+	if err != nil {
 		return config.Config{}, err
 	}
-	return readEnvironment(offline)
+	cfg, err := readEnvironment(offline)
+	cfg.EmptyEnvFiles = emptyPaths
+	return cfg, err
 }
 
 // readEnvironment returns the configuration. An offline command needs no URL of Postgres.

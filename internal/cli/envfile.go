@@ -32,23 +32,26 @@ func addEnvFileFlag(root *cobra.Command) {
 	}
 }
 
-// loadEnvFiles adds the variables of the env files to the environment, and logs its warnings. mayBeEmpty is for init,
-// since a shell empties the file to which it redirects the output.
-func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) error {
+// initHasFailed is the remedy for an empty env file.
+const initHasFailed = "if init was to write this file, it has failed: fix its error, and run it again"
+
+// loadEnvFiles adds the variables of the env files to the environment, logs its warnings, and returns the files without a variable.
+// mayBeEmpty is for init, since a shell empties the file to which it redirects the output.
+func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err error) {
 	source := "--" + envFileFlag
 	paths := invocation.EnvFiles()
 	if path := os.Getenv(config.EnvFileVariable); len(paths) == 0 && strings.TrimSpace(path) != "" {
 		source = config.EnvFileVariable
 		paths = []string{path}
 	}
-	emptyPaths, err := config.LoadEnvFiles(paths)
+	emptyPaths, err = config.LoadEnvFiles(paths)
 	if err != nil {
-		return exitError{exitUsage, "outbox-relay: " + source + ": " + quote.Line(err.Error())}
+		return nil, exitError{exitUsage, "outbox-relay: " + source + ": " + quote.Line(err.Error())}
 	}
 	log := newLogger(config.Log{JSON: strings.EqualFold(os.Getenv("OUTBOX_LOG_FORMAT"), "json")}, warnings)
 	if len(emptyPaths) > 0 && !mayBeEmpty {
 		log.Warn("an env file sets no variable: only the environment and the defaults apply", "file", strings.Join(emptyPaths, ", "),
-			"remedy", "if init was to write this file, it has failed: fix its error, and run it again")
+			"remedy", initHasFailed)
 	}
 	for _, name := range config.Quoted() {
 		log.Warn("a variable's value includes its quotes", "variable", name,
@@ -58,7 +61,7 @@ func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) error {
 		log.Warn("the payload's specversion is a number, and CloudEvents requires a string", "variable", "OUTBOX_PAYLOAD_COLUMNS",
 			"remedy", "a shell removes single quotes: "+config.QuotingRemedy)
 	}
-	return nil
+	return emptyPaths, nil
 }
 
 // countEnvFileWords returns how many of the first words are one --env-file flag: none, one or two.

@@ -41,7 +41,7 @@ func newInitCommand(std streams) *cobra.Command {
 
 // proposeConfig prints the variables to standard output, but only once the relay's own checks have accepted them.
 func proposeConfig(ctx context.Context, user detect.User, std streams) error {
-	if err := loadEnvFiles(std.err, true); err != nil {
+	if _, err := loadEnvFiles(std.err, true); err != nil {
 		return err
 	}
 	conn, err := connectReadOnly(ctx)

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
@@ -81,6 +82,9 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	default:
 		log.Warn("installing an additional outbox", "reason", fault.Of(err).What, "remedy", fault.Of(err).Remedy)
 	}
+	if err := checkTableIsIntended(ctx, conn, cfg); err != nil {
+		return err
+	}
 	tables, err := cfg.Relay.Table.ToMigrate(ctx, conn)
 	if err != nil {
 		return err
@@ -112,6 +116,21 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 			"remedy", "exclude "+schema+" with MikroORM's ignoreSchema, or Alembic's include_name; see docs/migrating.md")
 	}
 	return nil
+}
+
+// checkTableIsIntended refuses a first installation of the default table with an empty env file, as a failed init leaves it.
+// That outbox would take the publication, and so block the one that the user wants.
+func checkTableIsIntended(ctx context.Context, conn *pgx.Conn, cfg config.Config) error {
+	if len(cfg.EmptyEnvFiles) == 0 || os.Getenv("OUTBOX_TABLE") != "" {
+		return nil
+	}
+	table := cfg.Relay.Table
+	isInstalled, err := postgres.Value[bool](ctx, conn, `select pg_catalog.to_regclass($1) is not null`, table.Kept(postgres.CheckpointsTable))
+	if isInstalled || err != nil {
+		return fault.Wrap(err, "look for the relay's tables")
+	}
+	return &fault.Error{What: "nothing was installed, since " + cfg.EmptyEnvFiles[0] + " sets no variable",
+		Remedy: initHasFailed + "; for the built-in table, set OUTBOX_TABLE=" + table.Name}
 }
 
 // keepDumpsWorking lets the database's owner read the relay's tables, and names the other roles that can't dump them. It fails no migration.

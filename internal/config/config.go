@@ -50,6 +50,9 @@ type Config struct {
 	HTTP HTTP
 	// Log says how much is logged, and how.
 	Log Log
+
+	// EmptyEnvFiles has the paths that LoadEnvFiles has returned. Its caller sets it.
+	EmptyEnvFiles []string
 }
 
 // MarshalText implements encoding.TextMarshaler, so that a log takes a Config, too.

@@ -86,3 +86,16 @@ func TestLongMigrationFinishes(t *testing.T) {
 		t.Errorf("%s tables are published", n)
 	}
 }
+
+// A failed init leaves an empty file. A deployment that has always had one keeps working.
+func TestEmptyEnvFileInstallsNoOutbox(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	g := guest{bundle: setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})}
+	g.env = g.with("ENV_FILE=" + writeEnvFile(t, "outbox.env", nil))
+	g.expect(1, "set OUTBOX_TABLE=events", "migrate")
+	g.awaitRows(0, "pg_publication where pubname = 'outbox_relay'")
+	g.expect(0, "", "migrate", "TABLE=events")
+	g.expect(0, "an env file sets no variable", "migrate")
+}
