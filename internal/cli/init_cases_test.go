@@ -165,6 +165,8 @@ func TestPairsOutrankNames(t *testing.T) {
 			want: "PAYLOAD_COLUMNS=attempt,payload:data|attempt:Try|relay never writes attempt", verdict: same},
 		"attempt that is always the first": {sql: `alter table box add attempt int default 1`,
 			sent: selectEnvelopes(`'attempt', attempt`, ``), want: "PAYLOAD_COLUMNS=attempt,payload:data", verdict: same},
+		"attempt that the poller raises": {sql: `alter table box add attempt int default 0; update box set attempt = 1`,
+			sent: selectEnvelopes(`'attempt', attempt`, ``), want: "the relay sends 0|1:attempt", verdict: noticed},
 		"attempts that equal a constant": {sql: `alter table box add attempts int default 1`,
 			sent: selectEnvelopes(`'version', 1`, ``), want: "1:version", verdict: same, never: "never writes"},
 		"column that only the poller fills": {

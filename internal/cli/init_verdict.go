@@ -9,10 +9,10 @@ import (
 )
 
 // installSteps ends the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
-const installSteps = ` these variables saved as outbox.env, and the name of the relay's role in place of relay (see docs/switching.md):
+const installSteps = ` these variables saved as outbox.env, and your own name and URL for the role relay (see docs/switching.md):
 
     export OUTBOX_ENV_FILE="$PWD/outbox.env"
-    outbox-relay migrate --grant-relay relay && outbox-relay doctor
+    outbox-relay migrate --grant-relay relay && OUTBOX_POSTGRES_URL=postgres://relay@HOST/DATABASE outbox-relay doctor
 `
 
 // formatVerdict returns the end of init's report: what can spoil the switch, one verdict, and the next step.

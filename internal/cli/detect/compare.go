@@ -58,6 +58,7 @@ func (p Proposal) Compare(previews map[string]string) Comparison {
 		result.HasEmptyBody = result.HasEmptyBody || len(m.Payload) == 0
 		result.add(m, differences...)
 	}
+	s.compareCounters(&result)
 	s.compareUnpaired(previews, &result)
 	if result.Pairs < fewestPairs {
 		result.Obstacle, result.Remedy = s.explainLackOfPairs(result.Pairs)

@@ -32,28 +32,6 @@ func (s *survey) sendableColumns() []*column {
 		filter(columns, func(c *column) bool { return bookkeepingNames.has(c.Name) && s.mayBeSent(c) }))
 }
 
-// mayBeSent reports whether the pairs can outweigh a name such as attempt. One plain value can be in all messages by chance, so it
-// counts only under the column's name. A column that only the paired rows have is filled by the poller, and would be empty for the relay.
-func (s *survey) mayBeSent(c *column) bool {
-	paired := listValues(rowsOf(s.pairs), c)
-	isFilledByPoller := !slices.Contains(paired, "") && slices.Contains(listValues(s.rows, c), "")
-	hasItsName := slices.ContainsFunc(slices.Concat(s.listMemberNames(), s.listHeaderNames()), func(name string) bool {
-		return strings.HasSuffix(simplifyName(name), simplifyName(c.Name))
-	})
-	return !isFilledByPoller && (len(paired) > 1 || hasItsName || c.holdsJSON())
-}
-
-// warnOfSentBookkeeping names the columns that are part of the message although the poller may be their writer.
-func (s *survey) warnOfSentBookkeeping() {
-	found := filter(s.table.Columns, func(c *column) bool {
-		return bookkeepingNames.has(c.Name) && s.isUsed(c) && (s.roles[c] == "" || s.roles[c] == subjectVariable)
-	})
-	if len(found) > 0 {
-		s.warn("the relay never writes %s. If the poller changes such a column before it sends a row, consumers will get the application's value instead",
-			listColumns(found))
-	}
-}
-
 // listMemberNames returns the names in the bodies of the pairs.
 func (s *survey) listMemberNames() (names []string) {
 	for _, m := range s.pairs {
