@@ -252,7 +252,7 @@ func TestDoctorTriesPermissions(t *testing.T) {
 		})))
 	}
 	const grant = `publish: { allow: ["events.*.*", "$JS.API.STREAM.INFO.EVENTS", "$JS.API.STREAM.MSG.GET.EVENTS", "$JS.API.STREAM.CREATE.EVENTS", ` +
-		`"$SYS.REQ.USER.INFO"] }, subscribe: { allow: ["_INBOX_test.>"] }`
+		`"$JS.API.CONSUMER.LIST.EVENTS", "$JS.API.INFO", "$SYS.REQ.USER.INFO"] }, subscribe: { allow: ["_INBOX_test.>"] }`
 	if line := as("all")["nats.stream"]; line.State != "ok" {
 		t.Errorf("it may make the stream: %+v", line)
 	}

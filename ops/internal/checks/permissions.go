@@ -58,14 +58,14 @@ func adviseGrants(ctx context.Context, f *facts.Set, denial error) *fault.Error 
 // listNeededRequests returns the relay's requests to JetStream, without the prefix of the API.
 func listNeededRequests(s facts.Settings) []string {
 	if s.UsesAnyStream() {
-		return []string{"STREAM.NAMES", "STREAM.INFO.*", "CONSUMER.LIST.*"}
+		return []string{"STREAM.NAMES", "STREAM.INFO.*", "CONSUMER.LIST.*", "INFO"}
 	}
 	stream := s.Sink().Stream
 	requests := []string{"STREAM.INFO." + stream.Name, "STREAM.MSG.GET." + stream.Name}
 	if stream.Create {
 		requests = append(requests, "STREAM.CREATE."+stream.Name)
 	}
-	return requests
+	return append(requests, "CONSUMER.LIST."+stream.Name, "INFO")
 }
 
 // listRowSubjects returns the subjects on which the relay would send the sampled rows. A table that can't be read adds none.
