@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -83,7 +85,7 @@ func TestStopWithoutAcksIsNotClean(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
-	b.createWorkQueue()
+	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, Retention: jetstream.WorkQueuePolicy, Duplicates: 100 * time.Millisecond})
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(b.nats.URL(), "nats://"))
 	r := b.streaming(noWindow, "SHUTDOWN_GRACE=3s", "NATS_URL=nats://"+proxy.Addr())
 	b.requireStatus("published", b.insert(1))

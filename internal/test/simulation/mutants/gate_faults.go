@@ -69,7 +69,7 @@ var guardedFaults = []guardedFault{
 	},
 	{
 		fault{"startup: a crash looks like a clean stop", startup + "startup.go", "cp.Bound = max(cp.Bound, UnrecordedBound)", "cp.Bound = 0"},
-		endToEnd("TestWorkQueueConsumedThenKilled"),
+		endToEnd("TestStopWithoutAcksIsNotClean"),
 	},
 	{
 		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "recreate.go",
@@ -94,9 +94,8 @@ var guardedFaults = []guardedFault{
 		endToEnd("TestPublicationMadeAgainWhileRunning"),
 	},
 	{
-		fault{"recording: a stop with events in flight counts as clean", recording + "recorder.go",
-			"left == 0 && drained && r.tracker.Safe() >= r.earlierEnd", "left == 0"},
-		endToEnd("TestStopWithoutAcksIsNotClean"),
+		fault{"recording: the checkpoint's sequence stays behind its events", recording + "recorder.go", "Sequence: b.Sequence, ", ""},
+		endToEnd("TestWorkQueueConsumedThenKilled"),
 	},
 	{
 		fault{"recording: OUTBOX_CONFIRM_DELAY is ignored", recording + "confirm.go", "due: now.Add(c.delay)", "due: now"},
