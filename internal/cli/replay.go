@@ -16,6 +16,7 @@ func newReplayCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "replay",
 		Short:   "republish rows that are still in the table",
+		Long:    "If it is interrupted, it prints the command that continues, with the values for --run and --after.",
 		Example: "outbox-relay replay --id 1042\noutbox-relay replay --from 2h --event-type placed --dry-run",
 		Args:    rejectArguments,
 		RunE: func(*cobra.Command, []string) error {

@@ -12,14 +12,15 @@ import (
 )
 
 // omittedOutput matches the parts that the manual replaces with an ellipsis: init's reasons and additional headers,
-// most names of the checks that pass, and the problems after the first.
+// most names of the checks that pass, the positions in WAL, and the problems after the first.
 var omittedOutput = []struct {
 	pattern *regexp.Regexp
 	with    string
 }{
-	{regexp.MustCompile(`(?s)^OUTBOX_TABLE=.*\n(Rows that the first run)`), "…\n$1"},
+	{regexp.MustCompile(`(?s)^OUTBOX_TABLE=.*\n(Row \d+ as the poller)`), "…\n$1"},
 	{regexp.MustCompile(`(?m)^    Outbox-Position: .*\n(    \S+: .*\n)+`), "    …\n"},
 	{regexp.MustCompile(`(?m)^(  ok .*,)(\n {21}.*)+`), "$1 …"},
+	{regexp.MustCompile(`(?s) +restart \w+/.*?\n(stream  )`), "…\n$1"},
 	{regexp.MustCompile(`(?s)(\n! .*?\n)\n! .*`), "$1…\n"},
 }
 
