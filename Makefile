@@ -75,6 +75,7 @@ test-e2e: $(CORE)
 test-race:
 	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -parallel 4 -race $(RACE)
 
+test-rest: export SIMULATE_WHOLE ?= 500
 test-rest:
 	@RELAY_RACE=main $(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
 

@@ -363,6 +363,7 @@ func TestDropPartitionsRefuses(t *testing.T) {
 }
 
 func TestDropPartitionsOfAnotherTable(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	oddly := odd
 	oddly.Partitioned = true
@@ -377,6 +378,7 @@ func TestDropPartitionsOfAnotherTable(t *testing.T) {
 
 // A partition that an administrator adds, as pg_cron does, belongs to the owner of the table: the retention drops no others.
 func TestPartitionsOfAnAdministrator(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	_, conn := made(t, partitioned)
 	owner := fmt.Sprintf("shop_owner_%d", time.Now().UnixNano())

@@ -9,6 +9,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/errgroup"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 const crockford = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
@@ -28,6 +30,7 @@ func ulids(ctx context.Context, config *pgx.ConnConfig, n int) ([]string, error)
 }
 
 func TestULID(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config := migrated(t, usual)
 	before := time.Now().Add(-time.Second)
@@ -86,6 +89,7 @@ func requireRandomTail(t *testing.T, ids []string) {
 }
 
 func TestULIDsOfSessionsDiffer(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config := migrated(t, usual)
 	const sessions, each = 8, 20_000

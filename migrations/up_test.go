@@ -331,6 +331,7 @@ func TestExistingPartitionedTable(t *testing.T) {
 }
 
 func TestFillfactor(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	const options = "select coalesce(array_to_string(reloptions, ','), '') from pg_class where oid = 'events'::regclass"

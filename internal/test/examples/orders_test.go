@@ -31,6 +31,7 @@ func (s *shop) requireEffects(consumer string) {
 
 // An event that the stream has twice has one effect.
 func TestEventThatComesTwice(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, service := range []string{"inventory", "email"} {
 		t.Run(service, func(t *testing.T) {
@@ -50,6 +51,7 @@ func TestEventThatComesTwice(t *testing.T) {
 
 // A row that is published again with other content has another effect.
 func TestEachVersionIsHandledOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	s := setup(t)
 	s.publishVersions("event_1", order)
