@@ -21,6 +21,7 @@ import (
 var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" as facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
+	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
 	{"pg_try_advisory_lock_shared", none},
 	{"pg_current_wal_flush_lsn()::text, coalesce(", func(s *statementCall) [][]any { return [][]any{{time.Now(), s.w.postgres.wal.String(), 0}} }},
 	{" as roster, ", (*statementCall).readRoster},
