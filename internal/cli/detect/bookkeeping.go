@@ -35,6 +35,9 @@ func (s *survey) warnOfSentBookkeeping() {
 // compareCounters finds a difference that no pair shows, since the poller has updated the paired rows: a counter that begins at 0,
 // and is higher in every message.
 func (s *survey) compareCounters(result *Comparison) {
+	if len(s.pairs) == 0 {
+		return
+	}
 	for _, c := range s.listSentBookkeeping() {
 		beginsAtZero := c.Default == "0" || slices.Contains(listValues(s.rows, c), "0")
 		if beginsAtZero && s.explainsAll(func(m *message) bool { return m.row[c] != "0" }) {

@@ -110,7 +110,7 @@ func TestInitLearnsFromPoller(t *testing.T) {
 				"in stream SHOP will notice: the relay's body lacks spec|doesn't send the header Authorization", never: "hush"},
 		"several streams": {sent: plain, given: []string{"STREAM=A", "RETENTION=7d", "HTTP_TOKEN=hush-hush-hush-hush"},
 			streams: []jetstream.StreamConfig{{Name: "A", Subjects: []string{"shop.order.>"}}, {Name: "B", Subjects: []string{"shop.bill.>"}}},
-			want:    "\nOUTBOX_STREAM_MODE=any|A, B|one event per round trip|OUTBOX_RETENTION=7d", never: "OUTBOX_STREAM=|hush|_URL="},
+			want:    "\nOUTBOX_STREAM_MODE=any|A, B|one event per round trip|OUTBOX_RETENTION=7d", never: "OUTBOX_STREAM=|hush|\nOUTBOX_POSTGRES_URL=|NATS_URL="},
 		"stray pair next to a work queue": {sent: `select 'ping', payload::text, null::json from box where id = 1`, filter: "shop.order.*",
 			streams: []jetstream.StreamConfig{{Name: "SHOP", Subjects: []string{"shop.>"}, Retention: jetstream.WorkQueuePolicy}, {Name: "A", Subjects: []string{"ping"}}},
 			code:    1, want: "Which subject does the poller use?|shop.{event_type>}"},

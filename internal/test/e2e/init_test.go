@@ -38,7 +38,6 @@ func (b *bundle) sourceFile(file string) {
 }
 
 func TestInitAsksWhereItIsNotSure(t *testing.T) {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	cluster := testenv.Postgres(t)
