@@ -73,7 +73,9 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	a.tellDropped(slot != nil, there, dropped)
 	// Nothing above needs the outbox's columns or its rows, so the command succeeds even if it can't read them.
 	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
-		a.printParkedRows(ctx, conn)
+		f := a.newFacts(conn)
+		defer f.Close()
+		a.printParkedRows(ctx, f)
 		return nil
 	})
 	if err != nil {

@@ -11,6 +11,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
 )
@@ -160,14 +161,12 @@ func unique(ids []string) []string {
 const parkedUncounted = "The parked rows were not counted: %s."
 
 // printParkedRows reports the parked rows, if there are any. A user who goes back to a poller would otherwise leave them behind.
-func (a Admin) printParkedRows(ctx context.Context, conn *pgx.Conn) {
-	f := a.newFacts(conn)
-	defer f.Close()
+func (a Admin) printParkedRows(ctx context.Context, f *facts.Set) {
 	switch parked, err := f.Parked(ctx); {
 	case err != nil:
 		printLine(a.Out, parkedUncounted, err)
 	case parked.Count > 0:
-		printAdvice(a.Out, "Not published: %s%s parked. `outbox-relay retry --all` makes parked rows pending again; for a poller, stop the relay first.",
-			figure.AtLeast(parked.IsExact), figure.RowsAre(parked.Count))
+		printLine(a.Out, "Not published: %s%s parked.", figure.AtLeast(parked.IsExact), figure.RowsAre(parked.Count))
+		printAdvice(a.Out, "To hand parked rows to a poller, stop the relay, delete any that must never be sent, and run `outbox-relay retry --all`.")
 	}
 }

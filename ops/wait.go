@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/ops/internal/checks"
+	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
 )
 
@@ -133,13 +134,11 @@ func (w *waiter) hasUnpublishedRows(ctx context.Context) (bool, error) {
 }
 
 // findFailures returns the problems with which the command fails.
-func (w *waiter) findFailures(ctx context.Context) ([]problem.Problem, error) {
+func (w *waiter) findFailures(ctx context.Context, f *facts.Set) ([]problem.Problem, error) {
 	hasUnpublishedRows, err := w.hasUnpublishedRows(ctx)
 	if err != nil {
 		return nil, err
 	}
-	f := w.admin.newFacts(w.conn)
-	defer f.Close()
 	found := checks.Run(ctx, f, checks.ForWait(f.Settings)).ListProblems()
 	return slices.DeleteFunc(found, func(p problem.Problem) bool { return p.Kind == problem.TableUnpublished && !hasUnpublishedRows }), nil
 }
@@ -172,7 +171,9 @@ func (w *waiter) fail(found []problem.Problem) error {
 // printVerdict prints the events that the relay has passed, or that there are none.
 func (w *waiter) printVerdict(ctx context.Context) error {
 	a := w.admin
-	found, err := w.findFailures(ctx)
+	f := a.newFacts(w.conn)
+	defer f.Close()
+	found, err := w.findFailures(ctx, f)
 	if err != nil {
 		return err
 	}
@@ -181,12 +182,10 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 	if len(found) > 0 {
 		return w.fail(found)
 	}
-	f := a.newFacts(w.conn)
-	defer f.Close()
 	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
 		printLine(a.Out, "A known gap is left out: %s.", gap.What)
 	}
-	a.printParkedRows(ctx, w.conn)
+	a.printParkedRows(ctx, f)
 	if kept := w.relay.Progress.Kept; kept > 0 {
 		printLine(a.Out, "Parked events without a row, in outbox_relay_leftovers: %d.", kept)
 	}

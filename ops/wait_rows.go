@@ -86,7 +86,9 @@ func (w *waiter) awaitPending(ctx context.Context) error {
 			}
 			w.pending[0].ids = left
 			if len(left) > 0 {
-				found, err := w.findFailures(ctx)
+				f := w.admin.newFacts(w.conn)
+				found, err := w.findFailures(ctx, f)
+				f.Close()
 				if slices.ContainsFunc(found, func(p problem.Problem) bool { return p.Kind.EndsWait }) {
 					return true, w.fail(found)
 				}

@@ -103,7 +103,7 @@ func TestWayBackReportsParkedRows(t *testing.T) {
 	g.expect(0, "2 rows are parked", "wait")
 	requireLeaves(t, r)
 	g.awaitFreeSlot()
-	requireWords(t, g.expect(0, "dropped slot", "drop "+g.slot(), g.asOwner()), "2 rows are parked", "retry --all")
+	requireWords(t, g.expect(0, "dropped slot", "drop "+g.slot(), g.asOwner()), "2 rows are parked", "must never be sent", "retry --all")
 	g.expect(0, "2 rows are pending again", "retry --all", g.asOwner())
 	g.awaitRows(2, `(table box union all table other) as e where state = 'New'`)
 }
