@@ -53,19 +53,24 @@ var topologies = map[string]topology{
 	"leaf with JetStream":        {config: hubConfig, leaf: leafConfig, leafHasJetStream: true, isUnreadable: true},
 }
 
-// setupTopology prepares a relay whose subjects end in the aggregate id. It also returns a poller's client, in the relay's place.
-func setupTopology(t *testing.T, way topology) (*bundle, jetstream.JetStream) {
-	testenv.Full(t)
-	testenv.OneVersion(t)
-	t.Parallel()
+// newConfigurator returns a function that configures servers. They all get the same free port in place of LINK.
+func newConfigurator(t *testing.T) func(name, config string) func(*server.Options) {
 	link := fmt.Sprint(testenv.FreePort(t))
-	configure := func(name, config string) func(*server.Options) {
+	return func(name, config string) func(*server.Options) {
 		return func(o *server.Options) {
 			if err := o.ProcessConfigString("server_name: " + name + "\n" + strings.ReplaceAll(config, "LINK", link)); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
+}
+
+// setupTopology prepares a relay whose subjects end in the aggregate id. It also returns a poller's client, in the relay's place.
+func setupTopology(t *testing.T, way topology) (*bundle, jetstream.JetStream) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	configure := newConfigurator(t)
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: configure("hub", way.config)})
 	b.forgetFailures()
 	b.serveMetrics()

@@ -35,8 +35,13 @@ func listPublishedSubjects(ctx context.Context, f *facts.Set) []string {
 	return slices.Clone(streams[0].Description.Config.Subjects)
 }
 
-// adviseGrants gives a denial the permissions of the relay's user as its remedy, in the notation of nats-server's configuration.
+// adviseGrants gives a denial the permissions of the relay's user as its remedy.
 func adviseGrants(ctx context.Context, f *facts.Set, denial error) *fault.Error {
+	return &fault.Error{What: fault.Of(denial).What, Remedy: describeGrants(ctx, f), Cause: denial}
+}
+
+// describeGrants lists the permissions of the relay's user, in the notation of nats-server's configuration.
+func describeGrants(ctx context.Context, f *facts.Set) string {
 	config := f.Settings.Sink()
 	publish := listPublishedSubjects(ctx, f)
 	if len(publish) == 0 {
@@ -50,9 +55,8 @@ func adviseGrants(ctx context.Context, f *facts.Set, denial error) *fault.Error 
 		}
 	}
 	publish = append(publish, streamview.UserInfoSubject)
-	return &fault.Error{What: fault.Of(denial).What, Cause: denial,
-		Remedy: fmt.Sprintf(`permissions for the relay's user: { publish: { allow: ["%s"] }, subscribe: { allow: ["%s.>"] } }`,
-			strings.Join(publish, `", "`), config.InboxPrefix)}
+	return fmt.Sprintf(`permissions for the relay's user: { publish: { allow: ["%s"] }, subscribe: { allow: ["%s.>"] } }`,
+		strings.Join(publish, `", "`), config.InboxPrefix)
 }
 
 // listNeededRequests returns the relay's requests to JetStream, without the prefix of the API.

@@ -87,7 +87,7 @@ func judgeOurStreams(ctx context.Context, f *facts.Set) (Result, error) {
 	}
 	routes, err := f.Routes(ctx)
 	if route.IsUnreadable(err) {
-		return judgeWithoutJetStream(err).withObstacle("the stream: " + StreamUnreadable), nil
+		return judgeWithoutJetStream(ctx, f, err).withObstacle("the stream: " + StreamUnreadable), nil
 	}
 	if err != nil {
 		return Result{}, withRemedy(err, startNATSServers)
@@ -113,11 +113,12 @@ func withRemedy(err error, remedy string) *fault.Error {
 }
 
 // judgeWithoutJetStream is for a user who can only publish.
-func judgeWithoutJetStream(err error) Result {
+func judgeWithoutJetStream(ctx context.Context, f *facts.Set, err error) Result {
 	if errors.Is(err, streamview.ErrDenied) {
 		unread := &fault.Error{What: "the streams could not be read: " + err.Error(),
 			Remedy: "none needed for publishing; to check streams and consumers, run this command with a NATS user that can read them"}
-		return reportAs(Skipped, problem.NotChecked, unread).withNote("the relay works without this check: %s", err)
+		return reportAs(Skipped, problem.NotChecked, unread).
+			withNote("the relay works without this check: %s; to have it, set these %s", err, describeGrants(ctx, f))
 	}
 	return reportAs(Warning, problem.NotChecked, &fault.Error{
 		What:   "the streams could not be read: JetStream doesn't answer here, so events need an import or a leaf node to reach one (" + err.Error() + ")",

@@ -23,7 +23,7 @@ type Routes struct {
 	Names []string
 	// Expected has the streams that overlap Patterns, as long as Names is empty. The first events will go there.
 	Expected []string
-	// Unreadable has the streams that have acknowledged events, and that the user can't read. They aren't among Names.
+	// Unreadable has those of our streams that the user can't read. They aren't among Names.
 	Unreadable []string
 	// Origin is in each message of this outbox. It is empty if the streams have no other outbox's messages.
 	Origin   string
@@ -112,6 +112,8 @@ func (r *Routes) lookUp(ctx context.Context, lookup *streamview.Lookup, recorded
 	}
 	slices.Sort(r.Names)
 	r.Names = slices.Compact(r.Names)
+	slices.Sort(r.Unreadable)
+	r.Unreadable = slices.Compact(r.Unreadable)
 	if len(r.Names) == 0 && len(r.Patterns) == 1 {
 		r.Expected = slices.DeleteFunc(slices.Clone(overlapping), func(name string) bool { return slices.Contains(r.Unreadable, name) })
 	}
@@ -121,7 +123,9 @@ func (r *Routes) lookUp(ctx context.Context, lookup *streamview.Lookup, recorded
 func (r *Routes) addSample(ctx context.Context, lookup *streamview.Lookup, rows rowread.SubjectSample) {
 	sample := Sample{Rows: rows}
 	streams, err := lookup.FindStreams(ctx, rows.Subject, r.Mappings)
-	if !route.IsUnreadable(err) { // otherwise the relay just sends the event
+	if route.IsUnreadable(err) { // the relay just sends the event
+		r.addUnreadable(ctx, lookup, rows.Subject)
+	} else {
 		sample.Obstacle = err
 	}
 	for _, stream := range streams {
@@ -132,6 +136,16 @@ func (r *Routes) addSample(ctx context.Context, lookup *streamview.Lookup, rows 
 		}
 	}
 	r.Samples = append(r.Samples, sample)
+}
+
+// addUnreadable adds the stream of a subject, if the user may list that stream but not read it.
+func (r *Routes) addUnreadable(ctx context.Context, lookup *streamview.Lookup, subject string) {
+	names, _ := lookup.ListNames(ctx, subject) // lookUp reports that no stream can be listed
+	for _, name := range names {
+		if _, err := lookup.ReadStream(ctx, name); route.IsUnreadable(err) {
+			r.Unreadable = append(r.Unreadable, name)
+		}
+	}
 }
 
 // addAcknowledging adds a stream that has acknowledged events.
