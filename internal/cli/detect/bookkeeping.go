@@ -42,7 +42,7 @@ func (s *survey) compareCounters(result *Comparison) {
 		beginsAtZero := c.Default == "0" || slices.Contains(listValues(s.rows, c), "0")
 		if beginsAtZero && s.explainsAll(func(m *message) bool { return m.row[c] != "0" }) {
 			result.add(s.pairs[0], difference{kind: "the poller seems to raise " + c.SQL + " before it sends a row, and the relay sends 0",
-				remedy: "To send the number of a first attempt, write the constant 1 in place of the column, as in 1:" + plainName(c) + "."})
+				remedy: "If only the poller writes that column, put the constant 1 in its place, as in 1:" + plainName(c) + ". If the application sets it, keep it."})
 		}
 	}
 }
