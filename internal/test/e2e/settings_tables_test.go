@@ -1,7 +1,11 @@
 package e2e
 
 import (
+	"slices"
 	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -42,6 +46,32 @@ func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
 	f.streaming()
 	f.exec(`update box set sent = now()`)
 	f.requirePayloads("kept", "before the join")
+}
+
+// The slot has the new table's row ahead of the row whose message is gone. That message must not count as the new table's event.
+func TestTableJoinsAfterCrashWithConsumedMessages(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupTenants(t, 1)
+	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, Retention: jetstream.WorkQueuePolicy, Duplicates: 100 * time.Millisecond})
+	r := b.streaming(noWindow, "TABLE=public.events")
+	b.requireStatus("published", b.bundle.insert(1))
+	var unsent string
+	b.crashDuring(r, func() []string {
+		unsent = b.text(`insert into tenant_1.events (aggregate_type, event_type, payload) values ('order', 'created', '{}') returning id`)
+		return b.bundle.insert(1)
+	})
+	b.consume(2)
+
+	b.streaming(noWindow)
+	b.requireNone("pending")
+	if n := b.last(); n != 3 {
+		t.Fatalf("the stream has got %d messages, want 3", n)
+	}
+	if got, want := b.consume(1), []string{name("tenant_1", unsent)}; !slices.Equal(got, want) {
+		t.Errorf("the worker gets %v, want %v", got, want)
+	}
 }
 
 func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
