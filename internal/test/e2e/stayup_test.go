@@ -159,7 +159,6 @@ func TestHaltedSidecarsLeaveTheSlotFree(t *testing.T) {
 // A copy of the crashed relay can land while its successor waits for that. If the successor's stop counted as clean, the next start
 // would take a table's new name, and not recognize the copy.
 func TestStopBeforeEarlierEventsIsNotClean(t *testing.T) {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)

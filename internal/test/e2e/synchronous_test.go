@@ -73,6 +73,32 @@ func (b *bundle) requireCommitAndConfirm() {
 	})
 }
 
+// The slot delivers a transaction that still waits for its standby. An early mark would miss the row, and a backfill would repeat it.
+func TestRowIsMarkedOnceItIsVisible(t *testing.T) {
+	testenv.OneVersion(t)
+	t.Parallel()
+	b, _ := setupStoppedStandby(t)
+	b.streaming()
+	b.insert(1)
+	b.runToEnd(0, "wait") // the relay has no commit of its own to make
+	b.setStandbyNames("replica")
+	hasCommitted := b.beginCommit()
+	testenv.Eventually(t, "the relay to hold the mark back, or to write it", func() bool {
+		if hasCommitted() { // commits wait only once the checkpointer has reloaded, too
+			hasCommitted = b.beginCommit()
+		}
+		return strings.Contains(b.get("/metrics"), `outbox_relay_trouble{reason="invisible"} 1`) ||
+			b.count(`select count(*) from pg_stat_activity where application_name = 'outbox-relay recorder' and wait_event = 'SyncRep'`) > 0
+	})
+
+	b.setStandbyNames("")
+	testenv.Eventually(t, "the commit", hasCommitted)
+	b.requireStatus("published", b.insert(1))
+	if n := b.count(`select count(*) from events where status = 'pending'`); n != 0 {
+		t.Errorf("%d rows stay pending", n)
+	}
+}
+
 // The relay connects before the standby, so it has the higher rank among equals.
 func TestRelayDoesNotDisplaceSynchronousStandby(t *testing.T) {
 	testenv.Full(t)

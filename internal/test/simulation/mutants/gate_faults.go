@@ -98,6 +98,15 @@ var guardedFaults = []guardedFault{
 		endToEnd("TestWorkQueueConsumedThenKilled"),
 	},
 	{
+		fault{"recording: a stop is clean while a crashed relay's copies can land", recording + "recorder.go", " && r.tracker.Safe() >= r.earlierEnd", ""},
+		endToEnd("TestStopBeforeEarlierEventsIsNotClean"),
+	},
+	{
+		fault{"recording: outcomes are written before their rows are visible", recording + "recorder.go",
+			"r.tracker.Batch(limit, state.Snapshot.Visible)", "r.tracker.Batch(limit, func(uint32) bool { return true })"},
+		endToEnd("TestRowIsMarkedOnceItIsVisible"),
+	},
+	{
 		fault{"recording: OUTBOX_CONFIRM_DELAY is ignored", recording + "confirm.go", "due: now.Add(c.delay)", "due: now"},
 		endToEnd("TestRowIsPendingAgainWhileBrokerForgets"),
 	},
