@@ -65,6 +65,8 @@ func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
 	bad := b.insertTooLarge()
 	after := b.insert(3)
 	r.WaitLog("event parked")
+	// A relay that ignores the barrier has sent the next events long before it reports this.
+	r.WaitLog("the recorder waits for Postgres")
 	b.requireStream(append(before, stored...)) // nothing behind the parked event
 	b.killUnrecorded(r, release)
 
