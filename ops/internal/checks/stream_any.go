@@ -118,7 +118,7 @@ func judgeWithoutJetStream(ctx context.Context, f *facts.Set, err error) Result 
 		unread := &fault.Error{What: "the streams could not be read: " + err.Error(),
 			Remedy: "none needed for publishing; to check streams and consumers, run this command with a NATS user that can read them"}
 		return reportAs(Skipped, problem.NotChecked, unread).
-			withNote("the relay works without this check: %s; to have it, set these %s", err, describeGrants(ctx, f))
+			withNote("the relay works without this check: %s; to enable the check, add these %s", err, describeGrants(ctx, f))
 	}
 	return reportAs(Warning, problem.NotChecked, &fault.Error{
 		What:   "the streams could not be read: JetStream doesn't answer here, so events need an import or a leaf node to reach one (" + err.Error() + ")",
