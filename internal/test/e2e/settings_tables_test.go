@@ -74,6 +74,27 @@ func TestTableJoinsAfterCrashWithConsumedMessages(t *testing.T) {
 	}
 }
 
+func TestTableJoinsAfterCrashInAReplay(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupTenants(t, 1)
+	r := b.streaming(noWindow, "TABLE=public.events")
+	ids := b.bundle.insert(1)
+	b.requireStatus("published", ids)
+	b.exec(`create function hold() returns trigger language plpgsql as $$ begin perform pg_sleep(3600); return new; end $$;
+		create trigger hold before update on outbox_relay_checkpoints for each row when (new.stream_sequence > 1) execute function hold()`)
+	testenv.StartRelay(t, b.with("TABLE=public.events", "POSTGRES_URL="+b.url), "replay", "--yes", "--id", ids[0])
+	b.awaitMessages(r, 2)
+	b.killUnrecorded(r, func() { b.exec(`drop function hold() cascade`) })
+
+	b.streaming(noWindow)
+	later := b.publish(1)
+	if got, want := int(b.last()), 2+len(later); got != want {
+		t.Errorf("the stream has %d messages, want %d", got, want)
+	}
+}
+
 func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
 	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
