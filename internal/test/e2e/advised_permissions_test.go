@@ -1,17 +1,14 @@
 package e2e
 
 import (
-	"encoding/json"
 	"fmt"
 	"regexp"
-	"strings"
 	"testing"
 
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/ops"
 )
 
 // formatUsers returns the configuration of an administrator, and of the user "shop" with these permissions.
@@ -35,9 +32,7 @@ var advisedPermissions = regexp.MustCompile(`\{ publish: .* \} \}`)
 
 func (b *bundle) findAdvisedPermissions() string {
 	b.Helper()
-	var diagnosis ops.Diagnosis
-	_, document, _ := strings.Cut(b.output("doctor", "--json"), "{")
-	b.must(json.NewDecoder(strings.NewReader("{" + document)).Decode(&diagnosis))
+	diagnosis := b.readDiagnosis()
 	for _, c := range diagnosis.Checks {
 		if permissions := advisedPermissions.FindString(c.Found + c.Remedy); permissions != "" {
 			return permissions

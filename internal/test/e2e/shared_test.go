@@ -100,10 +100,16 @@ func TestConsumedNeighbourIsNoEvent(t *testing.T) {
 // requirePassedCheck requires that doctor passes a check, and reports these words for it.
 func (b *bundle) requirePassedCheck(name, words string) {
 	b.Helper()
-	var diagnosis ops.Diagnosis
-	b.must(json.NewDecoder(strings.NewReader(b.output("doctor", "--json"))).Decode(&diagnosis))
+	diagnosis := b.readDiagnosis()
 	isPassed := func(c ops.Check) bool { return c.Name == name && c.State == "ok" && strings.Contains(c.Found, words) }
 	if !slices.ContainsFunc(diagnosis.Checks, isPassed) {
 		b.Errorf("doctor doesn't pass %s with %q: %+v", name, words, diagnosis.Checks)
 	}
+}
+
+// readDiagnosis runs doctor in the relay's role, and ignores its exit code.
+func (b *bundle) readDiagnosis() (diagnosis ops.Diagnosis) {
+	b.Helper()
+	b.must(json.NewDecoder(strings.NewReader(b.output("doctor", "--json"))).Decode(&diagnosis))
+	return diagnosis
 }

@@ -87,7 +87,7 @@ func TestRowIsMarkedOnceItIsVisible(t *testing.T) {
 		if hasCommitted() { // commits wait only once the checkpointer has reloaded, too
 			hasCommitted = b.beginCommit()
 		}
-		return strings.Contains(b.get("/metrics"), `outbox_relay_trouble{reason="invisible"} 1`) ||
+		return b.metric(`outbox_relay_trouble{reason="invisible"}`) == 1 ||
 			b.count(`select count(*) from pg_stat_activity where application_name = 'outbox-relay recorder' and wait_event = 'SyncRep'`) > 0
 	})
 
