@@ -5,7 +5,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -57,6 +56,11 @@ type NATSProcess struct {
 	config  string   // path of its configuration file
 	names   string   // what that begins with: a reload does not know the arguments
 	process *Process // the one that runs, or ran last
+
+	// settings is the test's own part of the configuration file.
+	settings string
+	// isCutOff is true between CutOff and Rejoin.
+	isCutOff bool
 }
 
 // NATSProcesses starts n servers of that binary; more than one form a cluster
@@ -93,11 +97,9 @@ func startNATS(tb testing.TB, binary string, n int, config string, disk func(sto
 	for i, one := range plan {
 		node := &NATSProcess{Disk: disk(one.Store), tb: tb, binary: binary, node: one, config: one.Store + ".conf",
 			names: fmt.Sprintf("server_name: node%[1]d\nserver_tags: [node%[1]d]\njetstream: {store_dir: %[2]q}\n", i+1, one.Store)}
-		if n > 1 {
-			node.names += "cluster: {name: nodes}\n"
-		}
 		// The file has the store: older servers lose an argument for JetStream when they load it again.
-		node.node.Args = slices.DeleteFunc(append(one.Args, "-c", node.config), func(arg string) bool { return arg == "-sd" || arg == one.Store })
+		// It has the cluster, too, since a reload can't override an argument.
+		node.node.Args = []string{"-n", fmt.Sprintf("node%d", i+1), "-a", one.Host, "-p", fmt.Sprint(one.Port), "-js", "-c", node.config}
 		node.Configure(config)
 		node.launch()
 		nodes = append(nodes, node)
@@ -115,7 +117,7 @@ func startNATS(tb testing.TB, binary string, n int, config string, disk func(sto
 func (n *NATSProcess) launch() {
 	n.tb.Helper()
 	env := map[string]string{}
-	if strings.Contains(n.binary, "v2.10.") && slices.Contains(n.node.Args, "--cluster") {
+	if strings.Contains(n.binary, "v2.10.") && len(n.node.Routes) > 1 {
 		env["GOMAXPROCS"] = "1"
 	}
 	n.process = StartBinary(n.tb, n.binary, env, n.node.Args...)
@@ -126,6 +128,9 @@ func (n *NATSProcess) Addr() string { return fmt.Sprintf("127.0.0.1:%d", n.node.
 
 // URL is Addr as a URL.
 func (n *NATSProcess) URL() string { return n.node.URL() }
+
+// Store is the server's store_dir. JetStream keeps its files in the folder "jetstream" below it.
+func (n *NATSProcess) Store() string { return n.node.Store }
 
 // Start starts the server again on the same store, if it does not run, and
 // returns when it accepts connections.
@@ -140,9 +145,44 @@ func (n *NATSProcess) Start() {
 // Configure writes the server's configuration file, which its next start reads.
 func (n *NATSProcess) Configure(config string) {
 	n.tb.Helper()
-	if err := os.WriteFile(n.config, []byte(n.names+strings.ReplaceAll(config, StoreDir, n.node.Store)), 0o600); err != nil {
+	n.settings = config
+	text := n.names + n.addCluster(strings.ReplaceAll(config, StoreDir, n.node.Store))
+	if err := os.WriteFile(n.config, []byte(text), 0o600); err != nil {
 		n.tb.Fatal(err)
 	}
+}
+
+// addCluster adds the cluster's settings to a configuration, inside its block "cluster: {" if it has one.
+// A server that is cut off dials no route, and demands a password that the other servers don't have.
+func (n *NATSProcess) addCluster(config string) string {
+	if len(n.node.Routes) < 2 {
+		return config
+	}
+	const opening = "cluster: {"
+	if !strings.Contains(config, opening) {
+		config = opening + "}\n" + config
+	}
+	peers := fmt.Sprintf(`routes: ["%s"]`, strings.Join(n.node.Routes, `", "`))
+	if n.isCutOff {
+		peers = "routes: [], authorization: {user: nobody, password: unknown}"
+	}
+	cluster := fmt.Sprintf("name: nodes, no_advertise: true, listen: \"127.0.0.1:%d\", %s\n", n.node.RoutePort, peers)
+	return strings.Replace(config, opening, opening+cluster, 1)
+}
+
+// CutOff closes the routes between this running server and the rest of its cluster. Its clients stay connected, and
+// new ones can connect. It stays cut off until Rejoin, also after a restart.
+func (n *NATSProcess) CutOff() {
+	n.tb.Helper()
+	n.isCutOff = true
+	n.Reload(n.settings)
+}
+
+// Rejoin ends CutOff. It does not wait for the routes, or for the server to catch up.
+func (n *NATSProcess) Rejoin() {
+	n.tb.Helper()
+	n.isCutOff = false
+	n.Reload(n.settings)
 }
 
 // Reload is Configure for the server that runs. It returns when that has loaded

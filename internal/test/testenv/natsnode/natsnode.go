@@ -16,6 +16,11 @@ type Node struct {
 	Port  int      // where clients connect
 	Store string   // the folder of its files
 	Args  []string // of nats-server
+
+	// RoutePort is where the other servers of a cluster connect.
+	RoutePort int
+	// Routes has the route URL of every server of the plan, including this one.
+	Routes []string
 }
 
 // URL is where clients connect.
@@ -41,7 +46,7 @@ func Plan(dir, host string, n int) (nodes []Node, err error) {
 		if n > 1 {
 			args = append(args, "--cluster_name", "nodes", "--no_advertise", "--cluster", routes[i], "--routes", strings.Join(routes, ","))
 		}
-		nodes = append(nodes, Node{host, port, store, args})
+		nodes = append(nodes, Node{Host: host, Port: port, Store: store, Args: args, RoutePort: ports[n+i], Routes: routes})
 	}
 	return nodes, nil
 }
