@@ -237,6 +237,7 @@ func (s *anySender) answer(msg *nats.Msg) {
 	case len(a.Stream) == 0, err != nil && !errors.Is(err, errNoSequence):
 		s.client.reportSubscriber(msg.Data)
 	default:
+		s.client.noteAck()
 		s.do(func(w *keyed.Window) { s.reportAnswers(now, w.Answer(to, a, now)) })
 		if a.Sequence == 0 {
 			wake(s.watchDue)

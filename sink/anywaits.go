@@ -28,6 +28,7 @@ func (s *anySender) watch(ctx context.Context) error {
 		pause := time.Second
 		s.do(func(w *keyed.Window) { w.Tick(now, arrived) })
 		wake(s.lookupsDue)
+		s.noteIfCutOff(now)
 		isFailing := s.reportFailure(now)
 		if isFailing {
 			pause = 0
@@ -47,6 +48,19 @@ func (s *anySender) watch(ctx context.Context) error {
 		}
 	}
 	return *s.client.closed.Load()
+}
+
+// noteIfCutOff lets the client leave its server if only the events show that it reaches no stream.
+func (s *anySender) noteIfCutOff(now time.Time) {
+	conn := s.client.wire.live.Load()
+	if conn == nil || now.Sub(conn.arrived()) > slowAfter {
+		return
+	}
+	var mayBeCutOff bool
+	s.do(func(w *keyed.Window) { mayBeCutOff = w.MayBeCutOff(conn.isClustered.Load()) })
+	if mayBeCutOff {
+		s.client.noteUnanswered(conn, now)
+	}
 }
 
 // reportAfter is how long a failure must last before it is reported. That leaves time for a stream lookup, which often finds

@@ -526,6 +526,7 @@ func (ch *Chain) answer(msg *nats.Msg) {
 	if err != nil {
 		ch.window.NoAnswer(to, window.Unanswered, nats.ErrNoResponders)
 	} else {
+		ch.client.noteAck()
 		ch.window.Answer(to, a, now)
 	}
 	ch.carryOut()

@@ -1,6 +1,7 @@
 package sink
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -49,6 +50,15 @@ func judged(err error) error {
 	var api *jetstream.APIError
 	if errors.As(err, &api) && !slices.Contains(passing, api.ErrorCode) {
 		return fmt.Errorf("%w: %w", ErrStream, err)
+	}
+	return err
+}
+
+// judgeAnswer is judged for a request that reads. After an unknown error code, another server gets the next request.
+func (c *Client) judgeAnswer(ctx context.Context, answer error) error {
+	err := judged(answer)
+	if errors.Is(err, ErrStream) {
+		c.distrustServer(ctx, answer)
 	}
 	return err
 }

@@ -5,8 +5,9 @@
 // A Client is one connection, which outlives sessions. Each session gets a Chain from it. What a chain
 // decides is in package window, which is pure; this package does the I/O for it.
 //
-//   - Connection: connect.go with auth.go. wire.go dials, wireconn.go writes what the chain and the client
-//     library have to say, socket.go knows what arrives, and patience.go gives requests their time.
+//   - Connection: connect.go with auth.go. wire.go and dialer.go dial, wireconn.go writes what the chain and the client
+//     library have to say, socket.go knows what arrives, and patience.go gives requests their time. leave.go gives up a
+//     server that reaches no leader.
 //   - Publishing: chain.go sends and takes answers, resync.go repairs interruptions, parked.go passes an event that an
 //     operator has parked, ack.go reads answers, and message.go writes messages.
 //   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and
@@ -96,6 +97,10 @@ type Client struct {
 	// it.
 	landing atomic.Pointer[time.Time]
 
+	// firstMoves is how many more servers the client may try before its first answer from a leader: see askLeader.
+	firstMoves atomic.Int64
+	peers      peerList
+
 	causes causes
 }
 
@@ -115,7 +120,7 @@ type causes struct {
 func Connect(ctx context.Context, config Config, log *slog.Logger) (*Client, error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx)) // ends with ctx now, and with Close later
 	defer context.AfterFunc(ctx, end)()
-	c := &Client{config: config, log: log, wire: newWire(life, config.Dial, config.Servers, config.TLS), end: end,
+	c := &Client{config: config, log: log, wire: newWire(life, newDialer(config.Dial, config.Servers), config.Servers, config.TLS), end: end,
 		causes: causes{away: repeat.New(log), reported: repeat.New(log), permission: repeat.New(log), publishing: repeat.First(log),
 			unreadable: repeat.New(log), subscriber: repeat.New(log)}}
 	var err error
@@ -127,6 +132,7 @@ func Connect(ctx context.Context, config Config, log *slog.Logger) (*Client, err
 		end()
 		return nil, err
 	}
+	c.firstMoves.Store(int64(max(len(config.Servers)-1, minFirstMoves)))
 	// A process that ended just before may have sent something that is still under way.
 	c.MayLand(time.Now())
 	if err := c.checkServer(); err != nil {
@@ -188,7 +194,7 @@ func (c *Client) options() []nats.Option {
 			if err == nil {
 				return // it was closed
 			}
-			if late > slowAfter && !errors.Is(err, errDead) {
+			if late > slowAfter && !errors.Is(err, errDead) && !errors.Is(err, errLeft) {
 				err = fmt.Errorf("%w: an event was on its way for %s: if the link is slow, raise ping_interval in the server's configuration", err, late.Round(time.Second))
 			}
 			c.causes.away.Again("connection to NATS lost", "error", err)
@@ -199,10 +205,11 @@ func (c *Client) options() []nats.Option {
 		nats.ReconnectErrHandler(func(_ *nats.Conn, err error) { c.noteReconnectFailure(err) }),
 		nats.ReconnectHandler(func(nc *nats.Conn) {
 			c.wire.connected(nc)
+			c.peers.remember(nc)
 			c.reconnects.Add(1)
 			c.reported.Store(nil)
 			c.causes.reported.Forget()
-			c.causes.away.Over("connected to NATS again", "server", c.describeServer(nc))
+			c.causes.away.Over("connected to NATS again", "server", c.describeServer())
 			if sender := c.sender.Load(); sender != nil {
 				(*sender).reconnected()
 			}
@@ -224,10 +231,17 @@ func (c *Client) noteReconnectFailure(err error) {
 		return
 	}
 	c.reported.Store(&err)
-	c.causes.away.Again("can't connect to NATS again", "error", err, "remedy", cmp.Or(remedy(err), checkNATSURL))
+	c.causes.away.Again("can't connect to NATS again", "error", err, "remedy", cmp.Or(remedy(err), adviseUnreached(err)))
 }
 
-const checkNATSURL = "check that NATS is running and that OUTBOX_NATS_URL is right"
+// adviseUnreached returns the remedy for a failure to connect that waiting may end.
+func adviseUnreached(err error) string {
+	const checkURL = "check that NATS is running and that OUTBOX_NATS_URL is right"
+	if errors.Is(err, errNoGreeting) {
+		return checkURL + "; if TLS ends at a balancer, or the server has handshake_first, set OUTBOX_NATS_TLS_FIRST=true"
+	}
+	return checkURL
+}
 
 const grantPermission = "grant the permission to the relay's user: add that subject to the list of deploy/nats/permissions.conf"
 
@@ -261,6 +275,7 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 			return
 		}
 		c.denied.Store(&text)
+		c.wire.dialed.Load().health.hasDenied.Store(true)
 		c.causes.permission.Fault("NATS denies a permission", "error", err, "remedy", adviseDenied(text))
 		return
 	}
@@ -278,12 +293,13 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 // dial connects, and repeats that with growing pauses as long as waiting can help.
 func (c *Client) dial(ctx context.Context) error {
 	for attempt := 0; ; attempt++ {
-		nc, err := nats.Connect(strings.Join(libraryURLs(c.config.Servers), ","), c.options()...)
+		nc, err := nats.Connect(joinLibraryURLs(c.config.Servers...), c.options()...)
 		if err == nil {
 			c.nc = nc
 			c.wire.connected(nc)
+			c.peers.remember(nc)
 			c.causes.away.Over("no longer waiting for NATS")
-			c.log.Info("connected to NATS", "server", c.describeServer(nc), "version", nc.ConnectedServerVersion())
+			c.log.Info("connected to NATS", "server", c.describeServer(), "version", nc.ConnectedServerVersion())
 			return nil
 		}
 		if remedy := remedy(err); remedy != "" {
@@ -292,7 +308,7 @@ func (c *Client) dial(ctx context.Context) error {
 		if permanent(err) {
 			return fmt.Errorf("connect to NATS: %w", err)
 		}
-		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: checkNATSURL}
+		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: adviseUnreached(err)}
 		wait.ReportFailure(ctx, err)
 		c.causes.away.Again("waiting for NATS", "error", err, "remedy", unreached.Remedy)
 		if unreached.Cause = wait.For(ctx, Backoff(attempt)); unreached.Cause != nil {
@@ -301,18 +317,16 @@ func (c *Client) dial(ctx context.Context) error {
 	}
 }
 
-// describeServer returns the URL of the connected server without credentials. The library's
-// ConnectedUrlRedacted hides only a password, and a token is in the place of the user.
-func (c *Client) describeServer(nc *nats.Conn) string {
-	u, err := url.Parse(nc.ConnectedUrl())
-	if err != nil {
-		return ""
+// describeServer returns the URL of the latest connection's server, without credentials.
+func (c *Client) describeServer() string {
+	conn := c.wire.dialed.Load()
+	server := url.URL{Scheme: "nats", Host: conn.address}
+	if endpoint := c.wire.websockets.find(conn.address); endpoint != nil {
+		server.Scheme = endpoint.Scheme
+	} else if conn.secured != nil {
+		server.Scheme = "tls"
 	}
-	u.User = nil
-	if endpoint := c.wire.websockets.find(u.Host); endpoint != nil {
-		u.Scheme = endpoint.Scheme
-	}
-	return u.String()
+	return server.String()
 }
 
 // permanent reports whether the error is a mistake in the configuration, which no waiting fixes. Otherwise

@@ -27,7 +27,7 @@ type Server struct {
 
 // Server returns what the connection knows of the server. It asks nobody.
 func (c *Client) Server() Server {
-	s := Server{URL: c.describeServer(c.nc), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
+	s := Server{URL: c.describeServer(), Version: c.nc.ConnectedServerVersion(), Cluster: c.nc.ConnectedClusterName(), MaxPayload: c.nc.MaxPayload()}
 	if dialed := c.wire.dialed.Load(); dialed != nil && dialed.secured != nil {
 		s.TLS = new(dialed.secured.ConnectionState())
 	}

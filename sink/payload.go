@@ -2,7 +2,6 @@ package sink
 
 import (
 	"context"
-	"strings"
 
 	"outbox-relay/outbox/event"
 
@@ -36,9 +35,14 @@ func (c *Client) askMaxPayload(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, dialWait)
 	defer cancel()
 	options := append([]nats.Option{nats.Name("outbox-relay limits"), nats.NoReconnect(), nats.CustomInboxPrefix(c.config.InboxPrefix),
-		nats.SetCustomDialer(newWire(ctx, c.config.Dial, c.config.Servers, c.config.TLS)), nats.SkipHostLookup(),
+		nats.SetCustomDialer(newWire(ctx, c.wire.dialer, c.config.Servers, c.config.TLS)), nats.SkipHostLookup(),
 		nats.ErrorHandler(func(*nats.Conn, *nats.Subscription, error) {})}, c.auth...)
-	nc, err := nats.Connect(strings.ReplaceAll(c.nc.ConnectedUrl(), ",", "%2C"), options...) // a comma would divide a list
+	server, err := parseServer(c.nc.ConnectedUrl()) // it has the credentials
+	if err != nil {
+		return
+	}
+	server.Host = conn.address
+	nc, err := nats.Connect(joinLibraryURLs(server.String()), options...)
 	if err != nil {
 		return
 	}

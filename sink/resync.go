@@ -334,11 +334,12 @@ func (ch *Chain) sendAgain(ctx context.Context, stream Stream) (done bool, err e
 }
 
 // isLinkCut reports whether nothing gets through to the stream behind what was published, although the server has
-// taken all of that. If it hasn't, the link is at fault, and not the event.
+// taken all of that. If it hasn't, the link is at fault, and not the event. Nor is the event at fault if the client
+// has left the server.
 func (c *Client) isLinkCut(ctx context.Context, tryLink func(context.Context) error) bool {
 	conn := c.wire.dialed.Load()
 	published := time.Now()
-	return tryLink(ctx) != nil && conn.took(published)
+	return tryLink(ctx) != nil && conn.took(published) && !errors.Is(context.Cause(conn.life), errLeft)
 }
 
 // tryLink checks that a request gets through to the stream. It crosses the same leaf nodes as the events, and none of their

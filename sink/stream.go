@@ -81,7 +81,7 @@ var (
 	// ErrNoStream says that the stream is not there, and not to be made.
 	ErrNoStream = errors.New("the relay may not create it")
 	// ErrNoLeader says that too few of the stream's servers are running, or that they elect a leader.
-	ErrNoLeader = errors.New("has no leader: its servers elect one, or too few of them are running")
+	ErrNoLeader = streamview.ErrNoLeader
 	// errNoJetStream says that the server, or the account, has JetStream switched off.
 	errNoJetStream = errors.New("no JetStream")
 	// errGone says that there is no message at a sequence.
@@ -98,6 +98,7 @@ func (c *Client) OpenStream(ctx context.Context, owner StreamConfig) (Stream, er
 	info, err := c.info(ctx, owner.Name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		if !owner.Create {
+			c.distrustServer(ctx, err)
 			return Stream{}, fmt.Errorf("%w: stream %s does not exist: %w", ErrStream, owner.Name, ErrNoStream)
 		}
 		info, err = c.create(ctx, owner)
@@ -147,12 +148,13 @@ func stream(info *jetstream.StreamInfo, owner StreamConfig) Stream {
 
 // info asks the stream's leader for its state and configuration. It distinguishes JetStream that is
 // disabled from JetStream that doesn't answer for now.
-func (c *Client) info(ctx context.Context, name string) (*jetstream.StreamInfo, error) {
-	ctx, cancel := c.patient(ctx, false)
-	defer cancel()
-	s, err := c.js.Stream(ctx, name)
+func (c *Client) info(ctx context.Context, name string) (info *jetstream.StreamInfo, err error) {
+	err = c.askLeader(ctx, func() (err error) {
+		info, err = c.requestInfo(ctx, name)
+		return err
+	})
 	switch {
-	case errors.Is(err, jetstream.ErrStreamNotFound):
+	case errors.Is(err, jetstream.ErrStreamNotFound), errors.Is(err, ErrNoLeader):
 		return nil, err
 	case errors.Is(err, jetstream.ErrJetStreamNotEnabled), errors.Is(err, jetstream.ErrJetStreamNotEnabledForAccount):
 		return nil, noJetStream("JetStream is not enabled on the server, or not for the relay's account", ", or enable it for the account")
@@ -161,14 +163,20 @@ func (c *Client) info(ctx context.Context, name string) (*jetstream.StreamInfo, 
 	case errors.Is(err, nats.ErrNoResponders):
 		return nil, fmt.Errorf("JetStream does not answer (not enabled, not ready, or the wrong OUTBOX_NATS_DOMAIN): %w", err)
 	case err != nil:
-		return nil, judged(fmt.Errorf("read stream %s: %w", name, err))
-	}
-	info := s.CachedInfo()
-	if info.Config.Replicas > 1 && (info.Cluster == nil || info.Cluster.Leader == "") { // any server answers then, from what it has
-		return nil, fmt.Errorf("stream %s %w", name, ErrNoLeader)
+		return nil, c.judgeAnswer(ctx, fmt.Errorf("read stream %s: %w", name, err))
 	}
 	c.lastConfig.Store(&info.Config)
 	return info, nil
+}
+
+func (c *Client) requestInfo(ctx context.Context, name string) (*jetstream.StreamInfo, error) {
+	ctx, cancel := c.patient(ctx, false)
+	defer cancel()
+	s, err := c.js.Stream(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	return s.CachedInfo(), streamview.CheckLeader(s.CachedInfo())
 }
 
 // noJetStream returns the error for JetStream that is disabled.

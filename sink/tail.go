@@ -177,9 +177,9 @@ func (c *Client) MessageID(ctx context.Context, stream string, sequence uint64) 
 
 // message reads the message at a sequence from the stream's leader. It returns errGone if the stream no longer contains that message.
 func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m window.Message, err error) {
-	ctx, cancel := c.patient(ctx, true)
+	asking, cancel := c.patient(ctx, true)
 	defer cancel()
-	reply, err := c.nc.RequestWithContext(ctx, c.api+"STREAM.MSG.GET."+stream, fmt.Appendf(nil, `{"seq":%d}`, sequence))
+	reply, err := c.nc.RequestWithContext(asking, c.api+"STREAM.MSG.GET."+stream, fmt.Appendf(nil, `{"seq":%d}`, sequence))
 	if err != nil {
 		return m, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, err)
 	}
@@ -200,7 +200,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	case answer.Error != nil && answer.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
 		return m, errGone
 	case answer.Error != nil:
-		return m, judged(fmt.Errorf("read message %d of stream %s: %w", sequence, stream, answer.Error))
+		return m, c.judgeAnswer(ctx, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, answer.Error))
 	}
 	block, err := base64.StdEncoding.DecodeString(answer.Message.Headers)
 	if err != nil {

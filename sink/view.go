@@ -21,9 +21,29 @@ func (c *Client) View() *streamview.Stream {
 	return view
 }
 
-// callForView makes a JetStream API request for package streamview. It wraps permanent errors, such as a denied request, with
-// route.MarkUnreadable.
+// callForView makes a JetStream API request for package streamview. Those for a stream's state and for the names of streams also
+// show whether the server reaches a leader.
 func (c *Client) callForView(ctx context.Context, request, body string, answer any) error {
+	call := func() error { return c.callAndClassify(ctx, request, body, answer) }
+	if info, isInfo := answer.(*jetstream.StreamInfo); isInfo {
+		return c.askLeader(ctx, func() error {
+			*info = jetstream.StreamInfo{}
+			if err := call(); err != nil {
+				return err
+			}
+			return streamview.CheckLeader(info)
+		})
+	}
+	if request != "STREAM.NAMES" {
+		return call()
+	}
+	err := c.askLeader(ctx, call)
+	c.noteClusterAnswer(err)
+	return err
+}
+
+// callAndClassify wraps permanent errors, such as a denied request, with route.MarkUnreadable.
+func (c *Client) callAndClassify(ctx context.Context, request, body string, answer any) error {
 	conn := c.wire.dialed.Load()
 	err := c.call(ctx, request, body, answer)
 	denied, isDenied := errors.AsType[*DeniedError](err)

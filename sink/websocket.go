@@ -4,14 +4,12 @@ package sink
 // own connection layer (the `wire` type) handles both WebSocket and TLS. The NATS client library sees only a plain connection.
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net"
 	"net/http"
 	"net/url"
 	"slices"
-	"strings"
 
 	"github.com/coder/websocket"
 )
@@ -31,34 +29,16 @@ func findWebsockets(servers []string) (found websockets) {
 	return found
 }
 
-func websocketAddress(u *url.URL) string {
-	return net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), websocketPorts[u.Scheme]))
-}
-
 // find returns the WebSocket URL for a server's address, or nil if no WebSocket is configured. The cluster can announce servers
 // that aren't in the configuration. Those get the scheme and path of the first configured URL.
 func (s websockets) find(address string) *url.URL {
 	if len(s) == 0 {
 		return nil
 	}
-	if i := slices.IndexFunc(s, func(u *url.URL) bool { return websocketAddress(u) == address }); i >= 0 {
+	if i := slices.IndexFunc(s, func(u *url.URL) bool { return addressOf(u) == address }); i >= 0 {
 		return &url.URL{Scheme: s[i].Scheme, Host: s[i].Host, Path: s[i].Path}
 	}
 	return &url.URL{Scheme: s[0].Scheme, Host: address, Path: s[0].Path}
-}
-
-// libraryURLs rewrites WebSocket URLs to nats:// URLs, so that the client library doesn't add a second WebSocket layer.
-func libraryURLs(servers []string) []string {
-	var plain []string
-	for _, u := range findWebsockets(servers) {
-		server := url.URL{Scheme: "nats", User: u.User, Host: websocketAddress(u)}
-		// The client library splits its list of URLs at commas, so escape them. A password can contain one.
-		plain = append(plain, strings.ReplaceAll(server.String(), ",", "%2C"))
-	}
-	if plain == nil {
-		return servers
-	}
-	return plain
 }
 
 // upgrade turns the connection into a WebSocket. TLS, if any, comes first.

@@ -20,10 +20,11 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
-const (
-	dialWait = 10 * time.Second // to connect, which on a slow link waits behind what is on its way
-	infoSize = 1 << 20          // of a server's INFO, which names all servers of its cluster
-)
+// infoSize limits a server's greeting, INFO, which names all servers of its cluster.
+const infoSize = 1 << 20
+
+// errNoGreeting says that the other side has accepted the connection, and sent nothing.
+var errNoGreeting = errors.New("no greeting from the server")
 
 // wire dials the connections of the NATS client library. Two share each of them: the library, which does
 // everything except publishing events, and the chain, which publishes. The library would build the headers
@@ -33,13 +34,16 @@ const (
 // it also does the TLS handshake, which the library does otherwise.
 type wire struct {
 	life   context.Context // once it has ended, no connection is made
-	dial   DialFunc        // opens connections
+	dialer *dialer         // opens connections
 	trust  TLS             // certificates for TLS
 	secure bool            // refuse a connection without TLS
 	hosts  map[string]bool // of the configured servers, without ports
 	name   string          // the first configured host that has a name: see serverName
 
 	websockets websockets // nil: the servers speak the plain protocol
+
+	// detours has addresses that Dial tries first, one per call, instead of the address that the library asks for. It may be nil.
+	detours atomic.Pointer[[]string]
 
 	dialed atomic.Pointer[wireConn] // the last connection that was made; the library may not have introduced itself yet
 	live   atomic.Pointer[wireConn] // the connection on which publishes may be written; nil: there is none
@@ -54,18 +58,11 @@ type TLS struct {
 }
 
 // newWire returns a wire for these servers. It connects to nothing; the library calls Dial.
-func newWire(life context.Context, dial DialFunc, servers []string, trust TLS) *wire {
-	if dial == nil {
-		dial = (&net.Dialer{Timeout: dialWait}).DialContext
-	}
-	w := &wire{life: life, dial: dial, trust: trust, hosts: map[string]bool{}, secure: trust != TLS{}, websockets: findWebsockets(servers)}
-	for _, server := range libraryURLs(servers) {
-		scheme, rest, _ := strings.Cut(server, "://")
-		w.secure = w.secure || scheme == "tls"
-		host := rest[strings.LastIndexByte(rest, '@')+1:]
-		if name, _, err := net.SplitHostPort(host); err == nil {
-			host = name
-		}
+func newWire(life context.Context, dialer *dialer, servers []string, trust TLS) *wire {
+	w := &wire{life: life, dialer: dialer, trust: trust, hosts: map[string]bool{}, secure: trust != TLS{}, websockets: findWebsockets(servers)}
+	for _, u := range parseServers(servers) {
+		w.secure = w.secure || u.Scheme == "tls"
+		host := u.Hostname()
 		w.hosts[host] = true
 		if w.name == "" && net.ParseIP(host) == nil {
 			w.name = host
@@ -79,19 +76,36 @@ func (w *wire) SkipTLSHandshake() bool { return true }
 
 // Dial implements nats.CustomDialer. It returns a connection that is secured and ready for the library.
 func (w *wire) Dial(network, address string) (net.Conn, error) {
-	dialed, err := w.dial(w.life, network, address)
+	if detours := w.detours.Load(); detours != nil && len(*detours) > 0 {
+		address = (*detours)[0]
+		w.detours.Store(new((*detours)[1:]))
+	}
+	dialed, err := w.dialer.dial(w.life, network, address)
 	if err != nil {
 		return nil, err
 	}
 	c := newWireConn(w.life, dialed)
+	c.address = address
 	if err := w.open(c, address); err != nil {
-		err = c.explain(err)
+		err = w.explainOpen(c, c.explain(err))
 		_ = c.Close()
 		return nil, err
 	}
 	go c.write()
 	w.dialed.Store(c)
 	return c, nil
+}
+
+// explainOpen prepares an error of open for the choice of its remedy.
+func (w *wire) explainOpen(c *wireConn, err error) error {
+	switch {
+	case !w.trust.First && w.websockets == nil && c.socket.received.Load() == 0:
+		return fmt.Errorf("%w: %w", errNoGreeting, err)
+	case !w.dialer.isConfigured(c.address) && errors.As(err, new(tls.RecordHeaderError)):
+		// If TLS ends at a balancer, the servers behind it have none. The relay's settings are right then, so hide the cause.
+		return fmt.Errorf("no TLS at %s, an address that the cluster advertises", c.address)
+	}
+	return err
 }
 
 // open reads the server's INFO, and secures the connection if one of the two sides demands it. INFO says
@@ -211,6 +225,8 @@ func (w *wire) connected(nc *nats.Conn) {
 	c := w.dialed.Load()
 	if nc.IsConnected() && w.dialed.Load() == c {
 		c.opened()
+		c.isClustered.Store(nc.ConnectedClusterName() != "")
+		w.detours.Store(nil)
 		w.live.Store(c)
 	}
 }

@@ -29,6 +29,12 @@ type wireConn struct {
 	end      context.CancelCauseFunc // ends it
 	opened   func() bool             // says that the connection no longer ends with its wire: the library closes it
 
+	// address is the server's host and port. After a detour, the client library believes that it has another.
+	address     string
+	dialedAt    time.Time
+	isClustered atomic.Bool
+	health      serverHealth
+
 	maxPayload atomic.Int64 // the server's, as it said later than in its INFO; 0: it wasn't asked
 
 	ready chan struct{} // receives when something is to be written; has room for one
@@ -42,7 +48,7 @@ type wireConn struct {
 
 // newWireConn returns a connection that ends with life until it is opened.
 func newWireConn(life context.Context, conn net.Conn) *wireConn {
-	c := &wireConn{socket: newSocket(conn), ready: make(chan struct{}, 1), taken: make(chan struct{}, 1)}
+	c := &wireConn{socket: newSocket(conn), dialedAt: time.Now(), ready: make(chan struct{}, 1), taken: make(chan struct{}, 1)}
 	c.Conn = c.socket
 	c.transit.look(time.Now(), 0, 0)
 	c.life, c.end = context.WithCancelCause(context.WithoutCancel(life))

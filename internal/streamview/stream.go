@@ -24,7 +24,7 @@ import (
 // ErrDenied says that the NATS user lacks a permission.
 var ErrDenied = errors.New("NATS denies a permission")
 
-// CallFunc sends a request to the JetStream API, and decodes the answer.
+// CallFunc sends a request to the JetStream API, and decodes the answer. It checks a *jetstream.StreamInfo with CheckLeader.
 type CallFunc func(ctx context.Context, request, body string, answer any) error
 
 // Stream reads one stream. Only its requests for single messages are safe for concurrent use.
@@ -84,8 +84,8 @@ func (s *Stream) newMessage(m Message) *Message {
 // Info asks the stream's leader for its configuration and state.
 func (s *Stream) Info(ctx context.Context) (info jetstream.StreamInfo, err error) {
 	err = s.call(ctx, "STREAM.INFO."+s.Name, "", &info)
-	if err == nil && info.Config.Replicas > 1 && (info.Cluster == nil || info.Cluster.Leader == "") {
-		err = errors.New("it has no leader: try again when enough of its servers are running")
+	if errors.Is(err, ErrNoLeader) {
+		return info, err
 	}
 	return info, fault.Wrap(err, "read stream %s", s.Name)
 }

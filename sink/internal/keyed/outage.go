@@ -1,6 +1,7 @@
 package keyed
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -21,4 +22,17 @@ func (w *Window) FindOutage(now time.Time) error {
 		return nil
 	}
 	return outage
+}
+
+// MayBeCutOff reports whether the oldest event reaches no stream, although its subject probably has one. It serves a relay that
+// can't look streams up, and is false for any other.
+//
+// The subject has a stream if one has acknowledged its events. Before the session's first ack, that is only assumed on a cluster.
+func (w *Window) MayBeCutOff(isClustered bool) bool {
+	m, cause := w.Oldest()
+	isUnanswered := errors.Is(cause, ErrSilence) || errors.Is(cause, errNoResponders)
+	if !isUnanswered || !route.IsUnreadable(w.lookupErr) {
+		return false
+	}
+	return len(w.ListMappings(m.Pattern)) > 0 || isClustered && len(w.heard) == 0
 }

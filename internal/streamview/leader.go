@@ -1,0 +1,29 @@
+package streamview
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+// ErrNoLeader says that the answering server knows no leader of a stream.
+var ErrNoLeader = errors.New("has no leader: its servers elect one, or too few of them are running")
+
+// codeClusterUnavailable is the answer of a server that knows no leader of the cluster, or of the stream.
+// Source: server/errors.json in nats-server.
+const codeClusterUnavailable = 10008
+
+// CheckLeader returns ErrNoLeader if a stream's state doesn't come from its leader. Without a leader, any replica answers.
+func CheckLeader(info *jetstream.StreamInfo) error {
+	if info.Config.Replicas > 1 && (info.Cluster == nil || info.Cluster.Leader == "") {
+		return fmt.Errorf("stream %s %w", info.Config.Name, ErrNoLeader)
+	}
+	return nil
+}
+
+// IsLeaderless reports whether a server has answered that it knows no leader for the request.
+func IsLeaderless(err error) bool {
+	refusal, isRefused := errors.AsType[*jetstream.APIError](err)
+	return errors.Is(err, ErrNoLeader) || isRefused && refusal.ErrorCode == codeClusterUnavailable
+}
