@@ -35,17 +35,24 @@ const (
 	steadyAfter = time.Minute
 )
 
+// errGaveUp marks an error that has kept coming for unexpectedLimit.
+var errGaveUp = fmt.Errorf("gave up after %s without progress", unexpectedLimit)
+
 // chooseReaction classifies the error of a session. An error such as a wrong password is a mistake at the first start. Once the
 // relay has worked, the same error means that something has changed, and may change back.
 func (r *Relay) chooseReaction(err error) reaction {
 	class := errclass.Of(err)
 	wasReady := r.past.Streamed || r.takeover.succeeded.Load()
 	switch {
+	case errors.Is(err, errGaveUp):
+		return stopAtOnce
 	case err == nil, errors.Is(err, context.Canceled):
 		return retryForever
 	case class.Is(errclass.Environment) && wasReady, class.Is(errclass.PermissionDenied) && r.hasRecorded.Load():
 		return retryForever
 	case class.Is(errclass.Unexpected) && (wasReady || r.past.HasReachedSlot):
+		return retryForAWhile
+	case class.Is(errclass.StreamInDoubt) && wasReady && !r.past.Halted:
 		return retryForAWhile
 	case class.Is(errclass.Transient) && !class.Is(errclass.Environment|errclass.PermissionDenied):
 		return retryForever
@@ -97,10 +104,31 @@ func (r *Relay) limitRetries(end sessionEnd) error {
 	if end.at.Sub(r.failingSince) < unexpectedLimit {
 		return end.err
 	}
-	last := fault.Of(r.server.ExplainWalsender(end.err))
-	// The result doesn't wrap the error, so that it no longer counts as unexpected.
-	return &fault.Error{What: fmt.Sprintf("gave up after %s without progress: %s", unexpectedLimit, last.What),
-		Remedy: cmp.Or(last.Remedy, "fix the cause that the log of Postgres shows, and start the relay: the slot keeps all events")}
+	return describeGivingUp(r.server.ExplainWalsender(end.err))
+}
+
+func describeGivingUp(err error) error {
+	server := "Postgres"
+	cause := errGaveUp
+	if errclass.Of(err).Is(errclass.StreamInDoubt) {
+		server = "NATS"
+		cause = errors.Join(errGaveUp, err) // a halt gets its reason from err
+	}
+	last := fault.Of(err)
+	return &fault.Error{What: fmt.Sprintf("%s: %s", errGaveUp, last.What), Cause: cause,
+		Remedy: cmp.Or(last.Remedy, "fix the cause that the log of "+server+" shows, and start the relay: the slot keeps all events")}
+}
+
+// adviseWaiting replaces the remedy for a stream that seems to be missing with one that is also right for an intact stream.
+// It returns other errors unchanged.
+func adviseWaiting(err error) error {
+	f := fault.Of(err)
+	if f.Remedy != fault.StreamLostRemedy || !errclass.Of(err).Is(errclass.StreamInDoubt) {
+		return err
+	}
+	return &fault.Error{What: f.What, Cause: err,
+		Remedy: "leave the stream alone for now: one NATS server can be wrong, so the relay asks again, also on other servers. " +
+			"Check OUTBOX_NATS_URL and OUTBOX_STREAM, and read the NATS server's log; if this lasts for two minutes, run `outbox-relay status`"}
 }
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is

@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -8,10 +9,12 @@ import (
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/replication"
+	"outbox-relay/sink"
 )
 
 func TestUnexpectedErrorIsFatalOnlyAtTheFirstStart(t *testing.T) {
@@ -39,14 +42,18 @@ func TestLimitRetries(t *testing.T) {
 		sessions []sessionEnd
 		fatalAt  time.Duration
 	}{
-		"without progress":       {[]sessionEnd{unexpected}, 130 * time.Second},
-		"by turns with a spare":  {[]sessionEnd{unexpected, {err: errclass.ErrSlotFree, lasted: 10 * time.Second}}, 130 * time.Second},
-		"with progress":          {[]sessionEnd{unexpected, {err: unexpected.err, lasted: time.Second, hasAdvanced: true}}, 0},
-		"now and then":           {[]sessionEnd{{err: unexpected.err, lasted: 90 * time.Second}}, 0},
-		"around a time as spare": {[]sessionEnd{unexpected, {err: errclass.ErrSlotFree, lasted: 3 * time.Minute}}, 0},
-		"an outage":              {[]sessionEnd{outage}, 0},
-		"around outages":         {[]sessionEnd{unexpected, outage}, 0},
-		"a rotated password":     {[]sessionEnd{{err: postgresError("28P01"), lasted: time.Second}}, 0},
+		"without progress":        {[]sessionEnd{unexpected}, 130 * time.Second},
+		"by turns with a spare":   {[]sessionEnd{unexpected, {err: errclass.ErrSlotFree, lasted: 10 * time.Second}}, 130 * time.Second},
+		"a missing stream":        {[]sessionEnd{{err: errors.Join(sink.ErrStream, sink.ErrNoStream), lasted: 10 * time.Second}}, 130 * time.Second},
+		"an unknown code of NATS": {[]sessionEnd{{err: errors.Join(sink.ErrStream, &jetstream.APIError{}), lasted: 10 * time.Second}}, 130 * time.Second},
+		"an unfit stream":         {[]sessionEnd{{err: sink.ErrStream, lasted: 10 * time.Second}}, 10 * time.Second},
+		"no leader":               {[]sessionEnd{{err: sink.ErrNoLeader, lasted: 10 * time.Second}}, 0},
+		"with progress":           {[]sessionEnd{unexpected, {err: unexpected.err, lasted: time.Second, hasAdvanced: true}}, 0},
+		"now and then":            {[]sessionEnd{{err: unexpected.err, lasted: 90 * time.Second}}, 0},
+		"around a time as spare":  {[]sessionEnd{unexpected, {err: errclass.ErrSlotFree, lasted: 3 * time.Minute}}, 0},
+		"an outage":               {[]sessionEnd{outage}, 0},
+		"around outages":          {[]sessionEnd{unexpected, outage}, 0},
+		"a rotated password":      {[]sessionEnd{{err: postgresError("28P01"), lasted: time.Second}}, 0},
 	} {
 		r := &Relay{}
 		r.past.Streamed = true

@@ -195,7 +195,7 @@ func (r *Relay) noteSessionEnd(err error) {
 	if errclass.Of(err).Is(errclass.PermissionDenied) && r.chooseReaction(err) == retryForAWhile {
 		r.denial = err
 	}
-	r.report.Board.Raise(problem.SessionFailed, "", "error", r.server.ExplainWalsender(err))
+	r.report.Board.Raise(problem.SessionFailed, "", "error", adviseWaiting(r.server.ExplainWalsender(err)))
 	r.phase.Store(&phase{state: Starting})
 }
 

@@ -76,7 +76,7 @@ func (r *takeoverCheck) checkWhileStandby(ctx context.Context) (time.Duration, e
 	}
 	defer r.checked.Store(true)
 	if err != nil {
-		r.board.Raise(problem.NoTakeover, "", "error", err)
+		r.board.Raise(problem.NoTakeover, "", "error", adviseWaiting(err))
 		return min(r.config.CheckEvery, recheck), nil
 	}
 	r.succeeded.Store(true)

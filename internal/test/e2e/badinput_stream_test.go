@@ -181,8 +181,9 @@ func TestStreamIsGone(t *testing.T) {
 	b.requireStatus("published", b.insert(3))
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
 	b.insert(1)
-	requireEnd(t, r, 1, "stream EVENTS does not exist", "the checkpoint refers to this stream", "OUTBOX_NATS_URL", "adopt --stream-lost")
-	requireEnd(t, b.start(), 1, "stream EVENTS does not exist", "the checkpoint refers to this stream")
+	r.WaitLog("stream EVENTS does not exist") // TestSidecarOutlastsDeletedStream waits until such a relay gives up
+	requireLeaves(t, r)
+	requireEnd(t, b.start(), 1, "stream EVENTS does not exist", "the checkpoint refers to this stream", "OUTBOX_NATS_URL", "adopt --stream-lost")
 	if _, err := b.js.Stream(t.Context(), "EVENTS"); !errors.Is(err, jetstream.ErrStreamNotFound) {
 		t.Fatalf("the stream was recreated: %v", err)
 	}

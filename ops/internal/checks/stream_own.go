@@ -46,7 +46,7 @@ func onlyWith(applies func(facts.Settings) bool, all []*Check) []*Check {
 
 // hasEventsInStream reports whether the checkpoint, which may be nil, says that the relay has published to a stream of its own.
 func hasEventsInStream(cp *record.Checkpoint) bool {
-	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
+	return cp != nil && cp.Stream != route.AnyStream && (cp.Phase == record.Streaming || cp.MessageID != "")
 }
 
 func judgeOwnStream(ctx context.Context, f *facts.Set) (Result, error) {

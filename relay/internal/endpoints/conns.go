@@ -233,7 +233,7 @@ func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err erro
 // NeedsStream reports whether the stream must already exist, because the checkpoint refers to it. It is false for a nil
 // checkpoint, and for one that was written with OUTBOX_STREAM_MODE=any.
 func NeedsStream(cp *record.Checkpoint) bool {
-	return cp != nil && cp.Phase == record.Streaming && cp.Stream != route.AnyStream
+	return cp != nil && cp.Stream != route.AnyStream && (cp.Phase == record.Streaming || cp.MessageID != "")
 }
 
 // ExplainStream adds a remedy if err says that the stream is missing or belongs to another relay. The argument "known" is true

@@ -48,6 +48,9 @@ const (
 	BadConfig
 	// BadStream says that the stream is missing, has unsuitable settings, or belongs to another relay.
 	BadStream
+	// StreamInDoubt says that a NATS server has answered "stream not found", or with an unknown error code. The stream can be
+	// intact all the same, as when a replica without the stream answers during an election.
+	StreamInDoubt
 	// PermissionDenied says that the role lacks a privilege in Postgres.
 	PermissionDenied
 
@@ -124,6 +127,9 @@ func Of(err error) (class Class) {
 	}
 	if errors.Is(err, replication.ErrWalsender) && !isIntervention(err) {
 		class |= WalsenderFailed
+	}
+	if errors.Is(err, sink.ErrStream) && (errors.Is(err, sink.ErrNoStream) || has[*jetstream.APIError](err)) {
+		class |= StreamInDoubt
 	}
 	class |= classifyTLS(err)
 	pgErr, answered := errors.AsType[*pgconn.PgError](err)
