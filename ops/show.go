@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/inspect/locate"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
@@ -47,7 +48,13 @@ func (a Admin) locate(ctx context.Context, s Show) (result *locate.Result, err e
 		} else {
 			result, err = rows.FindByAggregate(ctx, s.AggregateID)
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		if record, err := provenance.Read(ctx, conn, a.Table); err == nil { // show also works without a checkpoint
+			result.ConsumersAhead = record.ConsumersAhead
+		}
+		return nil
 	})
 	if err != nil {
 		return nil, err

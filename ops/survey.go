@@ -119,6 +119,7 @@ func recordObservations(ctx context.Context, f *facts.Set) {
 	_ = record.NoteSubjects(ctx, routes.SubjectsWithOrphans())
 	if consumers, err := f.Consumers(ctx); err == nil {
 		_ = record.NoteSightings(ctx, consumers.Sightings)
+		_ = record.ForgetConsumersAhead(ctx, consumers.Replaced)
 	}
 }
 

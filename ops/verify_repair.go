@@ -73,9 +73,12 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 // endRepair prints the last check. If that has covered all rows and misses no event, the stream's losses are no problem any more.
 func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) error {
 	switch report := &last.Report; {
-	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses()) == 0 && !last.Facts.HasMissedRows():
+	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses())+len(last.Facts.OpenHoles()) == 0 && !last.Facts.HasMissedRows():
 	case last.Facts.HasMissedRows() && !v.All:
 		report.Notes = append(report.Notes, "The slot has missed rows, which can't be judged. status reports that until you pass --repair --all, or --accept-gaps.")
+	case last.HasUnjudgedHole && !v.All:
+		report.Notes = append(report.Notes, "The stream has lost messages whose rows can't be judged, since its limits remove messages, too. "+
+			"status reports that until you pass --repair --all, or --accept-gaps.")
 	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
 		report.Notes = append(report.Notes, invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair` has checked all rows."))
 	default:
@@ -121,7 +124,7 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 			return err
 		}
 	}
-	if err := cmp.Or(record.Accept(ctx, record.Now), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
+	if err := cmp.Or(record.Accept(ctx, record.Now), record.AcceptConsumersAhead(ctx), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
 		return err
 	}
 	printLine(a.Err, "Done. The gaps up to now are accepted.")
@@ -149,8 +152,9 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	defer f.Close()
 	hasTakenOut := len(result.Facts.ListTakenOut()) > 0 && a.listToAccept(ctx, f, checks.ForTakenOut) > 0
 	hasRecordedGap := result.Facts.HasMissedRows() || result.Facts.WantsKeptRows() || result.Facts.OpenSlotGap() != nil ||
-		len(result.Facts.ListOpenReturns()) > 0
-	if report.Missing.Count+report.Gaps.Count == 0 && !hasRecordedGap && !hasTakenOut {
+		len(result.Facts.ListOpenReturns())+len(result.Facts.OpenHoles()) > 0
+	hasConsumersAhead := len(result.Facts.OpenConsumersAhead()) > 0 && a.listToAccept(ctx, f, checks.ForConsumersAhead) > 0
+	if report.Missing.Count+report.Gaps.Count == 0 && !hasRecordedGap && !hasTakenOut && !hasConsumersAhead {
 		return a.endRepair(ctx, result, v)
 	}
 	if err := show(a.Err, (*verifyReport)(report), false); err != nil || v.DryRun {
@@ -165,11 +169,17 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 		if hasTakenOut {
 			question += " That includes the pending rows of the tables that were taken out."
 		}
+		if hasConsumersAhead {
+			question += " That includes the messages that consumers skip."
+		}
 		if err := a.confirm(ctx, question); err != nil {
 			return err
 		}
 	}
 	if err := result.Facts.Accept(ctx, result.Began); err != nil {
+		return err
+	}
+	if err := result.Facts.AcceptConsumersAhead(ctx); err != nil {
 		return err
 	}
 	return a.verifyOnce(ctx, conn, stream, v)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -17,6 +18,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
+	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/relay/internal/housekeeping"
@@ -47,6 +49,7 @@ type session struct {
 	decoder   *decoder.Decoder   // the pipeline's, which the session reads only after the reading has ended
 	pipeline  *pipeline.Pipeline // runs in the goroutine of run; sender, recorder and jobs have their own
 	sender    sink.SessionSender
+	auditor   *audit.Auditor
 	tracker   *checkpoint.Tracker
 	recorder  *recording.Recorder
 	recording telemetry.Activity // the recorder's present use of its connection
@@ -95,6 +98,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 		{Step: s.recorder.NoteOtherMarks},
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.guard.Guard},
+		{Step: s.auditor.JudgeRefill, Wake: s.auditor.Shifted()},
 		{Step: s.observe},
 		{Step: s.probeWAL},
 	})
@@ -127,7 +131,8 @@ func (s *session) connectPipeline(from startup.Point) {
 		Message:    config.Message,
 		CheckPlace: func() error { return s.failures.Check(s.place()) },
 		NewSender: func(listener pipeline.Listener) pipeline.Sender {
-			s.sender = s.conns.Client.NewSessionSender(origin, listener, listener.Reached)
+			s.auditor = s.newAuditor(from, config.Stream, listener)
+			s.sender = s.conns.Client.NewSessionSender(origin, auditingListener{listener, s.auditor}, listener.Reached)
 			return s.sender
 		},
 		OnStreaming: func(after event.Position) {
@@ -139,6 +144,22 @@ func (s *session) connectPipeline(from startup.Point) {
 		Found: from.Found, Unmatched: from.Unmatched, Earlier: from.Earlier, Stream: stream, HasRegularPublisher: from.HasRegularPublisher,
 		RecordedBefore: from.RecordedBefore, TakesOver: from.TakesOver, Changes: from.Changes, DuplicateWindow: duplicateWindow,
 	})
+}
+
+// auditingListener is a listener of the sender that also inspects streams.
+type auditingListener struct {
+	pipeline.Listener
+	*audit.Auditor
+}
+
+func (s *session) newAuditor(from startup.Point, stream sink.StreamConfig, listener pipeline.Listener) *audit.Auditor {
+	config := audit.Config{Client: s.conns.Client, Report: s.report, UseFacts: s.recorder.UseFacts, Patterns: strings.Fields(stream.Subjects),
+		Streams: from.Streams, Checkpoint: from.Checkpoint, Found: from.Found, Refill: from.Refill}
+	config.Refill.Handled = s.tracker.Safe
+	if stream.Name == route.AnyStream {
+		config.RecentSubjects = listener.RecentSubjects
+	}
+	return audit.New(config)
 }
 
 // run runs all parts until one fails or ctx ends, and returns when all have ended. When ctx ends, it first

@@ -73,7 +73,8 @@ func (f *streamFinder) try(key string, request func() error) error {
 	return err
 }
 
-func (f *streamFinder) answer(ctx context.Context, lookup *streamview.Lookup, q keyed.Question) (result keyed.Result) {
+// answer reads the streams of a question. candidates is the result of readCandidates, if the question has made it run.
+func (f *streamFinder) answer(ctx context.Context, lookup *streamview.Lookup, q keyed.Question) (result keyed.Result, candidates []keyed.Reading) {
 	var names []string
 	result.Err = f.try(namesRequest, func() (err error) {
 		names, err = lookup.ListNames(ctx, q.Pattern)
@@ -82,14 +83,14 @@ func (f *streamFinder) answer(ctx context.Context, lookup *streamview.Lookup, q 
 	})
 	if result.Err == nil && len(names) == 0 && !f.hasReadCandidates && !f.client.config.IgnoresInterest {
 		f.hasReadCandidates = true
-		result.Readings = f.readCandidates(ctx, lookup)
+		candidates = f.readCandidates(ctx, lookup)
 	}
 	names = slices.Concat(names, q.Streams)
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
 		result.Readings = append(result.Readings, f.readStream(ctx, lookup, name))
 	}
-	return result
+	return result, candidates
 }
 
 func (f *streamFinder) readStream(ctx context.Context, lookup *streamview.Lookup, name string) keyed.Reading {

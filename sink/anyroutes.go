@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/internal/keyed"
 )
@@ -16,26 +17,48 @@ const surveyEvery = 5 * time.Second
 
 // lookUpStreams looks up the streams of the events that wait in s.window. Once per surveyEvery, it also reads all known streams again.
 func (s *anySender) lookUpStreams(ctx context.Context) error {
-	if !s.client.Connected() {
+	conn := s.client.wire.live.Load()
+	if conn == nil {
 		return nil
 	}
 	s.maxPayload.Store(int64(s.client.maxPayload()))
 	var questions []keyed.Question
 	s.do(func(w *keyed.Window) { questions = w.ListQuestions(time.Now()) })
 	lookup := s.client.View().NewLookup()
-	conn := s.client.wire.live.Load()
-	// Answers from before a disconnect are dropped, since NATS may have restarted.
-	isValid := func() bool { return ctx.Err() == nil && s.client.wire.live.Load() == conn }
 	for _, q := range questions {
-		result := s.finder.answer(ctx, lookup, q)
-		if !isValid() {
-			return nil
+		if err := s.answerQuestion(ctx, conn, lookup, q); err != nil || !s.isStillOn(ctx, conn) {
+			return err
 		}
+	}
+	if err := s.surveyStreams(ctx, conn, lookup); err != nil || !s.isStillOn(ctx, conn) || len(questions) > 0 {
+		return err
+	}
+	return s.inspectIdleStream(ctx, conn, lookup)
+}
+
+// isStillOn reports whether answers from this connection are valid. After a disconnect they aren't, since NATS may have restarted.
+func (s *anySender) isStillOn(ctx context.Context, conn *wireConn) bool {
+	return ctx.Err() == nil && conn.life.Err() == nil && s.client.wire.live.Load() == conn
+}
+
+func (s *anySender) answerQuestion(ctx context.Context, conn *wireConn, lookup *streamview.Lookup, q keyed.Question) error {
+	result, candidates := s.finder.answer(ctx, lookup, q)
+	for i := range result.Readings {
+		if err := s.inspectStream(ctx, conn, &result.Readings[i]); err != nil {
+			return err
+		}
+	}
+	result.Readings = append(candidates, result.Readings...)
+	if s.isStillOn(ctx, conn) {
 		s.do(func(w *keyed.Window) {
 			now := time.Now()
 			s.reportAnswers(now, w.Resolve(q, result, now)...)
 		})
 	}
+	return nil
+}
+
+func (s *anySender) surveyStreams(ctx context.Context, conn *wireConn, lookup *streamview.Lookup) error {
 	var streams []*route.Stream
 	s.do(func(w *keyed.Window) { streams = w.Streams() })
 	s.finder.warnOfUnreadable(streams)
@@ -44,7 +67,12 @@ func (s *anySender) lookUpStreams(ctx context.Context) error {
 	}
 	for _, known := range streams {
 		reading := s.finder.readStream(ctx, lookup, known.Name)
-		if !isValid() {
+		if _, isOurs := s.inspections.madeOn[known.Name]; isOurs {
+			if err := s.inspectStream(ctx, conn, &reading); err != nil {
+				return err
+			}
+		}
+		if !s.isStillOn(ctx, conn) {
 			return nil
 		}
 		s.do(func(w *keyed.Window) { w.UpdateStream(reading) })

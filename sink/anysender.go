@@ -39,7 +39,8 @@ type anySender struct {
 	// maxPayload is the server's max_payload, as of the last lookup or Refresh.
 	maxPayload atomic.Int64
 	// finder looks up streams in JetStream. The goroutine that runs lookUpStreams uses it.
-	finder *streamFinder
+	finder      *streamFinder
+	inspections inspections
 	// surveyedAt is when lookUpStreams last read all known streams.
 	surveyedAt time.Time
 	// others caches whether at least one of the outbox's subjects has a stream. Only the goroutine that parks events uses it.
@@ -73,10 +74,11 @@ func (c *Client) newAnySender(from Origin, listener senderListener, onMapping ma
 	s := &anySender{client: c, listener: listener, message: from.Message, inbox: c.config.InboxPrefix + "." + nuid.Next() + ".",
 		ids: keyed.IDMaker{Origin: owner.SystemID + "/" + owner.Slot, Backfill: from.Stream.Created,
 			FollowsRows: from.Message.Columns.FollowsRows, HeaderConstants: from.Message.Columns.HeaderConstants},
-		window:    keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit, from.Trial),
-		finder:    newStreamFinder(c),
-		onMapping: onMapping,
-		copiesDue: make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
+		window:      keyed.New(window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}, from.InTransit, from.Trial),
+		finder:      newStreamFinder(c),
+		inspections: newInspections(inspectorOf(listener)),
+		onMapping:   onMapping,
+		copiesDue:   make(chan struct{}, 1), lookupsDue: make(chan struct{}, 1), parkingDue: make(chan struct{}, 1), watchDue: make(chan struct{}, 1)}
 	s.builder = s.newBuilder()
 	s.changed.L = &s.mu
 	s.maxPayload.Store(int64(c.maxPayload()))

@@ -7,12 +7,14 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nuid"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -64,6 +66,10 @@ type Chain struct {
 	inbox    string        // prefix of the reply subjects, unique to this chain: answers to an earlier one don't reach it
 	every    time.Duration // pause between two looks at the stream while nothing fails
 
+	inspector inspector
+	// inspectedOn is the connection on which the stream was last inspected. It is nil if the stream has failed to answer since.
+	inspectedOn atomic.Pointer[wireConn]
+
 	// sending holds a token while a message is built and sent, and for the whole of a resync. A channel, so
 	// that waiting for it can end with a context.
 	sending chan struct{}
@@ -112,7 +118,7 @@ func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 	from.InTransit.Until = c.Landing()
 	from.Message.origin, from.Message.inbox = c.config.Stream.Origin(), c.config.InboxPrefix
 	ch := &Chain{
-		client: c, log: c.log, listener: listener,
+		client: c, log: c.log, listener: listener, inspector: inspectorOf(listener),
 		message: from.Message,
 		inbox:   c.config.InboxPrefix + "." + nuid.Next() + ".",
 		every:   from.LookEvery,
@@ -138,7 +144,9 @@ func (ch *Chain) Run(ctx context.Context) error {
 	}
 	defer detach()
 	defer ch.end()
-	ch.start(ch.client.nc.FlushTimeout(requestTimeout))
+	if err := ch.start(ctx); err != nil {
+		return err
+	}
 	tick, look := time.NewTicker(time.Second), time.NewTicker(ch.every)
 	defer tick.Stop()
 	defer look.Stop()
@@ -164,18 +172,27 @@ func (ch *Chain) Run(ctx context.Context) error {
 	}
 }
 
-// start opens the window once the server has the subscription to the acks: an ack that comes before is
-// lost. err says that this isn't known. The window then begins with a resync, whose requests the server
+// start opens the window once the server has the subscription to the acks, and the stream is inspected. An ack that
+// comes before the subscription is lost. If either step fails, the window begins with a resync, whose requests the server
 // answers only after it has handled the subscription.
-func (ch *Chain) start(err error) {
+func (ch *Chain) start(ctx context.Context) error {
+	if err := ch.lockSending(ctx); err != nil {
+		return err
+	}
+	defer func() { <-ch.sending }()
+	err := fault.Wrap(ch.client.nc.FlushTimeout(requestTimeout), "subscribe to acks")
+	if err == nil {
+		err = ch.inspect(ctx)
+	}
 	ch.do(func(w *window.Window) {
 		w.Start(time.Now())
 		if err != nil {
-			w.Break(window.Disconnected, fmt.Errorf("subscribe to acks: %w", err))
+			w.Break(window.Disconnected, err)
 		} else {
 			ch.client.publishes() // a chain before may have ended while it was interrupted
 		}
 	})
+	return context.Cause(ctx)
 }
 
 // lastAnswersWait is how long a chain that ends waits for answers.
@@ -217,6 +234,7 @@ func (ch *Chain) carryOut() {
 		if state != window.Broken {
 			ch.endOutage()
 		}
+		ch.inspector.NoteStored(s)
 		ch.listener.Stored(s)
 	}
 	if state == window.Broken {
@@ -258,6 +276,10 @@ func (ch *Chain) Publish(ctx context.Context, index uint64, e *event.Event) erro
 // everything was sent again. The sending token is held. An error of the connection is none of the caller's: the event is
 // in the window, and a resync sends it again.
 func (ch *Chain) publish(ctx context.Context, index uint64, e *event.Event, size int, now time.Time) (sent bool, err error) {
+	if ch.isInspectionDue() {
+		ch.do(func(w *window.Window) { w.Break(window.Unanswered, errStreamWasAway) })
+		return false, nil
+	}
 	err = ch.builder.build(e, ch.limit.bytes)
 	if err != nil {
 		if err := ch.askLimit(ctx, e); err != nil {
@@ -320,10 +342,12 @@ func (ch *Chain) PassedOver(ctx context.Context, index uint64, commit pglogrepl.
 	ch.Flush()
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	return ch.wait(ctx, func() bool {
+	err := ch.wait(ctx, func() bool {
 		state, _ := ch.window.State()
 		return state == window.Sending || state == window.Alone
 	})
+	ch.inspector.NoteOmitted(commit)
+	return err
 }
 
 // InFlight returns how many events have no outcome yet, and their bytes.
@@ -424,6 +448,9 @@ func (ch *Chain) lookAround(ctx context.Context) error {
 				return err
 			}
 		}
+		if err := ch.inspect(ctx); err != nil {
+			return err
+		}
 		ch.listener.Accounted(ch.accounted())
 	}
 	if ch.crowded() {
@@ -447,7 +474,11 @@ func (ch *Chain) Trial() window.Trial {
 func (ch *Chain) look(ctx context.Context) (Stream, error) {
 	owner := ch.client.config.Stream
 	owner.Create = false
-	return ch.client.OpenStream(ctx, owner)
+	stream, err := ch.client.OpenStream(ctx, owner)
+	if err != nil {
+		ch.askForInspection()
+	}
+	return stream, err
 }
 
 // takeConfig takes over what the stream and the server accept. The sending token and ch.mu are held.

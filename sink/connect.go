@@ -12,6 +12,7 @@
 //     operator has parked, ack.go reads answers, and message.go writes messages.
 //   - Streams of others: anysender.go takes the place of the chain, with anyroutes.go and anyfinder.go for lookups, and
 //     anywaits.go for events that fail. Package keyed decides for them.
+//   - inspect.go and anyinspect.go say when a stream is inspected for damage.
 //   - Stream: stream.go creates, checks and reads it, and resume.go matches its end with the events of a
 //     start. examine.go and usage.go answer the questions of doctor and the status page.
 package sink
@@ -267,7 +268,7 @@ func adviseDenied(text string) string {
 func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
 		text := err.Error()
-		optional := []string{"API." + directGet, streamview.UserInfoSubject, streamview.TestToken}
+		optional := []string{"API." + directGet, "API.CONSUMER.LIST.", streamview.UserInfoSubject, streamview.TestToken}
 		if c.config.Stream.Name == route.AnyStream {
 			optional = append(optional, `"$JS.`) // the lookups report their own failures
 		}

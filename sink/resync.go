@@ -21,6 +21,9 @@ func (ch *Chain) resync(ctx context.Context, why *window.Breakage) error {
 		return err
 	}
 	defer func() { <-ch.sending }()
+	if why.Reason == window.Unanswered {
+		ch.askForInspection()
+	}
 	attempt, clear := ch.attempts(), why.Clear()
 	if clear {
 		attempt = ch.report(why)
@@ -107,8 +110,17 @@ func (ch *Chain) repair(ctx context.Context) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	// The match moves on to any later message, which would hide a hole before it.
+	if stream.Last > ch.accounted() {
+		if err := ch.inspectEnd(ctx); err != nil {
+			return false, err
+		}
+	}
 	late, err := ch.match(ctx, stream, acknowledged, looked)
 	if err != nil || late {
+		return false, err
+	}
+	if err := ch.inspect(ctx); err != nil {
 		return false, err
 	}
 	late, err = ch.reject(ctx, stream)
@@ -144,7 +156,7 @@ func (ch *Chain) sendAhead(ctx context.Context) error {
 		ch.mu.Lock()
 		_, e := ch.window.Ahead(time.Now())
 		ch.mu.Unlock()
-		if e == nil {
+		if e == nil || ch.isInspectionDue() {
 			return nil
 		}
 		acknowledged := ch.Acknowledged()

@@ -106,6 +106,9 @@ var (
 		Message: "the stream lacks events that are neither repaired nor accepted", Ended: "the stream's gaps are repaired or accepted",
 		Remedy: "publish them again from their rows with `outbox-relay verify --repair`, with --all for a work queue; " +
 			"accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
+	ConsumerAhead = declare(Kind{Name: "consumer_ahead", Effect: Loses,
+		Message: "a consumer skips events: its position was beyond the stream's end", Ended: "no more consumers that skip events",
+		Remedy: "create it again, starting at the sequence that `outbox-relay status` names; or accept the loss with `outbox-relay verify --accept-gaps`"})
 	RowsPassed = declare(Kind{Name: "rows_passed", Effect: Loses, EndsWait: true,
 		Message: "rows are pending although the relay has passed them", Ended: "no more pending rows that the relay has passed",
 		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})
@@ -205,7 +208,8 @@ var (
 	StreamShared = declare(Kind{Name: "stream_shared", Effect: Notice, Check: "stream_subjects",
 		Message: "the stream has a subject for other publishers: sending events one at a time to keep their order, which is much slower",
 		Ended:   "the stream is no longer shared: sending events at full speed",
-		Remedy:  route.SetAny + "; or give the outbox a stream of its own; or, if only the relay publishes to this one, set OUTBOX_STREAM_EXCLUSIVE=true"})
+		Remedy: "if only the relay publishes to the stream, as after a change of OUTBOX_SUBJECT, remove that subject from it (its messages stay), " +
+			"or set OUTBOX_STREAM_EXCLUSIVE=true; otherwise " + route.SetAny + ", or give the outbox a stream of its own"})
 	StreamSettings = declare(Kind{Name: "stream_settings", Effect: Notice,
 		Message: "the stream lacks replicas or limits that its variables give it", Ended: "the stream has its replicas and limits again",
 		Remedy: "stop the client that declares the stream, and restore its settings; or change the variables"})
@@ -254,6 +258,10 @@ var (
 	ConsumerMissing = declare(Kind{Name: "consumer_missing", Effect: Notice,
 		Message: "NATS lists a consumer as missing", Ended: "NATS lists no more consumers as missing",
 		Remedy: "start the NATS servers that have its replicas"})
+	ConsumerUnmatched = declare(Kind{Name: "consumer_unmatched", Effect: Notice,
+		Message: "a consumer's filter matches none of the relay's subjects", Ended: "no more consumers without a matching subject",
+		Remedy: "check OUTBOX_SUBJECT; before you change it, add the new subjects to the consumer's filters. If it has changed already, " +
+			"create the consumer again with them, starting after its last acknowledged message. Delete a consumer that nobody needs"})
 	NotChecked = declare(Kind{Name: "not_checked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "a check could not be made", Ended: "all checks could be made",
 		Remedy: "run `outbox-relay doctor` as the same role"})

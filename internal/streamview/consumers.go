@@ -30,6 +30,8 @@ type Consumer struct {
 	// Missing says that the server lists the consumer without its state, because its servers are down. It has no figures.
 	Missing bool   `json:"missing"`
 	Stuck   *Stuck `json:"stuck"` // null if it isn't, or if nobody has asked: see Stream.FindStuck
+	// IsUnmatched says that its filters match none of the outbox's subjects. The caller of Consumers sets it.
+	IsUnmatched bool `json:"-"`
 
 	info *jetstream.ConsumerInfo
 }
@@ -148,8 +150,8 @@ func (c Consumer) MarshalJSON() ([]byte, error) {
 		"pending": nil, "unacknowledged": nil, "redelivered": nil, "ack_floor": nil, "last_activity": nil, "stuck": nil})
 }
 
-// filters returns the subjects that the consumer gets. One without settings may get all.
-func (c Consumer) filters() []string {
+// Filters returns the subjects that the consumer gets. One without settings may get all.
+func (c Consumer) Filters() []string {
 	switch {
 	case !c.HasSettings():
 		return []string{AnySubject}
@@ -160,11 +162,11 @@ func (c Consumer) filters() []string {
 }
 
 // Accepts reports whether the consumer's filters match the subject.
-func (c Consumer) Accepts(subject string) bool { return route.MatchesAny(c.filters(), subject) }
+func (c Consumer) Accepts(subject string) bool { return route.MatchesAny(c.Filters(), subject) }
 
 // Overlaps reports whether the consumer's filters match some subject of the pattern.
 func (c Consumer) Overlaps(pattern string) bool {
-	return slices.ContainsFunc(c.filters(), func(filter string) bool { return route.Overlaps(filter, pattern) })
+	return slices.ContainsFunc(c.Filters(), func(filter string) bool { return route.Overlaps(filter, pattern) })
 }
 
 // Delivery says how far one consumer is with one message.
@@ -205,7 +207,7 @@ func (c Consumer) DeliveryOf(m *Message, subjects map[string]uint64) Delivery {
 	case c.info.Config.MaxDeliver > 0:
 		d.State = "acknowledged"
 		d.Text = "acknowledged, or given up after max_deliver attempts"
-	case !slices.Equal(c.filters(), []string{AnySubject}) && c.info.Delivered.Consumer != c.countPassed(subjects):
+	case !slices.Equal(c.Filters(), []string{AnySubject}) && c.info.Delivered.Consumer != c.countPassed(subjects):
 		d.State = "acknowledged"
 		d.Text = "acknowledged, or skipped by an earlier filter"
 	default:

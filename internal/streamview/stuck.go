@@ -112,7 +112,7 @@ func (s *Stream) findOldest(ctx context.Context, info jetstream.StreamInfo, c Co
 		start, err = s.SequenceAt(ctx, info.State, *cmp.Or(config.OptStartTime, &c.info.Created))
 		start = min(start, c.info.Delivered.Stream)
 	}
-	for _, filter := range c.filters() {
+	for _, filter := range c.Filters() {
 		m, unread := s.Next(ctx, max(start, c.AckFloor+1), filter)
 		err = cmp.Or(err, unread)
 		if m != nil && (oldest == nil || m.Sequence < oldest.Sequence) {
@@ -137,12 +137,12 @@ func (s *Stream) loops(ctx context.Context, info jetstream.StreamInfo, c Consume
 		return true
 	}
 	hasAll := info.Config.Retention == jetstream.LimitsPolicy && info.State.NumDeleted == 0
-	if !hasAll || allowed > maxCountedMessages || c.filters()[0] == AnySubject {
+	if !hasAll || allowed > maxCountedMessages || c.Filters()[0] == AnySubject {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxCountingTime)
 	defer cancel()
-	for _, filter := range c.filters() {
+	for _, filter := range c.Filters() {
 		for next := oldest; next <= last && allowed >= 0; allowed-- {
 			m, err := s.Next(ctx, next, filter)
 			if err != nil {

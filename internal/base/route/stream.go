@@ -32,6 +32,8 @@ type Stream struct {
 	Filters       []string
 	// FiltersErr says why the stream may have more consumers than Filters shows.
 	FiltersErr error
+	// IsAway says that the stream seems to have no leader. FiltersErr then has the error of the attempt to read it.
+	IsAway bool
 }
 
 // Has reports whether the subject is among the stream's.
@@ -68,6 +70,8 @@ func (s *Stream) Check(subject string) error {
 	case s.NoAck:
 		return &fault.Error{What: fmt.Sprintf("stream %s has no_ack, so the relay would never know what is stored", s.Name),
 			Remedy: "remove that setting: `" + quote.StreamCommand("edit", s.Name, "--force --ack") + "`"}
+	case s.IsAway:
+		return &fault.Error{What: fault.Of(s.FiltersErr).What, Remedy: "check that a majority of the stream's servers is running"}
 	case s.Keeps(subject):
 		return nil
 	case s.FiltersErr != nil:

@@ -11,11 +11,15 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 )
 
 // Result is the output of `show --json`. Its names are stable.
 type Result struct {
+	// ConsumersAhead has the recorded consumers that skip messages. The caller sets it before AddMessages.
+	ConsumersAhead []provenance.ConsumerAhead `json:"-"`
+
 	Events []*Event `json:"events"` // oldest first
 	Notes  []string `json:"notes"`  // limits that the search has met
 
@@ -97,7 +101,7 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 	deadline := time.Now().Add(searchLimit)
 	sought, found, err := r.locate(ctx, stream, info, deadline)
 	for i, m := range found {
-		sought[i].setMessage(stream.Name, m, consumers, subjects)
+		r.setMessage(sought[i], stream.Name, m, consumers, subjects)
 	}
 	return err
 }
@@ -136,14 +140,25 @@ func (r *Result) locateWithoutRow(ctx context.Context, stream *streamview.Stream
 	return nil, nil
 }
 
-func (e *Event) setMessage(stream string, m *streamview.Message, consumers []streamview.Consumer, subjects map[string]uint64) {
+func (r *Result) setMessage(e *Event, stream string, m *streamview.Message, consumers []streamview.Consumer, subjects map[string]uint64) {
 	if m == nil {
 		return
 	}
 	e.Message = &Message{Stream: stream, Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC(), Replay: m.Run(), Headers: m.Header, Payload: formatContent(m.Payload)}
 	for _, c := range consumers {
 		if c.Accepts(m.Subject) {
-			e.Consumers = append(e.Consumers, c.DeliveryOf(m, subjects))
+			e.Consumers = append(e.Consumers, r.describeDelivery(c, m, subjects))
 		}
 	}
+}
+
+func (r *Result) describeDelivery(c streamview.Consumer, m *streamview.Message, subjects map[string]uint64) streamview.Delivery {
+	delivery := c.DeliveryOf(m, subjects)
+	for _, ahead := range r.ConsumersAhead {
+		if ahead.IsAbout(c) && ahead.First <= m.Sequence && m.Sequence <= ahead.Last && delivery.State != "waiting" {
+			delivery.State = "passed"
+			delivery.Text = "skipped: the consumer's position was already beyond this sequence when the message was stored"
+		}
+	}
+	return delivery
 }

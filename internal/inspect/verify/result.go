@@ -8,6 +8,9 @@ import (
 
 // Result is a report with the rows that a repair sends.
 type Result struct {
+	// HasUnjudgedHole says that a recorded hole is in the part of the stream where a missing message is no finding.
+	HasUnjudgedHole bool
+
 	Report   Report
 	CaughtUp bool  // the relay had passed the commits of all rows before the stream's end was read
 	Repairs  int64 // how many rows EachRepair visits

@@ -148,7 +148,12 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 }
 
 // ForGaps selects the checks of the recorded gaps, which an operator can accept.
-func ForGaps(c *Check) bool { return c.Name == problem.StreamGap.Name || ForTakenOut(c) }
+func ForGaps(c *Check) bool {
+	return c.Name == problem.StreamGap.Name || ForTakenOut(c) || ForConsumersAhead(c)
+}
 
 // ForTakenOut selects the check of the tables that were taken out of OUTBOX_TABLE.
 func ForTakenOut(c *Check) bool { return c.Kind == problem.TableTakenOut }
+
+// ForConsumersAhead selects the check of the consumers that skip events.
+func ForConsumersAhead(c *Check) bool { return c.Kind == problem.ConsumerAhead }

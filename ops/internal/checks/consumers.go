@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/streamview"
@@ -15,6 +17,8 @@ import (
 var consumerChecks = []*Check{
 	{Kind: problem.ConsumerStuck, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeStuck)},
 	{Kind: problem.ConsumerMissing, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeMissing)},
+	{Kind: problem.ConsumerUnmatched, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, applies: facts.Settings.UsesOwnStream,
+		judge: withEachConsumer(describeUnmatched)},
 }
 
 // withEachConsumer returns a judge of the consumers. describe returns nil for one without that problem.
@@ -76,4 +80,12 @@ func describeMissing(c streamview.Consumer, name string) *fault.Error {
 		return &fault.Error{What: "NATS lists consumer " + name + " as missing: it hasn't answered, so it isn't known whether it is durable or gets our events"}
 	}
 	return &fault.Error{What: "NATS lists consumer " + name + " as missing: it gets no messages, and its backlog isn't known"}
+}
+
+func describeUnmatched(c streamview.Consumer, name string) *fault.Error {
+	if !c.IsUnmatched {
+		return nil
+	}
+	return &fault.Error{What: fmt.Sprintf("consumer %s gets no new events with this OUTBOX_SUBJECT: its filter %s matches none of their subjects",
+		name, quote.Cut(strings.Join(c.Filters(), ", ")))}
 }

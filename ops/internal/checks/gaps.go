@@ -3,6 +3,7 @@ package checks
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/jackc/pgx/v5"
 
@@ -20,6 +21,7 @@ import (
 var gapChecks = []*Check{
 	{Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickRecord, judgeRecordedGaps)},
 	{Name: "rows_left_out", Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"parked"}, judge: judgeLeftOutRows},
+	{Kind: problem.ConsumerAhead, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: judgeConsumersAhead},
 	// The search waits for the relay to pass a mark.
 	{Kind: problem.RowsPassed, Scope: EachSurvey, needs: []string{"parked"}, judge: judgePassedRows,
 		unread: "it isn't known whether the relay has passed pending rows",
@@ -37,18 +39,25 @@ func pickRecord(f *facts.Set) facts.Fact[*provenance.Record] { return f.Record }
 
 func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 	afterLoss := problem.StreamGap.Remedy
+	afterHole := "publish them again with `outbox-relay verify --repair`"
 	afterMiss := "publish them with `outbox-relay verify --repair --all`, which also repeats events that have left the stream; or " + replayAndAccept
 	if s.UsesAnyStream() { // verify can't compare
 		afterLoss = replayAndAccept
+		afterHole = replayAndAccept
 		afterMiss = replayAndAccept
 	}
 	if s.Relay.Table.Mode == outbox.Delete {
 		afterLoss = "their rows are deleted: " + writeAndAccept
+		afterHole = "no row is left to repair them from: " + writeAndAccept
 	}
 	var gaps []*fault.Error
 	for _, loss := range record.OpenLosses() {
 		gaps = append(gaps, &fault.Error{Remedy: afterLoss,
 			What: fmt.Sprintf("the stream has lost messages %d to %d, as adopt found at %s", loss.First, loss.Last, figure.Time(loss.At))})
+	}
+	for _, hole := range record.OpenHoles() {
+		gaps = append(gaps, &fault.Error{What: hole.String() + ", as the relay found at " + figure.Time(hole.At),
+			Remedy: "if they were deleted on purpose, " + acceptGaps + "; otherwise, as after a power cut at NATS, " + afterHole})
 	}
 	if record.HasMissedRows() {
 		gaps = append(gaps, &fault.Error{Remedy: afterMiss,
@@ -62,6 +71,21 @@ func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 		gaps = append(gaps, &fault.Error{What: gap.String(), Remedy: "nothing can replay them: " + writeAndAccept})
 	}
 	return report(gaps...)
+}
+
+// judgeConsumersAhead asks NATS only if a consumer is on record. Without an answer, the record stands.
+func judgeConsumersAhead(ctx context.Context, f *facts.Set) (Result, error) {
+	record, err := f.Record(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	var found []*fault.Error
+	for _, ahead := range record.OpenConsumersAhead() {
+		if consumers, _ := f.Consumers(ctx); !slices.Contains(consumers.Replaced, ahead) {
+			found = append(found, ahead.Fault())
+		}
+	}
+	return report(found...), nil
 }
 
 func judgeLeftOutRows(ctx context.Context, f *facts.Set) (Result, error) {

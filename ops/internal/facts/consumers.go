@@ -6,14 +6,17 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/sink"
+
+	"github.com/nats-io/nats.go/jetstream"
 )
 
 // listedConsumers bounds the consumers in JSON, on the page and in metrics.
 const listedConsumers = 100
 
-// Consumers are the durable consumers of our streams, without those that can't get our events.
+// Consumers are the durable consumers of our streams, without those of other publishers' subjects.
 type Consumers struct {
 	// Listed begins with the largest backlog.
 	Listed []streamview.Consumer
@@ -24,6 +27,8 @@ type Consumers struct {
 	IsExact bool
 	// Sightings are for the checkpoint's record: see streamview.Sightings.
 	Sightings map[string]time.Time
+	// Replaced has the records of skipping consumers that were deleted or recreated since.
+	Replaced []provenance.ConsumerAhead
 }
 
 func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consumers, error) {
@@ -38,7 +43,25 @@ func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consum
 	sightings := &streamview.Sightings{Earlier: record.Sightings, Present: map[string]time.Time{}}
 	consumers, err := routes.ListConsumers(ctx, client.View(), sightings)
 	consumers.Sightings = sightings.Present
+	consumers.Replaced = findReplaced(ctx, client.View(), record.ConsumersAhead)
 	return consumers, err
+}
+
+// findReplaced returns the records whose consumers are known to be gone.
+func findReplaced(ctx context.Context, view *streamview.Stream, records []provenance.ConsumerAhead) (replaced []provenance.ConsumerAhead) {
+	byStream := map[string][]provenance.ConsumerAhead{}
+	for _, ahead := range records {
+		byStream[string(ahead.Stream)] = append(byStream[string(ahead.Stream)], ahead)
+	}
+	for name, records := range byStream {
+		present, isComplete, err := view.Named(name).Consumers(ctx)
+		for _, ahead := range records {
+			if err == nil && isComplete && !slices.ContainsFunc(present, ahead.IsAbout) {
+				replaced = append(replaced, ahead)
+			}
+		}
+	}
+	return replaced
 }
 
 // ListConsumers also reads the next message of each consumer that has made no progress lately, unless sightings is nil.
@@ -48,7 +71,7 @@ func (r Routes) ListConsumers(ctx context.Context, view *streamview.Stream, sigh
 	for _, name := range r.Names {
 		stream := view.Named(name).OfOrigin(r.Origin)
 		listed, isComplete, err := stream.Consumers(ctx)
-		listed = r.dropNeighbours(ctx, stream, listed)
+		listed = r.sortOutUnmatched(ctx, stream, listed)
 		for _, c := range listed {
 			if c.HasSettings() {
 				all.Count++
@@ -75,16 +98,48 @@ func (r Routes) wantsOurSubjects(c streamview.Consumer) bool {
 		slices.ContainsFunc(r.Samples, func(s Sample) bool { return c.Accepts(s.Rows.Subject) })
 }
 
-// dropNeighbours removes the consumers of other subjects, if it is known with which subjects the stream stores our events.
-func (r Routes) dropNeighbours(ctx context.Context, stream *streamview.Stream, all []streamview.Consumer) []streamview.Consumer {
-	isNeighbour := func(c streamview.Consumer) bool { return !r.wantsOurSubjects(c) }
-	if len(r.Patterns) == 0 || r.isMapped(stream.Name) || !slices.ContainsFunc(all, isNeighbour) {
+// sortOutUnmatched handles the consumers that match none of our subjects, if it is known with which subjects the stream stores our
+// events. In a stream that is ours alone, it flags them. In any other, it removes them, since they serve other publishers.
+func (r Routes) sortOutUnmatched(ctx context.Context, stream *streamview.Stream, all []streamview.Consumer) []streamview.Consumer {
+	unmatched := slices.DeleteFunc(slices.Clone(all), r.wantsOurSubjects)
+	if len(r.Patterns) == 0 || r.isMapped(stream.Name) || len(unmatched) == 0 {
 		return all
 	}
-	if info, err := stream.Info(ctx); err != nil || info.Config.SubjectTransform != nil {
+	info, err := stream.Info(ctx)
+	if err != nil || info.Config.SubjectTransform != nil {
 		return all
 	}
-	return slices.DeleteFunc(all, isNeighbour)
+	for i, c := range all {
+		all[i].IsUnmatched = !r.wantsOurSubjects(c)
+	}
+	if r.isOursAlone(ctx, stream, info.Config, unmatched) {
+		return all
+	}
+	return slices.DeleteFunc(all, func(c streamview.Consumer) bool { return c.IsUnmatched })
+}
+
+// sampledConsumers bounds the consumers whose last message isOursAlone reads.
+const sampledConsumers = 8
+
+// isOursAlone reports whether only the relay publishes to the stream. A subject that isn't ours can be a former one, so the last
+// messages for the unmatched consumers decide. If there are none, the stream's settings do.
+func (r Routes) isOursAlone(ctx context.Context, stream *streamview.Stream, config jetstream.StreamConfig, unmatched []streamview.Consumer) bool {
+	if !r.IsOwn || r.IsExclusive {
+		return r.IsOwn
+	}
+	hasHadEvents := false
+	for _, c := range unmatched[:min(len(unmatched), sampledConsumers)] {
+		last, _ := stream.Last(ctx, c.Filters()...) // a message that can't be read is no evidence
+		if last == nil {
+			continue
+		}
+		if _, isEvent := last.Position(); !isEvent {
+			return false
+		}
+		hasHadEvents = true
+	}
+	hasOtherSubject := slices.ContainsFunc(config.Subjects, func(subject string) bool { return !r.overlaps(subject) })
+	return hasHadEvents || !hasOtherSubject || config.Metadata[streamview.OwnerSlotKey] != ""
 }
 
 // findStuck fills in Stuck. If a consumer's filters don't show that it gets our events, the message that it is stuck at must.

@@ -15,8 +15,10 @@ import (
 	"outbox-relay/sink"
 )
 
-// Routes says which streams get our events. With OUTBOX_STREAM_MODE=own, it has only Patterns and one name.
+// Routes says which streams get our events. With OUTBOX_STREAM_MODE=own, it has only the first three fields and one name.
 type Routes struct {
+	// IsOwn and IsExclusive stand for OUTBOX_STREAM_MODE=own and OUTBOX_STREAM_EXCLUSIVE.
+	IsOwn, IsExclusive bool
 	// Patterns cover all subjects of the outbox. There are none if a column has the whole subject.
 	Patterns []string
 	// Names are our streams: those that have acknowledged events, or have the subject of a recent row.
@@ -56,7 +58,7 @@ type FormerSubject struct {
 
 // OwnRoutes returns the routes of a relay with a stream of its own.
 func OwnRoutes(stream sink.StreamConfig) Routes {
-	return Routes{Patterns: strings.Fields(stream.Subjects), Names: []string{stream.Name}}
+	return Routes{IsOwn: true, IsExclusive: stream.Exclusive, Patterns: strings.Fields(stream.Subjects), Names: []string{stream.Name}}
 }
 
 func (r *reader) findRoutes(ctx context.Context) (Routes, error) {

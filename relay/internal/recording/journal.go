@@ -81,6 +81,17 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 	})
 }
 
+// UseFacts calls the function with the checkpoint's facts, for audit.Config.
+func (r *Recorder) UseFacts(ctx context.Context, use func(context.Context, *provenance.Record) error) error {
+	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		facts, err := readFacts(ctx, db)
+		if err != nil {
+			return err
+		}
+		return use(ctx, facts)
+	})
+}
+
 // readFacts reads the column "facts" of the checkpoint. If somebody has deleted the checkpoint, it returns
 // checkpoint.ErrSuperseded, which restarts the session. The new session finds the checkpoint missing, and tells the operator
 // what to do.

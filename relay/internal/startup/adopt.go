@@ -37,6 +37,8 @@ type Adoption struct {
 	conns *endpoints.Conns
 	// historyErr says that the timeline has changed, and that the server withholds its history. It is nil otherwise.
 	historyErr error
+	// consumerRecords is the result of planConsumerRecords.
+	consumerRecords []change
 }
 
 // NewAdoption returns an Adoption. Pass a Conns that is configured but not yet connected: Prepare or Apply connects it. The
@@ -83,6 +85,9 @@ func (a *Adoption) Prepare(ctx context.Context, idsKept bool, retention time.Dur
 	}
 	if a.Move, err = recovery.Adopt(a.Facts, a.Stream.Faults.Owner == nil); err == nil && a.Move.Rows && !idsKept {
 		err = a.checkIDs(ctx, retention)
+	}
+	if err == nil && a.Move != (recovery.Move{}) {
+		a.consumerRecords, err = a.planConsumerRecords(ctx, a.Facts.Checkpoint)
 	}
 	return err
 }
@@ -191,6 +196,7 @@ func (a *Adoption) steps() (all []change) {
 	stream := a.Stream.Stream
 	slot := a.conns.DB.Table.Slot
 	checkpoint := a.Facts.Checkpoint
+	all = slices.Clone(a.consumerRecords)
 	if a.Move.Owner {
 		add(a.own, "write into stream %s that it belongs to slot %s of this cluster, which stops the other relay", stream.Name, slot)
 	}

@@ -37,10 +37,20 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	if err != nil {
 		return err
 	}
+	if len(steps) > 0 {
+		records, err := a.planConsumerRecords(ctx, found.Checkpoint)
+		if err != nil {
+			return err
+		}
+		steps = append(steps, records...)
+	}
 	if approved, err := approve(describeSteps(steps)); err != nil || !approved {
 		return err
 	}
 	if err := a.claimUnchanged(ctx, found.Checkpoint); err != nil {
+		return err
+	}
+	if err := inspectCheckpointMessage(ctx, a.conns, found.Checkpoint); err != nil {
 		return err
 	}
 	for _, step := range steps {
@@ -179,7 +189,7 @@ func (a *Adoption) leaveStream(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return facts.NoteOtherStreams(ctx)
+	return endpoints.InOrder(ctx, facts.NoteOtherStreams, facts.ForgetAcceptedSequence)
 }
 
 func (a *Adoption) continueAtEnd(ctx context.Context) error {

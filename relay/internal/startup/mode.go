@@ -54,6 +54,9 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 		if err == nil {
 			err = facts.NoteOtherStreams(ctx)
 		}
+		if err == nil && facts.Accepted.Sequence > e.Stream.Last { // it is that of another stream
+			err = facts.ForgetAcceptedSequence(ctx)
+		}
 		if err != nil {
 			return err
 		}

@@ -95,6 +95,9 @@ func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report 
 	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
+	if err := inspectCheckpointMessage(ctx, e, cp); err != nil {
+		return err
+	}
 	for cp.Sequence < e.Stream.Last {
 		tail, err := e.Client.Tail(ctx, e.Stream, cp.Sequence, tailPart)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -40,6 +41,9 @@ type Point struct {
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
 	Changes        rowread.Changes // that earlier sessions have stored; nil: the relay follows inserts
 	Trial          window.Trial    // how the first event of the last session fared when it was sent alone
+	// Refill and Streams are for the session's audit.Config.
+	Refill  audit.Refill
+	Streams []string
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there
 	// are none.
 	Backlog *outbox.Backlog
@@ -162,8 +166,16 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	if err := o.readMarked(ctx); err != nil {
 		return err
 	}
+	if e.Stream.Last > from.Checkpoint.Sequence {
+		if err := inspectCheckpointMessage(ctx, e, &from.Checkpoint); err != nil {
+			return err
+		}
+	}
 	if err := o.match(ctx, now.WALEnd); err != nil {
 		return err
+	}
+	if !usesAnyStream(e) {
+		from.Refill = describeRefill(o.plan, *from, e.DB.Tables.Change().Events)
 	}
 	if transit.FollowsCleanStop(from.Checkpoint, from.Found) {
 		e.Client.AllLanded()

@@ -1,0 +1,130 @@
+package provenance
+
+import (
+	"context"
+	"fmt"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/streamview"
+)
+
+// maxConsumersAhead bounds Facts.ConsumersAhead, which is part of the checkpoint's row.
+const maxConsumersAhead = 1000
+
+// NATSName is the name of a stream or a consumer. It is stored in ASCII, since the database's encoding may lack its characters.
+type NATSName string
+
+// MarshalText implements encoding.TextMarshaler.
+func (n NATSName) MarshalText() ([]byte, error) { return []byte(url.PathEscape(string(n))), nil }
+
+// UnmarshalText implements encoding.TextUnmarshaler.
+func (n *NATSName) UnmarshalText(text []byte) error {
+	name, err := url.PathUnescape(string(text))
+	*n = NATSName(name)
+	return err
+}
+
+// ConsumerAhead records a consumer whose position was beyond the end of its stream. New messages erase that evidence.
+type ConsumerAhead struct {
+	Stream   NATSName `json:"stream"`
+	Consumer NATSName `json:"consumer"`
+	// First and Last are the sequences that the consumer skips.
+	First uint64 `json:"first"`
+	Last  uint64 `json:"last"`
+	// RestartAt is the sequence at which its replacement must start.
+	RestartAt uint64                    `json:"restart_at"`
+	Retention jetstream.RetentionPolicy `json:"retention"`
+	// SeenAt is by the clock of NATS. A consumer that was created later is another one.
+	SeenAt time.Time `json:"seen_at"`
+	// At is when this was recorded, by Postgres's clock.
+	At time.Time `json:"at"`
+}
+
+// NewConsumerAhead returns the record of an overrun, without At.
+func NewConsumerAhead(o streamview.Overrun) ConsumerAhead {
+	first, last := o.Skipped()
+	return ConsumerAhead{Stream: NATSName(o.Consumer.Stream), Consumer: NATSName(o.Consumer.Name), First: first, Last: last,
+		RestartAt: o.RestartAt(), Retention: o.Stream.Config.Retention, SeenAt: o.SeenAt()}
+}
+
+// IsAbout reports whether c is the recorded consumer, and not a newer one of the same name.
+func (a ConsumerAhead) IsAbout(c streamview.Consumer) bool {
+	return string(a.Stream) == c.Stream && string(a.Consumer) == c.Name && !c.WasCreatedAfter(a.SeenAt)
+}
+
+// Covers reports whether the record has all that the overrun shows.
+func (a ConsumerAhead) Covers(o streamview.Overrun) bool {
+	first, last := o.Skipped()
+	return a.IsAbout(o.Consumer) && a.First <= first && last <= a.Last
+}
+
+// Fault describes the finding, with the remedy for the stream's retention.
+func (a ConsumerAhead) Fault() *fault.Error {
+	remedy := fmt.Sprintf("stop its service, delete the consumer, and create it again so that it delivers from sequence %d", a.RestartAt)
+	// Source: checkStateForInterestStream in nats-server's server/consumer.go.
+	replay := ". NATS may have removed skipped messages as if they were consumed: publish those that the service lacks with " + fault.Replay
+	switch a.Retention {
+	case jetstream.WorkQueuePolicy:
+		remedy += ", which in a work queue means all messages" + replay
+	case jetstream.InterestPolicy:
+		remedy = fmt.Sprintf("create a new consumer that delivers from sequence %d, move the service to it, and only then delete this one", a.RestartAt) + replay
+	}
+	return &fault.Error{
+		What: fmt.Sprintf("consumer %s of stream %s skips messages %d to %d: its position was beyond the stream's end at %s UTC",
+			a.Consumer, a.Stream, a.First, a.Last, a.SeenAt.UTC().Format(time.DateTime)),
+		Remedy: remedy + ". If it doesn't need these messages, run `outbox-relay verify --accept-gaps`"}
+}
+
+// OpenConsumersAhead returns the records that no operator has accepted. Their consumers may have been replaced since.
+func (f *Facts) OpenConsumersAhead() []ConsumerAhead {
+	return slices.DeleteFunc(slices.Clone(f.ConsumersAhead), func(a ConsumerAhead) bool { return !a.At.After(f.ConsumersAccepted) })
+}
+
+// NoteConsumersAhead records the overruns. If a consumer has an open record already, the new one includes it.
+func (r *Record) NoteConsumersAhead(ctx context.Context, overruns []streamview.Overrun) (added []ConsumerAhead, _ error) {
+	all := slices.Clone(r.ConsumersAhead)
+	open := r.OpenConsumersAhead()
+	for _, o := range overruns {
+		found := NewConsumerAhead(o)
+		found.At = r.Now.At
+		for _, earlier := range open {
+			if earlier.IsAbout(o.Consumer) {
+				found.First = min(found.First, earlier.First)
+				found.Last = max(found.Last, earlier.Last)
+				found.RestartAt = min(found.RestartAt, earlier.RestartAt)
+			}
+		}
+		all = slices.DeleteFunc(all, func(a ConsumerAhead) bool { return a.Stream == found.Stream && a.Consumer == found.Consumer })
+		all = append(all, found)
+		added = append(added, found)
+	}
+	if !r.CanStore {
+		return added, nil
+	}
+	return added, r.store(ctx, Facts{ConsumersAhead: all[max(0, len(all)-maxConsumersAhead):]})
+}
+
+// ForgetConsumersAhead removes these records. It does nothing if the relay has added one since the facts were read.
+func (r *Record) ForgetConsumersAhead(ctx context.Context, ended []ConsumerAhead) error {
+	if len(ended) == 0 {
+		return nil
+	}
+	rest := slices.DeleteFunc(slices.Clone(r.ConsumersAhead), func(a ConsumerAhead) bool { return slices.Contains(ended, a) })
+	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = facts || $2 where slot = $1 and facts -> 'consumers_ahead' = $3`,
+		r.tables.Slot, Facts{ConsumersAhead: rest}, r.ConsumersAhead)
+	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
+}
+
+// AcceptConsumersAhead records that an operator accepts the skipped messages of all consumers in these facts.
+func (r *Record) AcceptConsumersAhead(ctx context.Context) error {
+	if len(r.ConsumersAhead) == 0 {
+		return nil
+	}
+	return r.store(ctx, Facts{ConsumersAccepted: r.Now.At})
+}

@@ -1,0 +1,141 @@
+package streamview
+
+// A consumer's position and its stream's messages are in different files. After a power cut or a restore, the position can be
+// beyond the stream's end. The stream then gives these sequences to new messages, and the consumer takes them for delivered.
+//
+// Source: reconcileStateWithStream in nats-server's server/consumer.go, with which newer versions correct a consumer that has
+// only one replica.
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/base/wait"
+)
+
+const (
+	// leaderWait is how long an election may take, and how long a new leader may report too few messages.
+	leaderWait  = 10 * time.Second
+	leaderPause = 250 * time.Millisecond
+	// singleServerWait is how long a server without a cluster may take to list consumers, besides the time on the link.
+	singleServerWait = 2 * time.Second
+	// maxClockSkew is by how much the clocks of a cluster's servers may differ.
+	maxClockSkew = time.Second
+)
+
+// Overrun describes a consumer whose position is beyond the end of its stream.
+type Overrun struct {
+	Consumer Consumer
+	// Stream was read after the consumer.
+	Stream jetstream.StreamInfo
+}
+
+// Skipped returns the sequences whose new messages the consumer will not get.
+func (o Overrun) Skipped() (first, last uint64) {
+	return o.Stream.State.LastSeq + 1, o.Consumer.info.Delivered.Stream
+}
+
+// RestartAt returns the sequence from which a new consumer gets all that this one skips or hasn't acknowledged.
+func (o Overrun) RestartAt() uint64 {
+	first, _ := o.Skipped()
+	if o.Consumer.Unacknowledged > 0 {
+		return min(first, o.Consumer.AckFloor+1)
+	}
+	return first
+}
+
+// SeenAt returns when the consumer was read, by the clock of NATS.
+func (o Overrun) SeenAt() time.Time { return o.Consumer.info.TimeStamp }
+
+// FindOverruns compares the durable consumers with the stream's end. It reads the consumers first, so that a message which is
+// stored and delivered in between can't cause a finding. Pass the result to ConfirmOverruns before relying on it.
+//
+// A consumer that has delivered nothing is left out, since it may have been told to start at a later sequence.
+func (s *Stream) FindOverruns(ctx context.Context) (found []Overrun, _ error) {
+	consumers, err := s.listPromptly(ctx)
+	consumers = slices.DeleteFunc(consumers, func(c Consumer) bool { return c.Missing || c.info.Delivered.Consumer == 0 })
+	if err != nil || len(consumers) == 0 {
+		return nil, err
+	}
+	info, err := s.Info(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range consumers {
+		if c.info.Delivered.Stream > info.State.LastSeq {
+			found = append(found, Overrun{Consumer: c, Stream: info})
+		}
+	}
+	return found, nil
+}
+
+// listPromptly lists the durable consumers. It gives up early, since events wait meanwhile, and a leaf node denies a request by silence.
+func (s *Stream) listPromptly(ctx context.Context) ([]Consumer, error) {
+	began := time.Now()
+	info, err := s.Info(ctx)
+	switch {
+	case err != nil:
+		return nil, err
+	case info.Cluster != nil && info.Cluster.Name != "":
+		return s.listAfterElections(ctx)
+	case info.State.Consumers == 0:
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, singleServerWait+4*time.Since(began))
+	defer cancel()
+	consumers, _, err := s.Consumers(ctx)
+	return consumers, err
+}
+
+// listAfterElections lists the durable consumers. After a restart of a cluster, the stream can have its leader before they do, so
+// it asks again for up to leaderWait. It doesn't wait for a consumer whose servers are known to be down.
+func (s *Stream) listAfterElections(ctx context.Context) (consumers []Consumer, err error) {
+	for deadline := time.Now().Add(leaderWait); ; {
+		consumers, _, err = s.Consumers(ctx)
+		// A cluster that has just started doesn't answer until it has a leader.
+		isElecting := IsLeaderless(err) || errors.Is(err, context.DeadlineExceeded) ||
+			slices.ContainsFunc(consumers, func(c Consumer) bool { return !c.HasSettings() })
+		if !isElecting || time.Now().After(deadline) || wait.For(ctx, leaderPause) != nil {
+			return consumers, err
+		}
+	}
+}
+
+// ConfirmOverruns gives the new leader of a replicated stream time to report all messages, and returns the overruns that remain.
+func (s *Stream) ConfirmOverruns(ctx context.Context, found []Overrun) ([]Overrun, error) {
+	if len(found) == 0 || found[0].Stream.Config.Replicas <= 1 {
+		return found, nil
+	}
+	for deadline := time.Now().Add(leaderWait); ; {
+		isLastLook := time.Now().After(deadline)
+		if info, err := s.Info(ctx); err == nil {
+			found = slices.DeleteFunc(found, func(o Overrun) bool { return s.hasCaughtUp(ctx, info, o) })
+		}
+		if len(found) == 0 || isLastLook {
+			return found, context.Cause(ctx)
+		}
+		if err := wait.For(ctx, leaderPause); err != nil {
+			return nil, err
+		}
+	}
+}
+
+// hasCaughtUp reports whether the stream now reaches the consumer's position. It is false if the message there is known to be a
+// new one, which another publisher has sent meanwhile.
+func (s *Stream) hasCaughtUp(ctx context.Context, info jetstream.StreamInfo, o Overrun) bool {
+	_, position := o.Skipped()
+	if info.State.LastSeq < position {
+		return false
+	}
+	m, _ := s.getMessage(ctx, map[string]any{"seq": position}) // the user needn't have this permission
+	return m == nil || m.Stored.Before(o.SeenAt().Add(maxClockSkew))
+}
+
+// WasCreatedAfter reports whether the consumer is known to be newer than that time, which is by the clock of NATS.
+func (c Consumer) WasCreatedAfter(at time.Time) bool {
+	return c.HasSettings() && c.info.Created.After(at)
+}

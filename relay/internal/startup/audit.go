@@ -1,0 +1,85 @@
+package startup
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/streamview"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/audit"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink/window"
+)
+
+// newAuditor returns an auditor that uses the SQL connection directly, which is possible until a session runs.
+func newAuditor(e *endpoints.Conns, cp record.Checkpoint) *audit.Auditor {
+	return audit.New(audit.Config{Client: e.Client, Report: e.Report, Checkpoint: cp,
+		Patterns: strings.Fields(e.Config.Sink(e.System).Stream.Subjects),
+		UseFacts: func(ctx context.Context, use func(context.Context, *provenance.Record) error) error {
+			facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+			if err != nil {
+				return err
+			}
+			return use(ctx, facts)
+		}})
+}
+
+// inspectCheckpointMessage records a hole at the checkpoint, which may be nil. Call it before moving or replacing the
+// checkpoint. If the checkpoint stays, the session's sender makes the same inspection.
+func inspectCheckpointMessage(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
+	if cp == nil || cp.Stream != e.Stream.Name || cp.Sequence > e.Stream.Last {
+		return nil
+	}
+	err := newAuditor(e, *cp).InspectEnd(ctx, 0)
+	if errors.Is(err, window.ErrForgotten) { // package recovery decides about that
+		return nil
+	}
+	return err
+}
+
+// describeRefill says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
+func describeRefill(plan recovery.Plan, from Point, hasOtherEvents bool) audit.Refill {
+	cp := from.Checkpoint
+	if cp.Foreign || cp.Others != "" || from.Found.Shifted() || plan.AwaitCopies || plan.Missed != "" || hasOtherEvents {
+		return audit.Refill{}
+	}
+	return audit.Refill{MaxSequence: cp.Sequence + uint64(from.Earlier.Events), End: from.Earlier.End,
+		RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position}
+}
+
+// planConsumerRecords returns a step of the adopt command for each consumer that is beyond the end of its stream.
+func (a *Adoption) planConsumerRecords(ctx context.Context, cp *record.Checkpoint) (steps []change, _ error) {
+	if cp == nil {
+		return nil, nil
+	}
+	e := a.conns
+	streams := []string{e.Outbox().Stream}
+	if usesAnyStream(e) {
+		facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+		if err != nil {
+			return nil, err
+		}
+		streams = facts.Streams
+	}
+	auditor := newAuditor(e, *cp)
+	for _, stream := range streams {
+		found, err := auditor.FindOverruns(ctx, stream, 0)
+		if err != nil {
+			return nil, err
+		}
+		for _, overrun := range found {
+			f := provenance.NewConsumerAhead(overrun).Fault()
+			steps = append(steps, change{"record that " + f.What + ". Afterwards, " + f.Remedy, func(ctx context.Context) error {
+				facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+				if err == nil {
+					_, err = facts.NoteConsumersAhead(ctx, []streamview.Overrun{overrun})
+				}
+				return err
+			}})
+		}
+	}
+	return steps, nil
+}
