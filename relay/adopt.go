@@ -89,7 +89,7 @@ func Override(ctx context.Context, config Config, log *slog.Logger, name string,
 	}
 	if name == "stream-lost" && config.Sink(replication.System{}).Stream.Name == route.AnyStream {
 		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
-			Remedy: "create the stream again, and publish the lost events with " + fault.Replay}
+			Remedy: "first " + fault.SaveNATSStore + ". If it is really lost, create the stream again, and publish the lost events with " + fault.Replay}
 	}
 	a := newAdoption(config, log)
 	defer a.Close()

@@ -119,7 +119,12 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	blocksAll = s.awaited != nil
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason = window.Refused
-		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), "if the stream is full, raise its limits, or free space")
+		remedy = "if this lasts, see the stream's settings and the NATS server's log"
+		// Some versions answer "duplicate" or codeIDInProcess for a message that a full stream has refused before.
+		if refusal.Code == codeStoreFailed || refusal.Code == codeIDInProcess || refusal.Code == 0 {
+			remedy = "if the stream is full, raise its limits, or free space"
+		}
+		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), remedy)
 		// A full server or account blocks all its streams.
 		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull
 	}

@@ -13,19 +13,23 @@ import (
 //
 // Source: https://github.com/nats-io/nats-server, server/errors.json
 const (
-	codeAccountFull          = 10002
-	codeNoPeers              = 10005
-	codeServerFull           = 10023
-	codeMaxStreams           = 10027
-	codeStorageExceeded      = 10047
-	codeInvalidConfig        = 10052
-	codeLimits               = 10053
-	codeSubjectOverlap       = 10065
-	codeReplicasNotSupported = 10074
-	codeStoreFailed          = 10077
-	codeMaxBytesRequired     = 10113
-	codeNoTier               = 10120
-	codeMaxStreamBytes       = 10122
+	codeAccountFull           = 10002
+	codeNoPeers               = 10005
+	codeServerFull            = 10023
+	codeMaxStreams            = 10027
+	codeStorageExceeded       = 10047
+	codeInvalidConfig         = 10052
+	codeLimits                = 10053
+	codeSubjectOverlap        = 10065
+	codeReplicasNotSupported  = 10074
+	codeStoreFailed           = 10077
+	codeSealed                = 10109
+	codeMaxBytesRequired      = 10113
+	codeNoTier                = 10120
+	codeMaxStreamBytes        = 10122
+	codeIDInProcess           = 10158
+	codeCounterLacksIncrement = 10169
+	codeCounterHasPayload     = 10170
 )
 
 // passing lists the error codes of JetStream after which waiting may help. Any other error, also one that

@@ -205,13 +205,7 @@ func (f StreamFaults) First() error { return cmp.Or(f.Kind, f.Owner, f.Subjects)
 
 func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFaults) {
 	if edit, err := unfit(config); err != nil {
-		remedy := "check OUTBOX_STREAM"
-		if takesEvents := config.Mirror == nil && !config.AllowMsgCounter && !config.NoAck && !config.Sealed; takesEvents {
-			remedy += "; to use the stream as it is, " + route.SetAny + "; or change it, if nobody depends on that setting"
-		} else {
-			remedy += ", and change the stream or choose another; OUTBOX_STREAM_MODE=any can't publish to it either"
-		}
-		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: remedy, Shell: edited(config.Name, edit)}
+		f.Kind = &fault.Error{What: "stream " + config.Name + " " + err.Error(), Remedy: adviseUnfit(config), Shell: edited(config.Name, edit)}
 	}
 	if missing := slices.DeleteFunc(owner.patterns(), func(pattern string) bool { return route.MatchesAny(config.Subjects, pattern) }); len(missing) > 0 {
 		f.Subjects = describeMissingSubjects(config, missing)
@@ -223,6 +217,21 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 	return f
 }
 
+// adviseUnfit returns the remedy for a stream that unfit refuses. It offers a change only if NATS allows that.
+// Source: configUpdateCheck in nats-server's server/stream.go.
+func adviseUnfit(config jetstream.StreamConfig) string {
+	isFinal := config.Mirror != nil || config.AllowMsgCounter || config.Sealed || config.AllowMsgSchedules ||
+		config.Storage == jetstream.MemoryStorage || config.PersistMode == jetstream.AsyncPersistMode
+	fix := "change it, if nobody depends on that setting"
+	if isFinal {
+		fix = "choose another stream and other subjects, since this one can't be changed to fit"
+	}
+	if config.Mirror != nil || config.AllowMsgCounter || config.Sealed || config.NoAck {
+		return "check OUTBOX_STREAM; if it is right, " + fix + "; OUTBOX_STREAM_MODE=any can't publish to it either"
+	}
+	return "check OUTBOX_STREAM; to use the stream as it is, " + route.SetAny + "; or " + fix
+}
+
 // describeMissingSubjects advises adding them only to a stream that a relay has created. The consumers of a poller's stream would get nothing.
 func describeMissingSubjects(config jetstream.StreamConfig, missing []string) *fault.Error {
 	f := &fault.Error{
@@ -231,7 +240,7 @@ func describeMissingSubjects(config jetstream.StreamConfig, missing []string) *f
 			"or, if both are right and each row's subject has a stream, " + route.SetAny}
 	if config.Description == ownDescription {
 		f.Remedy = "check OUTBOX_SUBJECT and OUTBOX_STREAM; if they are right, add the missing subject; or, if other streams have it, " + route.SetAny
-		f.Shell = quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(slices.Concat(config.Subjects, missing), ",")))
+		f.Shell = quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(route.Merge(slices.Concat(config.Subjects, missing)), ",")))
 	}
 	return f
 }

@@ -35,9 +35,7 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 	}
 	faults := streamFaults(info.Config, owner)
 	if c.config.Stream.Name == route.AnyStream {
-		if faults = (StreamFaults{}); info.Config.Sealed {
-			faults.Kind = &fault.Error{What: "stream " + stream + " is sealed", Remedy: "set OUTBOX_SUBJECT to the subjects of another stream"}
-		}
+		faults = StreamFaults{Kind: checkTakesEvents(info.Config)}
 	}
 	usage := Usage{Last: info.State.LastSeq, Messages: info.State.Msgs, Bytes: info.State.Bytes, SharedSubject: owner.sharedSubject(info.Config.Subjects),
 		Fault: cmp.Or(faults.Kind, faults.Subjects, full(info.Config, info.State))}
@@ -51,6 +49,20 @@ func (c *Client) Usage(ctx context.Context, owner StreamConfig) (Usage, error) {
 		return Usage{}, err
 	}
 	return usage, nil
+}
+
+// useOtherStream is the remedy for a stream that can never take an event.
+const useOtherStream = "NATS can't change that: set OUTBOX_SUBJECT to the subjects of another stream"
+
+// checkTakesEvents returns an error if the stream refuses every event, even with OUTBOX_STREAM_MODE=any.
+func checkTakesEvents(c jetstream.StreamConfig) error {
+	switch {
+	case c.Sealed:
+		return &fault.Error{What: "stream " + c.Name + " is sealed", Remedy: useOtherStream}
+	case c.AllowMsgCounter:
+		return &fault.Error{What: "stream " + c.Name + " is a stream of counters, which takes no payload", Remedy: useOtherStream}
+	}
+	return nil
 }
 
 // full returns an error if the stream accepts no more messages. A stream that discards old messages always
@@ -112,6 +124,10 @@ func adviseRefusal(code int, limits route.Limits) string {
 		freeing = "; " + limits.AdviseFreeing()
 	}
 	switch {
+	case code == codeSealed:
+		return useOtherStream
+	case code == codeCounterLacksIncrement, code == codeCounterHasPayload:
+		return "it is a stream of counters, and " + useOtherStream
 	case code == codeAccountFull:
 		return route.AdviseFullAccount + freeing
 	case code == codeServerFull:

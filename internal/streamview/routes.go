@@ -161,7 +161,7 @@ func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 
 // LimitsOf returns the settings that matter when a stream is full.
 func LimitsOf(c jetstream.StreamConfig) route.Limits {
-	return route.Limits{Stream: c.Name, MaxMsgs: c.MaxMsgs, MaxBytes: c.MaxBytes, MaxAge: c.MaxAge,
+	return route.Limits{Stream: c.Name, MaxMsgs: c.MaxMsgs, MaxBytes: c.MaxBytes, MaxAge: c.MaxAge, DeniesPurge: c.DenyPurge,
 		RefusesWhenFull: c.Discard == jetstream.DiscardNew, FreesOnAck: c.Retention != jetstream.LimitsPolicy}
 }
 
@@ -176,7 +176,7 @@ func (s *Stream) ListFilters(ctx context.Context) (filters []string, err error) 
 			err = fmt.Errorf("the servers of consumer %s don't answer", consumer.Name)
 			continue
 		}
-		filters = append(filters, consumer.filters()...)
+		filters = append(filters, consumer.Filters()...)
 	}
 	return filters, err
 }

@@ -10,5 +10,5 @@ func StreamCommand(verb, name, flags string) string {
 	if strings.HasPrefix(name, "-") {
 		return fmt.Sprintf("nats stream %s %s %s", verb, flags, Operand(name))
 	}
-	return fmt.Sprintf("nats stream %s %s %s", verb, Shell(name), flags)
+	return strings.TrimSpace(fmt.Sprintf("nats stream %s %s %s", verb, Shell(name), flags))
 }

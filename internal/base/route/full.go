@@ -16,7 +16,8 @@ type Limits struct {
 	// RefusesWhenFull is the setting "discard new".
 	RefusesWhenFull bool
 	// FreesOnAck says that it has workqueue or interest retention.
-	FreesOnAck bool
+	FreesOnAck  bool
+	DeniesPurge bool
 }
 
 // Remedies for the limits that all streams share.
@@ -45,6 +46,9 @@ func (l Limits) AdviseFreeing() string {
 	}
 	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
 		quote.StreamCommand("purge", l.Stream, "--seq=N") + "`"
+	if l.DeniesPurge {
+		advice = "acknowledgements free no space under limits retention, and the stream denies a purge: lower its max_age, which also deletes unread messages"
+	}
 	if l.MaxAge > 0 {
 		advice += fmt.Sprintf(", or wait until they are %s old", l.MaxAge)
 	}

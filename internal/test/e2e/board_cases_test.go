@@ -597,6 +597,26 @@ var liveCases = []boardCase{
 		}}
 	}},
 	{kinds: kinds{problem.ConsumerMissing}, cause: causeMissingConsumer},
+	{name: "lost end", only: comparesStream, kinds: kinds{problem.StreamGap}, says: "4 to 6, which are now lost or deleted", cause: func(t stage) scene {
+		b := setupServed(t.T)
+		r := b.streaming()
+		b.loseEnd(func() []string { return b.insert(3) }, func() {})
+		return scene{b, r, func(string) { b.runToEnd(0, "verify", "--repair", "--yes") }}
+	}},
+	{kinds: kinds{problem.ConsumerAhead}, says: "billing of stream EVENTS skips messages 6 to 10.*from sequence 6", cause: func(t stage) scene {
+		c := setupCrashing(t.T, testenv.OldestNATS, "STREAM_MODE="+t.mode)
+		r := c.putConsumerAhead()
+		if t.mode == "own" {
+			c.runToEnd(0, "verify", "--repair", "--yes")
+		}
+		return scene{c.bundle, r, func(string) { c.recreateBilling(6) }}
+	}},
+	{only: guardsStream, kinds: kinds{problem.ConsumerUnmatched}, says: "worker gets no new events.*former.>", cause: func(t stage) scene {
+		b := setupServed(t.T)
+		r := b.streaming()
+		b.declareWorker("EVENTS", "former.>")
+		return scene{b, r, func(string) { b.declareWorker("EVENTS", "events.>") }}
+	}},
 }
 
 // setupCluster has a stream of three replicas, each on a server of its own.

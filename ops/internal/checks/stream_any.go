@@ -128,13 +128,15 @@ func judgeWithoutJetStream(ctx context.Context, f *facts.Set, err error) Result 
 func describeOrphans(routes facts.Routes) (found []*fault.Error) {
 	for _, orphan := range routes.ListOrphans() {
 		fate := "no longer has the subject " + orphan.Pattern
+		remedy := problem.SubjectUnserved.Remedy
 		if orphan.IsStreamDeleted {
+			remedy = "first " + fault.SaveNATSStore + ". Then " + remedy
 			fate = "is gone"
 		}
 		if orphan.IsGuess {
 			orphan.Pattern = "its subjects"
 		}
-		found = append(found, &fault.Error{
+		found = append(found, &fault.Error{Remedy: remedy,
 			What: fmt.Sprintf("stream %s has taken our events, and %s: new events on %s can find no stream", orphan.Stream, fate, orphan.Pattern)})
 	}
 	return found

@@ -85,7 +85,8 @@ func judgeDurability(ctx context.Context, f *facts.Set, stream sink.Description)
 	switch c := stream.Config; {
 	case c.Storage == jetstream.MemoryStorage, c.PersistMode == jetstream.AsyncPersistMode:
 		return advise(&fault.Error{What: "it acknowledges messages that are only in memory: a restart or crash of its servers loses them",
-			Remedy: "use file storage with the default persist_mode; or keep the rows, and after such a loss publish them with " + fault.Replay}), nil
+			Remedy: "NATS can't change that in place: move to a new stream with file storage and the default persist_mode; " +
+				"or keep the rows, and after such a loss publish them with " + fault.Replay}), nil
 	case c.Replicas > 1:
 		return pass("%d replicas", c.Replicas), nil
 	case f.Settings.Relay.ConfirmDelay > 0:
@@ -100,7 +101,17 @@ func judgeDurability(ctx context.Context, f *facts.Set, stream sink.Description)
 	if server.Cluster != "" {
 		risk.Shell = quote.StreamCommand("edit", stream.Config.Name, "--force --replicas=3")
 	}
+	risk.Remedy += adviseBackupBeforeClustering(server, stream)
 	return advise(risk), err
+}
+
+// adviseBackupBeforeClustering ends a remedy that asks for more replicas. It is empty if the stream is in a cluster already.
+func adviseBackupBeforeClustering(server sink.Server, stream sink.Description) string {
+	if server.Cluster != "" && stream.Stream.Servers != "" {
+		return ""
+	}
+	return ". Replicas need a cluster, and a single server deletes its streams when it joins one: back up the stream first, with `" +
+		quote.StreamCommand("backup", stream.Config.Name, "") + " DIRECTORY`"
 }
 
 // usualDuplicateWindow is the default of NATS, and outlasts a usual restart or failover.
@@ -114,23 +125,33 @@ func judgeDuplicateWindow(_ context.Context, f *facts.Set, stream sink.Descripti
 	case length >= usualDuplicateWindow:
 		return pass("%s: JetStream drops repeats within that time", length), nil
 	}
+	settings := "duplicate_window"
+	if age := stream.Config.MaxAge; age > 0 && age < usualDuplicateWindow {
+		settings = "max_age and duplicate_window"
+	}
 	return advise(&fault.Error{What: fmt.Sprintf("%s: events can repeat after a crash or an outage that takes longer", length),
-		Remedy: "raise duplicate_window to 2m or more where the stream is declared, and let consumers drop repeats by ce-id"}), nil
+		Remedy: "raise " + settings + " to 2m or more where the stream is declared, and let consumers drop repeats by ce-id"}), nil
 }
 
 // judgeStreamSettings reports a stream that has less than its variables say. A raised limit is no finding: it is the remedy for
 // a full stream. There is no command to paste, since restoring a limit deletes messages.
-func judgeStreamSettings(_ context.Context, f *facts.Set, stream sink.Description) (Result, error) {
+func judgeStreamSettings(ctx context.Context, f *facts.Set, stream sink.Description) (Result, error) {
 	want := f.Settings.Sink().Stream
 	has := stream.Config
 	var lacks, flags []string
+	var caution string
 	if has.Replicas < want.Replicas {
+		server, _ := f.NATS(ctx) // the stream was read from it
+		caution = adviseBackupBeforeClustering(server, stream)
 		lacks = append(lacks, fmt.Sprintf("%d of %d replicas (OUTBOX_STREAM_REPLICAS)", has.Replicas, want.Replicas))
 		flags = append(flags, fmt.Sprintf("--replicas=%d", want.Replicas))
 	}
 	if has.MaxAge < want.MaxAge {
 		lacks = append(lacks, describeLimit("age limit", has.MaxAge, want.MaxAge, figure.Span)+" (OUTBOX_STREAM_MAX_AGE)")
 		flags = append(flags, fmt.Sprintf("--max-age=%s", want.MaxAge))
+		if has.Duplicates > want.MaxAge { // NATS refuses a window that is longer than the age limit
+			flags = append(flags, fmt.Sprintf("--dupe-window=%s", want.MaxAge))
+		}
 	}
 	if max(has.MaxBytes, 0) < want.MaxBytes {
 		lacks = append(lacks, describeLimit("size limit", has.MaxBytes, want.MaxBytes, figure.Size)+" (OUTBOX_STREAM_MAX_BYTES)")
@@ -142,7 +163,7 @@ func judgeStreamSettings(_ context.Context, f *facts.Set, stream sink.Descriptio
 	return report(&fault.Error{What: "stream " + has.Name + " has " + strings.Join(lacks, ", "),
 		Remedy: "if a client declares the stream, stop that (docs/consuming.md); then restore the settings with `" +
 			quote.StreamCommand("edit", has.Name, strings.Join(flags, " ")) + "`, where a limit deletes the messages beyond it. " +
-			"If the stream is right, change the variables"}), nil
+			"If the stream is right, change the variables" + caution}), nil
 }
 
 func describeLimit[T ~int64](name string, has, want T, format func(T) string) string {
@@ -157,7 +178,7 @@ func judgeRoom(ctx context.Context, f *facts.Set) (Result, error) {
 	routes, _ := f.Routes(ctx) // Usages has the same error
 	usages, err := f.Usages(ctx)
 	if len(usages)+len(routes.Unreadable) == 0 && len(routes.ListOrphans()) > 0 {
-		return report(&fault.Error{What: "no stream is left that takes our events", Remedy: problem.SubjectUnserved.Remedy}), err
+		return report(&fault.Error{What: "no stream is left that takes our events", Remedy: describeOrphans(routes)[0].Remedy}), err
 	}
 	var closed []*fault.Error
 	for _, u := range usages {

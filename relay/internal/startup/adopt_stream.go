@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/sink"
@@ -30,9 +31,12 @@ func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, 
 	if ofStream == "" {
 		return nil, nil
 	}
+	giveUp := fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired", f.Checkpoint.Sequence)
+	if f.Stream == nil {
+		giveUp = "BEFORE YOU AGREE, " + fault.SaveNATSStore + ". Only then " + giveUp
+	}
 	return []change{
-		{fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired", f.Checkpoint.Sequence),
-			a.announceLoss},
+		{giveUp, a.announceLoss},
 		{ofStream, func(ctx context.Context) error { return a.continueStream(ctx, f) }},
 		{ofCheckpoint, func(ctx context.Context) error {
 			return pgx.BeginFunc(ctx, e.DB.SQL, func(pgx.Tx) error { return a.continueAfterLoss(ctx, f) })
