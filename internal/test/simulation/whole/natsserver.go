@@ -23,6 +23,8 @@ type natsClient struct {
 	conn          *conn
 	in            *bufio.Reader
 	subscriptions map[string]string // subjects by their ids
+	// start is natsStarts as of the connection's beginning. No message of an earlier start is stored.
+	start int
 }
 
 const natsInfo = `INFO {"server_id":"S","server_name":"S","version":"2.15.2","proto":1,"headers":true,"max_payload":1048576,"jetstream":true}` + "\r\n"
@@ -31,6 +33,9 @@ const natsInfo = `INFO {"server_id":"S","server_name":"S","version":"2.15.2","pr
 func (s *servers) serveNATS(c *conn) {
 	n := &natsClient{servers: s, conn: c, in: bufio.NewReader(c), subscriptions: map[string]string{}}
 	defer c.Close()
+	s.lock()
+	n.start = s.natsStarts
+	s.mu.Unlock()
 	n.write(natsInfo)
 	for {
 		line, err := n.in.ReadString('\n')
@@ -150,12 +155,31 @@ func (n *natsClient) request(subject string, body []byte) any {
 		if n.created.IsZero() {
 			return apiError{jetstream.APIError{Code: 404, ErrorCode: 10059, Description: "stream not found"}}
 		}
-		return jetstream.StreamInfo{Config: n.config, Created: n.created, State: jetstream.StreamState{FirstSeq: stream.first(), LastSeq: stream.last()},
-			Cluster: &jetstream.ClusterInfo{Leader: "nats"}}
+		state := jetstream.StreamState{FirstSeq: stream.first(), LastSeq: stream.last()}
+		for _, m := range stream.messages {
+			if !m.gone {
+				state.Msgs++
+			}
+		}
+		return jetstream.StreamInfo{Config: n.config, Created: n.created, State: state, Cluster: &jetstream.ClusterInfo{Leader: "nats"}}
 	case strings.HasPrefix(subject, "STREAM.MSG.GET."):
-		var question struct{ Seq uint64 }
+		var question struct {
+			Seq  uint64
+			Next string `json:"next_by_subj"`
+			Last string `json:"last_by_subj"`
+		}
 		if err := json.Unmarshal(body, &question); err != nil {
 			panic(err)
+		}
+		for i, m := range stream.messages {
+			sequence := uint64(i + 1)
+			switch {
+			case m.gone:
+			case question.Next != "" && sequence >= question.Seq:
+				return n.read(sequence)
+			case question.Last != "" && m.other == "":
+				question.Seq = sequence
+			}
 		}
 		return n.read(question.Seq)
 	}
@@ -170,11 +194,13 @@ func (n *natsClient) read(sequence uint64) any {
 	m := n.w.stream.messages[sequence-1]
 	var found struct {
 		Message struct {
-			Subject string `json:"subject"`
-			Headers []byte `json:"hdrs"`
-			Data    []byte `json:"data"`
+			Sequence uint64 `json:"seq"`
+			Subject  string `json:"subject"`
+			Headers  []byte `json:"hdrs"`
+			Data     []byte `json:"data"`
 		} `json:"message"`
 	}
+	found.Message.Sequence = sequence
 	found.Message.Subject = m.other
 	if m.other == "" {
 		found.Message.Subject = "events.order.created"
@@ -193,6 +219,10 @@ func (n *natsClient) publish(reply string, headers, payload []byte) {
 	}
 	n.pause()
 	n.lock()
+	if n.start != n.natsStarts {
+		n.mu.Unlock()
+		return
+	}
 	a := n.w.publish(message{id: h.Get("Nats-Msg-Id"), headers: headers, payload: payload}, after)
 	n.mu.Unlock()
 	n.deliver(reply, ackText(a))

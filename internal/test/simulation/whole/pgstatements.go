@@ -2,6 +2,7 @@ package whole
 
 import (
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -26,6 +27,8 @@ var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{"pg_current_wal_flush_lsn()::text, coalesce(", func(s *statementCall) [][]any { return [][]any{{time.Now(), s.w.postgres.wal.String(), 0}} }},
 	{" as roster, ", (*statementCall).readRoster},
 	{" set facts = facts || $3::jsonb", (*statementCall).writeSettings},
+	{" set facts = facts || $2 ", (*statementCall).writeFacts},
+	{"'padding'", none},
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
 	{"select pg_catalog.pg_current_snapshot()::text,", (*statementCall).readState},
@@ -212,9 +215,9 @@ func (s *statementCall) read() [][]any {
 		cp.Stream, cp.StreamCreated, int64(cp.Sequence), cp.MessageID, cp.Bound, cp.Foreign, cp.Others, cp.Publication, cp.Backfilled, cp.UpdatedAt}}
 }
 
-// readFacts answers as a checkpoint without a place for them: no history runs verify.
+// readFacts answers as a checkpoint without a place for them, unless the history needs the record of holes.
 func (s *statementCall) readFacts() [][]any {
-	return [][]any{{map[string]any{}, false, "", time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
+	return [][]any{{maps.Clone(s.facts), s.w.mix.LosesEnd, "", time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
 }
 
 func (s *statementCall) claim() [][]any {

@@ -5,6 +5,7 @@
 //	world.go         what both servers have, and what must hold
 //	relay.go         a relay as a process, and what strikes it
 //	restore.go       snapshots of the database
+//	powercut.go      a stream that loses its end
 //	network.go       connections in memory
 //	natsserver.go    NATS, as far as the relay uses it
 //	pgserver.go      the protocol of Postgres; catalog.go asks a real one for what a history doesn't change
@@ -52,22 +53,24 @@ type servers struct {
 
 	serving sync.WaitGroup // goroutines of the servers
 
-	mu       sync.Mutex // guards the fields below, and w
-	moved    sync.Cond  // WAL has grown, or the slot's reader has changed
-	w        *world
-	down     bool                      // Postgres takes no connections
-	version  int                       // of the checkpoint's row
-	tables   fromTable                 // the relay's own, besides the checkpoint
-	roster   any                       // the checkpoint's, as JSON
-	follows  any                       // the checkpoint's, as JSON
-	settings map[string]any            // the members of the checkpoint's facts that are about settings
-	changes  map[event.Position]string // the versions in outbox_relay_changes
-	marked   map[int64]bool            // the checkpoint's marked_ahead
-	renamed  string                    // the second table's name; empty: it has its original one
-	conns    []*conn                   // the clients' ends of all connections
-	reader   *pgClient                 // that reads from the slot; nil: nobody does
-	created  time.Time                 // of the stream; zero: there is none
-	config   jetstream.StreamConfig    // of the stream
+	mu         sync.Mutex // guards the fields below, and w
+	moved      sync.Cond  // WAL has grown, or the slot's reader has changed
+	w          *world
+	down       bool                      // Postgres takes no connections
+	version    int                       // of the checkpoint's row
+	tables     fromTable                 // the relay's own, besides the checkpoint
+	roster     any                       // the checkpoint's, as JSON
+	follows    any                       // the checkpoint's, as JSON
+	settings   map[string]any            // the members of the checkpoint's facts that are about settings
+	facts      map[string]any            // the other members, in a mix with LosesEnd
+	natsStarts int                       // counts the restarts of NATS
+	changes    map[event.Position]string // the versions in outbox_relay_changes
+	marked     map[int64]bool            // the checkpoint's marked_ahead
+	renamed    string                    // the second table's name; empty: it has its original one
+	conns      []*conn                   // the clients' ends of all connections
+	reader     *pgClient                 // that reads from the slot; nil: nobody does
+	created    time.Time                 // of the stream; zero: there is none
+	config     jetstream.StreamConfig    // of the stream
 }
 
 // layout is what the catalog says of a table.
@@ -84,6 +87,7 @@ type column struct {
 // newServers returns the servers of one history.
 func newServers(c *catalog, w *world) *servers {
 	s := &servers{catalog: c, w: w, began: time.Now(), follows: map[string]any{}, changes: map[event.Position]string{}, marked: map[int64]bool{}}
+	s.facts = map[string]any{}
 	s.moved.L = &s.mu
 	about := c.rows(`select pg_catalog.pg_postmaster_start_time()::text, pg_catalog.current_database()::text`, nil, nil, nil)[0]
 	s.started, s.database = string(about[0]), string(about[1])
@@ -306,11 +310,14 @@ func (h *history) over() bool {
 	p := &h.w.postgres
 	if h.w.now.Sub(time.Unix(0, 0)) > calmAfter+5*time.Minute && h.w.fault == "" {
 		h.w.fault = "it is stuck: nothing is wrong any more, and it does not end"
+		if i := slices.IndexFunc(p.rows, h.w.isLostSilently); i >= 0 {
+			h.w.fault = p.rows[i].id + " is lost, and neither sent again nor reported"
+		}
 	}
 	if h.w.fault != "" {
 		return true
 	}
-	return len(p.rows) >= h.w.mix.Events && !slices.ContainsFunc(p.rows, h.w.waits)
+	return len(p.rows) >= h.w.mix.Events && !slices.ContainsFunc(p.rows, h.w.waits) && !slices.ContainsFunc(p.rows, h.w.isLostSilently)
 }
 
 // strike lets a fault strike.
@@ -329,6 +336,8 @@ func (h *history) strike() {
 		h.w.other()
 	case h.w.mix.Restores && h.w.one(2):
 		h.snapshotOrRestore()
+	case h.w.mix.LosesEnd && h.w.one(3):
+		h.cutPowerAtNATS()
 	case kind == 0:
 		h.w.tell("relay %d is killed", p.name)
 		p.dead = true

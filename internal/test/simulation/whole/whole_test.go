@@ -29,16 +29,17 @@ var mixes = []Mix{
 	{Name: "others on the relay's subjects", Events: 40, Faults: 8, Others: 3},
 	{Name: "a second outbox", Events: 40, Faults: 8, Others: 3, Rival: true},
 	{Name: "restored snapshots", Events: 40, Faults: 10, Restores: true},
+	{Name: "a stream that loses its end", Events: 40, Faults: 8, Relays: 2, LosesEnd: true},
 }
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
 // mixOf returns the mix of a history. Half of them have two tables, and half of both kinds events without a row.
-// Half of all that follow rows, unless events repeat their ids.
+// Half of all that follow rows, unless events repeat their ids or messages are lost.
 func mixOf(history int) Mix {
 	mix, round := mixes[history%len(mixes)], history/len(mixes)
 	mix.Several, mix.Emitted = round%2 == 1, round/2%2 == 1
-	mix.Rows = round/4%2 == 1 && !mix.Rival && !mix.Restores
+	mix.Rows = round/4%2 == 1 && !mix.Rival && !mix.Restores && !mix.LosesEnd
 	return mix
 }
 

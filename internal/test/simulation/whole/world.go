@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
@@ -30,6 +31,7 @@ type Mix struct {
 	Restores  bool // the database goes back to a snapshot, on the same timeline, and gives ids and LSNs again
 	Several   bool // the outbox has two tables
 	Emitted   bool // some events have no row
+	LosesEnd  bool // power cuts take the stream's last messages, and leave its last sequence
 	Rows      bool // the relay follows rows, and the application edits them
 }
 
@@ -43,7 +45,7 @@ func (m Mix) tables() []string {
 
 // losesSlot reports whether the slot can be lost. Without it, nobody can say which event a message that is gone was, and
 // events without a row are lost, too.
-func (m Mix) losesSlot() bool { return !m.Consumers && !m.Emitted }
+func (m Mix) losesSlot() bool { return !m.Consumers && !m.LosesEnd && !m.Emitted }
 
 // world is what both servers have, and what has happened to it.
 type world struct {
@@ -55,6 +57,7 @@ type world struct {
 
 	postgres database
 	stream   stream
+	holes    []provenance.Hole // that the relay has recorded
 
 	committed int    // events, with those that a restore has lost
 	writes    uint32 // see nextXID
@@ -183,6 +186,7 @@ type message struct {
 	other   string    // a subject that no relay uses; empty: it has one of the events'
 	at      time.Time // when it was stored
 	gone    bool
+	isLost  bool // it is gone because of a power cut
 	foreign bool // another client has published it
 
 	headers, payload []byte // as a relay sent them; nil for the messages of clients that are no relay
@@ -286,6 +290,11 @@ func (w *world) verdict() string {
 			if e.isCarriedBy(m) {
 				at = append(at, i+1)
 			}
+		}
+		if kept := slices.DeleteFunc(slices.Clone(at), func(n int) bool { return w.stream.messages[n-1].isLost }); len(kept) > 0 {
+			at = kept
+		} else if len(at) > 0 { // the history has ended only after the relay had recorded that loss
+			continue
 		}
 		switch refused := w.mix.Large && e.id == large; {
 		case refused && len(at) == 0 && e.status == "failed":
