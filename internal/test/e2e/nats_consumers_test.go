@@ -207,6 +207,27 @@ func TestRefillExcusesConsumerOnlyIfItIsExact(t *testing.T) {
 	}
 }
 
+// This test needs no old server. Instead, a proxy has the relay read the consumers of another stream, which has one message more.
+func TestConsumersAreComparedBeforeTheFirstEvent(t *testing.T) {
+	t.Parallel()
+	for _, mode := range []string{"own", "any"} {
+		b := setupFresh(t)
+		b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.>"}})
+		b.declareWorker("EVENTS", "")
+		b.makeStream(jetstream.StreamConfig{Name: "LONGER"})
+		_, err := b.js.Publish(t.Context(), "LONGER", nil)
+		b.must(err)
+		consumer, err := b.js.CreateConsumer(t.Context(), "LONGER", jetstream.ConsumerConfig{Durable: "wörker"})
+		b.must(err)
+		b.ackNext(consumer, 1)
+		b.editNATSRequests().replace("CONSUMER.LIST.EVENTS", "CONSUMER.LIST.LONGER")
+		ids := b.insert(1)
+		b.streaming("STREAM_MODE=" + mode)
+		b.requireStatus("published", ids)
+		b.requireProblem("consumer_ahead", "wörker", "skips messages 1 to 1")
+	}
+}
+
 // Earlier releases needed no permission for consumers.
 func TestUnreadableConsumersHoldNothingUp(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, mode string) {

@@ -3,6 +3,21 @@ package main
 // undoneFixes take back the fixes of code in the first table of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"sink: a stream is never inspected", "sink/inspect.go",
+			"ch.inspectedOn.Load() != ch.client.wire.dialed.Load()", "false"},
+		endToEnd("TestLostEndIsReportedAfterAReconnect"),
+	},
+	{
+		fault{"streamview: no consumer is beyond its stream's end", "internal/streamview/ahead.go",
+			"if c.info.Delivered.Stream > info.State.LastSeq {", "if false {"},
+		endToEnd("TestConsumersAreComparedBeforeTheFirstEvent"),
+	},
+	{
+		fault{"facts: a consumer that matches none of our subjects is dropped", "ops/internal/facts/consumers.go",
+			"if r.isOursAlone(", "if false && r.isOursAlone("},
+		endToEnd("TestNewSubjectNamesTheConsumersThatItCutsOff"),
+	},
+	{
 		fault{"endpoints: one error of the walsender skips a transaction", "relay/internal/endpoints/slotfailures.go",
 			"\t\tf.setLatest(failure)\n\t\treturn err", "\t\tf.setLatest(failure)\n\t\tf.repeats = postgres.ConfirmingAttempts"},
 		endToEnd("TestWalsenderFailuresThatSkipNothing"),
