@@ -98,7 +98,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 		{Step: s.recorder.NoteOtherMarks},
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.guard.Guard},
-		{Step: s.auditor.JudgeRefill, Wake: s.auditor.Shifted()},
+		{Step: s.auditor.JudgeRefill, Wake: s.auditor.VerdictDue()},
 		{Step: s.observe},
 		{Step: s.probeWAL},
 	})
@@ -154,8 +154,7 @@ type auditingListener struct {
 
 func (s *session) newAuditor(from startup.Point, stream sink.StreamConfig, listener pipeline.Listener) *audit.Auditor {
 	config := audit.Config{Client: s.conns.Client, Report: s.report, UseFacts: s.recorder.UseFacts, Patterns: strings.Fields(stream.Subjects),
-		Streams: from.Streams, Checkpoint: from.Checkpoint, Found: from.Found, Refill: from.Refill}
-	config.Refill.Handled = s.tracker.Safe
+		Facts: from.Facts, Checkpoint: from.Checkpoint, Found: from.Found, Resending: from.Resending, Handled: s.tracker.Safe}
 	if stream.Name == route.AnyStream {
 		config.RecentSubjects = listener.RecentSubjects
 	}

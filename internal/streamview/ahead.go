@@ -27,35 +27,35 @@ const (
 	maxClockSkew = time.Second
 )
 
-// Overrun describes a consumer whose position is beyond the end of its stream.
-type Overrun struct {
+// ConsumerAhead describes a consumer whose position is beyond the end of its stream.
+type ConsumerAhead struct {
 	Consumer Consumer
 	// Stream was read after the consumer.
 	Stream jetstream.StreamInfo
 }
 
 // Skipped returns the sequences whose new messages the consumer will not get.
-func (o Overrun) Skipped() (first, last uint64) {
-	return o.Stream.State.LastSeq + 1, o.Consumer.info.Delivered.Stream
+func (ahead ConsumerAhead) Skipped() (first, last uint64) {
+	return ahead.Stream.State.LastSeq + 1, ahead.Consumer.info.Delivered.Stream
 }
 
 // RestartAt returns the sequence from which a new consumer gets all that this one skips or hasn't acknowledged.
-func (o Overrun) RestartAt() uint64 {
-	first, _ := o.Skipped()
-	if o.Consumer.Unacknowledged > 0 {
-		return min(first, o.Consumer.AckFloor+1)
+func (ahead ConsumerAhead) RestartAt() uint64 {
+	first, _ := ahead.Skipped()
+	if ahead.Consumer.Unacknowledged > 0 {
+		return min(first, ahead.Consumer.AckFloor+1)
 	}
 	return first
 }
 
 // SeenAt returns when the consumer was read, by the clock of NATS.
-func (o Overrun) SeenAt() time.Time { return o.Consumer.info.TimeStamp }
+func (ahead ConsumerAhead) SeenAt() time.Time { return ahead.Consumer.info.TimeStamp }
 
-// FindOverruns compares the durable consumers with the stream's end. It reads the consumers first, so that a message which is
-// stored and delivered in between can't cause a finding. Pass the result to ConfirmOverruns before relying on it.
+// FindConsumersAhead compares the durable consumers with the stream's end. It reads the consumers first, so that a message which is
+// stored and delivered in between can't cause a finding. Pass the result to ConfirmConsumersAhead before relying on it.
 //
 // A consumer that has delivered nothing is left out, since it may have been told to start at a later sequence.
-func (s *Stream) FindOverruns(ctx context.Context) (found []Overrun, _ error) {
+func (s *Stream) FindConsumersAhead(ctx context.Context) (found []ConsumerAhead, _ error) {
 	consumers, err := s.listPromptly(ctx)
 	consumers = slices.DeleteFunc(consumers, func(c Consumer) bool { return c.Missing || c.info.Delivered.Consumer == 0 })
 	if err != nil || len(consumers) == 0 {
@@ -67,7 +67,7 @@ func (s *Stream) FindOverruns(ctx context.Context) (found []Overrun, _ error) {
 	}
 	for _, c := range consumers {
 		if c.info.Delivered.Stream > info.State.LastSeq {
-			found = append(found, Overrun{Consumer: c, Stream: info})
+			found = append(found, ConsumerAhead{Consumer: c, Stream: info})
 		}
 	}
 	return found, nil
@@ -105,15 +105,16 @@ func (s *Stream) listAfterElections(ctx context.Context) (consumers []Consumer, 
 	}
 }
 
-// ConfirmOverruns gives the new leader of a replicated stream time to report all messages, and returns the overruns that remain.
-func (s *Stream) ConfirmOverruns(ctx context.Context, found []Overrun) ([]Overrun, error) {
+// ConfirmConsumersAhead gives the new leader of a replicated stream time to report all messages, and returns the consumers that
+// are still ahead.
+func (s *Stream) ConfirmConsumersAhead(ctx context.Context, found []ConsumerAhead) ([]ConsumerAhead, error) {
 	if len(found) == 0 || found[0].Stream.Config.Replicas <= 1 {
 		return found, nil
 	}
 	for deadline := time.Now().Add(leaderWait); ; {
 		isLastLook := time.Now().After(deadline)
 		if info, err := s.Info(ctx); err == nil {
-			found = slices.DeleteFunc(found, func(o Overrun) bool { return s.hasCaughtUp(ctx, info, o) })
+			found = slices.DeleteFunc(found, func(ahead ConsumerAhead) bool { return s.hasCaughtUp(ctx, info, ahead) })
 		}
 		if len(found) == 0 || isLastLook {
 			return found, context.Cause(ctx)
@@ -126,16 +127,19 @@ func (s *Stream) ConfirmOverruns(ctx context.Context, found []Overrun) ([]Overru
 
 // hasCaughtUp reports whether the stream now reaches the consumer's position. It is false if the message there is known to be a
 // new one, which another publisher has sent meanwhile.
-func (s *Stream) hasCaughtUp(ctx context.Context, info jetstream.StreamInfo, o Overrun) bool {
-	_, position := o.Skipped()
+func (s *Stream) hasCaughtUp(ctx context.Context, info jetstream.StreamInfo, ahead ConsumerAhead) bool {
+	_, position := ahead.Skipped()
 	if info.State.LastSeq < position {
 		return false
 	}
 	m, _ := s.getMessage(ctx, map[string]any{"seq": position}) // the user needn't have this permission
-	return m == nil || m.Stored.Before(o.SeenAt().Add(maxClockSkew))
+	return m == nil || m.Stored.Before(ahead.SeenAt().Add(maxClockSkew))
 }
 
-// WasCreatedAfter reports whether the consumer is known to be newer than that time, which is by the clock of NATS.
-func (c Consumer) WasCreatedAfter(at time.Time) bool {
-	return c.HasSettings() && c.info.Created.After(at)
+// CreatedAt is by the clock of NATS. It is zero if only the consumer's name is known.
+func (c Consumer) CreatedAt() time.Time {
+	if !c.HasSettings() {
+		return time.Time{}
+	}
+	return c.info.Created
 }

@@ -40,28 +40,29 @@ type ConsumerAhead struct {
 	// RestartAt is the sequence at which its replacement must start.
 	RestartAt uint64                    `json:"restart_at"`
 	Retention jetstream.RetentionPolicy `json:"retention"`
-	// SeenAt is by the clock of NATS. A consumer that was created later is another one.
-	SeenAt time.Time `json:"seen_at"`
+	// CreatedAt and SeenAt are by the clock of NATS. A consumer that was created after SeenAt is another one.
+	CreatedAt time.Time `json:"created_at"`
+	SeenAt    time.Time `json:"seen_at"`
 	// At is when this was recorded, by Postgres's clock.
 	At time.Time `json:"at"`
 }
 
-// NewConsumerAhead returns the record of an overrun, without At.
-func NewConsumerAhead(o streamview.Overrun) ConsumerAhead {
-	first, last := o.Skipped()
-	return ConsumerAhead{Stream: NATSName(o.Consumer.Stream), Consumer: NATSName(o.Consumer.Name), First: first, Last: last,
-		RestartAt: o.RestartAt(), Retention: o.Stream.Config.Retention, SeenAt: o.SeenAt()}
+// NewConsumerAhead returns the record of a finding, without At.
+func NewConsumerAhead(ahead streamview.ConsumerAhead) ConsumerAhead {
+	first, last := ahead.Skipped()
+	return ConsumerAhead{Stream: NATSName(ahead.Consumer.Stream), Consumer: NATSName(ahead.Consumer.Name), First: first, Last: last,
+		RestartAt: ahead.RestartAt(), Retention: ahead.Stream.Config.Retention, CreatedAt: ahead.Consumer.CreatedAt(), SeenAt: ahead.SeenAt()}
 }
 
 // IsAbout reports whether c is the recorded consumer, and not a newer one of the same name.
 func (a ConsumerAhead) IsAbout(c streamview.Consumer) bool {
-	return string(a.Stream) == c.Stream && string(a.Consumer) == c.Name && !c.WasCreatedAfter(a.SeenAt)
+	return string(a.Stream) == c.Stream && string(a.Consumer) == c.Name && !c.CreatedAt().After(a.SeenAt)
 }
 
-// Covers reports whether the record has all that the overrun shows.
-func (a ConsumerAhead) Covers(o streamview.Overrun) bool {
-	first, last := o.Skipped()
-	return a.IsAbout(o.Consumer) && a.First <= first && last <= a.Last
+// Covers reports whether the record includes this finding.
+func (a ConsumerAhead) Covers(ahead streamview.ConsumerAhead) bool {
+	first, last := ahead.Skipped()
+	return a.IsAbout(ahead.Consumer) && a.First <= first && last <= a.Last
 }
 
 // Fault describes the finding, with the remedy for the stream's retention.
@@ -71,7 +72,7 @@ func (a ConsumerAhead) Fault() *fault.Error {
 	replay := ". NATS may have removed skipped messages as if they were consumed: publish those that the service lacks with " + fault.Replay
 	switch a.Retention {
 	case jetstream.WorkQueuePolicy:
-		remedy += ", which in a work queue means all messages" + replay
+		remedy = "stop its service, delete the consumer, and create it again so that it delivers all messages" + replay
 	case jetstream.InterestPolicy:
 		remedy = fmt.Sprintf("create a new consumer that delivers from sequence %d, move the service to it, and only then delete this one", a.RestartAt) + replay
 	}
@@ -86,23 +87,20 @@ func (f *Facts) OpenConsumersAhead() []ConsumerAhead {
 	return slices.DeleteFunc(slices.Clone(f.ConsumersAhead), func(a ConsumerAhead) bool { return !a.At.After(f.ConsumersAccepted) })
 }
 
-// NoteConsumersAhead records the overruns. If a consumer has an open record already, the new one includes it.
-func (r *Record) NoteConsumersAhead(ctx context.Context, overruns []streamview.Overrun) (added []ConsumerAhead, _ error) {
+// NoteConsumersAhead adds records. All open records of one consumer get the lowest RestartAt, so that any of their remedies suffices.
+func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead) (added []ConsumerAhead, _ error) {
 	all := slices.Clone(r.ConsumersAhead)
-	open := r.OpenConsumersAhead()
-	for _, o := range overruns {
-		found := NewConsumerAhead(o)
-		found.At = r.Now.At
-		for _, earlier := range open {
-			if earlier.IsAbout(o.Consumer) {
-				found.First = min(found.First, earlier.First)
-				found.Last = max(found.Last, earlier.Last)
-				found.RestartAt = min(found.RestartAt, earlier.RestartAt)
+	for _, next := range found {
+		next.At = r.Now.At
+		for i, earlier := range all {
+			isSame := earlier.Stream == next.Stream && earlier.Consumer == next.Consumer && !next.CreatedAt.After(earlier.SeenAt)
+			if isSame && earlier.At.After(r.ConsumersAccepted) {
+				next.RestartAt = min(next.RestartAt, earlier.RestartAt)
+				all[i].RestartAt = next.RestartAt
 			}
 		}
-		all = slices.DeleteFunc(all, func(a ConsumerAhead) bool { return a.Stream == found.Stream && a.Consumer == found.Consumer })
-		all = append(all, found)
-		added = append(added, found)
+		all = append(all, next)
+		added = append(added, next)
 	}
 	if !r.CanStore {
 		return added, nil

@@ -23,9 +23,10 @@ type Facts struct {
 	Database string  `json:"database,omitempty"`
 	Tables   []Table `json:"tables,omitempty"`
 	Losses   []Loss  `json:"losses,omitempty"`
-	// Holes and ConsumersAhead are the findings of package audit. Each has its own key, which an older release leaves alone.
+	// Holes, ConsumersAhead and Refill are the findings of package audit. Each has its own key, which an older release leaves alone.
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`
+	Refill         *Refill         `json:"refill,omitempty"`
 	// ConsumersAccepted is when an operator last accepted ConsumersAhead. Unlike Accepted, no repair sets it.
 	ConsumersAccepted time.Time `json:"consumers_accepted,omitzero"`
 	// IsLossAnnounced says that `adopt --stream-lost` has begun and not ended: see AnnounceLoss.

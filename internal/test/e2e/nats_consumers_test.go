@@ -207,6 +207,42 @@ func TestRefillExcusesConsumerOnlyIfItIsExact(t *testing.T) {
 	}
 }
 
+// The stream has room for only a part of the lost events, and the relay is killed while it waits.
+func TestRefillIsWatchedAcrossACrash(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for _, isExact := range []bool{true, false} {
+		c := setupCrashing(t, testenv.OldestNATS, "CONFIRM_DELAY=1h")
+		limitStream := func(messages int64) {
+			c.declareStream(jetstream.StreamConfig{Subjects: []string{"events.>"}, MaxMsgs: messages, Discard: jetstream.DiscardNew})
+		}
+		r := c.streaming()
+		c.publishEvents(5)
+		c.sync()
+		c.publishEvents(5)
+		r.Kill()
+		if !isExact { // no relay ever sees this message
+			c.publish(nil)
+		}
+		c.cutPower()
+		limitStream(7)
+		r = c.streaming()
+		c.awaitMessages(r, 7)
+		r.Kill()
+		later := c.insert(2)
+		limitStream(-1)
+		c.streaming()
+		c.requireStatus("published", later)
+		guest{bundle: c.bundle}.awaitRows(1, `outbox_relay_checkpoints where facts -> 'refill' = '{}'`)
+		if isExact {
+			c.requireNoProblem("consumer_ahead")
+		} else {
+			c.requireProblem("consumer_ahead", "skips messages 6 to 11")
+		}
+	}
+}
+
 // This test needs no old server. Instead, a proxy has the relay read the consumers of another stream, which has one message more.
 func TestConsumersAreComparedBeforeTheFirstEvent(t *testing.T) {
 	t.Parallel()

@@ -130,13 +130,13 @@ func TestLostEndIsReportedAtAStart(t *testing.T) {
 			r := b.streaming()
 			b.loseEnd(func() []string { return b.insert(3) }, func() { c.beforeCut(b, r) })
 			r = b.streaming()
-			r.WaitLog("lacks acknowledged messages")
+			r.WaitLog("lacks messages that it had stored")
 			stop(b, r)
 			r = b.streaming()
 			b.requireRecorded(b.insert(1))
 			b.requireProblem("stream_gap", lostFourToSix, c.remedy)
 			b.requireCount(7, 4)
-			if strings.Contains(r.Logs(), "lacks acknowledged messages") {
+			if strings.Contains(r.Logs(), "lacks messages that it had stored") {
 				t.Error("the second start has found the same hole again")
 			}
 		})

@@ -6,12 +6,15 @@ package audit
 import (
 	"context"
 	"sync"
+	"time"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
+
+	"github.com/jackc/pglogrepl"
 )
 
 // Config has the dependencies of an Auditor, and the state from which it starts.
@@ -24,29 +27,34 @@ type Config struct {
 	Patterns []string
 	// RecentSubjects takes the place of missing Patterns with OUTBOX_STREAM_MODE=any. It may be nil.
 	RecentSubjects func(context.Context) ([]string, error)
-	// Streams are those that have acknowledged events of earlier sessions with OUTBOX_STREAM_MODE=any.
-	Streams []string
-
+	// Facts are as the start has read them.
+	Facts      provenance.Facts
 	Checkpoint record.Checkpoint
 	// Found has the events that the start has found in the stream, after the checkpoint.
-	Found  window.Found
-	Refill Refill
+	Found     window.Found
+	Resending Resending
+	// Handled returns the LSN up to which every event has its outcome. It may be nil if Resending is zero.
+	Handled func() pglogrepl.LSN
 }
 
 // Auditor serves one session or one command. Only one goroutine at a time may call its Inspect methods. The others are safe for
 // concurrent use.
 type Auditor struct {
 	config Config
-	// unreadable is the sequence of a message that could not be read, or 0.
-	unreadable uint64
-	// shifted receives a value when isShifted is set, and has a buffer of one.
-	shifted chan struct{}
+	// readFailedAt is when a message last could not be read.
+	readFailedAt time.Time
+	// verdictDue has a buffer of one.
+	verdictDue chan struct{}
+	// storingRefill is held from a change of refill until that is stored. It is taken before mu.
+	storingRefill sync.Mutex
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// last is the event with the highest sequence so far.
 	last   storedEvent
-	refill refillWatch
+	refill provenance.Refill
+	// isShifted says that a sequence of the refill may have gone to a different event.
+	isShifted bool
 }
 
 // storedEvent identifies a message of the relay. Its id is empty if only the sequence is known.
@@ -58,7 +66,7 @@ type storedEvent struct {
 
 // New returns an auditor. It asks no server yet.
 func New(config Config) *Auditor {
-	a := &Auditor{config: config, shifted: make(chan struct{}, 1)}
+	a := &Auditor{config: config, verdictDue: make(chan struct{}, 1)}
 	if cp := config.Checkpoint; cp.MessageID != "" {
 		a.last = storedEvent{sequence: cp.Sequence, id: []byte(cp.MessageID)}
 	}
@@ -67,11 +75,12 @@ func New(config Config) *Auditor {
 			a.last = storedEvent{sequence: sequence}
 		}
 	}
+	a.resumeRefill(config.Facts.Refill)
 	return a
 }
 
-// ListStreams returns Config.Streams.
-func (a *Auditor) ListStreams() []string { return a.config.Streams }
+// ListStreams returns the streams that have acknowledged events of earlier sessions with OUTBOX_STREAM_MODE=any.
+func (a *Auditor) ListStreams() []string { return a.config.Facts.Streams }
 
 // NoteStored is called for each event that the relay's own stream has stored.
 func (a *Auditor) NoteStored(s window.Stored) {
@@ -80,7 +89,7 @@ func (a *Auditor) NoteStored(s window.Stored) {
 	if s.Sequence > a.last.sequence {
 		a.last = storedEvent{sequence: s.Sequence, id: append(a.last.id[:0], s.Event.ID...), run: s.Event.Run}
 	}
-	if s.Sequence <= a.refill.until && !a.config.Refill.mayHaveHad(s.Sequence, s.Event.Position) {
-		a.noteShift()
+	if s.Sequence <= a.refill.Until {
+		a.noteRefilled(s)
 	}
 }

@@ -3,6 +3,7 @@ package audit
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -39,13 +40,16 @@ func (a *Auditor) InspectEnd(ctx context.Context, acknowledged uint64) error {
 	return a.recordHole(ctx, first, sequence)
 }
 
+// readPause follows a failure to read a message. That read may have broken the connection, and would do so at each reconnect.
+const readPause = 30 * time.Second
+
 // readMessage compares the message at a sequence with the id, unless that is empty.
 //
 // A stream can take events while its messages can't be read: its cluster may lack a leader, or the link may be too slow for
 // a large message. The stream's count of messages decides then.
 func (a *Auditor) readMessage(ctx context.Context, sequence uint64, id string) (mayBeMissing bool, _ error) {
 	view := a.config.Client.View()
-	if a.unreadable != sequence {
+	if time.Since(a.readFailedAt) > readPause {
 		found, err := a.config.Client.MessageID(ctx, view.Name, sequence)
 		if err == nil && id != "" && found != id {
 			return false, fmt.Errorf("%w: message %d of stream %s is no longer event %s", window.ErrForgotten, sequence, view.Name, id)
@@ -53,7 +57,7 @@ func (a *Auditor) readMessage(ctx context.Context, sequence uint64, id string) (
 		if err == nil || sink.Gone(err) {
 			return err != nil, nil
 		}
-		a.unreadable = sequence
+		a.readFailedAt = time.Now()
 	}
 	info, err := view.Info(ctx)
 	return streamview.HasHoles(info.State), err
@@ -93,7 +97,7 @@ func (a *Auditor) recordHole(ctx context.Context, first, last uint64) error {
 	return a.config.UseFacts(ctx, func(ctx context.Context, facts *provenance.Record) error {
 		hole, err := facts.NoteHole(ctx, first, last)
 		if hole != nil && err == nil {
-			a.config.Report.Log.Error("the stream lacks acknowledged messages: they are not sent again unasked", "reason", hole.String(),
+			a.config.Report.Log.Error("the stream lacks messages that it had stored: the relay doesn't resend them by itself", "reason", hole.String(),
 				"remedy", "unless they were deleted on purpose, run `outbox-relay verify --repair`; `outbox-relay status` has the details")
 			a.config.Report.Board.AskForSurvey()
 		}

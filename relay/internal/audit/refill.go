@@ -1,8 +1,8 @@
 package audit
 
-// If its own stream has lost its end, the relay often sends the lost events again, and they get the same sequences. A consumer
-// that is ahead then skips only events that it has had. This file watches such a refill, and records these consumers after all
-// if the sequences go to other events.
+// If its own stream has lost its end, the relay often resends the lost events, and they get their original sequences. A consumer
+// that is ahead then skips only events that it has already received. This file watches such a refill, and reports these consumers
+// only if a different event gets one of the sequences.
 
 import (
 	"context"
@@ -11,99 +11,116 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
-	"outbox-relay/outbox/event"
+	"outbox-relay/sink/window"
 )
 
-// Refill describes the events that a session may send again. With the zero value, it sends none at their former sequences.
-type Refill struct {
+// Resending describes the events that a session may send again. With the zero value, none gets its original sequence.
+type Resending struct {
 	// MaxSequence is the highest sequence that an earlier session can have used.
 	MaxSequence uint64
-	// End is the end of WAL at the session's start. No earlier session has sent an event that commits there or later.
-	End pglogrepl.LSN
-	// RecordedSequence and RecordedPosition are those of the checkpoint, before the session went back to an older one.
-	RecordedSequence uint64
-	RecordedPosition event.Position
-	// Handled returns the LSN up to which every event has its outcome.
-	Handled func() pglogrepl.LSN
+	Earlier     provenance.Sending
 }
 
-// mayHaveHad reports whether the event at a position can have had that sequence in an earlier session.
-func (r Refill) mayHaveHad(sequence uint64, at event.Position) bool {
-	if sequence <= r.RecordedSequence {
-		return at.Compare(r.RecordedPosition) <= 0
+func (a *Auditor) isResendingOver() bool {
+	return a.config.Resending.MaxSequence == 0 || a.config.Handled() >= a.config.Resending.Earlier.End
+}
+
+// resumeRefill continues to watch a refill that an earlier session has begun. If that session has got to its end without a
+// verdict, nothing shows which events have the sequences.
+func (a *Auditor) resumeRefill(refill *provenance.Refill) {
+	if refill != nil && refill.Until > 0 {
+		a.refill = *refill
+		a.isShifted = a.last.sequence >= refill.Until || a.config.Resending.MaxSequence == 0
 	}
-	return at.Commit < r.End
 }
 
-func (r Refill) isOver() bool { return r.MaxSequence == 0 || r.Handled() >= r.End }
-
-// refillWatch has the consumers that skip nothing new if the refill is exact.
-type refillWatch struct {
-	overruns []streamview.Overrun
-	// until is the sequence that the refill must reach, or 0 if no consumer is watched.
-	until uint64
-	// isShifted says that one of these sequences may have gone to another event.
-	isShifted bool
-}
-
-// watchRefilled begins to watch the overruns that the refill can cover, and returns the others.
-func (a *Auditor) watchRefilled(found []streamview.Overrun) (others []streamview.Overrun) {
-	refill := a.config.Refill
-	if refill.isOver() {
-		return found
+// watchRefill adds the consumers to the refill whose positions the resent events can reach, and returns the others.
+func (a *Auditor) watchRefill(ctx context.Context, found []streamview.ConsumerAhead) (others []streamview.ConsumerAhead, _ error) {
+	if len(found) == 0 || a.isResendingOver() {
+		return found, nil
 	}
+	a.storingRefill.Lock()
+	defer a.storingRefill.Unlock()
 	a.mu.Lock()
-	defer a.mu.Unlock()
-	for _, o := range found {
-		_, last := o.Skipped()
-		if last > refill.MaxSequence {
-			others = append(others, o)
-			continue
-		}
-		a.refill.until = max(a.refill.until, last, refill.RecordedSequence)
-		if !slices.ContainsFunc(a.refill.overruns, func(known streamview.Overrun) bool { return known.Consumer.Name == o.Consumer.Name }) {
-			a.refill.overruns = append(a.refill.overruns, o)
+	for _, ahead := range found {
+		if _, last := ahead.Skipped(); last > a.config.Resending.MaxSequence {
+			others = append(others, ahead)
+		} else if !isCovered(ahead, a.refill.Consumers) {
+			a.addToRefill(provenance.NewConsumerAhead(ahead))
 		}
 	}
-	return others
+	refill := a.refill
+	a.mu.Unlock()
+	return others, a.storeRefill(ctx, refill)
 }
 
-// NoteOmitted is called for an event that the session doesn't send. If it has had no outcome yet, an earlier session may have sent it.
+// addToRefill needs a.mu to be held.
+func (a *Auditor) addToRefill(consumer provenance.ConsumerAhead) {
+	if a.refill.Until == 0 {
+		a.refill.Earlier = a.config.Resending.Earlier
+	}
+	a.refill.Until = max(a.refill.Until, consumer.Last, a.refill.Earlier.RecordedSequence)
+	a.refill.Consumers = append(slices.Clip(a.refill.Consumers), consumer)
+}
+
+func (a *Auditor) storeRefill(ctx context.Context, refill provenance.Refill) error {
+	return a.config.UseFacts(ctx, func(ctx context.Context, facts *provenance.Record) error { return facts.NoteRefill(ctx, refill) })
+}
+
+// noteRefilled is called for each event that gets one of the refill's sequences. The caller holds a.mu.
+func (a *Auditor) noteRefilled(s window.Stored) {
+	a.isShifted = a.isShifted || !a.refill.Earlier.MayBeOriginalSequence(s.Sequence, s.Event.Position)
+	if a.isShifted || s.Sequence == a.refill.Until {
+		a.askForVerdict()
+	}
+}
+
+// NoteOmitted is called for an event that the session doesn't send. If the event is after the last checkpoint, an earlier session
+// may have sent it. Leaving it out then gives its sequence to the next event.
 func (a *Auditor) NoteOmitted(commit pglogrepl.LSN) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	refill := a.config.Refill
-	if commit > refill.RecordedPosition.Commit && a.refill.until > max(a.last.sequence, refill.RecordedSequence) {
-		a.noteShift()
+	earlier := a.refill.Earlier
+	if commit > earlier.RecordedPosition.Commit && a.refill.Until > max(a.last.sequence, earlier.RecordedSequence) {
+		a.isShifted = true
+		a.askForVerdict()
 	}
 }
 
-// noteShift wakes JudgeRefill. The caller holds a.mu.
-func (a *Auditor) noteShift() {
-	a.refill.isShifted = true
+func (a *Auditor) askForVerdict() {
 	select {
-	case a.shifted <- struct{}{}:
+	case a.verdictDue <- struct{}{}:
 	default:
 	}
 }
 
-// Shifted receives a value when JudgeRefill should run at once.
-func (a *Auditor) Shifted() <-chan struct{} { return a.shifted }
+// VerdictDue receives a value when JudgeRefill should run at once.
+func (a *Auditor) VerdictDue() <-chan struct{} { return a.verdictDue }
 
-// JudgeRefill is the step of a periodic job. It records the watched consumers if the refill has given a sequence to another event,
-// or has run out of events too soon.
+// JudgeRefill is the step of a periodic job. It ends a refill that is complete. It reports the refill's consumers if a sequence has
+// gone to a different event, or if the events have run out too soon.
 func (a *Auditor) JudgeRefill(ctx context.Context) (pause time.Duration, _ error) {
-	isOver := a.config.Refill.isOver()
+	a.storingRefill.Lock()
+	defer a.storingRefill.Unlock()
+	isOver := a.isResendingOver()
 	a.mu.Lock()
-	watch := a.refill
-	isComplete := a.last.sequence >= watch.until
-	if watch.isShifted || isOver || isComplete {
-		a.refill = refillWatch{}
+	refill := a.refill
+	isExact := !a.isShifted && a.last.sequence >= refill.Until
+	hasVerdict := refill.Until > 0 && (isExact || a.isShifted || isOver)
+	if hasVerdict {
+		a.refill = provenance.Refill{}
+		a.isShifted = false
 	}
 	a.mu.Unlock()
-	if watch.isShifted || isOver && !isComplete {
-		return time.Second, a.RecordOverruns(ctx, watch.overruns)
+	if !hasVerdict {
+		return time.Second, nil
 	}
-	return time.Second, nil
+	if !isExact {
+		if err := a.reportConsumers(ctx, refill.Consumers); err != nil {
+			return 0, err
+		}
+	}
+	return time.Second, a.storeRefill(ctx, provenance.Refill{})
 }

@@ -7,7 +7,6 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
-	"outbox-relay/internal/streamview"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
@@ -40,14 +39,14 @@ func inspectCheckpointMessage(ctx context.Context, e *endpoints.Conns, cp *recor
 	return err
 }
 
-// describeRefill says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
-func describeRefill(plan recovery.Plan, from Point, hasOtherEvents bool) audit.Refill {
+// describeResending says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
+func describeResending(plan recovery.Plan, from Point, hasEventSetChanged bool) audit.Resending {
 	cp := from.Checkpoint
-	if cp.Foreign || cp.Others != "" || from.Found.Shifted() || plan.AwaitCopies || plan.Missed != "" || hasOtherEvents {
-		return audit.Refill{}
+	if cp.Foreign || cp.Others != "" || from.Found.Shifted() || plan.AwaitCopies || plan.Missed != "" || hasEventSetChanged {
+		return audit.Resending{}
 	}
-	return audit.Refill{MaxSequence: cp.Sequence + uint64(from.Earlier.Events), End: from.Earlier.End,
-		RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position}
+	return audit.Resending{MaxSequence: cp.Sequence + uint64(from.Earlier.Events),
+		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: from.Earlier.End}}
 }
 
 // planConsumerRecords returns a step of the adopt command for each consumer that is beyond the end of its stream.
@@ -66,16 +65,16 @@ func (a *Adoption) planConsumerRecords(ctx context.Context, cp *record.Checkpoin
 	}
 	auditor := newAuditor(e, *cp)
 	for _, stream := range streams {
-		found, err := auditor.FindOverruns(ctx, stream, 0)
+		found, err := auditor.FindConsumersAhead(ctx, stream, 0)
 		if err != nil {
 			return nil, err
 		}
-		for _, overrun := range found {
-			f := provenance.NewConsumerAhead(overrun).Fault()
+		for _, consumer := range found {
+			f := consumer.Fault()
 			steps = append(steps, change{"record that " + f.What + ". Afterwards, " + f.Remedy, func(ctx context.Context) error {
 				facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 				if err == nil {
-					_, err = facts.NoteConsumersAhead(ctx, []streamview.Overrun{overrun})
+					_, err = facts.NoteConsumersAhead(ctx, consumer)
 				}
 				return err
 			}})

@@ -26,7 +26,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if err != nil {
 		return err
 	}
-	from.Streams = facts.Streams
+	from.Facts = facts.Facts
 	cp.Foreign = cp.Foreign || facts.HasRegularPublisher()
 	// A message that is gone can be another publisher's if one was seen, or if the stream has a subject for one.
 	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
@@ -41,9 +42,9 @@ type Point struct {
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
 	Changes        rowread.Changes // that earlier sessions have stored; nil: the relay follows inserts
 	Trial          window.Trial    // how the first event of the last session fared when it was sent alone
-	// Refill and Streams are for the session's audit.Config.
-	Refill  audit.Refill
-	Streams []string
+	// Resending and Facts are for the session's audit.Config.
+	Resending audit.Resending
+	Facts     provenance.Facts
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there
 	// are none.
 	Backlog *outbox.Backlog
@@ -175,7 +176,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 		return err
 	}
 	if !usesAnyStream(e) {
-		from.Refill = describeRefill(o.plan, *from, e.DB.Tables.Change().Events)
+		from.Resending = describeResending(o.plan, *from, e.DB.Tables.Change().Events)
 	}
 	if transit.FollowsCleanStop(from.Checkpoint, from.Found) {
 		e.Client.AllLanded()
