@@ -12,7 +12,7 @@ import (
 // printedConsumers bounds the consumers in the text of status.
 const printedConsumers = 10
 
-// ConsumersStatus lists the durable consumers of our streams, without those of other publishers' subjects.
+// ConsumersStatus lists the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type ConsumersStatus struct {
 	Durable []streamview.Consumer `json:"durable"`           // at most 100, the largest backlog first
 	Streams []string              `json:"streams,omitempty"` // whose consumers these are, with OUTBOX_STREAM_MODE=any

@@ -77,7 +77,7 @@ func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) err
 	case last.Facts.HasMissedRows() && !v.All:
 		report.Notes = append(report.Notes, "The slot has missed rows, which can't be judged. status reports that until you pass --repair --all, or --accept-gaps.")
 	case last.HasUnjudgedHole && !v.All:
-		report.Notes = append(report.Notes, "The stream has lost messages whose rows can't be judged, since its limits remove messages, too. "+
+		report.Notes = append(report.Notes, "The stream has lost messages, and verify can't tell them from those that its limits have removed. "+
 			"status reports that until you pass --repair --all, or --accept-gaps.")
 	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
 		report.Notes = append(report.Notes, invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair` has checked all rows."))

@@ -35,8 +35,8 @@ func newInspections(inspector inspector) inspections {
 
 // inspectStream follows each attempt to read one of the outbox's streams, and inspects the stream if that is due.
 //
-// If the stream seems to have no leader, it makes the reading hold the stream's events. Otherwise they could reach a new leader
-// before the inspection does.
+// If the stream seems to have no leader, it sets reading.BlocksPublishing, so that no event reaches a new leader before
+// the inspection.
 func (s *anySender) inspectStream(ctx context.Context, conn *wireConn, reading *keyed.Reading) error {
 	madeOn := s.inspections.madeOn
 	isDue := madeOn[reading.Name] != conn
@@ -49,7 +49,7 @@ func (s *anySender) inspectStream(ctx context.Context, conn *wireConn, reading *
 		delete(madeOn, reading.Name)
 	default:
 		madeOn[reading.Name] = nil
-		reading.HoldsEvents = isDue && (streamview.IsLeaderless(reading.Err) || time.Since(conn.dialedAt) < silentElection)
+		reading.BlocksPublishing = isDue && (streamview.IsLeaderless(reading.Err) || time.Since(conn.dialedAt) < silentElection)
 	}
 	return nil
 }
@@ -65,7 +65,7 @@ func (s *anySender) inspectIdleStream(ctx context.Context, conn *wireConn, looku
 		}
 		reading := s.finder.readStream(ctx, lookup, name)
 		err := s.inspectStream(ctx, conn, &reading)
-		if reading.Err != nil { // a request without an answer has delayed the lookups of events
+		if reading.Err != nil { // back off: each timeout here delays the lookups that events wait for
 			s.inspections.nextIdleAt = time.Now().Add(silentElection)
 		}
 		return err

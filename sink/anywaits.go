@@ -50,7 +50,8 @@ func (s *anySender) watch(ctx context.Context) error {
 	return *s.client.closed.Load()
 }
 
-// noteIfCutOff lets the client leave its server if only the events show that it reaches no stream.
+// noteIfCutOff counts unanswered events towards leaving the server. If the relay can't look up streams, they are the only
+// sign that its server is cut off.
 func (s *anySender) noteIfCutOff(now time.Time) {
 	conn := s.client.wire.live.Load()
 	if conn == nil || now.Sub(conn.arrived()) > slowAfter {

@@ -58,11 +58,12 @@ func judged(err error) error {
 	return err
 }
 
-// judgeAnswer is judged for a request that reads. After an unknown error code, another server gets the next request.
-func (c *Client) judgeAnswer(ctx context.Context, answer error) error {
+// classifyReadError classifies the error of a request that reads, like the function judged. After an unknown error code,
+// another server gets the next request.
+func (c *Client) classifyReadError(ctx context.Context, answer error) error {
 	err := judged(answer)
 	if errors.Is(err, ErrStream) {
-		c.distrustServer(ctx, answer)
+		c.switchServerToRecheck(ctx, answer)
 	}
 	return err
 }

@@ -98,9 +98,9 @@ type Client struct {
 	// it.
 	landing atomic.Pointer[time.Time]
 
-	// firstMoves is how many more servers the client may try before its first answer from a leader: see askLeader.
-	firstMoves atomic.Int64
-	peers      peerList
+	// initialSwitchesLeft is how many more servers the client may try before its first answer from a leader: see askLeader.
+	initialSwitchesLeft atomic.Int64
+	peers               peerList
 
 	causes causes
 }
@@ -133,7 +133,7 @@ func Connect(ctx context.Context, config Config, log *slog.Logger) (*Client, err
 		end()
 		return nil, err
 	}
-	c.firstMoves.Store(int64(max(len(config.Servers)-1, minFirstMoves)))
+	c.initialSwitchesLeft.Store(int64(max(len(config.Servers)-1, minInitialSwitches)))
 	// A process that ended just before may have sent something that is still under way.
 	c.MayLand(time.Now())
 	if err := c.checkServer(); err != nil {

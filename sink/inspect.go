@@ -1,6 +1,6 @@
 package sink
 
-// NATS may have restarted with damaged files whenever it was out of reach. This file has the stream inspected before the next
+// NATS may have restarted with damaged files whenever it was out of reach. So the chain inspects the stream before the next
 // event is sent: at a session's start, after a reconnect, and after a time in which the stream didn't answer.
 
 import (
@@ -44,10 +44,10 @@ func inspectorOf(listener Listener) inspector {
 
 func (ch *Chain) isInspectionDue() bool { return ch.inspectedOn.Load() != ch.client.wire.dialed.Load() }
 
-// askForInspection is called if the stream hasn't answered. Its server needn't be the one that the client is connected to.
+// askForInspection is called if the stream hasn't answered. Its server may have restarted without breaking our connection.
 func (ch *Chain) askForInspection() { ch.inspectedOn.Store(nil) }
 
-// inspectEnd has the last acknowledged message read, if an inspection is due. The caller holds the sending token.
+// inspectEnd asks the inspector to read the last acknowledged message, if an inspection is due. The caller holds the sending token.
 func (ch *Chain) inspectEnd(ctx context.Context) error {
 	if !ch.isInspectionDue() {
 		return nil

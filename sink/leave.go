@@ -29,8 +29,8 @@ const (
 	maxFailureGap = 45 * time.Second
 	// peerLifetime is how long the client remembers an address that its server no longer advertises.
 	peerLifetime = 5 * time.Minute
-	// minFirstMoves is how many other servers a new client tries even if it has only one URL, which may be a balancer.
-	minFirstMoves = 2
+	// minInitialSwitches is how many other servers a new client tries even if it has only one URL, which may be a balancer.
+	minInitialSwitches = 2
 )
 
 // errLeft is the cause of a disconnect that the client has made itself.
@@ -60,10 +60,10 @@ func (s *failureSeries) end() {
 
 // serverHealth is what JetStream's answers on one connection show about its server. Safe for concurrent use.
 type serverHealth struct {
-	// unanswered has the requests and events that have reached no leader. Any answer of a leader ends it.
+	// unanswered measures how long requests and events have reached no leader. Any answer of a leader ends it.
 	unanswered failureSeries
-	// leaderless has the answers that the cluster has no leader. Acks don't end it, since a server that is cut off still
-	// serves a stream whose only replica it has.
+	// leaderless measures how long the server has reported no leader of the cluster. Acks don't end it, since a server that
+	// is cut off still serves a stream whose only replica it has.
 	leaderless failureSeries
 	// hasDenied says that the server has denied a permission since a leader last answered a request. That explains any silence.
 	hasDenied atomic.Bool
@@ -82,7 +82,7 @@ func (c *Client) askLeader(ctx context.Context, request func() error) error {
 		case conn == nil, ctx.Err() != nil, route.IsUnreadable(err):
 		case !isUnavailable(err):
 			c.noteLeaderAnswer(conn)
-		case c.mayBeCutOff(conn, err) && c.firstMoves.Add(-1) >= 0:
+		case c.mayBeCutOff(conn, err) && c.initialSwitchesLeft.Add(-1) >= 0:
 			c.leave(conn, "no leader of JetStream answers there")
 			if c.awaitOtherConnection(ctx, conn) {
 				continue
@@ -114,7 +114,7 @@ func isUnavailable(err error) bool {
 func (c *Client) noteLeaderAnswer(conn *wireConn) {
 	conn.health.unanswered.end()
 	conn.health.hasDenied.Store(false)
-	c.firstMoves.Store(0)
+	c.initialSwitchesLeft.Store(0)
 	c.peers.remember(c.nc)
 }
 
@@ -145,14 +145,14 @@ func (c *Client) noteClusterAnswer(err error) {
 	}
 }
 
-// distrustServer is called for an answer that ends the relay if it lasts, such as "stream not found". It makes the next request go
+// switchServerToRecheck is called for an answer that ends the relay if it lasts, such as "stream not found". It makes the next request go
 // to another server, at most once per leaveAfter. While a sender runs, it does nothing: the next session will ask again.
-func (c *Client) distrustServer(ctx context.Context, answer error) {
+func (c *Client) switchServerToRecheck(ctx context.Context, answer error) {
 	conn := c.wire.live.Load()
 	if conn == nil || c.sender.Load() != nil || time.Since(conn.dialedAt) < leaveAfter {
 		return
 	}
-	c.leave(conn, "only this server may have this answer: "+answer.Error())
+	c.leave(conn, "this server's answer may be wrong: "+answer.Error())
 	c.awaitOtherConnection(ctx, conn)
 }
 

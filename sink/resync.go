@@ -110,7 +110,7 @@ func (ch *Chain) repair(ctx context.Context) (done bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	// The match moves on to any later message, which would hide a hole before it.
+	// Check the last acknowledged message first: ch.match advances past it, and its loss would go unnoticed.
 	if stream.Last > ch.accounted() {
 		if err := ch.inspectEnd(ctx); err != nil {
 			return false, err

@@ -98,7 +98,7 @@ func (c *Client) OpenStream(ctx context.Context, owner StreamConfig) (Stream, er
 	info, err := c.info(ctx, owner.Name)
 	if errors.Is(err, jetstream.ErrStreamNotFound) {
 		if !owner.Create {
-			c.distrustServer(ctx, err)
+			c.switchServerToRecheck(ctx, err)
 			return Stream{}, fmt.Errorf("%w: stream %s does not exist: %w", ErrStream, owner.Name, ErrNoStream)
 		}
 		info, err = c.create(ctx, owner)
@@ -163,7 +163,7 @@ func (c *Client) info(ctx context.Context, name string) (info *jetstream.StreamI
 	case errors.Is(err, nats.ErrNoResponders):
 		return nil, fmt.Errorf("JetStream does not answer (not enabled, not ready, or the wrong OUTBOX_NATS_DOMAIN): %w", err)
 	case err != nil:
-		return nil, c.judgeAnswer(ctx, fmt.Errorf("read stream %s: %w", name, err))
+		return nil, c.classifyReadError(ctx, fmt.Errorf("read stream %s: %w", name, err))
 	}
 	c.lastConfig.Store(&info.Config)
 	return info, nil

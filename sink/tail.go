@@ -200,7 +200,7 @@ func (c *Client) message(ctx context.Context, stream string, sequence uint64) (m
 	case answer.Error != nil && answer.Error.ErrorCode == jetstream.JSErrCodeMessageNotFound:
 		return m, errGone
 	case answer.Error != nil:
-		return m, c.judgeAnswer(ctx, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, answer.Error))
+		return m, c.classifyReadError(ctx, fmt.Errorf("read message %d of stream %s: %w", sequence, stream, answer.Error))
 	}
 	block, err := base64.StdEncoding.DecodeString(answer.Message.Headers)
 	if err != nil {

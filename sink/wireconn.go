@@ -29,7 +29,7 @@ type wireConn struct {
 	end      context.CancelCauseFunc // ends it
 	opened   func() bool             // says that the connection no longer ends with its wire: the library closes it
 
-	// address is the server's host and port. After a detour, the client library believes that it has another.
+	// address is the server's host and port. It differs from the library's ConnectedUrl if it came from wire.detours.
 	address     string
 	dialedAt    time.Time
 	isClustered atomic.Bool

@@ -11,10 +11,10 @@ func HasHoles(state jetstream.StreamState) bool {
 	return state.Msgs > 0 && state.Msgs <= state.LastSeq-state.FirstSeq
 }
 
-// FindHole returns the first sequence of the run of missing messages that ends at last. It returns 0 if the stream has that
-// message, doesn't reach it, or can have removed it by its own rules.
+// FindHole returns the first sequence of the run of missing messages that ends at last. It returns 0 if that message
+// exists, is beyond the stream's last sequence, or may have been removed by retention.
 //
-// Such a run remains if a power cut takes the end of a stream's messages, and spares its index. It can't be told from messages
+// A power cut can lose a stream's newest messages, and leave its index intact. The result can't be told from messages
 // that somebody has deleted. Source: the use of prior.LastSeq in nats-server's server/filestore.go.
 func (s *Stream) FindHole(ctx context.Context, last uint64) (first uint64, _ error) {
 	info, err := s.Info(ctx)

@@ -8,7 +8,8 @@ import (
 
 // Result is a report with the rows that a repair sends.
 type Result struct {
-	// HasUnjudgedHole says that a recorded hole is in the part of the stream where a missing message is no finding.
+	// HasUnjudgedHole says that a recorded hole begins where retention may also have removed messages, so verify can't tell
+	// which were lost.
 	HasUnjudgedHole bool
 
 	Report   Report

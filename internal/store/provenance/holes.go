@@ -44,7 +44,7 @@ func (r *Record) NoteHole(ctx context.Context, first, last uint64) (*Hole, error
 	if !r.CanStore {
 		return &hole, nil
 	}
-	// A dropped hole isn't overlooked: the same repair or acceptance ends all of them.
+	// Keep only the newest maxHoles. That is safe, since a repair or an acceptance covers all holes.
 	holes = append(holes[max(0, len(holes)+1-maxHoles):], hole)
 	return &hole, r.store(ctx, Facts{Holes: holes})
 }

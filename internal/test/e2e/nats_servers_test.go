@@ -96,7 +96,7 @@ func TestUnknownCodeIsAskedAgainOnANewConnection(t *testing.T) {
 	ids := b.insert(3)
 	b.requireRecorded(ids)
 	link.replace(`{"seq":3}`, `{"seq":0}`)
-	b.exec(`select pg_terminate_backend($1)`, b.walsender())
+	b.exec(`select pg_terminate_backend(active_pid) from pg_replication_slots where slot_name = $1`, b.slot())
 	r.WaitLog("to try another server")
 	link.replace()
 	b.requireStream(append(ids, b.insert(3)...))

@@ -16,7 +16,7 @@ import (
 // listedConsumers bounds the consumers in JSON, on the page and in metrics.
 const listedConsumers = 100
 
-// Consumers are the durable consumers of our streams, without those of other publishers' subjects.
+// Consumers are the durable consumers of our streams, except consumers that read only other publishers' subjects.
 type Consumers struct {
 	// Listed begins with the largest backlog.
 	Listed []streamview.Consumer
@@ -121,8 +121,8 @@ func (r Routes) sortOutUnmatched(ctx context.Context, stream *streamview.Stream,
 // sampledConsumers bounds the consumers whose last message isOursAlone reads.
 const sampledConsumers = 8
 
-// isOursAlone reports whether only the relay publishes to the stream. A subject that isn't ours can be a former one, so the last
-// messages for the unmatched consumers decide. If there are none, the stream's settings do.
+// isOursAlone reports whether only the relay publishes to the stream. An unmatched filter may be for an earlier OUTBOX_SUBJECT,
+// so it checks whether the filter's last message is one of our events. Without such messages, the stream's settings decide.
 func (r Routes) isOursAlone(ctx context.Context, stream *streamview.Stream, config jetstream.StreamConfig, unmatched []streamview.Consumer) bool {
 	if !r.IsOwn || r.IsExclusive {
 		return r.IsOwn

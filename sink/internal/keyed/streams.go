@@ -82,8 +82,8 @@ type Reading struct {
 	// Stream is nil if Err is set.
 	Stream *route.Stream
 	Err    error
-	// HoldsEvents says that the stream's events must wait because of Err, whatever its retention is.
-	HoldsEvents bool
+	// BlocksPublishing says that the stream's events must wait because of Err, whatever its retention is.
+	BlocksPublishing bool
 }
 
 // UpdateStream updates the cached settings and consumers of a stream. If reading the stream has failed, the old settings are
@@ -105,7 +105,7 @@ func (w *Window) UpdateStream(r Reading) {
 		unread := *earlier
 		unread.Filters = nil
 		unread.FiltersErr = r.Err
-		unread.IsAway = r.HoldsEvents
+		unread.IsAway = r.BlocksPublishing
 		w.streams = append(w.streams.without(r.Name), &unread)
 	}
 }

@@ -23,7 +23,7 @@ type natsClient struct {
 	conn          *conn
 	in            *bufio.Reader
 	subscriptions map[string]string // subjects by their ids
-	// start is natsStarts as of the connection's beginning. No message of an earlier start is stored.
+	// start is natsStarts as of the connection's beginning. After a restart, the connection's publishes are dropped.
 	start int
 }
 
