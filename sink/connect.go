@@ -231,6 +231,10 @@ func (c *Client) noteReconnectFailure(err error) {
 	if c.wire.life.Err() != nil {
 		return
 	}
+	if errors.Is(err, errAdvertised) {
+		c.log.Debug("trying the next NATS server", "error", err)
+		return
+	}
 	c.reported.Store(&err)
 	c.causes.away.Again("can't connect to NATS again", "error", err, "remedy", cmp.Or(remedy(err), adviseUnreached(err)))
 }

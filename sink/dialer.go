@@ -2,6 +2,7 @@ package sink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
@@ -15,6 +16,9 @@ const (
 	// advertisedWait is how long an attempt to reach an advertised address may delay the attempts to reach other servers.
 	advertisedWait = 500 * time.Millisecond
 )
+
+// errAdvertised marks the failures to reach an advertised address that are normal behind a balancer or NAT.
+var errAdvertised = errors.New("an address that the cluster advertises")
 
 // dialer opens TCP connections to NATS. Safe for concurrent use.
 //
@@ -117,5 +121,5 @@ func (d *dialer) dialBriefly(ctx context.Context, network, address string) (net.
 }
 
 func describeSilentAddress(address string) error {
-	return fmt.Errorf("no answer yet from %s, an address that the cluster advertises", address)
+	return fmt.Errorf("no answer yet from %s, %w", address, errAdvertised)
 }

@@ -2,8 +2,10 @@ package sink
 
 import (
 	"context"
+	"log/slog"
 	"net"
 	"os"
+	"outbox-relay/internal/test/testenv"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -42,4 +44,31 @@ func TestAdvertisedAddressesDelayOthersOnlyBriefly(t *testing.T) {
 		}
 		time.Sleep(dialWait) // for the last attempt in the background
 	})
+}
+
+// The balancer prefers the server that the client leaves, until that has two connections.
+func TestBalancerIsAskedForAnotherServer(t *testing.T) {
+	t.Parallel()
+	preferred := testenv.NATS(t, testenv.NATSOptions{})
+	other := testenv.NATS(t, testenv.NATSOptions{})
+	balance := func(ctx context.Context, network, _ string) (net.Conn, error) {
+		chosen := preferred
+		if preferred.Server().NumClients() >= 2 {
+			chosen = other
+		}
+		return new(net.Dialer).DialContext(ctx, network, chosen.Server().Addr().String())
+	}
+	client, err := Connect(t.Context(), Config{Servers: []string{"nats://balancer"}, Dial: balance, InboxPrefix: "_INBOX"}, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer client.Close()
+	conn := client.wire.live.Load()
+	conn.isClustered.Store(true)
+	client.leave(conn, "a test")
+	testenv.Eventually(t, "a reconnect", func() bool { return client.Reconnects() > 0 })
+	if client.nc.ConnectedServerId() != other.Server().ID() {
+		t.Error("the client is back at the server that it has left")
+	}
+	testenv.Eventually(t, "the end of the unwanted connections", func() bool { return preferred.Server().NumClients() == 0 })
 }

@@ -162,6 +162,7 @@ func (c *Client) leave(conn *wireConn, why string) {
 		return
 	}
 	c.wire.detours.Store(new(c.peers.listWithdrawn(c.nc)))
+	c.wire.left.Store(conn)
 	conn.fail(fmt.Errorf("%w: %s", errLeft, why))
 }
 

@@ -44,6 +44,8 @@ type wire struct {
 
 	// detours has addresses that Dial tries first, one per call, instead of the address that the library asks for. It may be nil.
 	detours atomic.Pointer[[]string]
+	// left is the connection that the client has given up to reach another server. It is nil once the client has connected again.
+	left atomic.Pointer[wireConn]
 
 	dialed atomic.Pointer[wireConn] // the last connection that was made; the library may not have introduced itself yet
 	live   atomic.Pointer[wireConn] // the connection on which publishes may be written; nil: there is none
@@ -80,6 +82,33 @@ func (w *wire) Dial(network, address string) (net.Conn, error) {
 		address = (*detours)[0]
 		w.detours.Store(new((*detours)[1:]))
 	}
+	c, err := w.openAvoidingLeftServer(network, address)
+	if err != nil {
+		return nil, err
+	}
+	go c.write()
+	w.dialed.Store(c)
+	return c, nil
+}
+
+// maxRedials is how often an address is dialed again if it leads to the server that the client has just left.
+const maxRedials = 4
+
+// openAvoidingLeftServer asks a balancer for another server. The unwanted connections stay open meanwhile, since a balancer may
+// choose the server that has the fewest. If every attempt leads to the same server, the last connection is used.
+func (w *wire) openAvoidingLeftServer(network, address string) (*wireConn, error) {
+	left := w.left.Load()
+	for redials := 0; ; redials++ {
+		c, err := w.dialAndOpen(network, address)
+		isSame := err == nil && left != nil && left.isClustered.Load() && c.serverID != "" && c.serverID == left.serverID
+		if !isSame || redials == maxRedials {
+			return c, err
+		}
+		defer c.Close()
+	}
+}
+
+func (w *wire) dialAndOpen(network, address string) (*wireConn, error) {
 	dialed, err := w.dialer.dial(w.life, network, address)
 	if err != nil {
 		return nil, err
@@ -91,8 +120,6 @@ func (w *wire) Dial(network, address string) (net.Conn, error) {
 		_ = c.Close()
 		return nil, err
 	}
-	go c.write()
-	w.dialed.Store(c)
 	return c, nil
 }
 
@@ -103,7 +130,7 @@ func (w *wire) explainOpen(c *wireConn, err error) error {
 		return fmt.Errorf("%w: %w", errNoGreeting, err)
 	case !w.dialer.isConfigured(c.address) && errors.As(err, new(tls.RecordHeaderError)):
 		// If TLS ends at a balancer, the servers behind it have none. The relay's settings are right then, so hide the cause.
-		return fmt.Errorf("no TLS at %s, an address that the cluster advertises", c.address)
+		return fmt.Errorf("no TLS at %s, %w", c.address, errAdvertised)
 	}
 	return err
 }
@@ -129,12 +156,14 @@ func (w *wire) open(c *wireConn, address string) error {
 		return fmt.Errorf("read the server's INFO: %w", err)
 	}
 	var info struct {
-		Required  bool `json:"tls_required"`
-		Available bool `json:"tls_available"`
+		ServerID  string `json:"server_id"`
+		Required  bool   `json:"tls_required"`
+		Available bool   `json:"tls_available"`
 	}
 	if text, ok := strings.CutPrefix(line, "INFO "); ok {
 		err = json.Unmarshal([]byte(text), &info)
 	}
+	c.serverID = info.ServerID
 	rest, _ := reader.Peek(reader.Buffered())
 	switch {
 	case err != nil:
@@ -227,6 +256,7 @@ func (w *wire) connected(nc *nats.Conn) {
 		c.opened()
 		c.isClustered.Store(nc.ConnectedClusterName() != "")
 		w.detours.Store(nil)
+		w.left.Store(nil)
 		w.live.Store(c)
 	}
 }

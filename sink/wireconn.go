@@ -30,7 +30,9 @@ type wireConn struct {
 	opened   func() bool             // says that the connection no longer ends with its wire: the library closes it
 
 	// address is the server's host and port. It differs from the library's ConnectedUrl if it came from wire.detours.
-	address     string
+	address string
+	// serverID is from the server's greeting. It is empty on a WebSocket.
+	serverID    string
 	dialedAt    time.Time
 	isClustered atomic.Bool
 	health      serverHealth
