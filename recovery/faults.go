@@ -56,7 +56,7 @@ func (f Facts) checkStream() error {
 	}
 	return &fault.Error{What: fmt.Sprintf("stream %s was created at %s, but the checkpoint is for one created at %s with more messages of this relay: "+
 		"the stream was deleted and recreated",
-		cp.Stream, s.Created, cp.StreamCreated.UTC()), Remedy: fault.StreamLostRemedy}
+		cp.Stream, s.Created, cp.StreamCreated.UTC()), Remedy: fault.MessagesLostRemedy}
 }
 
 // checkLostSlot refuses to recreate a lost slot if the stream has lost messages, too: there is no slot left
@@ -79,7 +79,7 @@ func (f Facts) noCheckpoint() error {
 // forgot is the fault of a stream that has lost messages, if there is no older checkpoint to go back to.
 // The operator has to choose.
 func (f Facts) forgot(what string) error {
-	return &fault.Error{What: what, Remedy: fault.StreamLostRemedy + ". Then `outbox-relay verify --repair` publishes the lost events again. " +
+	return &fault.Error{What: what, Remedy: fault.MessagesLostRemedy + ". Then `outbox-relay verify --repair` publishes the lost events again. " +
 		"With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
 }
 

@@ -126,9 +126,7 @@ func adviseWaiting(err error) error {
 	if f.Remedy != fault.StreamLostRemedy || !errclass.Of(err).Is(errclass.StreamInDoubt) {
 		return err
 	}
-	return &fault.Error{What: f.What, Cause: err,
-		Remedy: "leave the stream alone for now: one NATS server can be wrong, so the relay asks again, also on other servers. " +
-			"Check OUTBOX_NATS_URL and OUTBOX_STREAM, and read the NATS server's log; if this lasts for two minutes, run `outbox-relay status`"}
+	return &fault.Error{What: f.What, Remedy: fault.AwaitStream, Cause: err}
 }
 
 // retryDelay returns the pause before the next session. It grows with each attempt, and half of it is

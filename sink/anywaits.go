@@ -121,9 +121,11 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason = window.Refused
 		remedy = "if this lasts, see the stream's settings and the NATS server's log"
-		// Some versions answer "duplicate" or codeIDInProcess for a message that a full stream has refused before.
-		if refusal.Code == codeStoreFailed || refusal.Code == codeIDInProcess || refusal.Code == 0 {
+		switch refusal.Code {
+		case codeStoreFailed:
 			remedy = "if the stream is full, raise its limits, or free space"
+		case codeIDInProcess, 0: // an earlier copy wasn't replicated, or a full stream has refused it
+			remedy = "check that the stream's servers reach each other; if the stream is full, raise its limits, or free space"
 		}
 		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), remedy)
 		// A full server or account blocks all its streams.

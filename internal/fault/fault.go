@@ -66,13 +66,17 @@ func Wrap(err error, format string, args ...any) error {
 
 // Remedies that several packages give.
 const (
-	// SaveNATSStore comes before any advice to create a missing stream. On nats-server 2.11.17, that deletes the files of a stream
-	// that the server has failed to load.
+	// SaveNATSStore comes before any advice to create a missing stream. On nats-server 2.10.27 and 2.11.17, that deletes the files
+	// of a stream that the server has failed to load.
 	SaveNATSStore = "read the NATS server's log, and copy its store directory: a stream that NATS failed to load, as with a wrong " +
 		"encryption key, looks deleted, and creating it again can destroy its files"
-	// StreamLostRemedy is for a stream that is missing, or lacks the checkpoint's message.
-	StreamLostRemedy = "first " + SaveNATSStore + ". Then check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM, and that all NATS " +
-		"servers are up. If the messages are really lost, restore the stream, or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
+	// StreamLostRemedy is for a stream that is missing, and MessagesLostRemedy for one that lacks the checkpoint's message.
+	StreamLostRemedy   = "first " + SaveNATSStore + ". Then " + MessagesLostRemedy
+	MessagesLostRemedy = "check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM, and that all NATS servers are up. " +
+		"If the messages are really lost, restore the stream, or run `outbox-relay adopt --stream-lost`, which keeps the waiting events"
+	// AwaitStream replaces StreamLostRemedy while a relay still asks for the stream.
+	AwaitStream = "leave the stream alone for now, read the NATS server's log, and check OUTBOX_NATS_URL and OUTBOX_STREAM. One server can be wrong, " +
+		"so a relay that has published asks again for two minutes, and only then says how to continue without the stream"
 	// NameEnvFile is for a command or a start that seems to lack the relay's variables.
 	NameEnvFile = "name the relay's env file with OUTBOX_ENV_FILE or --env-file"
 	// AvoidPooler is for errors that a session shared with other clients causes.

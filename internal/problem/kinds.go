@@ -261,7 +261,8 @@ var (
 	ConsumerUnmatched = declare(Kind{Name: "consumer_unmatched", Effect: Notice,
 		Message: "a consumer's filter matches none of the relay's subjects", Ended: "no more consumers without a matching subject",
 		Remedy: "check OUTBOX_SUBJECT; before you change it, add the new subjects to the consumer's filters. If it has changed already, " +
-			"create the consumer again with them, starting after its last acknowledged message. Delete a consumer that nobody needs"})
+			"an edited filter skips the events since then: create the consumer again instead, starting before the change. " +
+			"Delete a consumer that nobody needs"})
 	NotChecked = declare(Kind{Name: "not_checked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "a check could not be made", Ended: "all checks could be made",
 		Remedy: "run `outbox-relay doctor` as the same role"})

@@ -30,7 +30,8 @@ const PublishOnly = "a user that may only publish needs OUTBOX_STREAM_MODE=any, 
 
 // ErrNoStream says that no stream has a subject.
 var ErrNoStream = &fault.Error{What: "no stream has the subject",
-	Remedy: "check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, " +
+	Remedy: "if the subject had a stream, first read the NATS server's log, and copy its store: declaring a stream that NATS failed to load can " +
+		"destroy it. Then check OUTBOX_NATS_URL and OUTBOX_SUBJECT; if they are right, start the service that declares the stream, " +
 		"or add the subject to the stream that its consumers read"}
 
 // MatchesAny reports whether one of the patterns matches the subject. If the subject has wildcards, that pattern must match all that they do.

@@ -40,6 +40,8 @@ type ConsumerAhead struct {
 	// RestartAt is the sequence at which its replacement must start.
 	RestartAt uint64                    `json:"restart_at"`
 	Retention jetstream.RetentionPolicy `json:"retention"`
+	// IntactUntil is when the stream's last surviving message was stored. It is zero if that isn't known.
+	IntactUntil time.Time `json:"intact_until,omitzero"`
 	// CreatedAt and SeenAt are by the clock of NATS. A consumer that was created after SeenAt is another one.
 	CreatedAt time.Time `json:"created_at"`
 	SeenAt    time.Time `json:"seen_at"`
@@ -51,7 +53,8 @@ type ConsumerAhead struct {
 func NewConsumerAhead(ahead streamview.ConsumerAhead) ConsumerAhead {
 	first, last := ahead.Skipped()
 	return ConsumerAhead{Stream: NATSName(ahead.Consumer.Stream), Consumer: NATSName(ahead.Consumer.Name), First: first, Last: last,
-		RestartAt: ahead.RestartAt(), Retention: ahead.Stream.Config.Retention, CreatedAt: ahead.Consumer.CreatedAt(), SeenAt: ahead.SeenAt()}
+		RestartAt: ahead.RestartAt(), Retention: ahead.Stream.Config.Retention, IntactUntil: ahead.Stream.State.LastTime,
+		CreatedAt: ahead.Consumer.CreatedAt(), SeenAt: ahead.SeenAt()}
 }
 
 // IsAbout reports whether c is the recorded consumer, and not a newer one of the same name.
@@ -65,16 +68,24 @@ func (a ConsumerAhead) Covers(ahead streamview.ConsumerAhead) bool {
 	return a.IsAbout(ahead.Consumer) && a.First <= first && last <= a.Last
 }
 
-// Fault describes the finding, with the remedy for the stream's retention.
-func (a ConsumerAhead) Fault() *fault.Error {
+// Describe returns the finding, with the remedy for the stream's retention and for OUTBOX_STREAM_MODE.
+func (a ConsumerAhead) Describe(usesAnyStream bool) *fault.Error {
 	remedy := fmt.Sprintf("stop its service, delete the consumer, and create it again so that it delivers from sequence %d", a.RestartAt)
-	// Source: checkStateForInterestStream in nats-server's server/consumer.go.
-	replay := ". NATS may have removed skipped messages as if they were consumed: publish those that the service lacks with " + fault.Replay
 	switch a.Retention {
 	case jetstream.WorkQueuePolicy:
-		remedy = "stop its service, delete the consumer, and create it again so that it delivers all messages" + replay
+		remedy = "stop its service, delete the consumer, and create it again so that it delivers all messages"
 	case jetstream.InterestPolicy:
-		remedy = fmt.Sprintf("create a new consumer that delivers from sequence %d, move the service to it, and only then delete this one", a.RestartAt) + replay
+		remedy = fmt.Sprintf("create a new consumer that delivers from sequence %d, move the service to it, and only then delete this one", a.RestartAt)
+	}
+	// With any, nothing else reports the messages that the stream has lost. A stream that removes consumed messages can also remove
+	// skipped ones. Source: checkStateForInterestStream in nats-server's server/consumer.go.
+	if usesAnyStream || a.Retention != jetstream.LimitsPolicy {
+		since := "its loss"
+		if !a.IntactUntil.IsZero() {
+			since = a.IntactUntil.UTC().Format(time.RFC3339)
+		}
+		remedy += ". That ends this report, but the stream can still lack unread events. So also run `outbox-relay replay --from TIME`, " +
+			"with a time well before " + since
 	}
 	return &fault.Error{
 		What: fmt.Sprintf("consumer %s of stream %s skips messages %d to %d: its position was beyond the stream's end at %s UTC",

@@ -24,12 +24,13 @@ func TestUnloadedStreamSendsToTheServersLogFirst(t *testing.T) {
 		requireLeaves(t, r)
 		b.awaitFreeSlot()
 		b.nats.RestartWith(useKey("wrong"))
+		b.insert(1)
 		for _, command := range []string{"status", "doctor", "adopt --stream-lost --dry-run"} {
 			run := b.startCommand(strings.Fields(command)...)
 			run.Wait(time.Minute)
 			said := strings.Join(strings.Fields(run.Logs()), " ")
 			before, _, warns := strings.Cut(said, "read the NATS server's log, and copy its store")
-			if !warns || regexp.MustCompile("adopt --stream-lost|create (the )?stream|restore the stream").MatchString(before) {
+			if !warns || regexp.MustCompile("adopt --stream-lost|create (the )?stream|(restore|declares) the stream").MatchString(before) {
 				t.Errorf("%s says: %s", command, said)
 			}
 		}

@@ -126,6 +126,9 @@ func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
 		_, err := c.js.UpdateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "billing", Description: "the same consumer"})
 		c.must(err)
 		c.requireProblem("consumer_ahead", "consumer billing of stream EVENTS skips messages 6 to 10", "from sequence 6")
+		if mode == "any" {
+			c.requireProblem("consumer_ahead", "replay --from TIME", "well before 20")
+		}
 		requireWords(t, c.runToEnd(0, "show", later[4]), "billing: skipped")
 		requireWords(t, c.runToEnd(0, "show", later[5]), "billing: acknowledged")
 

@@ -78,9 +78,10 @@ func TestStreamNotFoundIsAskedAgain(t *testing.T) {
 	ids = append(ids, b.insert(3)...)
 	r.WaitLog("leave the stream alone")
 	b.requireReady(b.env["OUTBOX_HTTP_ADDR"], http.StatusServiceUnavailable, "does not exist")
+	status := b.runToEnd(0, "status")
 	link.replace()
 	b.requireStream(ids)
-	if strings.Contains(r.Logs(), "adopt") {
+	if strings.Contains(r.Logs()+status, "adopt") {
 		t.Error("the relay advises giving up an intact stream")
 	}
 }

@@ -82,7 +82,7 @@ func judgeConsumersAhead(ctx context.Context, f *facts.Set) (Result, error) {
 	var found []*fault.Error
 	for _, ahead := range record.OpenConsumersAhead() {
 		if consumers, _ := f.Consumers(ctx); !slices.Contains(consumers.Replaced, ahead) {
-			found = append(found, ahead.Fault())
+			found = append(found, ahead.Describe(f.Settings.UsesAnyStream()))
 		}
 	}
 	return report(found...), nil

@@ -110,8 +110,9 @@ func adviseBackupBeforeClustering(server sink.Server, stream sink.Description) s
 	if server.Cluster != "" && stream.Stream.Servers != "" {
 		return ""
 	}
-	return ". Replicas need a cluster, and a single server deletes its streams when it joins one: back up the stream first, with `" +
-		quote.StreamCommand("backup", stream.Config.Name, "") + " DIRECTORY`"
+	return ". Replicas need a cluster, and a single server deletes its streams when it joins one: " +
+		"first stop the relay and other publishers, and back up the stream with `" +
+		quote.StreamCommand("backup", stream.Config.Name, "") + " DIRECTORY`; restore it afterwards"
 }
 
 // usualDuplicateWindow is the default of NATS, and outlasts a usual restart or failover.

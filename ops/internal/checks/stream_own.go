@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/transit"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/recovery"
+	"outbox-relay/relay"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
@@ -95,7 +96,11 @@ func judgeMissingStream(ctx context.Context, f *facts.Set) (Result, error) {
 	case refusal != nil && hasEventsInStream(cp) && cp.Stream != owner.Name:
 		return reportAs(Fault, problem.StreamMismatch, fault.Of(refusal)), nil
 	case hasEventsInStream(cp):
-		return reportAs(Fault, problem.StreamMismatch, fault.Of(f.Examination.ExplainStream(missing, true))), nil
+		lost := fault.Of(f.Examination.ExplainStream(missing, true))
+		if own, _ := f.Report(ctx); own.State == relay.Starting {
+			lost.Remedy = fault.AwaitStream
+		}
+		return reportAs(Fault, problem.StreamMismatch, lost), nil
 	case !owner.Create:
 		return report(fault.Of(f.Examination.ExplainStream(missing, false))), nil
 	}

@@ -85,7 +85,7 @@ func (a *Auditor) reportConsumers(ctx context.Context, found []provenance.Consum
 	return a.config.UseFacts(ctx, func(ctx context.Context, facts *provenance.Record) error {
 		added, err := facts.NoteConsumersAhead(ctx, found...)
 		for _, consumer := range added {
-			f := consumer.Fault()
+			f := consumer.Describe(a.config.Checkpoint.Stream == route.AnyStream)
 			a.config.Report.Log.Error("found a consumer beyond the end of its stream", "reason", f.What, "remedy", f.Remedy)
 		}
 		a.config.Report.Board.AskForSurvey()

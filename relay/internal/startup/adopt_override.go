@@ -135,7 +135,7 @@ func (a *Adoption) checkStreamKept(ctx context.Context, f recovery.Facts) error 
 	if err := AddStream(ctx, a.conns, &f); err != nil || f.Forgotten() == "" {
 		return err
 	}
-	return &fault.Error{What: f.Forgotten(), Remedy: fault.StreamLostRemedy}
+	return &fault.Error{What: f.Forgotten(), Remedy: fault.MessagesLostRemedy}
 }
 
 func checkSameStream(f recovery.Facts) error {

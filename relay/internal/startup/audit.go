@@ -70,7 +70,7 @@ func (a *Adoption) planConsumerRecords(ctx context.Context, cp *record.Checkpoin
 			return nil, err
 		}
 		for _, consumer := range found {
-			f := consumer.Fault()
+			f := consumer.Describe(usesAnyStream(e))
 			steps = append(steps, change{"record that " + f.What + ". Afterwards, " + f.Remedy, func(ctx context.Context) error {
 				facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 				if err == nil {
