@@ -132,6 +132,9 @@ func (n *NATSProcess) URL() string { return n.node.URL() }
 // Store is the server's store_dir. JetStream keeps its files in the folder "jetstream" below it.
 func (n *NATSProcess) Store() string { return n.node.Store }
 
+// Logs is the output of the server since its last start.
+func (n *NATSProcess) Logs() string { return n.process.Logs() }
+
 // Start starts the server again on the same store, if it does not run, and
 // returns when it accepts connections.
 func (n *NATSProcess) Start() {
