@@ -22,31 +22,21 @@ const (
 	lostInHole    = "in a hole that only verify finds"
 )
 
+// maxRemedies ends a trial whose remedies don't end their problems.
+const maxRemedies = 4
+
 // recoverEvents acts as an operator who follows each reported remedy, and does nothing else. It returns when no loss is
 // reported, and each event has reached the consumer or is a documented exception.
 func (tr *trial) recoverEvents(cut *powerCut) {
 	defer tr.describeFailure()
-	var excused map[string]int
-	testenv.EventuallyWithin(tr.T, trialPatience, "each event to be received, or reported with a remedy that works", func() bool {
-		if !tr.relay.Running() {
-			tr.followLastLine()
+	losses, excused := tr.awaitVerdict(cut)
+	for followed := 0; len(losses) > 0; followed++ {
+		if followed == maxRemedies {
+			tr.Fatalf("after %d remedies, status still has %+v", followed, losses)
 		}
-		isPublished := tr.isAllPublished()
-		tr.consume(tr.committed)
-		if !isPublished {
-			return false
-		}
-		if losses := tr.readLosses(); len(losses) > 0 {
-			tr.followRemedy(losses[tr.random.IntN(len(losses))])
-			return false
-		}
-		excused = map[string]int{}
-		stored, _ := tr.readStream()
-		for _, number := range tr.listMissing() {
-			excused[cut.findException(tr.mode, number, stored)]++
-		}
-		return excused[""] == 0
-	})
+		tr.followRemedy(losses[tr.random.IntN(len(losses))])
+		losses, excused = tr.awaitVerdict(cut)
+	}
 	if excused[lostInHole] > 0 {
 		var report verify.Report
 		tr.readJSON("verify", &report)
@@ -58,6 +48,36 @@ func (tr *trial) recoverEvents(cut *powerCut) {
 		tr.count("events excused: "+exception, n)
 	}
 	tr.count("events received", len(tr.received))
+}
+
+// awaitVerdict waits until all rows are marked, and either status reports losses or each missing event has an exception.
+// It returns these losses, or the number of events for each exception.
+func (tr *trial) awaitVerdict(cut *powerCut) (losses []reportedProblem, excused map[string]int) {
+	testenv.EventuallyWithin(tr.T, trialPatience, "each event to be received, or reported with a remedy", func() bool {
+		if !tr.relay.Running() {
+			tr.followLastLine()
+		}
+		isPublished := tr.isAllPublished()
+		tr.consume(tr.committed)
+		if !isPublished {
+			return false
+		}
+		losses = tr.readLosses()
+		excused = tr.countExceptions(cut)
+		return len(losses) > 0 || excused[""] == 0
+	})
+	return losses, excused
+}
+
+// countExceptions counts the missing events by their exception. Those without one have the key "".
+func (tr *trial) countExceptions(cut *powerCut) map[string]int {
+	counts := map[string]int{}
+	stored, _ := tr.readStream()
+	for _, number := range tr.listMissing() {
+		exception := cut.findException(tr.mode, number, stored)
+		counts[exception]++
+	}
+	return counts
 }
 
 func (tr *trial) listMissing() (numbers []int) {
@@ -153,8 +173,7 @@ func (tr *trial) followRemedy(p reportedProblem) {
 	start := advisedSequence.FindStringSubmatch(p.Remedy)
 	switch {
 	case p.Kind == "stream_gap" && strings.Contains(p.Remedy, "`outbox-relay verify --repair`"):
-		tr.requireCommand("verify", "--repair", "--yes")
-		tr.count("remedy: verify --repair", 1)
+		tr.repairStream()
 	case p.Kind == "consumer_ahead" && strings.Contains(p.What, consumerName) && start != nil:
 		sequence, err := strconv.ParseUint(start[1], 10, 64)
 		tr.site.must(err)
@@ -163,6 +182,21 @@ func (tr *trial) followRemedy(p reportedProblem) {
 	default:
 		tr.Fatal("that problem has no known remedy")
 	}
+}
+
+// repairStream also accepts the rest of a gap, if the repair advises that. A lost message whose event the relay has sent again
+// by itself leaves such a rest. Accepting it excuses no event.
+func (tr *trial) repairStream() {
+	output, code := tr.runCommand("verify", "--repair", "--yes")
+	tr.count("remedy: verify --repair", 1)
+	if code == 0 {
+		return
+	}
+	if !strings.Contains(output, "`outbox-relay verify --accept-gaps` ends this finding") {
+		tr.Fatalf("the repair ended with exit code %d:\n%s", code, output)
+	}
+	tr.requireCommand("verify", "--accept-gaps", "--yes")
+	tr.count("remedy: verify --accept-gaps, after the repair", 1)
 }
 
 func (tr *trial) recreateConsumer(start uint64) {

@@ -119,6 +119,8 @@ const (
 	eventPrefix = `"event %d `
 	// eventPadding gives a message about 1 kB, so that a trial fills more than one of the smallest blocks.
 	eventPadding = 600
+	// confirmDelay outlasts a power cut and the elections after it. It is no longer, since a repair waits for it twice.
+	confirmDelay = 40 * time.Second
 	// trialPatience limits each wait for the relay. It covers a move to another server, and the wait for late copies.
 	trialPatience = 100 * time.Second
 )
@@ -154,7 +156,7 @@ func (tr *trial) setUp(stream jetstream.StreamConfig, hasConfirmDelay bool) {
 		"OUTBOX_HTTP_ADDR":    fmt.Sprintf("127.0.0.1:%d", testenv.FreePort(tr)),
 	}
 	if hasConfirmDelay {
-		tr.env["OUTBOX_CONFIRM_DELAY"] = "10m"
+		tr.env["OUTBOX_CONFIRM_DELAY"] = confirmDelay.String()
 	}
 	tr.requireCommand("migrate")
 	tr.startRelay()
