@@ -37,7 +37,7 @@ FULL = $(TEST) -tags full
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload chaos \
+.PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick build release release-check release-publish demo pictures docs
 
@@ -97,13 +97,22 @@ test-version-%:
 ## (v2.12.0) another nats-server, POSTGRES_VERSION another Postgres, CHAOS_ONLY the
 ## kinds of faults whose name matches, CHAOS_PLAN='any stream' only that mode's seasons.
 ## For root, who may mount disks that can be full
-chaos: export CHAOS_SEED ?= $(NEW_SEED)
+chaos chaos-nats: export CHAOS_SEED ?= $(NEW_SEED)
 chaos: export CHAOS_EVENTS ?= 1000000
 chaos: export CHAOS_FAULTS ?= 300
 chaos: export CHAOS_RATE ?= 1000
 # Two halves run side by side, with consecutive seeds: a season that follows rows mostly waits for late copies.
 chaos:
 	$(MAKE) -j 2 --no-print-directory chaos-0 chaos-1
+	$(MAKE) --no-print-directory chaos-nats
+
+## chaos-nats: the last part of chaos alone: CHAOS_CUT_OFFS times the relay's NATS server is cut off, and CHAOS_POWER_CUTS times
+## all lose power. CHAOS_RELEASE (a commit or tag) or CHAOS_BINARY (an absolute path) tests another relay.
+## CHAOS_SEED, CHAOS_NATS_VERSION, CHAOS_ONLY and CHAOS_PLAN apply as above
+chaos-nats: export CHAOS_CUT_OFFS ?= 20
+chaos-nats: export CHAOS_POWER_CUTS ?= 32
+chaos-nats:
+	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestNATSTrials$$' ./internal/test/chaos
 
 chaos-%:
 	CHAOS_SEED=$$((CHAOS_SEED + $*)) CHAOS_EVENTS=$$((CHAOS_EVENTS / 2)) CHAOS_FAULTS=$$(((CHAOS_FAULTS + 1) / 2)) \
