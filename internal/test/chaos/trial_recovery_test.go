@@ -20,6 +20,7 @@ const (
 	lostWithAny   = "acknowledged and then lost"
 	lostLikePurge = "no older message is left"
 	lostInHole    = "in a hole that only verify finds"
+	lostInReplica = "NATS IS BROKEN: the stream's leader has it, and the consumer's replica doesn't"
 )
 
 // maxRemedies ends a trial whose remedies don't end their problems.
@@ -73,8 +74,12 @@ func (tr *trial) awaitVerdict(cut *powerCut) (losses []reportedProblem, excused 
 func (tr *trial) countExceptions(cut *powerCut) map[string]int {
 	counts := map[string]int{}
 	stored, _ := tr.readStream()
+	diverged := tr.listDivergedEvents(cut)
 	for _, number := range tr.listMissing() {
 		exception := cut.findException(tr.mode, number, stored)
+		if slices.Contains(diverged, number) {
+			exception = lostInReplica
+		}
 		counts[exception]++
 	}
 	return counts
