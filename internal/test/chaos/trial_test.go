@@ -139,7 +139,12 @@ func (tr *trial) setUp(stream jetstream.StreamConfig, hasConfirmDelay bool) {
 	tr.site = s
 	s.database.url = testenv.Database(tr.T, tr.shared.cluster)
 	tr.Cleanup(s.hangUp)
-	s.nats.nodes = testenv.NATSProcesses(tr.T, tr.shared.natsBinary, stream.Replicas)
+	config := ""
+	if stream.Replicas > 1 && strings.Contains(tr.shared.natsBinary, "v2.10.") {
+		// With several routes between two servers, a new cluster of 2.10 may never accept a stream.
+		config = "cluster: {pool_size: -1}\n"
+	}
+	s.nats.nodes = testenv.ConfiguredNATS(tr.T, tr.shared.natsBinary, stream.Replicas, config)
 	s.dial()
 	stream.Name = streamName
 	stream.Subjects = []string{"events.*.*"}
