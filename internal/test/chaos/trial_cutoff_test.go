@@ -40,6 +40,7 @@ func runCutOff(tr *trial) {
 		tr.consumeUpTo(len(tr.received) + 1)
 		tr.count("the cut came in a burst of events", 1)
 	}
+	defer tr.describeFailure()
 	server.CutOff()
 	tr.awaitFlow("while the server is cut off")
 	if tr.findRelayURL() == server.URL() {

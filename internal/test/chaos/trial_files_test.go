@@ -2,6 +2,7 @@ package chaos
 
 import (
 	"bytes"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"hash/fnv"
@@ -59,6 +60,30 @@ func (image storeImage) hasEvent(number int, matches func(path string) bool) boo
 		}
 	}
 	return false
+}
+
+// parseBlocks returns the events of a replica by their sequence, and the highest of these sequences. A record begins with
+// four bytes of length, whose top bit is a flag, and eight bytes of sequence.
+//
+// Source: writeMsgRecord in nats-server's server/filestore.go.
+func (tr *trial) parseBlocks(image storeImage) (events map[uint64]int, last uint64) {
+	const headerSize = 12
+	events = map[uint64]int{}
+	for path, rest := range image {
+		for isStreamBlock(path) && len(rest) >= headerSize {
+			size := int(binary.LittleEndian.Uint32(rest) &^ (1 << 31))
+			if size < headerSize || size > len(rest) {
+				break
+			}
+			if start := bytes.Index(rest[:size], []byte(`"event `)); start >= 0 {
+				sequence := binary.LittleEndian.Uint64(rest[4:])
+				events[sequence] = tr.parseEvent(rest[start:size])
+				last = max(last, sequence)
+			}
+			rest = rest[size:]
+		}
+	}
+	return events, last
 }
 
 // restoreFile gives a file the state that it has in the image. It removes a file that didn't exist then.

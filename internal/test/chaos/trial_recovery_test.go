@@ -20,7 +20,7 @@ const (
 	lostWithAny   = "acknowledged and then lost"
 	lostLikePurge = "no older message is left"
 	lostInHole    = "in a hole that only verify finds"
-	lostInReplica = "NATS IS BROKEN: the stream's leader has it, and the consumer's replica doesn't"
+	lostInReplica = "NATS IS BROKEN: the replicas differ at its sequence"
 )
 
 // maxRemedies ends a trial whose remedies don't end their problems.
@@ -74,7 +74,7 @@ func (tr *trial) awaitVerdict(cut *powerCut) (losses []reportedProblem, excused 
 func (tr *trial) countExceptions(cut *powerCut) map[string]int {
 	counts := map[string]int{}
 	stored, _ := tr.readStream()
-	diverged := tr.listDivergedEvents(cut)
+	diverged := tr.listDivergedEvents(stored)
 	for _, number := range tr.listMissing() {
 		exception := cut.findException(tr.mode, number, stored)
 		if slices.Contains(diverged, number) {

@@ -60,25 +60,22 @@ func (tr *trial) listReplicaGaps() (gaps []string) {
 	return gaps
 }
 
-// listDivergedEvents returns the missing events that the consumer has passed because its leader's replica lost them, although
-// the stream's leader has them. A replica catches up only from its last sequence, so a hole before that stays.
+// listDivergedEvents returns the events of the stream's leader that the consumer has passed, and at whose sequence another replica
+// has a hole or a different event. A consumer reads from its own leader's replica, and that leader can change. Replicas compare
+// only their last sequences, so such a difference stays.
 //
-// Source: nats-server 2.10.27 and 2.15.3, calculateSyncRequest in server/jetstream_cluster.go.
-func (tr *trial) listDivergedEvents(cut *powerCut) (numbers []int) {
-	if cut.plan.replicas == 1 {
+// Source: nats-server 2.10.27 and 2.15.3, calculateSyncRequest and applyStreamEntries in server/jetstream_cluster.go.
+func (tr *trial) listDivergedEvents(stored []storedEvent) (numbers []int) {
+	if len(tr.site.nats.nodes) == 1 {
 		return nil
 	}
-	consumer := tr.readConsumer()
-	var server int
-	_, err := fmt.Sscanf(consumer.Cluster.Leader, "node%d", &server)
-	tr.site.must(err)
-	image := tr.readImage(tr.site.nats.nodes[server-1])
-	if !image.hasEvent(tr.committed, isStreamBlock) { // The replica may still be catching up.
-		return nil
-	}
-	for _, e := range cut.survivors {
-		if !tr.received[e.number] && e.sequence <= consumer.Delivered.Stream && !image.hasEvent(e.number, isStreamBlock) {
-			numbers = append(numbers, e.number)
+	delivered := tr.readConsumer().Delivered.Stream
+	for _, node := range tr.site.nats.nodes {
+		events, last := tr.parseBlocks(tr.readImage(node))
+		for _, e := range stored {
+			if e.sequence <= min(delivered, last) && events[e.sequence] != e.number {
+				numbers = append(numbers, e.number)
+			}
 		}
 	}
 	return numbers
