@@ -15,7 +15,9 @@ import (
 // runCutOff cuts the relay's server off from its cluster. Events must reach the consumer before that server rejoins,
 // each once and in order, and without a remedy.
 func runCutOff(tr *trial) {
-	config := jetstream.StreamConfig{Replicas: 3, Duplicates: time.Hour}
+	// With any, the duplicate window must outlast the move to another server. It must also end within trialPatience:
+	// a leader of 2.10 that steps down can keep the id of a message that it never stored, and refuse it for the whole window.
+	config := jetstream.StreamConfig{Replicas: 3, Duplicates: 75 * time.Second}
 	if tr.mode == "own" {
 		config.Duplicates = duplicateWindow
 	}
