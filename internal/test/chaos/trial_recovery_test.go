@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -54,10 +55,12 @@ func (tr *trial) recoverEvents(cut *powerCut) {
 // awaitVerdict waits until all rows are marked, and either status reports losses or each missing event has an exception.
 // It returns these losses, or the number of events for each exception.
 func (tr *trial) awaitVerdict(cut *powerCut) (losses []reportedProblem, excused map[string]int) {
+	behindSince := map[replicaPosition]time.Time{}
 	testenv.EventuallyWithin(tr.T, trialPatience, "each event to be received, or reported with a remedy", func() bool {
 		if !tr.relay.Running() {
 			tr.followLastLine()
 		}
+		tr.skipIfReplicaIsStalled(behindSince)
 		isPublished := tr.isAllPublished()
 		tr.consume(tr.committed)
 		if !isPublished {

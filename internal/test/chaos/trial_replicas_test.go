@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -36,13 +37,13 @@ func (tr *trial) requireOutageReported() {
 	tr.commitEvents(1)
 	testenv.EventuallyWithin(tr.T, trialPatience, "status to report the stream without a leader", func() bool {
 		problems := tr.readProblems()
-		tr.Logf("status reports %+v", problems)
 		return slices.ContainsFunc(problems, func(p reportedProblem) bool { return p.Effect != "notice" && strings.Contains(p.What, "leader") })
 	})
 	if !tr.relay.Running() || tr.isAllPublished() {
 		tr.Fatalf("the relay doesn't wait for the stream; its last line: %s", tr.readLastLine())
 	}
 	tr.count("NATS IS BROKEN: the stream never gets a leader; status reports that, and no event is judged", 1)
+	tr.Skip("the stream has no leader")
 }
 
 // listReplicaGaps returns, for each server, the events that its stream's blocks lack.
@@ -79,4 +80,38 @@ func (tr *trial) listDivergedEvents(stored []storedEvent) (numbers []int) {
 		}
 	}
 	return numbers
+}
+
+// stallLimit is how long a replica may stay behind its leader without storing anything.
+const stallLimit = time.Minute
+
+// replicaPosition is a server's name and the last sequence in its blocks.
+type replicaPosition struct {
+	server string
+	last   uint64
+}
+
+// skipIfReplicaIsStalled ends the trial without a verdict if the consumer's replica, or both followers, have stopped following
+// the stream's leader. No relay can get an event to the consumer then. since records when each position was first seen to be behind.
+func (tr *trial) skipIfReplicaIsStalled(since map[replicaPosition]time.Time) {
+	if len(tr.site.nats.nodes) == 1 {
+		return
+	}
+	stored, _ := tr.readStream()
+	var stalled []string
+	for i, node := range tr.site.nats.nodes {
+		_, last := tr.parseBlocks(tr.readImage(node))
+		position := replicaPosition{fmt.Sprintf("node%d", i+1), last}
+		switch {
+		case len(stored) == 0 || last >= stored[len(stored)-1].sequence:
+		case since[position].IsZero():
+			since[position] = time.Now()
+		case time.Since(since[position]) > stallLimit:
+			stalled = append(stalled, position.server)
+		}
+	}
+	if len(stalled) > 1 || slices.Contains(stalled, tr.readConsumer().Cluster.Leader) {
+		tr.count("NATS IS BROKEN: a replica has stopped following its leader, and no event is judged", 1)
+		tr.Skipf("%v store nothing, and the consumer lacks events %v; the problems of status are %+v", stalled, tr.listMissing(), tr.readProblems())
+	}
 }
