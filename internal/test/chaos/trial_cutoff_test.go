@@ -50,8 +50,11 @@ func runCutOff(tr *trial) {
 	}
 	server.Rejoin()
 	tr.awaitFlow("after the server has rejoined")
-	tr.consumeUpTo(tr.committed)
 	testenv.Eventually(tr.T, "all rows to be marked", tr.isAllPublished)
+	testenv.Eventually(tr.T, "the consumer to receive all events", func() bool {
+		tr.consume(tr.committed) // Redeliveries come first, and could fill a smaller batch.
+		return len(tr.received) == tr.committed
+	})
 	tr.requireEachEventOnce()
 	if losses := tr.readLosses(); len(losses) > 0 {
 		tr.Fatalf("nothing is lost, but status reports %+v", losses)
