@@ -93,6 +93,9 @@ func (g *gaps) settle(info jetstream.StreamInfo, record *provenance.Record, took
 		isOutdated := !g.isConsumed() && info.State.FirstSeq > next || info.Config.MaxAge > 0 && info.TimeStamp.Sub(loss.At) > info.Config.MaxAge
 		if loss.At.After(record.Accepted.At) && !isOutdated {
 			g.losses = append(g.losses, loss)
+			if !loss.Reused { // adopt has moved the empty stream past the lost sequences, by a purge that removed nothing
+				g.begin = max(g.begin, loss.Last+1)
+			}
 		}
 	}
 }

@@ -3,6 +3,11 @@ package main
 // undoneFixes take back the fixes of code in the first table of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"verify: the lost messages of an emptied stream count as purged", "internal/inspect/verify/gaps.go",
+			"if !loss.Reused { // adopt", "if false { // adopt"},
+		endToEnd("TestEmptiedStreamIsRepaired"),
+	},
+	{
 		fault{"sink: a stream is never inspected", "sink/inspect.go",
 			"ch.inspectedOn.Load() != ch.client.wire.dialed.Load()", "false"},
 		endToEnd("TestLostEndIsReportedAfterAReconnect"),
