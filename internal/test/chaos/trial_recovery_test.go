@@ -16,7 +16,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// These are the exceptions of docs/limits.md, "NATS loses acknowledged messages".
+// These are the exceptions of docs/limits.md, "NATS loses acknowledged messages" and "A power cut damages NATS itself".
 const (
 	lostWithAny   = "acknowledged and then lost"
 	lostLikePurge = "no older message is left"
@@ -55,12 +55,14 @@ func (tr *trial) recoverEvents(cut *powerCut) {
 // awaitVerdict waits until all rows are marked, and either status reports losses or each missing event has an exception.
 // It returns these losses, or the number of events for each exception.
 func (tr *trial) awaitVerdict(cut *powerCut) (losses []reportedProblem, excused map[string]int) {
+	began := time.Now()
 	behindSince := map[replicaPosition]time.Time{}
 	testenv.EventuallyWithin(tr.T, trialPatience, "each event to be received, or reported with a remedy", func() bool {
 		if !tr.relay.Running() {
 			tr.followLastLine()
 		}
 		tr.skipIfReplicaIsStalled(behindSince)
+		tr.skipIfConsumerHangs(began)
 		isPublished := tr.isAllPublished()
 		tr.consume(tr.committed)
 		if !isPublished {
@@ -146,7 +148,7 @@ func (tr *trial) readProblems() []reportedProblem {
 
 // readLosses returns the problems of status that concern lost or skipped events.
 func (tr *trial) readLosses() []reportedProblem {
-	return slices.DeleteFunc(tr.readProblems(), func(p reportedProblem) bool { return p.Effect != "loses" && p.Kind != "consumer_ahead" })
+	return slices.DeleteFunc(tr.readProblems(), func(p reportedProblem) bool { return p.Effect != "loses" })
 }
 
 func (tr *trial) readJSON(command string, report any) {
@@ -187,6 +189,10 @@ func (tr *trial) followRemedy(p reportedProblem) {
 		tr.site.must(err)
 		tr.recreateConsumer(sequence)
 		tr.count("remedy: recreate the consumer", 1)
+		if strings.Contains(p.Remedy, "`outbox-relay replay --from TIME`") {
+			tr.requireCommand("replay", "--from", "1h", "--yes")
+			tr.count("remedy: replay", 1)
+		}
 	default:
 		tr.Fatal("that problem has no known remedy")
 	}

@@ -115,3 +115,13 @@ func (tr *trial) skipIfReplicaIsStalled(since map[replicaPosition]time.Time) {
 		tr.Skipf("%v store nothing, and the consumer lacks events %v; the problems of status are %+v", stalled, tr.listMissing(), tr.readProblems())
 	}
 }
+
+// skipIfConsumerHangs ends the trial without a verdict if messages have waited for the consumer since began, and a server's log says
+// that it can't read a block. nats-server 2.10.27 never gets past a block that its index lists, and that a power cut has emptied.
+func (tr *trial) skipIfConsumerHangs(began time.Time) {
+	cannotRead := func(node *testenv.NATSProcess) bool { return strings.Contains(node.Logs(), "no message cache") }
+	if time.Since(began) > stallLimit && slices.ContainsFunc(tr.site.nats.nodes, cannotRead) && tr.readConsumer().NumPending > 0 {
+		tr.count("NATS IS BROKEN: the consumer hangs at an emptied block, and no event is judged", 1)
+		tr.Skipf("the consumer lacks events %v", tr.listMissing())
+	}
+}
