@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -66,11 +67,23 @@ func (s *Stream) FindConsumersAhead(ctx context.Context) (found []ConsumerAhead,
 		return nil, err
 	}
 	for _, c := range consumers {
-		if c.info.Delivered.Stream > info.State.LastSeq {
+		if c.isBeyond(info, s.conn.ConnectedServerVersion()) {
 			found = append(found, ConsumerAhead{Consumer: c, Stream: info})
 		}
 	}
 	return found, nil
+}
+
+// isBeyond reports whether the consumer's position is beyond the stream's end.
+//
+// If an ack outlives its delivery in a change of leader, nats-server 2.10 reports a position that is too high by one. Such a position
+// is neither acknowledged nor waiting for its ack. Source: UpdateAcks in server/filestore.go of nats-server 2.10.27.
+func (c Consumer) isBeyond(stream jetstream.StreamInfo, serverVersion string) bool {
+	position := c.info.Delivered.Stream
+	if strings.HasPrefix(serverVersion, "2.10.") && stream.Config.Replicas > 1 && c.Unacknowledged == 0 && c.AckFloor < position {
+		position--
+	}
+	return position > stream.State.LastSeq
 }
 
 // listPromptly lists the durable consumers. It gives up early, since events wait meanwhile, and a leaf node denies a request by silence.

@@ -14,7 +14,7 @@ var undoneFixes = []guardedFault{
 	},
 	{
 		fault{"streamview: no consumer is beyond its stream's end", "internal/streamview/ahead.go",
-			"if c.info.Delivered.Stream > info.State.LastSeq {", "if false {"},
+			"return position > stream.State.LastSeq", "return false"},
 		endToEnd("TestConsumersAreComparedBeforeTheFirstEvent"),
 	},
 	{
