@@ -3,6 +3,7 @@ package whole
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"sync"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -78,6 +79,10 @@ func (c *catalog) ask(q question) reply {
 	return a
 }
 
+// transactionControl matches statements that must not reach the real Postgres. All histories share its session, and each
+// statement runs there only once, so a transaction could stay open.
+var transactionControl = regexp.MustCompile(`^(begin|commit|rollback|savepoint|release)\b`)
+
 // statement returns how a statement is made, and who answers it.
 func (c *catalog) statement(sql string) statement {
 	c.mu.Lock()
@@ -85,6 +90,9 @@ func (c *catalog) statement(sql string) statement {
 	s, ok := c.made[sql]
 	if !ok {
 		s = statement{c.ask(question{sql: sql}).statement, modelOf(sql)}
+		if transactionControl.MatchString(sql) {
+			s.answer = none
+		}
 		c.made[sql] = s
 	}
 	return s

@@ -75,7 +75,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 // histories there are. All run in one bubble, since the NATS client library keeps timers for all connections.
 func TestHistories(t *testing.T) {
 	seed := testenv.Number(t, "SIMULATE_SEED", uint64(1))
-	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(216)) // Each result of mixOf comes three times.
+	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(240)) // Each result of mixOf comes three times.
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[Mix]*catalog{}
 	for _, mix := range []Mix{{}, {Several: true}, {Rows: true}, {Several: true, Rows: true}} {
