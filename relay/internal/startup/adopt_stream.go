@@ -31,7 +31,8 @@ func (a *Adoption) StreamLost(ctx context.Context, f recovery.Facts) ([]change, 
 	if ofStream == "" {
 		return nil, nil
 	}
-	giveUp := fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired", f.Checkpoint.Sequence)
+	giveUp := fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired",
+		f.Checkpoint.Sequence)
 	if f.Stream == nil {
 		giveUp = "BEFORE YOU AGREE, " + fault.SaveNATSStore + ". Only then " + giveUp
 	}
