@@ -149,7 +149,7 @@ func (e *Examination) checkTakeoverInNATS(ctx context.Context, f recovery.Facts,
 	if owner.Name == route.AnyStream {
 		return checkLookups(ctx, client.View(), owner)
 	}
-	known := endpoints.NeedsStream(f.Checkpoint)
+	known := provenance.NeedsStream(f.Checkpoint)
 	described, err := client.Describe(ctx, owner)
 	forgotten := provenance.CheckForgottenMode(f.Checkpoint, owner)
 	switch {

@@ -45,11 +45,6 @@ func onlyWith(applies func(facts.Settings) bool, all []*Check) []*Check {
 	return all
 }
 
-// hasEventsInStream reports whether the checkpoint, which may be nil, says that the relay has published to a stream of its own.
-func hasEventsInStream(cp *record.Checkpoint) bool {
-	return cp != nil && cp.Stream != route.AnyStream && (cp.Phase == record.Streaming || cp.MessageID != "")
-}
-
 func judgeOwnStream(ctx context.Context, f *facts.Set) (Result, error) {
 	streams, err := f.Streams(ctx)
 	if err != nil {
@@ -93,9 +88,9 @@ func judgeMissingStream(ctx context.Context, f *facts.Set) (Result, error) {
 	switch cp := start.Checkpoint; {
 	case forgotten != nil:
 		return reportAs(Fault, problem.StartRefused, forgotten), nil
-	case refusal != nil && hasEventsInStream(cp) && cp.Stream != owner.Name:
+	case refusal != nil && provenance.NeedsStream(cp) && cp.Stream != owner.Name:
 		return reportAs(Fault, problem.StreamMismatch, fault.Of(refusal)), nil
-	case hasEventsInStream(cp):
+	case provenance.NeedsStream(cp):
 		lost := fault.Of(f.Examination.ExplainStream(missing, true))
 		if own, _ := f.Report(ctx); own.State == relay.Starting {
 			lost.Remedy = fault.AwaitStream
@@ -128,7 +123,7 @@ func judgeStreamOwner(ctx context.Context, f *facts.Set, stream sink.Description
 	}
 	start, _ := f.Start(ctx) // before migrate, this is a first run
 	if stream.Owned || stream.Faults.Owner != nil {
-		return reportRefusal(f.Examination.ExplainStream(stream.Faults.Owner, hasEventsInStream(start.Checkpoint)), "created by this relay"), nil
+		return reportRefusal(f.Examination.ExplainStream(stream.Faults.Owner, provenance.NeedsStream(start.Checkpoint)), "created by this relay"), nil
 	}
 	var last *window.Message
 	err = f.AskNATS(ctx, func(ctx context.Context, client *sink.Client) (err error) {
@@ -138,7 +133,7 @@ func judgeStreamOwner(ctx context.Context, f *facts.Set, stream sink.Description
 	switch {
 	case err != nil:
 		return skip("the stream's metadata names no relay, and its messages can't be read: see may_read"), nil
-	case last == nil && stream.Stream.Last > 0 && !hasEventsInStream(start.Checkpoint): // a poller's, before the switch
+	case last == nil && stream.Stream.Last > 0 && !provenance.NeedsStream(start.Checkpoint): // a poller's, before the switch
 		return pass("as far as its metadata and last messages show, no relay has published there yet"), nil
 	case last == nil:
 		return advise(&fault.Error{What: "neither the stream's metadata nor its last messages name a relay: a second outbox could publish there",

@@ -217,7 +217,7 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 // this is the wrong NATS server, so an operator must step in.
 func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
 	config := c.Config.Sink(c.System).Stream
-	known := NeedsStream(cp)
+	known := provenance.NeedsStream(cp)
 	forgotten := provenance.CheckForgottenMode(cp, config)
 	config.Create = config.Create && !known && forgotten == nil
 	c.Stream, err = c.Client.OpenStream(ctx, config)
@@ -228,12 +228,6 @@ func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err erro
 		c.Stream.Created = cp.StreamCreated
 	}
 	return c.ExplainStream(err, known)
-}
-
-// NeedsStream reports whether the stream must already exist, because the checkpoint refers to it. It is false for a nil
-// checkpoint, and for one that was written with OUTBOX_STREAM_MODE=any.
-func NeedsStream(cp *record.Checkpoint) bool {
-	return cp != nil && cp.Stream != route.AnyStream && (cp.Phase == record.Streaming || cp.MessageID != "")
 }
 
 // ExplainStream adds a remedy if err says that the stream is missing or belongs to another relay. The argument "known" is true
