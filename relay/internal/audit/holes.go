@@ -30,14 +30,19 @@ func (a *Auditor) InspectEnd(ctx context.Context, acknowledged uint64) error {
 	if sequence == 0 {
 		return a.inspectForeignEnd(ctx)
 	}
-	if mayBeMissing, err := a.readMessage(ctx, sequence, id); err != nil || !mayBeMissing {
-		return err
-	}
-	first, err := a.config.Client.View().FindHole(ctx, sequence)
+	first, err := a.findHole(ctx, sequence, id)
 	if err != nil || first == 0 {
 		return err
 	}
 	return a.recordHole(ctx, first, sequence)
+}
+
+// findHole returns the first sequence of the hole that includes a message, or 0 if there is no such hole. The id may be empty.
+func (a *Auditor) findHole(ctx context.Context, sequence uint64, id string) (uint64, error) {
+	if mayBeMissing, err := a.readMessage(ctx, sequence, id); err != nil || !mayBeMissing {
+		return 0, err
+	}
+	return a.config.Client.View().FindHole(ctx, sequence)
 }
 
 // readPause follows a failure to read a message. That read may have broken the connection, and would do so at each reconnect.
@@ -70,11 +75,7 @@ func (a *Auditor) inspectForeignEnd(ctx context.Context) error {
 	if cp.Sequence == 0 || cp.Position.Ordinal == 0 {
 		return nil
 	}
-	if mayBeMissing, err := a.readMessage(ctx, cp.Sequence, ""); err != nil || !mayBeMissing {
-		return err
-	}
-	view := a.config.Client.View()
-	first, err := view.FindHole(ctx, cp.Sequence)
+	first, err := a.findHole(ctx, cp.Sequence, "")
 	if err != nil || first == 0 {
 		return err
 	}
@@ -82,7 +83,7 @@ func (a *Auditor) inspectForeignEnd(ctx context.Context) error {
 	if len(filters) == 0 {
 		filters = []string{streamview.AnySubject}
 	}
-	newest, err := view.Last(ctx, filters...)
+	newest, err := a.config.Client.View().Last(ctx, filters...)
 	if err != nil || newest == nil {
 		return err
 	}
