@@ -21,8 +21,8 @@ var websocketPorts = map[string]string{"ws": "80", "wss": "443"}
 type websockets []*url.URL
 
 func findWebsockets(servers []string) (found websockets) {
-	for _, server := range servers {
-		if u, err := url.Parse(server); err == nil && websocketPorts[u.Scheme] != "" {
+	for _, u := range parseServers(servers) {
+		if websocketPorts[u.Scheme] != "" {
 			found = append(found, u)
 		}
 	}
