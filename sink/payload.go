@@ -3,9 +3,9 @@ package sink
 import (
 	"context"
 
-	"outbox-relay/outbox/event"
-
 	"github.com/nats-io/nats.go"
+
+	"outbox-relay/outbox/event"
 )
 
 // maxPayload returns how large a message the server takes, in bytes, as far as is known.

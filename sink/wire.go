@@ -15,9 +15,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"outbox-relay/internal/base/smallfile"
-
 	"github.com/nats-io/nats.go"
+
+	"outbox-relay/internal/base/smallfile"
 )
 
 // infoSize limits a server's greeting, INFO, which names all servers of its cluster.

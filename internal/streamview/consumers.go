@@ -10,9 +10,9 @@ import (
 	"strings"
 	"time"
 
-	"outbox-relay/internal/base/route"
-
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/base/route"
 )
 
 // maxConsumerPages bounds the requests for one list. A page has up to 256 consumers.

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/sink"
-
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 // listedConsumers bounds the consumers in JSON, on the page and in metrics.

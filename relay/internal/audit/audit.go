@@ -8,13 +8,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
-
-	"github.com/jackc/pglogrepl"
 )
 
 // Config has the dependencies of an Auditor, and the state from which it starts.

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
-
-	"github.com/nats-io/nats.go/jetstream"
 )
 
 // InspectConsumers records the consumers of a stream that would skip events. It returns no error of NATS.
