@@ -121,6 +121,7 @@ type causes struct {
 func Connect(ctx context.Context, config Config, log *slog.Logger) (*Client, error) {
 	life, end := context.WithCancel(context.WithoutCancel(ctx)) // ends with ctx now, and with Close later
 	defer context.AfterFunc(ctx, end)()
+	config.Servers = splitServers(config.Servers)
 	c := &Client{config: config, log: log, wire: newWire(life, newDialer(config.Dial, config.Servers), config.Servers, config.TLS), end: end,
 		causes: causes{away: repeat.New(log), reported: repeat.New(log), permission: repeat.New(log), publishing: repeat.First(log),
 			unreadable: repeat.New(log), subscriber: repeat.New(log)}}

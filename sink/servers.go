@@ -10,6 +10,22 @@ import (
 	"github.com/nats-io/nats.go"
 )
 
+// splitServers returns one URL per entry. As with nats.Connect, a caller may put several into one, separated by commas.
+// A WebSocket URL stays whole, since its path or password may contain a comma.
+func splitServers(entries []string) (servers []string) {
+	if findWebsockets(entries) != nil {
+		return entries
+	}
+	for _, entry := range entries {
+		for server := range strings.SplitSeq(entry, ",") {
+			if strings.TrimSpace(server) != "" {
+				servers = append(servers, server)
+			}
+		}
+	}
+	return servers
+}
+
 // parseServer reads a server's URL as the client library does, for which the scheme is optional.
 func parseServer(server string) (*url.URL, error) {
 	server = strings.TrimSpace(server)
