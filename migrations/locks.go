@@ -81,10 +81,12 @@ func (m *migration) describeBlockers(ctx context.Context) (string, error) {
 	return postgres.Value[string](ctx, m.conn, `select coalesce(string_agg(blocker, '; '), 'unknown') from (
 		select case when l.pid is null then 'a prepared transaction: see pg_prepared_xacts'
 				when a.usesysid is null then format('pid %s (%s)', l.pid, case when a.query like 'autovacuum:%' then a.query else 'autovacuum' end)
-				else format('pid %s (%s)', l.pid, concat_ws(', ', 'role ' || a.usename, nullif(a.application_name, ''), 'since ' || date_trunc('second', a.xact_start))) end as blocker
-		from (select distinct pid from pg_locks where granted and database = (select oid from pg_database where datname = current_database())
+				else format('pid %s (%s)', l.pid, concat_ws(', ', 'role ' || a.usename, nullif(a.application_name, ''), 'since ' || date_trunc('second', a.xact_start))) end
+				|| ' holds ' || l.held as blocker
+		from (select pid, (array_agg(mode || ' on ' || relation::regclass order by mode = 'AccessShareLock', relation, mode))[1] as held
+			from pg_locks where granted and database = (select oid from pg_database where datname = current_database())
 			and relation in (select relid from `+postgres.TableTree("to_regclass($1)")+` as tree
-				union select oid from pg_class where relnamespace = to_regnamespace($2) and relname = any ($3))) as l
+				union select oid from pg_class where relnamespace = to_regnamespace($2) and relname = any ($3)) group by pid) as l
 		left join pg_stat_activity as a using (pid)
 		where (a.xact_start > now() - $4::interval) is not true and l.pid is distinct from pg_backend_pid() order by a.xact_start, l.pid limit 5) as oldest`,
 		postgres.Quote(m.target.Schema, m.target.Table), postgres.Quote(m.target.home()), ownTableNames(), lockTimeout)

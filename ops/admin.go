@@ -145,10 +145,10 @@ func (a *Admin) use(ctx context.Context, settings map[string]string, do func(con
 		return err
 	})
 	if err != nil {
-		return err
+		return a.explainLockConflict(ctx, err)
 	}
 	defer hangUp(conn)
-	return a.explainByCatalog(ctx, conn, do(conn))
+	return a.explainByCatalog(ctx, conn, a.explainLockConflict(ctx, do(conn)))
 }
 
 // useAndRetry is use for work that is safe to repeat after a lock conflict.
@@ -185,8 +185,6 @@ func explain(err error) error {
 	switch {
 	case postgres.LacksGrant(err):
 		return fmt.Errorf("%w: deploy/postgres/roles.sql has the grants of each command; or use the role that owns the table", err)
-	case postgres.IsLockConflict(err):
-		return fmt.Errorf("%w: the application holds a lock; try again when its transaction has ended", err)
 	case postgres.HasCode(err, pgerrcode.DuplicatePreparedStatement, pgerrcode.InvalidSQLStatementName):
 		return fmt.Errorf("%w: %s", err, fault.AvoidPooler)
 	case postgres.HasCode(err, pgerrcode.UndefinedFunction):

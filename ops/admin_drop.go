@@ -25,10 +25,10 @@ func (a Admin) Drop(ctx context.Context, slot string, force bool) error {
 	}
 	conn, err := a.dial(ctx, nil)
 	if err != nil {
-		return err
+		return a.explainLockConflict(ctx, err)
 	}
 	defer hangUp(conn)
-	err = a.drop(ctx, conn, force)
+	err = a.explainLockConflict(ctx, a.drop(ctx, conn, force))
 	if _, explained := errors.AsType[*fault.Error](err); explained {
 		return err
 	}

@@ -38,9 +38,14 @@ func (a Adopt) Run(ctx context.Context) error {
 	if a.StreamLost {
 		a.Override = "stream-lost"
 	}
+	run := a.runMove
 	if a.Override != "" {
-		return a.runOverride(ctx)
+		run = a.runOverride
 	}
+	return Admin{Postgres: a.Config.Postgres, Table: a.Config.Table}.explainLockConflict(ctx, run(ctx))
+}
+
+func (a Adopt) runMove(ctx context.Context) error {
 	found, err := relay.PrepareAdoption(ctx, a.Config, a.IDsKept, a.Log)
 	if err != nil {
 		return err

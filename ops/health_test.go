@@ -1,15 +1,12 @@
 package ops_test
 
 import (
-	"context"
 	"net"
 	"net/http"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/ops"
@@ -35,35 +32,37 @@ func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
 	s.run()
 	s.await("/readyz", http.StatusOK, "streaming")
 
-	tx, err := e.sql.Begin(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer tx.Rollback(context.Background())
-	if _, err := tx.Exec(t.Context(), `lock table outbox_relay_checkpoints in exclusive mode`); err != nil {
-		t.Fatal(err)
-	}
+	release := e.barred(t)
 	s.tick(config)
 	s.require("/healthz", http.StatusOK, "ok") // there is nothing to do
-	app, err := pgx.ConnectConfig(t.Context(), e.sql.Config())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer app.Close(context.Background())
-	if _, err := app.Exec(t.Context(), insertOne); err != nil {
-		t.Fatal(err)
-	}
+	e.exec(t, insertOne)
 	s.await("/healthz", http.StatusServiceUnavailable, "Postgres has not answered the recorder")
-	s.await("/healthz", http.StatusServiceUnavailable, "pg_blocking_pids")
+	s.await("/healthz", http.StatusServiceUnavailable, "pg_stat_activity")
 	s.await("/readyz", http.StatusServiceUnavailable, "stalled")
 	if err := ops.Healthcheck(t.Context(), s.addr); err == nil || !strings.Contains(err.Error(), "stalled") {
 		t.Errorf("health check: %v", err)
 	}
-	if err := tx.Rollback(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	release()
 	s.await("/healthz", http.StatusOK, "ok")
 	s.await("/readyz", http.StatusOK, "streaming")
+}
+
+func TestWaitForALockIsNoStall(t *testing.T) {
+	t.Parallel()
+	e := newEnds(t)
+	config := e.config()
+	config.StallAfter = time.Second
+	s := serve(t, config)
+	s.run()
+	s.await("/readyz", http.StatusOK, "streaming")
+	release := e.lockTable(t, "outbox_relay_checkpoints")
+	e.exec(t, insertOne)
+	s.await("/readyz?verbose", http.StatusOK, `"outbox_relay_checkpoints" is locked (ExclusiveLock) by process`)
+	s.tick(config)
+	s.require("/healthz", http.StatusOK, "ok")
+	release()
+	s.await("/metrics", http.StatusOK, `kind="table_locked"} 0`)
+	s.await("/metrics", http.StatusOK, "outbox_relay_events_recorded_total 1\n")
 }
 
 // An outage is no stall, however long: a restart does not fix it. The relay is

@@ -12,11 +12,15 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// barred keeps a relay's recorder from an answer, by a lock on a table of its own that
-// nothing else needs, until the function that it returns is called.
+// barred keeps a relay's recorder from an answer, until the function that it returns is called. It uses a slow trigger, since a
+// relay can tell a lock from a stall. The trigger never fires for the writes of a start.
 func (e *ends) barred(t *testing.T) (release func()) {
 	t.Helper()
-	return e.lockTable(t, "outbox_relay_leftovers")
+	e.exec(t, `create table if not exists bar (id int primary key); grant select on bar to public; insert into bar values (1);
+		create or replace function await_bar() returns trigger language plpgsql as $$
+			begin while exists (select from public.bar) loop perform pg_sleep(0.05); end loop; return null; end $$;
+		create or replace trigger await_bar before update on events for each statement execute function await_bar()`)
+	return func() { e.exec(t, `delete from bar`) }
 }
 
 // lockTable blocks writes to a table until release is called.

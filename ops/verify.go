@@ -168,7 +168,12 @@ func (a Admin) catchUp(ctx context.Context, conn *pgx.Conn, limit time.Duration)
 	if err != nil {
 		return false, err
 	}
+	hasNamedLocks := false
 	err = relay.Await(ctx, func() (bool, error) {
+		if len(relay.Locks) > 0 && !hasNamedLocks {
+			hasNamedLocks = true
+			printLine(a.Err, "%s", a.explainWaiting(relay))
+		}
 		caughtUp = relay.IsRunning() && relay.HasConfirmed(mark)
 		return caughtUp || !relay.IsRunning() || time.Since(began) > limit, nil
 	})

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
@@ -26,8 +27,12 @@ import (
 func (a Admin) Wait(ctx context.Context) error {
 	a.onlyReads = true
 	a.lockLimit = postgres.NoLockLimit
+	w := waiter{admin: a, told: time.Now(), printed: map[string]bool{}}
+	ctx = wait.WithObserver(ctx, w.newLockReporter(ctx))
 	err := a.use(ctx, nil, func(conn *pgx.Conn) error {
-		w := waiter{admin: a, conn: conn, relay: inspect.WatchRelay(conn, a.Table), told: time.Now(), printed: map[string]bool{}}
+		w.admin = a // use has added the tables
+		w.conn = conn
+		w.relay = inspect.WatchRelay(conn, a.Table)
 		// Deferred events get their place in WAL first, so that they are before the mark.
 		for _, step := range []func(context.Context) error{w.listPending, w.awaitDeferred, w.awaitMark, w.listUnswept, w.awaitPending, w.printVerdict} {
 			if err := w.runStep(ctx, step); err != nil {
@@ -59,12 +64,19 @@ func (w *waiter) runStep(ctx context.Context, step func(context.Context) error) 
 	listed := w.pending
 	return w.admin.retryLocked(ctx, func() error {
 		w.pending = listed
-		err := step(ctx)
-		if postgres.IsLockConflict(err) && time.Since(w.told) >= tellPause {
-			w.tellOnce("waiting: a transaction has locked a table: pg_locks has its process id")
-		}
-		return err
+		return step(ctx)
 	})
+}
+
+// newLockReporter returns an observer of failed attempts, which now and then prints the locks that the command itself waits for.
+func (w *waiter) newLockReporter(ctx context.Context) func(error) {
+	searched := time.Now()
+	return func(failure error) {
+		if postgres.IsLockConflict(failure) && time.Since(searched) >= tellPause {
+			searched = time.Now()
+			w.tellOnce("waiting: " + inspect.DescribeLocks(w.admin.findLocks(ctx)) + ": " + problem.TableLocked.Remedy)
+		}
+	}
 }
 
 // poll waits for the relay until check is done. A check that reads the tables is repeated less and less often. Now and then poll
@@ -115,7 +127,7 @@ func (w *waiter) tellWhy(ctx context.Context) error {
 		}
 	}
 	for _, p := range found {
-		if p.Kind.HoldsEvents() || p.Kind.Effect == problem.DelaysTable || p.Kind == problem.RowsLocked {
+		if p.Kind.HoldsEvents() || p.Kind.Effect == problem.DelaysTable || p.Kind == problem.RowsLocked || p.Kind == problem.TableLocked {
 			w.tellOnce("waiting: " + p.Fault().Error())
 		}
 	}
@@ -215,6 +227,8 @@ func (a Admin) explainWaiting(relay *inspect.RelayWatch) string {
 		return "waiting: no relay reads from slot " + a.Table.Slot + ": start it, or see its log if it has stopped"
 	case c != nil && c.Phase == record.Backfilling:
 		return "waiting: the relay first publishes the rows that are older than its slot"
+	case len(relay.Locks) > 0:
+		return "waiting: " + inspect.DescribeLocks(relay.Locks) + ": " + problem.TableLocked.Remedy
 	case stalled > stallTime:
 		return "waiting: the relay has got nowhere for " + figure.Span(stalled) + ": see its log"
 	}

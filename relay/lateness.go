@@ -86,6 +86,9 @@ func (s *session) collectClues() lateness.Clues {
 	if i := slices.IndexFunc(problems, func(p problem.Problem) bool { return p.Kind.HoldsEvents() }); i >= 0 {
 		clues.Blocker = problems[i].Kind
 	}
+	if i := slices.IndexFunc(problems, func(p problem.Problem) bool { return p.Kind == problem.TableLocked }); i >= 0 {
+		clues.Lock = problems[i].What
+	}
 	return clues
 }
 
@@ -102,7 +105,7 @@ type walProber struct {
 // depend on it, so only a broken connection ends the session.
 func (s *session) probeWAL(ctx context.Context) (time.Duration, error) {
 	var isOnTime, isBroken bool
-	err := s.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
+	err := s.recorder.Probe(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		defer func() { isBroken = db.SQL.IsClosed() }()
 		if s.measureLateness().UnreadWAL > lateProbePause {
 			s.wal.Ask() // a walsender that is busy with other tables reports its position only on request

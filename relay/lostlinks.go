@@ -45,7 +45,7 @@ func (r *Relay) findLostBackends(ctx context.Context, config endpoints.Config) [
 		asking, cancel := context.WithTimeout(ctx, answerLimit)
 		defer cancel()
 		var lost []*endpoints.Backend
-		err := s.recorder.Do(asking, func(ctx context.Context, db *endpoints.Database) error {
+		err := s.recorder.Probe(asking, func(ctx context.Context, db *endpoints.Database) error {
 			lost, _ = config.Backends.FindLost(ctx, db.SQL)
 			return nil
 		})

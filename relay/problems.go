@@ -13,7 +13,8 @@ import (
 
 // sessionProblems are the kinds that only a running session can observe.
 var sessionProblems = []*problem.Kind{problem.RecordingRefused, problem.Invisible, problem.StandbySlotBehind, problem.Unrecorded, problem.Stalled,
-	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate, problem.EventWaits, problem.Late, problem.BulkUnderWay}
+	problem.HousekeepingPaused, problem.TableUnavailable, problem.RowsUnreadable, problem.SweepLate, problem.EventWaits, problem.Late, problem.BulkUnderWay,
+	problem.TableLocked}
 
 // Board returns the present problems of the relay. It is meant for package ops, which shows them. Safe for concurrent use.
 func (r *Relay) Board() *problem.Board {
@@ -94,10 +95,10 @@ func (r *Relay) refreshProblems() {
 // the housekeeper that delays it, or the start of a session.
 const slowAfter = 5 * time.Second
 
-// slowRecord says why the recorder has waited for long; zero: it has not.
+// slowRecord says why the recorder has waited for long; zero: it has not, or it waits for a lock.
 func (s *session) slowRecord() Trouble {
 	_, taken := s.recording.Current()
-	if taken <= slowAfter {
+	if taken <= slowAfter || s.recorder.State().LockWait > 0 {
 		return Trouble{}
 	}
 	chore, kept := s.keeper.Activity.Current()

@@ -7,7 +7,7 @@
 // metrics, and the little that earlier sessions have shown (past).
 //
 // This package has the exported types, the supervisor (relay.go, failures.go, standby.go, stayup.go) and the wiring of a session
-// (session.go, watch.go, lateness.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
+// (session.go, watch.go, lateness.go, locks.go, lostlinks.go). The parts are below internal; docs/internals.md describes them.
 package relay
 
 import (
@@ -274,21 +274,14 @@ func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 		func(context.Context) error { r.reached.Store(true); return nil },
 		e.CheckServer,
 		func(context.Context) error { r.server = e.Server; return nil },
-		untilUnlocked(func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) }),
-		untilUnlocked(func(ctx context.Context) error { return r.checkSettings(ctx, e) }),
+		untilUnlocked(e, func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) }),
+		untilUnlocked(e, func(ctx context.Context) error { return r.checkSettings(ctx, e) }),
 		func(ctx context.Context) error { return r.verifyDenial(ctx, e) },
 		e.CheckSlot, // before the wait: it may be no relay of this database that holds the slot
 		func(ctx context.Context) error { return r.awaitSlot(ctx, e) },
 		e.ConnectReplication,
 		func(ctx context.Context) error { return r.slotStats.Refresh(ctx, e.DB.Table, e.DB.SQL, nil) },
 		func(ctx context.Context) error { return r.connectNATS(ctx, e) })
-}
-
-// untilUnlocked repeats a step while a table is locked. A start during a migration is slow, but hasn't failed.
-func untilUnlocked(step func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) error {
-		return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error { return step(ctx) })
-	}
 }
 
 // checkSettings finds settings that don't fit the role or the rows, before this process publishes its first event. Later, the

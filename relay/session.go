@@ -101,6 +101,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 		{Step: s.auditor.JudgeRefill, Wake: s.auditor.VerdictDue()},
 		{Step: s.observe},
 		{Step: s.probeWAL},
+		{Step: s.watchLocks},
 	})
 	if s.sweeper = housekeeping.NewSweeper(conns, s.pipeline); conns.DB.Table.Columns.FollowsRows && !conns.DB.Tables.Interim {
 		s.jobs = append(s.jobs, housekeeping.Job{Step: s.sweeper.Step, Wake: s.pipeline.SweepWanted()})

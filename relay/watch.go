@@ -21,7 +21,7 @@ const fullAfter = 10 * time.Second
 // known, and for Config.StallAfter one of two things holds: nothing moved (no event was read, stored or
 // recorded), or the recorder got no answer from Postgres. What is known to pass, or to need a correction
 // elsewhere, is no stall: an interrupted stream, a large event on a slow link, a Postgres that refuses to
-// write, a transaction that waits for a synchronous standby. Neither is a session that has nothing to do,
+// write, a lock, a transaction that waits for a synchronous standby. Neither is a session that has nothing to do,
 // or only a part of a transaction, while the walsender decodes changes of other tables.
 type watch struct {
 	limit time.Duration // Config.StallAfter
@@ -44,14 +44,16 @@ type sample struct {
 	read, done, recorded uint64 // events that were read, that have an outcome, and whose outcome is recorded
 	rounds               uint64 // answers that the recorder got
 	waits                bool   // the pipeline waits for something that is known
+	awaitsLock           bool   // Postgres has just confirmed that the recorder waits for a lock
 }
 
 // sample reads the counters, each by itself: they needn't fit exactly.
 func (s *session) sample() sample {
 	recorder := s.recorder.State()
-	at := sample{done: s.sender.Done(), rounds: recorder.Answers}
+	at := sample{done: s.sender.Done(), rounds: recorder.Answers, awaitsLock: recorder.LockWait > 0}
 	at.read, at.recorded = s.tracker.Progress()
-	at.waits = s.interruption() != nil || s.sender.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit()
+	at.waits = s.interruption() != nil || s.sender.Underway() || recorder.Refused || recorder.Invisible || s.pipeline.AwaitsCommit() ||
+		at.awaitsLock || s.report.Board.Has(problem.RequestAwaitsLock)
 	return at
 }
 
@@ -86,10 +88,10 @@ func (s *session) observe(context.Context) (time.Duration, error) {
 // judgeStall judges the next sample, and returns why the pipeline is stalled; empty: it isn't.
 func (w *watch) judgeStall(now time.Time, s sample) string {
 	idle := s.read == s.recorded
-	if idle || s.read != w.last.read || s.done != w.last.done || s.recorded != w.last.recorded {
+	if idle || s.waits || s.read != w.last.read || s.done != w.last.done || s.recorded != w.last.recorded {
 		w.moved = now
 	}
-	if idle || s.rounds != w.last.rounds {
+	if idle || s.awaitsLock || s.rounds != w.last.rounds {
 		w.answered = now
 	}
 	if s.recorded != w.last.recorded {
@@ -99,9 +101,8 @@ func (w *watch) judgeStall(now time.Time, s sample) string {
 	switch silent, still := now.Sub(w.answered), now.Sub(w.moved); {
 	case silent > w.limit:
 		return fmt.Sprintf("for %s Postgres has not answered the recorder, and events wait to be recorded: "+
-			"find the session that blocks the application \"outbox-relay recorder\" (pg_blocking_pids, asked a few times), and end that session; "+
-			"if there is none, restart the relay", silent.Round(time.Second))
-	case still > w.limit && !s.waits:
+			"see what application \"outbox-relay recorder\" waits for in pg_stat_activity", silent.Round(time.Second))
+	case still > w.limit:
 		return fmt.Sprintf("for %s no event was read, stored or recorded, although events wait and both servers are connected: "+
 			"keep the log, and restart the relay", still.Round(time.Second))
 	}

@@ -20,6 +20,7 @@ import (
 	"outbox-relay/internal/cli/detect"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 )
 
@@ -50,13 +51,10 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	var proposal detect.Proposal
-	err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
+	err = retryLocked(ctx, conn, func() (err error) {
 		proposal, err = detect.Propose(ctx, conn, user)
 		return err
 	})
-	if postgres.IsLockConflict(err) {
-		return fmt.Errorf("%w: the application holds a lock; try again when its transaction has ended", err)
-	}
 	if err != nil {
 		return err
 	}
@@ -88,7 +86,7 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	var comparison detect.Comparison
 	if err == nil {
 		var preview strings.Builder
-		err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
+		err = retryLocked(ctx, conn, func() (err error) {
 			preview.Reset()
 			comparison, err = previewTable(ctx, conn, cfg, proposal, &preview)
 			return err
@@ -199,4 +197,14 @@ func (u *initUser) Ask(q detect.Question) string {
 		}
 	}
 	return ""
+}
+
+// retryLocked repeats a read while a table is locked. If it gives up, its error names the locks.
+func retryLocked(ctx context.Context, conn *pgx.Conn, read func() error) error {
+	err := postgres.RetryLocked(ctx, postgres.CommandLockLimit, read)
+	if !postgres.IsLockConflict(err) {
+		return err
+	}
+	locks, _ := inspect.FindLocksInDatabase(ctx, conn) // they only explain the error
+	return inspect.ExplainLockConflict(err, locks)
 }

@@ -34,8 +34,13 @@ type RelayWatch struct {
 	Moved    time.Time           // when the relay was last seen to advance
 	Lost     bool                // the slot was missing or recreated, so earlier WAL may never reach the relay
 
-	conn  *pgx.Conn
-	table outbox.Table
+	// Locks can explain why the relay doesn't advance. They are empty while it does.
+	Locks []Lock
+
+	// locksReadAt is the time of the last search for Locks.
+	locksReadAt time.Time
+	conn        *pgx.Conn
+	table       outbox.Table
 }
 
 // WatchRelay returns a view that has not looked yet.
@@ -60,6 +65,10 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 	r.Lost = r.Lost || r.Slot == nil || r.Slot.WALStatus == "lost" || wasStreaming && !r.IsStreaming()
 	if r.Progress.MovedSince(before) {
 		r.Moved = time.Now()
+		r.Locks = nil
+	} else if min(time.Since(r.Moved), time.Since(r.locksReadAt)) >= postgres.CheckLockLimit {
+		r.locksReadAt = time.Now()
+		r.Locks, _ = FindLocks(ctx, r.conn, r.table) // a service may withhold pg_locks
 	}
 	return nil
 }

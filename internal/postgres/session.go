@@ -20,8 +20,8 @@ var ErrSharedSession = errors.New("a connection pooler answers instead of the se
 // ConnectTimeout bounds connecting to one host if the URL doesn't.
 const ConnectTimeout = 10 * time.Second
 
-// applicationPrefix begins the application_name of every connection of this program.
-const applicationPrefix = "outbox-relay"
+// ApplicationPrefix begins the application_name of every connection of this program.
+const ApplicationPrefix = "outbox-relay"
 
 // sessionKey is the key of the Session in a connection's custom data.
 const sessionKey = "outbox-relay: session"
@@ -77,7 +77,7 @@ func wasOpenedForUs(ctx context.Context, conn *pgconn.PgConn, parameters map[str
 		return true, conn.Exec(ctx, `IDENTIFY_SYSTEM`).Close()
 	}
 	name := parameters["application_name"]
-	if !strings.HasPrefix(name, applicationPrefix) {
+	if !strings.HasPrefix(name, ApplicationPrefix) {
 		return false, nil
 	}
 	// A proxy may add the client's address to the name.

@@ -60,7 +60,7 @@ var (
 		Remedy: "fix the cause that Postgres names, such as a full disk: the relay tries again every second"})
 	SlowRecord = declare(Kind{Name: "slow_record", Effect: BlocksAll, Reason: "slow_record", DescribedByAttr: true, LogsFirstOnly: true,
 		Message: "the recorder waits for Postgres", Ended: "the recorder no longer waits for Postgres",
-		Remedy: "if it waits for SyncRep, start the synchronous standby; if another session blocks it for long, end that: pg_blocking_pids has its process id"})
+		Remedy: "if it waits for SyncRep, start the synchronous standby; otherwise check the load and disks of Postgres, and the triggers on the outbox"})
 	EventAwaitsTable = declare(Kind{Name: "event_awaits_table", Effect: BlocksAll, Reason: "table", Level: slog.LevelError,
 		Message: "all tables wait for an event whose table can't be used", Ended: "no more events wait for their table",
 		Remedy: "fix the table that `outbox-relay status` names"})
@@ -181,6 +181,11 @@ var (
 
 // These hold up no event.
 var (
+	// TableLocked holds up only marks and the checkpoint. If events wait for those, other kinds say so.
+	TableLocked = declare(Kind{Name: "table_locked", Effect: Notice, DescribedByAttr: true,
+		Message: "a table that the relay uses is locked", Ended: "the relay no longer waits for a lock",
+		Remedy: "if that is maintenance, such as an index build or a migration, let it finish: the relay then continues by itself, " +
+			"and a restart doesn't help. If nobody expects this lock, look up its holder in pg_stat_activity"})
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
 		Message: "the sweep is slow: rows that fall due or are pending again are published late", Ended: "the sweep is on time again",
 		Remedy: "create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})

@@ -119,3 +119,8 @@ func Named(name string) *Kind {
 	}
 	return nil
 }
+
+// HasKind reports whether one of the problems is of this kind.
+func HasKind(problems []Problem, k *Kind) bool {
+	return slices.ContainsFunc(problems, func(p Problem) bool { return p.Kind == k })
+}

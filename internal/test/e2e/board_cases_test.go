@@ -234,9 +234,12 @@ var liveCases = []boardCase{
 	{fate: blocked, kinds: kinds{problem.SlowRecord, problem.Unrecorded, problem.Stalled}, wait: waitHolds, cause: func(t stage) scene {
 		b := t.useMode(setupAlone(t.T, nil))
 		r := b.streaming()
-		fix := b.holdOpen(`select from outbox_relay_checkpoints for update`)
+		b.exec(`create table bar as select 1; grant select on bar to public;
+			create function await_bar() returns trigger language plpgsql as $$
+				begin while exists (select from public.bar) loop perform pg_sleep(0.1); end loop; return null; end $$;
+			create trigger await_bar before update on events execute function await_bar()`)
 		b.insert(70_000)
-		return scene{b, r, fix}
+		return scene{b, r, b.fixBy(`delete from bar`)}
 	}},
 	{fate: blocked, kinds: kinds{problem.EventAwaitsTable, problem.TableFailing}, wait: waitHolds, cause: func(t stage) scene {
 		b := t.setupTenant()
@@ -245,7 +248,7 @@ var liveCases = []boardCase{
 		b.bundle.insert(1)
 		return scene{b.bundle, b.start(), b.fixBy(`alter table tenant_1.events rename column kind to event_type`)}
 	}},
-	{fate: blocked, kinds: kinds{problem.RequestAwaitsLock, problem.NotChecked}, wait: waitHolds, cause: func(t stage) scene {
+	{fate: blocked, kinds: kinds{problem.RequestAwaitsLock, problem.TableLocked, problem.NotChecked}, wait: waitHolds, cause: func(t stage) scene {
 		b := t.setupTenant()
 		b.env["OUTBOX_BACKFILL"] = "false"
 		b.exec(insertTenant + `; update tenant_1.events set status = 'failed', failed_at = now()`)

@@ -234,13 +234,12 @@ func TestHealthyWaitsAreNotLate(t *testing.T) {
 			whileFrozen(r, func() { b.holdOpen(`select from events where id = '` + b.insert(1)[0] + `' for update`) })
 			requireWords(t, requireNeverLate(b, r), "parked", "locked")
 		},
-		// The relay can neither measure unread WAL nor tell anybody, so there is no all-clear either.
 		"marks wait for the checkpoint's lock": func(t *testing.T) {
 			b := setupAlone(t, nil)
 			r := b.streaming()
 			b.holdOpen(`select from outbox_relay_checkpoints for update`)
 			b.requireStream(b.emitMany(1))
-			requireWords(t, requireNeverLate(b, r), "whether events are late was not checked")
+			requireWords(t, requireNeverLate(b, r), "is locked (row lock) by")
 		},
 	})
 }

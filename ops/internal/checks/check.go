@@ -142,7 +142,7 @@ func ForWait(s facts.Settings) Selection {
 func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 	isIdle := !f.HasRunningRelay(ctx)
 	return func(c *Check) bool {
-		delaysRows := c.Kind != nil && c.Kind.Effect == problem.DelaysTable || c.Kind == problem.RowsLocked
+		delaysRows := c.Kind != nil && c.Kind.Effect == problem.DelaysTable || c.Kind == problem.RowsLocked || c.Name == locksCheck
 		return !c.ReadsNATS() && (delaysRows || c.Name == reportCheck || c.Name == "slot_creation" || isIdle && (c.Name == "start" || c.Name == "slot"))
 	}
 }

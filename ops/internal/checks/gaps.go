@@ -112,6 +112,9 @@ func judgePassedRows(ctx context.Context, f *facts.Set) (Result, error) {
 		}
 		return passed, err
 	})
+	if err != nil && isExplainedByLock(ctx, f) {
+		return skip("a lock keeps the relay from marking rows"), nil
+	}
 	return report(found...), err
 }
 

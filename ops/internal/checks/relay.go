@@ -5,6 +5,7 @@ import (
 
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
@@ -14,9 +15,14 @@ import (
 // reportCheck passes on the problems that only a running relay can see.
 const reportCheck = "report"
 
+// locksCheck names the locks on the relay's tables.
+const locksCheck = "locks"
+
 // relayChecks find out whether a relay advances.
 var relayChecks = []*Check{
 	{Name: reportCheck, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickReport, passOnReport)},
+	// This check has no Kind, since a relay can also report a lock that no search finds.
+	{Name: locksCheck, Scope: EachStatus, needs: []string{"postgres.connection"}, judge: judgeLocks},
 	{Name: "variables", Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: judgeRelayVariables},
 	{Kind: problem.HTTPUnserved, Scope: EachStatus, needs: []string{reportCheck}, judge: withFact(pickReport, judgeAddress)},
 	{Kind: problem.StreamRefuses, Scope: EachStatus, needs: []string{"nats.stream_kind", "nats.stream_subjects"}, unread: streamUnread, judge: judgeRoom},
@@ -73,6 +79,32 @@ func judgeAddress(r facts.Report, _ facts.Settings) Result {
 	return report(&fault.Error{What: "another program listens on OUTBOX_HTTP_ADDR, or the relay doesn't answer there: its metrics and probes are missing"})
 }
 
+// judgeLocks ignores a search that fails. A lock only explains other problems, and their checks don't depend on it.
+func judgeLocks(ctx context.Context, f *facts.Set) (Result, error) {
+	locks, _ := f.Locks(ctx)
+	if len(locks) == 0 {
+		return report(), nil
+	}
+	return reportAs(Warning, problem.TableLocked, &fault.Error{What: inspect.DescribeLocks(locks)}), nil
+}
+
+// isExplainedByLock reports whether rows may be pending only because a lock holds up their marks. The relay must also have said
+// whether events are late. A fact that can't be read explains nothing, so its error is ignored.
+func isExplainedByLock(ctx context.Context, f *facts.Set) bool {
+	reported, _ := f.Report(ctx)
+	if problem.HasKind(reported.Problems, problem.TableLocked) {
+		return true
+	}
+	if locks, _ := f.Locks(ctx); len(locks) == 0 {
+		return false
+	}
+	if problem.HasKind(reported.Problems, problem.Late) {
+		return true
+	}
+	isOnTime, _ := f.IsOnTime(ctx)
+	return isOnTime
+}
+
 // judgeStandstill reports rows that were inserted since the checkpoint last moved, and have waited for long while a relay reads
 // the slot. Older rows are no sign: OUTBOX_BACKFILL=false leaves some alone, and the application may hold others locked.
 func judgeStandstill(ctx context.Context, f *facts.Set) (Result, error) {
@@ -85,7 +117,7 @@ func judgeStandstill(ctx context.Context, f *facts.Set) (Result, error) {
 		return report(), err
 	}
 	waited := progress.At.Sub(*census.OldestSince)
-	if min(waited, progress.At.Sub(progress.Checkpoint.UpdatedAt)) < facts.StandsAfter {
+	if min(waited, progress.At.Sub(progress.Checkpoint.UpdatedAt)) < facts.StandsAfter || isExplainedByLock(ctx, f) {
 		return report(), nil
 	}
 	return report(&fault.Error{

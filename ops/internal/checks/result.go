@@ -156,7 +156,8 @@ func (results Results) ListProblems() (problems []problem.Problem) {
 }
 
 // firstHandKinds maps the kind of a prediction to the kind with which a relay reports that it has come true.
-var firstHandKinds = map[*problem.Kind]*problem.Kind{problem.EventWaits: problem.EventWaits, problem.StartRefused: problem.Halted}
+var firstHandKinds = map[*problem.Kind]*problem.Kind{problem.EventWaits: problem.EventWaits, problem.StartRefused: problem.Halted,
+	problem.TableLocked: problem.TableLocked}
 
 func (results Results) listReportedKinds() (kinds []*problem.Kind) {
 	for _, r := range results {

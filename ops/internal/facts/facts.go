@@ -12,6 +12,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
@@ -104,6 +105,8 @@ type Set struct {
 	IsOnTime Fact[bool]
 	// OldestTransaction is nil if none is open for more than a moment.
 	OldestTransaction Fact[*postgres.OpenTransaction]
+	// Locks has the locks on the relay's tables that last for more than a moment.
+	Locks Fact[[]inspect.Lock]
 	// Record is empty without a checkpoint.
 	Record Fact[*provenance.Record]
 

@@ -10,7 +10,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/store/tableset"
@@ -55,6 +57,7 @@ func (r *reader) addTableFacts() {
 	})
 	s.Trigger = fromFirstTable(r, outbox.Table.ReadTrigger)
 	s.Publication = fromFirstTable(r, outbox.Table.PublicationFaults)
+	s.Locks = fromPostgres(r, r.findLastingLocks)
 	s.Census = fromUsableTables(r, r.countRows)
 	s.Parked = fromUsableTables(r, readParked)
 	s.Samples = fromUsableTables(r, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) ([]rowread.SubjectSample, error) {
@@ -152,4 +155,20 @@ func explainSlowCount(err error, table outbox.Table) error {
 	}
 	return &fault.Error{What: "counting takes longer than " + outbox.CensusSettings()["statement_timeout"],
 		Remedy: quote.Statement("VACUUM (ANALYZE) "+table.String()) + " is due", Cause: err}
+}
+
+// findLastingLocks looks twice, so that it leaves out the locks of a quick migration.
+func (r *reader) findLastingLocks(ctx context.Context, conn *pgx.Conn) ([]inspect.Lock, error) {
+	table := r.set.Settings.Relay.Table
+	first, err := inspect.FindLocks(ctx, conn, table)
+	if len(first) == 0 {
+		return nil, err
+	}
+	if err := wait.For(ctx, time.Second); err != nil {
+		return nil, err
+	}
+	second, err := inspect.FindLocks(ctx, conn, table)
+	return slices.DeleteFunc(second, func(lock inspect.Lock) bool {
+		return !slices.ContainsFunc(first, func(earlier inspect.Lock) bool { return earlier.Transaction == lock.Transaction })
+	}), err
 }

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
@@ -48,6 +49,7 @@ type World struct {
 	Record            provenance.Record
 	IsOnTime          bool
 	OldestTransaction *postgres.OpenTransaction
+	Locks             []inspect.Lock
 	// Publication is its present fingerprint.
 	Publication string
 
@@ -171,6 +173,7 @@ func (w *World) newFacts() *facts.Set {
 		Progress:          facts.Known(w.Progress, nil),
 		IsOnTime:          facts.Known(w.IsOnTime, nil),
 		OldestTransaction: facts.Known(w.OldestTransaction, nil),
+		Locks:             facts.Known(w.Locks, nil),
 		Record:            facts.Known(&w.Record, nil),
 		NATS:              facts.Known(sink.Server{URL: "nats://localhost:4222", MaxPayload: 1 << 20}, w.NATSErr),
 		Account:           facts.Known(w.Account, w.NATSErr),

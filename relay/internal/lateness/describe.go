@@ -20,6 +20,8 @@ const (
 type Clues struct {
 	// Blocker is a problem on the board that holds events up, or nil.
 	Blocker *problem.Kind
+	// Lock describes a lock that the relay waits for, or is empty.
+	Lock string
 	// Unacknowledged is the number of events in flight.
 	Unacknowledged int
 	// Queued is how many of them wait for the oldest, because they have its aggregate.
@@ -62,6 +64,7 @@ func describeSymptom(r Reading) string {
 
 // explain names the cause if that is known. Otherwise it says what was seen, and where to look.
 func explain(r Reading, c Clues) (cause, remedy string) {
+	awaitsPostgres := c.IsWaitingForSQL || max(r.Event, r.UnreadWAL) <= Limit
 	switch {
 	case c.Blocker != nil:
 		return c.Blocker.Message, "fix that problem (" + c.Blocker.Name + ") first"
@@ -72,7 +75,9 @@ func explain(r Reading, c Clues) (cause, remedy string) {
 	case c.Unacknowledged > 0:
 		return "the relay waits for acks of NATS",
 			"check the network to NATS, and the load and disks of its servers; publish_duration_seconds in the metrics shows how long an ack takes"
-	case c.IsWaitingForSQL, max(r.Event, r.UnreadWAL) <= Limit:
+	case awaitsPostgres && c.Lock != "":
+		return c.Lock, problem.TableLocked.Remedy
+	case awaitsPostgres:
 		return "the relay waits for Postgres",
 			"see in pg_stat_activity what the applications \"outbox-relay …\" wait for, and check the network to Postgres"
 	case r.SpilledBytes >= largeSpill:

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
@@ -21,6 +20,10 @@ type connection struct {
 	db *endpoints.Database
 	// loans carries the functions that other goroutines want to run. It is unbuffered, so a function that was sent always runs.
 	loans chan loan
+	// probes carries the functions of Recorder.Probe. They also run while another use of the connection waits for a lock.
+	probes chan loan
+	// lockWait has the evidence that the connection waits for a lock.
+	lockWait lockWait
 	// working is locked while the connection is in use. Between uses, the connection has no open transaction, and so holds no
 	// locks in Postgres. The housekeeper takes this mutex to drop partitions undisturbed.
 	working sync.Mutex
@@ -55,31 +58,24 @@ func (c *connection) use(ctx context.Context, do func() error) error {
 	return err
 }
 
-// retryLocked repeats the function for as long as it fails with a lock conflict. If the relay has several outbox tables, there
-// are no retries: a locked table is skipped instead.
-func (c *connection) retryLocked(ctx context.Context, do func() error) error {
-	if c.db.Table.Several() {
-		return do()
-	}
-	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
-		err := do()
-		if postgres.IsLockConflict(err) {
-			// Block until the lock is free. Just retrying would fill Postgres's log with lock timeouts during a long migration.
-			// An error here can be ignored: if its cause persists, the next attempt fails, too.
-			_ = c.db.Store.AwaitWritable(ctx)
-		}
-		return err
-	})
-}
-
 // Do runs f on the recorder's connection, in the recorder's goroutine, and returns f's error. Safe for concurrent use.
 //
 // f must not call Do, and must be safe to repeat after a lock conflict. If ctx ends, Do can return while f is still running.
 // The caller must then not read any variable that f writes.
 func (r *Recorder) Do(ctx context.Context, f func(context.Context, *endpoints.Database) error) error {
+	return sendLoan(ctx, r.conn.loans, f)
+}
+
+// Probe is Do for a function that changes no table, and doesn't depend on a table's lock. It runs even while the recorder waits for a lock.
+func (r *Recorder) Probe(ctx context.Context, f func(context.Context, *endpoints.Database) error) error {
+	return sendLoan(ctx, r.conn.probes, f)
+}
+
+// sendLoan passes f to the recorder's goroutine, and waits for its result.
+func sendLoan(ctx context.Context, queue chan<- loan, f func(context.Context, *endpoints.Database) error) error {
 	l := loan{do: f, done: make(chan error, 1)}
 	select {
-	case r.conn.loans <- l:
+	case queue <- l:
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}

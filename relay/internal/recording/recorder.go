@@ -18,6 +18,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -166,7 +167,7 @@ func New(c Config) *Recorder {
 	}
 	return &Recorder{
 		earlierEnd: earlierEnd,
-		conn:       connection{db: c.DB, loans: make(chan loan), activity: c.Activity}, report: c.Report, outbox: c.Outbox,
+		conn:       connection{db: c.DB, loans: make(chan loan), probes: make(chan loan), activity: c.Activity}, report: c.Report, outbox: c.Outbox,
 		tracker: c.Tracker, wal: c.Slot, guard: c.Guard, slotStats: c.SlotStats,
 		at:          recordedAt{position: c.Checkpoint.Position, confirm: c.Checkpoint.Confirmed},
 		confirms:    confirmations{delay: c.ConfirmDelay},
@@ -220,6 +221,8 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 		case <-ctx.Done():
 			return w, context.Cause(ctx)
 		case l := <-r.conn.loans:
+			r.conn.serveLoan(ctx, l)
+		case l := <-r.conn.probes:
 			r.conn.serveLoan(ctx, l)
 		case <-r.urgent:
 			return awaitedWork, nil
@@ -287,6 +290,7 @@ func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 	})
 	switch {
 	case err == nil:
+		r.conn.lockWait.end()
 		r.shared.refused.Store(false)
 		r.report.Board.Clear(problem.RecordingRefused, "")
 		return full, nil
@@ -294,9 +298,12 @@ func (r *Recorder) attemptRound(ctx context.Context) (full bool, err error) {
 		return false, context.Cause(ctx)
 	case r.mustEnd(err):
 		return false, r.conn.db.ExplainSchema(ctx, err)
+	case postgres.IsLockConflict(err):
+		r.conn.lockWait.noteConflict()
+	default:
+		r.shared.refused.Store(true)
+		r.report.Board.Raise(problem.RecordingRefused, "", "error", err)
 	}
-	r.shared.refused.Store(true)
-	r.report.Board.Raise(problem.RecordingRefused, "", "error", err)
 	return false, wait.For(ctx, checkEvery)
 }
 

@@ -41,6 +41,8 @@ type State struct {
 	Invisible bool
 	// Answers counts the completed uses of the SQL connection. A growing count shows that Postgres is answering.
 	Answers uint64
+	// LockWait is how long the recorder has been waiting for a lock. It is 0 unless Postgres has just confirmed that wait.
+	LockWait time.Duration
 }
 
 // State returns the recorder's state. Safe for concurrent use.
@@ -48,7 +50,7 @@ func (r *Recorder) State() State {
 	s := &r.shared
 	return State{WALEnd: pglogrepl.LSN(s.walEnd.Load()), WALAge: time.Duration(s.walAge.Load()), Replicated: s.replicated.Load(),
 		LastCommit: pglogrepl.LSN(s.lastCommit.Load()), RowsWaiting: int(s.rowsWaiting.Load()), HasRecorded: s.recorded.Load(), Refused: s.refused.Load(),
-		Invisible: s.outcomesInvisible.Load() || s.awaitsVisibility.Load(), Answers: r.conn.rounds.Load()}
+		Invisible: s.outcomesInvisible.Load() || s.awaitsVisibility.Load(), Answers: r.conn.rounds.Load(), LockWait: r.conn.lockWait.measure()}
 }
 
 // Recorded returns the LSN up to which the relay has handled every event and saved the results in Postgres. Safe for concurrent use.
