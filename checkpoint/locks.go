@@ -3,6 +3,7 @@ package checkpoint
 import (
 	"context"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -11,7 +12,7 @@ import (
 // deadlock.
 func (s *Store) AwaitWritable(ctx context.Context) error {
 	for {
-		isLocked, err := postgres.AwaitWritable(ctx, s.conn, s.table.Kept(postgres.CheckpointsTable), s.table.String())
+		isLocked, err := mapping.AwaitWritable(ctx, s.conn, s.table.Kept(postgres.CheckpointsTable), s.table.String())
 		if !isLocked {
 			return err
 		}

@@ -22,16 +22,22 @@ const lockSearchPause = 3 * time.Second
 // lockSymptoms are the problems whose cause can be a lock.
 var lockSymptoms = []*problem.Kind{problem.RequestAwaitsLock, problem.RowsUnreadable, problem.TableUnavailable}
 
-// watchLocks is the step of the job that keeps problem.TableLocked up to date. It asks Postgres only if there is a sign of a lock.
+// hasWaitedForLock reports whether the recorder's wait for a lock is proven, and long enough to report.
+func (s *session) hasWaitedForLock() bool {
+	return s.recorder.State().LockWait >= postgres.CheckLockLimit
+}
+
+func (s *session) hasSignOfLock() bool {
+	return s.hasWaitedForLock() || slices.ContainsFunc(lockSymptoms, s.report.Board.Has)
+}
+
+// watchLocks is the step of the job that raises problem.TableLocked. Relay.refreshProblems clears it when the last sign is gone.
 func (s *session) watchLocks(ctx context.Context) (time.Duration, error) {
-	board := s.report.Board
-	isProven := s.recorder.State().LockWait >= postgres.CheckLockLimit
-	if !isProven && !slices.ContainsFunc(lockSymptoms, board.Has) {
-		board.Clear(problem.TableLocked, "")
+	if !s.hasSignOfLock() {
 		return time.Second, nil
 	}
 	return lockSearchPause, s.recorder.Probe(ctx, func(ctx context.Context, db *endpoints.Database) error {
-		reportLocks(ctx, board, db.SQL, db.Table, isProven)
+		reportLocks(ctx, s.report.Board, db.SQL, db.Table, s.hasWaitedForLock())
 		return nil
 	})
 }

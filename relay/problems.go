@@ -73,11 +73,17 @@ func (r *Relay) refreshProblems() {
 	if state != Standby {
 		board.Withdraw(problem.NoTakeover)
 	}
+	if state == Streaming { // the relay has taken over after all
+		board.Cause(problem.NoTakeover).Forget()
+	}
 	var interruption error
 	var slow Trouble
 	if s := r.session.Load(); s != nil {
 		interruption = s.interruption()
 		slow = s.slowRecord()
+		if !s.hasSignOfLock() {
+			board.Clear(problem.TableLocked, "")
+		}
 		defer s.reportLateness() // after the problems that can explain it
 	}
 	if interruption != nil {

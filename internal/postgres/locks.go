@@ -15,10 +15,8 @@ import (
 	"time"
 
 	"github.com/jackc/pgerrcode"
-	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/base/wait"
-	"outbox-relay/internal/fault"
 )
 
 // ShortLockWait is a lock_timeout well below the default deadlock_timeout, so that we give up before Postgres chooses a victim.
@@ -62,33 +60,4 @@ func RetryLocked(ctx context.Context, limit time.Duration, attempt func() error)
 			return err
 		}
 	}
-}
-
-// writableWait is below the default deadlock_timeout, after which log_lock_waits would write a line.
-const writableWait = "900ms"
-
-// AwaitWritable waits for each of the tables, which are quoted for SQL, until no lock prevents writes to it. It gives up if one is
-// still locked after writableWait. Postgres logs nothing then, so it can be called in a loop.
-//
-// The connection must be outside a transaction, so that it holds no lock while it waits and can't cause a deadlock.
-func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLocked bool, _ error) {
-	for _, table := range tables {
-		// Preparing a DELETE waits for the lock on the table, but locks none of its partitions or indexes. Unlike LOCK TABLE,
-		// it needs no privilege.
-		attempt := `begin
-				prepare outbox_relay_awaits_lock as delete from ` + table + ` where false;
-				deallocate outbox_relay_awaits_lock;
-			exception when lock_not_available then
-				set local outbox_relay.is_locked = 'yes';
-			end`
-		results, err := conn.PgConn().Exec(ctx, `set local lock_timeout = '`+writableWait+`'; do `+Literal(attempt)+`;
-			select 1 where pg_catalog.current_setting('outbox_relay.is_locked', true) = 'yes'`).ReadAll()
-		if err != nil {
-			return false, fault.Wrap(err, "wait for a lock on %s", table)
-		}
-		if len(results[len(results)-1].Rows) > 0 {
-			return true, nil
-		}
-	}
-	return false, nil
 }

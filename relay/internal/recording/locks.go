@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -70,7 +71,7 @@ func (c *connection) awaitWritable(ctx context.Context) {
 		c.lockWait.noteConflict()
 		c.serveWaitingProbes(ctx)
 		// An error can be ignored: if its cause persists, the caller's next attempt fails, too.
-		isLocked, _ = postgres.AwaitWritable(ctx, c.db.SQL, table.Kept(postgres.CheckpointsTable), table.String())
+		isLocked, _ = mapping.AwaitWritable(ctx, c.db.SQL, table.Kept(postgres.CheckpointsTable), table.String())
 	}
 }
 
