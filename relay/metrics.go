@@ -89,7 +89,7 @@ func (m statusMetrics) Collect(to chan<- prometheus.Metric) {
 // observe exports the outbox, the Status, the reconnects and the slot's state of a relay.
 func (m *Metrics) observe(r *Relay) {
 	table := r.config.Table
-	m.counters.Registry.MustRegister(statusMetrics{r}, &r.slotStats,
+	m.counters.Registry.MustRegister(statusMetrics{r}, &r.slotStats, &r.identity,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 			Namespace: telemetry.Namespace, Name: "outbox_info", Help: "Always 1; the labels name the outbox that the relay publishes.",
 			ConstLabels: prometheus.Labels{"table": table.Schema + "." + table.Name, "slot": table.Slot, "after_publish": string(table.Mode),

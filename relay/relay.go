@@ -76,6 +76,7 @@ type Relay struct {
 	lastSession atomic.Pointer[Status]
 	// slotStats is the state of the slot. A standby reads it, too.
 	slotStats telemetry.SlotStats
+	identity  identityMetric
 	// meter measures how late the sessions are.
 	meter sharedMeter
 	// natsFailure is why the latest attempt to make the first connection to NATS has failed, or nil.
@@ -272,6 +273,10 @@ func (r *Relay) connect(ctx context.Context, e *endpoints.Conns) error {
 	r.reached.Store(false)
 	return endpoints.InOrder(ctx, e.ConnectAs("outbox-relay recorder"),
 		func(context.Context) error { r.reached.Store(true); return nil },
+		func(ctx context.Context) error {
+			r.identity.refresh(ctx, e.DB.SQL, r.config.Table, r.config.Sink(replication.System{}).Stream.Name)
+			return nil
+		},
 		e.CheckServer,
 		func(context.Context) error { r.server = e.Server; return nil },
 		untilUnlocked(e, func(ctx context.Context) error { return e.NoteUnlogged(ctx, e.LoadTables(ctx)) }),

@@ -2,21 +2,103 @@
 # is in docs/incidents.md. Where the scrape job has another name, change it in
 # OutboxRelayDown and OutboxRelayRestarting; all others go by the metrics.
 #
-# One incident pages once: the clauses with ALERTS keep a rule quiet while another one reports the same outage.
+# Critical means that events are late, lost or wrong, or that Postgres is in danger. In doubt, a rule pages.
+#
+# One outage pages once. The recording rules choose one relay that speaks for each outbox, and mute its peers. The clauses with ALERTS
+# keep a rule quiet while another one reports the same relay. Keep all rules in one group, and in this order.
 # A failed scrape ends every series of its target, and would start a rule's wait again. So the rules that wait or page read ranges.
 groups:
   - name: outbox-relay
     rules:
+      # The labels of each relay, which are remembered while its target is down. Relays with the same outbox and server are peers.
+      # One without an identity gets its own name as the server, and so has no peers.
+      - record: outbox_relay:last_seen:timestamp_seconds
+        expr: |
+          timestamp(outbox_relay_identity_info)
+          or on (namespace, job, instance) label_join(timestamp(outbox_relay_outbox_info), "server", "/", "namespace", "job", "instance")
+          or on (namespace, job, instance) (
+            topk by (namespace, job, instance) (1, last_over_time(outbox_relay:last_seen:timestamp_seconds[1h])) and on (namespace, job, instance) up
+          )
+
+      # 1 for a relay that stands by. One that is down counts if it was last seen as a spare, or if a peer has taken over since.
+      - record: outbox_relay:spare:bool
+        expr: |
+          max by (namespace, job, instance) (outbox_relay_state{state="standby"})
+          or group by (namespace, job, instance) (
+            outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) up == 0
+            and on (outbox, server) (outbox_relay_identity_info and on (namespace, job, instance) outbox_relay_state{state=~"streaming|backfilling"} == 1)
+          )
+          or (last_over_time(outbox_relay:spare:bool[1h]) and on (namespace, job, instance) up)
+
+      # The speaker of an outbox is its relay with the highest rank:
+      #   5 publishes on time, and doesn't keep restarting
+      #   4 has a firing alert of an outage
+      #   3 has a pending one, and is no spare
+      #   2 is among those that OutboxRelayNotStreaming reports
+      #   1 is a spare with a pending alert
+      # A muted relay has no such alert, so the speaker stays the same during an outage. Without a speaker, nobody is muted.
+      - record: outbox_relay:speaker:rank
+        expr: |
+          topk by (outbox, server) (1,
+            0 * outbox_relay:last_seen:timestamp_seconds + on (namespace, job, instance) group_left () (
+              5 * group by (namespace, job, instance) (
+                outbox_relay_state{state=~"streaming|backfilling"} == 1
+                unless on (namespace, job, instance) (outbox_relay_problems{kind="late"} > 0 or changes(process_start_time_seconds[5m]) > 1)
+              )
+              or 4 * group by (namespace, job, instance) (ALERTS{alertname=~"OutboxRelay(Down|Restarting|Halted|NoProgress|Blocked|Late)", alertstate="firing"})
+              or 3 * group by (namespace, job, instance) (ALERTS{alertname=~"OutboxRelay(Down|Restarting|Halted|NoProgress|Blocked|Late)"} unless on (namespace, job, instance) outbox_relay:spare:bool == 1)
+              or 2 * group by (namespace, job, instance) (outbox_relay:not_streaming:info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+              or group by (namespace, job, instance) (ALERTS{alertname=~"OutboxRelay(Down|Restarting|Halted|NoProgress|Blocked|Late)"})
+            )
+          )
+
+      # The peers of a speaker are muted. For a spare, less evidence is enough: the same outbox on a server that has restarted or
+      # failed over since; or only the same names, if one of the two has no identity.
+      - record: outbox_relay:muted:info
+        expr: |
+          group by (namespace, job, instance) (
+            (outbox_relay:last_seen:timestamp_seconds and on (outbox, server) outbox_relay:speaker:rank unless outbox_relay:speaker:rank)
+            or (
+              outbox_relay:last_seen:timestamp_seconds and on (namespace, job, slot, stream, outbox) (outbox_relay:speaker:rank unless on (namespace, job, instance) outbox_relay:spare:bool == 1)
+              or outbox_relay:last_seen:timestamp_seconds{outbox=""} and on (namespace, job, slot, stream) (outbox_relay:speaker:rank unless on (namespace, job, instance) outbox_relay:spare:bool == 1)
+              or outbox_relay:last_seen:timestamp_seconds and on (namespace, job, slot, stream) (outbox_relay:speaker:rank{outbox=""} unless on (namespace, job, instance) outbox_relay:spare:bool == 1)
+            ) and on (namespace, job, instance) outbox_relay:spare:bool == 1
+          )
+
+      # The relays that run, don't publish, and aren't muted.
+      - record: outbox_relay:not_streaming:info
+        expr: |
+          group by (namespace, job, instance, slot, stream) (
+            last_over_time(outbox_relay_outbox_info[2m])
+            and on (namespace, job, instance) sum without (state) (last_over_time(outbox_relay_state{state=~"streaming|backfilling"}[2m])) == 0
+            unless on (namespace, job, instance) outbox_relay:muted:info
+          )
+
+      # All peers report the same slot, and the speaker may be down. So one of those that can see the slot alerts about its WAL, and
+      # keeps that job while it has such an alert. This rule lists the others.
+      - record: outbox_relay:muted_for_slot:info
+        expr: |
+          group by (namespace, job, instance) (
+            outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) last_over_time(outbox_relay_slot_wal_status[2m])
+            unless topk by (outbox, server) (1,
+              (
+                2 * outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) ALERTS{alertname=~"OutboxRelay(SafeWalSizeLow|WalRetained|SlotInDanger)"}
+                or outbox_relay:last_seen:timestamp_seconds
+              ) and on (namespace, job, instance) last_over_time(outbox_relay_slot_wal_status[2m])
+            )
+          )
+
       - alert: OutboxRelayDown
         # The last part finds a job that had a relay within a day, and has none any more.
         expr: |
-          up{job=~".*outbox-relay.*"} == 0 or absent_over_time(up{job=~".*outbox-relay.*"}[1d])
+          up{job=~".*outbox-relay.*"} == 0 unless on (namespace, job, instance) outbox_relay:muted:info
+          or absent_over_time(up{job=~".*outbox-relay.*"}[1d])
           or count by (namespace, job) (count_over_time(up{job=~".*outbox-relay.*"}[1d])) unless on (namespace, job) up
         for: 2m
         labels: {severity: critical}
         annotations:
           summary: The relay {{ or $labels.instance $labels.job }} can't be scraped
-          description: It does not run, or Prometheus does not reach it. While no relay runs, Postgres keeps WAL for the slot.
+          description: It does not run, or Prometheus does not reach it, and no other relay is known to publish its outbox. While no relay runs, Postgres keeps WAL for the slot.
           runbook_url: docs/incidents.md#outboxrelaydown
 
       - alert: OutboxRelayRestarting # such a relay can be up, and even streaming, at most scrapes
@@ -26,7 +108,8 @@ groups:
             or changes(up{job=~".*outbox-relay.*"}[5m]) > 2 and avg_over_time(up[5m]) < 0.5
           )
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Down|Halted|NoProgress|Blocked)", alertstate="firing"}
-          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (job, instance) (outbox_relay:not_streaming:info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (namespace, job, instance) outbox_relay:muted:info
         for: 7m
         labels: {severity: critical}
         annotations:
@@ -36,12 +119,9 @@ groups:
 
       - alert: OutboxRelayNotStreaming
         expr: |
-          max by (namespace, job, slot, stream) (
-            last_over_time(outbox_relay_outbox_info[2m])
-            * on (job, instance) group_left sum without (state) (last_over_time(outbox_relay_state{state=~"streaming|backfilling"}[2m]))
-          ) == 0
-          unless on (namespace, job, slot, stream) (
-            last_over_time(outbox_relay_outbox_info[2m]) and on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress|Blocked)", alertstate="firing"}
+          group by (namespace, job, slot, stream) (
+            outbox_relay:not_streaming:info
+            unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Down|Restarting|Halted|NoProgress|Blocked)", alertstate="firing"}
           )
         for: 5m
         labels: {severity: critical}
@@ -51,7 +131,9 @@ groups:
           runbook_url: docs/incidents.md#outboxrelaynotstreaming
 
       - alert: OutboxRelayHalted # the range bridges the relay's attempts to resume
-        expr: max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1 or last_over_time(outbox_relay_trouble{reason=~"halted_.*"}[2m]) == 1
+        expr: |
+          (max_over_time(outbox_relay_trouble{reason=~"halted_.*"}[1m]) == 1 or last_over_time(outbox_relay_trouble{reason=~"halted_.*"}[2m]) == 1)
+          unless on (namespace, job, instance) outbox_relay:muted:info
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -59,11 +141,13 @@ groups:
           description: It stays up and publishes nothing until the cause is fixed. Its /readyz has the cause and the remedy.
           runbook_url: docs/incidents.md#outboxrelayhalted
 
-      - alert: OutboxRelayNoProgress
+      - alert: OutboxRelayNoProgress # a lock holds up only marks; if events wait for it, too, they are late
         expr: |
           min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
+          unless on (namespace, job, instance) max_over_time(outbox_relay_problems{kind="table_locked"}[2m]) > 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|Blocked)", alertstate="firing"}
-          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (job, instance) (outbox_relay:not_streaming:info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (namespace, job, instance) outbox_relay:muted:info
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -75,7 +159,8 @@ groups:
         expr: |
           max without (kind, effect) (max_over_time(outbox_relay_problems{effect="blocks_all", kind!="no_takeover"}[2m])) > 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Halted|NoProgress)", alertstate="firing"}
-          unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (job, instance) (outbox_relay:not_streaming:info and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayNotStreaming", alertstate="firing"})
+          unless on (namespace, job, instance) outbox_relay:muted:info
         for: 7m
         labels: {severity: critical}
         annotations:
@@ -87,6 +172,7 @@ groups:
         expr: |
           max without (kind, effect) (max_over_time(outbox_relay_problems{kind="late"}[2m])) > 0
           unless on (job, instance) ALERTS{alertname=~"OutboxRelay(Restarting|Halted|NoProgress|Blocked)", alertstate="firing"}
+          unless on (namespace, job, instance) outbox_relay:muted:info
         for: 8m
         labels: {severity: critical}
         annotations:
@@ -96,21 +182,24 @@ groups:
 
       - alert: OutboxRelayCannotTakeOver
         expr: |
-          max without (kind, effect) (max_over_time(outbox_relay_problems{kind="no_takeover"}[2m])) > 0
+          max without (kind, effect) (
+            max_over_time(outbox_relay_problems{kind="no_takeover"}[2m])
+            or max_over_time(outbox_relay_problems{effect="blocks_all"}[2m]) and on (namespace, job, instance) outbox_relay:muted:info
+          ) > 0
           unless on (job, instance) (last_over_time(outbox_relay_outbox_info[2m]) and on (namespace, job, slot, stream) ALERTS{alertname="OutboxRelayStandbyMissing"})
         for: 7m
         labels: {severity: warning}
         annotations:
-          summary: The relay {{ $labels.instance }} stands by, and couldn't take over
+          summary: The relay {{ $labels.instance }} couldn't take over
           description: Its /readyz has the cause.
           runbook_url: docs/incidents.md#outboxrelaycannottakeover
 
-      - alert: OutboxRelayEventsMissing # parked and skipped events have their own rules
+      - alert: OutboxRelayEventsMissing # parked, skipped and phantom events have their own rules
         expr: |
-          max_over_time(outbox_relay_problems{effect="loses", kind!~"parked|parked_without_row|skipped|skips_unrecorded|unknown_statuses"}[2m]) > 0
+          max_over_time(outbox_relay_problems{effect="loses", kind!~"parked|parked_without_row|phantom_events|skipped|skips_unrecorded|unknown_statuses"}[2m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: Consumers miss events of relay {{ $labels.instance }} ({{ $labels.kind }})
+          summary: Consumers may lack events of relay {{ $labels.instance }}, or have wrong ones ({{ $labels.kind }})
           description: That lasts until you act. outbox-relay status has the cause and the remedy.
           runbook_url: docs/incidents.md#outboxrelayeventsmissing
 
@@ -147,6 +236,7 @@ groups:
         expr: |
           last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
           / (last_over_time(outbox_relay_slot_safe_wal_bytes[2m]) + last_over_time(outbox_relay_slot_retained_bytes[2m])) < 0.25
+          unless on (namespace, job, instance) outbox_relay:muted_for_slot:info
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -155,7 +245,9 @@ groups:
           runbook_url: docs/incidents.md#outboxrelaysafewalsizelow
 
       - alert: OutboxRelayWalRetained # without max_slot_wal_keep_size; adapt the size to your disk
-        expr: last_over_time(outbox_relay_slot_retained_bytes[2m]) > 10e9 unless last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
+        expr: |
+          last_over_time(outbox_relay_slot_retained_bytes[2m]) > 10e9 unless last_over_time(outbox_relay_slot_safe_wal_bytes[2m])
+          unless on (namespace, job, instance) outbox_relay:muted_for_slot:info
         for: 5m
         labels: {severity: critical}
         annotations:
@@ -164,7 +256,9 @@ groups:
           runbook_url: docs/incidents.md#outboxrelaywalretained
 
       - alert: OutboxRelaySlotInDanger
-        expr: last_over_time(outbox_relay_slot_wal_status{status=~"unreserved|lost"}[2m]) == 1
+        expr: |
+          last_over_time(outbox_relay_slot_wal_status{status=~"unreserved|lost"}[2m]) == 1
+          unless on (namespace, job, instance) outbox_relay:muted_for_slot:info
         labels: {severity: critical}
         annotations:
           summary: The wal_status of the slot of relay {{ $labels.instance }} is {{ $labels.status }}
@@ -216,7 +310,7 @@ groups:
         expr: |
           increase(outbox_relay_foreign_messages_total[1h]) > 0
           or (last_over_time(outbox_relay_foreign_messages_total[2m]) > 0 unless last_over_time(outbox_relay_foreign_messages_total[2m] offset 1h))
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: Others publish into the stream of relay {{ $labels.instance }}
           description: Messages that are not the relay's stand among its events.
@@ -226,20 +320,23 @@ groups:
         expr: |
           increase(outbox_relay_broker_forgot_total[1h]) > 0
           or (last_over_time(outbox_relay_broker_forgot_total[2m]) > 0 unless last_over_time(outbox_relay_broker_forgot_total[2m] offset 1h))
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: NATS lost messages that it had acknowledged to relay {{ $labels.instance }}
           description: The relay went back to an older checkpoint and sent them again.
           runbook_url: docs/incidents.md#outboxrelaybrokerforgot
 
-      - alert: OutboxRelayPhantomEvents
+      - alert: OutboxRelayPhantomEvents # once the problem has appeared, the alert ends with it
         expr: |
-          increase(outbox_relay_phantom_events_total[1h]) > 0
-          or (last_over_time(outbox_relay_phantom_events_total[2m]) > 0 unless last_over_time(outbox_relay_phantom_events_total[2m] offset 1h))
+          (
+            increase(outbox_relay_phantom_events_total[1h]) > 0
+            or (last_over_time(outbox_relay_phantom_events_total[2m]) > 0 unless last_over_time(outbox_relay_phantom_events_total[2m] offset 1h))
+          ) unless on (job, instance) max_over_time(outbox_relay_problems{kind="phantom_events"}[1h2m]) > 0
+          or max without (kind, effect) (max_over_time(outbox_relay_problems{kind="phantom_events"}[2m])) > 0
         labels: {severity: critical}
         annotations:
           summary: The stream of relay {{ $labels.instance }} has events whose transactions are lost
-          description: A failover or a restore lost transactions whose events were published.
+          description: A failover or a restore lost transactions whose events were published. outbox-relay status has the remedy.
           runbook_url: docs/incidents.md#outboxrelayphantomevents
 
       - alert: OutboxRelayRowsLocked # unless most of the waiting rows are refused
@@ -260,10 +357,12 @@ groups:
           description: "A constraint, trigger or privilege keeps {{ $value }} rows from being marked."
           runbook_url: docs/incidents.md#outboxrelayrowsrefused
 
-      - alert: OutboxRelayEventsSkipped
+      - alert: OutboxRelayEventsSkipped # once a problem has appeared, the alert ends with it
         expr: |
-          increase(outbox_relay_skipped_total[1h]) > 0
-          or (last_over_time(outbox_relay_skipped_total[2m]) > 0 unless last_over_time(outbox_relay_skipped_total[2m] offset 1h))
+          (
+            increase(outbox_relay_skipped_total[1h]) > 0
+            or (last_over_time(outbox_relay_skipped_total[2m]) > 0 unless last_over_time(outbox_relay_skipped_total[2m] offset 1h))
+          ) unless on (job, instance) max_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[1h2m]) > 0
           or (last_over_time(outbox_relay_skipped_total[2m]) > 0 and on (job, instance) last_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[2m]) > 0)
           or on (job, instance) max without (kind, effect) (max_over_time(outbox_relay_problems{kind=~"skipped|skips_unrecorded|unknown_statuses"}[2m])) > 0
         labels: {severity: critical}

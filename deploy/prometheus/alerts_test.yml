@@ -120,6 +120,8 @@ tests:
   - name: the one that streams dies, and the standby takes over
     interval: 30s
     input_series:
+      - {series: 'outbox_relay_identity_info{job="outbox-relay", instance="a:8080", slot="outbox_relay", outbox="o", server="s"}', values: '1x200'}
+      - {series: 'outbox_relay_identity_info{job="outbox-relay", instance="b:8080", slot="outbox_relay", outbox="o", server="s"}', values: '1x200'}
       - {series: 'up{job="outbox-relay", instance="a:8080"}', values: '1x200'}
       - {series: 'up{job="outbox-relay", instance="b:8080"}', values: '1x200'}
       - {series: 'outbox_relay_outbox_info{job="outbox-relay", instance="a:8080", slot="outbox_relay", table="public.events"}', values: '1x200'}

@@ -4,10 +4,10 @@ groups:
     rules:
       - alert: OutboxRelayStandbyMissing
         expr: |
-          sum by (namespace, job, slot, stream) (
+          min without (outbox, server) (sum by (namespace, job, slot, stream, outbox, server) (
             (outbox_relay_state{state="standby"} unless on (job, instance) outbox_relay_trouble{reason="no_takeover"} == 1)
-            * on (job, instance) group_left (slot, stream) outbox_relay_outbox_info
-          ) == 0
+            * on (job, instance) group_left (slot, stream, outbox, server) (outbox_relay_identity_info or on (job, instance) outbox_relay_outbox_info)
+          )) == 0
         for: 5m
         labels: {severity: warning}
         annotations:
