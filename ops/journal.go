@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/fault"
 )
 
@@ -37,9 +38,19 @@ type entry struct {
 	Count int `json:"count"`
 	// First is the number of the first of them. The page replaces an earlier entry with the same First.
 	First int64 `json:"first"`
+	// Ended is true if the cause is over. Text then has no remedy.
+	Ended bool `json:"ended"`
 
-	textWithValues string
-	key            string // the same for equal records
+	whileLasting, afterEnd entryText
+	episode                *repeat.Episode
+	key                    string // the same for equal records
+}
+
+// entryText is a text for readers without the token, and for those with it.
+type entryText struct{ public, withValues string }
+
+func newEntryText(message string, lines attrLines) entryText {
+	return entryText{public: short(message + lines.public), withValues: short(message + lines.withValues)}
 }
 
 // mergeEntries counts an earlier entry into a new one if they are equal.
@@ -67,7 +78,7 @@ func (j *Journal) Enabled(ctx context.Context, level slog.Level) bool {
 func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
 	// The page lists parked events from Postgres. Here, many of them would displace the other warnings.
 	if r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage {
-		j.keep(r)
+		j.keep(r, repeat.EpisodeOf(ctx))
 	}
 	if !j.next.Enabled(ctx, r.Level) {
 		return nil
@@ -76,25 +87,59 @@ func (j *Journal) Handle(ctx context.Context, r slog.Record) error {
 }
 
 // keep adds the record to the entries.
-func (j *Journal) keep(r slog.Record) {
+func (j *Journal) keep(r slog.Record, episode *repeat.Episode) {
 	level := strings.ToLower(r.Level.String())
+	attrs := slices.Collect(r.Attrs)
 	lines := j.attrs
-	lines.add(j.group, slices.Collect(r.Attrs))
+	lines.add(j.group, attrs)
+	linesAfterEnd := j.attrs
+	linesAfterEnd.add(j.group, dropRemedies(attrs))
 	j.kept.add(func(number int64) entry {
-		return entry{Number: number, At: r.Time.UTC(), Level: level, Text: short(r.Message + lines.public), Count: 1, First: number,
-			textWithValues: short(r.Message + lines.withValues), key: short(level + r.Message + lines.constant)}
+		return entry{Number: number, At: r.Time.UTC(), Level: level, Count: 1, First: number, key: short(level + r.Message + lines.constant),
+			whileLasting: newEntryText(r.Message, lines), afterEnd: newEntryText(r.Message, linesAfterEnd), episode: episode}
 	})
+}
+
+// dropRemedies leaves out the attribute "remedy", and the remedy at the end of an error.
+func dropRemedies(attrs []slog.Attr) (rest []slog.Attr) {
+	for _, a := range attrs {
+		if err, isError := a.Value.Any().(error); isError && fault.Of(err).Remedy != "" {
+			a.Value = slog.StringValue(strings.Replace(err.Error(), ": "+fault.Of(err).PrintableRemedy(), "", 1))
+		}
+		if a.Key != "remedy" {
+			rest = append(rest, a)
+		}
+	}
+	return rest
 }
 
 // listAfter returns the entries with a higher number.
 func (j *Journal) listAfter(number int64, hidesValues bool) []entry {
 	entries := j.kept.after(number)
-	if !hidesValues {
-		for i, e := range entries {
-			entries[i].Text = e.textWithValues
+	for i := range entries {
+		e := &entries[i]
+		e.Ended = e.episode.HasEnded()
+		text := e.whileLasting
+		if e.Ended {
+			text = e.afterEnd
+		}
+		e.Text = text.withValues
+		if hidesValues {
+			e.Text = text.public
 		}
 	}
 	return entries
+}
+
+// listEnded returns the numbers of the entries whose cause is over. The result is never nil.
+func (j *Journal) listEnded() []int64 {
+	numbers := []int64{}
+	for _, e := range j.kept.after(0) {
+		if e.episode.HasEnded() {
+			numbers = append(numbers, e.Number)
+		}
+	}
+	return numbers
 }
 
 // attrLines has attributes as text, each on a line of its own.

@@ -49,6 +49,8 @@ type pageStatus struct {
 	HolderProblems []Problem `json:"holder_problems"`
 	History        []point   `json:"history"` // points that the caller does not have yet, oldest first
 	Log            []entry   `json:"log"`     // entries that the caller does not have yet, oldest first
+	// LogEnded has the numbers of all entries whose cause is over. When it changes, the page asks for the whole log again.
+	LogEnded []int64 `json:"log_ended"`
 	// Rows is the last count, which is a few seconds old while somebody looks; null: there is none yet.
 	Rows *RowsStatus `json:"rows"`
 	// Hidden says that the texts have no values of rows, since the request lacks the token.
@@ -137,6 +139,7 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 		Problems: toProblems(s.Relay.Board().List()),
 		History:  s.history.after(number(r, "history")),
 		Log:      s.Journal.listAfter(number(r, "log"), hidden),
+		LogEnded: s.Journal.listEnded(),
 		Hidden:   hidden,
 	}
 	if !hidden {

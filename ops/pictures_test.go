@@ -62,14 +62,19 @@ func TestPageTellsWhatIsWrong(t *testing.T) {
 	b.says("danger", `^Events wait in .* of WAL; Postgres keeps up to 1.GiB for the slot`)
 	b.await("the stream to be marked", `[...document.querySelectorAll(".failing")].map((e) => e.id).join() === "stream"`)
 	b.picture("status-away", "light", "dark", `parseInt(document.querySelector("#state").textContent.match(/\d+/)) >= 45`)
+	const interruption = `[...document.querySelectorAll("#log li")].find((e) => e.textContent.includes("publishing is interrupted"))`
+	b.await("a warning that lasts", interruption+`?.className === ""`)
 	nats.Refuse(false)
+	b.await("the warning to end", interruption+`.textContent.startsWith("warning, ended")`)
 	b.await("the end of the outage", `document.body.dataset.state === "well" && !document.querySelector(".failing")`)
 
 	postgres.Refuse(true)
 	postgres.Cut()
 	b.says("state", `^Postgres unavailable`)
 	b.await("the slot to be marked", `document.querySelector(".failing").id === "slot"`)
+	b.says("log", `check that Postgres is running`)
 	postgres.Refuse(false)
+	b.await("the remedies to go", `!/remedy|check that/.test(document.querySelector("#log").textContent)`)
 	b.await("the end of that outage", `document.body.dataset.state === "well"`)
 
 	standby.run()

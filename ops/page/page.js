@@ -206,6 +206,7 @@ function troubleOf(s) {
 const grave = (s) => problemsOf(s).filter((p) => p.effect !== "notice" && p.kind !== "parked").length;
 
 function fine(s, last) {
+  if (problemsOf(s).some((p) => p.effect === "loses" && p.kind !== "parked")) return "Consumers may lack events, or have wrong ones";
   if (grave(s) > 0) return "Some events are not published";
   if (s.state === "starting") return "The relay is starting";
   if (s.state === "standby" && !s.holder_problems) return "Checking the active relay";
@@ -349,7 +350,8 @@ function showLog(entries) {
     row.querySelector("li").dataset.first = entry.first;
     row.querySelector(".times").textContent = entry.count > 1 ? `· logged ${count(entry.count)} times` : "";
     const kind = row.querySelector(".kind");
-    kind.textContent = entry.level === "warn" ? "warning" : entry.level;
+    kind.textContent = (entry.level === "warn" ? "warning" : entry.level) + (entry.ended ? ", ended" : "");
+    row.querySelector("li").classList.toggle("ended", entry.ended);
     kind.className = `kind ${entry.level}`;
     setTime(row.querySelector("time"), entry.at);
     const [message, ...details] = entry.text.split("\n");
@@ -388,6 +390,7 @@ function noteParked(list, canRetry) {
   if (list.failed === 0) parts.push("None.");
   else if (list.failed > list.rows.length) parts.push(`${total} in all; the newest ${count(list.rows.length)}:`);
   if (list.failed > 0 && !canRetry) parts.push("Read-only: set OUTBOX_HTTP_TOKEN to retry from here, or use the retry command.");
+  if (!$("retry-all").hidden) parts.unshift("Before you retry all, delete any that must never be sent.");
   $("parked-note").textContent = parts.join(" ");
   $("parked-note").hidden = parts.length === 0;
 }
@@ -581,6 +584,7 @@ $("latest-reveal").addEventListener("click", () => askToken(lookLatest, ""));
 
 // Looking
 
+let endedEntries = "";
 let points = [], logged = 0, canRetry = false, server = "", answered = 0;
 let hidesValues = true;
 
@@ -606,6 +610,10 @@ async function look() {
   }
   points = [...points, ...s.history].slice(-keep);
   logged = s.log.at(-1)?.number ?? logged;
+  if (s.log_ended.join() !== endedEntries) { // the next answer has their texts without the remedies
+    endedEntries = s.log_ended.join();
+    logged = 0;
+  }
   canRetry = s.can_retry;
   answered = Date.now();
   showState(s, points.at(-1));

@@ -32,6 +32,8 @@ type Cause struct {
 	mu    sync.Mutex
 	state state
 	end   *time.Timer // logs the end that state holds back; nil: none is
+	// episode is nil while the cause isn't present.
+	episode *Episode
 }
 
 // New returns a cause that has not occurred.
@@ -74,7 +76,7 @@ func (c *Cause) occur(level slog.Level, message string, attrs []any) {
 	if c.state.count > 1 {
 		attrs = append(attrs[:len(attrs):len(attrs)], "count", c.state.count, "duration", rounded(now.Sub(c.state.began)))
 	}
-	c.log.Log(context.Background(), level, message, attrs...)
+	c.log.Log(c.continueEpisode(), level, message, attrs...)
 }
 
 // Over says that the cause has ended. It does nothing where there is none.
@@ -113,6 +115,7 @@ func (c *Cause) Forget() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stop()
+	c.endEpisode()
 	c.state = state{}
 }
 
@@ -134,6 +137,7 @@ func (c *Cause) hold(message string, attrs []any) {
 // tellEnd is called with c.mu held.
 func (c *Cause) tellEnd(message string, attrs []any) {
 	attrs = append(attrs[:len(attrs):len(attrs)], "count", c.state.count, "duration", rounded(c.state.ended.Sub(c.state.began)))
+	c.endEpisode()
 	c.log.Info(message, attrs...)
 }
 
