@@ -1,5 +1,5 @@
 // Package cli is the command line. It only wires: the commands' work is in package ops, and relaying is in
-// package relay. Each command has a file of its name, and a line in newRootCommand.
+// package relay. Each command has a file of its name, and a place in newRootCommand.
 package cli
 
 import (
@@ -47,26 +47,12 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		SilenceUsage:  true,
 	}
 	help := newHelpCommand(build, std)
-	root.AddCommand(
-		newRunCommand(build, std),
-		newDevCommand(build, std),
-		newInitCommand(std),
-		newMigrateCommand(std),
-		newStatusCommand(std),
-		newDoctorCommand(std),
-		newWaitCommand(std),
-		newVerifyCommand(std),
-		newShowCommand(std),
-		newRetryCommand(std),
-		newParkCommand(std),
-		newReplayCommand(std),
-		newAdoptCommand(std),
-		newDropCommand(std),
-		newHealthcheckCommand(std),
-		newCompletionCommand(std),
-		newVersionCommand(build, std),
-		help,
-	)
+	addGroup(root, "Set up and run", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std))
+	addGroup(root, "Check", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
+		newHealthcheckCommand(std))
+	addGroup(root, "Repair", newRetryCommand(std), newParkCommand(std), newReplayCommand(std))
+	addGroup(root, "Move or remove", newAdoptCommand(std), newDropCommand(std))
+	addGroup(root, "About this program", newCompletionCommand(std), newVersionCommand(build, std), help)
 	addEnvFileFlag(root)
 	root.SetOut(std.out)
 	root.SetErr(std.err)
@@ -74,6 +60,15 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	root.SetHelpFunc(func(cmd *cobra.Command, _ []string) { cmd.Print(formatCommandHelp(cmd)) })
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return newUsageError(cmd, err.Error()) })
 	return root
+}
+
+// addGroup adds commands that help lists under one title.
+func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title})
+	for _, cmd := range commands {
+		cmd.GroupID = title
+	}
+	root.AddCommand(commands...)
 }
 
 // Help lists the commands in the order of the table. Cobra has only a global switch for that.

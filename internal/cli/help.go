@@ -40,12 +40,17 @@ func newHelpCommand(build Build, std streams) *cobra.Command {
 
 const exitCodesHelp = "0 success, 1 failure, 2 invalid configuration or command line.\n"
 
-// formatOverview lists the commands on one screen.
+// formatOverview lists the commands by their purpose, on one screen.
 func formatOverview(root *cobra.Command) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s %s.\n\n", root.Name(), root.Short)
-	for _, cmd := range root.Commands() {
-		fmt.Fprintf(&b, "  %-12s %s\n", cmd.Name(), cmd.Short)
+	fmt.Fprintf(&b, "%s %s.\n", root.Name(), root.Short)
+	for _, group := range root.Groups() {
+		fmt.Fprintf(&b, "%s:\n", group.Title)
+		for _, cmd := range root.Commands() {
+			if cmd.GroupID == group.ID {
+				fmt.Fprintf(&b, "  %-12s %s\n", cmd.Name(), cmd.Short)
+			}
+		}
 	}
 	return b.String()
 }

@@ -35,7 +35,7 @@ func newVerifyCommand(std streams) *cobra.Command {
 	flags.BoolVar(&verify.Repair, "repair", false, "replay the missing rows; with --from, also those not judged")
 	flags.BoolVar(&verify.All, "all", false, "with --repair: every row without a message that may be the relay's")
 	flags.BoolVar(&verify.Force, "force", false, "with --repair: even if that pushes unread messages out of the stream")
-	flags.BoolVar(&verify.AcceptGaps, "accept-gaps", false, "record that the events which are missing or gone by now are no findings")
+	flags.BoolVar(&verify.AcceptGaps, "accept-gaps", false, "accept all gaps and wrong events up to now, so that status stops reporting them")
 	flags.BoolVar(&verify.DryRun, "dry-run", false, "only show what --repair or --accept-gaps would do")
 	flags.BoolVar(&verify.Yes, "yes", false, "do not ask")
 	return cmd
