@@ -148,7 +148,7 @@ func TestReplayWhoseRequestsAreLost(t *testing.T) {
 	testenv.Eventually(t, "a request", func() bool { return len(d.requests()) == 1 })
 	d.exec(`select pg_drop_replication_slot($1)`, d.slot) // as when the slot is lost, or dropped since the disk is full
 	d.relay()
-	if err := <-ended; err == nil || !strings.Contains(err.Error(), "requests are lost") || !strings.Contains(err.Error(), "replay --run again") {
+	if err := <-ended; err == nil || !strings.Contains(err.Error(), "requests may be lost") || !strings.Contains(err.Error(), "replay --run again") {
 		t.Errorf("it ended with %v, and says %s", err, d.out.take())
 	}
 }

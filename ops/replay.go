@@ -296,8 +296,8 @@ func (r *replaying) awaitRequests(ctx context.Context, left int) error {
 		return nil
 	}
 	return r.relay.Await(ctx, func() (bool, error) {
-		if r.relay.Lost {
-			return false, errLost
+		if err := r.checkRequestsIntact(ctx); err != nil {
+			return false, err
 		}
 		isDone := func(asked outbox.Asked) bool { return r.relay.HasCarriedOut(r.Run, asked) }
 		for ; slices.ContainsFunc(r.open, isDone); r.open = r.open[1:] { // requests are carried out in order
@@ -305,6 +305,17 @@ func (r *replaying) awaitRequests(ctx context.Context, left int) error {
 		}
 		r.tell()
 		return len(r.open) <= left, nil
+	})
+}
+
+// checkRequestsIntact returns errLost if the slot may have lost a request.
+func (r *replaying) checkRequestsIntact(ctx context.Context) error {
+	return r.retryLocked(ctx, func() error {
+		isLost, err := r.relay.HasLostWAL(ctx)
+		if isLost {
+			return errLost
+		}
+		return err
 	})
 }
 
@@ -348,7 +359,7 @@ func (r *replaying) published() int64 {
 }
 
 // errLost says that requests have not reached the relay, and never will.
-var errLost = errors.New("the slot does not exist, or was made again, and with it requests are lost")
+var errLost = errors.New("the slot does not exist, or was replaced or advanced, so requests may be lost")
 
 // interrupted adds to the error how to continue. What was asked for is in WAL, and the relay publishes it
 // whether this command runs or not, unless the slot is lost; only the rest needs another one.

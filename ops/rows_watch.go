@@ -45,6 +45,9 @@ func (a Admin) countRows(ctx context.Context, pacer *loadPacer) (_ *RowsStatus, 
 	if err != nil {
 		return &RowsStatus{Error: new(quote.HideValues(err.Error()))}, rest
 	}
+	if status.Rows.Error != nil {
+		status.Rows.Error = new(quote.HideValues(*status.Rows.Error))
+	}
 	return &status.Rows, rest
 }
 

@@ -24,6 +24,7 @@ func askRelays(f *facts.Set, addr string) facts.Fact[facts.Report] {
 	return facts.Once(func(ctx context.Context) (facts.Report, error) {
 		report := askRelay(ctx, addr, f.Settings.Relay.Table.Slot)
 		report.IsAddressTaken = f.Settings.Relay.StayUp && report.State == "" && hasListener(ctx, addr)
+		report.FailedStart = readFailedStart(ctx, f)
 		recorded, err := readBlockage(ctx, f)
 		for _, p := range recorded {
 			i := slices.IndexFunc(report.Problems, func(own problem.Problem) bool { return own.Kind == p.Kind })

@@ -2,9 +2,10 @@ package ops
 
 import (
 	"context"
+	"errors"
 	"time"
 
-	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/ops/internal/checks"
@@ -12,17 +13,27 @@ import (
 	"outbox-relay/outbox"
 )
 
-// readRows fills in the rows. If counting takes too long or waits for a lock, the rest of the status is still shown.
+// readRows fills in the rows. If Postgres refuses to count them, the rest of the status is still shown. Only wrong variables,
+// missing privileges and a lost connection are errors.
 func (s *Status) readRows(ctx context.Context, f *facts.Set) error {
 	s.Failures = []outbox.FailedRow{}
-	var parked facts.Parked
-	census, err := f.Census(ctx)
-	if err == nil {
-		parked, err = f.Parked(ctx)
+	err := s.countRows(ctx, f)
+	refusal, isFromPostgres := errors.AsType[*pgconn.PgError](err)
+	if !isFromPostgres || refusal.SeverityUnlocalized == "FATAL" || postgres.IsDenied(err) || postgres.IsMissingColumn(err) {
+		return err
 	}
-	if postgres.HasCode(err, pgerrcode.QueryCanceled) || postgres.IsLockConflict(err) {
-		s.Rows.Error = &checks.Explain(err).What
-		return nil
+	s.Rows.Error = &checks.Explain(err).What
+	return nil
+}
+
+func (s *Status) countRows(ctx context.Context, f *facts.Set) error {
+	census, err := f.Census(ctx)
+	if err != nil {
+		return err
+	}
+	parked, err := f.Parked(ctx)
+	if err != nil {
+		return err
 	}
 	table := f.Settings.Relay.Table
 	s.Rows.take(census, table.Mode, s.At)
@@ -32,7 +43,7 @@ func (s *Status) readRows(ctx context.Context, f *facts.Set) error {
 	s.Rows.Failed = &parked.Count
 	s.Rows.FailedExact = parked.IsExact
 	s.Failures = append(s.Failures, parked.Newest...)
-	return err
+	return nil
 }
 
 // take fills in the census. now is Postgres's time, with which created_at is compared.

@@ -37,6 +37,7 @@ func (a Admin) Survey(ctx context.Context, r *relay.Relay) {
 	var sharing sync.WaitGroup
 	defer sharing.Wait()
 	sharing.Go(func() { a.shareBlockage(ctx, r) })
+	sharing.Go(func() { a.shareFailedStart(ctx, r) })
 	s := surveyor{admin: a, relay: r}
 	var pacer loadPacer
 	when := schedule{wanted: r.Board().SurveyWanted(), first: firstSurveyAfter, then: surveyInterval}

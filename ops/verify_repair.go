@@ -102,6 +102,8 @@ func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.
 	return err
 }
 
+const gapsAccepted = "Done. The gaps up to now are accepted."
+
 // acceptLosses is acceptGaps for OUTBOX_STREAM_MODE=any, where nothing can be compared. It also retires the subjects that have
 // lost their stream.
 func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error {
@@ -111,7 +113,7 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 	}
 	f := a.newFacts(conn)
 	defer f.Close()
-	a.listToAccept(ctx, f, checks.ForGaps)
+	a.listToAccept(ctx, f)
 	routes, _ := f.Routes(ctx) // without NATS, no subject is retired
 	for _, orphan := range routes.ListOrphans() {
 		printLine(a.Err, "To accept: stream %s takes no more events on %s.", orphan.Stream, orphan.Pattern)
@@ -120,20 +122,20 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 		return nil
 	}
 	if !v.Yes {
-		if err := a.confirm(ctx, "Accept for good that the streams lack the events that status reports?"); err != nil {
+		if err := a.confirm(ctx, "Accept for good that consumers lack these events, or have wrong ones?"); err != nil {
 			return err
 		}
 	}
-	if err := cmp.Or(record.Accept(ctx, record.Now), record.AcceptConsumersAhead(ctx), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
+	if err := cmp.Or(record.AcceptAll(ctx, record.Now), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
 		return err
 	}
-	printLine(a.Err, "Done. The gaps up to now are accepted.")
+	printLine(a.Err, gapsAccepted)
 	return nil
 }
 
-// listToAccept prints the findings of some checks, and returns their number.
-func (a Admin) listToAccept(ctx context.Context, f *facts.Set, selected checks.Selection) int {
-	found := checks.Run(ctx, f, selected).ListProblems()
+// listToAccept prints the recorded gaps and incidents, and returns their number.
+func (a Admin) listToAccept(ctx context.Context, f *facts.Set) int {
+	found := checks.Run(ctx, f, checks.ForGaps).ListProblems()
 	for _, gap := range found {
 		printLine(a.Err, "To accept: %s.", gap.What)
 	}
@@ -150,11 +152,9 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	report := &result.Report
 	f := a.newFacts(conn)
 	defer f.Close()
-	hasTakenOut := len(result.Facts.ListTakenOut()) > 0 && a.listToAccept(ctx, f, checks.ForTakenOut) > 0
-	hasRecordedGap := result.Facts.HasMissedRows() || result.Facts.WantsKeptRows() || result.Facts.OpenSlotGap() != nil ||
-		len(result.Facts.ListOpenReturns())+len(result.Facts.OpenHoles()) > 0
-	hasConsumersAhead := len(result.Facts.OpenConsumersAhead()) > 0 && a.listToAccept(ctx, f, checks.ForConsumersAhead) > 0
-	if report.Missing.Count+report.Gaps.Count == 0 && !hasRecordedGap && !hasTakenOut && !hasConsumersAhead {
+	recorded := a.listToAccept(ctx, f)
+	// If nothing is missing any more, the stream's losses are repaired, and need no acceptance.
+	if report.Missing.Count+report.Gaps.Count == 0 && recorded == len(result.Facts.OpenLosses()) && !result.Facts.WantsKeptRows() {
 		return a.endRepair(ctx, result, v)
 	}
 	if err := show(a.Err, (*verifyReport)(report), false); err != nil || v.DryRun {
@@ -163,25 +163,17 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	if !v.Yes {
 		question := fmt.Sprintf("Accept for good that %s events are not in the stream, and perhaps rows that were not judged?",
 			figure.Grouped(report.Missing.Count+report.Gaps.Count))
-		if result.Facts.OpenSlotGap() != nil {
-			question += " That includes the events of outbox_emit that the slot has lost."
-		}
-		if hasTakenOut {
-			question += " That includes the pending rows of the tables that were taken out."
-		}
-		if hasConsumersAhead {
-			question += " That includes the messages that consumers skip."
+		if recorded > 0 {
+			question += ` That includes each line above that begins with "To accept".`
 		}
 		if err := a.confirm(ctx, question); err != nil {
 			return err
 		}
 	}
-	if err := result.Facts.Accept(ctx, result.Began); err != nil {
+	if err := result.Facts.AcceptAll(ctx, result.Began); err != nil {
 		return err
 	}
-	if err := result.Facts.AcceptConsumersAhead(ctx); err != nil {
-		return err
-	}
+	printLine(a.Err, gapsAccepted)
 	return a.verifyOnce(ctx, conn, stream, v)
 }
 

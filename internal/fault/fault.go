@@ -87,6 +87,8 @@ const (
 	AwaitLockHolder = "wait for the transaction that holds the lock, or end it if it hangs: pg_locks has its process id"
 	// Replay has the commands that publish rows again. A table without a creation time allows only the first.
 	Replay = "`outbox-relay replay --id ID` or `outbox-relay replay --from TIME --to TIME`"
+	// AcceptGaps is the command that ends the reports of all gaps at once.
+	AcceptGaps = "`outbox-relay verify --accept-gaps`"
 	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.
 	RemoveRelay = "remove the relay as in docs/operating.md#removing-the-relay"
 )

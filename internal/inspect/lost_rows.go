@@ -33,7 +33,7 @@ func FindLostParkedRows(ctx context.Context, conn *pgx.Conn, tables outbox.Table
 func readLostIDs(ctx context.Context, conn postgres.Queryer, table outbox.Table) ([]string, error) {
 	m := table.Mapping()
 	return postgres.Value[[]string](ctx, conn, `with parked as materialized (select id, failed_at from `+m.Failures+`
-			where outbox = $1::text::regclass and status = 'failed' order by failed_at limit $2)
+			where outbox = $1::text::regclass and status = 'failed' and `+m.ToKey("id")+` is not null order by failed_at limit $2)
 		select array(select id from parked where id not in (
 			select `+m.ID()+` collate "default" from `+m.Name+` e where `+m.IsAmong("array(select id from parked)")+` and (`+m.Marker()+` <> 'published') is true)
 			order by failed_at, id)`, table.String(), outbox.CensusFailed)
@@ -42,7 +42,7 @@ func readLostIDs(ctx context.Context, conn postgres.Queryer, table outbox.Table)
 // describeLostRows returns the fault, with a statement that deletes the table's failures that have no unpublished row.
 func describeLostRows(table outbox.Table, ids []string) *fault.Error {
 	m := table.Mapping()
-	row := m.Key() + " = f.id::" + m.KeyType()
+	row := m.Key() + " = " + m.ToKey("f.id")
 	if m.HasMarker() {
 		row += " AND " + m.Marker() + " <> 'published'"
 	}
@@ -53,4 +53,22 @@ func describeLostRows(table outbox.Table, ids []string) *fault.Error {
 			table, len(ids), quote.Cut(ids[0])),
 		Remedy: "write these events again if you need them, and keep the cleanup away from parked rows (docs/operating.md#parked-rows-and-your-cleanup); " +
 			"to list them and end this report: " + quote.Statement(sql)}
+}
+
+// CheckParkedIDs reports the events that were parked with an id that the table's id column can't have.
+func CheckParkedIDs(ctx context.Context, conn postgres.Queryer, table outbox.Table) error {
+	m := table.Mapping()
+	if m.Failures == "" {
+		return nil
+	}
+	failures := fmt.Sprintf("FROM %s WHERE outbox = %s::regclass AND status = 'failed' AND %s IS NULL", m.Failures, postgres.Literal(m.Name), m.ToKey("id"))
+	ids, err := postgres.Value[[]string](ctx, conn, `select array(select id `+failures+` limit 1)`)
+	if len(ids) == 0 {
+		return fault.Wrap(err, "look for the parked rows of %s", table)
+	}
+	return &fault.Error{
+		What: fmt.Sprintf("events of %s were parked with another OUTBOX_COLUMN_ID, such as id %s: their rows can't be found by column %s",
+			table, quote.Cut(ids[0]), table.Column("id")),
+		Remedy: "if this command has the relay's variables, find these rows by the former column, and check each with `outbox-relay show ID` and its new id; " +
+			"to list the former ids and end this report: " + quote.Statement("DELETE "+failures+" RETURNING id, failed_reasons")}
 }

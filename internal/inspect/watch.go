@@ -1,6 +1,7 @@
 package inspect
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -32,11 +34,14 @@ type RelayWatch struct {
 	Progress checkpoint.Progress // as of the last look
 	Slot     *replication.Slot   // as of the last look; nil: it does not exist
 	Moved    time.Time           // when the relay was last seen to advance
-	Lost     bool                // the slot was missing or recreated, so earlier WAL may never reach the relay
 
 	// Locks can explain why the relay doesn't advance. They are empty while it does.
 	Locks []Lock
 
+	// firstLookAt is by Postgres's clock.
+	firstLookAt time.Time
+	// hasSeenSlotLost is true once a look has found the slot missing, invalidated, in creation, or ahead of the checkpoint.
+	hasSeenSlotLost bool
 	// locksReadAt is the time of the last search for Locks.
 	locksReadAt time.Time
 	conn        *pgx.Conn
@@ -51,7 +56,10 @@ func WatchRelay(conn *pgx.Conn, table outbox.Table) *RelayWatch {
 // Look reads the checkpoint and the slot.
 func (r *RelayWatch) Look(ctx context.Context) (err error) {
 	before := r.Progress
-	wasStreaming := r.IsStreaming()
+	// The relay moves the checkpoint first. So if the slot is read first, it is ahead only if somebody else has moved it.
+	if r.Slot, err = replication.FindSlot(ctx, r.conn, r.table.Slot); err != nil {
+		return err
+	}
 	err = postgres.RetryLocked(ctx, postgres.CommandLockLimit, func() (err error) {
 		r.Progress, err = checkpoint.NewStore(r.conn, r.table).Progress(ctx)
 		return err
@@ -59,10 +67,11 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if r.Slot, err = replication.FindSlot(ctx, r.conn, r.table.Slot); err != nil {
-		return err
+	cp := r.Progress.Checkpoint
+	if r.Slot == nil || r.Slot.Lost() || cp == nil || cp.Phase == record.Creating || r.Slot.Confirmed > cp.Confirmed {
+		r.hasSeenSlotLost = true
 	}
-	r.Lost = r.Lost || r.Slot == nil || r.Slot.WALStatus == "lost" || wasStreaming && !r.IsStreaming()
+	r.firstLookAt = cmp.Or(r.firstLookAt, r.Progress.At)
 	if r.Progress.MovedSince(before) {
 		r.Moved = time.Now()
 		r.Locks = nil
@@ -71,6 +80,16 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 		r.Locks, _ = FindLocks(ctx, r.conn, r.table) // a service may withhold pg_locks
 	}
 	return nil
+}
+
+// HasLostWAL reports whether WAL since the first look may never reach the relay. A backfill is no sign of that, since a table
+// that joins has one, too.
+func (r *RelayWatch) HasLostWAL(ctx context.Context) (bool, error) {
+	if r.hasSeenSlotLost {
+		return true, nil
+	}
+	facts, err := provenance.Read(ctx, r.conn, r.table) // the slot can be replaced between two looks
+	return err == nil && facts.WALSkipped.After(r.firstLookAt), err
 }
 
 // IsStreaming reports whether the checkpoint exists, and no backfill comes first.

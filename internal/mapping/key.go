@@ -92,6 +92,19 @@ func (t Table) Argument(ids ...string) any {
 	return valid
 }
 
+// ToKey returns the key for an id in SQL, or null if the id column can't have that id. A recorded id can be from the time of another
+// OUTBOX_COLUMN_ID, and a failed cast would end the statement.
+func (t Table) ToKey(id string) string {
+	key := id + "::" + t.KeyType()
+	switch t.KeyType() {
+	case "bigint":
+		return "case when " + id + " !~ '^-?[0-9]{1,19}$' then null when " + id + "::numeric between -9223372036854775808 and 9223372036854775807 then " + key + " end"
+	case "uuid":
+		return "case when " + id + " ~ '^[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$' then " + key + " end"
+	}
+	return key
+}
+
 // isPrinted reports whether a value of this type has exactly this text.
 func isPrinted(id, kind string) bool {
 	switch kind {

@@ -117,9 +117,10 @@ func (t Table) WithFailures() string {
 		return t.Name + " e, lateral (select " + t.ID() + " as id, e.failed_at, e.failed_attempts, e.retried_attempts) f"
 	}
 	parked := t.ownFailures() + " and f.status = 'failed'"
+	key := t.ToKey("f.id")
 	columns := t.WholeRow()
 	if t.Unindexed { // Find reads from a subquery that has them
 		columns = "*"
 	}
-	return "(select * from " + parked + ") f, lateral (" + t.Find(columns, "f.id::"+t.KeyType(), "array(select f.id from "+parked+")") + " offset 0) e"
+	return "(select * from " + parked + ") f, lateral (" + t.Find(columns, key, "array(select "+key+" from "+parked+")") + " offset 0) e"
 }

@@ -18,8 +18,9 @@ func declare(k Kind) *Kind {
 
 // Remedies that several kinds share.
 const (
-	seeOtherChecks = "see the other checks and the relay's log"
-	fixRefusal     = "change the trigger, constraint or foreign key that refuses it"
+	seeOtherChecks      = "see the other checks and the relay's log"
+	acceptWhenCorrected = "When the consumers are corrected, run " + fault.AcceptGaps
+	fixRefusal          = "change the trigger, constraint or foreign key that refuses it"
 )
 
 // PauseSubject is that of a SlowStart while the relay holds the slot and waits on purpose.
@@ -103,7 +104,7 @@ var (
 // These leave events unpublished until an operator acts.
 var (
 	StreamGap = declare(Kind{Name: "stream_gap", Effect: Loses,
-		Message: "the stream lacks events that are neither repaired nor accepted", Ended: "the stream's gaps are repaired or accepted",
+		Message: "the stream lacks events, or may lack some, and that is neither repaired nor accepted", Ended: "the stream's gaps are repaired or accepted",
 		Remedy: "publish them again from their rows with `outbox-relay verify --repair`, with --all for a work queue; " +
 			"accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
 	ConsumerAhead = declare(Kind{Name: "consumer_ahead", Effect: Loses,
@@ -114,22 +115,27 @@ var (
 		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})
 	RowsDiffer = declare(Kind{Name: "rows_differ", Effect: Loses, Lapses: true,
 		Message: "rows were changed after their insert: consumers got them as they were inserted", Ended: "no more rows that differ from their messages",
-		Remedy: "set OUTBOX_FOLLOW=rows to publish rows as they are committed; `outbox-relay replay --id ID` sends a row as it is now"})
+		Remedy: "set OUTBOX_FOLLOW=rows to publish rows as they are committed. The relay compares only a sample, so more rows may differ. " +
+			"`outbox-relay replay --id ID` sends a row as it is now, but an inbox that knows the id drops it. " + acceptWhenCorrected})
+	PhantomEvents = declare(Kind{Name: "phantom_events", Effect: Loses,
+		Message: "the stream has events of transactions that a failover or restore has lost", Ended: "the events of lost transactions are accepted",
+		Remedy: "undo what consumers did with these events, and delete their ids from the inboxes: the relay's log has all ids. " +
+			"synchronized_standby_slots prevents this. " + acceptWhenCorrected})
 	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
 		Message: "outbox_relay_skipped has events that the relay has skipped", Ended: "outbox_relay_skipped is empty again",
 		Remedy: "publish these events if you need them, and then delete the record"})
 	SkipsUnrecorded = declare(Kind{Name: "skips_unrecorded", Effect: Loses, Check: "migrations", Lapses: true,
-		Message: "skipped events can't be recorded: status and wait don't report them", Ended: "no more skipped events that can't be recorded",
-		Remedy: "outbox-relay migrate"})
+		Message: "skipped events can't be recorded: wait doesn't report them", Ended: "no more skipped events that can't be recorded",
+		Remedy: "run `outbox-relay migrate`; find the events in the relay's log, and publish those that you need; then run " + fault.AcceptGaps})
 	UnknownStatuses = declare(Kind{Name: "unknown_statuses", Effect: Loses, Lapses: true, EndsWait: true, Check: "statuses",
 		Message: "rows with an unknown status are not published", Ended: "no more rows with an unknown status",
 		Remedy: "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"})
 	Parked = declare(Kind{Name: "parked", Effect: Loses, Level: slog.LevelInfo,
 		Message: "the outbox has parked events", Ended: "the outbox has no more parked events",
-		Remedy: "fix the cause, then `outbox-relay retry ID…` or `outbox-relay retry --all`"})
+		Remedy: "fix the cause, then `outbox-relay retry ID…`; or delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
-		Message: "outbox_relay_leftovers has parked events without a row", Ended: "no more parked events without a row",
-		Remedy: "these are their only copies: publish them as in docs/incidents.md#events-without-a-row, and delete only those that nobody needs"})
+		Message: "there are parked events without a row", Ended: "no more parked events without a row",
+		Remedy: "outbox_relay_leftovers has their only copies: publish them as in docs/incidents.md#events-without-a-row, and delete only those that nobody needs"})
 	ParkedRowsLost = declare(Kind{Name: "parked_rows_lost", Effect: Loses,
 		Message: "rows of parked events were deleted or marked as published", Ended: "no more lost rows of parked events",
 		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})
@@ -236,7 +242,7 @@ var (
 		RemedyInDoctor: "if the table, or a row that its triggers need, is locked, " + fault.AwaitLockHolder + "; otherwise " + seeOtherChecks})
 	RowsLocked = declare(Kind{Name: "rows_locked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "outcomes wait for rows that the application has locked", Ended: "no more outcomes wait for locked rows",
-		Remedy: "if this lasts, end the transactions that hold them or a row that their triggers need, or fix the table that the relay's log names"})
+		Remedy: "let maintenance finish; otherwise, if this lasts, end the transactions that hold them or a row that their triggers need, or fix the table that the relay's log names"})
 	UnindexedID = declare(Kind{Name: "unindexed_id", Effect: Notice, Check: "table",
 		Message: "the id column has no index any more: each event reads the whole table", Ended: "the id column has an index again",
 		Remedy:         "run `outbox-relay doctor`, and create the index",

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"outbox-relay/internal/base/quote"
@@ -20,7 +21,7 @@ type Effect string
 const (
 	// BlocksAll stops the events of all tables, and makes the relay unready.
 	BlocksAll Effect = "blocks_all"
-	// Loses leaves some events unpublished until an operator acts.
+	// Loses leaves consumers without some events, or with wrong ones, until an operator acts.
 	Loses Effect = "loses"
 	// DelaysTable makes events wait, such as those of one table or subject, and leaves the relay ready. They are published once
 	// the cause is fixed.
@@ -83,6 +84,12 @@ func FromFault(k *Kind, f *fault.Error) Problem {
 // Fault returns the problem's words as an error.
 func (p Problem) Fault() *fault.Error {
 	return &fault.Error{What: p.What, Remedy: p.Remedy, SQL: p.SQL, Shell: p.Shell}
+}
+
+// Summary returns the beginning of What, without the details that follow a colon.
+func (p Problem) Summary() string {
+	summary, _, _ := strings.Cut(p.What, ": ")
+	return summary
 }
 
 // HideValues returns a copy of the problems whose texts have no values of rows.

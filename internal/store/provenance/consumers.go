@@ -3,7 +3,6 @@ package provenance
 import (
 	"context"
 	"fmt"
-	"net/url"
 	"slices"
 	"time"
 
@@ -17,23 +16,10 @@ import (
 // maxConsumersAhead bounds Facts.ConsumersAhead, which is part of the checkpoint's row.
 const maxConsumersAhead = 1000
 
-// NATSName is the name of a stream or a consumer. It is stored in ASCII, since the database's encoding may lack its characters.
-type NATSName string
-
-// MarshalText implements encoding.TextMarshaler.
-func (n NATSName) MarshalText() ([]byte, error) { return []byte(url.PathEscape(string(n))), nil }
-
-// UnmarshalText implements encoding.TextUnmarshaler.
-func (n *NATSName) UnmarshalText(text []byte) error {
-	name, err := url.PathUnescape(string(text))
-	*n = NATSName(name)
-	return err
-}
-
 // ConsumerAhead records a consumer whose position was beyond the end of its stream. New messages erase that evidence.
 type ConsumerAhead struct {
-	Stream   NATSName `json:"stream"`
-	Consumer NATSName `json:"consumer"`
+	Stream   EscapedText `json:"stream"`
+	Consumer EscapedText `json:"consumer"`
 	// First and Last are the sequences that the consumer skips.
 	First uint64 `json:"first"`
 	Last  uint64 `json:"last"`
@@ -52,7 +38,7 @@ type ConsumerAhead struct {
 // NewConsumerAhead returns the record of a finding, without At.
 func NewConsumerAhead(ahead streamview.ConsumerAhead) ConsumerAhead {
 	first, last := ahead.Skipped()
-	return ConsumerAhead{Stream: NATSName(ahead.Consumer.Stream), Consumer: NATSName(ahead.Consumer.Name), First: first, Last: last,
+	return ConsumerAhead{Stream: EscapedText(ahead.Consumer.Stream), Consumer: EscapedText(ahead.Consumer.Name), First: first, Last: last,
 		RestartAt: ahead.RestartAt(), Retention: ahead.Stream.Config.Retention, IntactUntil: ahead.Stream.State.LastTime,
 		CreatedAt: ahead.Consumer.CreatedAt(), SeenAt: ahead.SeenAt()}
 }
@@ -128,12 +114,4 @@ func (r *Record) ForgetConsumersAhead(ctx context.Context, ended []ConsumerAhead
 	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = facts || $2 where slot = $1 and facts -> 'consumers_ahead' = $3`,
 		r.tables.Slot, Facts{ConsumersAhead: rest}, r.ConsumersAhead)
 	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
-}
-
-// AcceptConsumersAhead records that an operator accepts the skipped messages of all consumers in these facts.
-func (r *Record) AcceptConsumersAhead(ctx context.Context) error {
-	if len(r.ConsumersAhead) == 0 {
-		return nil
-	}
-	return r.store(ctx, Facts{ConsumersAccepted: r.Now.At})
 }

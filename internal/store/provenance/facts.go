@@ -29,12 +29,17 @@ type Facts struct {
 	Refill         *Refill         `json:"refill,omitempty"`
 	// ConsumersAccepted is when an operator last accepted ConsumersAhead. Unlike Accepted, no repair sets it.
 	ConsumersAccepted time.Time `json:"consumers_accepted,omitzero"`
+	// Incidents has the latest incident of each kind. An operator has accepted those up to IncidentsAccepted, which no repair sets.
+	Incidents         map[IncidentKind]Incident `json:"incidents,omitempty"`
+	IncidentsAccepted time.Time                 `json:"incidents_accepted,omitzero"`
 	// IsLossAnnounced says that `adopt --stream-lost` has begun and not ended: see AnnounceLoss.
 	IsLossAnnounced *bool `json:"loss_announced,omitempty"`
 	// HasEmitted says that the relay has read an event without a row.
 	HasEmitted bool `json:"emitted,omitempty"`
-	// SlotGap is the latest time in which such events were lost; nil: none were.
+	// SlotGap is the latest time in which such events may have been lost, or nil.
 	SlotGap *SlotGap `json:"slot_gap,omitempty"`
+	// WALSkipped is when a start or adopt last found that some WAL will never be read, whether or not the outbox has emitted.
+	WALSkipped time.Time `json:"wal_skipped,omitzero"`
 	// Standstill dates the beginning of such a gap.
 	Standstill Standstill `json:"standstill,omitzero"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
@@ -59,6 +64,8 @@ type Facts struct {
 	// Blockage and Sightings are the relay's observations for commands on other machines: see observations.go.
 	Blockage  *Blockage            `json:"blockage,omitempty"`
 	Sightings map[string]time.Time `json:"sightings,omitzero"`
+	// FailedStart says why a relay that is running doesn't read the slot. It has no walsender.
+	FailedStart *Blockage `json:"failed_start,omitempty"`
 }
 
 // Moment is one point in Postgres and in the stream.

@@ -12,6 +12,7 @@ import (
 )
 
 // SlotGap is a time whose WAL no relay has read. Its rows are published from the table, but its events without a row are lost.
+// Nobody knows whether it had any.
 type SlotGap struct {
 	// From is when the checkpoint last advanced, and To when the gap was found.
 	From time.Time `json:"from"`
@@ -19,7 +20,8 @@ type SlotGap struct {
 }
 
 func (g SlotGap) String() string {
-	return fmt.Sprintf("the slot was lost or moved, and with it the unpublished events of outbox_emit from %s (earlier, if the relay was behind) to %s UTC",
+	return fmt.Sprintf("events may be lost, since the slot was replaced or advanced: no relay has read the calls of outbox_emit from %s "+
+		"(earlier, if the relay was behind) to %s UTC, if there were any",
 		g.From.UTC().Format(time.DateTime), g.To.UTC().Add(time.Second).Format(time.DateTime))
 }
 
@@ -62,16 +64,20 @@ func (r *Record) NoteStandstill(ctx context.Context, cp record.Checkpoint) error
 	return r.store(ctx, Facts{Standstill: Standstill{Confirmed: cp.Confirmed, Since: cp.UpdatedAt}})
 }
 
-// NoteSlotGap records a gap from this checkpoint until now, if the outbox has emitted. An open gap grows, so this can be repeated.
+// NoteSlotGap records that the WAL from this checkpoint until now is skipped. If the outbox has emitted, that is a gap. An open
+// gap grows, so this can be repeated.
 func (r *Record) NoteSlotGap(ctx context.Context, cp record.Checkpoint) error {
-	if !r.HasEmitted {
+	if !r.CanStore {
 		return nil
+	}
+	if !r.HasEmitted {
+		return r.store(ctx, Facts{WALSkipped: r.Now.At})
 	}
 	from := r.lastAdvanced(cp)
 	if open := r.OpenSlotGap(); open != nil {
 		from = open.From
 	}
-	return r.store(ctx, Facts{SlotGap: &SlotGap{From: from, To: r.Now.At}})
+	return r.store(ctx, Facts{WALSkipped: r.Now.At, SlotGap: &SlotGap{From: from, To: r.Now.At}})
 }
 
 // NoteReturn adds a table to Facts.Returns, unless it is new to the relay.

@@ -29,6 +29,14 @@ func (r *Record) NoteBlockage(ctx context.Context, b Blockage) error {
 	return r.store(ctx, Facts{Blockage: &b})
 }
 
+// NoteFailedStart replaces Facts.FailedStart.
+func (r *Record) NoteFailedStart(ctx context.Context, b Blockage) error {
+	if !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{FailedStart: &b})
+}
+
 // NoteSightings replaces the times since which consumers were seen at a message: see streamview.Sightings. The map must not be nil.
 func (r *Record) NoteSightings(ctx context.Context, sightings map[string]time.Time) error {
 	if !r.CanStore || maps.EqualFunc(r.Sightings, sightings, time.Time.Equal) {

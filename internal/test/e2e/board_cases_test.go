@@ -333,7 +333,11 @@ var liveCases = []boardCase{
 		b := t.useMode(setupServed(t.T))
 		r := b.streaming()
 		b.exec(`drop table outbox_relay_skipped; ` + forgeEvent)
-		return scene{b, r, func(remedy string) { b.runToEnd(0, strings.Fields(remedy)[1:]...) }}
+		return scene{b, r, func(remedy string) {
+			requireWords(t, remedy, "`outbox-relay migrate`")
+			b.runToEnd(0, "migrate")
+			b.acceptGaps(remedy)
+		}}
 	}},
 	{kinds: kinds{problem.UnknownStatuses}, wait: waitFails, cause: func(t stage) scene {
 		g := t.setupGuest()
@@ -492,7 +496,12 @@ var liveCases = []boardCase{
 		g := t.setupGuest()
 		r := g.streaming()
 		g.exec(`insert into box default values; update box set payload = 'filled'`)
-		return scene{g.bundle, r, g.fixByVariable(r, "FOLLOW=rows")}
+		return scene{g.bundle, r, func(remedy string) {
+			g.fixByVariable(r, "FOLLOW=rows")(remedy)
+			g.expect(0, "ids 1)", "status --json", "HTTP_ADDR=")
+			g.runToEnd(0, "replay", "--id", "1", "--yes")
+			g.acceptGaps(remedy)
+		}}
 	}},
 	{kinds: kinds{problem.RowsGone}, cause: func(t stage) scene {
 		g := t.setupGuest("FOLLOW=rows")
@@ -676,17 +685,10 @@ func causeMissingConsumer(t stage) scene {
 func causeFullStream(t stage) scene {
 	b := t.useMode(setupServed(t.T))
 	r := b.streaming()
-	limit := func(messages int64) {
-		config := b.stream().CachedInfo().Config
-		config.MaxMsgs = messages
-		config.Discard = jetstream.DiscardNew
-		_, err := b.js.UpdateStream(t.Context(), config)
-		b.must(err)
-	}
-	limit(2)
+	b.limitStream(2)
 	b.insert(3)
 	return scene{b, r, func(remedy string) {
 		requireWords(t, remedy, "nats stream edit EVENTS --force --max-msgs=")
-		limit(-1)
+		b.limitStream(-1)
 	}}
 }

@@ -16,6 +16,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
@@ -45,6 +46,13 @@ func idleForDays(w *world)    { w.Progress.Checkpoint.UpdatedAt = w.Progress.At.
 func letRowsWait(w *world)    { w.Census.OldestSince = new(w.Progress.At.Add(-4 * time.Minute)) }
 func fillStream(w *world) {
 	w.Usage.Fault = &fault.Error{What: "stream EVENTS is full", Remedy: "make room"}
+}
+func lockOutbox(w *world) {
+	w.Locks = []inspect.Lock{{Schema: "public", Table: "events", Mode: "ShareLock", IsGranted: true, PID: 7}}
+}
+func recordPhantom(w *world) {
+	w.Record.Incidents = map[provenance.IncidentKind]provenance.Incident{
+		provenance.PhantomEvents: {First: w.Progress.At, Last: w.Progress.At, Examples: []provenance.EscapedText{"a b"}}}
 }
 func loseMessages(w *world) {
 	w.Record.Losses = []provenance.Loss{{First: 1, Last: 3, At: w.Progress.At}}
@@ -208,6 +216,15 @@ var recordedCases = []boardCase{
 		w.Progress.Waiting = 1
 		w.Progress.Refused = 1
 	}}},
+	{name: "lock on pending rows", found: kinds{problem.TableLocked}, says: "by process 7.*let it finish", edits: edits{idleForDays, letRowsWait, lockOutbox}},
+	{name: "lock next to a silent relay", fate: blocked, found: kinds{problem.NotAdvancing, problem.TableLocked},
+		edits: edits{idleForDays, letRowsWait, lockOutbox, func(w *world) { w.IsOnTime = false }}},
+	{name: "phantoms after a repair", kinds: kinds{problem.PhantomEvents}, says: `ids 'a b'\): undo`, edits: edits{recordPhantom, repairGaps, acceptGaps}},
+	{name: "accepted phantoms", edits: edits{recordPhantom, func(w *world) { w.Record.IncidentsAccepted = w.Progress.At }}},
+	{name: "two gaps", kinds: kinds{problem.StreamGap, problem.PhantomEvents}, says: `: --accept-gaps also accepts .*failover.*For this one, publish`,
+		edits: edits{recordPhantom, loseMessages}},
+	{name: "failed count hides no gap", kinds: kinds{problem.StreamGap, problem.NotChecked},
+		edits: edits{loseMessages, func(w *world) { w.CountErr = &pgconn.PgError{Code: pgerrcode.DivisionByZero} }}},
 	{name: "locked table", kinds: kinds{problem.NotChecked}, says: "not counted: somebody has locked the table",
 		edits: edits{func(w *world) { w.CountErr = &pgconn.PgError{Code: pgerrcode.LockNotAvailable} }}},
 	{name: "slot about to be lost", kinds: kinds{problem.SlotAtRisk}, says: "lost soon.*max_slot_wal_keep_size",

@@ -209,6 +209,7 @@ func TestFailoverThatLosesTransactions(t *testing.T) {
 	r.Kill()
 	r = p.start(noWindow)
 	p.requireStatus("published", p.insert(1))
+	requireWords(t, p.awaitStatusFromAfar("that a failover or restore has lost"), phantoms[0], phantoms[9]+", and more)")
 	requireLeaves(p.bundle, r)
 }
 

@@ -61,7 +61,7 @@ type judge func(context.Context, *facts.Set) (Result, error)
 var All = slices.Concat(
 	inGroup(Postgres, serverChecks, replicationChecks, tableChecks, publicationChecks, slotChecks, eventChecks),
 	inGroup(NATS, natsChecks, ownStreamChecks, anyStreamChecks, limitChecks, permissionChecks),
-	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, outcomeChecks, otherTableChecks, sharingChecks, consumerChecks),
+	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, incidentChecks, outcomeChecks, otherTableChecks, sharingChecks, consumerChecks),
 )
 
 // inGroup fills in the group, the default name, and the prefixes of needs and causes.
@@ -149,11 +149,5 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 
 // ForGaps selects the checks of the recorded gaps, which an operator can accept.
 func ForGaps(c *Check) bool {
-	return c.Name == problem.StreamGap.Name || ForTakenOut(c) || ForConsumersAhead(c)
+	return c.Name == problem.StreamGap.Name || c.Kind == problem.TableTakenOut || c.Kind == problem.ConsumerAhead || slices.Contains(incidentChecks, c)
 }
-
-// ForTakenOut selects the check of the tables that were taken out of OUTBOX_TABLE.
-func ForTakenOut(c *Check) bool { return c.Kind == problem.TableTakenOut }
-
-// ForConsumersAhead selects the check of the consumers that skip events.
-func ForConsumersAhead(c *Check) bool { return c.Kind == problem.ConsumerAhead }

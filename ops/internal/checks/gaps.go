@@ -30,7 +30,7 @@ var gapChecks = []*Check{
 }
 
 const (
-	acceptGaps      = "run `outbox-relay verify --accept-gaps`"
+	acceptGaps      = "run " + fault.AcceptGaps
 	replayAndAccept = "publish those that need events with " + fault.Replay + ", and then " + acceptGaps
 	writeAndAccept  = "write these events again if you need them, and then " + acceptGaps
 )
@@ -68,7 +68,9 @@ func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 			What: "table " + table + " was taken out or couldn't be used, and OUTBOX_BACKFILL=false has left the rows of that time pending"})
 	}
 	if gap := record.OpenSlotGap(); gap != nil {
-		gaps = append(gaps, &fault.Error{What: gap.String(), Remedy: "nothing can replay them: " + writeAndAccept})
+		gaps = append(gaps, &fault.Error{What: gap.String(),
+			Remedy: "nothing is lost if the application was stopped and the relay had caught up, as in a planned move. Otherwise find out " +
+				"which events consumers lack, and emit only those, since nothing can replay them. In both cases, then " + acceptGaps})
 	}
 	return report(gaps...)
 }

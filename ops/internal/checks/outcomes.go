@@ -14,11 +14,12 @@ import (
 )
 
 // outcomeChecks find parked events, and outcomes that aren't in their rows yet. A check that reads the outbox needs "parked":
-// if that has failed, it would fail as slowly.
+// if that has met a lock or a timeout, it would fail as slowly.
 var outcomeChecks = []*Check{
 	{Name: "rows", Scope: EachStatus, needs: []string{"postgres.migrations"}, unread: rowsUnread, judge: judgeCensus},
 	{Kind: problem.Parked, Scope: EachSurvey, needs: []string{"rows"}, unread: rowsUnread, judge: judgeParked},
 	{Kind: problem.ParkedWithoutRow, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeKeptEvents)},
+	{Name: "parked_ids", Kind: problem.ParkedWithoutRow, Scope: EachSurvey, needs: []string{"parked"}, judge: searchTables(findInEach(inspect.CheckParkedIDs), "")},
 	{Kind: problem.ParkedRowsLost, Scope: EachSurvey, needs: []string{"parked"}, judge: searchTables(inspect.FindLostParkedRows, "")},
 	{Kind: problem.MarksRefused, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeRefusedMarks)},
 	{Kind: problem.RowsLocked, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeLockedRows)},

@@ -152,6 +152,7 @@ func (results Results) ListProblems() (problems []problem.Problem) {
 		}
 	}
 	problem.Sort(problems)
+	problem.NameOtherGaps(problems)
 	return problems
 }
 

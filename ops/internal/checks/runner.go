@@ -100,6 +100,8 @@ func (r *runner) describeError(c *Check, err error) Result {
 		result.isPassable = true
 	case lacksPrivilege:
 		result.Note = "the role lacks a right that this check needs: see privileges"
+	case c.Group == Relay && !postgres.IsLockConflict(err) && !postgres.HasCode(err, pgerrcode.QueryCanceled):
+		result.isPassable = true // the next checks may succeed, and won't take long to fail
 	}
 	if c.isEssential() && !lacksPrivilege && !r.failures[failure.What] {
 		result = reportAs(Fault, nil, failure)

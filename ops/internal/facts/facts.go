@@ -140,6 +140,8 @@ type Report struct {
 	IsAddressTaken bool
 	// Problems has those that no check finds by itself.
 	Problems []problem.Problem
+	// FailedStart is why a relay on any machine has lately been unable to read the slot, or nil.
+	FailedStart *problem.Problem
 }
 
 // Close closes the connections that the set has opened.

@@ -6,6 +6,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/store/provenance"
 )
 
 // changedRows tracks rows that differ from their published messages. With OUTBOX_FOLLOW=inserts, updates are not published, so
@@ -38,13 +39,22 @@ func (c changedRows) note(changed []string, items []tracker.Item, walEnd pglogre
 	}
 }
 
-// report warns about rows that were updated after their insert, and removes them from the map. A row is reported only once the
-// relay has reached the LSN stored for it. Until then, a second insert could still explain the change.
-func (c changedRows) report(board *problem.Board, recorded pglogrepl.LSN) {
+// takeProven removes and returns the ids of rows that were updated after their insert. That is proven only once the relay has
+// reached the LSN stored for the row. Until then, a second insert could still explain the change.
+func (c changedRows) takeProven(recorded pglogrepl.LSN) (ids []string) {
 	for id, compared := range c {
 		if compared <= recorded {
-			board.Raise(problem.RowsDiffer, "", "id", id)
+			ids = append(ids, id)
 			delete(c, id)
 		}
+	}
+	return ids
+}
+
+// reportChangedRows warns about the rows that differ from their messages.
+func (r *Recorder) reportChangedRows() {
+	for _, id := range r.changed.takeProven(r.tracker.Safe()) {
+		r.report.Board.Raise(problem.RowsDiffer, "", "id", id)
+		r.incidents.add(provenance.ChangedRows, id)
 	}
 }

@@ -78,7 +78,8 @@ type Recorder struct {
 	// marks is the detector for rows that another program, such as a poller, has marked as published.
 	marks *otherMarks
 	// changed tracks rows that seem to have been updated after their insert, so that the relay can warn about them.
-	changed changedRows
+	changed   changedRows
+	incidents *incidentLog
 	// skips is the queue of skipped rows and messages that are still to be recorded. Other goroutines add to it.
 	skips *skipLog
 	// streams is the list of streams that have acknowledged events. The sender adds to it.
@@ -165,6 +166,7 @@ func New(c Config) *Recorder {
 	if c.Earlier.Events > 0 && !c.DB.Tables.Interim {
 		earlierEnd = c.Earlier.End
 	}
+	incidents := newIncidentLog(c.Report.Board)
 	return &Recorder{
 		earlierEnd: earlierEnd,
 		conn:       connection{db: c.DB, loans: make(chan loan), probes: make(chan loan), activity: c.Activity}, report: c.Report, outbox: c.Outbox,
@@ -175,7 +177,8 @@ func New(c Config) *Recorder {
 		marks:       newOtherMarks(c.Report, c.Earlier),
 		changed:     changedRows{},
 		pacing:      pacing{marksSoon: c.DB.Table.Columns.FollowsRows},
-		skips:       newSkipLog(c.Report),
+		skips:       newSkipLog(c.Report, incidents),
+		incidents:   incidents,
 		deferred:    deferredEvents{report: c.Report, due: map[uint32]dueTable{}, added: make(chan struct{}, 1)},
 		publication: publication{fingerprint: c.Checkpoint.Publication}, urgent: make(chan struct{}, 1),
 	}
@@ -361,8 +364,8 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	r.shared.outcomesInvisible.Store(len(batch.Items) == 0 && r.tracker.Ended())
 	r.shared.walAge.Store(int64(r.slotStats.WALAge(state.WALEnd, r.tracker.Safe())))
 	r.marks.countNew(db, began)
-	r.changed.report(r.report.Board, r.tracker.Safe())
-	return full, nil
+	r.reportChangedRows()
+	return full, r.incidents.write(ctx, db)
 }
 
 // nextBatch returns the finished events that the next statement can record, and whether there may be more. If the table is
@@ -496,6 +499,7 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 				// Make runRound check the publication now, instead of waiting until the next check is due.
 				r.publication.compared = time.Time{}
 			}
+			r.incidents.endPauses()
 			if _, err := r.runRound(ctx); err != nil {
 				return err
 			}

@@ -6,6 +6,7 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -16,13 +17,15 @@ import (
 // entry's position. Safe for concurrent use.
 type skipLog struct {
 	report telemetry.Reporter
+	// incidents gets the skips that have no other record. Only the methods that take the connection use it.
+	incidents *incidentLog
 
 	mu        sync.Mutex
 	unwritten map[skipped.Reason]*skipped.Batch
 }
 
-func newSkipLog(report telemetry.Reporter) *skipLog {
-	return &skipLog{report: report, unwritten: map[skipped.Reason]*skipped.Batch{}}
+func newSkipLog(report telemetry.Reporter, incidents *incidentLog) *skipLog {
+	return &skipLog{report: report, incidents: incidents, unwritten: map[skipped.Reason]*skipped.Batch{}}
 }
 
 // add queues a skipped row or message to be recorded in Postgres, and counts it in the metrics. Call it before reporting any
@@ -56,10 +59,11 @@ func (l *skipLog) write(ctx context.Context, db *endpoints.Database) error {
 			return err
 		default:
 			l.report.Board.Raise(problem.SkipsUnrecorded, "", "error", err)
+			l.incidents.add(provenance.UnrecordedSkips, string(reason))
 		}
 		delete(l.unwritten, reason)
 	}
-	return nil
+	return l.incidents.write(ctx, db)
 }
 
 // isRecordRefused reports whether an error is about the table of skips or the record's values, and not about the server.
@@ -67,14 +71,19 @@ func isRecordRefused(err error) bool {
 	return postgres.IsTableOutOfReach(err) || errclass.Of(err).Is(errclass.RowsRefused|errclass.TypeMismatch)
 }
 
-// countUnknownStatuses counts and reports rows with an unknown status value, which a backfill doesn't publish. The result isn't
-// saved in Postgres, since CLI commands can run the same query. Unreadable tables are ignored here, and reported elsewhere.
+// countUnknownStatuses counts and reports rows with an unknown status value, which a backfill doesn't publish. Commands search only
+// the rows with the highest ids, so any others become an incident. Unreadable tables are ignored here, and reported elsewhere.
 func (l *skipLog) countUnknownStatuses(ctx context.Context, db *endpoints.Database) {
 	for _, table := range db.Tables.Usable().All() {
-		if n, example, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, true); n > 0 {
-			l.report.Metrics.Skipped[skipped.Status].Add(float64(n))
-			l.report.Board.Raise(problem.UnknownStatuses, table.String(), "table", table.String(), "rows", n, "status", example,
-				"remedy", skipped.RemedyForStatuses(table))
+		n, example, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, true)
+		if n == 0 {
+			continue
+		}
+		l.report.Metrics.Skipped[skipped.Status].Add(float64(n))
+		l.report.Board.Raise(problem.UnknownStatuses, table.String(), "table", table.String(), "rows", n, "status", example,
+			"remedy", skipped.RemedyForStatuses(table))
+		if foundByCommands, _, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, false); foundByCommands == 0 {
+			l.incidents.add(provenance.UnknownStatuses, table.Schema+"."+table.Name)
 		}
 	}
 }

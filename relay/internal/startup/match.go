@@ -1,6 +1,7 @@
 package startup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,7 +51,9 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		from.Found.Versions = nil
 		from.Unmatched = withoutVersions(from.Unmatched)
 	}
-	cp.Foreign = o.reportUnmatched(from.Found, cp.Phase == record.Backfilling) || cp.Foreign
+	isForeign, reportErr := o.reportUnmatched(ctx, from.Found, cp.Phase == record.Backfilling)
+	err = cmp.Or(err, reportErr)
+	cp.Foreign = cp.Foreign || isForeign
 	if others := from.Found.Others; others.Messages > 0 {
 		e.Report.OtherMessages(others)
 		cp.Others = others.Subject

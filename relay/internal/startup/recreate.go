@@ -36,15 +36,15 @@ func (o *opening) recreate(ctx context.Context) error {
 	o.plan = plan
 	cp := &o.plan.Checkpoint
 	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
-		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost")
+		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost, if there were any")
 	e.Report.Metrics.Stream.Healed.Inc()
 	if err := recordSlotGap(ctx, e, *cp); err != nil {
 		return err
 	}
 	sentSince := false
-	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool) {
+	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
 		sentSince = sentSince || slices.ContainsFunc(without, o.lineage().isFromTwin)
-		return o.reportUnmatched(window.Found{Unmatched: without}, true)
+		return o.reportUnmatched(ctx, window.Found{Unmatched: without}, true)
 	})
 	if err != nil {
 		return err
@@ -90,7 +90,7 @@ const tailPart = 8192
 // moves along, so that a restart continues from there; its position stays, because no slot tells the
 // positions of these events. report gets the messages that have no row, and returns whether they are
 // foreign.
-func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool)) error {
+func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool, _ error)) error {
 	e := o.conns
 	if err := o.readMarked(ctx); err != nil {
 		return err
@@ -112,7 +112,11 @@ func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report 
 		if err != nil {
 			return err
 		}
-		cp.Foreign = report(without) || cp.Foreign
+		isForeign, err := report(without)
+		if err != nil {
+			return err
+		}
+		cp.Foreign = cp.Foreign || isForeign
 		e.Report.Log.Info("checked which pending rows are already in the stream", "sequence", cp.Sequence, "last_sequence", e.Stream.Last)
 	}
 	return nil

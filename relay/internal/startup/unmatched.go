@@ -1,8 +1,10 @@
 package startup
 
 import (
+	"context"
 	"slices"
 
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/sink/window"
 )
@@ -66,7 +68,7 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 
 // reportUnmatched reports messages in the stream that belong to no event. It returns whether they count as foreign, so that gone
 // messages can't be attributed to events any more.
-func (o *opening) reportUnmatched(found window.Found, isFromTable bool) (isForeign bool) {
+func (o *opening) reportUnmatched(ctx context.Context, found window.Found, isFromTable bool) (isForeign bool, err error) {
 	report := o.conns.Report
 	messages, cause := judgeUnmatched(found,
 		unmatchedFacts{hasFailedOver: o.plan.Left != 0, isFromTable: isFromTable, deletesRows: o.conns.DB.Table.Mode == outbox.Delete})
@@ -80,8 +82,9 @@ func (o *opening) reportUnmatched(found window.Found, isFromTable bool) (isForei
 	case lostTransactions:
 		report.Metrics.Stream.Phantoms.Add(float64(n))
 		o.reportLostTransactions(messages)
+		err = o.recordLostTransactions(ctx, messages)
 	}
-	return cause == otherPublisher || cause == lostTransactions
+	return cause == otherPublisher || cause == lostTransactions, err
 }
 
 // reportLostTransactions logs the ids of events that nobody can take back: consumers may have acted on them.
@@ -95,4 +98,17 @@ func (o *opening) reportLostTransactions(messages []window.Message) {
 			"messages", len(some), "first_sequence", some[0].Sequence, "last_sequence", some[len(some)-1].Sequence, "ids", ids,
 			"remedy", "set synchronized_standby_slots, so that only what the standbys have is published; correct what consumers did with these events")
 	}
+}
+
+// recordLostTransactions keeps some of these ids for status.
+func (o *opening) recordLostTransactions(ctx context.Context, messages []window.Message) error {
+	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
+	if err != nil {
+		return err
+	}
+	var ids []string
+	for _, m := range messages {
+		ids = append(ids, m.ID)
+	}
+	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
 }

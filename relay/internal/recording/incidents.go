@@ -1,0 +1,61 @@
+package recording
+
+import (
+	"context"
+	"time"
+
+	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/relay/internal/endpoints"
+)
+
+const (
+	// incidentPause is the pause between two writes of one kind. An application that updates every row causes no more than that.
+	incidentPause = 10 * time.Second
+	// maxUnwrittenExamples is more than an incident keeps, so that the incident shows that there were more.
+	maxUnwrittenExamples = 100
+)
+
+// incidentLog is a queue of incidents for the checkpoint's facts, where status finds them from any machine. Only the recorder's
+// goroutine uses it.
+type incidentLog struct {
+	board *problem.Board
+	// unwritten has the examples of each kind.
+	unwritten map[provenance.IncidentKind][]string
+	writtenAt map[provenance.IncidentKind]time.Time
+}
+
+func newIncidentLog(board *problem.Board) *incidentLog {
+	return &incidentLog{board: board, unwritten: map[provenance.IncidentKind][]string{}, writtenAt: map[provenance.IncidentKind]time.Time{}}
+}
+
+func (l *incidentLog) add(kind provenance.IncidentKind, example string) {
+	if len(l.unwritten[kind]) < maxUnwrittenExamples {
+		l.unwritten[kind] = append(l.unwritten[kind], example)
+	}
+}
+
+// endPauses makes the next call of write store everything.
+func (l *incidentLog) endPauses() { clear(l.writtenAt) }
+
+// write stores the queued incidents whose pause is over.
+func (l *incidentLog) write(ctx context.Context, db *endpoints.Database) error {
+	for kind, examples := range l.unwritten {
+		if time.Since(l.writtenAt[kind]) < incidentPause {
+			continue
+		}
+		facts, err := readFacts(ctx, db)
+		if err != nil {
+			return err
+		}
+		if err := facts.NoteIncident(ctx, kind, examples...); err != nil {
+			return err
+		}
+		delete(l.unwritten, kind)
+		l.writtenAt[kind] = time.Now()
+		if incident, _ := facts.OpenIncident(kind); incident.First.Equal(facts.Now.At) {
+			l.board.AskForSurvey()
+		}
+	}
+	return nil
+}
