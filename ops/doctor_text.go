@@ -19,21 +19,23 @@ const (
 // groupNames are the headings of the groups.
 var groupNames = map[string]string{"postgres": "Postgres", "nats": "NATS", "relay": "Relay"}
 
-// text is the diagnosis for people. It ends with what is wrong, since the end stays on the screen. A line with a statement or a
-// command is never broken, so that it can be pasted.
+// text is the diagnosis for people, the gravest first. A line with a statement or a command is never broken, so that it can be pasted.
 func (d Diagnosis) text() string {
 	var b strings.Builder
-	for _, state := range []string{stateOK, stateSkipped} {
-		for _, group := range []string{"postgres", "nats", "relay"} {
-			d.writeNames(&b, state, group)
-		}
+	if d.Faults+d.Warnings == 0 {
+		b.WriteString("No check has found a fault.\n\n")
 	}
-	for _, state := range []string{stateWarning, stateFault} {
+	for _, state := range []string{stateFault, stateWarning} {
 		for _, c := range d.Checks {
 			if c.State == state {
-				b.WriteByte('\n')
 				c.text(&b)
+				b.WriteByte('\n')
 			}
+		}
+	}
+	for _, state := range []string{stateSkipped, stateOK} {
+		for _, group := range []string{"postgres", "nats", "relay"} {
+			d.writeNames(&b, state, group)
 		}
 	}
 	fmt.Fprintf(&b, "\n%s\n", d.summary())
@@ -65,7 +67,7 @@ func (d Diagnosis) writeNames(b *strings.Builder, state, group string) {
 	}
 }
 
-// summary is the last line. It is what a reader looks at first.
+// summary is the last line, which stays on the screen.
 func (d Diagnosis) summary() string {
 	if d.Faults+d.Warnings+d.Skipped == 0 {
 		return "Nothing is wrong."

@@ -3,7 +3,6 @@ package ops
 import (
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -13,6 +12,7 @@ import (
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/checks"
 	"outbox-relay/ops/internal/figure"
+	"outbox-relay/relay"
 )
 
 // textWidth is the longest line of the text in characters, unless one word is longer.
@@ -63,29 +63,28 @@ func wrap(text string, width int) []string {
 	return append(lines, line)
 }
 
-// text is the status for people: one paragraph for each part, and the problems at the end, where a terminal
-// leaves them in view. One that stops all events also comes first, or otherwise that events are late.
+// text is the status for people: the verdict, one paragraph for each part, and then the problems that the verdict doesn't cover.
 func (s *Status) text() string {
 	var r report
-	if i := slices.IndexFunc(s.found, func(p problem.Problem) bool { return p.Kind.StopsAllEvents() }); i >= 0 {
-		r.line("BLOCKED", "%s", s.found[i].What)
-	} else if i := slices.IndexFunc(s.found, func(p problem.Problem) bool { return p.Kind == problem.Late }); i >= 0 {
-		r.line("LATE", "%s", s.found[i].What)
-	}
-	if s.Relay != nil {
+	outage, unrelated := splitOutage(s.found)
+	r.writeVerdict(outage, s.found)
+	switch {
+	case s.Relay != nil && outage != nil && outage.StopsAllEvents() && isPublishing(relay.State(s.Relay.State)):
+		r.line("relay", "waiting, here")
+	case s.Relay != nil:
 		r.line("relay", "%s, here", s.Relay.State)
-	} else if s.Slot != nil && s.Slot.Active {
+	case s.Slot != nil && s.Slot.Active:
 		r.line("relay", "not asked for its warnings: none answers on OUTBOX_HTTP_ADDR")
 	}
 	s.slotText(&r)
 	s.lagText(&r)
 	s.checkpointText(&r)
-	s.streamText(&r)
+	s.streamText(&r, outage)
 	s.consumersText(&r)
 	s.rowsText(&r)
 	s.batchText(&r)
 	s.failuresText(&r)
-	s.problemsText(&r)
+	r.writeProblems(outage, unrelated)
 	return r.String()
 }
 
@@ -145,13 +144,15 @@ func (s *Status) checkpointText(r *report) {
 	}
 }
 
-func (s *Status) streamText(r *report) {
+func (s *Status) streamText(r *report, outage *problem.Group) {
 	streams := s.Streams
 	if len(streams) == 0 {
 		streams = []StreamStatus{s.Stream}
 	}
 	for _, stream := range streams {
 		switch {
+		case stream.Error != nil && outage != nil && strings.Contains(outage.Cause.What, *stream.Error):
+			r.line("stream", "%s: see above", stream.Name)
 		case stream.Error != nil:
 			r.line("stream", "%s: %s", stream.Name, *stream.Error)
 		case stream.LastSequence == nil:
@@ -240,19 +241,6 @@ func (s *Status) failuresText(r *report) {
 			r.line("", "  %s", part)
 		}
 		label = ""
-	}
-}
-
-// problemsText ends the text with each problem on a line that begins with "!", and its remedy below.
-func (s *Status) problemsText(r *report) {
-	if len(s.Problems) == 0 {
-		r.WriteString("\nNothing is wrong.\n")
-		return
-	}
-	for _, p := range s.Problems {
-		r.WriteByte('\n')
-		hang(&r.Builder, "! ", "", p.What)
-		hang(&r.Builder, "  -> ", "   ", p.Remedy)
 	}
 }
 

@@ -59,7 +59,7 @@ func TestLongLockThatDelaysOnlyMarks(t *testing.T) {
 			requireWords(t, waiting.Logs(), named)
 			for _, address := range []string{"", b.env["OUTBOX_HTTP_ADDR"]} {
 				said := unwrap(guest{bundle: b}.expect(0, "", "status", "HTTP_ADDR="+address))
-				if !strings.Contains(said, named) || strings.HasPrefix(said, "BLOCKED") || strings.Contains(said, " late") {
+				if !strings.Contains(said, named) || strings.HasPrefix(said, "BLOCKED") || strings.Contains(said, " late ") || strings.Count(said, "->") != 1 {
 					t.Errorf("status says: %s", said)
 				}
 			}

@@ -1,0 +1,77 @@
+package problem
+
+import (
+	"slices"
+	"strings"
+)
+
+// Group is a problem with the others that only follow from it.
+type Group struct {
+	Cause        Problem
+	Consequences []Problem
+}
+
+func (g Group) listProblems() []Problem { return append([]Problem{g.Cause}, g.Consequences...) }
+
+// StopsAllEvents reports whether one of the group's problems does.
+func (g Group) StopsAllEvents() bool {
+	return slices.ContainsFunc(g.listProblems(), func(p Problem) bool { return p.Kind.StopsAllEvents() })
+}
+
+// IsOutage reports whether the group stops all events, or makes them late.
+func (g Group) IsOutage() bool { return g.StopsAllEvents() || HasKind(g.listProblems(), Late) }
+
+// consequences lists the kinds that end by themselves when their cause is fixed. It must have no cycle.
+var consequences = map[*Kind][]*Kind{
+	SessionFailed:         {NoRelay, SlowStart},
+	SlowStart:             {NoRelay},
+	SlotAwaitsPrepared:    {SlowStart},
+	SlotAwaitsTransaction: {SlowStart},
+	Halted:                {NoRelay},
+	StreamRefuses:         {Interrupted, EventWaits},
+	RecordingRefused:      {Unrecorded},
+	SlowRecord:            {Unrecorded},
+	StartRefused:          {NoRelay},
+	TableFailing:          {EventAwaitsTable},
+	TableLocked:           {SlowStart, RequestAwaitsLock, Unrecorded, NotAdvancing, RowsUnreadable, TableUnavailable, RowsLocked},
+}
+
+// preventedChecks has the name of the check that can't be made during a problem of each kind.
+var preventedChecks = map[*Kind]string{Interrupted: "connection", TableLocked: "rows"}
+
+// explains reports whether the other problem follows from p.
+func (p Problem) explains(other Problem) bool {
+	switch other.Kind {
+	case Late:
+		return p.Kind.HoldsEvents() || p.Kind == TableLocked && strings.Contains(other.What, p.What)
+	case NotChecked:
+		return other.Subject != "" && other.Subject == preventedChecks[p.Kind]
+	}
+	return slices.Contains(consequences[p.Kind], other.Kind)
+}
+
+// GroupByCause puts each problem into one group. The groups are in the order of their first problems.
+func GroupByCause(problems []Problem) (groups []Group) {
+	for _, p := range problems {
+		cause := findRootCause(p, problems)
+		i := slices.IndexFunc(groups, func(g Group) bool { return g.Cause == cause })
+		if i < 0 {
+			i = len(groups)
+			groups = append(groups, Group{Cause: cause})
+		}
+		if p != cause {
+			groups[i].Consequences = append(groups[i].Consequences, p)
+		}
+	}
+	return groups
+}
+
+// findRootCause returns p itself if none of the problems explains it.
+func findRootCause(p Problem, problems []Problem) Problem {
+	for _, cause := range problems {
+		if cause.explains(p) {
+			return findRootCause(cause, problems)
+		}
+	}
+	return p
+}
