@@ -70,7 +70,7 @@ func (s *Status) text() string {
 	r.writeVerdict(outage, s.found)
 	switch {
 	case s.Relay != nil && outage != nil && outage.StopsAllEvents() && isPublishing(relay.State(s.Relay.State)):
-		r.line("relay", "waiting, here")
+		r.line("relay", "running here, but blocked")
 	case s.Relay != nil:
 		r.line("relay", "%s, here", s.Relay.State)
 	case s.Slot != nil && s.Slot.Active:

@@ -161,10 +161,10 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 		return err
 	}
 	if !v.Yes {
-		question := fmt.Sprintf("Accept for good that %s events are not in the stream, and perhaps rows that were not judged?",
-			figure.Grouped(report.Missing.Count+report.Gaps.Count))
-		if recorded > 0 {
-			question += ` That includes each line above that begins with "To accept".`
+		question := `Accept for good each line above that begins with "To accept", and any missing rows that were not judged?`
+		if missing := report.Missing.Count + report.Gaps.Count; missing > 0 {
+			question = fmt.Sprintf(`Accept for good that %s events are not in the stream, and perhaps rows that were not judged? `+
+				`That includes any line above that begins with "To accept".`, figure.Grouped(missing))
 		}
 		if err := a.confirm(ctx, question); err != nil {
 			return err

@@ -30,7 +30,7 @@ func (a Admin) Wait(ctx context.Context) error {
 	w := waiter{admin: a, told: time.Now(), printed: map[string]bool{}}
 	ctx = wait.WithObserver(ctx, w.newLockReporter(ctx))
 	err := a.use(ctx, nil, func(conn *pgx.Conn) error {
-		w.admin = a // use has added the tables
+		w.admin = a // a.use has filled in a.Table
 		w.conn = conn
 		w.relay = inspect.WatchRelay(conn, a.Table)
 		// Deferred events get their place in WAL first, so that they are before the mark.

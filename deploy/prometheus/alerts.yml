@@ -52,8 +52,8 @@ groups:
             )
           )
 
-      # The peers of a speaker are muted. For a spare, less evidence is enough: the same outbox on a server that has restarted or
-      # failed over since; or only the same names, if one of the two has no identity.
+      # The peers of a speaker are muted. A spare is also muted if only its label "server" differs, as after a restart of Postgres;
+      # or if job, slot and stream are the same, and one of the two relays has no identity.
       - record: outbox_relay:muted:info
         expr: |
           group by (namespace, job, instance) (
@@ -75,7 +75,7 @@ groups:
           )
 
       # All peers report the same slot, and the speaker may be down. So one of those that can see the slot alerts about its WAL, and
-      # keeps that job while it has such an alert. This rule lists the others.
+      # stays the chosen one while its alert is pending or firing. This rule lists the others.
       - record: outbox_relay:muted_for_slot:info
         expr: |
           group by (namespace, job, instance) (
@@ -141,7 +141,7 @@ groups:
           description: It stays up and publishes nothing until the cause is fixed. Its /readyz has the cause and the remedy.
           runbook_url: docs/incidents.md#outboxrelayhalted
 
-      - alert: OutboxRelayNoProgress # a lock holds up only marks; if events wait for it, too, they are late
+      - alert: OutboxRelayNoProgress # silent during a lock: OutboxRelayLate fires if that delays events
         expr: |
           min_over_time(outbox_relay_unrecorded_events[5m]) > 0 and increase(outbox_relay_events_recorded_total[5m]) == 0
           unless on (namespace, job, instance) max_over_time(outbox_relay_problems{kind="table_locked"}[2m]) > 0
@@ -190,7 +190,7 @@ groups:
         for: 7m
         labels: {severity: warning}
         annotations:
-          summary: The relay {{ $labels.instance }} couldn't take over
+          summary: The relay {{ $labels.instance }} would be unable to take over
           description: Its /readyz has the cause.
           runbook_url: docs/incidents.md#outboxrelaycannottakeover
 
@@ -326,7 +326,7 @@ groups:
           description: The relay went back to an older checkpoint and sent them again.
           runbook_url: docs/incidents.md#outboxrelaybrokerforgot
 
-      - alert: OutboxRelayPhantomEvents # once the problem has appeared, the alert ends with it
+      - alert: OutboxRelayPhantomEvents # if outbox_relay_problems reports it too, the alert ends when that clears, not after an hour
         expr: |
           (
             increase(outbox_relay_phantom_events_total[1h]) > 0
@@ -357,7 +357,7 @@ groups:
           description: "A constraint, trigger or privilege keeps {{ $value }} rows from being marked."
           runbook_url: docs/incidents.md#outboxrelayrowsrefused
 
-      - alert: OutboxRelayEventsSkipped # once a problem has appeared, the alert ends with it
+      - alert: OutboxRelayEventsSkipped # if outbox_relay_problems reports it too, the alert ends when that clears, not after an hour
         expr: |
           (
             increase(outbox_relay_skipped_total[1h]) > 0

@@ -27,6 +27,6 @@ func newRetryCommand(std streams) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&all, "all", false, "retry all parked events; pass no ids.\nFirst delete any that must never be sent")
+	cmd.Flags().BoolVar(&all, "all", false, "retry all parked events; pass no ids.\nBefore you use it, delete the parked rows that must never be sent")
 	return cmd
 }

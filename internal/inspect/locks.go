@@ -13,8 +13,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// This file finds the locks that keep the relay or a command waiting, and names their holders. It doesn't ask whom our statements
-// wait for, since they spend most of a long wait between two attempts.
+// This file finds the locks that keep the relay or a command waiting, and names their holders. It searches by table, because our
+// statements time out quickly, and so are rarely blocked at the moment of a search.
 
 // maxLocks is how many transactions a search names.
 const maxLocks = 3
@@ -30,30 +30,31 @@ type Lock struct {
 	Transaction       string
 	PID               int
 	Role, Application string
-	// BlockerPID is the process for which a lock that isn't granted waits.
+	// BlockerPID is the process for which a lock that isn't granted waits, or 0 if none is known.
 	BlockerPID int
 }
 
 func (l Lock) String() string {
 	table := postgres.Quote(l.Schema, l.Table)
-	holder := nameProcess(l.PID)
+	holder := nameProcess(l.PID, "a prepared transaction")
 	if l.Role != "" {
 		holder += fmt.Sprintf(" (role %q, application %q)", l.Role, l.Application)
 	}
 	if l.IsGranted {
 		return fmt.Sprintf("table %s is locked (%s) by %s", table, l.Mode, holder)
 	}
-	return fmt.Sprintf("table %s is locked, because %s has requested a lock (%s) and waits for %s", table, holder, l.Mode, nameProcess(l.BlockerPID))
+	return fmt.Sprintf("table %s is locked, because %s has requested a lock (%s) and waits for %s", table, holder, l.Mode,
+		nameProcess(l.BlockerPID, "another transaction"))
 }
 
-func nameProcess(pid int) string {
+func nameProcess(pid int, fallback string) string {
 	if pid == 0 {
-		return "a prepared transaction"
+		return fallback
 	}
 	return fmt.Sprint("process ", pid)
 }
 
-// DescribeLocks returns one sentence for all locks. It is also true if a statement has met a lock, and no search has found it.
+// DescribeLocks returns one sentence for all locks. Without any, it returns a general one that names no holder.
 func DescribeLocks(locks []Lock) string {
 	if len(locks) == 0 {
 		return "a transaction holds a lock, and pg_locks has its process id"

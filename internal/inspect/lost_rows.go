@@ -67,8 +67,9 @@ func CheckParkedIDs(ctx context.Context, conn postgres.Queryer, table outbox.Tab
 		return fault.Wrap(err, "look for the parked rows of %s", table)
 	}
 	return &fault.Error{
-		What: fmt.Sprintf("events of %s were parked with another OUTBOX_COLUMN_ID, such as id %s: their rows can't be found by column %s",
+		What: fmt.Sprintf("events of %s, such as id %s, were parked when OUTBOX_COLUMN_ID named another column: their rows can't be found by column %s",
 			table, quote.Cut(ids[0]), table.Column("id")),
-		Remedy: "if this command has the relay's variables, find these rows by the former column, and check each with `outbox-relay show ID` and its new id; " +
+		Remedy: "check that this command and the relay have the same OUTBOX_COLUMN_ID. If so, find these rows by the former column, " +
+			"and check each with `outbox-relay show ID` and its new id; " +
 			"to list the former ids and end this report: " + quote.Statement("DELETE "+failures+" RETURNING id, failed_reasons")}
 }

@@ -82,8 +82,8 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 	return nil
 }
 
-// HasLostWAL reports whether WAL since the first look may never reach the relay. A backfill is no sign of that, since a table
-// that joins has one, too.
+// HasLostWAL reports whether WAL since the first look may never reach the relay. A backfill is no sign of that, since adding
+// a table also starts one.
 func (r *RelayWatch) HasLostWAL(ctx context.Context) (bool, error) {
 	if r.hasSeenSlotLost {
 		return true, nil

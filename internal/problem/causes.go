@@ -33,7 +33,7 @@ var consequences = map[*Kind][]*Kind{
 	SlowRecord:            {Unrecorded},
 	StartRefused:          {NoRelay},
 	TableFailing:          {EventAwaitsTable},
-	TableLocked:           {SlowStart, RequestAwaitsLock, Unrecorded, NotAdvancing, RowsUnreadable, TableUnavailable, RowsLocked},
+	TableLocked:           {SlowStart, RequestAwaitsLock, Unrecorded, NotAdvancing, RowsLocked},
 }
 
 // preventedChecks has the name of the check that can't be made during a problem of each kind.
@@ -44,6 +44,8 @@ func (p Problem) explains(other Problem) bool {
 	switch other.Kind {
 	case Late:
 		return p.Kind.HoldsEvents() || p.Kind == TableLocked && strings.Contains(other.What, p.What)
+	case RowsUnreadable, TableUnavailable: // their subject is the table
+		return p.Kind == TableLocked && strings.Contains(p.What, other.Subject)
 	case NotChecked:
 		return other.Subject != "" && other.Subject == preventedChecks[p.Kind]
 	}

@@ -11,7 +11,7 @@ import (
 // maxNamedGaps is how many other gaps a remedy names.
 const maxNamedGaps = 3
 
-// NameOtherGaps makes each remedy that accepts gaps begin with the other problems that this would accept, too.
+// NameOtherGaps prefixes each remedy that has --accept-gaps with the other problems that this flag would accept.
 func NameOtherGaps(problems []Problem) {
 	var gaps []*Problem
 	for i, p := range problems {

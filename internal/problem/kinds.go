@@ -19,7 +19,7 @@ func declare(k Kind) *Kind {
 // Remedies that several kinds share.
 const (
 	seeOtherChecks      = "see the other checks and the relay's log"
-	acceptWhenCorrected = "When the consumers are corrected, run " + fault.AcceptGaps
+	acceptWhenCorrected = "After you have corrected the consumers' data, run " + fault.AcceptGaps
 	fixRefusal          = "change the trigger, constraint or foreign key that refuses it"
 )
 
@@ -120,12 +120,12 @@ var (
 	PhantomEvents = declare(Kind{Name: "phantom_events", Effect: Loses,
 		Message: "the stream has events of transactions that a failover or restore has lost", Ended: "the events of lost transactions are accepted",
 		Remedy: "undo what consumers did with these events, and delete their ids from the inboxes: the relay's log has all ids. " +
-			"synchronized_standby_slots prevents this. " + acceptWhenCorrected})
+			"To prevent more, set synchronized_standby_slots. " + acceptWhenCorrected})
 	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
 		Message: "outbox_relay_skipped has events that the relay has skipped", Ended: "outbox_relay_skipped is empty again",
 		Remedy: "publish these events if you need them, and then delete the record"})
 	SkipsUnrecorded = declare(Kind{Name: "skips_unrecorded", Effect: Loses, Check: "migrations", Lapses: true,
-		Message: "skipped events can't be recorded: wait doesn't report them", Ended: "no more skipped events that can't be recorded",
+		Message: "the relay has skipped events that aren't recorded in outbox_relay_skipped", Ended: "no more skipped events that can't be recorded",
 		Remedy: "run `outbox-relay migrate`; find the events in the relay's log, and publish those that you need; then run " + fault.AcceptGaps})
 	UnknownStatuses = declare(Kind{Name: "unknown_statuses", Effect: Loses, Lapses: true, EndsWait: true, Check: "statuses",
 		Message: "rows with an unknown status are not published", Ended: "no more rows with an unknown status",

@@ -64,7 +64,7 @@ type Facts struct {
 	// Blockage and Sightings are the relay's observations for commands on other machines: see observations.go.
 	Blockage  *Blockage            `json:"blockage,omitempty"`
 	Sightings map[string]time.Time `json:"sightings,omitzero"`
-	// FailedStart says why a relay that is running doesn't read the slot. It has no walsender.
+	// FailedStart says why a relay that is running doesn't read the slot. Unlike Blockage, it isn't tied to a walsender.
 	FailedStart *Blockage `json:"failed_start,omitempty"`
 }
 

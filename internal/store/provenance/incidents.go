@@ -19,7 +19,7 @@ const (
 	PhantomEvents IncidentKind = "phantom_events"
 	// UnrecordedSkips is for skipped events that outbox_relay_skipped has refused. Its examples are the reasons for skipping.
 	UnrecordedSkips IncidentKind = "unrecorded_skips"
-	// UnknownStatuses is for rows that a backfill has skipped, and that are too old for the check of status. Its examples are tables.
+	// UnknownStatuses is for rows that a backfill has skipped, and that `outbox-relay status` doesn't find by itself. Its examples are tables.
 	UnknownStatuses IncidentKind = "unknown_statuses"
 )
 
@@ -36,7 +36,7 @@ type Incident struct {
 	HasMore bool `json:"more,omitempty"`
 }
 
-// ListExamples returns the examples as words that can be pasted into a command.
+// ListExamples returns the examples in one line, each quoted for a shell.
 func (i Incident) ListExamples() string {
 	var words []string
 	for _, example := range i.Examples {

@@ -117,7 +117,7 @@ func TestStatusHasTheCauseOfAHaltOnAnyMachine(t *testing.T) {
 	b := setupFresh(t)
 	b.streaming("ON_FATAL=wait", "ON_REJECT=halt")
 	id := b.reject(1)[0]
-	requireWords(t, b.awaitStatusFromAfar("one that tries to has reported"), "outbox-relay park "+id)
+	requireWords(t, b.awaitStatusFromAfar("a relay that can't start reports"), "outbox-relay park "+id)
 	b.runToEnd(0, "doctor")
 }
 

@@ -15,7 +15,7 @@ var incidentChecks = []*Check{
 	{Kind: problem.PhantomEvents, Scope: EachSurvey, needs: []string{"postgres.migrations"},
 		judge: reportIncident(provenance.PhantomEvents, "ids", fault.Error{What: problem.PhantomEvents.Message})},
 	{Kind: problem.SkipsUnrecorded, Scope: EachSurvey, needs: []string{"postgres.migrations"},
-		judge: reportIncident(provenance.UnrecordedSkips, "reasons", fault.Error{What: "the relay has skipped events, and couldn't write them to outbox_relay_skipped"})},
+		judge: reportIncident(provenance.UnrecordedSkips, "reasons", fault.Error{What: problem.SkipsUnrecorded.Message})},
 	{Name: "old_statuses", Kind: problem.SkipsUnrecorded, Scope: EachSurvey, needs: []string{"postgres.migrations"},
 		judge: reportIncident(provenance.UnknownStatuses, "tables", fault.Error{What: "a backfill has skipped rows with an unknown status",
 			Remedy: "count the rows by their status to find them, and see docs/incidents.md#skipped-events; then " + acceptGaps})},
@@ -24,7 +24,7 @@ var incidentChecks = []*Check{
 func judgeChangedRows(ctx context.Context, f *facts.Set) (Result, error) {
 	finding := fault.Error{What: problem.RowsDiffer.Message}
 	if f.Settings.UsesOwnStream() {
-		finding.Remedy = "`outbox-relay verify` lists the rows whose payload differs. To fix this, " + problem.RowsDiffer.Remedy
+		finding.Remedy = "`outbox-relay verify` lists the rows whose payload differs. To prevent more, " + problem.RowsDiffer.Remedy
 	}
 	return reportIncident(provenance.ChangedRows, "ids", finding)(ctx, f)
 }

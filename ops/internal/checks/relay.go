@@ -88,8 +88,10 @@ func judgeLocks(ctx context.Context, f *facts.Set) (Result, error) {
 	return reportAs(Warning, problem.TableLocked, &fault.Error{What: inspect.DescribeLocks(locks)}), nil
 }
 
-// isExplainedByLock reports whether rows may be pending only because a lock holds up their marks. The relay must also have said
-// whether events are late. A fact that can't be read explains nothing, so its error is ignored.
+// isExplainedByLock reports whether rows may be pending only because a lock holds up their marks. That is so if the relay reports
+// the lock, or if a search finds one and it is known whether events are late.
+//
+// A fact that can't be read explains nothing, so its error is ignored.
 func isExplainedByLock(ctx context.Context, f *facts.Set) bool {
 	reported, _ := f.Report(ctx)
 	if problem.HasKind(reported.Problems, problem.TableLocked) {

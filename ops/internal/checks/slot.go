@@ -160,7 +160,7 @@ func judgeSlotReader(ctx context.Context, f *facts.Set, slot *replication.Slot) 
 		idle.Remedy = "the relay on this machine is trying to start: fix the cause that it reports"
 	case own.FailedStart != nil:
 		idle = own.FailedStart.Fault()
-		idle.What = "no relay reads from the slot: one that tries to has reported: " + idle.What
+		idle.What = "no relay reads from the slot: a relay that can't start reports: " + idle.What
 	case seemsAbandoned(slot, progress):
 		idle.Remedy = "start a relay; if it is retired for good, " + fault.RemoveRelay
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// incidentPause is the pause between two writes of one kind. An application that updates every row causes no more than that.
+	// incidentPause is the pause between two writes of one kind. It limits the writes even if the application updates every row.
 	incidentPause = 10 * time.Second
 	// maxUnwrittenExamples is more than an incident keeps, so that the incident shows that there were more.
 	maxUnwrittenExamples = 100

@@ -82,7 +82,7 @@ func (l *skipLog) countUnknownStatuses(ctx context.Context, db *endpoints.Databa
 		l.report.Metrics.Skipped[skipped.Status].Add(float64(n))
 		l.report.Board.Raise(problem.UnknownStatuses, table.String(), "table", table.String(), "rows", n, "status", example,
 			"remedy", skipped.RemedyForStatuses(table))
-		if foundByCommands, _, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, false); foundByCommands == 0 {
+		if foundByCommands, _, _ := skipped.CountUnknownStatuses(ctx, db.SQL, table, false); foundByCommands < n {
 			l.incidents.add(provenance.UnknownStatuses, table.Schema+"."+table.Name)
 		}
 	}
