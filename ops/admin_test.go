@@ -306,7 +306,7 @@ func TestStatus(t *testing.T) {
 	if strings.Contains(out, "remove the relay") {
 		t.Errorf("it advises to drop a slot that was used a moment ago:\n%s", out)
 	}
-	d.says(out, "! no relay reads from the slot", "start a relay: `outbox-relay run`", "! 1 row is parked", "outbox-relay retry --all",
+	d.says(out, "BLOCKED     no relay reads from the slot", "start a relay: `outbox-relay run`", "! 1 row is parked", "outbox-relay retry --all",
 		"replay again: 1 of 3 rows done", ids[1], "too large", "1 row of parked events", "1 row is locked")
 	for line := range strings.Lines(out) {
 		if len([]rune(strings.TrimSuffix(line, "\n"))) > 80 {

@@ -77,7 +77,7 @@ func TestStatusOfALockedTable(t *testing.T) {
 	d.exec(`begin`)
 	d.exec(`lock table events in access exclusive mode`)
 	d.must(d.admin.Status(t.Context(), false))
-	d.says(d.out.take(), "locked the table", "pg_locks")
+	d.says(d.out.take(), "locked the table", "is locked (AccessExclusiveLock) by process")
 	d.exec(`rollback`)
 }
 
@@ -90,12 +90,9 @@ func TestStatusBesideAnOldPendingRow(t *testing.T) {
 	d.relay("OUTBOX_BACKFILL=false")
 	d.insert(1, "order", "placed")
 	testenv.Eventually(t, "the outcome", func() bool { return ask[int](d, `select count(*) from events where status = 'published'`) == 1 })
-	lock, err := pgx.Connect(t.Context(), d.url) // what keeps the relay from recording anything
-	d.must(err)
-	defer lock.Close(context.Background())
-	_, err = lock.Exec(t.Context(), `begin; update outbox_relay_checkpoints set updated_at = now() - interval '5 min'; commit;
-		begin; lock table outbox_relay_checkpoints in share row exclusive mode`)
-	d.must(err)
+	d.exec(`update outbox_relay_checkpoints set updated_at = now() - interval '5 min';
+		create function refuse() returns trigger language plpgsql as $$ begin raise disk_full; end $$;
+		create trigger refuse before update on outbox_relay_checkpoints execute function refuse()`)
 	for _, id := range d.insert(20, "order", "placed") {
 		d.exec(`update events set created_at = now() - interval '4 min' where id = $1`, id)
 	}

@@ -55,7 +55,7 @@ func (r *report) writeOutage(outage problem.Group) {
 }
 
 func (r *report) writeRemedyAndConsequences(group problem.Group) {
-	hang(&r.Builder, "  -> ", "   ", invocation.AddEnvFiles(group.Cause.Fault().PrintableRemedy()))
+	hang(&r.Builder, "  -> ", "   ", invocation.AddEnvFiles(group.Remedy()))
 	var summaries []string
 	for _, p := range group.Consequences {
 		summaries = append(summaries, p.Summary())

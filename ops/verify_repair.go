@@ -157,8 +157,10 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	if report.Missing.Count+report.Gaps.Count == 0 && recorded == len(result.Facts.OpenLosses()) && !result.Facts.WantsKeptRows() {
 		return a.endRepair(ctx, result, v)
 	}
-	if err := show(a.Err, (*verifyReport)(report), false); err != nil || v.DryRun {
-		return err
+	if v.DryRun || !v.Yes || report.Findings() > 0 { // otherwise the last check prints the same
+		if err := show(a.Err, (*verifyReport)(report), false); err != nil || v.DryRun {
+			return err
+		}
 	}
 	if !v.Yes {
 		question := `Accept for good each line above that begins with "To accept", and any missing rows that were not judged?`

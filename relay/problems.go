@@ -130,5 +130,5 @@ func rough(d time.Duration) time.Duration {
 	if d < time.Minute {
 		return d.Round(5 * time.Second)
 	}
-	return d.Round(time.Minute)
+	return d.Truncate(time.Minute)
 }

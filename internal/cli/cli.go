@@ -50,8 +50,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	addGroup(root, "Set up and run", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std))
 	addGroup(root, "Check", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
 		newHealthcheckCommand(std))
-	addGroup(root, "Repair", newRetryCommand(std), newParkCommand(std), newReplayCommand(std))
-	addGroup(root, "Move or remove", newAdoptCommand(std), newDropCommand(std))
+	addGroup(root, "Repair, move or remove", newRetryCommand(std), newParkCommand(std), newReplayCommand(std), newAdoptCommand(std), newDropCommand(std))
 	addGroup(root, "About this program", newCompletionCommand(std), newVersionCommand(build, std), help)
 	addEnvFileFlag(root)
 	root.SetOut(std.out)

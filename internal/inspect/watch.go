@@ -68,7 +68,7 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 		return err
 	}
 	cp := r.Progress.Checkpoint
-	if r.Slot == nil || r.Slot.Lost() || cp == nil || cp.Phase == record.Creating || r.Slot.Confirmed > cp.Confirmed {
+	if r.Slot == nil || r.Slot.Lost() || cp != nil && (cp.Phase == record.Creating || r.Slot.Confirmed > cp.Confirmed) {
 		r.hasSeenSlotLost = true
 	}
 	r.firstLookAt = cmp.Or(r.firstLookAt, r.Progress.At)
@@ -85,8 +85,8 @@ func (r *RelayWatch) Look(ctx context.Context) (err error) {
 // HasLostWAL reports whether WAL since the first look may never reach the relay. A backfill is no sign of that, since adding
 // a table also starts one.
 func (r *RelayWatch) HasLostWAL(ctx context.Context) (bool, error) {
-	if r.hasSeenSlotLost {
-		return true, nil
+	if r.hasSeenSlotLost || r.Progress.Checkpoint == nil {
+		return r.hasSeenSlotLost, nil
 	}
 	facts, err := provenance.Read(ctx, r.conn, r.table) // the slot can be replaced between two looks
 	return err == nil && facts.WALSkipped.After(r.firstLookAt), err

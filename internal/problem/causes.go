@@ -21,6 +21,17 @@ func (g Group) StopsAllEvents() bool {
 // IsOutage reports whether the group stops all events, or makes them late.
 func (g Group) IsOutage() bool { return g.StopsAllEvents() || HasKind(g.listProblems(), Late) }
 
+// Remedy returns the cause's remedy. If that of a consequence repeats it and then adds more choices, these are included.
+func (g Group) Remedy() string {
+	remedy := g.Cause.Fault().PrintableRemedy()
+	for _, p := range g.Consequences {
+		if _, more, isRepeated := strings.Cut(p.Remedy, g.Cause.Remedy); isRepeated && more != "" {
+			return remedy + more
+		}
+	}
+	return remedy
+}
+
 // consequences lists the kinds that end by themselves when their cause is fixed. It must have no cycle.
 var consequences = map[*Kind][]*Kind{
 	SessionFailed:         {NoRelay, SlowStart},
@@ -28,7 +39,7 @@ var consequences = map[*Kind][]*Kind{
 	SlotAwaitsPrepared:    {SlowStart},
 	SlotAwaitsTransaction: {SlowStart},
 	Halted:                {NoRelay},
-	StreamRefuses:         {Interrupted, EventWaits},
+	StreamRefuses:         {Interrupted},
 	RecordingRefused:      {Unrecorded},
 	SlowRecord:            {Unrecorded},
 	StartRefused:          {NoRelay},
@@ -46,6 +57,8 @@ func (p Problem) explains(other Problem) bool {
 		return p.Kind.HoldsEvents() || p.Kind == TableLocked && strings.Contains(other.What, p.What)
 	case RowsUnreadable, TableUnavailable: // their subject is the table
 		return p.Kind == TableLocked && strings.Contains(p.What, other.Subject)
+	case EventWaits: // only if both have the same cure
+		return p.Kind == StreamRefuses && strings.Contains(other.Remedy, p.Remedy)
 	case NotChecked:
 		return other.Subject != "" && other.Subject == preventedChecks[p.Kind]
 	}

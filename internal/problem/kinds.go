@@ -66,7 +66,7 @@ var (
 		Message: "all tables wait for an event whose table can't be used", Ended: "no more events wait for their table",
 		Remedy: "fix the table that `outbox-relay status` names"})
 	RequestAwaitsLock = declare(Kind{Name: "request_awaits_lock", Effect: BlocksAll, Reason: "table",
-		Message: "all tables wait for requested rows of a locked table", Ended: "no more events wait for their table",
+		Message: "all events wait for rows of a locked table", Ended: "no more events wait for their table",
 		Remedy: fault.AwaitLockHolder})
 	Invisible = declare(Kind{Name: "invisible", Effect: BlocksAll, Reason: "invisible",
 		Message: "a committed transaction with events isn't visible yet: is a synchronous standby missing?", Ended: "committed transactions are visible again",

@@ -67,7 +67,7 @@ func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
 	after := b.insert(3)
 	r.WaitLog("event parked")
 	// A relay that ignores the barrier has sent the next events long before it reports this.
-	r.WaitLog("the recorder waits for Postgres")
+	r.WaitLog("a table that the relay uses is locked")
 	b.requireStream(append(before, stored...)) // nothing behind the parked event
 	b.killUnrecorded(r, release)
 

@@ -63,6 +63,7 @@ func TestLongLockThatDelaysOnlyMarks(t *testing.T) {
 					t.Errorf("status says: %s", said)
 				}
 			}
+			requireWords(t, unwrap(b.runToEnd(0, "doctor")), named)
 			release("")
 			requireEnd(t, waiting, 0)
 			b.requireNothingWrong()
@@ -88,7 +89,7 @@ func TestEventsBehindALockAreLate(t *testing.T) {
 		b.holdOpen(`create index on events (event_type)`)
 	})
 	testenv.Eventually(t, "the report", func() bool { return b.isRaised(problem.Late) })
-	requireWords(t, b.awaitStatusFromAfar("LATE"), `late: table "public"."events" is locked (ShareLock)`)
+	requireWords(t, b.awaitStatusFromAfar("LATE"), `LATE table "public"."events" is locked (ShareLock)`, "As a result, events are ")
 	requireWords(t, b.fetchBody("/healthz"), "ok\n")
 }
 

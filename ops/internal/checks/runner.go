@@ -103,7 +103,8 @@ func (r *runner) describeError(c *Check, err error) Result {
 	case c.Group == Relay && !postgres.IsLockConflict(err) && !postgres.HasCode(err, pgerrcode.QueryCanceled):
 		result.isPassable = true // the next checks may succeed, and won't take long to fail
 	}
-	if c.isEssential() && !lacksPrivilege && !r.failures[failure.What] {
+	// A start waits for a lock, and doesn't fail.
+	if c.isEssential() && !lacksPrivilege && !postgres.IsLockConflict(err) && !r.failures[failure.What] {
 		result = reportAs(Fault, nil, failure)
 	}
 	if !r.failures[failure.What] {
