@@ -38,6 +38,8 @@ func (s *session) watchLocks(ctx context.Context) (time.Duration, error) {
 	}
 	return lockSearchPause, s.recorder.Probe(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		reportLocks(ctx, s.report.Board, db.SQL, db.Table, s.hasWaitedForLock())
+		// The job that usually reads the slot waits for the lock, too, and the alerts on WAL need its metrics. That job reports any error later.
+		_ = s.slotStats.Refresh(ctx, db.Table, db.SQL, s.recorder.Recorded)
 		return nil
 	})
 }

@@ -58,7 +58,8 @@ type session struct {
 	keeper    *housekeeping.Housekeeper
 	guard     *housekeeping.SyncGuard
 	watch     *watch
-	meter     *sharedMeter // the supervisor's
+	meter     *sharedMeter         // the supervisor's
+	slotStats *telemetry.SlotStats // the supervisor's
 	prober    walProber
 	jobs      []housekeeping.Job // all periodic work
 
@@ -81,7 +82,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 	config := r.config
 	slotStats := &r.slotStats
 	s := &session{config: config, report: conns.Report, conns: conns, wal: from.WAL, confirmed: from.Confirmed, failures: &r.past.SlotFailures,
-		began: time.Now(), meter: &r.meter, prober: walProber{lease: postgres.OnTimeLease{Slot: conns.DB.Table.Slot}},
+		began: time.Now(), meter: &r.meter, slotStats: slotStats, prober: walProber{lease: postgres.OnTimeLease{Slot: conns.DB.Table.Slot}},
 		decoder: conns.DB.NewDecoder(from.Checkpoint.Position), watch: newWatch(config.StallAfter, time.Now()),
 		tracker: checkpoint.NewTracker(MaxUnrecorded, from.Checkpoint.Sequence, from.WAL.Confirmed())}
 	s.state.Store(Backfilling)

@@ -56,6 +56,9 @@ func TestLongLockThatDelaysOnlyMarks(t *testing.T) {
 				t.Errorf("the probes say:\n%s", probes)
 			}
 			requireWords(t, b.fetchBody("/readyz?verbose"), named)
+			if !strings.Contains(b.fetchBody("/metrics"), "\noutbox_relay_slot_retained_bytes ") {
+				t.Error("the alerts on WAL lack their metric")
+			}
 			requireWords(t, waiting.Logs(), named)
 			for _, address := range []string{"", b.env["OUTBOX_HTTP_ADDR"]} {
 				said := unwrap(guest{bundle: b}.expect(0, "", "status", "HTTP_ADDR="+address))

@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 	"outbox-relay/replication"
 )
@@ -30,7 +31,7 @@ type SlotStats struct {
 type slotReading struct {
 	at      time.Time         // by the relay's clock
 	slot    *replication.Slot // nil: it doesn't exist
-	written time.Time         // when the checkpoint was last written; zero: there is none
+	written time.Time         // when the checkpoint was last written; zero: there is none, or it is locked
 	lag     time.Duration     // age of the oldest WAL that isn't done; -1: not known, as on a standby
 }
 
@@ -47,10 +48,11 @@ func (s *SlotStats) Refresh(ctx context.Context, table outbox.Table, conn *pgx.C
 	}
 	l := &slotReading{at: now, slot: slot, lag: -1}
 	age, err := checkpoint.NewStore(conn, table).Age(ctx)
-	if err != nil {
+	switch {
+	case postgres.IsLockConflict(err): // the slot's figures don't need the checkpoint
+	case err != nil:
 		return err
-	}
-	if age >= 0 {
+	case age >= 0:
 		l.written = now.Add(-age)
 	}
 	s.noteWALEnd(l)
