@@ -1,8 +1,11 @@
 package problem
 
 import (
+	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/jackc/pgerrcode"
 )
 
 // Group is a problem with the others that only follow from it.
@@ -55,14 +58,29 @@ func (p Problem) explains(other Problem) bool {
 	switch other.Kind {
 	case Late:
 		return p.Kind.HoldsEvents() || p.Kind == TableLocked && strings.Contains(other.What, p.What)
-	case RowsUnreadable, TableUnavailable: // their subject is the table
-		return p.Kind == TableLocked && strings.Contains(p.What, other.Subject)
+	case RowsUnreadable, TableUnavailable:
+		return p.Kind == TableLocked && (isAboutLockedTable(other, p) || isLockTimeout(other))
 	case EventWaits: // only if both have the same cure
 		return p.Kind == StreamRefuses && strings.Contains(other.Remedy, p.Remedy)
 	case NotChecked:
 		return other.Subject != "" && other.Subject == preventedChecks[p.Kind]
 	}
 	return slices.Contains(consequences[p.Kind], other.Kind)
+}
+
+// lockedTable matches a table's name in the text of a TableLocked.
+var lockedTable = regexp.MustCompile(`(table ".*?") is locked`)
+
+// isAboutLockedTable compares the texts, since a problem that comes from a relay as JSON has no Subject.
+func isAboutLockedTable(p, lock Problem) bool {
+	return slices.ContainsFunc(lockedTable.FindAllStringSubmatch(lock.What, -1), func(match []string) bool {
+		return strings.Contains(p.What, "("+match[1]+")")
+	})
+}
+
+// isLockTimeout finds a table that fails because another is locked, such as that of the checkpoints.
+func isLockTimeout(p Problem) bool {
+	return strings.Contains(p.What, "SQLSTATE "+pgerrcode.LockNotAvailable)
 }
 
 // GroupByCause puts each problem into one group. The groups are in the order of their first problems.
