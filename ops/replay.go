@@ -358,7 +358,7 @@ func (r *replaying) published() int64 {
 	return r.done
 }
 
-// errLost says that requests have not reached the relay, and never will.
+// errLost says that requests may never reach the relay.
 var errLost = errors.New("the slot does not exist, or was replaced or advanced, so requests may be lost")
 
 // interrupted adds to the error how to continue. What was asked for is in WAL, and the relay publishes it

@@ -74,7 +74,7 @@ func (w *waiter) newLockReporter(ctx context.Context) func(error) {
 	return func(failure error) {
 		if postgres.IsLockConflict(failure) && time.Since(searched) >= tellPause {
 			searched = time.Now()
-			w.tellOnce("waiting: " + inspect.DescribeLocks(w.admin.findLocks(ctx)) + ": " + problem.TableLocked.Remedy)
+			w.tellOnce(describeLockWait(w.admin.findLocks(ctx)))
 		}
 	}
 }
@@ -228,9 +228,13 @@ func (a Admin) explainWaiting(relay *inspect.RelayWatch) string {
 	case c != nil && c.Phase == record.Backfilling:
 		return "waiting: the relay first publishes the rows that are older than its slot"
 	case len(relay.Locks) > 0:
-		return "waiting: " + inspect.DescribeLocks(relay.Locks) + ": " + problem.TableLocked.Remedy
+		return describeLockWait(relay.Locks)
 	case stalled > stallTime:
 		return "waiting: the relay has got nowhere for " + figure.Span(stalled) + ": see its log"
 	}
 	return ""
+}
+
+func describeLockWait(locks []inspect.Lock) string {
+	return "waiting: " + inspect.DescribeLocks(locks) + ": " + problem.TableLocked.Remedy
 }

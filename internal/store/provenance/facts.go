@@ -40,7 +40,7 @@ type Facts struct {
 	SlotGap *SlotGap `json:"slot_gap,omitempty"`
 	// WALSkipped is when a start or adopt last found that some WAL will never be read, whether or not the outbox has emitted.
 	WALSkipped time.Time `json:"wal_skipped,omitzero"`
-	// Standstill dates the beginning of such a gap.
+	// Standstill dates the beginning of a SlotGap.
 	Standstill Standstill `json:"standstill,omitzero"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`

@@ -2,6 +2,7 @@ package checks
 
 import (
 	"context"
+
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
