@@ -39,6 +39,8 @@ var backlogColumns = []string{"a backlog", "events/s", "ratio to the poller", "r
 type drained struct {
 	fromFirst, fromStart    time.Duration // until the last outcome is recorded
 	postgres, nats, process time.Duration // of CPU
+	// walsender and reading are parts of postgres. reading is for the connections that only read rows, and the sweep's is among them.
+	walsender, reading time.Duration
 }
 
 func (s *servers) compareBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
@@ -73,11 +75,12 @@ func (p publisher) measureDraining(ctx context.Context, events int) (run drained
 	began := time.Now()
 	err = p.drain(ctx, events, func(r *relay) error {
 		run.fromStart = time.Since(began)
-		backends, err := p.backends(ctx)
-		errs := [4]error{err}
-		run.postgres, errs[1] = sumCPU(backends)
-		run.process, errs[2] = sumCPU([]int{r.Pid()})
-		run.nats, errs[3] = p.broker.cpu()
+		var errs [5]error
+		run.walsender, errs[0] = p.sumBackendCPU(ctx, `backend_type = 'walsender'`)
+		run.reading, errs[1] = p.sumBackendCPU(ctx, `application_name in ('`+rowReader+`', 'outbox-relay sweep')`)
+		run.postgres, errs[2] = p.sumBackendCPU(ctx, `true`)
+		run.process, errs[3] = sumCPU([]int{r.Pid()})
+		run.nats, errs[4] = p.broker.cpu()
 		return errors.Join(errs[:]...)
 	})
 	if err != nil {

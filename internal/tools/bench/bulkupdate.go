@@ -11,12 +11,19 @@ import (
 
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/test/testenv/machine"
 	"outbox-relay/internal/tools/bench/measure"
 )
 
 const bulkBatch = 10_000 // rows per transaction of an update in batches
 
-var bulkUpdateColumns = []string{"a bulk update of another table", "longest delay, ms", "ratio to the poller", "p50 ms", "spilled, MB", "the update, s"}
+var bulkUpdateColumns = []string{"a bulk update of another table", "longest delay, ms", "ratio to the poller", "p50 ms", "spilled, MB",
+	"the walsender's peak, MB", "the update, s"}
+
+// bulkPublishers begins with the baseline. decodingMemory is logical_decoding_work_mem, or empty for the default.
+var bulkPublishers = []struct{ name, mode, decodingMemory string }{
+	{"poller", pollerMode, ""}, {"relay", "mark", ""}, {"relay with 1GB for decoding", "mark", "1GB"},
+}
 
 // bulkUpdate changes every row of the table accounts.
 type bulkUpdate struct{ rows, perTransaction int }
@@ -26,6 +33,8 @@ type bulkUpdateRun struct {
 	traffic      *traffic
 	took         time.Duration
 	spilledBytes int64
+	// walsenderBytes is the peak of that process's memory so far.
+	walsenderBytes int64
 }
 
 // compareBulkUpdates takes minutes, so it measures only in the last round, like a Workload with Once.
@@ -34,24 +43,28 @@ func (s *servers) compareBulkUpdates(ctx context.Context, p plan, round int, she
 		return nil
 	}
 	rows := 30 * p.backlog
-	modes := []string{pollerMode, "mark"}
 	updates := []bulkUpdate{{rows, bulkBatch}, {rows, rows}}
-	runs := make([][]bulkUpdateRun, len(modes))
-	for i := range modes {
+	runs := make([][]bulkUpdateRun, len(bulkPublishers))
+	for i, c := range bulkPublishers {
 		use := func(pub publisher) (err error) {
+			if c.decodingMemory != "" {
+				url := pub.db.URL + "&logical_decoding_work_mem=" + c.decodingMemory
+				pub.start = func() (*relay, error) { return s.startRelay(pub.db, pub.broker, "OUTBOX_POSTGRES_URL="+url) }
+			}
 			runs[i], err = pub.measureBulkUpdates(ctx, updates)
 			return err
 		}
-		if err := s.withPublisher(ctx, modes[i], p.backlog, 1, use, createAccountsSQL(rows)...); err != nil {
-			return fmt.Errorf("%s: %w", modes[i], err)
+		if err := s.withPublisher(ctx, c.mode, p.backlog, 1, use, createAccountsSQL(rows)...); err != nil {
+			return fmt.Errorf("%s: %w", c.name, err)
 		}
 	}
 	for j, update := range updates {
-		for i, name := range []string{"poller", "relay"} {
+		for i, c := range bulkPublishers {
 			run := runs[i][j]
 			longest := run.traffic.delayAfterCommit(1)
-			sheet.Add(fmt.Sprintf("%d x %d rows, %s", rows/update.perTransaction, update.perTransaction, name),
-				longest, longest/runs[0][j].traffic.delayAfterCommit(1), run.traffic.delayAfterCommit(0.5), float64(run.spilledBytes)/1e6, run.took.Seconds())
+			sheet.Add(fmt.Sprintf("%d x %d rows, %s", rows/update.perTransaction, update.perTransaction, c.name),
+				longest, longest/runs[0][j].traffic.delayAfterCommit(1), run.traffic.delayAfterCommit(0.5),
+				float64(run.spilledBytes)/1e6, float64(run.walsenderBytes)/1e6, run.took.Seconds())
 		}
 	}
 	return nil
@@ -110,8 +123,12 @@ func (p publisher) measureBulkUpdate(ctx context.Context, update bulkUpdate) (ru
 		return run, err
 	}
 	after, err := readSpilledBytes(ctx, p.db)
+	if err != nil {
+		return run, err
+	}
 	run.traffic = t
 	run.spilledBytes = after - before
+	run.walsenderBytes, err = readWalsenderPeak(ctx, p.db)
 	return run, err
 }
 
@@ -133,4 +150,13 @@ func (u bulkUpdate) execute(ctx context.Context, d *measure.Database) (time.Dura
 // readSpilledBytes returns how much the relay's slot has spilled to disk. The poller has no slot, and gets 0.
 func readSpilledBytes(ctx context.Context, d *measure.Database) (int64, error) {
 	return postgres.Value[int64](ctx, d.SQL, `select coalesce(max(spill_bytes), 0) from pg_stat_replication_slots where slot_name = $1`, d.Slot("relay"))
+}
+
+// readWalsenderPeak returns the most memory that the relay's walsender has had, in bytes. The poller gets 0.
+func readWalsenderPeak(ctx context.Context, d *measure.Database) (int64, error) {
+	pid, err := postgres.Value[int](ctx, d.SQL, `select coalesce(max(active_pid), 0) from pg_replication_slots where slot_name = $1`, d.Slot("relay"))
+	if pid == 0 {
+		return 0, err
+	}
+	return machine.Peak.Of(pid)
 }

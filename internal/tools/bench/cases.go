@@ -108,8 +108,12 @@ var paces = []Pace{
 
 // plan is what is measured in one run.
 type plan struct {
-	workloads   []Workload
-	paces       []Pace
+	workloads []Workload
+	paces     []Pace
+	// roundTrip is what the proxies add in the comparisons at a distance.
+	roundTrip time.Duration
+	// otherBuilds has the paths of relays to compare with this one.
+	otherBuilds []string
 	comparisons []comparison
 	backlog     int // events of a comparison
 	rounds      int

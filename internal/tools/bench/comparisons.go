@@ -31,6 +31,8 @@ var comparisons = []comparison{
 	{"stream modes at a steady rate", modeLatencyColumns, (*servers).compareModesAtSteadyRate},
 	{"distance, latency", distantLatencyColumns, (*servers).compareDistantLatency},
 	{"distance, backlog", distantBacklogColumns, (*servers).compareDistantBacklogs},
+	{"builds with rows", buildColumns, compareBuilds("rows")},
+	{"builds with inserts", buildColumns, compareBuilds("inserts")},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }
 

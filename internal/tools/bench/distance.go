@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"outbox-relay/internal/tools/bench/measure"
@@ -30,7 +31,7 @@ type distantLatency struct {
 func (s *servers) compareDistantLatency(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
 	runs := make([]distantLatency, len(distantModes))
 	for i := range measure.Turns(len(distantModes), round) {
-		err := s.withDistantPublisher(ctx, distantModes[i], p.backlog, func(pub distantPublisher) (err error) {
+		err := s.withDistantPublisher(ctx, distantModes[i], p, func(pub distantPublisher) (err error) {
 			runs[i], err = pub.measureLatency(ctx, p.pace*2/3)
 			return err
 		})
@@ -79,8 +80,8 @@ func (p distantPublisher) measureLatency(ctx context.Context, length time.Durati
 	return run, p.broker.checkMessageCount(ctx, events)
 }
 
-var distantBacklogColumns = []string{"at a distance, a backlog", "events/s", "ratio to the poller", "ratio from the process's start",
-	"Postgres, CPU us per event", "NATS", "the process", "the proxies", "ping, ms: Postgres", "NATS"}
+var distantBacklogColumns = slices.Concat([]string{"at a distance, a backlog"}, accountColumns,
+	[]string{"the proxies", "ratio to the poller from the process's start", "ping, ms: Postgres", "NATS"})
 
 // distantBacklog has the figures of one publisher.
 type distantBacklog struct {
@@ -90,23 +91,21 @@ type distantBacklog struct {
 }
 
 func (s *servers) compareDistantBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
-	runs := make([]distantBacklog, len(distantModes))
-	for i := range measure.Turns(len(distantModes), round) {
-		err := s.withDistantPublisher(ctx, distantModes[i], p.backlog, func(pub distantPublisher) (err error) {
+	runs := make([]distantBacklog, len(backlogModes))
+	for i := range measure.Turns(len(backlogModes), round) {
+		err := s.withDistantPublisher(ctx, backlogModes[i], p, func(pub distantPublisher) (err error) {
 			runs[i], err = pub.measureBacklog(ctx, p.backlog)
 			return err
 		})
 		if err != nil {
-			return fmt.Errorf("%s: %w", distantModes[i], err)
+			return fmt.Errorf("%s: %w", backlogModes[i], err)
 		}
 	}
 	poller := runs[0].drained
-	perEvent := func(cpu time.Duration) float64 { return measure.Each(cpu, p.backlog) }
 	for i, run := range runs {
-		d := run.drained
-		took := d.fromFirst.Seconds()
-		sheet.Add(distantModes[i], float64(p.backlog)/took, poller.fromFirst.Seconds()/took, poller.fromStart.Seconds()/d.fromStart.Seconds(),
-			perEvent(d.postgres), perEvent(d.nats), perEvent(d.process), perEvent(run.proxyCPU), run.trips.postgres, run.trips.nats)
+		account := accountForBacklog(run.drained, poller, runs[len(runs)-1].drained, p.backlog)
+		sheet.Add(backlogModes[i], append(account,
+			measure.Each(run.proxyCPU, p.backlog), poller.fromStart.Seconds()/run.drained.fromStart.Seconds(), run.trips.postgres, run.trips.nats)...)
 	}
 	return nil
 }

@@ -42,7 +42,7 @@ func (p distantPublisher) checkPostgres(ctx context.Context) (roundTrip float64,
 	if !isDurable {
 		return 0, errors.New("fsync or synchronous_commit is off")
 	}
-	return measureRoundTrip(func() error { return conn.Ping(ctx) })
+	return p.measureRoundTrip(func() error { return conn.Ping(ctx) })
 }
 
 func (p distantPublisher) checkNATS(ctx context.Context) (roundTrip float64, err error) {
@@ -63,7 +63,7 @@ func (p distantPublisher) checkNATS(ctx context.Context) (roundTrip float64, err
 	case len(nc.DiscoveredServers()) > 0:
 		return 0, fmt.Errorf("the cluster advertises addresses that bypass the proxy: %v", nc.DiscoveredServers())
 	}
-	return measureRoundTrip(nc.Flush)
+	return p.measureRoundTrip(nc.Flush)
 }
 
 // checkSessionsUseTLS checks the Postgres sessions of a running publisher. No writer may be connected.
@@ -80,7 +80,7 @@ func (p distantPublisher) checkSessionsUseTLS(ctx context.Context) error {
 }
 
 // measureRoundTrip returns the median time of a ping, in milliseconds.
-func measureRoundTrip(ping func() error) (float64, error) {
+func (p distantPublisher) measureRoundTrip(ping func() error) (float64, error) {
 	times := make([]time.Duration, 51)
 	for i := range times {
 		began := time.Now()
@@ -90,7 +90,7 @@ func measureRoundTrip(ping func() error) (float64, error) {
 		times[i] = time.Since(began)
 	}
 	slices.Sort(times)
-	if times[0] < distantRoundTrip {
+	if times[0] < p.roundTrip {
 		return 0, fmt.Errorf("a ping took only %s", times[0])
 	}
 	return measure.Quantile(times, 0.5), nil

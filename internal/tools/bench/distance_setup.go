@@ -11,41 +11,48 @@ import (
 	"time"
 )
 
-const (
-	distantRoundTrip = 2 * time.Millisecond
-	distantReplicas  = 3
-)
+const distantReplicas = 3
 
 // distantPublisher reaches each server with TLS through a delayProxy.
 type distantPublisher struct {
 	publisher
 	postgresURL, natsURL string // of the proxies
 	proxyPids            []int
+	// roundTrip is the time that the proxies add.
+	roundTrip time.Duration
 }
 
-// withDistantPublisher is withPublisher at a distance. The mode is pollerMode or the relay's OUTBOX_FOLLOW.
-// Each table has bigint ids and a partial index of its pending rows, so the marks are the same work.
-func (s *servers) withDistantPublisher(ctx context.Context, mode string, history int, use func(distantPublisher) error) error {
+// withDistantPublisher is withBacklogMode at a distance. Each table has bigint ids and a partial index of its pending rows, so the marks are the same work.
+func (s *servers) withDistantPublisher(ctx context.Context, mode string, sizes plan, use func(distantPublisher) error) error {
 	return s.withTLSAndFsync(ctx, func() error {
-		if mode == pollerMode {
-			return s.withPublisher(ctx, mode, history, distantReplicas, func(near publisher) error {
-				return near.withProxies(ctx, func(p distantPublisher) error {
-					p.start = func() (*relay, error) { return startPoller(p.postgresURL, p.natsURL, p.broker.certificate) }
-					p.recorded = allMarkedSQL(p.recorded, `processed_at is null`)
-					return use(p)
-				})
-			})
-		}
-		f := follower{follow: mode, published: history, replicas: distantReplicas}
-		return s.withFollower(ctx, f, func(near publisher) error {
-			return near.withProxies(ctx, func(p distantPublisher) error {
-				settings := append(f.settings(), "OUTBOX_POSTGRES_URL="+p.postgresURL, "OUTBOX_NATS_URL="+p.natsURL)
-				p.start = func() (*relay, error) { return s.startRelay(p.db, p.broker, settings...) }
-				p.recorded = allMarkedSQL(p.recorded, `status = 'pending'`)
+		return s.withBacklogMode(ctx, mode, sizes.backlog, distantReplicas, func(near publisher) error {
+			return near.withProxies(ctx, sizes.roundTrip, func(p distantPublisher) error {
+				isPending := `status = 'pending'`
+				if mode == pollerMode {
+					isPending = `processed_at is null`
+				}
+				p.recorded = allMarkedSQL(p.recorded, isPending)
+				p.start = func() (*relay, error) { return s.startThroughProxies(p, mode, sizes.backlog) }
 				return use(p)
 			})
 		})
 	})
+}
+
+func (s *servers) startThroughProxies(p distantPublisher, mode string, backlog int) (*relay, error) {
+	switch mode {
+	case pollerMode:
+		return startPoller(p.postgresURL, p.natsURL, p.broker.certificate)
+	case rowFloorMode:
+		f := newRowFloor(backlog)
+		f.PostgresURL = p.postgresURL
+		f.Slot = p.db.Slot("floor")
+		f.NATSURL = p.natsURL
+		f.Certificate = p.broker.certificate
+		return f.start()
+	}
+	settings := follower{follow: mode, replicas: distantReplicas}.settings()
+	return s.startRelay(p.db, p.broker, append(settings, "OUTBOX_POSTGRES_URL="+p.postgresURL, "OUTBOX_NATS_URL="+p.natsURL)...)
 }
 
 // allMarkedSQL extends the query publisher.recorded: once that is true, it also checks that no row is pending.
@@ -71,7 +78,7 @@ func (s *servers) withTLSAndFsync(ctx context.Context, use func() error) error {
 
 // withProxies calls use with proxies to Postgres and to the stream's leader. With a random server of the cluster, only some
 // runs would pay for an additional hop.
-func (p publisher) withProxies(ctx context.Context, use func(distantPublisher) error) (err error) {
+func (p publisher) withProxies(ctx context.Context, roundTrip time.Duration, use func(distantPublisher) error) (err error) {
 	postgresURL, err := url.Parse(p.db.URL)
 	if err != nil {
 		return err
@@ -80,19 +87,19 @@ func (p publisher) withProxies(ctx context.Context, use func(distantPublisher) e
 	if err != nil {
 		return err
 	}
-	toPostgres, err := startDelayProxy(postgresURL.Host, distantRoundTrip)
+	toPostgres, err := startDelayProxy(postgresURL.Host, roundTrip)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, toPostgres.process.stop()) }()
-	toNATS, err := startDelayProxy(strings.TrimPrefix(leader, "nats://"), distantRoundTrip)
+	toNATS, err := startDelayProxy(strings.TrimPrefix(leader, "nats://"), roundTrip)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, toNATS.process.stop()) }()
 	postgresURL.Host = toPostgres.address
 	postgresURL.RawQuery = url.Values{"sslmode": {"verify-full"}, "sslrootcert": {p.broker.certificate}}.Encode()
-	return use(distantPublisher{p, postgresURL.String(), "tls://" + toNATS.address, []int{toPostgres.process.Pid(), toNATS.process.Pid()}})
+	return use(distantPublisher{p, postgresURL.String(), "tls://" + toNATS.address, []int{toPostgres.process.Pid(), toNATS.process.Pid()}, roundTrip})
 }
 
 // findLeaderURL returns the URL of the server that leads the stream.

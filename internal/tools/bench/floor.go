@@ -6,13 +6,11 @@ package main
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
-	"net"
 	"slices"
-	"strconv"
-	"strings"
 
 	"github.com/jackc/pglogrepl"
 	"github.com/jackc/pgx/v5"
@@ -26,6 +24,7 @@ import (
 const (
 	floorWindow = 8192 // messages without an ack, as the relay's default
 	floorBatch  = 4000 // rows per mark
+	floorPage   = 1024 // rows per read, as the relay
 )
 
 // floor is one run of that program.
@@ -34,6 +33,10 @@ type floor struct {
 	IDType                     string // in Postgres
 	Events                     int    // in the backlog
 	Headers                    bool   // a message has the relay's default headers; otherwise only its id
+	// ReadsRows makes it read each row from the table before it publishes that, as OUTBOX_FOLLOW=rows does.
+	ReadsRows bool
+	// Certificate is the file by which it trusts a NATS server with TLS.
+	Certificate string
 }
 
 // run publishes and marks the backlog, and keeps its connections until ctx ends, so that their CPU times can be read.
@@ -46,7 +49,7 @@ func (f floor) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	broker, err := (&net.Dialer{}).DialContext(ctx, "tcp", strings.TrimPrefix(f.NATSURL, "nats://"))
+	broker, err := f.dialNATS(ctx)
 	if err != nil {
 		return err
 	}
@@ -63,7 +66,14 @@ func (f floor) run(ctx context.Context) error {
 		_ = broker.Close()
 		_ = wal.Conn().Close()
 	})
-	group.Go(func() error { return f.publish(running, wal.Frontend(), bufio.NewWriterSize(broker, 64<<10), sent) })
+	out := newFloorWriter(broker, f.Headers, sent)
+	if f.ReadsRows {
+		pages := make(chan []string, 1)
+		group.Go(func() error { return f.collectPages(running, wal.Frontend(), pages) })
+		group.Go(func() error { return f.publishRows(running, pages, out) })
+	} else {
+		group.Go(func() error { return f.publishInserts(running, wal.Frontend(), out) })
+	}
 	group.Go(func() error { return f.countAcks(bufio.NewReaderSize(broker, 64<<10), sent, stored) })
 	group.Go(func() error { return f.mark(running, sql, stored) })
 	group.Go(func() error {
@@ -77,51 +87,68 @@ func (f floor) run(ctx context.Context) error {
 	return nil
 }
 
-// publish writes a message for each insert, and gives its id to sent.
-func (f floor) publish(ctx context.Context, wal *pgproto3.Frontend, broker *bufio.Writer, sent chan<- string) error {
-	_, _ = broker.WriteString("CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB ack 1\r\n") // Flush returns the errors
+// visitInserts calls visit for each insert of the backlog.
+func (f floor) visitInserts(wal *pgproto3.Frontend, visit func(row *insertedRow, isLast bool) error) error {
 	var row insertedRow
-	var headers, line []byte
-	for n := 0; n < f.Events; {
+	for left := f.Events; left > 0; {
 		isInsert, err := row.receive(wal)
+		if isInsert {
+			left--
+			err = visit(&row, left == 0)
+		}
 		if err != nil {
 			return err
 		}
-		if !isInsert {
-			continue
+	}
+	return nil
+}
+
+func (f floor) publishInserts(ctx context.Context, wal *pgproto3.Frontend, out *floorWriter) error {
+	err := f.visitInserts(wal, func(row *insertedRow, _ bool) error { return out.publish(ctx, row.value("id"), row.value("payload")) })
+	return cmp.Or(err, out.broker.Flush())
+}
+
+// collectPages passes on the ids of the inserts, floorPage at a time.
+func (f floor) collectPages(ctx context.Context, wal *pgproto3.Frontend, pages chan<- []string) error {
+	defer close(pages)
+	var ids []string
+	return f.visitInserts(wal, func(row *insertedRow, isLast bool) error {
+		ids = append(ids, string(row.value("id")))
+		if len(ids) < floorPage && !isLast {
+			return nil
 		}
 		select {
-		case sent <- string(row.value("id")):
+		case pages <- ids:
+			ids = nil
+			return nil
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		headers = f.appendHeaders(headers[:0], &row, n)
-		payload := row.value("payload")
-		line = append(line[:0], "HPUB events.order.created ack "...)
-		line = append(strconv.AppendInt(line, int64(len(headers)), 10), ' ')
-		line = append(strconv.AppendInt(line, int64(len(headers)+len(payload)), 10), "\r\n"...)
-		line = append(append(append(line, headers...), payload...), "\r\n"...)
-		_, _ = broker.Write(line)
-		n++
-	}
-	return broker.Flush()
+	})
 }
 
-// fixedHeaders stand for those of the relay's headers that cost a publisher little. NATS stores as many bytes for them.
-const fixedHeaders = "Outbox-Position: 1/0/1A2B3C4D/50\r\nce-specversion: 1.0\r\nce-source: /measure_10/public/events\r\nce-type: created\r\n" +
-	"ce-aggregatetype: order\r\nce-eventversion: 0\r\nce-subject: order-123\r\nce-time: 2026-01-02T03:04:05.123456Z\r\ncontent-type: application/json\r\n"
-
-// appendHeaders appends the headers of the message that follows the stream's sequence.
-func (f floor) appendHeaders(dst []byte, row *insertedRow, sequence int) []byte {
-	dst = append(dst, "NATS/1.0\r\n"...)
-	if f.Headers {
-		dst = append(strconv.AppendInt(append(dst, "Nats-Expected-Last-Sequence: "...), int64(sequence), 10), "\r\n"...)
+// publishRows reads the columns of a message with one index scan for each page, in any order. It returns when ctx ends.
+func (f floor) publishRows(ctx context.Context, pages <-chan []string, out *floorWriter) error {
+	conn, err := pgx.Connect(ctx, f.PostgresURL)
+	if err != nil {
+		return err
 	}
-	dst = append(append(append(dst, "Nats-Msg-Id: "...), row.value("id")...), "\r\n"...)
-	if f.Headers {
-		dst = append(append(append(dst, fixedHeaders+"ce-id: "...), row.value("id")...), "\r\n"...)
+	defer func() { _ = conn.Close(ctx) }()
+	if _, err := conn.Exec(ctx, `set application_name = '`+rowReader+`'`); err != nil {
+		return err
 	}
-	return append(dst, "\r\n"...)
+	for ids := range pages {
+		rows, _ := conn.Query(ctx, `select id::text, payload::text, aggregate_type, aggregate_id, event_type, created_at::text, status
+			from events where id = any ($1::text[]::`+f.IDType+`[])`, ids)
+		for err == nil && rows.Next() {
+			err = out.publish(ctx, rows.RawValues()[0], rows.RawValues()[1])
+		}
+		if err := cmp.Or(err, rows.Err(), out.broker.Flush()); err != nil {
+			return err
+		}
+	}
+	<-ctx.Done()
+	return nil
 }
 
 // countAcks moves one id from sent to stored for each ack.

@@ -99,13 +99,31 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 	return use(p)
 }
 
+// rowFloorMode selects the floor that reads each row, where other modes select the poller or a value of OUTBOX_FOLLOW.
+const rowFloorMode = "floor of rows"
+
+func newRowFloor(events int) floor {
+	return floor{IDType: "bigint", Events: events, Headers: true, ReadsRows: true}
+}
+
+// withRowFloor is withFollower for that floor. Its backlog must have as many events as the table has published rows.
+func (s *servers) withRowFloor(ctx context.Context, f follower, use func(publisher) error) error {
+	return s.withFollowedTable(ctx, f, func(d *measure.Database, b *broker) error {
+		p, err := newFloorPublisher(ctx, d, b, newRowFloor(f.published))
+		if err != nil {
+			return err
+		}
+		return use(p)
+	})
+}
+
 // newFloorPublisher makes the floor's slot and stream. It fills in where they are.
 func newFloorPublisher(ctx context.Context, d *measure.Database, b *broker, f floor) (publisher, error) {
 	f.PostgresURL = d.URL
 	f.Slot = d.Slot("floor")
 	f.NATSURL = b.url()
 	p := publisher{db: d, broker: b, recorded: `select last_value >= $1 from marked`, start: f.start}
-	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}})
+	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: stream, Subjects: []string{"events.>"}, Replicas: len(b.nodes)})
 	return p, errors.Join(err, postgres.Each(ctx, d.SQL, `create sequence marked`), d.CreateSlot(ctx, "floor"))
 }
 
@@ -119,7 +137,9 @@ func (f floor) start() (*relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	return startLogged(exec.Command(program, "floor", string(settings)))
+	cmd := exec.Command(program, "floor", string(settings))
+	cmd.Env = append(os.Environ(), "SSL_CERT_FILE="+f.Certificate)
+	return startLogged(cmd)
 }
 
 // runFloor is what that process does.

@@ -12,6 +12,7 @@
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
 //	go run ./internal/tools/bench -only distance -relay ./outbox-relay   another build of the relay
+//	go run ./internal/tools/bench -only builds -rounds 5 -against ./outbox-relay   two builds by turns
 //	go run ./internal/tools/bench -network             also over a network, for root
 //	go run ./internal/tools/bench -from bench.json -svg bench.svg
 //	go run ./internal/tools/bench scale backlog        how cost grows (backlog, subjects, noise)
@@ -27,9 +28,11 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"syscall"
+	"time"
 
 	"outbox-relay/internal/tools/bench/costs"
 )
@@ -71,6 +74,8 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	only := flags.String("only", "", "regular expression: the cases whose name matches")
 	network := flags.Bool("network", false, "also with the relay on a host of its own, in a network namespace: for root")
 	relayBinary := flags.String("relay", "", "path of a relay to measure instead of this checkout's")
+	against := flags.String("against", "", "paths of relays, separated by colons, that the cases named builds measure by turns with this one")
+	roundTrip := flags.Duration("round-trip", 2*time.Millisecond, "to the servers at a distance")
 	from := flags.String("from", "", "a report in JSON to show instead of measuring")
 	asJSON := flags.String("json", "", "file for the report in JSON")
 	asSVG := flags.String("svg", "", "file for the picture")
@@ -85,7 +90,10 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	if *from != "" {
 		r, err = readReport(*from)
 	} else {
-		r, err = newPlan(*quick, *rounds, pattern, *network).run(ctx, *relayBinary, os.Stderr)
+		p := newPlan(*quick, *rounds, pattern, *network)
+		p.roundTrip = *roundTrip
+		p.otherBuilds = filepath.SplitList(*against)
+		r, err = p.run(ctx, *relayBinary, os.Stderr)
 	}
 	// What was measured before a fault, or before Ctrl-C, is shown all the same.
 	return errors.Join(err, r.show(out), r.save(*asJSON), r.draw(*asSVG))

@@ -101,6 +101,20 @@ func (p publisher) backends(ctx context.Context) ([]int, error) {
 	return postgres.Value[[]int](ctx, p.db.SQL, `select array(select pid from pg_stat_activity where datname = current_database() and pid <> pg_backend_pid())`)
 }
 
+// rowReader is the application_name of the connection on which the relay or the floor reads rows.
+const rowReader = "outbox-relay rows"
+
+// sumBackendCPU returns the CPU time of those of the publisher's sessions that meet a condition on pg_stat_activity. It leaves out
+// a survey's session, which can end at any moment.
+func (p publisher) sumBackendCPU(ctx context.Context, condition string) (time.Duration, error) {
+	pids, err := postgres.Value[[]int](ctx, p.db.SQL, `select array(select pid from pg_stat_activity
+		where datname = current_database() and pid <> pg_backend_pid() and application_name <> 'outbox-relay survey' and `+condition+`)`)
+	if err != nil {
+		return 0, err
+	}
+	return sumCPU(pids)
+}
+
 func sumCPU(pids []int) (sum time.Duration, err error) {
 	for _, pid := range pids {
 		used, err := machine.ProcessCPU(pid)

@@ -26,9 +26,9 @@ type relay struct {
 
 // startRelay starts a relay of the database, on the broker's remote host if it has one.
 func (s *servers) startRelay(d *measure.Database, b *broker, settings ...string) (*relay, error) {
-	cmd, postgresURL := exec.Command(s.path("relay")), d.URL
+	cmd, postgresURL := exec.Command(s.relayProgram), d.URL
 	if b.remote != nil {
-		program, args := b.remote.Wrap(s.path("relay"))
+		program, args := b.remote.Wrap(s.relayProgram)
 		cmd, postgresURL = exec.Command(program, args...), strings.Replace(d.URL, loopback, b.remote.Host, 1)
 	}
 	cmd.Env = relayEnvironment(postgresURL, d, b, settings...)

@@ -84,6 +84,9 @@ func (r Report) show(out io.Writer) error {
 		"base: %d a transaction, %d B, %s, %s, R%d.\n\n", r.Postgres, r.NATS, r.Go, r.CPUs, r.Load,
 		base.PerTransaction, base.Payload, base.AfterPublish, base.Headers, base.Replicas)
 	for _, sheet := range r.Sheets {
+		if len(sheet.Names) == 0 {
+			continue
+		}
 		if err := sheet.Write(out); err != nil {
 			return err
 		}

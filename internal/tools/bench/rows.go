@@ -41,7 +41,18 @@ func (f follower) settings() []string {
 }
 
 // withFollower is withPublisher for a follower.
-func (s *servers) withFollower(ctx context.Context, f follower, use func(publisher) error) (err error) {
+func (s *servers) withFollower(ctx context.Context, f follower, use func(publisher) error) error {
+	return s.withFollowedTable(ctx, f, func(d *measure.Database, b *broker) error {
+		p, err := s.newRelayPublisher(ctx, d, b, f.settings())
+		if err != nil {
+			return err
+		}
+		return use(p)
+	})
+}
+
+// withFollowedTable calls use with a follower's migrated database, and a broker without a stream.
+func (s *servers) withFollowedTable(ctx context.Context, f follower, use func(*measure.Database, *broker) error) (err error) {
 	b, err := s.startBroker(ctx, max(f.replicas, 1), nil)
 	if err != nil {
 		return err
@@ -55,31 +66,53 @@ func (s *servers) withFollower(ctx context.Context, f follower, use func(publish
 	if err := s.migrateOwnTable(ctx, d, f.settings()); err != nil {
 		return err
 	}
-	p, err := s.newRelayPublisher(ctx, d, b, f.settings())
-	if err != nil {
-		return err
-	}
-	return use(p)
+	return use(d, b)
 }
 
-var followedBacklogColumns = []string{"a backlog, following", "events/s", "ratio to inserts", "Postgres, CPU us per event", "the relay"}
+// backlogModes begins with the poller, and ends with the floor.
+var backlogModes = slices.Concat([]string{pollerMode}, follows, []string{rowFloorMode})
+
+// withBacklogMode calls use with the publisher of one of backlogModes. Its table has so many published rows.
+func (s *servers) withBacklogMode(ctx context.Context, mode string, history, replicas int, use func(publisher) error) error {
+	switch mode {
+	case pollerMode:
+		return s.withPublisher(ctx, mode, history, replicas, use)
+	case rowFloorMode:
+		return s.withRowFloor(ctx, follower{follow: "rows", published: history, replicas: replicas}, use)
+	}
+	return s.withFollower(ctx, follower{follow: mode, published: history, replicas: replicas}, use)
+}
+
+// accountColumns name the figures of accountForBacklog.
+var accountColumns = []string{"events/s", "ratio to the poller", "ratio to the floor", "CPU us per event: walsender", "read", "mark", "NATS", "the process"}
+
+// accountForBacklog compares a run with the poller's and the floor's, and says where its CPU time went.
+func accountForBacklog(run, poller, floor drained, events int) []float64 {
+	took := run.fromFirst.Seconds()
+	figures := []float64{float64(events) / took, poller.fromFirst.Seconds() / took, floor.fromFirst.Seconds() / took}
+	for _, cpu := range []time.Duration{run.walsender, run.reading, run.postgres - run.walsender - run.reading, run.nats, run.process} {
+		figures = append(figures, measure.Each(cpu, events))
+	}
+	return figures
+}
+
+var followedBacklogColumns = slices.Concat([]string{"a backlog, following"}, accountColumns)
 
 func (s *servers) compareFollowedBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
-	runs := make([]drained, len(follows))
-	for i := range measure.Turns(len(follows), round) {
-		err := s.withFollower(ctx, follower{follow: follows[i], published: p.backlog}, func(pub publisher) (err error) {
+	runs := make([]drained, len(backlogModes))
+	for i := range measure.Turns(len(backlogModes), round) {
+		err := s.withBacklogMode(ctx, backlogModes[i], p.backlog, 1, func(pub publisher) (err error) {
 			if err = (measure.Backlog{Events: p.backlog, PerTransaction: base.PerTransaction}).Write(ctx, pub.db); err == nil {
 				runs[i], err = pub.measureDraining(ctx, p.backlog)
 			}
 			return err
 		})
 		if err != nil {
-			return fmt.Errorf("%s: %w", follows[i], err)
+			return fmt.Errorf("%s: %w", backlogModes[i], err)
 		}
 	}
 	for i, run := range runs {
-		took := run.fromFirst.Seconds()
-		sheet.Add(follows[i], float64(p.backlog)/took, runs[0].fromFirst.Seconds()/took, measure.Each(run.postgres, p.backlog), measure.Each(run.process, p.backlog))
+		sheet.Add(backlogModes[i], accountForBacklog(run, runs[0], runs[len(runs)-1], p.backlog)...)
 	}
 	return nil
 }

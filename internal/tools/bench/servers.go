@@ -34,6 +34,8 @@ type servers struct {
 	outboxes *measure.Server
 	network  *machine.Network // where the relays of remote workloads run; nil: there are none
 
+	// relayProgram is the path of the relay that is being measured.
+	relayProgram string
 	// certificate is the file with the certificate and key for new brokers. If it is empty, they don't use TLS.
 	certificate string
 }
@@ -71,6 +73,7 @@ func (s *servers) installPrograms(ctx context.Context, relayBinary string) error
 	if err := build("nats-server", "github.com/nats-io/nats-server/v2"); err != nil {
 		return err
 	}
+	s.relayProgram = s.path("relay")
 	if relayBinary == "" {
 		return build("relay", "outbox-relay")
 	}
@@ -78,7 +81,7 @@ func (s *servers) installPrograms(ctx context.Context, relayBinary string) error
 	if err != nil {
 		return err
 	}
-	return os.WriteFile(s.path("relay"), program, 0o700)
+	return os.WriteFile(s.relayProgram, program, 0o700)
 }
 
 func (s *servers) close() error {

@@ -160,7 +160,7 @@ func (s *servers) timeWait(ctx context.Context, p publisher, follow string) (tim
 	if err := write(ctx, p.db.SQL, 0); err != nil {
 		return 0, err
 	}
-	cmd := exec.CommandContext(ctx, s.path("relay"), "wait")
+	cmd := exec.CommandContext(ctx, s.relayProgram, "wait")
 	cmd.Env = relayEnvironment(p.db.URL, p.db, p.broker, "OUTBOX_FOLLOW="+follow)
 	began := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {

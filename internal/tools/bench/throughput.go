@@ -84,7 +84,7 @@ func (s *servers) newDatabase(ctx context.Context, w Workload) (*measure.Databas
 
 // migrateOwnTable runs migrate with the settings of an application's table.
 func (s *servers) migrateOwnTable(ctx context.Context, d *measure.Database, settings []string) error {
-	migrate := exec.CommandContext(ctx, s.path("relay"), "migrate")
+	migrate := exec.CommandContext(ctx, s.relayProgram, "migrate")
 	migrate.Env = append([]string{"OUTBOX_POSTGRES_URL=" + d.URL}, settings...)
 	if out, err := migrate.CombinedOutput(); err != nil {
 		return fmt.Errorf("migrate: %w\n%s", err, out)

@@ -84,7 +84,7 @@ func (s *servers) measureCommands(ctx context.Context, env []string, events int,
 // measureCommand prints the time and memory that a command takes, and decodes its output.
 func (s *servers) measureCommand(ctx context.Context, env []string, out io.Writer, result any, args ...string) error {
 	var log bytes.Buffer
-	cmd := exec.CommandContext(ctx, s.path("relay"), append(args, "--json")...)
+	cmd := exec.CommandContext(ctx, s.relayProgram, append(args, "--json")...)
 	cmd.Env = env
 	cmd.Stderr = &log
 	began := time.Now()

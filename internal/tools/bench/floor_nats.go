@@ -1,0 +1,75 @@
+package main
+
+// The floor speaks the protocol of NATS by itself, so that no client library counts toward its cost.
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"net"
+	"strconv"
+	"strings"
+)
+
+func (f floor) dialNATS(ctx context.Context) (net.Conn, error) {
+	scheme, address, _ := strings.Cut(f.NATSURL, "://")
+	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+	if err != nil || scheme != "tls" {
+		return conn, err
+	}
+	// The server sends its INFO before the handshake.
+	if _, err := bufio.NewReader(conn).ReadString('\n'); err != nil {
+		_ = conn.Close()
+		return nil, err
+	}
+	return tls.Client(conn, &tls.Config{ServerName: loopback}), nil
+}
+
+// floorWriter writes the floor's messages. The errors of its writes come from broker.Flush.
+type floorWriter struct {
+	broker        *bufio.Writer
+	hasAllHeaders bool
+	// sent gets the id of each message. Its capacity limits the messages without an ack.
+	sent chan<- string
+	// sequence is the stream's after the last message.
+	sequence      int64
+	headers, line []byte
+}
+
+func newFloorWriter(broker net.Conn, hasAllHeaders bool, sent chan<- string) *floorWriter {
+	w := &floorWriter{broker: bufio.NewWriterSize(broker, 64<<10), hasAllHeaders: hasAllHeaders, sent: sent}
+	_, _ = w.broker.WriteString("CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB ack 1\r\n")
+	return w
+}
+
+func (w *floorWriter) publish(ctx context.Context, id, payload []byte) error {
+	select {
+	case w.sent <- string(id):
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	w.headers = w.appendHeaders(w.headers[:0], id)
+	w.line = append(w.line[:0], "HPUB events.order.created ack "...)
+	w.line = append(strconv.AppendInt(w.line, int64(len(w.headers)), 10), ' ')
+	w.line = append(strconv.AppendInt(w.line, int64(len(w.headers)+len(payload)), 10), "\r\n"...)
+	w.line = append(append(append(w.line, w.headers...), payload...), "\r\n"...)
+	_, _ = w.broker.Write(w.line)
+	w.sequence++
+	return nil
+}
+
+// fixedHeaders stand for those of the relay's headers that cost a publisher little. NATS stores as many bytes for them.
+const fixedHeaders = "Outbox-Position: 1/0/1A2B3C4D/50\r\nce-specversion: 1.0\r\nce-source: /measure_10/public/events\r\nce-type: created\r\n" +
+	"ce-aggregatetype: order\r\nce-eventversion: 0\r\nce-subject: order-123\r\nce-time: 2026-01-02T03:04:05.123456Z\r\ncontent-type: application/json\r\n"
+
+func (w *floorWriter) appendHeaders(dst, id []byte) []byte {
+	dst = append(dst, "NATS/1.0\r\n"...)
+	if w.hasAllHeaders {
+		dst = append(strconv.AppendInt(append(dst, "Nats-Expected-Last-Sequence: "...), w.sequence, 10), "\r\n"...)
+	}
+	dst = append(append(append(dst, "Nats-Msg-Id: "...), id...), "\r\n"...)
+	if w.hasAllHeaders {
+		dst = append(append(append(dst, fixedHeaders+"ce-id: "...), id...), "\r\n"...)
+	}
+	return append(dst, "\r\n"...)
+}
