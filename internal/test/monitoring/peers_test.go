@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // All of these outboxes have the same job, slot and stream.
@@ -38,6 +40,7 @@ func relayIn(state, identity string, raised ...string) scraped {
 }
 
 func TestOneOutagePagesOnce(t *testing.T) {
+	testenv.Full(t)
 	active := relayIn("streaming", ours)
 	spare := relayIn("standby", ours)
 	failing := relayIn("starting", ours, sessionFails)
