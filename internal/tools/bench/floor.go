@@ -33,7 +33,7 @@ type floor struct {
 	IDType                     string // in Postgres
 	Events                     int    // in the backlog
 	Headers                    bool   // a message has the relay's default headers; otherwise only its id
-	// ReadsRows makes it read each row from the table before it publishes that, as OUTBOX_FOLLOW=rows does.
+	// ReadsRows makes the floor read each row before publishing it, as OUTBOX_FOLLOW=rows does.
 	ReadsRows bool
 	// Certificate is the file by which it trusts a NATS server with TLS.
 	Certificate string
@@ -66,7 +66,7 @@ func (f floor) run(ctx context.Context) error {
 		_ = broker.Close()
 		_ = wal.Conn().Close()
 	})
-	out := newFloorWriter(broker, f.Headers, sent)
+	out := newFloorWriter(broker, f, sent)
 	if f.ReadsRows {
 		pages := make(chan []string, 1)
 		group.Go(func() error { return f.collectPages(running, wal.Frontend(), pages) })
@@ -127,7 +127,7 @@ func (f floor) collectPages(ctx context.Context, wal *pgproto3.Frontend, pages c
 	})
 }
 
-// publishRows reads the columns of a message with one index scan for each page, in any order. It returns when ctx ends.
+// publishRows reads each page's rows with one query, and publishes them unsorted. It returns when ctx ends.
 func (f floor) publishRows(ctx context.Context, pages <-chan []string, out *floorWriter) error {
 	conn, err := pgx.Connect(ctx, f.PostgresURL)
 	if err != nil {

@@ -29,15 +29,16 @@ func (f floor) dialNATS(ctx context.Context) (net.Conn, error) {
 type floorWriter struct {
 	broker        *bufio.Writer
 	hasAllHeaders bool
+	hasVersion    bool
 	// sent gets the id of each message. Its capacity limits the messages without an ack.
 	sent chan<- string
-	// sequence is the stream's after the last message.
+	// sequence is the stream sequence of the last message written.
 	sequence      int64
 	headers, line []byte
 }
 
-func newFloorWriter(broker net.Conn, hasAllHeaders bool, sent chan<- string) *floorWriter {
-	w := &floorWriter{broker: bufio.NewWriterSize(broker, 64<<10), hasAllHeaders: hasAllHeaders, sent: sent}
+func newFloorWriter(broker net.Conn, f floor, sent chan<- string) *floorWriter {
+	w := &floorWriter{broker: bufio.NewWriterSize(broker, 64<<10), hasAllHeaders: f.Headers, hasVersion: f.ReadsRows, sent: sent}
 	_, _ = w.broker.WriteString("CONNECT {\"verbose\":false,\"headers\":true}\r\nSUB ack 1\r\n")
 	return w
 }
@@ -60,7 +61,11 @@ func (w *floorWriter) publish(ctx context.Context, id, payload []byte) error {
 
 // fixedHeaders stand for those of the relay's headers that cost a publisher little. NATS stores as many bytes for them.
 const fixedHeaders = "Outbox-Position: 1/0/1A2B3C4D/50\r\nce-specversion: 1.0\r\nce-source: /measure_10/public/events\r\nce-type: created\r\n" +
-	"ce-aggregatetype: order\r\nce-eventversion: 0\r\nce-subject: order-123\r\nce-time: 2026-01-02T03:04:05.123456Z\r\ncontent-type: application/json\r\n"
+	"ce-aggregatetype: order\r\nce-eventversion: 0\r\nce-subject: order-123\r\nce-time: 2026-01-02T03:04:05.123456Z\r\ncontent-type: application/json\r\n" +
+	"Outbox-Origin-Id: 0123abcd\r\nce-datacontenttype: application/json\r\n"
+
+// versionHeader stands for the header that OUTBOX_FOLLOW=rows adds.
+const versionHeader = "Outbox-Version: 0123456789abcdef0123456789abcdef\r\n"
 
 func (w *floorWriter) appendHeaders(dst, id []byte) []byte {
 	dst = append(dst, "NATS/1.0\r\n"...)
@@ -70,6 +75,9 @@ func (w *floorWriter) appendHeaders(dst, id []byte) []byte {
 	dst = append(append(append(dst, "Nats-Msg-Id: "...), id...), "\r\n"...)
 	if w.hasAllHeaders {
 		dst = append(append(append(dst, fixedHeaders+"ce-id: "...), id...), "\r\n"...)
+	}
+	if w.hasVersion {
+		dst = append(dst, versionHeader...)
 	}
 	return append(dst, "\r\n"...)
 }
