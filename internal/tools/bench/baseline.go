@@ -39,9 +39,12 @@ var backlogColumns = []string{"a backlog", "events/s", "ratio to the poller", "r
 type drained struct {
 	fromFirst, fromStart    time.Duration // until the last outcome is recorded
 	postgres, nats, process time.Duration // of CPU
-	// walsender and reading are parts of postgres. reading is for the connections that only read rows, and the sweep's is among them.
+	// The field postgres includes these two times. reading covers the row reader and the sweep.
 	walsender, reading time.Duration
 }
+
+// marking returns the rest of Postgres's CPU time. For the poller, which has one connection, that includes its reads.
+func (d drained) marking() time.Duration { return d.postgres - d.walsender - d.reading }
 
 func (s *servers) compareBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
 	modes := []string{pollerMode, "mark", "keep"}

@@ -31,8 +31,10 @@ var comparisons = []comparison{
 	{"stream modes at a steady rate", modeLatencyColumns, (*servers).compareModesAtSteadyRate},
 	{"distance, latency", distantLatencyColumns, (*servers).compareDistantLatency},
 	{"distance, backlog", distantBacklogColumns, (*servers).compareDistantBacklogs},
-	{"builds with rows", buildColumns, compareBuilds("rows")},
-	{"builds with inserts", buildColumns, compareBuilds("inserts")},
+	{"builds with rows on a backlog", buildBacklogColumns, buildComparison{"rows", measureBuildOnBacklog}.addRound},
+	{"builds with rows at a steady rate", buildSteadyColumns, buildComparison{"rows", measureBuildAtSteadyRate}.addRound},
+	{"builds with inserts on a backlog", buildBacklogColumns, buildComparison{"inserts", measureBuildOnBacklog}.addRound},
+	{"builds with inserts at a steady rate", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRate}.addRound},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }
 

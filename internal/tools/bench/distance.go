@@ -80,7 +80,7 @@ func (p distantPublisher) measureLatency(ctx context.Context, length time.Durati
 	return run, p.broker.checkMessageCount(ctx, events)
 }
 
-var distantBacklogColumns = slices.Concat([]string{"at a distance, a backlog"}, accountColumns,
+var distantBacklogColumns = slices.Concat([]string{"at a distance, a backlog"}, backlogFigureColumns,
 	[]string{"the proxies", "ratio to the poller from the process's start", "ping, ms: Postgres", "NATS"})
 
 // distantBacklog has the figures of one publisher.
@@ -103,8 +103,8 @@ func (s *servers) compareDistantBacklogs(ctx context.Context, p plan, round int,
 	}
 	poller := runs[0].drained
 	for i, run := range runs {
-		account := accountForBacklog(run.drained, poller, runs[len(runs)-1].drained, p.backlog)
-		sheet.Add(backlogModes[i], append(account,
+		figures := computeBacklogFigures(run.drained, poller, runs[len(runs)-1].drained, p.backlog)
+		sheet.Add(backlogModes[i], append(figures,
 			measure.Each(run.proxyCPU, p.backlog), poller.fromStart.Seconds()/run.drained.fromStart.Seconds(), run.trips.postgres, run.trips.nats)...)
 	}
 	return nil

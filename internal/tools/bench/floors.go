@@ -100,7 +100,7 @@ func (s *servers) withContender(ctx context.Context, c contender, events int, us
 }
 
 // rowFloorMode selects the floor that reads each row, where other modes select the poller or a value of OUTBOX_FOLLOW.
-const rowFloorMode = "floor of rows"
+const rowFloorMode = "floor that reads rows"
 
 func newRowFloor(events int) floor {
 	return floor{IDType: "bigint", Events: events, Headers: true, ReadsRows: true}

@@ -7,7 +7,7 @@
 // following rows, servers at a distance, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
-//	go run ./internal/tools/bench                      about half an hour
+//	go run ./internal/tools/bench                      about 40 minutes
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
@@ -74,8 +74,8 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	only := flags.String("only", "", "regular expression: the cases whose name matches")
 	network := flags.Bool("network", false, "also with the relay on a host of its own, in a network namespace: for root")
 	relayBinary := flags.String("relay", "", "path of a relay to measure instead of this checkout's")
-	against := flags.String("against", "", "paths of relays, separated by colons, that the cases named builds measure by turns with this one")
-	roundTrip := flags.Duration("round-trip", 2*time.Millisecond, "to the servers at a distance")
+	against := flags.String("against", "", "relay binaries to compare with this one, separated by colons; use it with -only ^builds")
+	roundTrip := flags.Duration("round-trip", 2*time.Millisecond, "delay that the proxies add to a round trip, in the cases distance and builds")
 	from := flags.String("from", "", "a report in JSON to show instead of measuring")
 	asJSON := flags.String("json", "", "file for the report in JSON")
 	asSVG := flags.String("svg", "", "file for the picture")

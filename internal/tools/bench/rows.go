@@ -72,7 +72,7 @@ func (s *servers) withFollowedTable(ctx context.Context, f follower, use func(*m
 // backlogModes begins with the poller, and ends with the floor.
 var backlogModes = slices.Concat([]string{pollerMode}, follows, []string{rowFloorMode})
 
-// withBacklogMode calls use with the publisher of one of backlogModes. Its table has so many published rows.
+// withBacklogMode calls use with the publisher of one of backlogModes. history is the number of published rows in its table.
 func (s *servers) withBacklogMode(ctx context.Context, mode string, history, replicas int, use func(publisher) error) error {
 	switch mode {
 	case pollerMode:
@@ -83,20 +83,21 @@ func (s *servers) withBacklogMode(ctx context.Context, mode string, history, rep
 	return s.withFollower(ctx, follower{follow: mode, published: history, replicas: replicas}, use)
 }
 
-// accountColumns name the figures of accountForBacklog.
-var accountColumns = []string{"events/s", "ratio to the poller", "ratio to the floor", "CPU us per event: walsender", "read", "mark", "NATS", "the process"}
+// backlogFigureColumns name the figures of computeBacklogFigures.
+var backlogFigureColumns = []string{"events/s", "ratio to the poller", "ratio to the floor",
+	"CPU us per event: walsender", "read", "mark", "NATS", "the process"}
 
-// accountForBacklog compares a run with the poller's and the floor's, and says where its CPU time went.
-func accountForBacklog(run, poller, floor drained, events int) []float64 {
+// computeBacklogFigures compares a run with the poller's and the floor's, and says where its CPU time went.
+func computeBacklogFigures(run, poller, floor drained, events int) []float64 {
 	took := run.fromFirst.Seconds()
 	figures := []float64{float64(events) / took, poller.fromFirst.Seconds() / took, floor.fromFirst.Seconds() / took}
-	for _, cpu := range []time.Duration{run.walsender, run.reading, run.postgres - run.walsender - run.reading, run.nats, run.process} {
+	for _, cpu := range []time.Duration{run.walsender, run.reading, run.marking(), run.nats, run.process} {
 		figures = append(figures, measure.Each(cpu, events))
 	}
 	return figures
 }
 
-var followedBacklogColumns = slices.Concat([]string{"a backlog, following"}, accountColumns)
+var followedBacklogColumns = slices.Concat([]string{"a backlog, following"}, backlogFigureColumns)
 
 func (s *servers) compareFollowedBacklogs(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
 	runs := make([]drained, len(backlogModes))
@@ -112,7 +113,7 @@ func (s *servers) compareFollowedBacklogs(ctx context.Context, p plan, round int
 		}
 	}
 	for i, run := range runs {
-		sheet.Add(backlogModes[i], accountForBacklog(run, runs[0], runs[len(runs)-1], p.backlog)...)
+		sheet.Add(backlogModes[i], computeBacklogFigures(run, runs[0], runs[len(runs)-1], p.backlog)...)
 	}
 	return nil
 }
