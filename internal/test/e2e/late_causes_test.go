@@ -43,7 +43,7 @@ func TestSpillExplainsLateness(t *testing.T) {
 	b.exec(`create table other as select repeat('x', 1000) from generate_series(1, 5000)`)
 	b.insert(1)
 	r.WaitLog("a large transaction")
-	requireWords(t, r.Logs(), "the decoding would begin again")
+	requireWords(t, r.Logs(), "the decoding would begin again", "logical_decoding_work_mem=1GB", "1 GB of memory")
 }
 
 func TestClusterLosesOneServerAfterTheOther(t *testing.T) {
