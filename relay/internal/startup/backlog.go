@@ -108,7 +108,7 @@ func (o *opening) reopenBacklog(ctx context.Context) (err error) {
 		from.Backlog = nil
 	}
 	if o.backlog.source == newSnapshot {
-		if from.Backlog, err = o.openBacklog(ctx); err != nil {
+		if from.Backlog, err = openBacklog(ctx, o.conns); err != nil {
 			return err
 		}
 		if o.backlog.only != nil {
@@ -126,12 +126,12 @@ func (o *opening) reopenBacklog(ctx context.Context) (err error) {
 // openBacklog opens a connection that will read the backlog. It needs its own, since it holds a snapshot
 // while the recorder's connection has to see new rows. With row_security off, a policy that would hide
 // rows is an error.
-func (o *opening) openBacklog(ctx context.Context) (*outbox.Backlog, error) {
-	conn, err := o.conns.ConnectAgain(ctx, "outbox-relay backfill", map[string]string{"row_security": "off"})
+func openBacklog(ctx context.Context, e *endpoints.Conns) (*outbox.Backlog, error) {
+	conn, err := e.ConnectAgain(ctx, "outbox-relay backfill", map[string]string{"row_security": "off"})
 	if err != nil {
 		return nil, err
 	}
-	backlog, err := o.conns.DB.Tables.Usable().OpenBacklog(ctx, conn)
+	backlog, err := e.DB.Tables.Usable().OpenBacklog(ctx, conn)
 	if err != nil {
 		endpoints.CloseSQL(conn)
 	}

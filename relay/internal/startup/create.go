@@ -52,7 +52,7 @@ func (o *opening) create(ctx context.Context) error {
 		}
 	}
 	if e.Config.Backfill {
-		if o.from.Backlog, err = o.openBacklog(ctx); err != nil {
+		if o.from.Backlog, err = openBacklog(ctx, o.conns); err != nil {
 			return err
 		}
 	}
@@ -62,7 +62,7 @@ func (o *opening) create(ctx context.Context) error {
 	}
 	o.createdAt = created.Point
 	if !e.Config.Backfill {
-		return o.reportPending(ctx)
+		return reportPending(ctx, o.conns)
 	}
 	return o.from.Backlog.Take(ctx, created.Snapshot)
 }
@@ -85,20 +85,18 @@ func createSlot(ctx context.Context, e *endpoints.Conns) (created replication.Cr
 }
 
 // reportPending warns about pending rows that are not published because OUTBOX_BACKFILL is false.
-func (o *opening) reportPending(ctx context.Context) error {
-	e := o.conns
+func reportPending(ctx context.Context, e *endpoints.Conns) error {
 	if m := e.DB.Table.Mapping(); m.ReadOnly && !m.HasMarker() { // no row says that it is pending
 		return nil
 	}
 	pending, err := e.DB.Tables.Usable().HasPending(ctx, e.DB.SQL)
 	if pending {
-		o.warnOfOldRows()
+		warnOfOldRows(e)
 	}
 	return err
 }
 
-func (o *opening) warnOfOldRows() {
-	e := o.conns
+func warnOfOldRows(e *endpoints.Conns) {
 	e.Report.Log.Warn("pending rows from before the slot are not published", "table", e.DB.Table.String(),
 		"remedy", "if they need events, run "+fault.Replay+": a later OUTBOX_BACKFILL=true doesn't publish them")
 }

@@ -14,11 +14,11 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// origin returns the value of the header Outbox-Origin-Id by which we recognize this outbox's messages in the stream. It uses
+// originOf returns the value of the header Outbox-Origin-Id by which we recognize this outbox's messages in the stream. It uses
 // the system id in the checkpoint, not the server's. The two differ during the adopt command, which must recognize the old
 // cluster's messages.
-func (o *opening) origin() string {
-	return sink.StreamConfig{SystemID: o.claimed.SystemID, Slot: o.conns.DB.Table.Slot}.Origin()
+func originOf(e *endpoints.Conns, cp record.Checkpoint) string {
+	return sink.StreamConfig{SystemID: cp.SystemID, Slot: e.DB.Table.Slot}.Origin()
 }
 
 // evidenceBytes limits the total size of the rows that one statement reads.
@@ -105,11 +105,11 @@ func (o *opening) compareWithRows(ctx context.Context, messages []window.Message
 			ids = append(ids, m.ID)
 		}
 	}
-	rows, err := readRowEvidence(ctx, o.conns.DB, ids, o.origin())
+	rows, err := readRowEvidence(ctx, o.conns.DB, ids, originOf(o.conns, o.claimed))
 	if err != nil {
 		return nil, err
 	}
-	verdicts := judgeByRows(messages, rows, o.origin())
+	verdicts := judgeByRows(messages, rows, originOf(o.conns, o.claimed))
 	for i, verdict := range verdicts {
 		if verdict.kind == differsFromRow {
 			differing = append(differing, messages[i].ID)

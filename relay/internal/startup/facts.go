@@ -182,9 +182,9 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 	return nil, nil
 }
 
-// decide reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
+// readPlan reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
 // session decides again once it holds the slot.
-func decide(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
+func readPlan(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
 	f, err := ReadFacts(ctx, e, past)
 	if err == nil {
 		err = AddPublication(ctx, e, &f)

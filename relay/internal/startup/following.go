@@ -54,7 +54,7 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 	if e.Config.PublishPending {
 		return nil
 	}
-	backlog, err := o.openBacklog(ctx)
+	backlog, err := openBacklog(ctx, o.conns)
 	if err != nil {
 		return err
 	}
@@ -158,7 +158,7 @@ func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.
 	if !o.conns.DB.Table.Columns.FollowsRows {
 		return messages, nil
 	}
-	origin := o.origin()
+	origin := originOf(o.conns, o.claimed)
 	for _, m := range messages {
 		id, _ := sweep.RowID(m.ID)
 		if m.Version == (rowversion.Digest{}) || m.Origin != origin || !isWanted(m) || !o.conns.DB.CanBeID(id) {

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/store/rowread"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
@@ -25,7 +26,7 @@ func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (
 			sequences[m.ID] = m.Sequence
 		}
 	}
-	landed, err := o.markLanded(ctx, sequences)
+	landed, err := markLanded(ctx, o.conns, sequences)
 	if err != nil {
 		return nil, err
 	}
@@ -37,8 +38,8 @@ func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (
 
 // markLanded marks the failed rows among those of these messages, which are given by id and sequence. If the relay follows rows,
 // the same transaction lists the sequences, so that no later start marks a row again.
-func (o *opening) markLanded(ctx context.Context, sequences map[string]uint64) (landed []string, err error) {
-	db, ids := o.conns.DB, slices.Sorted(maps.Keys(sequences))
+func markLanded(ctx context.Context, e *endpoints.Conns, sequences map[string]uint64) (landed []string, err error) {
+	db, ids := e.DB, slices.Sorted(maps.Keys(sequences))
 	if len(ids) == 0 || !db.Table.Columns.FollowsRows {
 		return db.Store.Landed(ctx, ids)
 	}

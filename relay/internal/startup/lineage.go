@@ -6,6 +6,8 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
@@ -27,10 +29,10 @@ type lineage struct {
 	hasMissed bool
 }
 
-func (o *opening) lineage() lineage {
-	server := o.conns.System
-	l := lineage{origin: o.origin(), claimed: o.claimed, timeline: server.Timeline, hasFailedOver: o.plan.Left != 0, hasMissed: o.plan.Missed != ""}
-	if started, err := pgtime.Parse(server.Started); err == nil && !o.claimed.UpdatedAt.After(started) {
+func newLineage(e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan) lineage {
+	server := e.System
+	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, hasFailedOver: plan.Left != 0, hasMissed: plan.Missed != ""}
+	if started, err := pgtime.Parse(server.Started); err == nil && !claimed.UpdatedAt.After(started) {
 		l.restartedAt = started
 	}
 	return l

@@ -41,7 +41,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		return rival
 	}
 	if refusal := checkMatchAfterChange(change, *cp, from.Batch, o.plan.Left != 0, from.Found, err); refusal != nil {
-		return o.recordRefusal(ctx, refusal)
+		return recordRefusal(ctx, o.conns, refusal)
 	}
 	o.reportNamesakes(from.Found.Namesakes)
 	if err == nil {
@@ -51,14 +51,14 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		from.Found.Versions = nil
 		from.Unmatched = withoutVersions(from.Unmatched)
 	}
-	isForeign, reportErr := o.reportUnmatched(ctx, from.Found, cp.Phase == record.Backfilling)
+	isForeign, reportErr := newLineage(o.conns, o.claimed, o.plan).reportUnmatched(ctx, e, from.Found, cp.Phase == record.Backfilling)
 	err = cmp.Or(err, reportErr)
 	cp.Foreign = cp.Foreign || isForeign
 	if others := from.Found.Others; others.Messages > 0 {
 		e.Report.OtherMessages(others)
 		cp.Others = others.Subject
 	}
-	if err == nil && o.lineage().hasFoundPublisher(from.Found, e.Stream.RemovesConsumed) {
+	if err == nil && newLineage(o.conns, o.claimed, o.plan).hasFoundPublisher(from.Found, e.Stream.RemovesConsumed) {
 		err = facts.NotePublisher(ctx, cp.Sequence, e.Stream.Last)
 	}
 	from.HasRegularPublisher = facts.HasRegularPublisher()
@@ -80,10 +80,10 @@ func (o *opening) listCandidates(ctx context.Context, tail []window.Message, bou
 	e := o.conns
 	cp := o.from.Checkpoint
 	e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
-	if err := o.markUndone(tail); err != nil {
+	if err := markUndone(tail, e.System, originOf(o.conns, o.claimed)); err != nil {
 		return events, err
 	}
-	lineage := o.lineage()
+	lineage := newLineage(o.conns, o.claimed, o.plan)
 	if len(o.from.Batch.Left()) > 0 {
 		events, err = readBatchEvents(ctx, e.DB, o.from.Batch, lineage.origin)
 	} else {

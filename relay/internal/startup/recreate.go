@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -26,7 +27,7 @@ func (o *opening) recreate(ctx context.Context) error {
 	if err := o.claim(ctx); err != nil {
 		return err
 	}
-	plan, err := decide(ctx, e, o.past) // now nobody else moves the checkpoint
+	plan, err := readPlan(ctx, e, o.past) // now nobody else moves the checkpoint
 	switch {
 	case err != nil:
 		return err
@@ -43,8 +44,8 @@ func (o *opening) recreate(ctx context.Context) error {
 	}
 	sentSince := false
 	err = o.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
-		sentSince = sentSince || slices.ContainsFunc(without, o.lineage().isFromTwin)
-		return o.reportUnmatched(ctx, window.Found{Unmatched: without}, true)
+		sentSince = sentSince || slices.ContainsFunc(without, newLineage(o.conns, o.claimed, o.plan).isFromTwin)
+		return newLineage(o.conns, o.claimed, o.plan).reportUnmatched(ctx, e, window.Found{Unmatched: without}, true)
 	})
 	if err != nil {
 		return err
@@ -53,7 +54,7 @@ func (o *opening) recreate(ctx context.Context) error {
 		*cp = transit.WithoutCleanStop(*cp)
 	}
 	if plan.DropSlot {
-		if err := o.dropSlot(ctx); err != nil {
+		if err := dropSlot(ctx, o.conns); err != nil {
 			return err
 		}
 	}
@@ -72,13 +73,13 @@ func (o *opening) recreate(ctx context.Context) error {
 
 // dropSlot drops the lost slot. If another relay uses it, the error is ErrSlotInUse, and this one stands
 // by.
-func (o *opening) dropSlot(ctx context.Context) error {
-	dropped, err := o.conns.DB.Store.DropSlot(ctx)
+func dropSlot(ctx context.Context, e *endpoints.Conns) error {
+	dropped, err := e.DB.Store.DropSlot(ctx)
 	if err == nil && !dropped {
 		err = replication.ErrSlotInUse
 	}
 	if err != nil {
-		return fmt.Errorf("drop the lost slot %s: %w", o.conns.DB.Table.Slot, err)
+		return fmt.Errorf("drop the lost slot %s: %w", e.DB.Table.Slot, err)
 	}
 	return nil
 }
@@ -104,7 +105,7 @@ func (o *opening) recordTail(ctx context.Context, cp *record.Checkpoint, report 
 			return err
 		}
 		if cp.SystemID == e.System.ID { // the LSNs of another cluster say nothing here
-			if err := o.markUndone(tail); err != nil {
+			if err := markUndone(tail, e.System, originOf(o.conns, o.claimed)); err != nil {
 				return err
 			}
 		}
@@ -129,7 +130,7 @@ func (o *opening) recordPart(ctx context.Context, cp *record.Checkpoint, tail []
 	end := min(cp.Sequence+tailPart, e.Stream.Last)
 	part := splitTail(*cp, tail, end)
 	if part.doubtful != 0 {
-		return nil, o.ambiguousTail(*cp, part.doubtful)
+		return nil, ambiguousTail(o.conns, *cp, part.doubtful)
 	}
 	advance := checkpoint.Advance{Position: cp.Position, Sequence: end, MessageID: &part.lastID, Confirm: cp.Confirmed}
 	without, items, err := o.findStoredRows(ctx, part.candidates)
@@ -177,8 +178,7 @@ func splitTail(cp record.Checkpoint, tail []window.Message, end uint64) (verdict
 
 // ambiguousTail returns the operator's choice if a message is gone that may have been an event: without the
 // slot, nothing shows which one it was.
-func (o *opening) ambiguousTail(cp record.Checkpoint, sequence uint64) error {
-	e := o.conns
+func ambiguousTail(e *endpoints.Conns, cp record.Checkpoint, sequence uint64) error {
 	return &fault.Error{What: fmt.Sprintf("message %d of stream %s, after the checkpoint at %d, is gone, and so is the slot that it could be matched with: it isn't known which events are stored",
 		sequence, e.Stream.Name, cp.Sequence),
 		Remedy: "run `outbox-relay adopt --stream-end`: the relay then publishes all pending rows, so first mark those that you know were delivered"}

@@ -61,7 +61,7 @@ func describeRival(stream sink.Stream, m window.Message) string {
 // If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
 // messages from the original.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
-	lineage := o.lineage()
+	lineage := newLineage(o.conns, o.claimed, o.plan)
 	o.from.Newcomer = !hasPublished(o.claimed, found) && !o.conns.Stream.Owned
 	if i := slices.IndexFunc(found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
 		return otherOutboxFault(o.conns, found.Unmatched[i])
@@ -101,7 +101,7 @@ type arrivals struct {
 func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	e := o.conns
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)
-	defer o.reportPause("another database may still publish to the stream", originalSilence)()
+	defer reportPause(o.conns, "another database may still publish to the stream", originalSilence)()
 	for allLanded := false; ; {
 		asked := time.Now()
 		twin, err := o.readArrivals(ctx)
@@ -135,7 +135,7 @@ func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
 	}
 	tail, err := o.conns.Client.Tail(ctx, stream, max(o.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
 	o.arrivals.after = max(o.arrivals.after, stream.Last)
-	i := slices.IndexFunc(tail, o.lineage().isFromTwin)
+	i := slices.IndexFunc(tail, newLineage(o.conns, o.claimed, o.plan).isFromTwin)
 	if i < 0 {
 		return nil, err
 	}

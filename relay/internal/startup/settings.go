@@ -66,7 +66,7 @@ func (o *opening) recordSettings(ctx context.Context) error {
 			formers = nil
 		}
 	case tables.Earlier().HasNewFormer:
-		if mayHaveRows := o.warnOfFormerRows(ctx, formers); hasSeenAll && !mayHaveRows {
+		if mayHaveRows := warnOfFormerRows(ctx, o.conns, formers); hasSeenAll && !mayHaveRows {
 			formers = nil
 		}
 	}
@@ -82,8 +82,7 @@ func (o *opening) recordSettings(ctx context.Context) error {
 }
 
 // warnOfFormerRows tells the operator of rows that only a backfill would publish. A search that fails or takes long stops nothing.
-func (o *opening) warnOfFormerRows(ctx context.Context, formers []tableset.Former) (mayHaveRows bool) {
-	e := o.conns
+func warnOfFormerRows(ctx context.Context, e *endpoints.Conns, formers []tableset.Former) (mayHaveRows bool) {
 	var found *fault.Error
 	conn, err := e.ConnectAgain(ctx, "outbox-relay backfill", map[string]string{"statement_timeout": formerRowsLimit.String()})
 	if err == nil {
@@ -146,9 +145,9 @@ func checkMatchAfterChange(change tableset.Change, cp record.Checkpoint, batch r
 
 // recordRefusal returns a refusal of checkMatchAfterChange. Usually it records nothing, so that a start with the former variables
 // can still match the messages. After a failover, that start must not count the gone ones either.
-func (o *opening) recordRefusal(ctx context.Context, refusal error) error {
+func recordRefusal(ctx context.Context, e *endpoints.Conns, refusal error) error {
 	if errors.Is(refusal, tableset.ErrOtherEventsAfterFailover) {
-		return cmp.Or(o.conns.DB.Store.NoteForeign(ctx), refusal)
+		return cmp.Or(e.DB.Store.NoteForeign(ctx), refusal)
 	}
 	return refusal
 }

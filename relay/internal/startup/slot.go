@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/replication"
 	"outbox-relay/sink/window"
@@ -51,15 +52,15 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 		return err
 	}
 	// Now nobody else moves slot and checkpoint.
-	if o.plan, err = decide(ctx, e, o.past); err != nil {
+	if o.plan, err = readPlan(ctx, e, o.past); err != nil {
 		return err
 	}
 	if left := time.Until(e.Client.Landing()); mustAwaitCopies(o.plan, e.DB.Tables.Interim) && left > 0 {
 		e.Report.Log.Info("waiting for messages of an earlier session that may still arrive", "duration", left.Round(time.Second))
-		endPause := o.reportPause("messages of an earlier session may still arrive", left)
+		endPause := reportPause(o.conns, "messages of an earlier session may still arrive", left)
 		err = wait.For(ctx, left)
 		if endPause(); err == nil {
-			o.plan, err = decide(ctx, e, o.past)
+			o.plan, err = readPlan(ctx, e, o.past)
 		}
 		if err != nil {
 			return err
@@ -95,8 +96,8 @@ func (o *opening) goBack(ctx context.Context) error {
 }
 
 // reportPause raises a problem for a start that holds the slot and waits on purpose, until the result is called.
-func (o *opening) reportPause(why string, length time.Duration) (end func()) {
-	board := o.conns.Report.Board
+func reportPause(e *endpoints.Conns, why string, length time.Duration) (end func()) {
+	board := e.Report.Board
 	board.Raise(problem.SlowStart, problem.PauseSubject, "reason", fmt.Sprintf("publishing pauses for %s: %s", length.Round(time.Second), why),
 		"remedy", fault.AwaitPause(time.Now().Add(length)))
 	return func() { board.Clear(problem.SlowStart, problem.PauseSubject) }

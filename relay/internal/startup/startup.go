@@ -124,7 +124,7 @@ func (o *opening) makeSlot(ctx context.Context, backfillAll bool) (err error) {
 		// A halted relay takes the slot only once its facts allow a start: the remedy, such as adopt, may need the slot
 		// to be free. If another relay moves meanwhile, the worst result is one more attempt.
 		if o.past.Halted {
-			_, err = decide(ctx, o.conns, o.past)
+			_, err = readPlan(ctx, o.conns, o.past)
 			return err
 		}
 	case recovery.Create:
@@ -183,7 +183,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	}
 	// The steps that can refuse come before those that record the session's settings.
 	err = endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.checkFirstSweep, o.planBacklog,
-		o.recordSettings, o.recordFollows, o.recordGaps, o.recordFacts, o.reopenBacklog)
+		o.recordSettings, o.recordFollows, o.recordGaps, func(ctx context.Context) error { return recordFacts(ctx, e) }, o.reopenBacklog)
 	if err != nil {
 		return err
 	}

@@ -9,6 +9,7 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/telemetry"
 )
 
@@ -45,7 +46,7 @@ func (o *opening) beginTables(ctx context.Context) error {
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}
-	if err := o.reportUnlistedRows(ctx); err != nil {
+	if err := reportUnlistedRows(ctx, o.conns); err != nil {
 		return err
 	}
 	return tables.NoteListed(ctx, nil)
@@ -53,8 +54,7 @@ func (o *opening) beginTables(ctx context.Context) error {
 
 // reportUnlistedRows warns of the pending rows for which OUTBOX_BACKFILL=false makes no backfill. That is what the setting is
 // for, if their table is new. If the table was the relay's before, they are missed events, so a gap is recorded.
-func (o *opening) reportUnlistedRows(ctx context.Context) error {
-	e := o.conns
+func reportUnlistedRows(ctx context.Context, e *endpoints.Conns) error {
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
 		return err
@@ -82,28 +82,28 @@ func (o *opening) reportUnlistedRows(ctx context.Context) error {
 //
 // Other startup steps can mark old rows as published, such as rows that a poller has left pending. recordFacts must run after
 // those steps, so that verify dates those updates before the takeover.
-func (o *opening) recordFacts(ctx context.Context) error {
-	db := o.conns.DB
+func recordFacts(ctx context.Context, e *endpoints.Conns) error {
+	db := e.DB
 	if db.Tables.Interim {
 		return nil
 	}
-	record, err := provenance.Read(ctx, db.SQL, db.Table)
+	facts, err := provenance.Read(ctx, db.SQL, db.Table)
 	if err != nil {
 		return err
 	}
-	start := provenance.Start{Now: record.Now, Usable: db.Tables.Usable().All(), LeftOut: o.conns.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
-	start.Now.Sequence = o.conns.Stream.Last
+	start := provenance.Start{Now: facts.Now, Usable: db.Tables.Usable().All(), LeftOut: e.Config.LeavesOldRows && !db.Table.Columns.FollowsRows}
+	start.Now.Sequence = e.Stream.Last
 	start.Roster = db.Tables.Roster.OIDs()
 	for _, m := range db.Tables.Members {
 		start.Members = append(start.Members, m.Table)
 	}
-	if known := record.Find(db.Table); known != nil && known.LeftOut && !known.Backfills && !start.LeftOut && !db.Table.Columns.FollowsRows {
-		o.warnOfOldRows()
+	if known := facts.Find(db.Table); known != nil && known.LeftOut && !known.Backfills && !start.LeftOut && !db.Table.Columns.FollowsRows {
+		warnOfOldRows(e)
 	}
-	if err := record.NoteStart(ctx, start); err != nil {
+	if err := facts.NoteStart(ctx, start); err != nil {
 		return err
 	}
-	return record.StoreOutOfLine(ctx)
+	return facts.StoreOutOfLine(ctx)
 }
 
 // reportTableChanges logs the tables that have joined, left or been renamed since the last session.

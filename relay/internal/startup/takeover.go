@@ -10,6 +10,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
@@ -33,7 +34,7 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		items, err := o.findPredecessorsRows(ctx, messages)
+		items, err := findPredecessorsRows(ctx, o.conns, messages)
 		if err == nil {
 			err = o.recordStored(ctx, items)
 		}
@@ -50,8 +51,8 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 
 // findPredecessorsRows finds pending rows that another program has already published, by comparing the rows with these
 // messages. It returns one item for each such row, with the outcome Stored.
-func (o *opening) findPredecessorsRows(ctx context.Context, messages []window.Message) (items []tracker.Item, err error) {
-	db := o.conns.DB
+func findPredecessorsRows(ctx context.Context, e *endpoints.Conns, messages []window.Message) (items []tracker.Item, err error) {
+	db := e.DB
 	byID := map[string][]window.Message{}
 	for _, m := range messages {
 		if m.ID != "" && m.Origin == "" && db.CanBeID(m.ID) {

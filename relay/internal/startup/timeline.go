@@ -34,9 +34,8 @@ func findSwitchPoint(server replication.System, timeline int32) (pglogrepl.LSN, 
 
 // markUndone marks the messages whose transactions a failover has undone: they committed on an earlier timeline, after
 // the place where this server has left it. A sequence gives their ids again, so these ids say nothing about rows.
-func (o *opening) markUndone(tail []window.Message) error {
-	server := o.conns.System
-	ours := window.Evidence{Origin: o.origin()}
+func markUndone(tail []window.Message, server replication.System, origin string) error {
+	ours := window.Evidence{Origin: origin}
 	for i := range tail {
 		m := &tail[i]
 		if m.Timeline >= server.Timeline || m.Commit == 0 {

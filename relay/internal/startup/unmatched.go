@@ -6,6 +6,7 @@ import (
 
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
@@ -68,10 +69,10 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 
 // reportUnmatched reports messages in the stream that belong to no event. It returns whether they count as foreign, so that gone
 // messages can't be attributed to events any more.
-func (o *opening) reportUnmatched(ctx context.Context, found window.Found, isFromTable bool) (isForeign bool, err error) {
-	report := o.conns.Report
+func (l lineage) reportUnmatched(ctx context.Context, e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool, err error) {
+	report := e.Report
 	messages, cause := judgeUnmatched(found,
-		unmatchedFacts{hasFailedOver: o.plan.Left != 0, isFromTable: isFromTable, deletesRows: o.conns.DB.Table.Mode == outbox.Delete})
+		unmatchedFacts{hasFailedOver: l.hasFailedOver, isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
 	n := len(messages) + found.Lost
 	switch cause {
 	case noUnmatched:
@@ -81,28 +82,28 @@ func (o *opening) reportUnmatched(ctx context.Context, found window.Found, isFro
 		report.ForeignMessages(n)
 	case lostTransactions:
 		report.Metrics.Stream.Phantoms.Add(float64(n))
-		o.reportLostTransactions(messages)
-		err = o.recordLostTransactions(ctx, messages)
+		reportLostTransactions(e, messages)
+		err = recordLostTransactions(ctx, e, messages)
 	}
 	return cause == otherPublisher || cause == lostTransactions, err
 }
 
 // reportLostTransactions logs the ids of events that nobody can take back: consumers may have acted on them.
-func (o *opening) reportLostTransactions(messages []window.Message) {
+func reportLostTransactions(e *endpoints.Conns, messages []window.Message) {
 	for some := range slices.Chunk(messages, 100) {
 		var ids []string
 		for _, m := range some {
 			ids = append(ids, m.ID)
 		}
-		o.conns.Report.Log.Error("stream contains events from transactions lost in a failover or restore",
+		e.Report.Log.Error("stream contains events from transactions lost in a failover or restore",
 			"messages", len(some), "first_sequence", some[0].Sequence, "last_sequence", some[len(some)-1].Sequence, "ids", ids,
 			"remedy", "set synchronized_standby_slots, so that only what the standbys have is published; correct what consumers did with these events")
 	}
 }
 
 // recordLostTransactions keeps some of these ids for status.
-func (o *opening) recordLostTransactions(ctx context.Context, messages []window.Message) error {
-	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
+func recordLostTransactions(ctx context.Context, e *endpoints.Conns, messages []window.Message) error {
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
 		return err
 	}
