@@ -301,8 +301,11 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 	cp := a.Facts.Checkpoint
 	// The checkpoint is from a copy of the database, and the old relay may have kept publishing after the copy was made.
 	*cp = transit.WithoutCleanStop(*cp)
-	o := &opening{conns: e, past: &Past{}, claimed: *cp}
-	return o.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
+	rows, err := loadRowRecorder(ctx, e, *cp, nil, reusedIDLog{})
+	if err != nil {
+		return err
+	}
+	return rows.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
 		if len(without) > 0 {
 			e.Report.Log.Warn("stream contains events without a row here: inserted in the other cluster after the copy, or deleted since",
 				"messages", len(without), "first_sequence", without[0].Sequence, "first_id", without[0].ID)

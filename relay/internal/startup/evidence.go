@@ -10,6 +10,7 @@ import (
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
@@ -97,28 +98,6 @@ func flagUndone(messages []window.Message, verdicts []rowVerdict) []window.Messa
 	return flagged
 }
 
-// compareWithRows compares each message with the row of the same id, and warns of those that differ.
-func (o *opening) compareWithRows(ctx context.Context, messages []window.Message) ([]rowVerdict, error) {
-	var ids, differing []string
-	for _, m := range messages {
-		if !m.Undone && o.conns.DB.CanBeID(m.ID) {
-			ids = append(ids, m.ID)
-		}
-	}
-	rows, err := readRowEvidence(ctx, o.conns.DB, ids, originOf(o.conns, o.claimed))
-	if err != nil {
-		return nil, err
-	}
-	verdicts := judgeByRows(messages, rows, originOf(o.conns, o.claimed))
-	for i, verdict := range verdicts {
-		if verdict.kind == differsFromRow {
-			differing = append(differing, messages[i].ID)
-		}
-	}
-	o.reportNamesakes(differing)
-	return verdicts, nil
-}
-
 // readBatchEvents returns the remaining events of a batch of rows that the last session began to publish. The caller looks for
 // these events in the stream.
 //
@@ -137,20 +116,20 @@ func readBatchEvents(ctx context.Context, d *endpoints.Database, b record.TableB
 	return events, err
 }
 
-// reportNamesakes warns that a message in the stream and an event have the same id but different content. It logs each id once per start.
-func (o *opening) reportNamesakes(ids []string) {
-	if o.namesakes == nil {
-		o.namesakes = map[string]bool{}
-	}
+// reusedIDLog is the set of ids that a start has warned of, because a message and an event share the id but differ in content.
+type reusedIDLog map[string]bool
+
+// warnOnce logs those of the ids that are not in the set yet, and adds them.
+func (logged reusedIDLog) warnOnce(report telemetry.Reporter, ids []string) {
 	var unreported []string
 	for _, id := range ids {
-		if !o.namesakes[id] {
-			o.namesakes[id] = true
+		if !logged[id] {
+			logged[id] = true
 			unreported = append(unreported, id)
 		}
 	}
 	for some := range slices.Chunk(unreported, 100) {
-		o.conns.Report.Log.Warn("messages have the ids of different events: they don't count as these events", "ids", some,
+		report.Log.Warn("messages have the ids of different events: they don't count as these events", "ids", some,
 			"remedy", "after a restore, set the id's sequence above the ids in the stream; give each outbox its own stream; consumers that deduplicate by id skip these events")
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"outbox-relay/checkpoint"
-	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -16,6 +15,7 @@ import (
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/store/sweep"
 	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
@@ -104,13 +104,13 @@ func markListedRows(t outbox.Table) string {
 		t.Kept("outbox_relay_backlog") + " WHERE slot = " + postgres.Literal(t.Slot) + ")")
 }
 
-// readMarked loads o.marked from the checkpoint's column marked_ahead. The column says which messages after the checkpoint have
-// already had their rows marked as published.
-func (o *opening) readMarked(ctx context.Context) (err error) {
-	if db := o.conns.DB; db.Table.Columns.FollowsRows {
-		o.marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), o.conns.Stream.Last)
+// readMarked reads the checkpoint's column marked_ahead. The column says which messages after the checkpoint have already had
+// their rows marked as published.
+func readMarked(ctx context.Context, e *endpoints.Conns) (marked rowread.Marked, err error) {
+	if db := e.DB; db.Table.Columns.FollowsRows {
+		marked, err = rowread.ReadMarked(ctx, db.SQL, db.Table, db.Store.Epoch(), e.Stream.Last)
 	}
-	return err
+	return marked, err
 }
 
 // preventSecondMarks makes sure that each message in the stream causes its row to be marked as published only once. The
@@ -118,10 +118,11 @@ func (o *opening) readMarked(ctx context.Context) (err error) {
 // the row would not be sent.
 func (o *opening) preventSecondMarks(ctx context.Context) error {
 	// Reload the list of messages whose rows are already marked as published. Earlier steps of this startup may have added to it.
-	if err := o.readMarked(ctx); err != nil {
+	marked, err := readMarked(ctx, o.conns)
+	if err != nil {
 		return err
 	}
-	o.from.Found, o.from.Unmatched = withoutSecondMarks(o.from.Found, o.from.Unmatched, o.marked.Has)
+	o.from.Found, o.from.Unmatched = withoutSecondMarks(o.from.Found, o.from.Unmatched, marked.Has)
 	return nil
 }
 
@@ -148,31 +149,4 @@ func withoutSecondMarks(found window.Found, unmatched map[string]window.Message,
 func isSwept(m window.Message) bool {
 	_, swept := sweep.RowID(m.ID)
 	return swept
-}
-
-// takeVersioned picks the messages that come from this outbox, carry a row version, and satisfy isWanted. It turns each into a
-// tracker.Item, with which the caller can mark the row as published. It also returns the messages that it didn't pick.
-//
-// The rows needn't be read here: the statement that marks them skips any row whose version differs from the message's.
-func (o *opening) takeVersioned(messages []window.Message, isWanted func(window.Message) bool) (others []window.Message, items []tracker.Item) {
-	if !o.conns.DB.Table.Columns.FollowsRows {
-		return messages, nil
-	}
-	origin := originOf(o.conns, o.claimed)
-	for _, m := range messages {
-		id, _ := sweep.RowID(m.ID)
-		if m.Version == (rowversion.Digest{}) || m.Origin != origin || !isWanted(m) || !o.conns.DB.CanBeID(id) {
-			others = append(others, m)
-			continue
-		}
-		items = append(items, tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Sequence: m.Sequence, Version: rowversion.Version{Digest: m.Version}})
-	}
-	return others, items
-}
-
-// recordSwept picks the messages that came from a sweep, the relay's periodic search for pending rows. It marks their rows as
-// published, since a failover or restore may have made those rows pending again. It returns all other messages.
-func (o *opening) recordSwept(ctx context.Context, messages []window.Message) ([]window.Message, error) {
-	others, items := o.takeVersioned(messages, isSwept)
-	return others, o.recordStored(ctx, items)
 }

@@ -15,23 +15,23 @@ import (
 // recordLanded marks the rows of events as published that had failed, and whose messages are in the stream all
 // the same: a copy can take long on its way. A parked event without a row stays parked. It returns the other messages, and
 // flags those that differ from their rows as Undone.
-func (o *opening) recordLanded(ctx context.Context, messages []window.Message) (others []window.Message, err error) {
-	verdicts, err := o.compareWithRows(ctx, messages)
+func (r rowRecorder) recordLanded(ctx context.Context, messages []window.Message) (others []window.Message, err error) {
+	verdicts, err := r.compareWithRows(ctx, messages)
 	if err != nil {
 		return nil, err
 	}
 	sequences := map[string]uint64{}
 	for i, m := range messages {
-		if verdicts[i].kind == sameAsRow && !o.marked.Has(m.Sequence) {
+		if verdicts[i].kind == sameAsRow && !r.marked.Has(m.Sequence) {
 			sequences[m.ID] = m.Sequence
 		}
 	}
-	landed, err := markLanded(ctx, o.conns, sequences)
+	landed, err := markLanded(ctx, r.conns, sequences)
 	if err != nil {
 		return nil, err
 	}
 	for _, id := range landed {
-		o.conns.Report.Log.Warn("parked event found in the stream: its row is published now", "id", id)
+		r.conns.Report.Log.Warn("parked event found in the stream: its row is published now", "id", id)
 	}
 	return slices.DeleteFunc(flagUndone(messages, verdicts), func(m window.Message) bool { return !m.Undone && slices.Contains(landed, m.ID) }), nil
 }

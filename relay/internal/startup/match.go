@@ -43,7 +43,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if refusal := checkMatchAfterChange(change, *cp, from.Batch, o.plan.Left != 0, from.Found, err); refusal != nil {
 		return recordRefusal(ctx, o.conns, refusal)
 	}
-	o.reportNamesakes(from.Found.Namesakes)
+	o.reusedIDs.warnOnce(e.Report, from.Found.Namesakes)
 	if err == nil {
 		err = o.recordRowsOfUnmatched(ctx)
 	}
@@ -104,13 +104,13 @@ func (o *opening) listCandidates(ctx context.Context, tail []window.Message, bou
 func (o *opening) recordRowsOfUnmatched(ctx context.Context) error {
 	from := &o.from
 	hasBatch := len(from.Batch.Left()) > 0
-	unmatched, err := o.recordLanded(ctx, from.Found.Unmatched)
+	unmatched, err := o.rows.recordLanded(ctx, from.Found.Unmatched)
 	from.Unmatched = selectRedeliverable(unmatched, o.plan.Left != 0, hasBatch)
 	if err == nil {
-		unmatched, err = o.recordSwept(ctx, unmatched)
+		unmatched, err = o.rows.recordSwept(ctx, unmatched)
 	}
 	if err == nil && (from.Checkpoint.Phase == record.Backfilling || hasBatch) {
-		unmatched, err = o.recordUnmatched(ctx, unmatched)
+		unmatched, err = o.rows.recordUnmatched(ctx, unmatched)
 	}
 	from.Found.Unmatched = unmatched
 	return err

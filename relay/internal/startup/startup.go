@@ -61,10 +61,10 @@ type opening struct {
 
 	claimed   record.Checkpoint // as it was at the last claim
 	arrivals  arrivals          // since the stream was first read
-	marked    rowread.Marked    // as it was last read
-	hasWaived bool              // a refusal because of rows was waived: see Clearance
-	backlog   backlogPlan       // set by planBacklog
-	namesakes map[string]bool   // the ids that reportNamesakes has logged
+	rows      rowRecorder
+	hasWaived bool        // a refusal because of rows was waived: see Clearance
+	backlog   backlogPlan // set by planBacklog
+	reusedIDs reusedIDLog
 }
 
 // Open returns where a session on these connections starts. It holds the slot then. The caller closes the
@@ -79,7 +79,7 @@ func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool)
 	if err := endpoints.ReportReadOnly(ctx, e.DB.SQL, e.Report); err != nil {
 		return Point{}, err
 	}
-	o := &opening{conns: e, past: past, from: Point{Trial: past.Trial}}
+	o := &opening{conns: e, past: past, reusedIDs: reusedIDLog{}, from: Point{Trial: past.Trial}}
 	err := o.makeSlot(ctx, backfillAll)
 	if err == nil {
 		err = o.resume(ctx)
@@ -164,7 +164,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 		from.Batch.End = from.Checkpoint.Position
 	}
 	from.Earlier = window.InTransit{Events: from.Checkpoint.Bound, End: cmp.Or(o.plan.Left, now.WALEnd)}
-	if err := o.readMarked(ctx); err != nil {
+	if o.rows, err = loadRowRecorder(ctx, e, o.claimed, from.Backlog, o.reusedIDs); err != nil {
 		return err
 	}
 	if e.Stream.Last > from.Checkpoint.Sequence {

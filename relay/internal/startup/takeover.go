@@ -36,7 +36,7 @@ func (o *opening) recordPredecessorsRows(ctx context.Context) error {
 		}
 		items, err := findPredecessorsRows(ctx, o.conns, messages)
 		if err == nil {
-			err = o.recordStored(ctx, items)
+			err = o.rows.recordStored(ctx, items)
 		}
 		if err != nil && !e.DB.FailsAlone(err) {
 			return err

@@ -63,7 +63,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"startup: marked_ahead is ignored, so a message marks its row twice", startup + "following.go",
-			"if db := o.conns.DB; db.Table.Columns.FollowsRows {", "if db := o.conns.DB; false {"},
+			"if db := e.DB; db.Table.Columns.FollowsRows {", "if db := e.DB; false {"},
 		endToEnd("TestRowIsPendingAgainDuringRecovery"),
 	},
 	{
@@ -76,7 +76,7 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestStopWithoutAcksIsNotClean"),
 	},
 	{
-		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "recreate.go",
+		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "tail.go",
 			"case m.Gone && !transit.StoppedCleanly(cp):", "case false:"},
 		endToEnd("TestSlotLostAndMessagesConsumed"),
 	},
