@@ -81,7 +81,7 @@ func (o *opening) planBacklog(ctx context.Context) (err error) {
 		phase:           o.from.Checkpoint.Phase,
 		hasMissed:       o.plan.Missed != "",
 		hasSnapshot:     o.from.Backlog != nil,
-		isSnapshotStale: !transit.StoppedCleanly(o.plan.Checkpoint) || o.from.Confirmed > o.createdAt,
+		isSnapshotStale: !transit.StoppedCleanly(o.plan.Checkpoint) || o.from.Confirmed > o.prepared.created.beginsAt,
 		needsMore:       db.Tables.NeedsBackfill(),
 		due:             db.Tables.ListBacklogsDue(),
 		unfinished:      db.Tables.UnfinishedBackfill(),
@@ -93,10 +93,10 @@ func (o *opening) planBacklog(ctx context.Context) (err error) {
 	}
 	o.backlog = decideBacklog(facts)
 	// With a new slot, checkFormerRowsEarly has made this check.
-	if o.backlog.source != newSnapshot || o.createdAt != 0 {
+	if o.backlog.source != newSnapshot || o.prepared.created.beginsAt != 0 {
 		return nil
 	}
-	return o.waiveIfCleared(checkBackfill(ctx, o.conns, o.backlog.only))
+	return o.waive(checkBackfill(ctx, o.conns, o.backlog.only))
 }
 
 // reopenBacklog carries out the plan. A new slot comes with a snapshot that separates the backlog from the slot's events. Without

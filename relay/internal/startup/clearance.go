@@ -52,13 +52,18 @@ func (p *Past) isCleared(e *endpoints.Conns) bool {
 }
 
 // waiveIfCleared turns a refusal because of rows into a warning, if this relay has made the same check as a spare.
-func (o *opening) waiveIfCleared(err error) error {
+func (p *Past) waiveIfCleared(e *endpoints.Conns, err error) (hasWaived bool, _ error) {
 	refusal, isRefusal := errors.AsType[*fault.Error](err)
-	if !isRefusal || !o.past.isCleared(o.conns) || !o.past.Clearance.hasCheckedRows {
-		return err
+	if !isRefusal || !p.isCleared(e) || !p.Clearance.hasCheckedRows {
+		return false, err
 	}
-	o.hasWaived = true
-	o.conns.Report.Log.Warn("taking over as announced, and publishing rows that have come since the check as a spare", "reason", refusal.What,
+	e.Report.Log.Warn("taking over as announced, and publishing rows that have come since the check as a spare", "reason", refusal.What,
 		"remedy", "none needed if consumers drop repeats by ce-id; to avoid this, stop the relay before you change these settings")
-	return nil
+	return true, nil
+}
+
+func (o *opening) waive(err error) error {
+	hasWaived, err := o.past.waiveIfCleared(o.conns, err)
+	o.prepared.hasWaived = o.prepared.hasWaived || hasWaived
+	return err
 }

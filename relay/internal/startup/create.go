@@ -6,6 +6,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/quote"
@@ -14,6 +16,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
 )
@@ -30,41 +33,58 @@ func checkOldRows(ctx context.Context, e *endpoints.Conns) error {
 	return nil
 }
 
-// create writes the checkpoint before it creates the slot. So after a crash in between, the slot is missing
+// createdSlot describes a slot that this start has created. It is zero if the slot existed.
+type createdSlot struct {
+	// beginsAt is the LSN from which the slot delivers.
+	beginsAt pglogrepl.LSN
+	// backlog has the snapshot of the rows before that LSN. It is nil with OUTBOX_BACKFILL=false.
+	backlog *outbox.Backlog
+}
+
+// createCheckpointAndSlot writes the checkpoint first. So after a crash in between, the slot is missing
 // and the checkpoint says "creating", and the next start continues. In the other order there would be a
 // slot without a checkpoint, which could be anybody's. The rows that the slot's snapshot sees are the
 // backlog.
-func (o *opening) create(ctx context.Context) error {
-	e := o.conns
+func createCheckpointAndSlot(ctx context.Context, e *endpoints.Conns) (createdSlot, error) {
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
-		return err
+		return createdSlot{}, err
 	}
 	err = e.DB.Store.Create(ctx, record.Checkpoint{SystemID: e.System.ID, Timeline: e.System.Timeline,
 		Stream: e.Stream.Name, StreamCreated: e.Stream.Created, Sequence: e.Stream.Last, Publication: state.Publication})
 	if err != nil {
-		return err
+		return createdSlot{}, err
 	}
 	// If a first run wants the pending rows, its sweep surprises nobody. Only then the checkpoint has never been claimed.
 	if !e.Config.LeavesOldRows {
 		if err := e.DB.Tables.RecordFollows(ctx, 0); err != nil && !errors.Is(err, checkpoint.ErrSuperseded) {
-			return err
+			return createdSlot{}, err
 		}
 	}
 	if e.Config.Backfill {
-		if o.from.Backlog, err = openBacklog(ctx, o.conns); err != nil {
-			return err
-		}
+		return createSlotWithBacklog(ctx, e)
 	}
 	created, err := createSlot(ctx, e)
 	if err != nil {
-		return err
+		return createdSlot{}, err
 	}
-	o.createdAt = created.Point
-	if !e.Config.Backfill {
-		return reportPending(ctx, o.conns)
+	return createdSlot{beginsAt: created.Point}, reportPending(ctx, e)
+}
+
+func createSlotWithBacklog(ctx context.Context, e *endpoints.Conns) (createdSlot, error) {
+	backlog, err := openBacklog(ctx, e)
+	if err != nil {
+		return createdSlot{}, err
 	}
-	return o.from.Backlog.Take(ctx, created.Snapshot)
+	created, err := createSlot(ctx, e)
+	if err == nil {
+		err = backlog.Take(ctx, created.Snapshot)
+	}
+	if err != nil {
+		backlog.Close()
+		return createdSlot{}, err
+	}
+	return createdSlot{beginsAt: created.Point, backlog: backlog}, nil
 }
 
 // createSlot creates the slot, and reports the transaction that it waits for.

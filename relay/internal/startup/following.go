@@ -71,12 +71,12 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		case err != nil:
 			return err
 		case len(ids) == 0 && len(backlog.Unread) > 0:
-			return o.waiveIfCleared(&fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
+			return o.waive(&fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
 				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"})
 		case len(ids) == 0 && rows == 0:
 			return nil
 		case len(ids) == 0:
-			return o.waiveIfCleared(refuseFirstSweep(rows, slices.Compact(statements), e.DB.Tables.Earlier().HasKeptRows()))
+			return o.waive(refuseFirstSweep(rows, slices.Compact(statements), e.DB.Tables.Earlier().HasKeptRows()))
 		}
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
 			return err

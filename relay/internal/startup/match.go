@@ -43,7 +43,7 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 	if refusal := checkMatchAfterChange(change, *cp, from.Batch, o.plan.Left != 0, from.Found, err); refusal != nil {
 		return recordRefusal(ctx, o.conns, refusal)
 	}
-	o.reusedIDs.warnOnce(e.Report, from.Found.Namesakes)
+	o.prepared.reusedIDs.warnOnce(e.Report, from.Found.Namesakes)
 	if err == nil {
 		err = o.recordRowsOfUnmatched(ctx)
 	}

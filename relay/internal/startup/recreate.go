@@ -14,60 +14,73 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// recreate replaces a lost slot. The messages after the checkpoint are recorded in the rows first;
-// the rows that are still pending then are the backlog of the new slot. Each step can be repeated, so a
+// retireLostSlot prepares the replacement of a lost slot. It marks the rows of the messages after the checkpoint, drops the slot,
+// and resets the checkpoint. The rows that are still pending then are the backlog of the new slot. Each step can be repeated, so a
 // crash in between loses nothing and publishes nothing twice.
-func (o *opening) recreate(ctx context.Context) error {
-	e := o.conns
-	if err := o.claim(ctx); err != nil {
+func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, reusedIDs reusedIDLog) error {
+	claimed, err := claimCheckpoint(ctx, e, past)
+	if err != nil {
 		return err
 	}
-	plan, err := readPlan(ctx, e, o.past) // now nobody else moves the checkpoint
+	plan, err := readPlan(ctx, e, past) // now nobody else moves the checkpoint
 	switch {
 	case err != nil:
 		return err
 	case plan.Action != recovery.Recreate: // another relay has done it meanwhile
 		return replication.ErrSlotInUse
 	}
-	o.plan = plan
-	cp := &o.plan.Checkpoint
-	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", cp.Position.String(),
+	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", plan.Checkpoint.Position.String(),
 		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost, if there were any")
 	e.Report.Metrics.Stream.Healed.Inc()
-	if err := recordSlotGap(ctx, e, *cp); err != nil {
+	if err := recordSlotGap(ctx, e, plan.Checkpoint); err != nil {
 		return err
 	}
-	rows, err := loadRowRecorder(ctx, e, o.claimed, nil, o.reusedIDs)
+	rows, err := loadRowRecorder(ctx, e, claimed, nil, reusedIDs)
 	if err != nil {
 		return err
 	}
-	sentSince := false
-	err = rows.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
-		sentSince = sentSince || slices.ContainsFunc(without, newLineage(o.conns, o.claimed, o.plan).isFromTwin)
-		return newLineage(o.conns, o.claimed, o.plan).reportUnmatched(ctx, e, window.Found{Unmatched: without}, true)
-	})
+	cp, err := recordTailOfLostSlot(ctx, rows, plan.Checkpoint, newLineage(e, claimed, plan))
 	if err != nil {
 		return err
-	}
-	if sentSince || plan.Left != 0 { // a relay may have run after this checkpoint's clean stop, and its messages may still arrive
-		*cp = transit.WithoutCleanStop(*cp)
 	}
 	if plan.DropSlot {
-		if err := dropSlot(ctx, o.conns); err != nil {
+		if err := dropSlot(ctx, e); err != nil {
 			return err
 		}
 	}
+	if err := resetCheckpoint(ctx, e, cp); err != nil {
+		return err
+	}
+	past.Unreadable = nil
+	return nil
+}
+
+// recordTailOfLostSlot marks the rows of the messages after the checkpoint, and returns the checkpoint at the stream's end.
+func recordTailOfLostSlot(ctx context.Context, rows rowRecorder, cp record.Checkpoint, l lineage) (record.Checkpoint, error) {
+	sentSince := false
+	err := rows.recordTail(ctx, &cp, func(without []window.Message) (foreign bool, _ error) {
+		sentSince = sentSince || slices.ContainsFunc(without, l.isFromTwin)
+		return l.reportUnmatched(ctx, rows.conns, window.Found{Unmatched: without}, true)
+	})
+	if sentSince || l.hasFailedOver { // a relay may have run after this checkpoint's clean stop, and its messages may still arrive
+		cp = transit.WithoutCleanStop(cp)
+	}
+	return cp, err
+}
+
+// resetCheckpoint writes the checkpoint for a slot that is yet to be created. It keeps the stream's sequence.
+func resetCheckpoint(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) error {
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
 		return err
 	}
-	cp.Publication, cp.Timeline, cp.StreamCreated = state.Publication, e.System.Timeline, e.Stream.Created
-	cp.Phase, cp.Position, cp.Confirmed = record.Creating, event.Position{}, 0
-	if err := e.DB.Store.Renew(ctx, *cp); err != nil {
-		return err
-	}
-	o.past.Unreadable, o.from.RecordedBefore = nil, event.Position{}
-	return o.create(ctx)
+	cp.Publication = state.Publication
+	cp.Timeline = e.System.Timeline
+	cp.StreamCreated = e.Stream.Created
+	cp.Phase = record.Creating
+	cp.Position = event.Position{}
+	cp.Confirmed = 0
+	return e.DB.Store.Renew(ctx, cp)
 }
 
 // dropSlot drops the lost slot. If another relay uses it, the error is ErrSlotInUse, and this one stands

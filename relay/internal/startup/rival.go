@@ -112,7 +112,7 @@ func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 			return &fault.Error{What: fmt.Sprintf("another copy of this database still publishes to stream %s (message %d): this one is a clone, or the old primary is still running", e.Stream.Name, twin.Sequence),
 				Remedy: "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay +
 					", and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own}
-		case asked.Sub(o.arrivals.latest) >= originalSilence:
+		case asked.Sub(o.prepared.arrivals.latest) >= originalSilence:
 			return nil
 		}
 		allLanded = asked.After(e.Client.Landing())
@@ -133,12 +133,12 @@ func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
 	if err != nil {
 		return nil, err
 	}
-	tail, err := o.conns.Client.Tail(ctx, stream, max(o.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
-	o.arrivals.after = max(o.arrivals.after, stream.Last)
+	tail, err := o.conns.Client.Tail(ctx, stream, max(o.prepared.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
+	o.prepared.arrivals.after = max(o.prepared.arrivals.after, stream.Last)
 	i := slices.IndexFunc(tail, newLineage(o.conns, o.claimed, o.plan).isFromTwin)
 	if i < 0 {
 		return nil, err
 	}
-	o.arrivals.latest = time.Now()
+	o.prepared.arrivals.latest = time.Now()
 	return &tail[i], nil
 }

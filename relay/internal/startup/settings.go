@@ -24,14 +24,14 @@ import (
 
 // checkFormerRowsEarly refuses a start that is sure to publish all pending rows, if some are pending only because the settings
 // have changed. It comes before the first claim, so a rollback finds nothing changed. planBacklog checks any other backfill.
-func (o *opening) checkFormerRowsEarly(ctx context.Context) error {
-	if o.conns.Config.Table.Columns.FollowsRows {
-		return o.waiveIfCleared(checkSweep(ctx, o.conns))
+func checkFormerRowsEarly(ctx context.Context, e *endpoints.Conns, plan recovery.Plan) error {
+	if e.Config.Table.Columns.FollowsRows {
+		return checkSweep(ctx, e)
 	}
-	if o.plan.Action == recovery.Resume {
+	if plan.Action == recovery.Resume {
 		return nil
 	}
-	return o.waiveIfCleared(checkBackfill(ctx, o.conns, nil))
+	return checkBackfill(ctx, e, nil)
 }
 
 // checkSweep is the check for OUTBOX_FOLLOW=rows.
@@ -62,7 +62,7 @@ func (o *opening) recordSettings(ctx context.Context) error {
 	switch {
 	case tables.Interim:
 	case o.conns.Config.Table.Columns.FollowsRows:
-		if hasSeenAll || o.hasWaived {
+		if hasSeenAll || o.prepared.hasWaived {
 			formers = nil
 		}
 	case tables.Earlier().HasNewFormer:

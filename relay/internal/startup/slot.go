@@ -48,9 +48,10 @@ func (o *opening) takeSlot(ctx context.Context, skipTo pglogrepl.LSN) error {
 	if o.from.WAL, err = e.Walsender.StartAt(ctx, e.DB.Table.Slot, e.DB.Table.Publication, slot.Confirmed, skipTo); err != nil {
 		return err
 	}
-	if err := o.claim(ctx); err != nil {
+	if o.claimed, err = claimCheckpoint(ctx, e, o.past); err != nil {
 		return err
 	}
+	o.from.RecordedBefore = slices.MaxFunc([]event.Position{o.from.RecordedBefore, o.claimed.Position, {Commit: o.claimed.Confirmed}}, event.Position.Compare)
 	// Now nobody else moves slot and checkpoint.
 	if o.plan, err = readPlan(ctx, e, o.past); err != nil {
 		return err
@@ -103,23 +104,21 @@ func reportPause(e *endpoints.Conns, why string, length time.Duration) (end func
 	return func() { board.Clear(problem.SlowStart, problem.PauseSubject) }
 }
 
-// claim claims the checkpoint. If another relay may have claimed it since this process did, that one may have sent
+// claimCheckpoint claims the checkpoint. If another relay may have claimed it since this process did, that one may have sent
 // something that is still under way, however long this process has been connected.
-func (o *opening) claim(ctx context.Context) error {
-	store := o.conns.DB.Store
+func claimCheckpoint(ctx context.Context, e *endpoints.Conns, past *Past) (record.Checkpoint, error) {
+	store := e.DB.Store
 	cp, err := store.Claim(ctx)
 	if err == nil {
-		err = switchMode(ctx, o.conns, &cp, o.past)
+		err = switchMode(ctx, e, &cp, past)
 	}
 	if err != nil {
-		return err
+		return cp, err
 	}
-	if o.past.Transit.Claim(store.Epoch(), o.conns.System.Timeline) {
-		o.conns.Client.MayLand(time.Now())
+	if past.Transit.Claim(store.Epoch(), e.System.Timeline) {
+		e.Client.MayLand(time.Now())
 	}
-	o.claimed = cp
-	o.from.RecordedBefore = slices.MaxFunc([]event.Position{o.from.RecordedBefore, cp.Position, {Commit: cp.Confirmed}}, event.Position.Compare)
-	return nil
+	return cp, nil
 }
 
 // reportPlan logs the differences from the checkpoint: the stream's creation time, the timeline, or

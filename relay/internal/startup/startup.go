@@ -53,18 +53,15 @@ type Point struct {
 // opening finds out where a session starts, and creates the slot if necessary. Package recovery makes
 // the plan; opening gathers the facts for it and carries it out.
 type opening struct {
-	conns     *endpoints.Conns
-	past      *Past         // of the supervisor, whose goroutine this is
-	plan      recovery.Plan // asked for again once this relay holds the slot: only then nobody else changes the facts
-	createdAt pglogrepl.LSN // where the slot began that was created here; 0: none was
-	from      Point         // the result
+	conns *endpoints.Conns
+	past  *Past         // of the supervisor, whose goroutine this is
+	plan  recovery.Plan // asked for again once this relay holds the slot: only then nobody else changes the facts
+	from  Point         // the result
 
-	claimed   record.Checkpoint // as it was at the last claim
-	arrivals  arrivals          // since the stream was first read
-	rows      rowRecorder
-	hasWaived bool        // a refusal because of rows was waived: see Clearance
-	backlog   backlogPlan // set by planBacklog
-	reusedIDs reusedIDLog
+	claimed  record.Checkpoint // as it was at the last claim
+	rows     rowRecorder
+	backlog  backlogPlan // set by planBacklog
+	prepared preparation
 }
 
 // Open returns where a session on these connections starts. It holds the slot then. The caller closes the
@@ -79,60 +76,16 @@ func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool)
 	if err := endpoints.ReportReadOnly(ctx, e.DB.SQL, e.Report); err != nil {
 		return Point{}, err
 	}
-	o := &opening{conns: e, past: past, reusedIDs: reusedIDLog{}, from: Point{Trial: past.Trial}}
-	err := o.makeSlot(ctx, backfillAll)
-	if err == nil {
-		err = o.resume(ctx)
+	prepared, err := prepare(ctx, e, past, backfillAll)
+	if err != nil {
+		return Point{}, err
 	}
+	o := &opening{conns: e, past: past, prepared: prepared, from: Point{Trial: past.Trial, Backlog: prepared.created.backlog}}
+	err = o.resume(ctx)
 	if err != nil {
 		o.from.Backlog.Close()
 	}
 	return o.from, err
-}
-
-// makeSlot creates the slot and the checkpoint in the first run, and recreates a lost slot. Otherwise it
-// only checks that a session can start.
-func (o *opening) makeSlot(ctx context.Context, backfillAll bool) (err error) {
-	// Until the slot is ours, another relay may move slot, checkpoint and stream. So only what slot and
-	// checkpoint say about each other counts here. The stream's part is checked in takeSlot.
-	facts, err := ReadFacts(ctx, o.conns, o.past)
-	if err != nil {
-		return err
-	}
-	if o.plan, err = recovery.Decide(facts); err != nil {
-		return err
-	}
-	if err := o.conns.OpenStream(ctx, facts.Checkpoint); err != nil {
-		return err
-	}
-	o.arrivals = arrivals{after: o.conns.Stream.Last, latest: time.Now()}
-	if facts.Checkpoint == nil {
-		if err := CheckStreamUnused(ctx, o.conns, o.conns.Stream); err != nil {
-			return err
-		}
-	}
-	if facts.Checkpoint == nil && !o.conns.Config.LeavesOldRows && !backfillAll {
-		if err := checkOldRows(ctx, o.conns); err != nil {
-			return err
-		}
-	}
-	if err := o.checkFormerRowsEarly(ctx); err != nil {
-		return err
-	}
-	switch o.plan.Action {
-	case recovery.Resume:
-		// A halted relay takes the slot only once its facts allow a start: the remedy, such as adopt, may need the slot
-		// to be free. If another relay moves meanwhile, the worst result is one more attempt.
-		if o.past.Halted {
-			_, err = readPlan(ctx, o.conns, o.past)
-			return err
-		}
-	case recovery.Create:
-		return o.create(ctx)
-	case recovery.Recreate:
-		return o.recreate(ctx)
-	}
-	return nil
 }
 
 // resume starts to read from the slot, and finds out where publishing continues: it matches the messages
@@ -164,7 +117,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 		from.Batch.End = from.Checkpoint.Position
 	}
 	from.Earlier = window.InTransit{Events: from.Checkpoint.Bound, End: cmp.Or(o.plan.Left, now.WALEnd)}
-	if o.rows, err = loadRowRecorder(ctx, e, o.claimed, from.Backlog, o.reusedIDs); err != nil {
+	if o.rows, err = loadRowRecorder(ctx, e, o.claimed, from.Backlog, o.prepared.reusedIDs); err != nil {
 		return err
 	}
 	if e.Stream.Last > from.Checkpoint.Sequence {

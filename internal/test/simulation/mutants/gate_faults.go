@@ -86,7 +86,7 @@ var brokenSafeguards = []guardedFault{
 		wholeHistories,
 	},
 	{
-		fault{"startup: a new marker publishes old rows again", startup + "settings.go", "return o.waiveIfCleared(checkSweep(ctx, o.conns))", "return nil"},
+		fault{"startup: a new marker publishes old rows again", startup + "settings.go", "return checkSweep(ctx, e)", "return nil"},
 		endToEnd("TestNewMarkerPublishesNoRowAgain"),
 	},
 	{
