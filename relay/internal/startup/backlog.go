@@ -77,11 +77,11 @@ func decideBacklog(f backlogFacts) backlogPlan {
 func (o *opening) planBacklog(ctx context.Context) (err error) {
 	db := o.conns.DB
 	facts := backlogFacts{
-		storedPhase:     o.claimed.Phase,
+		storedPhase:     o.slot.latest.claimed.Phase,
 		phase:           o.from.Checkpoint.Phase,
 		hasMissed:       o.plan.Missed != "",
 		hasSnapshot:     o.from.Backlog != nil,
-		isSnapshotStale: !transit.StoppedCleanly(o.plan.Checkpoint) || o.from.Confirmed > o.prepared.created.beginsAt,
+		isSnapshotStale: !transit.StoppedCleanly(o.plan.Checkpoint) || o.slot.latest.confirmed > o.prepared.created.beginsAt,
 		needsMore:       db.Tables.NeedsBackfill(),
 		due:             db.Tables.ListBacklogsDue(),
 		unfinished:      db.Tables.UnfinishedBackfill(),
@@ -152,7 +152,7 @@ func (o *opening) leaveToSlot(ctx context.Context, backlog *outbox.Backlog) erro
 	}
 	leaveToBatch(backlog, from.Batch, e.DB.Table.Mode)
 	rows := &slotRows{after: from.Checkpoint.Position, known: backlog.Known, retried: backlog.Retried}
-	if err := o.readAhead(ctx, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
+	if err := o.slot.readAhead(ctx, o.from.Checkpoint, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
 		return err
 	}
 	e.Report.Log.Info("checked which rows the slot will deliver", "rows", len(rows.known)+len(rows.retried), "lsn", now.WALEnd.String())

@@ -25,15 +25,15 @@ func recordSlotGap(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint
 //
 // Call it before publishing anything. The loss is dated from the checkpoint's last update, and publishing would move that time
 // past the lost events.
-func (o *opening) recordGapAhead(ctx context.Context) error {
-	facts, err := provenance.Read(ctx, o.conns.DB.SQL, o.conns.DB.Table)
+func recordGapAhead(ctx context.Context, e *endpoints.Conns, claimed record.Checkpoint) error {
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
 		return err
 	}
 	if err := facts.NoteEmitted(ctx); err != nil {
 		return err
 	}
-	return recordSlotGap(ctx, o.conns, o.claimed)
+	return recordSlotGap(ctx, e, claimed)
 }
 
 // hasSkippedWAL reports whether somebody else has advanced or recreated the slot.
@@ -45,8 +45,8 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 // the previous session's checkpoint, so it must run before this session writes a new one.
 func (o *opening) recordGaps(ctx context.Context) error {
 	e := o.conns
-	if hasSkippedWAL(o.from.Confirmed, o.claimed) {
-		if err := recordSlotGap(ctx, e, o.claimed); err != nil {
+	if hasSkippedWAL(o.slot.latest.confirmed, o.slot.latest.claimed) {
+		if err := recordSlotGap(ctx, e, o.slot.latest.claimed); err != nil {
 			return err
 		}
 	}
@@ -54,14 +54,14 @@ func (o *opening) recordGaps(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := facts.NoteStandstill(ctx, o.claimed); err != nil {
+	if err := facts.NoteStandstill(ctx, o.slot.latest.claimed); err != nil {
 		return err
 	}
-	if facts.IsBackfillOrdered && o.claimed.Phase == record.Creating && !e.Config.Backfill {
+	if facts.IsBackfillOrdered && o.slot.latest.claimed.Phase == record.Creating && !e.Config.Backfill {
 		if err := facts.NoteMissed(ctx); err != nil {
 			return err
 		}
 	}
-	isReplaced := !e.Stream.Created.Equal(o.claimed.StreamCreated) && e.Stream.First > o.claimed.Sequence
+	isReplaced := !e.Stream.Created.Equal(o.slot.latest.claimed.StreamCreated) && e.Stream.First > o.slot.latest.claimed.Sequence
 	return facts.ResolveAnnouncedLoss(ctx, isReplaced, 0)
 }

@@ -8,40 +8,42 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/decoder"
 	"outbox-relay/internal/postgres/frame"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/decoding"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/replication"
 	"outbox-relay/sink/window"
 )
 
 // readAhead reads from the slot until the lookahead is over, and confirms nothing. It then starts the session again, so that
 // the slot gives the same events again to the reader.
-func (o *opening) readAhead(ctx context.Context, ahead *lookahead) error {
-	e := o.conns
-	failures := &o.past.SlotFailures
-	for began := o.from.Confirmed; ; {
-		ahead.decoder = e.DB.NewDecoder(o.from.Checkpoint.Position)
+func (s *heldSlot) readAhead(ctx context.Context, cp record.Checkpoint, ahead *lookahead) error {
+	e := s.conns
+	failures := &s.past.SlotFailures
+	for began := s.latest.confirmed; ; {
+		ahead.decoder = e.DB.NewDecoder(cp.Position)
 		ahead.checkPlace = func() error { return failures.Check(e.PlaceOf(ahead.decoder, began)) }
-		err := o.runLookahead(ctx, ahead)
+		err := runLookahead(ctx, e, s.latest.wal, ahead)
 		place := e.PlaceOf(ahead.decoder, began)
-		if errclass.Of(err).Is(errclass.Unsendable) && o.mayHaveSentPast(place, ahead) {
+		if errclass.Of(err).Is(errclass.Unsendable) && mayHaveSentPast(place, cp, ahead) {
 			return err
 		}
 		err = failures.Judge(place, err)
 		// The slot ends where its publication was missing, and is then replaced. Before that, a session must publish the events that have no row.
 		if ahead.hasEmitted && endpoints.IsPermanent(err, errclass.NoPublication) {
-			err = cmp.Or(o.recordGapAhead(ctx), errEnough)
+			err = cmp.Or(recordGapAhead(ctx, e, s.latest.claimed), errEnough)
 		}
 		if errors.Is(err, errEnough) {
-			return o.restartReading(ctx, 0)
+			return s.restartReading(ctx, 0)
 		}
 		if began = e.AfterUnsendable(err); began == 0 {
-			return cmp.Or(context.Cause(ctx), e.ExplainReading(err, o.from.Confirmed))
+			return cmp.Or(context.Cause(ctx), e.ExplainReading(err, s.latest.confirmed))
 		}
-		if err := o.restartReading(ctx, began); err != nil {
+		if err := s.restartReading(ctx, began); err != nil {
 			return err
 		}
 	}
@@ -49,16 +51,14 @@ func (o *opening) readAhead(ctx context.Context, ahead *lookahead) error {
 
 // mayHaveSentPast reports whether an earlier session may have read past a place where the walsender fails now. That transaction
 // must not be skipped: its messages would count for later events, which would be lost.
-func (o *opening) mayHaveSentPast(place endpoints.SlotPlace, ahead *lookahead) bool {
+func mayHaveSentPast(place endpoints.SlotPlace, cp record.Checkpoint, ahead *lookahead) bool {
 	// A crash of Postgres can set the slot back before a transaction that was skipped.
-	isRecorded := place.InTransaction && place.Position.Commit < o.from.Checkpoint.Confirmed
+	isRecorded := place.InTransaction && place.Position.Commit < cp.Confirmed
 	return !isRecorded && ahead.lacksEvents != nil && ahead.lacksEvents()
 }
 
 // runLookahead hands the present walsender's messages to the lookahead. It returns errEnough, or why the reading has failed.
-func (o *opening) runLookahead(ctx context.Context, ahead *lookahead) error {
-	e := o.conns
-	wal := o.from.WAL
+func runLookahead(ctx context.Context, e *endpoints.Conns, wal *replication.Session, ahead *lookahead) error {
 	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
 	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
 	if err := endpoints.FlushWAL(ctx, e.DB.SQL); err != nil {

@@ -51,14 +51,14 @@ func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
 		from.Found.Versions = nil
 		from.Unmatched = withoutVersions(from.Unmatched)
 	}
-	isForeign, reportErr := newLineage(o.conns, o.claimed, o.plan).reportUnmatched(ctx, e, from.Found, cp.Phase == record.Backfilling)
+	isForeign, reportErr := newLineage(o.conns, o.slot.latest.claimed, o.plan).reportUnmatched(ctx, e, from.Found, cp.Phase == record.Backfilling)
 	err = cmp.Or(err, reportErr)
 	cp.Foreign = cp.Foreign || isForeign
 	if others := from.Found.Others; others.Messages > 0 {
 		e.Report.OtherMessages(others)
 		cp.Others = others.Subject
 	}
-	if err == nil && newLineage(o.conns, o.claimed, o.plan).hasFoundPublisher(from.Found, e.Stream.RemovesConsumed) {
+	if err == nil && newLineage(o.conns, o.slot.latest.claimed, o.plan).hasFoundPublisher(from.Found, e.Stream.RemovesConsumed) {
 		err = facts.NotePublisher(ctx, cp.Sequence, e.Stream.Last)
 	}
 	from.HasRegularPublisher = facts.HasRegularPublisher()
@@ -80,17 +80,17 @@ func (o *opening) listCandidates(ctx context.Context, tail []window.Message, bou
 	e := o.conns
 	cp := o.from.Checkpoint
 	e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
-	if err := markUndone(tail, e.System, originOf(o.conns, o.claimed)); err != nil {
+	if err := markUndone(tail, e.System, originOf(o.conns, o.slot.latest.claimed)); err != nil {
 		return events, err
 	}
-	lineage := newLineage(o.conns, o.claimed, o.plan)
+	lineage := newLineage(o.conns, o.slot.latest.claimed, o.plan)
 	if len(o.from.Batch.Left()) > 0 {
 		events, err = readBatchEvents(ctx, e.DB, o.from.Batch, lineage.origin)
 	} else {
 		c := &collector{after: cp.Position, left: o.plan.Left, since: lineage.restartedAt, origin: lineage.origin, columns: e.DB.Table.Columns,
 			limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		lacksEvents := func() bool { return len(c.events.IDs) < min(bound, countSlotMessages(tail)) }
-		err = o.readAhead(ctx, &lookahead{end: end, visit: c.addEvent, lacksEvents: lacksEvents})
+		err = o.slot.readAhead(ctx, o.from.Checkpoint, &lookahead{end: end, visit: c.addEvent, lacksEvents: lacksEvents})
 		events = c.events
 	}
 	if e.DB.Tables.Change().Messages {

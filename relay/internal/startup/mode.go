@@ -79,7 +79,7 @@ func (o *opening) beginAnyStream() {
 		return
 	}
 	cp.Foreign = false
-	if cp.Phase == record.Backfilling && o.claimed.Phase != record.Backfilling {
+	if cp.Phase == record.Backfilling && o.slot.latest.claimed.Phase != record.Backfilling {
 		e.Stream.Created = time.Now().UTC().Truncate(time.Microsecond)
 	}
 	if !transit.StoppedCleanly(*cp) || o.plan.Left != 0 {

@@ -61,8 +61,8 @@ func describeRival(stream sink.Stream, m window.Message) string {
 // If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
 // messages from the original.
 func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
-	lineage := newLineage(o.conns, o.claimed, o.plan)
-	o.from.Newcomer = !hasPublished(o.claimed, found) && !o.conns.Stream.Owned
+	lineage := newLineage(o.conns, o.slot.latest.claimed, o.plan)
+	o.from.Newcomer = !hasPublished(o.slot.latest.claimed, found) && !o.conns.Stream.Owned
 	if i := slices.IndexFunc(found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
 		return otherOutboxFault(o.conns, found.Unmatched[i])
 	}
@@ -135,7 +135,7 @@ func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
 	}
 	tail, err := o.conns.Client.Tail(ctx, stream, max(o.prepared.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
 	o.prepared.arrivals.after = max(o.prepared.arrivals.after, stream.Last)
-	i := slices.IndexFunc(tail, newLineage(o.conns, o.claimed, o.plan).isFromTwin)
+	i := slices.IndexFunc(tail, newLineage(o.conns, o.slot.latest.claimed, o.plan).isFromTwin)
 	if i < 0 {
 		return nil, err
 	}

@@ -58,7 +58,7 @@ type opening struct {
 	plan  recovery.Plan // asked for again once this relay holds the slot: only then nobody else changes the facts
 	from  Point         // the result
 
-	claimed  record.Checkpoint // as it was at the last claim
+	slot     *heldSlot
 	rows     rowRecorder
 	backlog  backlogPlan // set by planBacklog
 	prepared preparation
@@ -94,9 +94,13 @@ func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool)
 func (o *opening) resume(ctx context.Context) (err error) {
 	e := o.conns
 	from := &o.from
-	if err := o.takeSlot(ctx, 0); err != nil {
+	held, err := takeSlot(ctx, e, o.past, 0, event.Position{})
+	if err != nil {
 		return err
 	}
+	o.slot = &heldSlot{conns: e, past: o.past, latest: held}
+	o.plan = held.plan
+	from.Checkpoint = held.checkpoint
 	if !o.past.Streamed {
 		o.past.Unclean.Store(!transit.StoppedCleanly(from.Checkpoint))
 	}
@@ -117,7 +121,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 		from.Batch.End = from.Checkpoint.Position
 	}
 	from.Earlier = window.InTransit{Events: from.Checkpoint.Bound, End: cmp.Or(o.plan.Left, now.WALEnd)}
-	if o.rows, err = loadRowRecorder(ctx, e, o.claimed, from.Backlog, o.prepared.reusedIDs); err != nil {
+	if o.rows, err = loadRowRecorder(ctx, e, o.slot.latest.claimed, from.Backlog, o.prepared.reusedIDs); err != nil {
 		return err
 	}
 	if e.Stream.Last > from.Checkpoint.Sequence {
@@ -141,8 +145,12 @@ func (o *opening) resume(ctx context.Context) (err error) {
 		return err
 	}
 	o.beginAnyStream()
+	from.WAL = o.slot.latest.wal
+	from.Confirmed = o.slot.latest.confirmed
+	from.RecordedBefore = o.slot.latest.recordedBefore
+	from.Checkpoint.Publication = o.slot.latest.checkpoint.Publication
 	from.Checkpoint = beginCheckpoint(from.Checkpoint, o.plan.Missed != "", present{
-		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: now.Publication, confirmed: from.Confirmed})
+		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: now.Publication, confirmed: o.slot.latest.confirmed})
 	return e.DB.Store.Begin(ctx, from.Checkpoint)
 }
 

@@ -42,7 +42,7 @@ func (o *opening) beginTables(ctx context.Context) error {
 	if e.Config.Backfill {
 		return nil
 	}
-	err := provenance.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.claimed.Phase == record.Creating || tables.NeedsBackfill())
+	err := provenance.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.slot.latest.claimed.Phase == record.Creating || tables.NeedsBackfill())
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}
