@@ -7,7 +7,6 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
-	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
@@ -40,13 +39,14 @@ func inspectCheckpointMessage(ctx context.Context, e *endpoints.Conns, cp *recor
 }
 
 // describeResending says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
-func describeResending(plan recovery.Plan, from Point, hasEventSetChanged bool) audit.Resending {
-	cp := from.Checkpoint
-	if cp.Foreign || cp.Others != "" || from.Found.Shifted() || plan.AwaitCopies || plan.Missed != "" || hasEventSetChanged {
+func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit.Resending {
+	cp := m.checkpoint
+	plan := a.plan
+	if cp.Foreign || cp.Others != "" || m.found.Shifted() || plan.AwaitCopies || plan.Missed != "" || hasEventSetChanged {
 		return audit.Resending{}
 	}
-	return audit.Resending{MaxSequence: cp.Sequence + uint64(from.Earlier.Events),
-		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: from.Earlier.End}}
+	return audit.Resending{MaxSequence: cp.Sequence + uint64(a.earlier.Events),
+		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: a.earlier.End}}
 }
 
 // planConsumerRecords returns a step of the adopt command for each consumer that is beyond the end of its stream.

@@ -116,14 +116,14 @@ func readMarked(ctx context.Context, e *endpoints.Conns) (marked rowread.Marked,
 // preventSecondMarks makes sure that each message in the stream causes its row to be marked as published only once. The
 // application can set a published row back to pending, to have it sent again. If the old message marked the row a second time,
 // the row would not be sent.
-func (o *opening) preventSecondMarks(ctx context.Context) error {
+func preventSecondMarks(ctx context.Context, e *endpoints.Conns, m matching) (matching, error) {
 	// Reload the list of messages whose rows are already marked as published. Earlier steps of this startup may have added to it.
-	marked, err := readMarked(ctx, o.conns)
+	marked, err := readMarked(ctx, e)
 	if err != nil {
-		return err
+		return matching{}, err
 	}
-	o.from.Found, o.from.Unmatched = withoutSecondMarks(o.from.Found, o.from.Unmatched, marked.Has)
-	return nil
+	m.found, m.unmatched = withoutSecondMarks(m.found, m.unmatched, marked.Has)
+	return m, nil
 }
 
 // withoutSecondMarks returns copies in which the messages that have marked their rows already have the version rowversion.DontMark.

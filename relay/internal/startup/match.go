@@ -6,64 +6,125 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/jackc/pglogrepl"
-
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
+	"outbox-relay/outbox"
+	"outbox-relay/relay/internal/audit"
+	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
 
-// match finds out which of the next events the stream already has, and keeps the result in o.from.Found.
-// The next events are those that the slot gives after the checkpoint. If a batch from the table was not
-// finished, they are the rest of that batch: nothing else was sent while it was under way. end is where WAL
-// ended once this relay held the slot; no earlier session can have sent anything after it.
-func (o *opening) match(ctx context.Context, end pglogrepl.LSN) error {
-	e := o.conns
-	from := &o.from
-	cp := &from.Checkpoint
+// matching is the result of match. Point describes the fields without a comment.
+type matching struct {
+	// checkpoint is the acquired one, updated with the other publishers that the stream has shown.
+	checkpoint          record.Checkpoint
+	found               window.Found
+	unmatched           map[string]window.Message
+	facts               provenance.Facts
+	resending           audit.Resending
+	isNewcomer          bool
+	hasRegularPublisher bool
+	takesOver           bool
+}
+
+// match finds out which of the next events the stream already has. It also marks the rows of messages that belong to none of
+// these events, such as those of a poller.
+func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition) (matching, error) {
+	rows, err := loadRowRecorder(ctx, e, a.slot.latest.claimed, p.created.backlog, p.reusedIDs)
+	if err != nil {
+		return matching{}, err
+	}
+	if e.Stream.Last > a.checkpoint.Sequence {
+		if err := inspectCheckpointMessage(ctx, e, &a.checkpoint); err != nil {
+			return matching{}, err
+		}
+	}
+	m, err := matchAfterCheckpoint(ctx, e, p, a, rows)
+	if err != nil {
+		return matching{}, err
+	}
+	if !usesAnyStream(e) {
+		m.resending = describeResending(a, m, e.DB.Tables.Change().Events)
+	}
+	if transit.FollowsCleanStop(m.checkpoint, m.found) {
+		e.Client.AllLanded()
+	}
+	m.takesOver = takesOverStream(m.checkpoint)
+	if m.takesOver && e.DB.Table.Mode != outbox.Keep {
+		if err := rows.recordPredecessorsRows(ctx, m.checkpoint); err != nil {
+			return matching{}, err
+		}
+	}
+	return preventSecondMarks(ctx, e, m)
+}
+
+// matchAfterCheckpoint pairs the messages after the checkpoint with the next events. Those come from the slot. If a batch from
+// the table was not finished, they are the rest of that batch: nothing else was sent while it was under way.
+func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition, rows rowRecorder) (matching, error) {
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
-		return err
+		return matching{}, err
 	}
-	from.Facts = facts.Facts
-	cp.Foreign = cp.Foreign || facts.HasRegularPublisher()
+	m := matching{checkpoint: a.checkpoint, facts: facts.Facts}
+	m.checkpoint.Foreign = m.checkpoint.Foreign || facts.HasRegularPublisher()
+	change := e.DB.Tables.Change()
+
+	// If pairing fails, its partial result is still checked and reported, since that can explain the failure.
+	m.found, err = pairMessages(ctx, e, a, m.checkpoint)
+	m.isNewcomer = !hasPublished(a.slot.latest.claimed, m.found) && !e.Stream.Owned
+	if rival := checkRivals(ctx, e, a, m, p.arrivals); rival != nil {
+		return matching{}, rival
+	}
+	if refusal := checkMatchAfterChange(change, m.checkpoint, a.batch, a.plan.Left != 0, m.found, err); refusal != nil {
+		return matching{}, recordRefusal(ctx, e, refusal)
+	}
+	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
+	if err == nil {
+		m.found.Unmatched, m.unmatched, err = recordRowsOfUnmatched(ctx, rows, a, m.found.Unmatched)
+	}
+	var reportErr error
+	m.checkpoint, reportErr = reportOtherPublishers(ctx, e, a.lineage(), m.checkpoint, m.found)
+	if err := cmp.Or(err, reportErr); err != nil {
+		return matching{}, explainAmbiguous(ctx, e, m.checkpoint, err)
+	}
+
+	if a.lineage().hasFoundPublisher(m.found, e.Stream.RemovesConsumed) {
+		if err := facts.NotePublisher(ctx, m.checkpoint.Sequence, e.Stream.Last); err != nil {
+			return matching{}, err
+		}
+	}
+	m.hasRegularPublisher = facts.HasRegularPublisher()
+	m.checkpoint.Foreign = m.checkpoint.Foreign || m.hasRegularPublisher
+	if change.Messages {
+		m.found.Versions = nil
+		m.unmatched = withoutVersions(m.unmatched)
+	}
+	return m, nil
+}
+
+// pairMessages reads the messages after the checkpoint and the events that they can belong to, and pairs them.
+func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (window.Found, error) {
 	// A message that is gone can be another publisher's if one was seen, or if the stream has a subject for one.
 	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""
-	bound := limitUnrecorded(*cp, from.Batch)
-	change := e.DB.Tables.Change()
-	hasOtherEvents := mayHaveOtherEvents(change, *cp, from.Batch)
-	from.Found, err = e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers || hasOtherEvents, bound, func(tail []window.Message) (window.Events, error) {
-		return o.listCandidates(ctx, tail, bound, end)
+	hasOtherEvents := mayHaveOtherEvents(e.DB.Tables.Change(), cp, a.batch)
+	bound := limitUnrecorded(cp, a.batch)
+	return e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers || hasOtherEvents, bound, func(tail []window.Message) (window.Events, error) {
+		return listCandidates(ctx, e, a, tail, bound)
 	})
-	if rival := o.checkRivals(ctx, from.Found); rival != nil {
-		return rival
-	}
-	if refusal := checkMatchAfterChange(change, *cp, from.Batch, o.plan.Left != 0, from.Found, err); refusal != nil {
-		return recordRefusal(ctx, o.conns, refusal)
-	}
-	o.prepared.reusedIDs.warnOnce(e.Report, from.Found.Namesakes)
-	if err == nil {
-		err = o.recordRowsOfUnmatched(ctx)
-	}
-	if change.Messages {
-		from.Found.Versions = nil
-		from.Unmatched = withoutVersions(from.Unmatched)
-	}
-	isForeign, reportErr := newLineage(o.conns, o.slot.latest.claimed, o.plan).reportUnmatched(ctx, e, from.Found, cp.Phase == record.Backfilling)
-	err = cmp.Or(err, reportErr)
+}
+
+// reportOtherPublishers reports the messages that belong to no event. It returns the checkpoint with Foreign and Others updated.
+func reportOtherPublishers(ctx context.Context, e *endpoints.Conns, l lineage, cp record.Checkpoint, found window.Found) (record.Checkpoint, error) {
+	isForeign, err := l.reportUnmatched(ctx, e, found, cp.Phase == record.Backfilling)
 	cp.Foreign = cp.Foreign || isForeign
-	if others := from.Found.Others; others.Messages > 0 {
-		e.Report.OtherMessages(others)
-		cp.Others = others.Subject
+	if found.Others.Messages > 0 {
+		e.Report.OtherMessages(found.Others)
+		cp.Others = found.Others.Subject
 	}
-	if err == nil && newLineage(o.conns, o.slot.latest.claimed, o.plan).hasFoundPublisher(from.Found, e.Stream.RemovesConsumed) {
-		err = facts.NotePublisher(ctx, cp.Sequence, e.Stream.Last)
-	}
-	from.HasRegularPublisher = facts.HasRegularPublisher()
-	cp.Foreign = cp.Foreign || from.HasRegularPublisher
-	return o.explainAmbiguous(ctx, err)
+	return cp, err
 }
 
 // limitUnrecorded returns how many events an earlier session can have stored after the checkpoint.
@@ -76,21 +137,20 @@ func limitUnrecorded(cp record.Checkpoint, batch record.TableBatch) int {
 
 // listCandidates returns the events that the messages after the checkpoint can belong to. It flags the messages whose
 // transactions a failover has undone, for the caller that owns them.
-func (o *opening) listCandidates(ctx context.Context, tail []window.Message, bound int, end pglogrepl.LSN) (events window.Events, err error) {
-	e := o.conns
-	cp := o.from.Checkpoint
+func listCandidates(ctx context.Context, e *endpoints.Conns, a acquisition, tail []window.Message, bound int) (events window.Events, err error) {
+	cp := a.checkpoint
 	e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
-	if err := markUndone(tail, e.System, originOf(o.conns, o.slot.latest.claimed)); err != nil {
+	lineage := a.lineage()
+	if err := markUndone(tail, e.System, lineage.origin); err != nil {
 		return events, err
 	}
-	lineage := newLineage(o.conns, o.slot.latest.claimed, o.plan)
-	if len(o.from.Batch.Left()) > 0 {
-		events, err = readBatchEvents(ctx, e.DB, o.from.Batch, lineage.origin)
+	if len(a.batch.Left()) > 0 {
+		events, err = readBatchEvents(ctx, e.DB, a.batch, lineage.origin)
 	} else {
-		c := &collector{after: cp.Position, left: o.plan.Left, since: lineage.restartedAt, origin: lineage.origin, columns: e.DB.Table.Columns,
+		c := &collector{after: cp.Position, left: a.plan.Left, since: lineage.restartedAt, origin: lineage.origin, columns: e.DB.Table.Columns,
 			limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		lacksEvents := func() bool { return len(c.events.IDs) < min(bound, countSlotMessages(tail)) }
-		err = o.slot.readAhead(ctx, o.from.Checkpoint, &lookahead{end: end, visit: c.addEvent, lacksEvents: lacksEvents})
+		err = a.slot.readAhead(ctx, cp, &lookahead{end: a.walEnd, visit: c.addEvent, lacksEvents: lacksEvents})
 		events = c.events
 	}
 	if e.DB.Tables.Change().Messages {
@@ -99,21 +159,20 @@ func (o *opening) listCandidates(ctx context.Context, tail []window.Message, bou
 	return events, err
 }
 
-// recordRowsOfUnmatched marks the rows of messages that belong to no candidate, and takes these messages out of o.from.Found.
-// It keeps those in o.from.Unmatched whose events the slot may still deliver.
-func (o *opening) recordRowsOfUnmatched(ctx context.Context) error {
-	from := &o.from
-	hasBatch := len(from.Batch.Left()) > 0
-	unmatched, err := o.rows.recordLanded(ctx, from.Found.Unmatched)
-	from.Unmatched = selectRedeliverable(unmatched, o.plan.Left != 0, hasBatch)
+// recordRowsOfUnmatched marks the rows of messages that belong to no candidate, and returns the other messages as "rest".
+// "redeliverable" has the messages whose events the slot may still deliver, by id.
+func recordRowsOfUnmatched(ctx context.Context, rows rowRecorder, a acquisition,
+	messages []window.Message) (rest []window.Message, redeliverable map[string]window.Message, err error) {
+	hasBatch := len(a.batch.Left()) > 0
+	rest, err = rows.recordLanded(ctx, messages)
+	redeliverable = selectRedeliverable(rest, a.plan.Left != 0, hasBatch)
 	if err == nil {
-		unmatched, err = o.rows.recordSwept(ctx, unmatched)
+		rest, err = rows.recordSwept(ctx, rest)
 	}
-	if err == nil && (from.Checkpoint.Phase == record.Backfilling || hasBatch) {
-		unmatched, err = o.rows.recordUnmatched(ctx, unmatched)
+	if err == nil && (a.checkpoint.Phase == record.Backfilling || hasBatch) {
+		rest, err = rows.recordUnmatched(ctx, rest)
 	}
-	from.Found.Unmatched = unmatched
-	return err
+	return rest, redeliverable, err
 }
 
 // countSlotMessages returns how many of the messages can be those of events in the slot.
@@ -128,16 +187,15 @@ func countSlotMessages(tail []window.Message) (n int) {
 
 // explainAmbiguous adds the operator's choice to an *AmbiguousError. It first records that foreign messages
 // were seen: otherwise the next start could be sure of what this one was in doubt about.
-func (o *opening) explainAmbiguous(ctx context.Context, err error) error {
+func explainAmbiguous(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, err error) error {
 	var ambiguous *window.AmbiguousError
 	if !errors.As(err, &ambiguous) {
 		return err
 	}
-	e := o.conns
 	if noted := e.DB.Store.NoteForeign(ctx); noted != nil {
 		return noted
 	}
 	return &fault.Error{What: err.Error(), Cause: err,
 		Remedy: "if others publish to the stream, " + route.SetAny + "; otherwise run `outbox-relay adopt --stream-end`. " +
-			fmt.Sprintf("Both lose nothing, and can repeat events after %s", o.from.Checkpoint.Position)}
+			fmt.Sprintf("Both lose nothing, and can repeat events after %s", cp.Position)}
 }

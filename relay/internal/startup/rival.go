@@ -60,14 +60,13 @@ func describeRival(stream sink.Stream, m window.Message) string {
 //
 // If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
 // messages from the original.
-func (o *opening) checkRivals(ctx context.Context, found window.Found) error {
-	lineage := newLineage(o.conns, o.slot.latest.claimed, o.plan)
-	o.from.Newcomer = !hasPublished(o.slot.latest.claimed, found) && !o.conns.Stream.Owned
-	if i := slices.IndexFunc(found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && o.from.Newcomer {
-		return otherOutboxFault(o.conns, found.Unmatched[i])
+func checkRivals(ctx context.Context, e *endpoints.Conns, a acquisition, m matching, seen arrivals) error {
+	lineage := a.lineage()
+	if i := slices.IndexFunc(m.found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && m.isNewcomer {
+		return otherOutboxFault(e, m.found.Unmatched[i])
 	}
-	if !o.past.Streamed && lineage.mayBeCopy() && slices.ContainsFunc(found.Unmatched, lineage.isFromTwin) {
-		return o.awaitSilentOriginal(ctx)
+	if !a.slot.past.Streamed && lineage.mayBeCopy() && slices.ContainsFunc(m.found.Unmatched, lineage.isFromTwin) {
+		return awaitSilentOriginal(ctx, e, lineage, seen)
 	}
 	return nil
 }
@@ -98,13 +97,12 @@ type arrivals struct {
 //
 // Messages from just before a failover may still be in transit. So during an initial grace period, a new message only restarts
 // the wait. After that period, a new message causes an error, since the original must still be running.
-func (o *opening) awaitSilentOriginal(ctx context.Context) error {
-	e := o.conns
+func awaitSilentOriginal(ctx context.Context, e *endpoints.Conns, l lineage, seen arrivals) error {
 	e.Report.Log.Info("the stream has events that this database lacks: checking that no other database publishes them", "duration", originalSilence)
-	defer reportPause(o.conns, "another database may still publish to the stream", originalSilence)()
+	defer reportPause(e, "another database may still publish to the stream", originalSilence)()
 	for allLanded := false; ; {
 		asked := time.Now()
-		twin, err := o.readArrivals(ctx)
+		twin, err := seen.readNew(ctx, e, l)
 		switch {
 		case err != nil:
 			return err
@@ -112,7 +110,7 @@ func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 			return &fault.Error{What: fmt.Sprintf("another copy of this database still publishes to stream %s (message %d): this one is a clone, or the old primary is still running", e.Stream.Name, twin.Sequence),
 				Remedy: "after a failover, stop the old primary and start the relay again; on a clone, " + fault.RemoveRelay +
 					", and use another NATS server or set " + e.Config.Sink(e.System).Stream.Own}
-		case asked.Sub(o.prepared.arrivals.latest) >= originalSilence:
+		case asked.Sub(seen.latest) >= originalSilence:
 			return nil
 		}
 		allLanded = asked.After(e.Client.Landing())
@@ -122,23 +120,23 @@ func (o *opening) awaitSilentOriginal(ctx context.Context) error {
 	}
 }
 
-// arrivalSample is how many of the newest messages readArrivals reads at most.
+// arrivalSample is how many of the newest messages readNew reads at most.
 const arrivalSample = 1024
 
-// readArrivals returns a message that another copy of this database has published since the last call, or nil.
-func (o *opening) readArrivals(ctx context.Context) (*window.Message, error) {
-	config := o.conns.Config.Sink(o.conns.System).Stream
+// readNew returns a message that another copy of this database has published since the last call, or nil.
+func (a *arrivals) readNew(ctx context.Context, e *endpoints.Conns, l lineage) (*window.Message, error) {
+	config := e.Config.Sink(e.System).Stream
 	config.Create = false
-	stream, err := o.conns.Client.OpenStream(ctx, config)
+	stream, err := e.Client.OpenStream(ctx, config)
 	if err != nil {
 		return nil, err
 	}
-	tail, err := o.conns.Client.Tail(ctx, stream, max(o.prepared.arrivals.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
-	o.prepared.arrivals.after = max(o.prepared.arrivals.after, stream.Last)
-	i := slices.IndexFunc(tail, newLineage(o.conns, o.slot.latest.claimed, o.plan).isFromTwin)
+	tail, err := e.Client.Tail(ctx, stream, max(a.after, stream.Last-min(stream.Last, arrivalSample)), arrivalSample)
+	a.after = max(a.after, stream.Last)
+	i := slices.IndexFunc(tail, l.isFromTwin)
 	if i < 0 {
 		return nil, err
 	}
-	o.prepared.arrivals.latest = time.Now()
+	a.latest = time.Now()
 	return &tail[i], nil
 }

@@ -3,7 +3,6 @@
 package startup
 
 import (
-	"cmp"
 	"context"
 	"time"
 
@@ -12,7 +11,6 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/rowread"
-	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
@@ -94,52 +92,20 @@ func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool)
 func (o *opening) resume(ctx context.Context) (err error) {
 	e := o.conns
 	from := &o.from
-	held, err := takeSlot(ctx, e, o.past, 0, event.Position{})
+	a, err := acquire(ctx, e, o.past)
 	if err != nil {
 		return err
 	}
-	o.slot = &heldSlot{conns: e, past: o.past, latest: held}
-	o.plan = held.plan
-	from.Checkpoint = held.checkpoint
-	if !o.past.Streamed {
-		o.past.Unclean.Store(!transit.StoppedCleanly(from.Checkpoint))
-	}
-	// This relay holds the slot now, so an earlier session can't have sent an event that commits after the
-	// present end of WAL.
-	now, err := e.DB.Table.State(ctx, e.DB.SQL)
+	m, err := match(ctx, e, o.prepared, a)
 	if err != nil {
 		return err
 	}
-	if err := o.beginTables(ctx); err != nil {
-		return err
-	}
-	// Only now do the batch's ids have the names of this session's tables.
-	if from.Batch, err = e.DB.Store.Batch(ctx); err != nil {
-		return err
-	}
-	if from.Batch.End.Compare(from.Checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
-		from.Batch.End = from.Checkpoint.Position
-	}
-	from.Earlier = window.InTransit{Events: from.Checkpoint.Bound, End: cmp.Or(o.plan.Left, now.WALEnd)}
-	if o.rows, err = loadRowRecorder(ctx, e, o.slot.latest.claimed, from.Backlog, o.prepared.reusedIDs); err != nil {
-		return err
-	}
-	if e.Stream.Last > from.Checkpoint.Sequence {
-		if err := inspectCheckpointMessage(ctx, e, &from.Checkpoint); err != nil {
-			return err
-		}
-	}
-	if err := o.match(ctx, now.WALEnd); err != nil {
-		return err
-	}
-	if !usesAnyStream(e) {
-		from.Resending = describeResending(o.plan, *from, e.DB.Tables.Change().Events)
-	}
-	if transit.FollowsCleanStop(from.Checkpoint, from.Found) {
-		e.Client.AllLanded()
-	}
+	o.slot = a.slot
+	o.plan = a.plan
+	*from = Point{Checkpoint: m.checkpoint, Batch: a.batch, Found: m.found, Unmatched: m.unmatched, Earlier: a.earlier, Newcomer: m.isNewcomer,
+		HasRegularPublisher: m.hasRegularPublisher, TakesOver: m.takesOver, Trial: from.Trial, Resending: m.resending, Facts: m.facts, Backlog: from.Backlog}
 	// The steps that can refuse come before those that record the session's settings.
-	err = endpoints.InOrder(ctx, o.recordPredecessorsRows, o.preventSecondMarks, o.checkFirstSweep, o.planBacklog,
+	err = endpoints.InOrder(ctx, o.checkFirstSweep, o.planBacklog,
 		o.recordSettings, o.recordFollows, o.recordGaps, func(ctx context.Context) error { return recordFacts(ctx, e) }, o.reopenBacklog)
 	if err != nil {
 		return err
@@ -150,7 +116,7 @@ func (o *opening) resume(ctx context.Context) (err error) {
 	from.RecordedBefore = o.slot.latest.recordedBefore
 	from.Checkpoint.Publication = o.slot.latest.checkpoint.Publication
 	from.Checkpoint = beginCheckpoint(from.Checkpoint, o.plan.Missed != "", present{
-		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: now.Publication, confirmed: o.slot.latest.confirmed})
+		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: a.publication, confirmed: o.slot.latest.confirmed})
 	return e.DB.Store.Begin(ctx, from.Checkpoint)
 }
 

@@ -18,9 +18,8 @@ import (
 //
 // It fails if the set has changed since this session loaded it. Otherwise the checkpoint could describe a publication with a
 // table that the session doesn't know.
-func (o *opening) beginTables(ctx context.Context) error {
-	e := o.conns
-	tables := o.conns.DB.Tables
+func beginTables(ctx context.Context, e *endpoints.Conns, past *Past, held hold) error {
+	tables := e.DB.Tables
 	was := tables.Recorded()
 	if err := tables.CheckCatalog(ctx); err != nil {
 		return err
@@ -34,19 +33,19 @@ func (o *opening) beginTables(ctx context.Context) error {
 			"remedy", "to publish them, put it back, and with OUTBOX_BACKFILL=false replay them; `outbox-relay status` counts them")
 		e.Report.Board.AskForSurvey()
 	}
-	o.past.carrySecrets(tables)
-	if o.plan.Missed != "" {
-		e.Report.Log.Warn("recovering missed events from the table", "reason", o.plan.Missed)
+	past.carrySecrets(tables)
+	if held.plan.Missed != "" {
+		e.Report.Log.Warn("recovering missed events from the table", "reason", held.plan.Missed)
 		e.Report.Metrics.Stream.Healed.Inc()
 	}
 	if e.Config.Backfill {
 		return nil
 	}
-	err := provenance.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, o.slot.latest.claimed.Phase == record.Creating || tables.NeedsBackfill())
+	err := provenance.NoteLeftOut(ctx, e.DB.SQL, e.DB.Table, held.claimed.Phase == record.Creating || tables.NeedsBackfill())
 	if err != nil || !tables.NeedsBackfill() {
 		return err
 	}
-	if err := reportUnlistedRows(ctx, o.conns); err != nil {
+	if err := reportUnlistedRows(ctx, e); err != nil {
 		return err
 	}
 	return tables.NoteListed(ctx, nil)

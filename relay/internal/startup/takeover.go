@@ -18,25 +18,25 @@ import (
 // pending rows that a poller has already published.
 const takeoverMessages = 8 * tailPart
 
+// takesOverStream reports whether the session makes the first backfill into a stream that others have published to.
+func takesOverStream(cp record.Checkpoint) bool {
+	return cp.Phase == record.Backfilling && cp.Sequence > 0 && cp.MessageID == "" && cp.Backfilled == 0
+}
+
 // recordPredecessorsRows prevents duplicates when the relay replaces a poller. The poller may have sent its last rows without
 // marking them as published. This function finds their messages in the stream by id and payload, and marks the rows, so that
 // the first backfill skips them.
-func (o *opening) recordPredecessorsRows(ctx context.Context) error {
-	e := o.conns
-	cp := o.from.Checkpoint
-	o.from.TakesOver = cp.Phase == record.Backfilling && cp.Sequence > 0 && cp.MessageID == "" && cp.Backfilled == 0
-	if !o.from.TakesOver || e.DB.Table.Mode == outbox.Keep {
-		return nil
-	}
+func (r rowRecorder) recordPredecessorsRows(ctx context.Context, cp record.Checkpoint) error {
+	e := r.conns
 	marked := 0
 	for after := max(cp.Sequence-min(cp.Sequence, takeoverMessages), max(e.Stream.First, 1)-1); after < cp.Sequence; after += tailPart {
 		messages, err := e.Client.Tail(ctx, e.Stream, after, int(min(tailPart, cp.Sequence-after)))
 		if err != nil {
 			return err
 		}
-		items, err := findPredecessorsRows(ctx, o.conns, messages)
+		items, err := findPredecessorsRows(ctx, e, messages)
 		if err == nil {
-			err = o.rows.recordStored(ctx, items)
+			err = r.recordStored(ctx, items)
 		}
 		if err != nil && !e.DB.FailsAlone(err) {
 			return err

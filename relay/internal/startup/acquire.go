@@ -1,0 +1,70 @@
+package startup
+
+import (
+	"cmp"
+	"context"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/transit"
+	"outbox-relay/outbox/event"
+	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink/window"
+)
+
+// acquisition is the result of acquire: the slot, and the state in which earlier sessions have left the work.
+type acquisition struct {
+	slot *heldSlot
+	// plan and checkpoint are from the first time that the slot was taken. They are valid for the whole start.
+	plan       recovery.Plan
+	checkpoint record.Checkpoint
+	// batch has the rows that an earlier session began to publish from the table, if any.
+	batch record.TableBatch
+	// earlier says which of the next events earlier sessions may have sent.
+	earlier window.InTransit
+	// walEnd is where WAL ended once the slot was ours. No earlier session can have sent an event that commits after it.
+	walEnd pglogrepl.LSN
+	// publication is the publication's fingerprint at that time.
+	publication string
+}
+
+// acquire takes the slot, claims the checkpoint, and records which tables the session publishes.
+func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, error) {
+	held, err := takeSlot(ctx, e, past, 0, event.Position{})
+	if err != nil {
+		return acquisition{}, err
+	}
+	if !past.Streamed {
+		past.Unclean.Store(!transit.StoppedCleanly(held.checkpoint))
+	}
+	now, err := e.DB.Table.State(ctx, e.DB.SQL)
+	if err != nil {
+		return acquisition{}, err
+	}
+	if err := beginTables(ctx, e, past, held); err != nil {
+		return acquisition{}, err
+	}
+	// Only now do the batch's ids have the names of this session's tables.
+	batch, err := e.DB.Store.Batch(ctx)
+	if err != nil {
+		return acquisition{}, err
+	}
+	if batch.End.Compare(held.checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
+		batch.End = held.checkpoint.Position
+	}
+	return acquisition{
+		slot:        &heldSlot{conns: e, past: past, latest: held},
+		plan:        held.plan,
+		checkpoint:  held.checkpoint,
+		batch:       batch,
+		earlier:     window.InTransit{Events: held.checkpoint.Bound, End: cmp.Or(held.plan.Left, now.WALEnd)},
+		walEnd:      now.WALEnd,
+		publication: now.Publication,
+	}, nil
+}
+
+func (a acquisition) lineage() lineage {
+	return newLineage(a.slot.conns, a.slot.latest.claimed, a.plan)
+}
