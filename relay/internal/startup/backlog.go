@@ -73,54 +73,58 @@ func decideBacklog(f backlogFacts) backlogPlan {
 	return plan
 }
 
-// planBacklog decides about the backfill, and refuses one that would publish the rows of former settings.
-func (o *opening) planBacklog(ctx context.Context) (err error) {
-	db := o.conns.DB
+// planBacklog gathers the facts for decideBacklog, and returns its decision.
+func planBacklog(ctx context.Context, e *endpoints.Conns, a acquisition, created createdSlot) (_ backlogPlan, err error) {
+	db := e.DB
 	facts := backlogFacts{
-		storedPhase:     o.slot.latest.claimed.Phase,
-		phase:           o.from.Checkpoint.Phase,
-		hasMissed:       o.plan.Missed != "",
-		hasSnapshot:     o.from.Backlog != nil,
-		isSnapshotStale: !transit.StoppedCleanly(o.plan.Checkpoint) || o.slot.latest.confirmed > o.prepared.created.beginsAt,
+		storedPhase:     a.slot.latest.claimed.Phase,
+		phase:           a.checkpoint.Phase,
+		hasMissed:       a.plan.Missed != "",
+		hasSnapshot:     created.backlog != nil,
+		isSnapshotStale: !transit.StoppedCleanly(a.plan.Checkpoint) || a.slot.latest.confirmed > created.beginsAt,
 		needsMore:       db.Tables.NeedsBackfill(),
 		due:             db.Tables.ListBacklogsDue(),
 		unfinished:      db.Tables.UnfinishedBackfill(),
 	}
 	if facts.phase == record.Backfilling && !db.Tables.Change().IDs {
 		if _, facts.isListed, err = db.Store.BacklogLeft(ctx); err != nil {
-			return err
+			return backlogPlan{}, err
 		}
 	}
-	o.backlog = decideBacklog(facts)
-	// With a new slot, checkFormerRowsEarly has made this check.
-	if o.backlog.source != newSnapshot || o.prepared.created.beginsAt != 0 {
-		return nil
-	}
-	return o.waive(checkBackfill(ctx, o.conns, o.backlog.only))
+	return decideBacklog(facts), nil
 }
 
-// reopenBacklog carries out the plan. A new slot comes with a snapshot that separates the backlog from the slot's events. Without
-// that, the table is read now, and a lookahead finds out which of the pending rows the slot delivers by itself.
-func (o *opening) reopenBacklog(ctx context.Context) (err error) {
-	from := &o.from
-	if o.backlog.source != slotSnapshot {
-		from.Backlog.Close()
-		from.Backlog = nil
+// beginBackfill carries out the plan. It returns the rows that the session must list, or nil if it has none to list.
+//
+// A new slot comes with a snapshot that separates the backlog from the slot's events. Without that, the table is read now, and a
+// lookahead finds out which of the pending rows the slot delivers by itself.
+func beginBackfill(ctx context.Context, e *endpoints.Conns, a acquisition, created createdSlot, plan backlogPlan) (backlog *outbox.Backlog, err error) {
+	if plan.source != slotSnapshot {
+		created.backlog.Close()
 	}
-	if o.backlog.source == newSnapshot {
-		if from.Backlog, err = openBacklog(ctx, o.conns); err != nil {
-			return err
+	switch plan.source {
+	case noBacklog, storedList:
+		return nil, nil
+	case slotSnapshot:
+		backlog = created.backlog
+	case newSnapshot:
+		if backlog, err = openBacklog(ctx, e); err != nil {
+			return nil, err
 		}
-		if o.backlog.only != nil {
-			from.Backlog.LimitTo(o.backlog.only)
+		if plan.only != nil {
+			backlog.LimitTo(plan.only)
 		}
-		err = o.leaveToSlot(ctx, from.Backlog)
+		err = leaveToSlot(ctx, e, a, backlog)
 	}
-	if err != nil || from.Backlog == nil {
-		return err
+	if err == nil {
+		// An older list lacks the rows that were skipped since. It must go before the session accepts the publication.
+		err = e.DB.Store.BeginBacklog(ctx)
 	}
-	// An older list lacks the rows that were skipped since. It must go before the session accepts the publication.
-	return o.conns.DB.Store.BeginBacklog(ctx)
+	if err != nil {
+		backlog.Close()
+		return nil, err
+	}
+	return backlog, nil
 }
 
 // openBacklog opens a connection that will read the backlog. It needs its own, since it holds a snapshot
@@ -139,8 +143,7 @@ func openBacklog(ctx context.Context, e *endpoints.Conns) (*outbox.Backlog, erro
 }
 
 // leaveToSlot takes the snapshot of a backlog, and excludes the rows that the slot or an unfinished batch delivers.
-func (o *opening) leaveToSlot(ctx context.Context, backlog *outbox.Backlog) error {
-	e, from := o.conns, &o.from
+func leaveToSlot(ctx context.Context, e *endpoints.Conns, a acquisition, backlog *outbox.Backlog) error {
 	// The snapshot comes first and the end of WAL second, so the lookahead covers everything that
 	// the snapshot sees.
 	if _, err := backlog.Snapshot(ctx); err != nil { // taken now: the end of WAL is past all that it sees
@@ -150,9 +153,9 @@ func (o *opening) leaveToSlot(ctx context.Context, backlog *outbox.Backlog) erro
 	if err != nil {
 		return err
 	}
-	leaveToBatch(backlog, from.Batch, e.DB.Table.Mode)
-	rows := &slotRows{after: from.Checkpoint.Position, known: backlog.Known, retried: backlog.Retried}
-	if err := o.slot.readAhead(ctx, o.from.Checkpoint, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
+	leaveToBatch(backlog, a.batch, e.DB.Table.Mode)
+	rows := &slotRows{after: a.checkpoint.Position, known: backlog.Known, retried: backlog.Retried}
+	if err := a.slot.readAhead(ctx, a.checkpoint, &lookahead{end: now.WALEnd, visit: rows.addRow}); err != nil {
 		return err
 	}
 	e.Report.Log.Info("checked which rows the slot will deliver", "rows", len(rows.known)+len(rows.retried), "lsn", now.WALEnd.String())

@@ -61,9 +61,3 @@ func (p *Past) waiveIfCleared(e *endpoints.Conns, err error) (hasWaived bool, _ 
 		"remedy", "none needed if consumers drop repeats by ce-id; to avoid this, stop the relay before you change these settings")
 	return true, nil
 }
-
-func (o *opening) waive(err error) error {
-	hasWaived, err := o.past.waiveIfCleared(o.conns, err)
-	o.prepared.hasWaived = o.prepared.hasWaived || hasWaived
-	return err
-}

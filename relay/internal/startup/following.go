@@ -20,26 +20,25 @@ import (
 )
 
 // recordFollows stores the session's OUTBOX_FOLLOW in the checkpoint, and reads the versions that earlier sessions have sent.
-func (o *opening) recordFollows(ctx context.Context) (err error) {
-	db := o.conns.DB
+func recordFollows(ctx context.Context, db *endpoints.Database) (changes rowread.Changes, err error) {
 	if err = db.Tables.RecordFollows(ctx, db.Store.Epoch()); err == nil && db.Table.Columns.FollowsRows {
-		o.from.Changes, err = rowread.ReadChanges(ctx, db.SQL, db.Table)
+		changes, err = rowread.ReadChanges(ctx, db.SQL, db.Table)
 	}
-	return err
+	return changes, err
 }
 
 // checkFirstSweep looks for old pending rows if OUTBOX_FOLLOW has just changed to "rows". That mode would publish all of them,
 // which could surprise the operator.
-func (o *opening) checkFirstSweep(ctx context.Context) error {
-	db := o.conns.DB
+func checkFirstSweep(ctx context.Context, e *endpoints.Conns, a acquisition) (hasWaived bool, _ error) {
+	db := e.DB
 	if !db.Tables.BeginsToFollowRows() {
-		return nil
+		return false, nil
 	}
 	// Delete any row ids that an earlier attempt has left in outbox_relay_backlog.
 	if err := db.Store.BeginBacklog(ctx); err != nil {
-		return err
+		return false, err
 	}
-	return o.checkUndeliveredRows(ctx)
+	return checkUndeliveredRows(ctx, e, a)
 }
 
 // listPart is how many ids checkUndeliveredRows stores with one statement.
@@ -49,19 +48,18 @@ const listPart = 8192
 //
 // The error offers the operator an SQL statement that marks these rows as published. That statement must not touch rows that
 // are inserted later, so it works from a list of ids, which this function stores in outbox_relay_backlog.
-func (o *opening) checkUndeliveredRows(ctx context.Context) error {
-	e := o.conns
+func checkUndeliveredRows(ctx context.Context, e *endpoints.Conns, a acquisition) (hasWaived bool, _ error) {
 	if e.Config.PublishPending {
-		return nil
+		return false, nil
 	}
-	backlog, err := openBacklog(ctx, o.conns)
+	backlog, err := openBacklog(ctx, e)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer backlog.Close()
 	backlog.Scheduled = true
-	if err := o.leaveToSlot(ctx, backlog); err != nil {
-		return err
+	if err := leaveToSlot(ctx, e, a, backlog); err != nil {
+		return false, err
 	}
 	rows := 0
 	statements := []string{}
@@ -69,17 +67,18 @@ func (o *opening) checkUndeliveredRows(ctx context.Context) error {
 		ids, err := backlog.Next(ctx, listPart)
 		switch {
 		case err != nil:
-			return err
+			return false, err
 		case len(ids) == 0 && len(backlog.Unread) > 0:
-			return o.waive(&fault.Error{What: "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
+			return a.slot.past.waiveIfCleared(e, &fault.Error{
+				What:   "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
 				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"})
 		case len(ids) == 0 && rows == 0:
-			return nil
+			return false, nil
 		case len(ids) == 0:
-			return o.waive(refuseFirstSweep(rows, slices.Compact(statements), e.DB.Tables.Earlier().HasKeptRows()))
+			return a.slot.past.waiveIfCleared(e, refuseFirstSweep(rows, slices.Compact(statements), e.DB.Tables.Earlier().HasKeptRows()))
 		}
 		if err := e.DB.Store.AddBacklog(ctx, checkpoint.BacklogPart{Number: number, IDs: ids}); err != nil {
-			return err
+			return false, err
 		}
 		rows += len(ids)
 		statements = append(statements, markListedRows(e.DB.Table.Parts(ids)[0].Table))

@@ -43,10 +43,9 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 
 // recordGaps checks whether events may have been lost, and records any loss for the status and verify commands. The check needs
 // the previous session's checkpoint, so it must run before this session writes a new one.
-func (o *opening) recordGaps(ctx context.Context) error {
-	e := o.conns
-	if hasSkippedWAL(o.slot.latest.confirmed, o.slot.latest.claimed) {
-		if err := recordSlotGap(ctx, e, o.slot.latest.claimed); err != nil {
+func recordGaps(ctx context.Context, e *endpoints.Conns, held hold) error {
+	if hasSkippedWAL(held.confirmed, held.claimed) {
+		if err := recordSlotGap(ctx, e, held.claimed); err != nil {
 			return err
 		}
 	}
@@ -54,14 +53,14 @@ func (o *opening) recordGaps(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := facts.NoteStandstill(ctx, o.slot.latest.claimed); err != nil {
+	if err := facts.NoteStandstill(ctx, held.claimed); err != nil {
 		return err
 	}
-	if facts.IsBackfillOrdered && o.slot.latest.claimed.Phase == record.Creating && !e.Config.Backfill {
+	if facts.IsBackfillOrdered && held.claimed.Phase == record.Creating && !e.Config.Backfill {
 		if err := facts.NoteMissed(ctx); err != nil {
 			return err
 		}
 	}
-	isReplaced := !e.Stream.Created.Equal(o.slot.latest.claimed.StreamCreated) && e.Stream.First > o.slot.latest.claimed.Sequence
+	isReplaced := !e.Stream.Created.Equal(held.claimed.StreamCreated) && e.Stream.First > held.claimed.Sequence
 	return facts.ResolveAnnouncedLoss(ctx, isReplaced, 0)
 }

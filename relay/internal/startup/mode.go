@@ -72,18 +72,14 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 //
 // If a backfill is beginning, it puts the current time into Stream.Created, which is saved with the checkpoint. The backfill's
 // message ids are computed from that time, and so stay the same after a crash.
-func (o *opening) beginAnyStream() {
-	e := o.conns
-	cp := &o.from.Checkpoint
-	if !usesAnyStream(e) {
-		return
-	}
+func beginAnyStream(e *endpoints.Conns, a acquisition, cp record.Checkpoint) record.Checkpoint {
 	cp.Foreign = false
-	if cp.Phase == record.Backfilling && o.slot.latest.claimed.Phase != record.Backfilling {
+	if cp.Phase == record.Backfilling && a.slot.latest.claimed.Phase != record.Backfilling {
 		e.Stream.Created = time.Now().UTC().Truncate(time.Microsecond)
 	}
-	if !transit.StoppedCleanly(*cp) || o.plan.Left != 0 {
+	if !transit.StoppedCleanly(cp) || a.plan.Left != 0 {
 		e.Report.Log.Info("the last session didn't stop cleanly: events in this range may repeat", "after_position", cp.Position.String(),
-			"before_lsn", o.from.Earlier.End.String(), "from_table", cp.Phase == record.Backfilling || len(o.from.Batch.Left()) > 0)
+			"before_lsn", a.earlier.End.String(), "from_table", cp.Phase == record.Backfilling || len(a.batch.Left()) > 0)
 	}
+	return cp
 }

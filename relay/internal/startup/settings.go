@@ -23,7 +23,7 @@ import (
 // the settings, and package inspect finds the rows.
 
 // checkFormerRowsEarly refuses a start that is sure to publish all pending rows, if some are pending only because the settings
-// have changed. It comes before the first claim, so a rollback finds nothing changed. planBacklog checks any other backfill.
+// have changed. It comes before the first claim, so a rollback finds nothing changed. The phase decide checks any other backfill.
 func checkFormerRowsEarly(ctx context.Context, e *endpoints.Conns, plan recovery.Plan) error {
 	if e.Config.Table.Columns.FollowsRows {
 		return checkSweep(ctx, e)
@@ -55,18 +55,18 @@ func checkBackfill(ctx context.Context, e *endpoints.Conns, only []uint32) error
 const formerRowsLimit = 3 * time.Second
 
 // recordSettings records the session's settings, and the former ones whose rows a later start must look for.
-func (o *opening) recordSettings(ctx context.Context) error {
-	tables := o.conns.DB.Tables
+func recordSettings(ctx context.Context, e *endpoints.Conns, d decision) error {
+	tables := e.DB.Tables
 	formers := tables.Earlier().Formers
 	hasSeenAll := !tables.HasFaultyTables()
 	switch {
 	case tables.Interim:
-	case o.conns.Config.Table.Columns.FollowsRows:
-		if hasSeenAll || o.prepared.hasWaived {
+	case e.Config.Table.Columns.FollowsRows:
+		if hasSeenAll || d.hasWaived {
 			formers = nil
 		}
 	case tables.Earlier().HasNewFormer:
-		if mayHaveRows := warnOfFormerRows(ctx, o.conns, formers); hasSeenAll && !mayHaveRows {
+		if mayHaveRows := warnOfFormerRows(ctx, e, formers); hasSeenAll && !mayHaveRows {
 			formers = nil
 		}
 	}
@@ -75,10 +75,10 @@ func (o *opening) recordSettings(ctx context.Context) error {
 		return err
 	}
 	if rows > 0 {
-		o.conns.Report.Log.Warn("the settings have changed: published rows that wait for their deletion are deleted even if they were updated", "rows", rows,
+		e.Report.Log.Warn("the settings have changed: published rows that wait for their deletion are deleted even if they were updated", "rows", rows,
 			"remedy", "none needed: with OUTBOX_FOLLOW=inserts, an update is no event")
 	}
-	return tables.RecordSettings(ctx, o.backlog.only, formers)
+	return tables.RecordSettings(ctx, d.backlog.only, formers)
 }
 
 // warnOfFormerRows tells the operator of rows that only a backfill would publish. A search that fails or takes long stops nothing.

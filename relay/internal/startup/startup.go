@@ -4,7 +4,6 @@ package startup
 
 import (
 	"context"
-	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -13,7 +12,6 @@ import (
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
-	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
@@ -48,26 +46,12 @@ type Point struct {
 	Backlog *outbox.Backlog
 }
 
-// opening finds out where a session starts, and creates the slot if necessary. Package recovery makes
-// the plan; opening gathers the facts for it and carries it out.
-type opening struct {
-	conns *endpoints.Conns
-	past  *Past         // of the supervisor, whose goroutine this is
-	plan  recovery.Plan // asked for again once this relay holds the slot: only then nobody else changes the facts
-	from  Point         // the result
-
-	slot     *heldSlot
-	rows     rowRecorder
-	backlog  backlogPlan // set by planBacklog
-	prepared preparation
-}
-
 // Open returns where a session on these connections starts. It holds the slot then. The caller closes the
 // backlog, which may be nil.
 //
-// With backfillAll, a first run also publishes pending rows that have a publication time.
-func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool) (Point, error) {
-	// This comes before the first commit, which may wait for a standby.
+// Each phase is in the file of its name. With backfillAll, a first run also publishes pending rows that have a publication time.
+func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool) (_ Point, err error) {
+	// This comes before the first write, which may wait for a standby.
 	if _, err := endpoints.ReportStandbyNames(ctx, e.DB.SQL, e.Report); err != nil {
 		return Point{}, err
 	}
@@ -78,66 +62,22 @@ func Open(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bool)
 	if err != nil {
 		return Point{}, err
 	}
-	o := &opening{conns: e, past: past, prepared: prepared, from: Point{Trial: past.Trial, Backlog: prepared.created.backlog}}
-	err = o.resume(ctx)
+	defer func() {
+		if err != nil {
+			prepared.created.backlog.Close()
+		}
+	}()
+	acquired, err := acquire(ctx, e, past)
 	if err != nil {
-		o.from.Backlog.Close()
+		return Point{}, err
 	}
-	return o.from, err
-}
-
-// resume starts to read from the slot, and finds out where publishing continues: it matches the messages
-// after the checkpoint in the stream with the events after it in the slot. It then records that
-// publishing begins, before anything is sent.
-func (o *opening) resume(ctx context.Context) (err error) {
-	e := o.conns
-	from := &o.from
-	a, err := acquire(ctx, e, o.past)
+	matched, err := match(ctx, e, prepared, acquired)
 	if err != nil {
-		return err
+		return Point{}, err
 	}
-	m, err := match(ctx, e, o.prepared, a)
+	decided, err := decide(ctx, e, prepared, acquired)
 	if err != nil {
-		return err
+		return Point{}, err
 	}
-	o.slot = a.slot
-	o.plan = a.plan
-	*from = Point{Checkpoint: m.checkpoint, Batch: a.batch, Found: m.found, Unmatched: m.unmatched, Earlier: a.earlier, Newcomer: m.isNewcomer,
-		HasRegularPublisher: m.hasRegularPublisher, TakesOver: m.takesOver, Trial: from.Trial, Resending: m.resending, Facts: m.facts, Backlog: from.Backlog}
-	// The steps that can refuse come before those that record the session's settings.
-	err = endpoints.InOrder(ctx, o.checkFirstSweep, o.planBacklog,
-		o.recordSettings, o.recordFollows, o.recordGaps, func(ctx context.Context) error { return recordFacts(ctx, e) }, o.reopenBacklog)
-	if err != nil {
-		return err
-	}
-	o.beginAnyStream()
-	from.WAL = o.slot.latest.wal
-	from.Confirmed = o.slot.latest.confirmed
-	from.RecordedBefore = o.slot.latest.recordedBefore
-	from.Checkpoint.Publication = o.slot.latest.checkpoint.Publication
-	from.Checkpoint = beginCheckpoint(from.Checkpoint, o.plan.Missed != "", present{
-		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: a.publication, confirmed: o.slot.latest.confirmed})
-	return e.DB.Store.Begin(ctx, from.Checkpoint)
-}
-
-// present has the facts of both servers with which a session begins.
-type present struct {
-	timeline      int32
-	streamCreated time.Time
-	publication   string        // its fingerprint
-	confirmed     pglogrepl.LSN // by the slot
-}
-
-// beginCheckpoint returns the checkpoint with which a session begins to publish. recoversMissed is true if that session publishes
-// the rows that the slot may have missed, and so accepts the publication as it is.
-func beginCheckpoint(cp record.Checkpoint, recoversMissed bool, now present) record.Checkpoint {
-	cp.Timeline = now.timeline
-	cp.StreamCreated = now.streamCreated
-	cp.Confirmed = max(cp.Confirmed, now.confirmed)
-	// A relay that has gone back has more events in the stream after the checkpoint, or on their way there.
-	cp.Bound = max(cp.Bound, UnrecordedBound)
-	if cp.Publication == "" || recoversMissed {
-		cp.Publication = now.publication
-	}
-	return cp
+	return commit(ctx, e, prepared, acquired, matched, decided)
 }

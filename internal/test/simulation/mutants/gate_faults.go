@@ -68,11 +68,11 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"startup: the saved versions of changed rows are ignored", startup + "following.go",
-			"o.from.Changes, err = rowread.ReadChanges(", "_, err = rowread.ReadChanges("},
+			"changes, err = rowread.ReadChanges(", "_, err = rowread.ReadChanges("},
 		endToEnd("TestRowsOfConsumedMessagesAfterCrash"),
 	},
 	{
-		fault{"startup: a crash looks like a clean stop", startup + "startup.go", "cp.Bound = max(cp.Bound, UnrecordedBound)", "cp.Bound = 0"},
+		fault{"startup: a crash looks like a clean stop", startup + "commit.go", "cp.Bound = max(cp.Bound, UnrecordedBound)", "cp.Bound = 0"},
 		endToEnd("TestStopWithoutAcksIsNotClean"),
 	},
 	{
@@ -116,7 +116,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"startup: with any, a backfill's ids change after a crash", startup + "mode.go",
-			" && o.claimed.Phase != record.Backfilling", ""},
+			" && a.slot.latest.claimed.Phase != record.Backfilling", ""},
 		endToEnd("TestAnyStreamBackfillsHaveTheirOwnIDs"),
 	},
 	{
