@@ -9,6 +9,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/spf13/cobra"
+
+	"outbox-relay/internal/base/version"
 )
 
 func newVersionCommand(build Build, std streams) *cobra.Command {
@@ -32,19 +34,30 @@ type Build struct{ Version, Commit string }
 
 // withDefaults fills the empty fields from Go's record of the checkout that it built.
 func (b Build) withDefaults() Build {
-	var version string
+	info, _ := debug.ReadBuildInfo()
+	return b.completeFrom(cmp.Or(info, &debug.BuildInfo{}))
+}
+
+func (b Build) completeFrom(info *debug.BuildInfo) Build {
+	commit := cmp.Or(b.Commit, describeCommit(info))
+	name := version.Development(commit)
+	// Go records the tag as the module's version only if the checkout is at that tag, and has no changes.
+	if info.Main.Version == version.Tag {
+		name = version.Tag
+	}
+	return Build{Version: cmp.Or(b.Version, name), Commit: cmp.Or(commit, "unknown")}
+}
+
+// describeCommit returns an empty string if Go has recorded no commit, as with `go run`.
+func describeCommit(info *debug.BuildInfo) string {
 	settings := map[string]string{}
-	if info, ok := debug.ReadBuildInfo(); ok {
-		version = info.Main.Version
-		for _, s := range info.Settings {
-			settings[s.Key] = s.Value
-		}
+	for _, s := range info.Settings {
+		settings[s.Key] = s.Value
 	}
-	commit := cmp.Or(settings["vcs.revision"], "unknown")
 	if settings["vcs.modified"] == "true" {
-		commit += " with changes"
+		return settings["vcs.revision"] + version.WithChanges
 	}
-	return Build{Version: cmp.Or(b.Version, version, "development"), Commit: cmp.Or(b.Commit, commit)}
+	return settings["vcs.revision"]
 }
 
 // newBuildMetric returns the metric outbox_relay_build_info. Its value is always 1; the labels carry the

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/version"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -55,10 +56,11 @@ func TestContainers(t *testing.T) {
 	awaitEngine(t)
 	steps := testenv.Commands(t, "deploy.md", "A container") // build, run, an event, a standby
 	run(t, steps[0])
-	if version := run(t, "docker run --rm outbox-relay:1.0.0 version"); !strings.HasPrefix(version, "outbox-relay v1.0.0\n") {
-		t.Errorf("the image's version is %s", version)
+	const image = "outbox-relay:" + version.Number
+	if got := run(t, "docker run --rm "+image+" version"); !strings.HasPrefix(got, "outbox-relay "+version.Tag) {
+		t.Errorf("the image's version is %s", got)
 	}
-	layers := "docker inspect --format '{{.RootFS.Layers}}' outbox-relay:1.0.0"
+	layers := "docker inspect --format '{{.RootFS.Layers}}' " + image
 	first := run(t, layers)
 	// An empty TARGETOS means the same system. It repeats the steps that write the image's files, and unlike --no-cache
 	// it keeps the compiled packages.

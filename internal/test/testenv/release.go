@@ -13,19 +13,20 @@ import (
 
 // Release is an earlier release that this checkout must stay compatible with.
 type Release struct {
-	Commit string
-	Schema int // the number of its last migration
+	Version string
+	Commit  string
+	Schema  int // the number of its last migration
 }
 
 // Releases lists the releases, oldest first.
 var Releases = []Release{
-	{Commit: "86ddae5", Schema: 3},
-	{Commit: "5f09a50", Schema: 11},
-	{Commit: "003d8c0", Schema: 12},
-	{Commit: "a577305", Schema: 13},
-	{Commit: "25de58a", Schema: 13},
-	{Commit: "7436650", Schema: 14},
-	{Commit: "046f42a7", Schema: 15},
+	{Version: "0.1", Commit: "86ddae5", Schema: 3},
+	{Version: "0.2", Commit: "5f09a50", Schema: 11},
+	{Version: "0.3", Commit: "003d8c0", Schema: 12},
+	{Version: "0.4", Commit: "a577305", Schema: 13},
+	{Version: "0.5", Commit: "25de58a", Schema: 13},
+	{Version: "0.6", Commit: "7436650", Schema: 14},
+	{Version: "0.7", Commit: "046f42a7", Schema: 15},
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is

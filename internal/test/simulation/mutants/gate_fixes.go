@@ -1,6 +1,6 @@
 package main
 
-// undoneFixes take back the fixes of code in the first table of CHANGELOG.md.
+// undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
 		fault{"verify: the lost messages of an emptied stream count as purged", "internal/inspect/verify/gaps.go",
