@@ -208,25 +208,27 @@ pictures:
 docs: SITE ?= dist/docs
 docs:
 	rm -rf $(SITE) && mkdir -p $(SITE)
-	cp -R README.md CHANGELOG.md CONTRIBUTING.md docs deploy examples site/. $(SITE)
+	cp -R README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md docs deploy examples site/. $(SITE)
 	cd $(SITE) && npm install --no-audit --no-fund --ignore-scripts && npx vitepress build
 
 ## build: the relay as a static binary
 build:
 	$(GO) build -ldflags "-s -w" -o outbox-relay .
 
-## release: what is published of the commit's tag, in dist
+## release: the archives, their bills of materials and the chart, in dist. PLATFORMS=linux/amd64 builds only that one.
+## With TAG, the checkout must be exactly that tag
+RELEASE_TOOL = $(GO) run ./internal/tools/release $(if $(PLATFORMS),-targets "$$PLATFORMS") $(if $(TAG),-tag "$$TAG")
 release:
-	$(GO) run ./internal/tools/release
+	$(RELEASE_TOOL)
 
 ## release-check: builds it twice, the second time in a clone and with nothing cached
 release-check: release
 	rm -rf dist/check && git clone --quiet . dist/check/clone
-	cd dist/check/clone && GOCACHE=$(CURDIR)/dist/check/cache $(GO) run ./internal/tools/release
+	cd dist/check/clone && GOCACHE=$(CURDIR)/dist/check/cache $(RELEASE_TOOL)
 	cmp dist/SHA256SUMS dist/check/clone/dist/SHA256SUMS
 	rm -rf dist/check
 
 ## release-publish: attaches the files of `make release` to a new GitHub release of TAG; needs gh
 release-publish:
 	gh release create "$${TAG:?set it to the tag of the release}" --verify-tag $(if $(findstring -,$(TAG)),--prerelease) \
-		--notes "See CHANGELOG.md." dist/*.tar.gz dist/*.cdx.json dist/SHA256SUMS
+		--notes "See CHANGELOG.md." dist/*.tar.gz dist/*.tgz dist/*.cdx.json dist/SHA256SUMS

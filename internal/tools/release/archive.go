@@ -8,13 +8,49 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"outbox-relay/internal/base/version"
 )
 
-const systemdUnit = "deploy/systemd/outbox-relay.service"
+const (
+	systemdUnit = "deploy/systemd/outbox-relay.service"
+	// chartFile is the name that `helm package` would choose.
+	chartFile = "outbox-relay-" + version.Number + ".tgz"
+)
 
-// archive writes a tar.gz of the binary and the bundled files, in one folder. It
-// depends on nothing but the files' content and the release's time.
-func (r *release) archive(path, folder, binary, system string) (err error) {
+// member is a file of an archive.
+type member struct {
+	// name is its path in the archive, and source its path on this machine.
+	name, source string
+	mode         int64
+}
+
+// archive packs the binary and the bundled files into one folder.
+func (r *release) archive(path, folder, binary, system string) error {
+	members := []member{{filepath.Join(folder, "outbox-relay"), binary, 0o755}}
+	for _, name := range r.bundled {
+		members = append(members, member{filepath.Join(folder, name), filepath.Join(r.source, name), 0o644})
+	}
+	if system == "linux" {
+		// Install scripts written for earlier archives expect the unit next to the binary.
+		members = append(members, member{filepath.Join(folder, filepath.Base(systemdUnit)), filepath.Join(r.source, systemdUnit), 0o644})
+	}
+	return r.writeTarball(path, members)
+}
+
+// packageChart packs the chart's folder. A packaged chart is nothing more, so a release doesn't need Helm.
+func (r *release) packageChart(path string) error {
+	var members []member
+	for _, name := range r.bundled {
+		if inChart, found := strings.CutPrefix(name, "deploy/helm/outbox-relay/"); found {
+			members = append(members, member{filepath.Join("outbox-relay", inChart), filepath.Join(r.source, name), 0o644})
+		}
+	}
+	return r.writeTarball(path, members)
+}
+
+// writeTarball writes a tar.gz that depends only on the members and the release's time.
+func (r *release) writeTarball(path string, members []member) (err error) {
 	file, err := os.Create(path)
 	if err != nil {
 		return err
@@ -22,17 +58,8 @@ func (r *release) archive(path, folder, binary, system string) (err error) {
 	defer func() { err = errors.Join(err, file.Close()) }()
 	packed := gzip.NewWriter(file)
 	files := tar.NewWriter(packed)
-	if err := r.add(files, filepath.Join(folder, "outbox-relay"), binary, 0o755); err != nil {
-		return err
-	}
-	for _, name := range r.bundled {
-		if err := r.add(files, filepath.Join(folder, name), filepath.Join(r.source, name), 0o644); err != nil {
-			return err
-		}
-	}
-	if system == "linux" {
-		// Install scripts written for earlier archives expect the unit next to the binary.
-		if err := r.add(files, filepath.Join(folder, filepath.Base(systemdUnit)), filepath.Join(r.source, systemdUnit), 0o644); err != nil {
+	for _, m := range members {
+		if err := r.add(files, m.name, m.source, m.mode); err != nil {
 			return err
 		}
 	}
@@ -42,7 +69,7 @@ func (r *release) archive(path, folder, binary, system string) (err error) {
 // listBundledFiles returns the sorted paths of the docs and of the files that they refer to. It asks
 // git, so that untracked files, such as node_modules or local credentials, stay out of a release.
 func (r *release) listBundledFiles(ctx context.Context) ([]string, error) {
-	out, err := r.git(ctx, "ls-files", "-z", "--", "LICENSE", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "deploy", "docs", "examples")
+	out, err := r.git(ctx, "ls-files", "-z", "--", "LICENSE", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "deploy", "docs", "examples")
 	if err != nil {
 		return nil, err
 	}

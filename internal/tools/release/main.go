@@ -1,7 +1,5 @@
-// Command release builds what is published of a version: for each platform the
-// static binary with its licence and documents in an archive, its bill of
-// materials, and the checksums of all. The same commit gives the same bytes, wherever
-// the checkout lies and whichever Go the machine has.
+// Command release builds the files of a release: an archive and a bill of materials for each platform, the Helm chart, and their
+// checksums. The same commit gives the same bytes, wherever the checkout is and whichever Go the machine has.
 package main
 
 import (
@@ -13,7 +11,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -29,6 +26,7 @@ func main() {
 	r := release{toolchain: newestGo}
 	flag.StringVar(&r.source, "source", ".", "the checkout")
 	flag.StringVar(&r.out, "out", "dist", "the folder to make")
+	flag.StringVar(&r.requiredTag, "tag", "", "fail unless the checkout is exactly this tag")
 	targets := flag.String("targets", "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64", "platforms")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -42,7 +40,8 @@ func main() {
 type release struct {
 	source, out string
 	toolchain   string    // such as go1.26.12
-	version     string    // of the tag, or of what git makes of the commit
+	requiredTag string    // if empty, a checkout without a tag can be built, too
+	version     string    // see chooseVersion
 	commit      string    // with its changes, if there are any
 	time        time.Time // of all files: SOURCE_DATE_EPOCH, or that of the commit
 	bundled     []string  // files that every archive has besides the binary, relative to source
@@ -70,32 +69,10 @@ func (r *release) run(ctx context.Context, targets []string) (err error) {
 			return fmt.Errorf("%s: %w", target, err)
 		}
 	}
+	if err := r.publish(chartFile, r.packageChart); err != nil {
+		return err
+	}
 	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), []byte(r.sums.String()), 0o644)
-}
-
-// identify asks git which version this is, and of when.
-func (r *release) identify(ctx context.Context) (err error) {
-	if r.version, err = r.git(ctx, "describe", "--tags", "--always", "--dirty"); err != nil {
-		return err
-	}
-	if r.commit, err = r.git(ctx, "rev-parse", "HEAD"); err != nil {
-		return err
-	}
-	if strings.HasSuffix(r.version, "-dirty") {
-		r.commit += " with changes"
-	}
-	epoch := os.Getenv("SOURCE_DATE_EPOCH")
-	if epoch == "" {
-		if epoch, err = r.git(ctx, "log", "-1", "--format=%ct"); err != nil {
-			return err
-		}
-	}
-	seconds, err := strconv.ParseInt(epoch, 10, 64)
-	if err != nil {
-		return fmt.Errorf("SOURCE_DATE_EPOCH: %w: give seconds since 1970", err)
-	}
-	r.time = time.Unix(seconds, 0).UTC()
-	return nil
 }
 
 func (r *release) git(ctx context.Context, args ...string) (string, error) {

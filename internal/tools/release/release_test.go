@@ -17,7 +17,9 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/base/version"
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/cache"
 )
 
 // host is the only platform that the tests build for: the others differ in what
@@ -33,7 +35,7 @@ func checkout(t *testing.T, folder string) string {
 	dir := filepath.Join(t.TempDir(), folder)
 	for _, args := range [][]string{
 		{"clone", "--quiet", "--no-hardlinks", filepath.Join("..", "..", ".."), dir},
-		{"-C", dir, "tag", "--force", "v9.8.7"},
+		{"-C", dir, "tag", "--force", version.Tag},
 	} {
 		if out, err := exec.Command("git", args...).CombinedOutput(); err != nil {
 			t.Fatalf("git %s: %v\n%s", args[0], err, out)
@@ -67,14 +69,15 @@ func released(t *testing.T, source string) (files map[string][]byte) {
 func TestRelease(t *testing.T) {
 	testenv.Full(t)
 	files := released(t, checkout(t, "a"))
-	name := "outbox-relay_v9.8.7_" + strings.ReplaceAll(host, "/", "_")
+	name := "outbox-relay_" + version.Tag + "_" + strings.ReplaceAll(host, "/", "_")
 	requireSums(t, files, name)
 	requireMaterials(t, files[name+".cdx.json"])
 	requireArchive(t, files[name+".tar.gz"], name)
+	requireChart(t, files[chartFile])
 
 	again := released(t, checkout(t, "another/and deeper"))
-	if len(files) != 3 || len(again) != 3 {
-		t.Errorf("%d and %d files, want 3", len(files), len(again))
+	if len(files) != 4 || len(again) != 4 {
+		t.Errorf("%d and %d files, want 4", len(files), len(again))
 	}
 	for name, content := range files {
 		if !slices.Equal(content, again[name]) {
@@ -86,8 +89,8 @@ func TestRelease(t *testing.T) {
 func requireSums(t *testing.T, files map[string][]byte, name string) {
 	t.Helper()
 	want := ""
-	for _, suffix := range []string{".tar.gz", ".cdx.json"} {
-		want += fmt.Sprintf("%x  %s\n", sha256.Sum256(files[name+suffix]), name+suffix)
+	for _, file := range []string{name + ".tar.gz", name + ".cdx.json", chartFile} {
+		want += fmt.Sprintf("%x  %s\n", sha256.Sum256(files[file]), file)
 	}
 	if got := string(files["SHA256SUMS"]); got != want {
 		t.Errorf("SHA256SUMS:\n%swant:\n%s", got, want)
@@ -107,7 +110,7 @@ func requireMaterials(t *testing.T, text []byte) {
 	if err := json.Unmarshal(text, &bill); err != nil {
 		t.Fatal(err)
 	}
-	if bill.BOMFormat != "CycloneDX" || bill.Metadata.Component != (component{"outbox-relay", "v9.8.7"}) {
+	if bill.BOMFormat != "CycloneDX" || bill.Metadata.Component != (component{"outbox-relay", version.Tag}) {
 		t.Errorf("the bill is a %s of %v", bill.BOMFormat, bill.Metadata.Component)
 	}
 	has := func(name string) bool {
@@ -122,7 +125,7 @@ func requireMaterials(t *testing.T, text []byte) {
 func requireArchive(t *testing.T, packed []byte, folder string) {
 	t.Helper()
 	path, names := unpack(t, packed)
-	want := []string{"outbox-relay", "LICENSE", "README.md", "CHANGELOG.md", "deploy/postgres/roles.sql",
+	want := []string{"outbox-relay", "LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "deploy/postgres/roles.sql",
 		"deploy/prometheus/alerts.yml", "deploy/helm/outbox-relay/Chart.yaml", "examples/go.mod"}
 	if runtime.GOOS == "linux" {
 		want = append(want, "outbox-relay.service")
@@ -144,8 +147,32 @@ func requireArchive(t *testing.T, packed []byte, folder string) {
 	out, err := exec.Command(filepath.Join(path, folder, "outbox-relay"), "version").Output()
 	lines := strings.Split(string(out), "\n")
 	commit, _ := exec.Command("git", "rev-parse", "HEAD").Output()
-	if err != nil || lines[0] != "outbox-relay v9.8.7" || lines[1] != "commit "+strings.TrimSpace(string(commit)) {
+	if err != nil || lines[0] != "outbox-relay "+version.Tag || lines[1] != "commit "+strings.TrimSpace(string(commit)) {
 		t.Errorf("the released binary says %q: %v", out, err)
+	}
+}
+
+// requireChart checks that Helm renders the packaged chart as it renders the chart's folder.
+func requireChart(t *testing.T, packed []byte) {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), chartFile)
+	if err := os.WriteFile(path, packed, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	installed, err := cache.CondaPackages(t.Context(), t.Logf, "kubernetes-helm=4.2.0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	helm := filepath.Join(installed, "bin", "helm")
+	render := func(chart string) string {
+		out, err := exec.Command(helm, "template", "shop", chart, "--set", "prometheusRule.enabled=true,config.NATS_URL=nats://nats").Output()
+		if err != nil {
+			t.Fatalf("helm template %s: %v", chart, err)
+		}
+		return string(out)
+	}
+	if got := render(path); got != render("../../../deploy/helm/outbox-relay") || !strings.Contains(got, "outbox-relay:"+version.Number) {
+		t.Errorf("the packaged chart gives:\n%s", got)
 	}
 }
 

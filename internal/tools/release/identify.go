@@ -1,0 +1,68 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"outbox-relay/internal/base/version"
+)
+
+// identify sets the release's commit, version and time.
+func (r *release) identify(ctx context.Context) (err error) {
+	if r.commit, err = r.git(ctx, "rev-parse", "HEAD"); err != nil {
+		return err
+	}
+	changes, err := r.git(ctx, "status", "--porcelain", "--untracked-files=no")
+	if err != nil {
+		return err
+	}
+	if changes != "" {
+		r.commit += version.WithChanges
+	}
+	tags, err := r.git(ctx, "tag", "--points-at", "HEAD", "--list", "v[0-9]*", "[0-9]*.[0-9]*.[0-9]*")
+	if err != nil {
+		return err
+	}
+	if r.version, err = chooseVersion(r.commit, strings.Fields(tags), r.requiredTag); err != nil {
+		return err
+	}
+	r.time, err = r.readFileTime(ctx)
+	return err
+}
+
+// chooseVersion returns version.Tag only for the unchanged commit with that tag. Any other checkout gets a development version,
+// unless a tag is required.
+func chooseVersion(commit string, tags []string, requiredTag string) (string, error) {
+	for _, tag := range append(tags, requiredTag) {
+		if tag != "" && tag != version.Tag {
+			return "", fmt.Errorf("the tag is %s, but the source has version %s: use the tag %[2]s instead, "+
+				"or change Number in internal/base/version/version.go and tag that commit", tag, version.Tag)
+		}
+	}
+	switch {
+	case len(tags) > 0 && !strings.HasSuffix(commit, version.WithChanges):
+		return version.Tag, nil
+	case requiredTag != "":
+		return "", fmt.Errorf("TAG is %s, but the checkout is commit %s: check out that tag without changes, or unset TAG", requiredTag, commit)
+	}
+	return version.Development(commit), nil
+}
+
+// readFileTime returns SOURCE_DATE_EPOCH, or the commit's time if that is not set.
+func (r *release) readFileTime(ctx context.Context) (_ time.Time, err error) {
+	epoch := os.Getenv("SOURCE_DATE_EPOCH")
+	if epoch == "" {
+		if epoch, err = r.git(ctx, "log", "-1", "--format=%ct"); err != nil {
+			return time.Time{}, err
+		}
+	}
+	seconds, err := strconv.ParseInt(epoch, 10, 64)
+	if err != nil {
+		return time.Time{}, fmt.Errorf("SOURCE_DATE_EPOCH: %w: give seconds since 1970", err)
+	}
+	return time.Unix(seconds, 0).UTC(), nil
+}
