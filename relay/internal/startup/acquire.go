@@ -17,7 +17,8 @@ import (
 // acquisition is the result of acquire: the slot, and the state in which earlier sessions have left the work.
 type acquisition struct {
 	slot *heldSlot
-	// plan and checkpoint are from the first time that the slot was taken. They are valid for the whole start.
+	// plan and checkpoint are from the first time that the slot was taken. They are never updated: matching.checkpoint has
+	// the newer Foreign and Others, and slot.latest the newer Publication.
 	plan       recovery.Plan
 	checkpoint record.Checkpoint
 	// batch has the rows that an earlier session began to publish from the table, if any.

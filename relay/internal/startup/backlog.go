@@ -12,7 +12,7 @@ import (
 
 // This file decides which rows a session publishes from the table before it streams.
 
-// backlogFacts are those by which planBacklog decides.
+// backlogFacts are those by which decideBacklog decides.
 type backlogFacts struct {
 	// storedPhase is the checkpoint's phase before this session, and phase the one in which the session begins.
 	storedPhase, phase record.Phase

@@ -43,7 +43,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		Batch:               a.batch,
 		Earlier:             a.earlier,
 		Found:               m.found,
-		Unmatched:           m.unmatched,
+		Unmatched:           m.redeliverable,
 		Newcomer:            m.isNewcomer,
 		HasRegularPublisher: m.hasRegularPublisher,
 		TakesOver:           m.takesOver,

@@ -37,7 +37,7 @@ func checkOldRows(ctx context.Context, e *endpoints.Conns) error {
 type createdSlot struct {
 	// beginsAt is the LSN from which the slot delivers.
 	beginsAt pglogrepl.LSN
-	// backlog has the snapshot of the rows before that LSN. It is nil with OUTBOX_BACKFILL=false.
+	// backlog has the snapshot of the rows before that LSN. It is nil unless Config.Backfill is set.
 	backlog *outbox.Backlog
 }
 

@@ -183,7 +183,7 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 }
 
 // readPlan reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
-// session decides again once it holds the slot.
+// session reads the plan again once it holds the slot.
 func readPlan(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
 	f, err := ReadFacts(ctx, e, past)
 	if err == nil {

@@ -121,7 +121,7 @@ func preventSecondMarks(ctx context.Context, e *endpoints.Conns, m matching) (ma
 	if err != nil {
 		return matching{}, err
 	}
-	m.found, m.unmatched = withoutSecondMarks(m.found, m.unmatched, marked.Has)
+	m.found, m.redeliverable = withoutSecondMarks(m.found, m.redeliverable, marked.Has)
 	return m, nil
 }
 

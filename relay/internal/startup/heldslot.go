@@ -49,8 +49,8 @@ func (s *heldSlot) takeOnNewConnection(ctx context.Context, skipTo pglogrepl.LSN
 	if err := s.conns.ConnectReplication(ctx); err != nil {
 		return hold{}, err
 	}
-	// takeSlot updates Conns.Stream, so it gets a copy. The session must begin at the stream's end that was matched: its sender
-	// then finds the messages that have arrived since.
+	// Pass a copy of Conns, because takeSlot overwrites its Stream. The session must begin at the stream's end that was
+	// matched: its sender then finds the messages that have arrived since.
 	scratch := *s.conns
 	return takeSlot(ctx, &scratch, s.past, skipTo, s.latest.recordedBefore)
 }

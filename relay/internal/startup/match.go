@@ -17,12 +17,13 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// matching is the result of match. Point describes the fields without a comment.
+// matching is the result of match. Its fields become those of Point, which explains them.
 type matching struct {
 	// checkpoint is the acquired one, updated with the other publishers that the stream has shown.
-	checkpoint          record.Checkpoint
-	found               window.Found
-	unmatched           map[string]window.Message
+	checkpoint record.Checkpoint
+	found      window.Found
+	// redeliverable becomes Point.Unmatched.
+	redeliverable       map[string]window.Message
 	facts               provenance.Facts
 	resending           audit.Resending
 	isNewcomer          bool
@@ -83,7 +84,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	}
 	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
 	if err == nil {
-		m.found.Unmatched, m.unmatched, err = recordRowsOfUnmatched(ctx, rows, a, m.found.Unmatched)
+		m.found.Unmatched, m.redeliverable, err = recordRowsOfUnmatched(ctx, rows, a, m.found.Unmatched)
 	}
 	var reportErr error
 	m.checkpoint, reportErr = reportOtherPublishers(ctx, e, a.lineage(), m.checkpoint, m.found)
@@ -100,7 +101,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	m.checkpoint.Foreign = m.checkpoint.Foreign || m.hasRegularPublisher
 	if change.Messages {
 		m.found.Versions = nil
-		m.unmatched = withoutVersions(m.unmatched)
+		m.redeliverable = withoutVersions(m.redeliverable)
 	}
 	return m, nil
 }

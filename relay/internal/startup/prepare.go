@@ -13,7 +13,7 @@ type preparation struct {
 	created createdSlot
 	// arrivals says where the stream ended when this start first read it.
 	arrivals arrivals
-	// hasWaived is true if the start continues despite old pending rows, because it was ready as a spare. See Clearance.
+	// hasWaived is true if a refusal of old pending rows became a warning, because this relay passed the same check as a spare.
 	hasWaived bool
 	// reusedIDs keeps match from repeating the warnings of prepare.
 	reusedIDs reusedIDLog

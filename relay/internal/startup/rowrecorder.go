@@ -24,12 +24,12 @@ type rowRecorder struct {
 	origin string
 	// marked has the sequences of the messages whose rows were marked before this recorder was made.
 	marked rowread.Marked
-	// backlog is the snapshot of a slot that this start has created, or nil. The recorder excludes the rows that it marks from it.
+	// backlog is the snapshot of a slot that this start has created, or nil. Marked rows are excluded from this backlog.
 	backlog   *outbox.Backlog
 	reusedIDs reusedIDLog
 }
 
-// loadRowRecorder returns a recorder for the checkpoint, which the caller must have claimed.
+// loadRowRecorder returns a rowRecorder. The caller must have claimed cp.
 func loadRowRecorder(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, backlog *outbox.Backlog, reusedIDs reusedIDLog) (rowRecorder, error) {
 	marked, err := readMarked(ctx, e)
 	return rowRecorder{conns: e, origin: originOf(e, cp), marked: marked, backlog: backlog, reusedIDs: reusedIDs}, err

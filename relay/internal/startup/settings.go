@@ -23,7 +23,7 @@ import (
 // the settings, and package inspect finds the rows.
 
 // checkFormerRowsEarly refuses a start that is sure to publish all pending rows, if some are pending only because the settings
-// have changed. It comes before the first claim, so a rollback finds nothing changed. The phase decide checks any other backfill.
+// have changed. It comes before the first claim, so a rollback finds nothing changed. The decide phase checks any other backfill.
 func checkFormerRowsEarly(ctx context.Context, e *endpoints.Conns, plan recovery.Plan) error {
 	if e.Config.Table.Columns.FollowsRows {
 		return checkSweep(ctx, e)

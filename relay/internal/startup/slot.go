@@ -25,7 +25,7 @@ import (
 // hold is the result of taking the slot once.
 type hold struct {
 	wal *replication.Session
-	// claimed is the checkpoint as the claim has found it, and epoch is the number of that claim.
+	// claimed is the checkpoint after the claim and any change of the stream mode. epoch is the number of that claim.
 	claimed record.Checkpoint
 	epoch   int64
 	// plan was made while nobody else could move slot or checkpoint.
@@ -34,7 +34,7 @@ type hold struct {
 	checkpoint record.Checkpoint
 	// confirmed is the slot's confirmed LSN.
 	confirmed pglogrepl.LSN
-	// recordedBefore is the highest position that any claim of this start has found in the checkpoint.
+	// recordedBefore is the highest position that any hold of this start has found in the checkpoint.
 	recordedBefore event.Position
 }
 
