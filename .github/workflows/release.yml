@@ -44,6 +44,14 @@ jobs:
           go-version: "1.26"
           check-latest: true
           cache: false
+      - name: Refuse to replace the image of a published release
+        run: |
+          if gh release view "$TAG" > /dev/null 2>&1; then
+            echo "::error::$TAG is released already: raise the version, and push a new tag"
+            exit 1
+          fi
+        env:
+          GH_TOKEN: ${{ github.token }}
       # This refuses a tag that differs from the source's version, before anything is published.
       - run: make release
       - name: Attest the files

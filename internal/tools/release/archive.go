@@ -38,7 +38,7 @@ func (r *release) archive(path, folder, binary, system string) error {
 	return r.writeTarball(path, members)
 }
 
-// packageChart packs the chart's folder. A packaged chart is nothing more, so a release doesn't need Helm.
+// packageChart packs the chart's folder. A packaged chart is only a tar.gz of it, so a release doesn't need Helm.
 func (r *release) packageChart(path string) error {
 	var members []member
 	for _, name := range r.bundled {

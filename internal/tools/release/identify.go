@@ -20,7 +20,12 @@ func (r *release) identify(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
-	if changes != "" {
+	// An archive leaves untracked files out, but the compiler doesn't.
+	newSources, err := r.git(ctx, "ls-files", "--others", "--exclude-standard", "--", "*.go")
+	if err != nil {
+		return err
+	}
+	if changes != "" || newSources != "" {
 		r.commit += version.WithChanges
 	}
 	tags, err := r.git(ctx, "tag", "--points-at", "HEAD", "--list", "v[0-9]*", "[0-9]*.[0-9]*.[0-9]*")
@@ -30,16 +35,16 @@ func (r *release) identify(ctx context.Context) (err error) {
 	if r.version, err = chooseVersion(r.commit, strings.Fields(tags), r.requiredTag); err != nil {
 		return err
 	}
-	r.time, err = r.readFileTime(ctx)
+	r.time, err = r.chooseArchiveTime(ctx)
 	return err
 }
 
-// chooseVersion returns version.Tag only for the unchanged commit with that tag. Any other checkout gets a development version,
-// unless a tag is required.
+// chooseVersion returns version.Tag only for the unchanged commit with that tag. Any other checkout gets a development version.
+// It fails for another version's tag, or if requiredTag is set and the checkout isn't exactly that tag.
 func chooseVersion(commit string, tags []string, requiredTag string) (string, error) {
 	for _, tag := range append(tags, requiredTag) {
 		if tag != "" && tag != version.Tag {
-			return "", fmt.Errorf("the tag is %s, but the source has version %s: use the tag %[2]s instead, "+
+			return "", fmt.Errorf("the tag is %s, but the source has version %s: remove the wrong tag from the commit or from TAG, "+
 				"or change Number in internal/base/version/version.go and tag that commit", tag, version.Tag)
 		}
 	}
@@ -52,8 +57,8 @@ func chooseVersion(commit string, tags []string, requiredTag string) (string, er
 	return version.Development(commit), nil
 }
 
-// readFileTime returns SOURCE_DATE_EPOCH, or the commit's time if that is not set.
-func (r *release) readFileTime(ctx context.Context) (_ time.Time, err error) {
+// chooseArchiveTime returns SOURCE_DATE_EPOCH, or the commit's time if that is not set.
+func (r *release) chooseArchiveTime(ctx context.Context) (_ time.Time, err error) {
 	epoch := os.Getenv("SOURCE_DATE_EPOCH")
 	if epoch == "" {
 		if epoch, err = r.git(ctx, "log", "-1", "--format=%ct"); err != nil {

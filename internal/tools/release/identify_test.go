@@ -15,12 +15,14 @@ func TestVersionOfACheckout(t *testing.T) {
 	for name, c := range map[string]struct {
 		tags, requiredTag string
 		hasChanges        bool
+		newFileSuffix     string
 		want, refusal     string
 	}{
 		"the tag":                     {tags: version.Tag, requiredTag: version.Tag, want: version.Tag},
 		"no tag":                      {want: version.Tag + "-dev+HASH"},
 		"a tag that is no version":    {tags: "verified", want: version.Tag + "-dev+HASH"},
 		"changes":                     {tags: version.Tag, hasChanges: true, want: version.Tag + "-dev+HASH.dirty"},
+		"an untracked source":         {tags: version.Tag, newFileSuffix: ".go", want: version.Tag + "-dev+HASH.dirty"},
 		"another tag":                 {tags: "v9.8.7", refusal: "the tag is v9.8.7"},
 		"a second tag":                {tags: version.Tag + " v9.8.7", refusal: "the tag is v9.8.7"},
 		"a tag without v":             {tags: version.Number, refusal: "the tag is " + version.Number},
@@ -40,7 +42,7 @@ func TestVersionOfACheckout(t *testing.T) {
 			for tag := range strings.FieldsSeq(c.tags) {
 				git("tag", tag)
 			}
-			if err := os.WriteFile(filepath.Join(r.source, "new"), nil, 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(r.source, "new"+c.newFileSuffix), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			if c.hasChanges {
