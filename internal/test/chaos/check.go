@@ -8,6 +8,28 @@
 // where that was committed, and what is replayed is there again for each
 // run. Only what no slot could bring comes from the table, in the order of ids.
 // If the relay follows rows, those that are scheduled or changed later have a promise of their own: see versions.go.
+//
+// # The runs
+//
+// `make chaos` has eight writers and 300 faults. Some runs use an existing table, restored snapshots or
+// OUTBOX_FOLLOW=rows, whose writers also fill in, cancel, schedule and requeue rows. One fault restarts the relay
+// with another setting, and follows the remedy if it refuses. TestBrokenRelaysAreCaught tests the checker.
+//
+// Additional runs use OUTBOX_STREAM_MODE=any, with two outboxes and a direct publisher on one stream. They have
+// failovers, and faults of the relay, the servers and the links. They use delete, several tables and due times, and
+// check the order of each aggregate. They allow repeats only after a restart of NATS, a lost slot, a crash with a
+// change of settings, and of swept rows after a failover.
+//
+// Two bystanders run in both modes. A schema tool migrates the outboxes after each fault, and must meet no deadlock.
+// A plain NATS subscriber listens while a spare and the commands run, and must get only events.
+//
+// TestNATSTrials judges two more faults in both modes, by what a durable consumer receives:
+//
+//   - The relay's server is cut off from its cluster, and keeps its clients. Events must flow through another
+//     server, once and in order.
+//   - One or three servers lose power. Each unsynced file of the stream and the consumer then has its newest or an
+//     earlier state. A missing event must be resent, or reported with a remedy, which the test follows. It counts
+//     the exceptions of docs/limits.md. If NATS itself stops working, the trial is counted and skipped.
 package chaos
 
 import (

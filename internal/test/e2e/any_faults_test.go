@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// These tests are for the rows of docs/faults.md that the fault suite doesn't cover with OUTBOX_STREAM_MODE=any.
+// These tests are for the faults that the fault suite doesn't cover with OUTBOX_STREAM_MODE=any.
 
 func TestAnyStreamRepeatsAfterTheDuplicateWindow(t *testing.T) {
 	testenv.Full(t)

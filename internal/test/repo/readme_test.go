@@ -59,38 +59,6 @@ func TestExamplesUseTheSameVersions(t *testing.T) {
 	}
 }
 
-// Each test and each fault of the suite that docs/faults.md names is there.
-func TestFaultsAreProved(t *testing.T) {
-	text := readFile(t, filepath.Join("docs", "faults.md"))
-	folders := map[string]string{"e2e": "internal/test/e2e", "chaos": filepath.Join("internal", "test", "chaos"), "window": filepath.Join("sink", "window"), "simulation": filepath.Join("internal", "test", "simulation"), "whole": filepath.Join("internal", "test", "simulation", "whole")}
-	tests := regexp.MustCompile("`([a-z0-9]+)\\.(Test[A-Za-z]+)`").FindAllStringSubmatch(text, -1)
-	if len(tests) == 0 {
-		t.Fatal("docs/faults.md names no test")
-	}
-	for _, test := range tests {
-		folder := test[1]
-		if folders[folder] != "" {
-			folder = folders[folder]
-		}
-		if !strings.Contains(sources(t, folder), "func "+test[2]+"(") {
-			t.Errorf("%s has no %s", folder, test[2])
-		}
-	}
-	suite := sources(t, folders["chaos"])
-	link := regexp.MustCompile("^link to (Postgres|NATS) ")
-	for line := range strings.Lines(text) {
-		if !strings.HasPrefix(line, "|") {
-			continue
-		}
-		for _, fault := range strings.Split(line, "chaos: ")[1:] {
-			fault = link.ReplaceAllString(strings.TrimRight(fault, ", |\n"), "")
-			if !strings.Contains(suite, `"`+fault+`"`) {
-				t.Errorf("the suite has no fault %q", fault)
-			}
-		}
-	}
-}
-
 // sources are all Go files of a folder.
 func sources(t *testing.T, folder string) string {
 	t.Helper()

@@ -18,7 +18,7 @@ import (
 )
 
 // mixes are what can happen together. Not among them is that others publish and their messages are consumed before
-// any relay has seen them: nobody can tell those from events, and the relay stops. See docs/faults.md.
+// any relay has seen them: nobody can tell those from events, and the relay stops. See docs/limits.md.
 var mixes = []Mix{
 	{Name: "one relay", Events: 40, Faults: 6},
 	{Name: "quick consumers", Events: 40, Faults: 6, Consumers: true},
