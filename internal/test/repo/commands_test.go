@@ -42,7 +42,8 @@ func TestCommandsPage(t *testing.T) {
 }
 
 func formatCommandsPage(t *testing.T) string {
-	var index, entries strings.Builder
+	var index []string
+	var entries strings.Builder
 	var sharedNotes string
 	for _, row := range overviewRow.FindAllStringSubmatch(readHelp(t), -1) {
 		name := row[1]
@@ -50,7 +51,7 @@ func formatCommandsPage(t *testing.T) string {
 		if help == nil {
 			t.Fatalf("the help of %s lacks its usage or its examples", name)
 		}
-		fmt.Fprintf(&index, "| [`%s`](#%[1]s) | %s |\n", name, row[2])
+		index = append(index, fmt.Sprintf("[`%s`](#%[1]s)", name))
 		fmt.Fprintf(&entries, "\n## %s\n\nUsage: `%s`\n\n%s\n", name, help[1], formatDescription(help[2]))
 		if flags := continuation.ReplaceAllString(help[3], " "); flags != "" {
 			fmt.Fprintln(&entries, flagRow.ReplaceAllString(flags, "- `$1`: "))
@@ -58,7 +59,7 @@ func formatCommandsPage(t *testing.T) string {
 		fmt.Fprintf(&entries, "\n```sh\n%s```\n", indentation.ReplaceAllString(help[5], ""))
 		sharedNotes = help[4]
 	}
-	return commandsIntroduction + sharedNotes + "\n| command | purpose |\n|---|---|\n" + index.String() + entries.String()
+	return commandsIntroduction + sharedNotes + "\n" + strings.Join(index, ", ") + "\n" + entries.String()
 }
 
 // formatDescription turns the summary in the first line into a sentence.

@@ -62,7 +62,7 @@ func boardLines(t *testing.T) (lines []logLine) {
 	return append(lines, lineOf(problem.NotChecked, []string{"reason"}))
 }
 
-// docs/problems.md has each kind with the words of its declaration. After a change:
+// docs/problems.md has each kind with its message. The program prints the remedy with each problem. After a change:
 // go test ./internal/test/repo -run TestProblemsPage -update
 func TestProblemsPage(t *testing.T) {
 	const (
@@ -74,13 +74,13 @@ func TestProblemsPage(t *testing.T) {
 	for _, k := range problem.Kinds {
 		if k.Effect != effect {
 			effect = k.Effect
-			fmt.Fprintf(&want, "\n### %s\n\n| kind | message | remedy |\n|---|---|---|\n", effect)
+			fmt.Fprintf(&want, "\n### %s\n\n", effect)
 		}
-		remedy := k.Remedy
+		message := k.Message
 		if k.EndsWait {
-			remedy += " (`wait` fails)"
+			message += " (`wait` fails)"
 		}
-		fmt.Fprintf(&want, "| `%s` | %s | %s |\n", k.Name, k.Message, remedy)
+		fmt.Fprintf(&want, "- `%s`: %s\n", k.Name, message)
 	}
 	about, kinds, _ := strings.Cut(readFile(t, page), begin)
 	if *update {
