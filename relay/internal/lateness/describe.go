@@ -83,8 +83,8 @@ func explain(r Reading, c Clues) (cause, remedy string) {
 	case r.SpilledBytes >= largeSpill:
 		return fmt.Sprintf("Postgres seems to decode a large transaction, perhaps of other tables (it has spilled %d MiB to disk)", r.SpilledBytes>>20),
 			"wait, and don't restart the relay or Postgres: the decoding would begin again. pg_stat_replication_slots shows the spill. " +
-				"To prevent this, write in smaller transactions. To shorten the next such delay, add logical_decoding_work_mem=1GB to " +
-				"OUTBOX_POSTGRES_URL once this one is over, but only if the Postgres server can spare over 1 GB of memory for each slot"
+				"To prevent such delays, write in smaller transactions. To shorten them, wait until the relay has caught up, and then restart it with " +
+				"the parameter logical_decoding_work_mem=1GB in OUTBOX_POSTGRES_URL, but only if the Postgres server can spare over 1 GB of memory"
 	}
 	return "the slot delivers slowly or not at all, for no known reason",
 		"see in pg_stat_activity what the slot's walsender does, and check the load of Postgres, the network to it, and the relay's CPU. " +
