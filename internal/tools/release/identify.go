@@ -52,7 +52,8 @@ func chooseVersion(commit string, tags []string, requiredTag string) (string, er
 	case len(tags) > 0 && !strings.HasSuffix(commit, version.WithChanges):
 		return version.Tag, nil
 	case requiredTag != "":
-		return "", fmt.Errorf("TAG is %s, but the checkout is commit %s: check out that tag without changes, or unset TAG", requiredTag, commit)
+		return "", fmt.Errorf("TAG is %s, but the checkout is commit %s: create or check out that tag, and leave no changes; or unset TAG",
+			requiredTag, commit)
 	}
 	return version.Development(commit), nil
 }

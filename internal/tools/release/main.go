@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -66,7 +67,7 @@ func (r *release) run(ctx context.Context, targets []string) (err error) {
 	}
 	for _, target := range targets {
 		if err := r.build(ctx, target); err != nil {
-			return fmt.Errorf("%s: %w", target, err)
+			return fmt.Errorf("platform %q: %w", target, err)
 		}
 	}
 	if err := r.publish(chartFile, r.packageChart); err != nil {
@@ -89,7 +90,7 @@ func (r *release) git(ctx context.Context, args ...string) (string, error) {
 func (r *release) build(ctx context.Context, target string) error {
 	system, arch, ok := strings.Cut(target, "/")
 	if !ok {
-		return fmt.Errorf("is not a platform such as linux/amd64")
+		return errors.New("it has no slash: write PLATFORMS=linux/amd64, or several with commas")
 	}
 	name := strings.Join([]string{"outbox-relay", r.version, system, arch}, "_")
 	work, err := os.MkdirTemp("", "outbox-relay-release-")
