@@ -24,6 +24,7 @@ var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
 	{"pg_try_advisory_lock_shared", none},
+	{"select distinct on (l.virtualtransaction)", none}, // The model has no sessions that could be named as holders of a lock.
 	{"pg_current_wal_flush_lsn()::text, coalesce(", func(s *statementCall) [][]any { return [][]any{{time.Now(), s.w.postgres.wal.String(), 0}} }},
 	{" as roster, ", (*statementCall).readRoster},
 	{" set facts = facts || $3::jsonb", (*statementCall).writeSettings},
