@@ -296,7 +296,16 @@ func TestDoctorNamesEachRight(t *testing.T) {
 		c.Postgres = func() (string, error) { return address, nil }
 		c.Table.Mode, c.Housekeeping.Retention, c.Housekeeping.Retries.Attempts = outbox.Delete, 1, 1
 	}
-	requireAll(d, d.diagnose(d.doctor(as)), append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover", "postgres.slot_limits", "nats.stream_durability")...)
+	lines := d.diagnose(d.doctor(as))
+	// roles.sql doesn't let the relay read this setting, which only recent versions of Postgres have.
+	want, err := postgres.Value[string](t.Context(), d.sql,
+		`select case when current_setting('output_plugin_libraries', true) is null then 'ok' else 'skipped' end`)
+	d.must(err)
+	if line := lines["postgres.output_plugin"]; line.State != want {
+		t.Errorf("got %+v, want the state %s", line, want)
+	}
+	delete(lines, "postgres.output_plugin")
+	requireAll(d, lines, append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover", "postgres.slot_limits", "nats.stream_durability")...)
 
 	granted := regexp.MustCompile(`(?m)^grant (.*) on (.*) to `+role).FindAllStringSubmatch(testenv.RolesSQL(t, all...), -1)
 	if len(granted) < 7 {
