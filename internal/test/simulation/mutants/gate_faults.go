@@ -77,7 +77,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"startup: after a lost slot, consumed messages count as foreign", startup + "tail.go",
-			"case m.Gone && !transit.StoppedCleanly(cp):", "case false:"},
+			"case m.Gone && !transit.StoppedCleanly(cp):", "case false && !transit.StoppedCleanly(cp):"},
 		endToEnd("TestSlotLostAndMessagesConsumed"),
 	},
 	{
