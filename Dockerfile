@@ -1,6 +1,6 @@
 # The relay as one static binary: no shell, no package manager, no root. It needs BuildKit: Docker 23 or newer, or
 # DOCKER_BUILDKIT=1.
-# docker build --build-arg VERSION="$(git tag --points-at HEAD)" --build-arg COMMIT=$(git rev-parse HEAD) -t outbox-relay .
+# docker build --build-arg COMMIT=$(git rev-parse HEAD) -t outbox-relay .
 FROM --platform=$BUILDPLATFORM golang:1.26-alpine AS build
 WORKDIR /src
 COPY go.mod go.sum ./

@@ -57,8 +57,9 @@ func TestContainers(t *testing.T) {
 	steps := testenv.Commands(t, "deploy.md", "A container") // build, run, an event, a standby
 	run(t, steps[0])
 	const image = "outbox-relay:" + version.Number
-	if got := run(t, "docker run --rm "+image+" version"); !strings.HasPrefix(got, "outbox-relay "+version.Tag) {
-		t.Errorf("the image's version is %s", got)
+	wantVersion := version.Development(strings.TrimSpace(run(t, "git rev-parse HEAD")))
+	if got := run(t, "docker run --rm "+image+" version"); !strings.HasPrefix(got, "outbox-relay "+wantVersion+"\n") {
+		t.Errorf("the image's version is %s, want %s", got, wantVersion)
 	}
 	layers := "docker inspect --format '{{.RootFS.Layers}}' " + image
 	first := run(t, layers)

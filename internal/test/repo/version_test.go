@@ -13,8 +13,9 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// mentionedVersion captures the version in the name of an image, an archive or a chart, in Helm's values, and in a code span with a tag.
-var mentionedVersion = regexp.MustCompile(`(?:outbox-relay[-:_ ]v?|tag: |\x60v)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`)
+// mentionedVersion captures the version in the name of an image, an archive or a chart, in Helm's values, in Docker's build argument,
+// and in a code span with a tag.
+var mentionedVersion = regexp.MustCompile(`(?:outbox-relay[-:_ ]v?|tag: |VERSION=v|\x60v)(\d+\.\d+\.\d+(?:-rc\.\d+)?)`)
 
 func TestOneVersionEverywhere(t *testing.T) {
 	image := "outbox-relay:" + version.Number
