@@ -29,7 +29,7 @@ func newInitCommand(std streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "init",
 		Short:   "find your outbox table, and print the variables for it",
-		Long:    "It only reads. With OUTBOX_NATS_URL, it finds the variables that give your poller's messages.",
+		Long:    "It only reads. With OUTBOX_NATS_URL, it finds the variables with which the relay sends the same messages as your poller.",
 		Example: "outbox-relay init > outbox.env\noutbox-relay init --table billing.outbox --yes > outbox.env",
 		Args:    rejectArguments,
 		// It changes nothing, so a signal may end the process, even in the middle of a question.

@@ -31,7 +31,7 @@ func newParkCommand(std streams) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&gone, goneFlag, false, "even if its row was deleted")
+	cmd.Flags().BoolVar(&gone, goneFlag, false, "park the event even if its row was deleted")
 	return cmd
 }
 
