@@ -3,7 +3,6 @@ package sink
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -17,12 +16,24 @@ import (
 // gets the rest.
 const replyRoom = 160
 
-// errNoSequence comes with the rest of an answer that has neither an error nor a sequence.
-var errNoSequence = errors.New("parse the answer to a publish: no sequence")
+// readAnswer returns a stream's answer to a publish. It logs a reply that proves nothing, and returns false: a core subscriber's
+// reply, or a stream's answer with neither a sequence nor an error code. The caller then keeps waiting for an answer.
+func (c *Client) readAnswer(reply []byte) (window.Ack, bool) {
+	a, err := parseAck(reply)
+	switch {
+	case len(a.Stream) == 0:
+		c.reportSubscriber(reply)
+		return window.Ack{}, false
+	case err != nil:
+		c.logServerError(err)
+		return window.Ack{}, false
+	}
+	return a, true
+}
 
 // parseAck reads the answer to a publish. The server builds the plain form by hand, and almost every answer
 // has it, so it is read in place. Everything else goes through encoding/json. The bytes in the result may
-// point into data.
+// point into data. If it returns an error, only the Ack's Stream is valid.
 func parseAck(data []byte) (window.Ack, error) {
 	if a, ok := plainAck(data); ok {
 		return a, nil
@@ -45,10 +56,15 @@ func parseAck(data []byte) (window.Ack, error) {
 	case answer.Error != nil:
 		a.Code, a.Text = answer.Error.Code, answer.Error.Description
 		if a.Code == 0 {
-			return window.Ack{}, fmt.Errorf("parse the answer to a publish: an error without a code: %s", data)
+			return a, fmt.Errorf("parse the answer to a publish: an error without a code: %.200s", data)
 		}
+	case a.Sequence == 0 && a.Duplicate:
+		// The leader has the message's id, but hasn't stored the message, and perhaps never will.
+		// nats-server 2.11 and newer send an error code for this, so return the same code.
+		// Source: processClusteredInboundMsg in nats-server 2.10.27, server/jetstream_cluster.go.
+		return window.Ack{Stream: a.Stream, Code: codeIDInProcess, Text: "it has the message's id and not the message"}, nil
 	case a.Sequence == 0:
-		return a, fmt.Errorf("%w: %.200s", errNoSequence, data)
+		return a, fmt.Errorf("parse the answer to a publish: no sequence: %.200s", data)
 	}
 	return a, nil
 }

@@ -28,6 +28,7 @@ func TestParseAck(t *testing.T) {
 		{`{"stream":"EVENTS","domain":"hub","seq":7}`, window.Ack{Sequence: 7}, "EVENTS"},
 		{`{"stream":"EVENTS","seq":7,"domain":"hub"}`, window.Ack{Sequence: 7}, "EVENTS"},
 		{`{"stream":"EVENTS","seq":7,"duplicate": true}`, window.Ack{Sequence: 7, Duplicate: true}, "EVENTS"},
+		{`{"stream":"EVENTS", "seq":0,"duplicate": true}`, window.Ack{Code: 10158, Text: "it has the message's id and not the message"}, "EVENTS"},
 		{`{"seq":7,"stream":"EVENTS"}`, window.Ack{Sequence: 7}, "EVENTS"},
 		{` { "stream" : "EVENTS" , "seq" : 7 } `, window.Ack{Sequence: 7}, "EVENTS"},
 		{`{"stream":"Ereignisse \"neu\"","seq":7}`, window.Ack{Sequence: 7}, `Ereignisse "neu"`},
@@ -121,6 +122,9 @@ func readAck(data []byte) (window.Ack, bool) {
 	if answer.Error != nil {
 		want.Code, want.Text = answer.Error.Code, answer.Error.Description
 		return want, want.Code != 0
+	}
+	if want.Duplicate && want.Sequence == 0 {
+		return window.Ack{Code: 10158, Text: "it has the message's id and not the message"}, true
 	}
 	return want, want.Sequence != 0
 }

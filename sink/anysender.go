@@ -2,7 +2,6 @@ package sink
 
 import (
 	"context"
-	"errors"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -230,20 +229,23 @@ func (s *anySender) sendCopies(ctx context.Context) error {
 
 func (s *anySender) answer(msg *nats.Msg) {
 	to, isOurs := parseReply(s.inbox, msg.Subject)
+	if !isOurs {
+		return
+	}
 	now := time.Now()
-	switch a, err := parseAck(msg.Data); {
-	case !isOurs:
-	case isNoResponders(msg):
+	if isNoResponders(msg) {
 		s.do(func(w *keyed.Window) { w.NoResponders(to, now) })
 		wake(s.watchDue)
-	case len(a.Stream) == 0, err != nil && !errors.Is(err, errNoSequence):
-		s.client.reportSubscriber(msg.Data)
-	default:
-		s.client.noteAck()
-		s.do(func(w *keyed.Window) { s.reportAnswers(now, w.Answer(to, a, now)) })
-		if a.Sequence == 0 {
-			wake(s.watchDue)
-		}
+		return
+	}
+	a, isAnswer := s.client.readAnswer(msg.Data)
+	if !isAnswer {
+		return
+	}
+	s.client.noteAck()
+	s.do(func(w *keyed.Window) { s.reportAnswers(now, w.Answer(to, a, now)) })
+	if a.Code != 0 {
+		wake(s.watchDue)
 	}
 }
 

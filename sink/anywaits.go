@@ -124,8 +124,8 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 		switch refusal.Code {
 		case codeStoreFailed:
 			remedy = "if the stream is full, raise its limits, or free space"
-		case codeIDInProcess, 0: // an earlier copy wasn't replicated, or a full stream has refused it
-			remedy = "check that the stream's servers reach each other; if the stream is full, raise its limits, or free space"
+		case codeIDInProcess:
+			remedy = adviseBlockedID(refusal.Stream)
 		}
 		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), remedy)
 		// A full server or account blocks all its streams.
@@ -143,7 +143,7 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	remedy += ". The relay keeps trying; " + fault.RestartRepeats
 	if outage := s.window.FindOutage(time.Now()); outage != nil {
 		if !errors.Is(cause, outage) {
-			what = fmt.Sprintf("none of our streams answers (%s); %s", fault.Of(outage).What, what)
+			what = fmt.Sprintf("none of the relay's streams answers (%s); %s", fault.Of(outage).What, what)
 			remedy = "check that a majority of the NATS servers is running, and the hub of a leaf node. The relay keeps trying; " + fault.RestartRepeats
 		}
 		return &fault.Error{What: what, Remedy: remedy}, reason, true

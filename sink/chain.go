@@ -546,20 +546,19 @@ func (ch *Chain) answer(msg *nats.Msg) {
 	if !ok {
 		return
 	}
-	a, err := parseAck(msg.Data)
-	if (err != nil || len(a.Stream) == 0) && !isNoResponders(msg) {
-		ch.client.reportSubscriber(msg.Data)
+	if isNoResponders(msg) {
+		ch.do(func(w *window.Window) { w.NoAnswer(to, window.Unanswered, nats.ErrNoResponders) })
+		return
+	}
+	a, isAnswer := ch.client.readAnswer(msg.Data)
+	if !isAnswer {
 		return
 	}
 	now := time.Now()
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	if err != nil {
-		ch.window.NoAnswer(to, window.Unanswered, nats.ErrNoResponders)
-	} else {
-		ch.client.noteAck()
-		ch.window.Answer(to, a, now)
-	}
+	ch.client.noteAck()
+	ch.window.Answer(to, a, now)
 	ch.carryOut()
 }
 

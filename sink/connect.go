@@ -292,6 +292,10 @@ func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 			return
 		}
 	}
+	c.logServerError(err)
+}
+
+func (c *Client) logServerError(err error) {
 	c.causes.reported.Again("NATS reports an error", "error", err)
 	c.causes.reported.Lapse("NATS reports no more errors")
 }

@@ -536,7 +536,7 @@ func (c *Client) explain(err error) error {
 		both := fmt.Errorf("%w (%w)", err, *last)
 		return &fault.Error{What: both.Error(), Remedy: remedy(*last), Cause: both}
 	}
-	if remedy := c.adviseNoRoom(err); remedy != "" {
+	if remedy := c.adviseOwnRefusal(err); remedy != "" {
 		return &fault.Error{What: err.Error(), Remedy: remedy, Cause: err}
 	}
 	breakage, isBroken := errors.AsType[*window.Breakage](err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/streamview"
@@ -107,17 +108,30 @@ func isNearlyFull(bytes uint64, limit int64) bool {
 	return limit > 0 && bytes >= uint64(limit-limit/100)
 }
 
-// adviseNoRoom returns the remedy if err is a refusal for lack of space; otherwise it is empty.
-func (c *Client) adviseNoRoom(err error) string {
+// adviseOwnRefusal returns the remedy for a refusal by the relay's own stream. It is empty for other errors, or if no remedy is known.
+func (c *Client) adviseOwnRefusal(err error) string {
 	var refusal interface{ JetStreamCode() int }
 	config := c.lastConfig.Load()
 	if !errors.As(err, &refusal) || config == nil {
 		return ""
 	}
+	if refusal.JetStreamCode() == codeIDInProcess {
+		return adviseBlockedID(config.Name)
+	}
 	return adviseRefusal(refusal.JetStreamCode(), streamview.LimitsOf(*config))
 }
 
-// adviseRefusal is adviseNoRoom for both stream modes. limits is zero for a stream that can't be read.
+// adviseBlockedID returns the remedy for a stream whose leader has a message's id, but not the message. An earlier copy is then
+// still waiting for the replicas, or the leader has refused or dropped it. The other replicas don't have a dropped message's id,
+// so a new leader accepts the message.
+func adviseBlockedID(stream string) string {
+	return "check that the stream's servers reach each other; if the stream is full, raise its limits, or free space. " +
+		"If that doesn't help, elect another leader with `" + quote.StreamCommand("cluster step-down", stream, "") + "`: " +
+		"on nats-server 2.10 and 2.11, a leader can block the id for the whole duplicate window"
+}
+
+// adviseRefusal returns the remedy for a JetStream error code in either stream mode, or an empty string.
+// limits is zero for a stream that can't be read.
 func adviseRefusal(code int, limits route.Limits) string {
 	freeing := ""
 	if limits.Stream != "" {

@@ -65,7 +65,7 @@ func TestClusterLosesOneServerAfterTheOther(t *testing.T) {
 
 	nodes[1].Kill()
 	ids := b.insert(3)
-	b.requireReady(b.env["OUTBOX_HTTP_ADDR"], http.StatusServiceUnavailable, "none of our streams answers")
+	b.requireReady(b.env["OUTBOX_HTTP_ADDR"], http.StatusServiceUnavailable, "none of the relay's streams answers")
 	testenv.Eventually(t, "the outage on the spare's page", func() bool { return indexOfKind(spare.listHolderProblems(), problem.Interrupted) >= 0 })
 	if said := b.runToEnd(0, "status"); !strings.HasPrefix(said, "BLOCKED") || strings.Contains(said, "relay park") {
 		t.Errorf("status says:\n%s", said)

@@ -33,7 +33,7 @@ type RefusedError struct {
 }
 
 func (e *RefusedError) Error() string {
-	if e.Code == 0 || e.Code == codeIDInProcess {
+	if e.Code == codeIDInProcess {
 		return fmt.Sprintf("stream %s has the message's id and not the message: that ends with its duplicate window at the latest", e.Stream)
 	}
 	return fmt.Sprintf("stream %s refuses the message: %s (JetStream error %d)", e.Stream, e.Text, e.Code)
@@ -69,13 +69,10 @@ type progress struct{ at, sentAt time.Time }
 //
 // An event may have been sent several times. An ack counts for any attempt that had the current message id. A refusal counts
 // only for the latest attempt.
-//
-// An ack with sequence 0 is treated as a refusal. On nats-server 2.10, a replicated stream can send such an ack without ever
-// storing the message.
 func (w *Window) Answer(to window.Reply, a window.Ack, now time.Time) Stored {
 	switch en := w.find(to.Number); {
 	case en == nil, en.state == refused, en.uncheckedAck != nil, to.Round <= en.renamed, to.Round > en.copies:
-	case a.Code == 0 && a.Sequence > 0:
+	case a.Code == 0:
 		return w.takeAck(en, to.Round, a, now)
 	case en.state != sent, to.Round != en.copies:
 	case route.IsFinalRefusal(a.Code, a.Text), a.Code == codeTTLDisabled:

@@ -95,8 +95,7 @@ func (h *history) receive(s *modelStream, e *modelEvent, c sentCopy) window.Ack 
 	case s.isFull:
 		answer.Code = 10077
 	case h.fails():
-		// Answer "duplicate" without a sequence, as nats-server 2.10 can.
-		answer.Duplicate = true
+		answer.Code = 10158 // the leader has the id, and not the message
 	default:
 		s.last++
 		s.sequences[c.id] = s.last
