@@ -296,11 +296,34 @@ func (s *anySeason) awaitNewMarks() {
 
 func (s *anySeason) awaitMarks(upTo int64) {
 	for _, table := range s.listTables() {
+		waitingSince := time.Now()
 		s.await("the rows of "+table+" to be marked or deleted", func() bool {
+			if time.Since(waitingSince) > blockedIDPatience && s.isIDBlockedByOldNATS() {
+				s.Log("a message's id is blocked: electing another leader, as the relay advises")
+				stepDown(s.season)
+				waitingSince = time.Now()
+			}
 			time.Sleep(50 * time.Millisecond) // the query reads the whole table
 			return !ask[bool](s.season, `select exists (select from `+table+` where status <> 'published' and payload::int <= $1)`, upTo)
 		})
 	}
+}
+
+// blockedIDPatience outlasts an election, during which a message's id can be blocked on any version of NATS.
+const blockedIDPatience = 20 * time.Second
+
+// isIDBlockedByOldNATS reports whether a relay is blocked because the stream's leader, on nats-server 2.10 or 2.11, has a message's id
+// but not the message. That lasts for the duplicate window, which is longer than a season. Newer servers must recover without help.
+func (s *anySeason) isIDBlockedByOldNATS() bool {
+	version := s.nats.nc.ConnectedServerVersion()
+	if !strings.HasPrefix(version, "2.10.") && !strings.HasPrefix(version, "2.11.") {
+		return false
+	}
+	return slices.ContainsFunc(s.outboxes, func(outbox anyOutbox) bool {
+		problems := ask[[]byte](s.season, `select decode(facts::jsonb #>> '{blockage,problems}', 'base64')
+			from `+outbox.schema+`.outbox_relay_checkpoints`)
+		return strings.Contains(string(problems), "nats stream cluster step-down")
+	})
 }
 
 // failOver promotes a standby that lacks the last transactions, so ids and LSNs are given again.
