@@ -64,6 +64,10 @@ func (st *seat) drawHeader() map[string]string {
 func (s *season) changeSetting(end func()) injury {
 	s.Helper()
 	change := s.drawSetting()
+	if column := change.variables["OUTBOX_COLUMN_PUBLISHED_AT"]; column != "" && s.seasoned {
+		// Without this grant, the relay would refuse to start for lack of a privilege, before it looks at old rows.
+		s.exec(fmt.Sprintf(`grant select (%[1]s), update (%[1]s) on %[2]s to %[3]s`, column, strings.Join(s.tables(), ", "), testenv.RelayName))
+	}
 	if s.rows {
 		defer s.writers.pause()()
 		s.awaitMarkedRows()
