@@ -390,7 +390,13 @@ func (s *anySeason) compareWithRows(found findings) findings {
 		previous := map[string]uint64{}
 		rows, _ := conn.Query(ctx, `select outbox || ' ' || aggregate_id, payload::text, coalesce(due_at, 'epoch'), may_be_swept from committed c order by c.payload`)
 		read, err := pgx.ForEachRow(rows, []any{&aggregate, &payload, &due, &mayBeSwept}, func() error {
-			switch arrival := firstArrival[digestOf([]byte(payload))]; {
+			arrival := firstArrival[digestOf([]byte(payload))]
+			if mayBeSwept && arrival.isFromTable() && isInSpans(s.resumptions, arrival.sequence) {
+				// Newer events can overtake the rows of a locked table. If the lock also stops a sweep, the next session
+				// backfills these rows. They must then be in order among themselves.
+				aggregate += " (backfilled)"
+			}
+			switch {
 			case arrival.sequence == 0:
 				found.add(lost, "event %s of %s", payload, aggregate)
 			case arrival.stored.Add(dueMargin).Before(due):
