@@ -387,11 +387,11 @@ func (s *anySeason) compareWithRows(found findings) findings {
 		var aggregate, payload string
 		var due time.Time
 		var mayBeSwept bool
-		previous := map[string]uint64{}
+		previous := map[string]message{}
 		rows, _ := conn.Query(ctx, `select outbox || ' ' || aggregate_id, payload::text, coalesce(due_at, 'epoch'), may_be_swept from committed c order by c.payload`)
 		read, err := pgx.ForEachRow(rows, []any{&aggregate, &payload, &due, &mayBeSwept}, func() error {
 			arrival := firstArrival[digestOf([]byte(payload))]
-			if mayBeSwept && arrival.isFromTable() && isInSpans(s.resumptions, arrival.sequence) {
+			if mayBeSwept && arrival.isFromTable() {
 				// Newer events can overtake the rows of a locked table. If the lock also stops a sweep, the next session
 				// backfills these rows. They must then be in order among themselves.
 				aggregate += " (backfilled)"
@@ -402,10 +402,11 @@ func (s *anySeason) compareWithRows(found findings) findings {
 			case arrival.stored.Add(dueMargin).Before(due):
 				found.add(notDue, "event %s of %s was stored at %s, and is due at %s", payload, aggregate, clock(arrival.stored), clock(due))
 			case mayBeSwept && (arrival.isSwept() || strings.HasSuffix(payload, "0")):
-			case arrival.sequence < previous[aggregate]:
-				found.add(disorder, "event %s of %s is message %d, and an earlier one is message %d", payload, aggregate, arrival.sequence, previous[aggregate])
+			case arrival.sequence < previous[aggregate].sequence:
+				found.add(disorder, "event %s of %s is message %d at %s, and an earlier one is message %d at %s", payload, aggregate,
+					arrival.sequence, arrival.position, previous[aggregate].sequence, previous[aggregate].position)
 			default:
-				previous[aggregate] = arrival.sequence
+				previous[aggregate] = arrival
 			}
 			return nil
 		})
