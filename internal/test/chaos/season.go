@@ -50,7 +50,7 @@ const (
 	consumed retention = "work queue"
 )
 
-// maxAge is far longer than any outage, so that the witness sees all.
+// maxAge is far longer than any outage of NATS, so that the witness sees all.
 const maxAge = time.Minute
 
 func (p plan) String() string {
