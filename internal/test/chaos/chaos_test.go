@@ -176,7 +176,7 @@ func (r *run) seasons() int {
 
 // allPlans lists every plan in random order, in pairs with one NATS server and with three. Each other pair
 // is on seasoned databases, half have two tables, half have events without a row, and a third use tables as they
-// are. Others publish in every second season that allows it. Half of the seasons that mark or delete follow rows.
+// are. Others publish in every third season that allows it. Half of the seasons that mark or delete follow rows.
 func allPlans(random *rand.Rand) (all []plan) {
 	single, clustered := plansOf(1, random), plansOf(3, random)
 	first := random.IntN(2)
@@ -208,11 +208,14 @@ func plansOf(nodes int, random *rand.Rand) (all []plan) {
 	random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	alone := 0
 	for i := range all {
+		if notConsumed(all[i]) {
+			all[i].shared = alone%3 == 0
+			alone++
+		}
 		// If an unrecorded message leaves a shared stream, the relay can't tell whose it was, and stops. Messages can expire
 		// before they are recorded: each fault during a start makes the relay wait another 30 s for late copies.
-		if all[i].retention == kept {
-			all[i].shared = alone%2 == 0
-			alone++
+		if all[i].shared {
+			all[i].retention = kept
 		}
 	}
 	return all
