@@ -15,7 +15,6 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -320,8 +319,7 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 // send all of them again.
 func (a *Adoption) renew(ctx context.Context) error {
 	e := a.conns
-	cp := *a.Facts.Checkpoint
-	state, err := e.DB.Table.State(ctx, e.DB.SQL)
+	cp, err := checkpointForNewSlot(ctx, e, *a.Facts.Checkpoint)
 	if err != nil {
 		return err
 	}
@@ -330,13 +328,7 @@ func (a *Adoption) renew(ctx context.Context) error {
 		return err
 	}
 	cp.SystemID = e.System.ID
-	cp.Timeline = e.System.Timeline
 	cp.Stream = e.Stream.Name
-	cp.StreamCreated = e.Stream.Created
-	cp.Publication = state.Publication
-	cp.Phase = record.Creating
-	cp.Position = event.Position{}
-	cp.Confirmed = 0
 	// An earlier step, awaitSilence, has waited for the previous relay's last messages to arrive.
 	cp = transit.AfterCleanStop(cp)
 	if a.Facts.Outbox.Keep {

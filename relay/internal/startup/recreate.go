@@ -48,7 +48,11 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, reusedI
 			return err
 		}
 	}
-	if err := resetCheckpoint(ctx, e, cp); err != nil {
+	renewed, err := checkpointForNewSlot(ctx, e, cp)
+	if err != nil {
+		return err
+	}
+	if err := e.DB.Store.Renew(ctx, renewed); err != nil {
 		return err
 	}
 	past.Unreadable = nil
@@ -68,11 +72,12 @@ func recordTailOfLostSlot(ctx context.Context, rows rowRecorder, cp record.Check
 	return cp, err
 }
 
-// resetCheckpoint writes the checkpoint for a slot that is yet to be created. It keeps the stream's sequence.
-func resetCheckpoint(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) error {
+// checkpointForNewSlot returns a copy of cp for a slot that nobody has read yet. The copy has no position in WAL, names the
+// current publication and timeline, and keeps the stream's sequence. The caller must store it.
+func checkpointForNewSlot(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) (record.Checkpoint, error) {
 	state, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
-		return err
+		return record.Checkpoint{}, err
 	}
 	cp.Publication = state.Publication
 	cp.Timeline = e.System.Timeline
@@ -80,7 +85,7 @@ func resetCheckpoint(ctx context.Context, e *endpoints.Conns, cp record.Checkpoi
 	cp.Phase = record.Creating
 	cp.Position = event.Position{}
 	cp.Confirmed = 0
-	return e.DB.Store.Renew(ctx, cp)
+	return cp, nil
 }
 
 // dropSlot drops the lost slot. If another relay uses it, the error is ErrSlotInUse, and this one stands
