@@ -81,7 +81,7 @@ func planBacklog(ctx context.Context, e *endpoints.Conns, a acquisition, created
 		phase:           a.checkpoint.Phase,
 		hasMissed:       a.plan.Missed != "",
 		hasSnapshot:     created.backlog != nil,
-		isSnapshotStale: !transit.StoppedCleanly(a.plan.Checkpoint) || a.slot.latest.confirmed > created.beginsAt,
+		isSnapshotStale: !transit.StoppedCleanly(a.plan.Checkpoint) || a.slot.latest.plan.Confirmed > created.beginsAt,
 		needsMore:       db.Tables.NeedsBackfill(),
 		due:             db.Tables.ListBacklogsDue(),
 		unfinished:      db.Tables.UnfinishedBackfill(),

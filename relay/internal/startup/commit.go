@@ -37,7 +37,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 	}
 	return Point{
 		WAL:                 a.slot.latest.wal,
-		Confirmed:           a.slot.latest.confirmed,
+		Confirmed:           a.slot.latest.plan.Confirmed,
 		RecordedBefore:      a.slot.latest.recordedBefore,
 		Trial:               a.slot.past.Trial,
 		Batch:               a.batch,
@@ -63,7 +63,7 @@ func recordSessionStart(ctx context.Context, e *endpoints.Conns, a acquisition, 
 	// Keep the fingerprint that was accepted last: a joining table or migrate can change it without losing events.
 	cp.Publication = a.slot.latest.checkpoint.Publication
 	cp = beginCheckpoint(cp, a.plan.Missed != "", present{
-		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: a.publication, confirmed: a.slot.latest.confirmed})
+		timeline: e.System.Timeline, streamCreated: e.Stream.Created, publication: a.publication, confirmed: a.slot.latest.plan.Confirmed})
 	return cp, e.DB.Store.Begin(ctx, cp)
 }
 

@@ -44,7 +44,7 @@ func hasSkippedWAL(slot pglogrepl.LSN, cp record.Checkpoint) bool {
 // recordGaps checks whether events may have been lost, and records any loss for the status and verify commands. The check needs
 // the previous session's checkpoint, so it must run before this session writes a new one.
 func recordGaps(ctx context.Context, e *endpoints.Conns, held hold) error {
-	if hasSkippedWAL(held.confirmed, held.claimed) {
+	if hasSkippedWAL(held.plan.Confirmed, held.claimed) {
 		if err := recordSlotGap(ctx, e, held.claimed); err != nil {
 			return err
 		}

@@ -62,7 +62,7 @@ func compareHolds(before, after hold) error {
 		return fmt.Errorf("%w meanwhile", window.ErrForgotten)
 	case after.epoch != before.epoch+1: // the other relay may have recreated the slot
 		return fmt.Errorf("%w meanwhile", checkpoint.ErrSuperseded)
-	case after.plan.Missed != "" && before.plan.Missed == "", after.confirmed > before.confirmed:
+	case after.plan.Missed != "" && before.plan.Missed == "", after.plan.Confirmed > before.plan.Confirmed:
 		return errclass.ErrMissed
 	}
 	return nil

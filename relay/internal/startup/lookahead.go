@@ -24,7 +24,7 @@ import (
 func (s *heldSlot) readAhead(ctx context.Context, cp record.Checkpoint, ahead *lookahead) error {
 	e := s.conns
 	failures := &s.past.SlotFailures
-	for began := s.latest.confirmed; ; {
+	for began := s.latest.plan.Confirmed; ; {
 		ahead.decoder = e.DB.NewDecoder(cp.Position)
 		ahead.checkPlace = func() error { return failures.Check(e.PlaceOf(ahead.decoder, began)) }
 		err := runLookahead(ctx, e, s.latest.wal, ahead)
@@ -41,7 +41,7 @@ func (s *heldSlot) readAhead(ctx context.Context, cp record.Checkpoint, ahead *l
 			return s.restartReading(ctx, 0)
 		}
 		if began = e.AfterUnsendable(err); began == 0 {
-			return cmp.Or(context.Cause(ctx), e.ExplainReading(err, s.latest.confirmed))
+			return cmp.Or(context.Cause(ctx), e.ExplainReading(err, s.latest.plan.Confirmed))
 		}
 		if err := s.restartReading(ctx, began); err != nil {
 			return err

@@ -32,8 +32,6 @@ type hold struct {
 	plan recovery.Plan
 	// checkpoint is the plan's, or an older one if the stream has lost messages.
 	checkpoint record.Checkpoint
-	// confirmed is the slot's confirmed LSN.
-	confirmed pglogrepl.LSN
 	// recordedBefore is the highest position that any hold of this start has found in the checkpoint.
 	recordedBefore event.Position
 }
@@ -60,7 +58,7 @@ func takeSlot(ctx context.Context, e *endpoints.Conns, past *Past, skipTo pglogr
 	}
 	wal.Confirm(plan.Confirmed)
 	reportPlan(e, plan)
-	h := hold{wal: wal, claimed: claimed, epoch: past.Transit.Epoch(), plan: plan, checkpoint: plan.Checkpoint, confirmed: plan.Confirmed,
+	h := hold{wal: wal, claimed: claimed, epoch: past.Transit.Epoch(), plan: plan, checkpoint: plan.Checkpoint,
 		recordedBefore: slices.MaxFunc([]event.Position{recordedBefore, claimed.Position, {Commit: claimed.Confirmed}}, event.Position.Compare)}
 	if plan.GoBack != nil {
 		h.checkpoint, err = goBack(ctx, e.DB, plan, h.recordedBefore)

@@ -35,7 +35,7 @@ func TestMustAwaitCopies(t *testing.T) {
 }
 
 func TestCompareHolds(t *testing.T) {
-	before := hold{checkpoint: record.Checkpoint{Sequence: 40}, confirmed: 100, epoch: 7}
+	before := hold{checkpoint: record.Checkpoint{Sequence: 40}, plan: recovery.Plan{Confirmed: 100}, epoch: 7}
 	for name, c := range map[string]struct {
 		change func(*hold)
 		want   error
@@ -44,7 +44,7 @@ func TestCompareHolds(t *testing.T) {
 		"the stream has lost some":    {func(h *hold) { h.checkpoint.Sequence = 30 }, window.ErrForgotten},
 		"another relay has claimed":   {func(h *hold) { h.epoch++ }, checkpoint.ErrSuperseded},
 		"the publication has changed": {func(h *hold) { h.plan.Missed = "why" }, errclass.ErrMissed},
-		"the slot was advanced":       {func(h *hold) { h.confirmed++ }, errclass.ErrMissed},
+		"the slot was advanced":       {func(h *hold) { h.plan.Confirmed++ }, errclass.ErrMissed},
 	} {
 		after := before
 		after.epoch++
