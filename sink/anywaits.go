@@ -121,13 +121,10 @@ func (s *anySender) describeFailure() (why *fault.Error, reason window.Reason, b
 	if refusal, isRefused := errors.AsType[*keyed.RefusedError](cause); isRefused {
 		reason = window.Refused
 		remedy = "if this lasts, see the stream's settings and the NATS server's log"
-		switch refusal.Code {
-		case codeStoreFailed:
+		if refusal.Code == codeStoreFailed {
 			remedy = "if the stream is full, raise its limits, or free space"
-		case codeIDInProcess:
-			remedy = adviseBlockedID(refusal.Stream)
 		}
-		remedy = cmp.Or(adviseRefusal(refusal.Code, s.window.FindLimits(refusal.Stream)), remedy)
+		remedy = cmp.Or(adviseRefusal(refusal.Code, refusal.Stream, s.window.FindLimits(refusal.Stream)), remedy)
 		// A full server or account blocks all its streams.
 		blocksAll = blocksAll || refusal.Code == codeServerFull || refusal.Code == codeAccountFull
 	}

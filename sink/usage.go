@@ -100,7 +100,7 @@ func checkAccountStorage(account jetstream.AccountInfo, c jetstream.StreamConfig
 		return nil
 	}
 	return &fault.Error{What: fmt.Sprintf("the account of stream %s is full, or nearly: it has %d bytes of at most %d", c.Name, tier.Store, tier.Limits.MaxStore),
-		Remedy: adviseRefusal(codeAccountFull, streamview.LimitsOf(c))}
+		Remedy: adviseRefusal(codeAccountFull, c.Name, streamview.LimitsOf(c))}
 }
 
 // isNearlyFull reports whether 99% of a limit is in use. Each message that is larger than the rest is refused. A limit below 1 is none.
@@ -115,10 +115,7 @@ func (c *Client) adviseOwnRefusal(err error) string {
 	if !errors.As(err, &refusal) || config == nil {
 		return ""
 	}
-	if refusal.JetStreamCode() == codeIDInProcess {
-		return adviseBlockedID(config.Name)
-	}
-	return adviseRefusal(refusal.JetStreamCode(), streamview.LimitsOf(*config))
+	return adviseRefusal(refusal.JetStreamCode(), config.Name, streamview.LimitsOf(*config))
 }
 
 // adviseBlockedID returns the remedy for a stream whose leader has a message's id, but not the message. An earlier copy is then
@@ -132,12 +129,14 @@ func adviseBlockedID(stream string) string {
 
 // adviseRefusal returns the remedy for a JetStream error code in either stream mode, or an empty string.
 // limits is zero for a stream that can't be read.
-func adviseRefusal(code int, limits route.Limits) string {
+func adviseRefusal(code int, stream string, limits route.Limits) string {
 	freeing := ""
 	if limits.Stream != "" {
 		freeing = "; " + limits.AdviseFreeing()
 	}
 	switch {
+	case code == codeIDInProcess:
+		return adviseBlockedID(stream)
 	case code == codeSealed:
 		return useOtherStream
 	case code == codeCounterLacksIncrement, code == codeCounterHasPayload:
