@@ -123,7 +123,7 @@ func Set(ctx context.Context, conn *pgconn.PgConn, settings map[string]string) e
 	}
 	results, err := conn.Exec(ctx, `select name`+known+` and pg_catalog.current_setting(name) not in (value, 'Etc/' || value) limit 1`).ReadAll()
 	if err == nil && len(results[0].Rows) > 0 {
-		err = fmt.Errorf("%w: they would inherit our %s", ErrSharedSession, results[0].Rows[0][0])
+		err = fmt.Errorf("%w: they would inherit the relay's %s", ErrSharedSession, results[0].Rows[0][0])
 	}
 	return err
 }

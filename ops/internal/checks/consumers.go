@@ -77,7 +77,8 @@ func describeMissing(c streamview.Consumer, name string) *fault.Error {
 	case !c.Missing:
 		return nil
 	case !c.HasSettings():
-		return &fault.Error{What: "NATS lists consumer " + name + " as missing: it hasn't answered, so it isn't known whether it is durable or gets our events"}
+		return &fault.Error{What: "NATS lists consumer " + name + " as missing: the consumer hasn't answered, " +
+			"so it isn't known whether it is durable, nor whether it gets the relay's events"}
 	}
 	return &fault.Error{What: "NATS lists consumer " + name + " as missing: it gets no messages, and its backlog isn't known"}
 }

@@ -137,7 +137,7 @@ func describeOrphans(routes facts.Routes) (found []*fault.Error) {
 			orphan.Pattern = "its subjects"
 		}
 		found = append(found, &fault.Error{Remedy: remedy,
-			What: fmt.Sprintf("stream %s has taken our events, and %s: new events on %s can find no stream", orphan.Stream, fate, orphan.Pattern)})
+			What: fmt.Sprintf("stream %s used to store the relay's events, but %s: new events on %s may find no stream", orphan.Stream, fate, orphan.Pattern)})
 	}
 	return found
 }

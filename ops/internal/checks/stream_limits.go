@@ -179,7 +179,7 @@ func judgeRoom(ctx context.Context, f *facts.Set) (Result, error) {
 	routes, _ := f.Routes(ctx) // Usages has the same error
 	usages, err := f.Usages(ctx)
 	if len(usages)+len(routes.Unreadable) == 0 && len(routes.ListOrphans()) > 0 {
-		return report(&fault.Error{What: "no stream is left that takes our events", Remedy: describeOrphans(routes)[0].Remedy}), err
+		return report(&fault.Error{What: "no stream is left that takes the relay's events", Remedy: describeOrphans(routes)[0].Remedy}), err
 	}
 	var closed []*fault.Error
 	for _, u := range usages {
