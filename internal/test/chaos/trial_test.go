@@ -141,8 +141,7 @@ func (tr *trial) setUp(stream jetstream.StreamConfig, hasConfirmDelay bool) {
 	tr.Cleanup(s.hangUp)
 	config := ""
 	if stream.Replicas > 1 && strings.Contains(tr.shared.natsBinary, "v2.10.") {
-		// With several routes between two servers, a new cluster of 2.10 may never accept a stream.
-		config = "cluster: {pool_size: -1}\n"
+		config = testenv.NoRoutePool
 	}
 	s.nats.nodes = testenv.ConfiguredNATS(tr.T, tr.shared.natsBinary, stream.Replicas, config)
 	s.dial()

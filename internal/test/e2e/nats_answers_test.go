@@ -22,8 +22,7 @@ func requireNoSubscriberBlamed(t *testing.T, r *testenv.Relay) {
 func TestBlockedMessageIDEndsWithANewLeader(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b := setupServed(t)
-		// With several routes between two servers, a new cluster of 2.10 may never accept a stream, so turn their pool off.
-		b.dialProcess(testenv.ConfiguredNATS(t, testenv.NATSBinary(t, testenv.OldestNATS), 3, "cluster: {pool_size: -1}\n")[0])
+		b.dialProcess(testenv.ConfiguredNATS(t, testenv.NATSBinary(t, testenv.OldestNATS), 3, testenv.NoRoutePool)[0])
 		testenv.Eventually(t, "the stream", func() bool {
 			_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, Replicas: 3,
 				Retention: jetstream.WorkQueuePolicy, MaxMsgs: 1, Discard: jetstream.DiscardNew, Duplicates: time.Hour})

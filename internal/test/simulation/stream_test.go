@@ -95,8 +95,8 @@ var streamConfig = sink.StreamConfig{Name: streamName, Subjects: "events.*"}
 
 func newStreamRig(t *testing.T, binary string, servers int, seed uint64) *streamRig {
 	config := ""
-	if servers > 1 { // with several routes between two servers, a cluster of 2.10 that starts may never take a stream
-		config = "cluster: {name: nodes, pool_size: -1}\n"
+	if servers > 1 {
+		config = testenv.NoRoutePool
 	}
 	r := &streamRig{T: t, Rand: rand.New(rand.NewPCG(seed, 0)), nodes: testenv.ConfiguredNATS(t, binary, servers, config),
 		states: []*streamState{newStreamState(servers > 1)}, done: map[string]int{}}

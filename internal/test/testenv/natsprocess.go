@@ -80,6 +80,10 @@ func NATSOnDisks(tb testing.TB, binary string, n int) []*NATSProcess {
 // StoreDir stands for a server's own folder in its configuration.
 const StoreDir = "STORE_DIR"
 
+// NoRoutePool, passed to ConfiguredNATS, limits each pair of servers to one connection. With more, a new cluster of
+// nats-server 2.10 sometimes stays unable to create a stream.
+const NoRoutePool = "cluster: {pool_size: -1}\n"
+
 // ConfiguredNATS is NATSProcesses with that text in the servers' configuration
 // files. Each has its name as a tag: node1, node2 and so on.
 func ConfiguredNATS(tb testing.TB, binary string, n int, config string) []*NATSProcess {
