@@ -63,7 +63,7 @@ type migration struct {
 
 	// These describe the latest attempt, and are logged once it has committed.
 	fixed              []string // the drift of each step that applied
-	warnings           []string // raised by the steps
+	warnings           []string // raised by the steps or by a GRANT
 	schemaIsNewer      bool
 	publicationChanged bool
 }
@@ -72,11 +72,7 @@ func (m *migration) run(ctx context.Context, config *pgx.ConnConfig) (err error)
 	began := time.Now()
 	config.RuntimeParams["search_path"], config.RuntimeParams["client_encoding"] = searchPath, "UTF8"
 	config.RuntimeParams["lock_timeout"] = lockTimeout
-	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
-		if notice.Code == pgerrcode.Warning {
-			m.warnings = append(m.warnings, notice.Message)
-		}
-	}
+	config.OnNotice = m.collectWarning
 	if m.conn, err = pgx.ConnectConfig(ctx, config); err != nil {
 		return err
 	}
@@ -92,6 +88,24 @@ func (m *migration) run(ctx context.Context, config *pgx.ConnConfig) (err error)
 	}
 	m.logResult(time.Since(began))
 	return nil
+}
+
+// collectWarning keeps the warnings of Postgres that the user must act on, each once.
+func (m *migration) collectWarning(_ *pgconn.PgConn, notice *pgconn.Notice) {
+	var warning string
+	switch notice.Code {
+	case pgerrcode.Warning:
+		warning = notice.Message
+	case pgerrcode.PrivilegeNotGranted:
+		// A GRANT by a role that can use the object, but lacks the grant option, doesn't fail. This warning is the only sign.
+		// Source: the notes in the manual's page on GRANT.
+		warning = notice.Message + ": run migrate again as the owner of that object"
+	default:
+		return
+	}
+	if !slices.Contains(m.warnings, warning) {
+		m.warnings = append(m.warnings, warning)
+	}
 }
 
 // commitAll needs a second transaction only for Target.Grant, whose connection sees nothing uncommitted.
@@ -139,8 +153,9 @@ func (m *migration) checkServer(ctx context.Context) error {
 func (m *migration) commitWithRetries(ctx context.Context, parts ...func(context.Context) error) error {
 	for blockers := ""; ; {
 		err := pgx.BeginTxFunc(ctx, m.conn, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(pgx.Tx) error {
-			// A pooler may have dropped the settings of the connection.
-			_, err := m.conn.Exec(ctx, `set local search_path = `+searchPath+`; set local lock_timeout = '`+lockTimeout+`'`)
+			// A pooler may have dropped the settings of the connection, and the database's own settings may suppress warnings.
+			_, err := m.conn.Exec(ctx, `set local search_path = `+searchPath+`; set local lock_timeout = '`+lockTimeout+`';
+				set local client_min_messages = warning`)
 			if err == nil {
 				err = m.awaitMigrationLock(ctx)
 			}

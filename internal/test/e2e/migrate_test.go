@@ -320,6 +320,37 @@ func TestMigrateGrantsOnlyOnce(t *testing.T) {
 	b.requireNothingToMigrate(grants...)
 }
 
+// The relay's role isn't allowed to grant privileges. If it runs migrate, its GRANT does nothing, and the log must say so.
+func TestMigrateReportsGrantsWithoutEffect(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	grants := []string{"migrate", "--grant-relay", testenv.RelayName, "--grant-writer", "outbox_writer"}
+	for name, revoke := range map[string]string{
+		"the relay's column":  `revoke update (published_at) on events from ` + testenv.RelayName,
+		"the relay's table":   `revoke delete on outbox_relay_leftovers from ` + testenv.RelayName,
+		"the writer's column": `revoke insert (id) on events from outbox_writer`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setup(t)
+			requireEnd(t, b.startCommand(grants...), 0)
+			b.exec(revoke)
+			asRelay := b.with()
+			asRelay["OUTBOX_POSTGRES_URL"] = testenv.AsRelay(t, b.url)
+			requireEnd(t, testenv.StartRelay(t, asRelay, grants...), 0, "level=WARN", "privileges were granted", "run migrate again as the owner")
+
+			// The owner's run grants the privilege. After it, the relay's role has nothing left to grant.
+			for _, env := range []map[string]string{b.with(), asRelay} {
+				command := testenv.StartRelay(t, env, grants...)
+				requireEnd(t, command, 0)
+				if strings.Contains(command.Logs(), "privileges were granted") {
+					t.Errorf("a needless warning:\n%s", command.Logs())
+				}
+			}
+		})
+	}
+}
+
 func TestMigrateLeavesANewerSchemaAlone(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
