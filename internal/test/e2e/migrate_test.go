@@ -334,9 +334,8 @@ func TestMigrateReportsGrantsWithoutEffect(t *testing.T) {
 			t.Parallel()
 			b := setup(t)
 			requireEnd(t, b.startCommand(grants...), 0)
+			asRelay := b.asRelay(b.with())
 			b.exec(revoke)
-			asRelay := b.with()
-			asRelay["OUTBOX_POSTGRES_URL"] = testenv.AsRelay(t, b.url)
 			requireEnd(t, testenv.StartRelay(t, asRelay, grants...), 0, "level=WARN", "privileges were granted", "run migrate again as the owner")
 
 			// The owner's run grants the privilege. After it, the relay's role has nothing left to grant.
