@@ -123,9 +123,10 @@ func (w *Window) accept(en *entry, a ack, s *route.Stream, isUnchecked bool, now
 		w.sendWithSuffix(en, previous)
 		return Stored{}
 	}
+	hadTurn := en.hasTurn()
 	w.finish(en)
 	if en.hasFailed {
-		w.releaseFollowers(en, now)
+		w.releaseFollowers(en, hadTurn, now)
 	}
 	stored := Stored{Message: &en.message, Stream: s.Name, Sequence: a.sequence, Sent: en.sentAt}
 	if a.isDuplicate && en.copies == 1 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"maps"
+	"math/bits"
 	"slices"
 	"time"
 
@@ -51,6 +52,8 @@ type lane struct {
 	// oldestHadTurn is true if the lane last retried its oldest event. Retries alternate between the oldest event and the least
 	// recently sent one.
 	oldestHadTurn bool
+	// overtakes counts the turns in which a newer event was stored while the oldest one was waiting after a refusal.
+	overtakes uint
 
 	// pushedAtTurn is a snapshot of how many events had been pushed into the Window. It is taken each time the lane picks one
 	// event to see whether publishing works.
@@ -177,18 +180,35 @@ func (w *Window) giveTurn(l *lane, candidates []*entry) {
 }
 
 // releaseFollowers is called after a retry has succeeded. It lets the next few waiting events with the same subject pattern be sent.
-func (w *Window) releaseFollowers(stored *entry, now time.Time) {
+//
+// If the stored event had the turn, and a stream has refused the lane's oldest event, the oldest is one of them: the stream may
+// have room now. Doing that after every success would flood subscribers with an event that is always refused.
+func (w *Window) releaseFollowers(stored *entry, hadTurn bool, now time.Time) {
 	l := stored.lane
 	l.rounds = 0
 	if l.due.After(now.Add(RetryPause)) {
 		l.pause(now)
 	}
 	first := l.search(stored)
-	for _, en := range slices.Clone(l.waiting[first:min(first+followers, len(l.waiting))]) {
+	next := slices.Clone(l.waiting[first:min(first+followers, len(l.waiting))])
+	if hadTurn && first > 0 && errors.As(l.waiting[0].cause, new(*RefusedError)) {
+		next = slices.Insert(next, 0, l.waiting[0])
+		l.varyNextTurn()
+	}
+	for _, en := range next[:min(followers, len(next))] {
 		if en.uncheckedAck == nil {
 			w.becomeReady(en)
 		}
 	}
+}
+
+// varyNextTurn decides whether the next turn goes to the oldest event, after a newer event has overtaken it.
+//
+// With strict alternation, a consumer that makes room before every second turn would always serve the newer events. So the choice
+// follows the parity of a counter's one bits (the Thue-Morse sequence), which has no period.
+func (l *lane) varyNextTurn() {
+	l.oldestHadTurn = bits.OnesCount(l.overtakes)%2 == 1
+	l.overtakes++
 }
 
 // noteAck learns NATS subject mappings from acks. If the event's subject is not among the stream's subjects, a mapping must

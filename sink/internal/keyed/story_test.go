@@ -33,6 +33,7 @@ var rewrite = flag.Bool("rewrite", false, "write what happens into the stories")
 //	publish SUBJECT EVENT…                 push events
 //	ack|duplicate EVENT[/COPY] STREAM SEQ  answer the latest copy, or that one
 //	refuse EVENT[/COPY] STREAM CODE
+//	room STREAM MESSAGES                   the stream takes so many more; from now on it answers each copy at once
 //	nobody EVENT                           no responders
 //	lookups work|fail|denied               how JetStream answers from now on
 //	vacant SUBJECT                         from now on, copies get no responders while no stream has the subject; the story omits them
@@ -49,6 +50,9 @@ type story struct {
 	// failure is the error that every lookup returns, or nil.
 	failure error
 	vacant  []string
+	// limited is the stream of the step "room", or empty. room is how many more messages it takes.
+	limited string
+	room    int
 	// waiting is the last printed reason why the oldest event waits.
 	waiting string
 	output  []string
@@ -125,6 +129,9 @@ func (s *story) play(t *testing.T, words []string) {
 		s.answer(words[1], window.Ack{Stream: []byte(words[2]), Sequence: uint64(number), Duplicate: words[0] == "duplicate"})
 	case "refuse":
 		s.answer(words[1], window.Ack{Stream: []byte(words[2]), Code: number, Text: "no"})
+	case "room":
+		s.limited = words[1]
+		s.room = number
 	case "nobody":
 		s.window.NoResponders(s.replies[words[1]], s.now)
 	case "lookups":
@@ -153,6 +160,20 @@ func (s *story) answer(name string, ack window.Ack) {
 		to.Round, _ = strconv.ParseUint(round, 10, 64)
 	}
 	s.noteStored(s.window.Answer(to, ack, s.now))
+}
+
+// answerByRoom lets the stream of the step "room" answer all copies in flight, oldest event first.
+func (s *story) answerByRoom() {
+	for _, en := range slices.Clone(s.window.entries) {
+		switch {
+		case s.limited == "", en == nil, en.state != sent:
+		case s.room > 0:
+			s.room--
+			s.answer(string(en.message.Event.ID), window.Ack{Stream: []byte(s.limited), Sequence: s.window.Done() + 1})
+		default:
+			s.answer(string(en.message.Event.ID), window.Ack{Stream: []byte(s.limited), Code: 10077, Text: "full"})
+		}
+	}
 }
 
 func (s *story) noteStored(stored Stored) {
@@ -206,6 +227,7 @@ func (s *story) carryOut() {
 				s.note("send %s%s", c.Message.Event.ID, c.Message.ID.Append(nil, c.Suffix)[36:])
 			}
 		}
+		s.answerByRoom()
 		for w.JudgeMissingStream(len(s.streams) > 0, s.now); w.IsOldestRefused(); w.JudgeMissingStream(len(s.streams) > 0, s.now) {
 			m, _ := w.Oldest()
 			s.note("park %s", m.Event.ID)
