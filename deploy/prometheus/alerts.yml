@@ -12,10 +12,14 @@ groups:
     rules:
       # The labels of each relay, which are remembered while its target is down. Relays with the same outbox and server are peers.
       # One without an identity gets its own name as the server, and so has no peers.
+      # If a target has its own label "server" or "outbox", Prometheus gives the relay's label the prefix "exported_".
       - record: outbox_relay:last_seen:timestamp_seconds
         expr: |
-          timestamp(outbox_relay_identity_info)
-          or on (namespace, job, instance) label_join(timestamp(outbox_relay_outbox_info), "server", "/", "namespace", "job", "instance")
+          label_replace(
+            label_replace(timestamp(outbox_relay_identity_info), "server", "$1", "exported_server", "(.+)"),
+            "outbox", "$1", "exported_outbox", "(.+)"
+          )
+          or on (namespace, job, instance) label_join(max without (outbox) (timestamp(outbox_relay_outbox_info)), "server", "/", "namespace", "job", "instance")
           or on (namespace, job, instance) (
             topk by (namespace, job, instance) (1, last_over_time(outbox_relay:last_seen:timestamp_seconds[1h])) and on (namespace, job, instance) up
           )
@@ -75,17 +79,24 @@ groups:
           )
 
       # All peers report the same slot, and the speaker may be down. So one of those that can see the slot alerts about its WAL, and
-      # stays the chosen one while its alert is pending or firing. This rule lists the others.
+      # stays the chosen one while its alert is pending or firing. Several copies of these rules must make the same choice, so the
+      # rank depends on no timestamp.
+      - record: outbox_relay:slot_speaker:rank
+        expr: |
+          topk by (outbox, server) (1,
+            (
+              1 + 0 * outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) ALERTS{alertname=~"OutboxRelay(SafeWalSizeLow|WalRetained|SlotInDanger)"}
+              or 0 * outbox_relay:last_seen:timestamp_seconds
+            ) and on (namespace, job, instance) last_over_time(outbox_relay_slot_wal_status[2m])
+          )
+
+      # The peers that no copy of the rules has chosen. If two copies disagree, both of their relays page.
       - record: outbox_relay:muted_for_slot:info
         expr: |
           group by (namespace, job, instance) (
             outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) last_over_time(outbox_relay_slot_wal_status[2m])
-            unless topk by (outbox, server) (1,
-              (
-                2 * outbox_relay:last_seen:timestamp_seconds and on (namespace, job, instance) ALERTS{alertname=~"OutboxRelay(SafeWalSizeLow|WalRetained|SlotInDanger)"}
-                or outbox_relay:last_seen:timestamp_seconds
-              ) and on (namespace, job, instance) last_over_time(outbox_relay_slot_wal_status[2m])
-            )
+            and on (outbox, server) outbox_relay:slot_speaker:rank
+            unless on (namespace, job, instance) outbox_relay:slot_speaker:rank
           )
 
       - alert: OutboxRelayDown

@@ -66,11 +66,11 @@ func TestEveryGraveProblemHasAnAlert(t *testing.T) {
 	testRules(t, cases)
 }
 
-// testRules runs tests in the format of promtool on alerts.yml.
+// testRules runs tests in the format of promtool on alerts.yml and standby.yml.
 func testRules(t *testing.T, cases string) {
 	t.Helper()
-	alerts, err := filepath.Abs(rules + "alerts.yml")
-	cases = fmt.Sprintf("rule_files: [%q]\n%s", alerts, cases)
+	folder, err := filepath.Abs(rules)
+	cases = fmt.Sprintf("rule_files: [%q, %q]\n%s", folder+"/alerts.yml", folder+"/standby.yml", cases)
 	file := filepath.Join(t.TempDir(), "cases.yml")
 	if err := errors.Join(err, os.WriteFile(file, []byte(cases), 0o600)); err != nil {
 		t.Fatal(err)

@@ -2,6 +2,7 @@ package monitoring
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -109,4 +110,42 @@ func TestStoppedSpareIsRememberedForHours(t *testing.T) {
 	active := relayIn("streaming", ours)
 	history := timeline{{"a": active, "b": relayIn("standby", ours)}}.hold(3*time.Hour, targets{"a": active, "b": nil})
 	testRules(t, everyScrape+history.describe("hours")+expectPages(history.end()))
+}
+
+const expectCount = "  - {eval_time: %s, expr: 'count(%s) or vector(0)', exp_samples: [{labels: '{}', value: %d}]}\n"
+
+// Copies of the rules are evaluated at different times, at which different relays were scraped last.
+func TestSlotSpeakerDoesNotDependOnScrapeTimes(t *testing.T) {
+	const isReserved = `outbox_relay_slot_wal_status{status="reserved"}`
+	active := relayIn("streaming", ours, isReserved)
+	spare := relayIn("standby", ours, isReserved)
+	notScraped := func(metrics scraped) scraped {
+		gaps := scraped{}
+		for key := range metrics {
+			gaps[key] = "_"
+		}
+		return gaps
+	}
+	history := timeline{{"a": active, "b": spare}, {"a": active, "b": notScraped(spare)}, {"a": notScraped(active), "b": spare}}
+	testRules(t, everyScrape+history.describe("scraped by turns")+
+		fmt.Sprintf(expectCount, history.end(), "max_over_time(outbox_relay:muted_for_slot:info[1h])", 1))
+}
+
+func TestTargetsHaveTheirOwnLabels(t *testing.T) {
+	onHost := func(host string, metrics scraped) scraped {
+		labelled := scraped{}
+		exported := strings.NewReplacer("server=", "exported_server=", "outbox=", "exported_outbox=")
+		for key, value := range metrics {
+			labelled[strings.Replace(exported.Replace(key), "{", `{outbox="orders",server="`+host+`",`, 1)] = value
+		}
+		return labelled
+	}
+	const missing = `ALERTS{alertname="OutboxRelayStandbyMissing",alertstate="firing"}`
+	for _, identity := range []string{ours, noIdentity} {
+		active := onHost("one", relayIn("streaming", identity))
+		both := timeline{}.hold(15*time.Minute, targets{"a": active, "b": onHost("two", relayIn("standby", identity))})
+		history := both.hold(15*time.Minute, targets{"a": active, "b": nil})
+		testRules(t, everyScrape+history.describe("the spare stops")+expectPages(history.end())+
+			fmt.Sprintf(expectCount, both.end(), missing, 0)+fmt.Sprintf(expectCount, history.end(), missing, 1))
+	}
 }
