@@ -96,6 +96,38 @@ func TestEventsBehindALockAreLate(t *testing.T) {
 	requireWords(t, b.fetchBody("/healthz"), "ok\n")
 }
 
+// Rows from the table wait until all earlier events are marked. The slot isn't read meanwhile, but the walsender is not at fault.
+func TestRowsFromTheTableBehindALockAreLate(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	tests := map[string]func(*testing.T){}
+	for follow, request := range map[string]string{
+		"rows":    `update events set status = 'pending', published_at = null where id = $1`,
+		"inserts": `select outbox_retry($1)`,
+	} {
+		tests[follow] = func(t *testing.T) {
+			b := setupAlone(t, nil)
+			b.env = b.with("FOLLOW="+follow, "PUBLISH_PENDING="+fmt.Sprint(follow == "rows"))
+			r := b.streaming()
+			ids := b.reject(1)
+			b.requireStatus("failed", ids)
+			whileFrozen(r, func() {
+				b.insert(1)
+				b.exec(request, ids[0])
+				b.holdOpen(`create index on events (event_type)`)
+				b.exec(`create table other (n int)`)
+			})
+			testenv.Eventually(t, "a report of unread WAL", func() bool {
+				b.exec(`insert into other values (1)`)
+				return strings.Contains(b.fetchBody("/readyz?verbose"), "behind in WAL")
+			})
+			requireWords(t, b.awaitStatusFromAfar("behind in WAL"), `LATE table "public"."events" is locked (ShareLock)`)
+		}
+	}
+	runSideBySide(t, tests)
+}
+
 func TestEveryCommandNamesTheLock(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

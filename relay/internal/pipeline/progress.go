@@ -13,8 +13,8 @@ import (
 type progress struct {
 	mu    sync.Mutex
 	times lateness.Progress
-	// isPassingOn is true while the reader is busy with events that it has read.
-	isPassingOn atomic.Bool
+	// passingOn is above 0 while the reader is busy with events or requests that it has read. Such calls can be nested.
+	passingOn atomic.Int32
 }
 
 // noteUnsent takes the commit time of the oldest event that was read and not passed to the sender, or zero if there is none.
@@ -50,13 +50,13 @@ func (p *Pipeline) Progress() lateness.Progress {
 	return progress.times
 }
 
-// IsPassingOn reports whether the pipeline is busy with events that it has read, and so isn't waiting for the slot.
-func (p *Pipeline) IsPassingOn() bool { return p.publisher.progress.isPassingOn.Load() }
+// IsPassingOn reports whether the pipeline is busy with events or requests that it has read, and so isn't waiting for the slot.
+func (p *Pipeline) IsPassingOn() bool { return p.publisher.progress.passingOn.Load() > 0 }
 
-func (r *reader) beginPassingOn() { r.publisher.progress.isPassingOn.Store(true) }
+func (r *reader) beginPassingOn() { r.publisher.progress.passingOn.Add(1) }
 
 func (r *reader) endPassingOn() {
-	r.publisher.progress.isPassingOn.Store(false)
+	r.publisher.progress.passingOn.Add(-1)
 	r.noteUnsent()
 }
 

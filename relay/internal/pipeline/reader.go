@@ -197,6 +197,8 @@ func (r *reader) publishFirstWork() error {
 	if err := r.flushPage(); err != nil {
 		return err
 	}
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	r.first.due = false
 	if err := r.fromTable.listBacklog(); err != nil { // its snapshot is not to be held for as long as a batch takes
 		return fmt.Errorf("list the backlog: %w", err)
@@ -222,6 +224,8 @@ func (r *reader) publishFirstWork() error {
 // handleRequest publishes the rows that a request asks for. In the order of commits it counts as one event:
 // everything before it is recorded first, and it is recorded before anything that follows.
 func (r *reader) handleRequest(end event.Position, xid uint32, request event.Request) error {
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	if err := r.publishWaiting(); err != nil || end.Compare(r.done) <= 0 {
 		return err
 	}

@@ -36,6 +36,8 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 // If the message is from pg_logical_emit_message, prepareForLarge returns its first few kilobytes. It also reloads the signing
 // secrets in advance, because a large message can't be read a second time if its signature check fails.
 func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) {
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	if err := r.publisher.awaitBarrier(); err != nil {
 		return logicalMessage{}, err
 	}

@@ -33,6 +33,8 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	if err := r.flushPage(); err != nil {
 		return err
 	}
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	r.publisher.sender.Flush()
 	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.XID, e.Position.Commit, other, inWAL)
 	if err != nil {

@@ -108,6 +108,8 @@ func (s *sweeps) takeRequest(m logicalMessage) *sweepRequest {
 // handleSweep publishes the pending rows that the sweeper has found. The sweeper writes a logical message after its search, and
 // handleSweep runs when the slot delivers that message. The rows are published with that message's commit LSN.
 func (r *reader) handleSweep(request *sweepRequest) error {
+	r.beginPassingOn()
+	defer r.endPassingOn()
 	if err := r.publishWaiting(); err != nil {
 		return err
 	}
