@@ -48,6 +48,8 @@ type Facts struct {
 	Missed time.Time `json:"missed,omitzero"`
 	// Returns says by name when a table last came back with pending rows, for which OUTBOX_BACKFILL=false made no backfill.
 	Returns map[string]time.Time `json:"returns,omitempty"`
+	// LeftOutRows describes the rows that OUTBOX_BACKFILL=false has left pending.
+	LeftOutRows LeftOutRows `json:"left_out_rows,omitzero"`
 	// IsBackfillOrdered says that `adopt --start-over` has left missed rows to the start that creates the next slot.
 	// It stays set, since every later slot replaces a lost one, too.
 	IsBackfillOrdered bool `json:"backfill_ordered,omitempty"`
@@ -155,6 +157,7 @@ func (f *Facts) Find(t outbox.Table) *Table {
 // forgetDatabase removes what holds only in the database in which it was recorded.
 func (f *Facts) forgetDatabase() {
 	f.Accepted.XID = 0
+	f.LeftOutRows = LeftOutRows{}
 	for i := range f.Tables {
 		t := &f.Tables[i]
 		t.OID = 0

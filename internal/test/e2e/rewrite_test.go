@@ -123,3 +123,24 @@ func TestRewrittenRowsOfAnAttachedPartitionAreNotMissing(t *testing.T) {
 	g.exec(`alter table box alter n type bigint`)
 	g.expect(0, "No findings", "verify")
 }
+
+func TestRewriteDoesNotHideARequeuedRow(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for name, c := range map[string]struct{ leftOut, says string }{
+		"no row was left out":      {says: "only inserts are published"},
+		"a newer row was left out": {leftOut: `insert into box default values`, says: "check first which of them are old"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			g := setupGuest(t, createRewritable+`; insert into box (made, sent) values (now() - interval '30 days', now());`+c.leftOut,
+				"COLUMN_CREATED_AT=made", "COLUMN_PUBLISHED_AT=sent", "BACKFILL=false")
+			g.migrate()
+			requireLeaves(t, g.streaming())
+			g.exec(`update box set sent = null where id = 1`)
+			g.rewrite("box")
+			g.streaming()
+			requireWords(t, g.expect(1, "replay --yes --id 1`", "wait"), c.says)
+		})
+	}
+}

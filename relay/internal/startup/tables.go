@@ -102,6 +102,11 @@ func recordFacts(ctx context.Context, e *endpoints.Conns) error {
 	if err := facts.NoteStart(ctx, start); err != nil {
 		return err
 	}
+	if start.LeftOut {
+		if err := facts.MeasureLeftOutRows(ctx, start.Usable); err != nil {
+			return err
+		}
+	}
 	return facts.StoreOutOfLine(ctx)
 }
 
