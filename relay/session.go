@@ -89,7 +89,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 	s.guard = housekeeping.NewSyncGuard(conns.Config, s.report, s.wal, &s.recording)
 	s.recorder = recording.New(recording.Config{DB: conns.DB, Report: s.report, Outbox: conns.Outbox(), Tracker: s.tracker,
 		Slot: s.wal, Guard: s.guard, SlotStats: slotStats, Activity: &s.recording,
-		Checkpoint: from.Checkpoint, Earlier: from.Earlier, ConfirmDelay: config.ConfirmDelay})
+		Checkpoint: from.Checkpoint, Earlier: from.Earlier, UnreadInserts: from.Facts.UnreadInserts, ConfirmDelay: config.ConfirmDelay})
 	s.connectPipeline(from)
 	s.keeper = housekeeping.NewHousekeeper(housekeeping.Config{Endpoints: conns.Config, Report: s.report, Tables: conns.DB.Tables.Usable().All(),
 		Retention: config.Housekeeping.Retention, Retries: config.Housekeeping.Retries,
@@ -97,6 +97,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 	s.jobs = slices.Concat(s.keeper.Jobs(), housekeeping.NewTableWatch(s.recorder, s.report, slotStats).Jobs(), []housekeeping.Job{
 		{Step: s.recorder.WriteLeftovers},
 		{Step: s.recorder.NoteOtherMarks},
+		{Step: s.recorder.CheckUnread},
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.guard.Guard},
 		{Step: s.auditor.JudgeRefill, Wake: s.auditor.VerdictDue()},

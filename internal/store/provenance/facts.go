@@ -32,6 +32,8 @@ type Facts struct {
 	// Incidents has the latest incident of each kind. An operator has accepted those up to IncidentsAccepted, which no repair sets.
 	Incidents         map[IncidentKind]Incident `json:"incidents,omitempty"`
 	IncidentsAccepted time.Time                 `json:"incidents_accepted,omitzero"`
+	// UnreadInserts is keyed by the tables' OIDs.
+	UnreadInserts map[uint32]UnreadInserts `json:"unread_inserts,omitzero"`
 	// IsLossAnnounced says that `adopt --stream-lost` has begun and not ended: see AnnounceLoss.
 	IsLossAnnounced *bool `json:"loss_announced,omitempty"`
 	// HasEmitted says that the relay has read an event without a row.

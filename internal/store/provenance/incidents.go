@@ -21,6 +21,10 @@ const (
 	UnrecordedSkips IncidentKind = "unrecorded_skips"
 	// UnknownStatuses is for rows that a backfill has skipped, and that `outbox-relay status` doesn't find by itself. Its examples are tables.
 	UnknownStatuses IncidentKind = "unknown_statuses"
+	// VanishedRows is for UnreadInserts whose rows were gone when their table could be read again. Its examples are ids.
+	VanishedRows IncidentKind = "vanished_rows"
+	// UntrackedRows is for UnreadInserts whose ids were too many to keep. Its examples are tables.
+	UntrackedRows IncidentKind = "untracked_rows"
 )
 
 // maxExamples bounds an Incident, which is part of the checkpoint's row.

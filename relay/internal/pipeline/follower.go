@@ -210,6 +210,7 @@ func (f *follower) publishInsert(r reading, later []reading, recorded uint64) er
 		case telemetry.Scheduled, telemetry.Reused:
 			p.notePostponed(was.index, &row.Event)
 		case telemetry.Unreadable:
+			p.journal.NoteUnread(r.insert.id)
 			p.notePostponed(was.index, e)
 		}
 		return p.skipEvent(r.insert.index, e.Position.Commit)

@@ -1,6 +1,6 @@
 package pipeline
 
-// If one of several tables is locked, the relay normally skips its rows. They stay pending, and the periodic search for pending
+// If one of several tables stays locked, the relay normally skips its rows. They stay pending, and the periodic search for pending
 // rows publishes them later. This file has the two cases in which that would lose or repeat an event.
 
 import (

@@ -47,6 +47,9 @@ type Journal interface {
 	// Skip records a row or message that is neither published nor parked. Call it before reporting any later position to the
 	// checkpoint.Tracker. Otherwise the checkpoint could advance first, and a crash would leave no record of the skip.
 	Skip(skipped.Skip)
+	// NoteUnread records that the insert with this id is left to the sweep, because its table can't be read. Call it before
+	// the event gets its outcome, so that the checkpoint can't pass it first.
+	NoteUnread(id string)
 	// CheckCommit refuses a commit LSN that is far past the end of WAL.
 	CheckCommit(context.Context, pglogrepl.LSN) error
 	// BeginBatch records which rows of the table are published next. It must return before any of them is sent.

@@ -1,6 +1,7 @@
 package recording
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -15,7 +16,6 @@ import (
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
-	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 )
@@ -34,8 +34,10 @@ type CommittedRows struct {
 	conn    *pgx.Conn
 	plans   postgres.PlanExpiry
 	readers map[tableKey]*rowread.Reader
-	// paused says when to try each unreadable table again. The key is the table name as it appears at the start of event ids.
-	paused map[string]time.Time
+	// skippedAt says when the relay last gave up reading a table, by OID. A successful read removes the entry.
+	skippedAt map[uint32]time.Time
+	// noLockWaitSince is when the connection's lock_timeout became postgres.NoLockWait. It is zero if that isn't in effect.
+	noLockWaitSince time.Time
 }
 
 // tableKey is the cache key for a table's rowread.Reader.
@@ -48,7 +50,7 @@ type tableKey struct {
 // NewCommittedRows returns a reader for the rows of the session's tables. The reader connects at its first read.
 func NewCommittedRows(r *Recorder, conns *endpoints.Conns) *CommittedRows {
 	return &CommittedRows{recorder: r, conns: conns, tables: conns.DB.Table, epoch: conns.DB.Store.Epoch(),
-		readers: map[tableKey]*rowread.Reader{}, paused: map[string]time.Time{}}
+		readers: map[tableKey]*rowread.Reader{}, skippedAt: map[uint32]time.Time{}}
 }
 
 // Close closes the connection.
@@ -61,7 +63,7 @@ func (c *CommittedRows) Close() {
 // repeats the queries until the transaction with that id is visible. That usually takes only a moment, so the first pauses are short.
 func (c *CommittedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, largestEvent, bytes int) ([]*rowread.Page, error) {
 	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
-		pages, err := c.readOrPause(ctx, wanted, largestEvent, bytes)
+		pages, err := c.readOnce(ctx, wanted, largestEvent, bytes)
 		isInvisible := err == nil && !pages[0].Unreadable && xid != 0 && !pages[0].Snapshot.Visible(xid)
 		c.recorder.shared.awaitsVisibility.Store(isInvisible)
 		if !isInvisible {
@@ -73,45 +75,36 @@ func (c *CommittedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid u
 	}
 }
 
-// readOrPause reads the wanted rows. If the relay has one table, it waits while that table is locked. With several tables, it
-// skips an unreadable table for a while, and returns a page with Unreadable set for it.
-func (c *CommittedRows) readOrPause(ctx context.Context, wanted []rowread.Wanted, largestEvent, bytes int) ([]*rowread.Page, error) {
+// readOnce reads the wanted rows, whether or not they are visible. If the relay has one table, it waits while that table is locked.
+func (c *CommittedRows) readOnce(ctx context.Context, wanted []rowread.Wanted, largestEvent, bytes int) ([]*rowread.Page, error) {
 	pages := make([]*rowread.Page, len(wanted))
-	var requests []*rowread.Request
+	requests := make([]*rowread.Request, len(wanted))
 	for i, w := range wanted {
-		pages[i] = &rowread.Page{Answered: len(w.IDs), Unreadable: true}
-		prefix, _ := event.CutTable(w.IDs[0])
-		if time.Now().After(c.paused[prefix]) {
-			reader := c.readerOf(c.tableOf(w).WithMaxBytes(largestEvent))
-			requests = append(requests, &rowread.Request{Reader: reader, Wanted: w, Page: pages[i], Earlier: pages[:i]})
-		}
+		pages[i] = &rowread.Page{}
+		requests[i] = &rowread.Request{Reader: c.readerOf(c.tableOf(w).WithMaxBytes(largestEvent)), Wanted: w, Page: pages[i], Earlier: pages[:i]}
 	}
-	c.readPages(ctx, requests, bytes)
-	for _, q := range requests {
-		if !c.tables.Several() && postgres.IsLockConflict(q.Err) {
-			q.Err = c.retryLocked(ctx, q.Wanted.IDs[0], func() error {
-				c.readPages(ctx, requests, bytes)
-				return q.Err
-			})
-		}
-		if q.Err == nil {
-			continue
-		}
-		if fatal := c.explainFailure(ctx, q.Err); fatal != nil {
-			return nil, fatal
-		}
-		c.pauseTable(q)
+	read := c.readOnlyTable
+	if c.tables.Several() {
+		read = c.readSeveralTables
+	}
+	if err := read(ctx, requests, bytes); err != nil {
+		return nil, err
 	}
 	return pages, nil
 }
 
-// pauseTable reports the table of a failed request, and leaves it alone for a while.
-func (c *CommittedRows) pauseTable(q *rowread.Request) {
-	*q.Page = rowread.Page{Answered: len(q.Wanted.IDs), Unreadable: true}
-	prefix, _ := event.CutTable(q.Wanted.IDs[0])
-	c.paused[prefix] = time.Now().Add(unavailablePause)
-	table := c.tableOf(q.Wanted).String()
-	c.recorder.report.Board.Raise(problem.RowsUnreadable, table, "table", table, "error", errclass.Summarize(q.Err))
+func (c *CommittedRows) readOnlyTable(ctx context.Context, requests []*rowread.Request, bytes int) error {
+	err := c.retryLocked(ctx, requests[0].Wanted.IDs[0], func() (err error) {
+		c.readPages(ctx, requests, bytes)
+		for _, q := range requests {
+			err = cmp.Or(err, q.Err)
+		}
+		return err
+	})
+	if err != nil {
+		return c.explainFailure(ctx, err)
+	}
+	return nil
 }
 
 func (c *CommittedRows) tableOf(wanted rowread.Wanted) outbox.Table {
@@ -122,8 +115,11 @@ func (c *CommittedRows) tableOf(wanted rowread.Wanted) outbox.Table {
 // with this id is held up by a lock.
 func (c *CommittedRows) retryLocked(ctx context.Context, id string, read func() error) error {
 	board := c.recorder.report.Board
-	defer board.Clear(problem.RequestAwaitsLock, "")
 	began := time.Now()
+	if err := read(); !postgres.IsLockConflict(err) {
+		return err
+	}
+	defer board.Clear(problem.RequestAwaitsLock, "")
 	return postgres.RetryLocked(ctx, postgres.NoLockLimit, func() error {
 		err := read()
 		if postgres.IsLockConflict(err) && time.Since(began) >= postgres.CheckLockLimit {
@@ -153,6 +149,7 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 // idle, readPages reconnects and tries one more time.
 func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Request, bytes int) {
 	if c.conn != nil {
+		c.chooseLockWait(ctx, len(requests))
 		rowread.ReadAll(ctx, c.conn, requests, bytes)
 		if !c.conn.IsClosed() {
 			return
@@ -164,6 +161,7 @@ func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Reque
 		}
 		return
 	}
+	c.chooseLockWait(ctx, len(requests))
 	rowread.ReadAll(ctx, c.conn, requests, bytes)
 }
 
@@ -176,6 +174,7 @@ func (c *CommittedRows) connect(ctx context.Context) (err error) {
 	if !slices.ContainsFunc(c.tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"
 	}
+	c.noLockWaitSince = time.Time{}
 	c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings)
 	return err
 }
@@ -191,7 +190,7 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 // WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. Call it
 // only after Read, which opens the connection. It implements pipeline.CommittedRows.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
-	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
+	return postgres.RetryLocked(ctx, postgres.CheckLockLimit, func() error { return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded) })
 }
 
 // HoldIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is

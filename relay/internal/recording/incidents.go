@@ -44,18 +44,26 @@ func (l *incidentLog) write(ctx context.Context, db *endpoints.Database) error {
 		if time.Since(l.writtenAt[kind]) < incidentPause {
 			continue
 		}
-		facts, err := readFacts(ctx, db)
-		if err != nil {
-			return err
-		}
-		if err := facts.NoteIncident(ctx, kind, examples...); err != nil {
+		if err := l.store(ctx, db, kind, examples); err != nil {
 			return err
 		}
 		delete(l.unwritten, kind)
 		l.writtenAt[kind] = time.Now()
-		if incident, _ := facts.OpenIncident(kind); incident.First.Equal(facts.Now.At) {
-			l.board.AskForSurvey()
-		}
+	}
+	return nil
+}
+
+// store writes an incident at once, without the queue.
+func (l *incidentLog) store(ctx context.Context, db *endpoints.Database, kind provenance.IncidentKind, examples []string) error {
+	facts, err := readFacts(ctx, db)
+	if err != nil {
+		return err
+	}
+	if err := facts.NoteIncident(ctx, kind, examples...); err != nil {
+		return err
+	}
+	if incident, _ := facts.OpenIncident(kind); incident.First.Equal(facts.Now.At) {
+		l.board.AskForSurvey()
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
@@ -81,7 +82,10 @@ type Recorder struct {
 	changed   changedRows
 	incidents *incidentLog
 	// skips is the queue of skipped rows and messages that are still to be recorded. Other goroutines add to it.
-	skips *skipLog
+	skips  *skipLog
+	unread unreadLog
+	// lockWaits counts how long locks on single tables have held up all tables. Only the goroutine that reads the slot uses it.
+	lockWaits wait.Allowance
 	// streams is the list of streams that have acknowledged events. The sender adds to it.
 	streams streamNames
 	// hasNotedEmitted is true once this session has recorded that the application uses outbox_emit.
@@ -151,6 +155,8 @@ type Config struct {
 	Checkpoint record.Checkpoint
 	// Earlier describes the events that previous sessions may have sent, and that could still be on their way to the stream.
 	Earlier window.InTransit
+	// UnreadInserts is the checkpoint's record of that name at the start of the session.
+	UnreadInserts map[uint32]provenance.UnreadInserts
 	// ConfirmDelay is the time between recording an LSN and confirming it to the slot.
 	ConfirmDelay time.Duration
 }
@@ -178,6 +184,7 @@ func New(c Config) *Recorder {
 		changed:     changedRows{},
 		pacing:      pacing{marksSoon: c.DB.Table.Columns.FollowsRows},
 		skips:       newSkipLog(c.Report, incidents),
+		unread:      unreadLog{set: newUnreadSet(c.UnreadInserts), earlierEnd: c.Earlier.End},
 		incidents:   incidents,
 		deferred:    deferredEvents{report: c.Report, due: map[uint32]dueTable{}, added: make(chan struct{}, 1)},
 		publication: publication{fingerprint: c.Checkpoint.Publication}, urgent: make(chan struct{}, 1),
@@ -342,6 +349,10 @@ func (r *Recorder) runRound(ctx context.Context) (full bool, err error) {
 	// Record skipped rows and messages before the checkpoint passes them. This must come after nextBatch. Otherwise the batch
 	// could include a newer skip that isn't recorded yet.
 	if err := r.skips.write(ctx, db); err != nil {
+		return false, err
+	}
+	r.unread.removeFinished(db.Table, batch.Items, r.batch.Run)
+	if err := r.unread.write(ctx, db); err != nil {
 		return false, err
 	}
 	if err := r.noteEmitted(ctx, batch.Items); err != nil {

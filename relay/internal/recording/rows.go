@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"time"
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
@@ -97,10 +98,14 @@ func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, row
 // If the relay has several tables and this one is unreadable, readOrPostpone leaves the rows to a later backfill, and returns
 // errclass.ErrPostponed. A replay is never postponed, since a backfill publishes only pending rows.
 //
-// In a replay, or with OUTBOX_BACKFILL=false, readOrPostpone waits if the table is merely locked.
+// If the table is merely locked, readOrPostpone first waits within lockAllowance. In a replay, or with OUTBOX_BACKFILL=false, it
+// waits without a limit.
 func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read func(context.Context, *endpoints.Database) error) error {
 	defer t.recorder.report.Board.Clear(problem.RequestAwaitsLock, "")
+	mustWait := isReplay || !t.backfills
+	mayWait := t.recorder.lockWaits.Left(lockAllowance, time.Now()) > lockAttemptTime
 	for {
+		began := time.Now()
 		locked, err := query(ctx, t.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 			err := postgres.ConfirmFailure(errclass.IsUnexpected, func() error { return read(ctx, db) })
 			if !db.FailsAlone(err) {
@@ -109,7 +114,7 @@ func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read
 			switch changed := db.Tables.CheckCatalog(ctx); {
 			case changed != nil:
 				return false, changed
-			case errclass.Of(err).Is(errclass.TableLocked) && (isReplay || !t.backfills):
+			case errclass.Of(err).Is(errclass.TableLocked) && (mustWait || mayWait):
 				return true, nil
 			case isReplay:
 				return false, err
@@ -119,7 +124,11 @@ func (t Rows) readOrPostpone(ctx context.Context, id string, isReplay bool, read
 		if !locked {
 			return err
 		}
-		t.recorder.report.Board.Raise(problem.RequestAwaitsLock, "", "id", id)
+		if mustWait {
+			t.recorder.report.Board.Raise(problem.RequestAwaitsLock, "", "id", id)
+		} else {
+			mayWait = t.recorder.mayKeepWaiting(began)
+		}
 	}
 }
 

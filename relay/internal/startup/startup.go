@@ -38,7 +38,7 @@ type Point struct {
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
 	Changes        rowread.Changes // that earlier sessions have stored; nil: the relay follows inserts
 	Trial          window.Trial    // how the first event of the last session fared when it was sent alone
-	// Resending and Facts are for the session's audit.Config.
+	// Resending and Facts are for the session's auditor and recorder.
 	Resending audit.Resending
 	Facts     provenance.Facts
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there

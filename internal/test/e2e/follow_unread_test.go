@@ -1,0 +1,144 @@
+package e2e
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// insertAndDelete returns a transaction whose event is only in WAL.
+func insertAndDelete(id int, payload string) string {
+	return fmt.Sprintf(`insert into {} (id, payload) values (%d, '%s'); delete from {} where id = %[1]d;`, id, payload)
+}
+
+// commitAndLock commits statements, and locks the table before the relay can read their rows.
+func (f followed) commitAndLock(sql string) (unlock func(string)) {
+	f.Helper()
+	f.expect(0, "", "wait")
+	f.run(`begin; ` + sql)
+	holder := f.connect().PgConn()
+	locking := holder.Exec(f.Context(), `begin; lock table `+f.table)
+	f.awaitRows(1, fmt.Sprint("pg_locks where not granted and pid = ", holder.PID()))
+	f.exec(`commit`)
+	f.must(locking.Close())
+	return func(last string) { f.must(holder.Exec(f.Context(), last+`; commit`).Close()) }
+}
+
+// awaitUnreadRecord waits until the checkpoint has unread inserts, or until it has none.
+func (f followed) awaitUnreadRecord(isOpen bool) {
+	f.Helper()
+	f.awaitRows(1, fmt.Sprint(`outbox_relay.outbox_relay_checkpoints where (facts -> 'unread_inserts' <> '{}') = `, isOpen))
+}
+
+func TestShortLockOfOneTableIsWaitedOut(t *testing.T) {
+	f := setupFollowed(t, "second table")
+	f.streaming()
+	unlock := f.commitAndLock(insertAndDelete(1, "before") + `insert into box (id, payload) values (1, 'other table')`)
+	unlock(`select pg_sleep(0.6)`) // longer than lock_timeout
+	f.run(insertAndDelete(2, "after"))
+	f.requirePayloads("before", "other table", "after")
+	f.requireNoProblem("stream_gap")
+}
+
+func TestRowDeletedDuringALongLockIsReported(t *testing.T) {
+	f := setupFollowed(t, "second table")
+	f.streaming()
+	unlock := f.commitAndLock(insertAndDelete(1, "lost") + `insert into box (id, payload) values (1, 'other table')`)
+	f.awaitRows(1, "box where sent is not null")
+	unlock(strings.ReplaceAll(insertAndDelete(2, "at the lock''s end"), "{}", f.table))
+	f.requirePayloads("other table", "at the lock's end")
+	f.awaitUnreadRecord(false)
+	f.requireProblem("stream_gap", "may be lost", `"box2"`, "1')")
+	f.expect(0, "may be lost", "verify --accept-gaps --yes")
+	f.requireNoProblem("stream_gap")
+}
+
+func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	const deleteOne = `delete from box2 where id = 2`
+	for name, c := range map[string]struct {
+		variables, migration                string
+		rows, published                     int
+		isKilled, isReported, usesWorkQueue bool
+	}{
+		"all arrive":              {rows: 3, published: 3},
+		"cancelled and postponed": {rows: 3, published: 1, migration: `update box2 set sent = now() where id = 1; update box2 set due = 'infinity' where id = 2`},
+		"renamed":                 {variables: "TABLE=box,box* AFTER_PUBLISH=delete", rows: 3, published: 3, migration: `alter table box2 rename to box3`},
+		"dropped":                 {rows: 3, migration: `drop table box2`, isReported: true},
+		"crash":                   {variables: "AFTER_PUBLISH=delete", rows: 3, published: 3, isKilled: true, usesWorkQueue: true},
+		"crash and a loss":        {variables: "STREAM_MODE=any", rows: 3, published: 2, migration: deleteOne, isKilled: true, isReported: true},
+		"many":                    {variables: "STREAM_MODE=any AFTER_PUBLISH=delete", rows: 9000, published: 9000},
+		"many and a loss":         {variables: "AFTER_PUBLISH=delete", rows: 9000, published: 8999, migration: deleteOne, isReported: true},
+		"many, crash and a loss":  {rows: 9000, published: 8999, migration: `delete from box2 where id = 9000`, isKilled: true, isReported: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := setupFollowed(t, "second table", strings.Fields(c.variables)...)
+			if f.env["OUTBOX_STREAM_MODE"] == "any" {
+				f.useAnyStream(jetstream.StreamConfig{})
+			}
+			if c.usesWorkQueue {
+				f.createWorkQueue()
+			}
+			r := f.streaming()
+			unlock := f.commitAndLock(fmt.Sprintf(`insert into {} (id) select generate_series(1, %d); insert into box (id) values (1)`, c.rows))
+			f.awaitRows(0, "box where sent is null")
+			f.awaitUnreadRecord(true)
+			f.awaitRows(1, `outbox_relay.outbox_relay_checkpoints where length(facts::text) < 50000`)
+			if c.isKilled {
+				r.Kill()
+			}
+			unlock(c.migration)
+			if c.isKilled {
+				f.streaming()
+			}
+			f.awaitUnreadRecord(false)
+			testenv.Eventually(t, "the messages", func() bool { return f.last() == uint64(1+c.published) })
+			if c.isReported {
+				f.requireProblem("stream_gap", "may be lost")
+			} else {
+				f.requireNoProblem("stream_gap")
+			}
+		})
+	}
+}
+
+func TestInsertAfterAGrantIsRead(t *testing.T) {
+	testenv.Full(t)
+	f := setupFollowed(t, "second table")
+	f.streaming()
+	f.run(`revoke select on {} from ` + f.role + `;` + insertAndDelete(1, "lost"))
+	f.awaitUnreadRecord(true)
+	f.run(`grant select on {} to ` + f.role + `;` + insertAndDelete(2, "read"))
+	f.requirePayloads("read")
+	f.awaitUnreadRecord(false)
+	f.requireProblem("stream_gap", "may be lost")
+}
+
+func TestLossInATableThatIsLockedAtTheStart(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	for name, second := range map[string]string{
+		"plain":       `create table box2 (like box including all)`,
+		"partitioned": `create table box2 (like box including all) partition by range (id); create table rest partition of box2 default`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := followed{guest: setupGuest(t, timedBox+";"+second, "FOLLOW=rows", timedMarker, "TABLE=box,box2"), table: "box2"}
+			f.migrate()
+			requireLeaves(t, f.streaming())
+			f.run(insertAndDelete(1, "lost") + `insert into box (id) values (1)`)
+			unlock := f.holdOpen(`lock table box2`)
+			f.streaming()
+			f.awaitRows(1, "box where sent is not null")
+			unlock("")
+			f.awaitUnreadRecord(false)
+			f.requireProblem("stream_gap", "may be lost")
+		})
+	}
+}
