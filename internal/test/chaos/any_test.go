@@ -41,6 +41,27 @@ type anySeason struct {
 	// resumptions are around each fault after which the relay that follows rows of several tables has begun a session. If a table is
 	// locked then, it publishes the unrecorded rows from that table, with other ids: see docs/limits.md.
 	resumptions []span
+	// longLocks are those that may have let newer events overtake a table's rows: see docs/limits.md.
+	longLocks []lockPeriod
+	// isBackfilling is true during a fault that loses the slots. A backfill doesn't wait for a table that is locked when it begins.
+	isBackfilling bool
+}
+
+// lockPeriod has the time at which a lock began, and the last payload that was given before it ended.
+type lockPeriod struct {
+	began       time.Time
+	lastPayload int64
+}
+
+func (s *anySeason) noteLock(began time.Time, isLong bool) {
+	if isLong || s.isBackfilling {
+		s.longLocks = append(s.longLocks, lockPeriod{began, s.payloads.Load()})
+	}
+}
+
+// wasPendingInLongLock reports whether an event was written before such a lock ended, and stored after it began.
+func (s *anySeason) wasPendingInLongLock(payload int64, stored time.Time) bool {
+	return slices.ContainsFunc(s.longLocks, func(l lockPeriod) bool { return payload <= l.lastPayload && stored.After(l.began) })
 }
 
 // span is the stream's sequences before and after a fault.
@@ -126,6 +147,7 @@ func (r *run) anySeasons(t *testing.T) {
 			s := newAnySeason(t, testenv.NATSBinary(t, version), 3, ".", anyOutboxes[i], rand.New(rand.NewPCG(r.seed, uint64(2+i)<<32)))
 			outboxes := []string{"shop.events", "bank.events"}
 			s.others = newBystanders(s.season, []string{outboxes[i], outboxes[1-i]})
+			s.others.tool.afterLock = s.noteLock
 			if found := s.run(max(6, r.settings.faults/5), r.short); !found.clean() {
 				t.Fatalf("the promise is broken:\n%s", found.details())
 			}
@@ -162,7 +184,7 @@ func newAnySeason(t *testing.T, natsBinary string, nodes int, program string, ou
 	s.database = database{cluster: cluster, url: cluster.URL("postgres")}
 	s.primary = testenv.NewProxy(t, addressOf(cluster))
 	s.Cleanup(s.hangUp)
-	s.exec(`create table committed (outbox text, aggregate_id text, payload int primary key, due_at timestamptz, may_be_swept boolean)`)
+	s.exec(`create table committed (outbox text, aggregate_id text, payload int primary key, due_at timestamptz, may_be_skipped boolean)`)
 	for _, outbox := range outboxes {
 		s.exec(`create schema ` + outbox.schema)
 		for _, table := range outbox.tables() {
@@ -213,12 +235,14 @@ func (s *anySeason) run(faults int, short bool) findings {
 		before := s.stream().State.LastSeq
 		sessions := s.countSessionsOfSeveralTables()
 		s.random.Shuffle(2, func(i, j int) { s.seats[i], s.seats[j] = s.seats[j], s.seats[i] }) // faults strike the first one
+		s.isBackfilling = f.name == lostSlot
 		if s.others == nil {
 			s.strike(f)
 		} else {
 			s.others.accompany(func() { s.strike(f) })
 		}
 		s.awaitNewMarks()
+		s.isBackfilling = false
 		if slices.Contains(allowsRepeats, f.name) {
 			s.mayRepeat = append(s.mayRepeat, span{before, s.stream().State.LastSeq})
 		}
@@ -268,14 +292,14 @@ func (s *anySeason) writeEvents(ctx context.Context, url string) {
 }
 
 // insertSQL returns the statement that commits the ten payloads up to $1. With due times, one of them is scheduled, and the others
-// are due at once. A sweep also publishes the rows of one of several tables that a migration has locked.
+// are due at once. The relay can skip the rows of one of several tables that a migration has locked, and only the first table is migrated.
 func (o anyOutbox) insertSQL(table string) string {
 	hasDueTimes := o.follow == "rows"
 	return fmt.Sprintf(`with inserted as (insert into %[1]s (aggregate_id, event_type, payload, due_at)
 			select n %% 7, (array['even', 'odd'])[1 + n %% 2], n, case when %[2]t then now() + (n %% 10 = 0)::int * interval '2 s' end
 			from generate_series($1::int - 9, $1::int) n returning aggregate_id, payload, due_at)
-		insert into committed select '%[1]s', aggregate_id, payload::int, due_at, %[3]t or (due_at > now()) is true from inserted`,
-		table, hasDueTimes, hasDueTimes && o.hasSecondTable)
+		insert into committed select '%[1]s', aggregate_id, payload::int, due_at, %[3]t from inserted`,
+		table, hasDueTimes, hasDueTimes && o.hasSecondTable && table == o.tables()[0])
 }
 
 func (s *anySeason) listTables() (all []string) {
@@ -384,16 +408,19 @@ func (s *anySeason) compareWithRows(found findings) findings {
 		}
 	}
 	s.once(func(ctx context.Context, conn *pgx.Conn) error {
-		var aggregate, payload string
+		var aggregate string
+		var number int64
 		var due time.Time
-		var mayBeSwept bool
+		var mayBeSkipped bool
 		previous := map[string]message{}
-		rows, _ := conn.Query(ctx, `select outbox || ' ' || aggregate_id, payload::text, coalesce(due_at, 'epoch'), may_be_swept from committed c order by c.payload`)
-		read, err := pgx.ForEachRow(rows, []any{&aggregate, &payload, &due, &mayBeSwept}, func() error {
+		rows, _ := conn.Query(ctx, `select outbox || ' ' || aggregate_id, payload, coalesce(due_at, 'epoch'), may_be_skipped from committed order by payload`)
+		read, err := pgx.ForEachRow(rows, []any{&aggregate, &number, &due, &mayBeSkipped}, func() error {
+			payload := fmt.Sprint(number)
 			arrival := firstArrival[digestOf([]byte(payload))]
-			if mayBeSwept && arrival.isFromTable() {
-				// Newer events can overtake the rows of a locked table. If the lock also stops a sweep, the next session
-				// backfills these rows. They must then be in order among themselves.
+			isScheduled := due.Unix() > 0 && number%10 == 0
+			wasSkipped := mayBeSkipped && arrival.isFromTable() && s.wasPendingInLongLock(number, arrival.stored)
+			if wasSkipped {
+				// Newer events can overtake these rows. Those of a backfill must still be in order among themselves.
 				aggregate += " (backfilled)"
 			}
 			switch {
@@ -401,7 +428,7 @@ func (s *anySeason) compareWithRows(found findings) findings {
 				found.add(lost, "event %s of %s", payload, aggregate)
 			case arrival.stored.Add(dueMargin).Before(due):
 				found.add(notDue, "event %s of %s was stored at %s, and is due at %s", payload, aggregate, clock(arrival.stored), clock(due))
-			case mayBeSwept && (arrival.isSwept() || strings.HasSuffix(payload, "0")):
+			case isScheduled, wasSkipped && arrival.isSwept():
 			case arrival.sequence < previous[aggregate].sequence:
 				found.add(disorder, "event %s of %s is message %d at %s, and an earlier one is message %d at %s", payload, aggregate,
 					arrival.sequence, arrival.position, previous[aggregate].sequence, previous[aggregate].position)

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/base/wait"
 	pg "outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
 )
@@ -23,6 +24,10 @@ type schemaTool struct {
 	outboxes   []string
 	migrations []testenv.Migration // in the order of their turns
 	found      findings
+	// lockTime is the most that a relay can have spent of its allowance for locks.
+	lockTime wait.Allowance
+	// afterLock is called after each migration, unless it is nil. isLong says that the lock may have outlasted that allowance.
+	afterLock func(began time.Time, isLong bool)
 }
 
 func newSchemaTool(s *season, outboxes []string) *schemaTool {
@@ -47,6 +52,7 @@ func (t *schemaTool) migrateNext(begin func()) {
 		t.insertIntoEach()
 	}
 	begin()
+	defer t.noteLock(time.Now())
 	// The pause stands for the time that a statement takes on a large table. It can be longer than deadlock_timeout.
 	sql := fmt.Sprintf("%s; select pg_sleep(%f); %s", next.First, t.between(100, 2000).Seconds(), next.Rest)
 	t.query(func(ctx context.Context, conn *pgx.Conn) error {
@@ -57,6 +63,17 @@ func (t *schemaTool) migrateNext(begin func()) {
 		}
 		return err
 	})
+}
+
+// lockAllowance is the time in docs/limits.md for which a relay with several tables waits for locks, less one attempt.
+const lockAllowance = 2750 * time.Millisecond
+
+func (t *schemaTool) noteLock(began time.Time) {
+	now := time.Now()
+	t.lockTime.Spend(began, now)
+	if t.afterLock != nil {
+		t.afterLock(began, t.lockTime.Left(lockAllowance, now) == 0)
+	}
 }
 
 // insertIntoEach gives the relay rows to mark in all outboxes, in one transaction.
@@ -74,7 +91,7 @@ func (t *schemaTool) insertIntoEach() {
 	})
 }
 
-// lockedTablePause is longer than the relay skips one of several tables after it has found it locked.
+// lockedTablePause is longer than the relay delays the marks or the backfill of a table that it has found locked.
 const lockedTablePause = 3500 * time.Millisecond
 
 // allowSweeps tells the checker which events a relay that follows the rows of several tables may leave to the sweep:
