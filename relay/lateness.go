@@ -15,6 +15,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/lateness"
 )
@@ -79,7 +80,7 @@ func (s *session) collectClues() lateness.Clues {
 	clues := lateness.Clues{IsTableAsIs: s.config.Table.Columns.AsIs, IsWaitingForSQL: s.pipeline.IsPassingOn(),
 		IsSessionNew: time.Since(s.began) < lateness.Limit/2}
 	clues.Unacknowledged, _ = s.sender.InFlight()
-	if sender, queues := s.sender.(queueingSender); queues {
+	if sender, queues := s.sender.(sinkport.QueueingSender); queues {
 		clues.Queued, clues.HasAggregateID = sender.CountQueued()
 	}
 	problems := s.report.Board.List()

@@ -17,6 +17,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
@@ -67,12 +68,6 @@ type session struct {
 	state  atomic.Value  // State: Backfilling, Streaming or Stopping
 }
 
-// queueingSender is the sender of OUTBOX_STREAM_MODE=any, in which an event waits for the previous one of its aggregate.
-type queueingSender interface {
-	CountQueued() (events int, hasAggregateID bool)
-	DropQueued()
-}
-
 // streamLookEvery is how often the stream's configuration is checked while nothing fails: it may have been
 // changed to one that acknowledges messages without keeping them.
 const streamLookEvery = 30 * time.Second
@@ -101,6 +96,7 @@ func (r *Relay) newSession(conns *endpoints.Conns, from startup.Point) *session 
 		{Step: s.recorder.EmitDeferred, Wake: s.recorder.DeferredAdded()},
 		{Step: s.guard.Guard},
 		{Step: s.auditor.JudgeRefill, Wake: s.auditor.VerdictDue()},
+		{Step: s.auditor.Recheck},
 		{Step: s.observe},
 		{Step: s.probeWAL},
 		{Step: s.watchLocks},
@@ -155,9 +151,11 @@ type auditingListener struct {
 	*audit.Auditor
 }
 
+var _ sinkport.Inspector = auditingListener{}
+
 func (s *session) newAuditor(from startup.Point, stream sink.StreamConfig, listener pipeline.Listener) *audit.Auditor {
 	config := audit.Config{Client: s.conns.Client, Report: s.report, UseFacts: s.recorder.UseFacts, Patterns: strings.Fields(stream.Subjects),
-		Facts: from.Facts, Checkpoint: from.Checkpoint, Found: from.Found, Resending: from.Resending, Handled: s.tracker.Safe}
+		Facts: from.Facts, Checkpoint: from.Checkpoint, Found: from.Found, Resending: from.Resending, Handled: s.tracker.Safe, Waited: from.InspectionTime}
 	if stream.Name == route.AnyStream {
 		config.RecentSubjects = listener.RecentSubjects
 	}
@@ -179,6 +177,7 @@ func (s *session) run(ctx context.Context) error {
 	defer context.AfterFunc(work, func() { stop(nil) })() // a part that fails ends the reading
 
 	group.Go(func() error { return s.sender.Run(work) })
+	group.Go(func() error { return s.auditor.Run(work) })
 	group.Go(func() error { return s.recorder.Run(work, stop) })
 	group.Go(func() error {
 		defer s.keeper.Close()
@@ -269,7 +268,7 @@ func (s *session) drainAtStop(work context.Context) {
 	events, _ := s.sender.InFlight()
 	log.Info("stopping", "events", events)
 	// A long queue would outlast the grace, and the stop would cut off an event that was sent. The rest stays in the slot instead.
-	if sender, queues := s.sender.(queueingSender); queues {
+	if sender, queues := s.sender.(sinkport.QueueingSender); queues {
 		defer time.AfterFunc(s.config.Grace/3, sender.DropQueued).Stop()
 	}
 	switch err := s.drain(work); {

@@ -72,12 +72,6 @@ type Handler interface {
 	Lost(err error)
 }
 
-// largeHandler is a Handler that can read a message in parts. It gets the messages above largestWhole in place of Data, and the
-// session skips the rest of each.
-type largeHandler interface {
-	LargeData(walStart pglogrepl.LSN, message *frame.Reader) error
-}
-
 const (
 	largestWhole   = 4 << 20 // in bytes; more than any request has
 	xLogDataHeader = 25      // the size of kind, start, end and time
@@ -247,7 +241,7 @@ func (s *Session) readError(err error) error {
 
 func (s *Session) readCopyData(handler Handler) error {
 	if s.conn.frames.Len() > largestWhole {
-		if large, ok := handler.(largeHandler); ok {
+		if large, ok := handler.(frame.LargeHandler); ok {
 			return s.readLarge(large)
 		}
 	}
@@ -258,7 +252,7 @@ func (s *Session) readCopyData(handler Handler) error {
 	return s.handle(data, handler)
 }
 
-func (s *Session) readLarge(handler largeHandler) error {
+func (s *Session) readLarge(handler frame.LargeHandler) error {
 	message := s.conn.frames
 	header, err := message.Peek(xLogDataHeader)
 	if err != nil {

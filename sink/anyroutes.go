@@ -25,15 +25,15 @@ func (s *anySender) lookUpStreams(ctx context.Context) error {
 	var questions []keyed.Question
 	s.do(func(w *keyed.Window) { questions = w.ListQuestions(time.Now()) })
 	lookup := s.client.View().NewLookup()
+	s.probeUninspectedStreams(ctx, conn)
 	for _, q := range questions {
-		if err := s.answerQuestion(ctx, conn, lookup, q); err != nil || !s.isStillOn(ctx, conn) {
-			return err
+		s.answerQuestion(ctx, conn, lookup, q)
+		if !s.isStillOn(ctx, conn) {
+			return nil
 		}
 	}
-	if err := s.surveyStreams(ctx, conn, lookup); err != nil || !s.isStillOn(ctx, conn) || len(questions) > 0 {
-		return err
-	}
-	return s.inspectIdleStream(ctx, conn, lookup)
+	s.surveyStreams(ctx, conn, lookup)
+	return nil
 }
 
 // isStillOn reports whether answers from this connection are valid. After a disconnect they aren't, since NATS may have restarted.
@@ -41,12 +41,10 @@ func (s *anySender) isStillOn(ctx context.Context, conn *wireConn) bool {
 	return ctx.Err() == nil && conn.life.Err() == nil && s.client.wire.live.Load() == conn
 }
 
-func (s *anySender) answerQuestion(ctx context.Context, conn *wireConn, lookup *streamview.Lookup, q keyed.Question) error {
+func (s *anySender) answerQuestion(ctx context.Context, conn *wireConn, lookup *streamview.Lookup, q keyed.Question) {
 	result, candidates := s.finder.answer(ctx, lookup, q)
 	for i := range result.Readings {
-		if err := s.inspectStream(ctx, conn, &result.Readings[i]); err != nil {
-			return err
-		}
+		s.inspectStream(ctx, conn, &result.Readings[i])
 	}
 	result.Readings = append(candidates, result.Readings...)
 	if s.isStillOn(ctx, conn) {
@@ -55,30 +53,26 @@ func (s *anySender) answerQuestion(ctx context.Context, conn *wireConn, lookup *
 			s.reportAnswers(now, w.Resolve(q, result, now)...)
 		})
 	}
-	return nil
 }
 
-func (s *anySender) surveyStreams(ctx context.Context, conn *wireConn, lookup *streamview.Lookup) error {
+func (s *anySender) surveyStreams(ctx context.Context, conn *wireConn, lookup *streamview.Lookup) {
 	var streams []*route.Stream
 	s.do(func(w *keyed.Window) { streams = w.Streams() })
 	s.finder.warnOfUnreadable(streams)
 	if time.Since(s.surveyedAt) < surveyEvery {
-		return nil
+		return
 	}
 	for _, known := range streams {
 		reading := s.finder.readStream(ctx, lookup, known.Name)
-		if _, isOurs := s.inspections.madeOn[known.Name]; isOurs {
-			if err := s.inspectStream(ctx, conn, &reading); err != nil {
-				return err
-			}
+		if s.inspections.has(known.Name) {
+			s.inspectStream(ctx, conn, &reading)
 		}
 		if !s.isStillOn(ctx, conn) {
-			return nil
+			return
 		}
 		s.do(func(w *keyed.Window) { w.UpdateStream(reading) })
 	}
 	s.surveyedAt = time.Now()
-	return nil
 }
 
 // othersCheck caches whether at least one of the outbox's subjects has a stream.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/internal/keyed"
 	"outbox-relay/sink/window"
@@ -39,7 +40,7 @@ type anySender struct {
 	maxPayload atomic.Int64
 	// finder looks up streams in JetStream. The goroutine that runs lookUpStreams uses it.
 	finder      *streamFinder
-	inspections inspections
+	inspections *inspections
 	// surveyedAt is when lookUpStreams last read all known streams.
 	surveyedAt time.Time
 	// others caches whether at least one of the outbox's subjects has a stream. Only the goroutine that parks events uses it.
@@ -61,6 +62,8 @@ type anySender struct {
 	// Each of these channels wakes one of the four goroutines, and has a buffer of one.
 	copiesDue, lookupsDue, parkingDue, watchDue chan struct{}
 }
+
+var _ sinkport.QueueingSender = (*anySender)(nil)
 
 // messageIDName is the start of the Nats-Msg-Id line, which is each message's first header.
 const messageIDName = natsID + ": "
@@ -105,6 +108,7 @@ func (s *anySender) Run(ctx context.Context) error {
 		return err
 	}
 	defer detach()
+	defer s.inspections.running.Wait()
 	loops, ctx := errgroup.WithContext(ctx)
 	loops.Go(func() error { return runWhenWoken(ctx, s.copiesDue, s.sendCopies) })
 	loops.Go(func() error { return runWhenWoken(ctx, s.lookupsDue, s.lookUpStreams) })

@@ -15,6 +15,7 @@ import (
 	"github.com/nats-io/nuid"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -66,7 +67,7 @@ type Chain struct {
 	inbox    string        // prefix of the reply subjects, unique to this chain: answers to an earlier one don't reach it
 	every    time.Duration // pause between two looks at the stream while nothing fails
 
-	inspector inspector
+	inspector sinkport.Inspector
 	// inspectedOn is the connection on which the stream was last inspected. It is nil if the stream has failed to answer since.
 	inspectedOn atomic.Pointer[wireConn]
 
@@ -83,6 +84,7 @@ type Chain struct {
 	outage  outage         // since when nothing is stored, and why
 	// sharedSubject is Stream.SharedSubject as it was last read.
 	sharedSubject string
+	isClustered   bool
 
 	broken chan struct{} // receives after the window broke; has room for one
 	back   chan struct{} // receives when the connection is back, so that a resync needn't wait any longer; has room for one
@@ -485,6 +487,7 @@ func (ch *Chain) look(ctx context.Context) (Stream, error) {
 func (ch *Chain) takeConfig(stream Stream) {
 	ch.window.Configure(stream.window())
 	ch.sharedSubject = stream.SharedSubject
+	ch.isClustered = stream.isClustered
 	ch.builder.expires, ch.builder.accepted = stream.Expires, strings.Fields(stream.subjects)
 	ch.limit.bytes = ch.client.maxPayload()
 	if stream.MaxMsgSize >= 0 {

@@ -101,6 +101,7 @@ type Client struct {
 	// initialSwitchesLeft is how many more servers the client may try before its first answer from a leader: see askLeader.
 	initialSwitchesLeft atomic.Int64
 	peers               peerList
+	denials             denialWatch
 
 	causes causes
 }
@@ -272,6 +273,7 @@ func adviseDenied(text string) string {
 // Client: see ErrClosed.
 func (c *Client) asyncError(nc *nats.Conn, _ *nats.Subscription, err error) {
 	if errors.Is(err, nats.ErrPermissionViolation) {
+		c.denials.noteViolation(err)
 		text := err.Error()
 		optional := []string{"API." + directGet, "API.CONSUMER.LIST.", streamview.UserInfoSubject, streamview.TestToken}
 		if c.config.Stream.Name == route.AnyStream {

@@ -94,10 +94,7 @@ func (c *Client) sendRequest(ctx context.Context, question *nats.Msg) (_ *nats.S
 	if err := c.nc.FlushWithContext(ctx); err != nil {
 		return nil, fmt.Errorf("publish on %s: %w", subject, err)
 	}
-	// A server of the domain removes the domain from the subject before it checks permissions.
-	// Source: generateJSMappingTable in nats-server's server/jetstream_api.go.
-	mapped := strings.Replace(subject, c.api, "$JS.API.", 1)
-	needed := append([]string{subject, mapped, inbox}, question.Header.Values(streamview.TraceDestHeader)...)
+	needed := append([]string{subject, c.withoutDomain(subject), inbox}, question.Header.Values(streamview.TraceDestHeader)...)
 	// An earlier denial stays the last error after the permission is granted.
 	if last := c.nc.LastError(); !errors.Is(last, earlier) {
 		if err := denied(last, needed...); err != nil {
@@ -124,16 +121,21 @@ func (c *Client) checkInbox(ctx context.Context, inbox string) error {
 func (c *Client) ask(ctx context.Context, question *nats.Msg) (*nats.Msg, error) {
 	ctx, cancel := c.patient(ctx, false)
 	defer cancel()
+	permitted, stop := c.denials.watch(ctx, question.Subject, c.withoutDomain(question.Subject))
+	defer stop()
 	replies, err := c.sendRequest(ctx, question)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { _ = replies.Unsubscribe() }()
 	subject := question.Subject
-	reply, err := replies.NextMsgWithContext(ctx)
+	reply, err := replies.NextMsgWithContext(permitted)
+	denial, isDenied := errors.AsType[*DeniedError](context.Cause(permitted))
 	switch {
+	case err != nil && isDenied:
+		return nil, cmp.Or[error](c.checkInbox(ctx, question.Reply), denial)
 	case err != nil:
-		return nil, fmt.Errorf("no answer to a message on %s: %w", subject, err)
+		return nil, fmt.Errorf("no answer to a message on %s: %w", subject, cmp.Or(ctx.Err(), err))
 	case isNoResponders(reply):
 		return nil, fmt.Errorf("publish on %s: %w", subject, nats.ErrNoResponders)
 	}

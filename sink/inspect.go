@@ -11,32 +11,25 @@ import (
 	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats.go"
 
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/sink/window"
 )
 
 // errStreamWasAway starts a resync, and so an inspection, before the first event after a failed look at an idle stream.
 var errStreamWasAway = errors.New("the stream was out of reach a moment ago: reading it before the next event")
 
-// inspector is implemented by a Listener that looks for such damage. The methods are documented in relay/internal/audit.
-type inspector interface {
-	InspectEnd(ctx context.Context, acknowledged uint64) error
-	InspectConsumers(ctx context.Context, stream string, resendsUntil uint64) error
-	NoteStored(window.Stored)
-	NoteOmitted(commit pglogrepl.LSN)
-	ListStreams() []string
-}
-
 // noInspector stands in for a Listener that is no inspector.
 type noInspector struct{}
 
-func (noInspector) InspectEnd(context.Context, uint64) error               { return nil }
-func (noInspector) InspectConsumers(context.Context, string, uint64) error { return nil }
-func (noInspector) NoteStored(window.Stored)                               {}
-func (noInspector) NoteOmitted(pglogrepl.LSN)                              {}
-func (noInspector) ListStreams() []string                                  { return nil }
+func (noInspector) InspectOwnStream(context.Context, sinkport.OwnStream) error { return nil }
+func (noInspector) InspectEnd(context.Context, sinkport.OwnStream) error       { return nil }
+func (noInspector) InspectConsumers(context.Context, string, time.Duration)    {}
+func (noInspector) NoteStored(window.Stored)                                   {}
+func (noInspector) NoteOmitted(pglogrepl.LSN)                                  {}
+func (noInspector) ListStreams() []string                                      { return nil }
 
-func inspectorOf(listener Listener) inspector {
-	if i, inspects := listener.(inspector); inspects {
+func inspectorOf(listener Listener) sinkport.Inspector {
+	if i, inspects := listener.(sinkport.Inspector); inspects {
 		return i
 	}
 	return noInspector{}
@@ -52,14 +45,21 @@ func (ch *Chain) inspectEnd(ctx context.Context) error {
 	if !ch.isInspectionDue() {
 		return nil
 	}
+	return ch.inspector.InspectEnd(ctx, ch.describeStream())
+}
+
+func (ch *Chain) describeStream() sinkport.OwnStream {
 	ch.mu.Lock()
-	acknowledged := ch.window.Acknowledged()
-	accounted, _ := ch.window.Unaccounted()
-	ch.mu.Unlock()
-	if acknowledged == accounted { // the inspector knows the last event, and later messages are other publishers'
-		acknowledged = 0
+	defer ch.mu.Unlock()
+	accounted, unanswered := ch.window.Unaccounted()
+	stream := sinkport.OwnStream{IsClustered: ch.isClustered, Acknowledged: ch.window.Acknowledged(), ResendsUntil: accounted}
+	if stream.Acknowledged == accounted { // the inspector knows the last event, and later messages are other publishers'
+		stream.Acknowledged = 0
 	}
-	return ch.inspector.InspectEnd(ctx, acknowledged)
+	if ch.window.Others(time.Now()) == "" { // otherwise the next sequences may have been theirs
+		stream.ResendsUntil += uint64(unanswered)
+	}
+	return stream
 }
 
 // inspect makes a whole inspection, if one is due. The caller holds the sending token, and has compared the stream's last
@@ -69,16 +69,9 @@ func (ch *Chain) inspect(ctx context.Context) error {
 		return nil
 	}
 	conn := ch.client.wire.dialed.Load()
-	if err := ch.inspectEnd(ctx); err != nil {
-		return err
-	}
-	ch.mu.Lock()
-	accounted, unanswered := ch.window.Unaccounted()
-	if ch.window.Others(time.Now()) != "" { // the next sequences may have been theirs
-		unanswered = 0
-	}
-	ch.mu.Unlock()
-	if err := ch.inspector.InspectConsumers(ctx, ch.client.config.Stream.Name, accounted+uint64(unanswered)); err != nil {
+	connected, cancel := conn.limitContext(ctx)
+	defer cancel()
+	if err := ch.inspector.InspectOwnStream(connected, ch.describeStream()); err != nil {
 		return err
 	}
 	if conn.life.Err() != nil {
@@ -86,4 +79,14 @@ func (ch *Chain) inspect(ctx context.Context) error {
 	}
 	ch.inspectedOn.Store(conn)
 	return nil
+}
+
+// limitContext returns a context that also ends with the connection. Its cause is then nats.ErrDisconnected.
+func (c *wireConn) limitContext(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, end := context.WithCancelCause(ctx)
+	stop := context.AfterFunc(c.life, func() { end(nats.ErrDisconnected) })
+	return ctx, func() {
+		stop()
+		end(nil)
+	}
 }

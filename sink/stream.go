@@ -63,6 +63,7 @@ type Stream struct {
 	// events are sent one at a time. It is empty if there is none, or with StreamConfig.Exclusive.
 	SharedSubject string
 
+	isClustered     bool          // it is in a cluster, even if it has only one replica
 	allowsDirect    bool          // it answers direct gets
 	subjects        string        // separated by spaces
 	duplicateWindow time.Duration // how long it refuses an id that it has stored
@@ -128,6 +129,7 @@ func stream(info *jetstream.StreamInfo, owner StreamConfig) Stream {
 
 		RemovesConsumed: info.Config.Retention != jetstream.LimitsPolicy,
 		SharedSubject:   owner.sharedSubject(info.Config.Subjects),
+		isClustered:     streamview.IsClustered(info),
 		allowsDirect:    info.Config.AllowDirect,
 		subjects:        strings.Join(info.Config.Subjects, " "),
 		duplicateWindow: info.Config.Duplicates,

@@ -9,8 +9,10 @@ package streamview
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
@@ -19,11 +21,10 @@ import (
 )
 
 const (
-	// leaderWait is how long an election may take, and how long a new leader may report too few messages.
-	leaderWait  = 10 * time.Second
+	// relistPause is the time between two requests for the consumers of a cluster.
+	relistPause = time.Second
+	// leaderPause is the pause between two readings of a stream whose new leader may report too few messages.
 	leaderPause = 250 * time.Millisecond
-	// singleServerWait is how long a server without a cluster may take to list consumers, besides the time on the link.
-	singleServerWait = 2 * time.Second
 	// maxClockSkew is by how much the clocks of a cluster's servers may differ.
 	maxClockSkew = time.Second
 )
@@ -52,26 +53,108 @@ func (ahead ConsumerAhead) RestartAt() uint64 {
 // SeenAt returns when the consumer was read, by the clock of NATS.
 func (ahead ConsumerAhead) SeenAt() time.Time { return ahead.Consumer.info.TimeStamp }
 
-// FindConsumersAhead compares the durable consumers with the stream's end. It reads the consumers first, so that a message which is
-// stored and delivered in between can't cause a finding. Pass the result to ConfirmConsumersAhead before relying on it.
+// ErrListUnanswered says that NATS has answered no request for a stream's consumers. The answer may be too large for a link on its way.
+var ErrListUnanswered = errors.New("no list of the consumers has arrived")
+
+// errConsumerSilent is for a consumer that elects a leader, or whose server has died a moment ago. NATS doesn't say which.
+var errConsumerSilent = errors.New("doesn't answer")
+
+// FindConsumersAhead compares the durable consumers with the stream's end. Pass the result to ConfirmConsumersAhead before relying on it.
 //
-// A consumer that has delivered nothing is left out, since it may have been told to start at a later sequence.
-func (s *Stream) FindConsumersAhead(ctx context.Context) (found []ConsumerAhead, _ error) {
-	consumers, err := s.listPromptly(ctx)
-	consumers = slices.DeleteFunc(consumers, func(c Consumer) bool { return c.Missing || c.info.Delivered.Consumer == 0 })
-	if err != nil || len(consumers) == 0 {
+// On a cluster it waits for elections until ctx ends, so ctx needs a deadline. An error says that some consumers weren't compared.
+// The findings about the others are returned with it.
+func (s *Stream) FindConsumersAhead(ctx context.Context) ([]ConsumerAhead, error) {
+	info, err := s.Info(ctx)
+	switch {
+	case IsLeaderless(err), err == nil && IsClustered(&info):
+		return s.compareAfterElections(ctx)
+	case err != nil, info.State.Consumers == 0:
 		return nil, err
+	}
+	result := s.compareConsumers(ctx)
+	return result.found, result.err
+}
+
+// comparison is the result of one reading of the consumers. It can have both findings and an error.
+type comparison struct {
+	found []ConsumerAhead
+	err   error
+}
+
+// compareConsumers reads the consumers first and the stream second, so that a message which is stored and delivered in between
+// can't cause a finding.
+//
+// A consumer that has delivered nothing is left out, since it may have been told to start at a later sequence. So is one whose
+// servers are known to be down.
+func (s *Stream) compareConsumers(ctx context.Context) (result comparison) {
+	consumers, _, err := s.Consumers(ctx)
+	if IsUnanswered(err) {
+		return comparison{err: ErrListUnanswered}
+	}
+	result.err = err
+	if i := slices.IndexFunc(consumers, func(c Consumer) bool { return !c.HasSettings() }); i >= 0 {
+		result.err = fmt.Errorf("consumer %s %w", consumers[i].Name, errConsumerSilent)
+	}
+	consumers = slices.DeleteFunc(consumers, func(c Consumer) bool { return c.Missing || c.info.Delivered.Consumer == 0 })
+	if len(consumers) == 0 {
+		return result
 	}
 	info, err := s.Info(ctx)
 	if err != nil {
-		return nil, err
+		return comparison{err: err}
 	}
 	for _, c := range consumers {
 		if c.isBeyond(info, s.conn.ConnectedServerVersion()) {
-			found = append(found, ConsumerAhead{Consumer: c, Stream: info})
+			result.found = append(result.found, ConsumerAhead{Consumer: c, Stream: info})
 		}
 	}
-	return found, nil
+	return result
+}
+
+// compareAfterElections repeats compareConsumers until all consumers have answered, or ctx ends. It keeps the first finding about each.
+//
+// The attempts overlap. NATS drops a request that finds no leader, and holds a list back for 4 s if one consumer is silent.
+// Source: jsClusteredConsumerListRequest in nats-server's server/jetstream_cluster.go.
+func (s *Stream) compareAfterElections(ctx context.Context) (found []ConsumerAhead, err error) {
+	var attempts sync.WaitGroup
+	defer attempts.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	results := make(chan comparison)
+	attempt := func() {
+		select {
+		case results <- s.compareConsumers(ctx):
+		case <-ctx.Done():
+		}
+	}
+	attempts.Go(attempt)
+	err = ErrListUnanswered
+	for again := time.Tick(relistPause); ; {
+		select {
+		case <-ctx.Done():
+			return found, err
+		case <-again:
+			attempts.Go(attempt)
+		case result := <-results:
+			if errors.Is(result.err, ErrListUnanswered) {
+				continue
+			}
+			found = appendNewConsumers(found, result.found)
+			err = result.err
+			if !IsLeaderless(err) && !IsUnanswered(err) && !errors.Is(err, errConsumerSilent) {
+				return found, err
+			}
+		}
+	}
+}
+
+func appendNewConsumers(found, more []ConsumerAhead) []ConsumerAhead {
+	for _, next := range more {
+		if !slices.ContainsFunc(found, func(known ConsumerAhead) bool { return known.Consumer.Name == next.Consumer.Name }) {
+			found = append(found, next)
+		}
+	}
+	return found
 }
 
 // isBeyond reports whether the consumer's position is beyond the stream's end.
@@ -86,54 +169,18 @@ func (c Consumer) isBeyond(stream jetstream.StreamInfo, serverVersion string) bo
 	return position > stream.State.LastSeq
 }
 
-// listPromptly lists the durable consumers. It gives up early, since events wait meanwhile, and a leaf node denies a request by silence.
-func (s *Stream) listPromptly(ctx context.Context) ([]Consumer, error) {
-	began := time.Now()
-	info, err := s.Info(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case info.Cluster != nil && info.Cluster.Name != "":
-		return s.listAfterElections(ctx)
-	case info.State.Consumers == 0:
-		return nil, nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, singleServerWait+4*time.Since(began))
-	defer cancel()
-	consumers, _, err := s.Consumers(ctx)
-	return consumers, err
-}
-
-// listAfterElections lists the durable consumers. After a restart of a cluster, the stream can have its leader before they do, so
-// it asks again for up to leaderWait. It doesn't wait for a consumer whose servers are known to be down.
-func (s *Stream) listAfterElections(ctx context.Context) (consumers []Consumer, err error) {
-	for deadline := time.Now().Add(leaderWait); ; {
-		consumers, _, err = s.Consumers(ctx)
-		// A cluster that has just started doesn't answer until it has a leader.
-		isElecting := IsLeaderless(err) || errors.Is(err, context.DeadlineExceeded) ||
-			slices.ContainsFunc(consumers, func(c Consumer) bool { return !c.HasSettings() })
-		if !isElecting || time.Now().After(deadline) || wait.For(ctx, leaderPause) != nil {
-			return consumers, err
-		}
-	}
-}
-
-// ConfirmConsumersAhead gives the new leader of a replicated stream time to report all messages, and returns the consumers that
-// are still ahead.
-func (s *Stream) ConfirmConsumersAhead(ctx context.Context, found []ConsumerAhead) ([]ConsumerAhead, error) {
+// ConfirmConsumersAhead gives the new leader of a replicated stream time to report all messages, until ctx ends. It returns the
+// consumers that are still ahead.
+func (s *Stream) ConfirmConsumersAhead(ctx context.Context, found []ConsumerAhead) []ConsumerAhead {
 	if len(found) == 0 || found[0].Stream.Config.Replicas <= 1 {
-		return found, nil
+		return found
 	}
-	for deadline := time.Now().Add(leaderWait); ; {
-		isLastLook := time.Now().After(deadline)
+	for {
 		if info, err := s.Info(ctx); err == nil {
 			found = slices.DeleteFunc(found, func(ahead ConsumerAhead) bool { return s.hasCaughtUp(ctx, info, ahead) })
 		}
-		if len(found) == 0 || isLastLook {
-			return found, context.Cause(ctx)
-		}
-		if err := wait.For(ctx, leaderPause); err != nil {
-			return nil, err
+		if len(found) == 0 || wait.For(ctx, leaderPause) != nil {
+			return found
 		}
 	}
 }
@@ -146,7 +193,10 @@ func (s *Stream) hasCaughtUp(ctx context.Context, info jetstream.StreamInfo, ahe
 		return false
 	}
 	m, _ := s.getMessage(ctx, map[string]any{"seq": position}) // the user needn't have this permission
-	return m == nil || m.Stored.Before(ahead.SeenAt().Add(maxClockSkew))
+	if m == nil {
+		return ctx.Err() == nil // a read that was cut short leaves the finding as it is
+	}
+	return m.Stored.Before(ahead.SeenAt().Add(maxClockSkew))
 }
 
 // CreatedAt is by the clock of NATS. It is zero if only the consumer's name is known.

@@ -6,13 +6,22 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 )
 
-// HasHoles reports whether a stream counts fewer messages than there are sequences from its first message to its end.
-func HasHoles(state jetstream.StreamState) bool {
-	return state.Msgs > 0 && state.Msgs <= state.LastSeq-state.FirstSeq
+// MayHaveHole reports whether a stream's state allows a hole at the sequence: the stream counts fewer messages than it has
+// sequences, and retention can't have removed that one.
+func MayHaveHole(info jetstream.StreamInfo, sequence uint64) bool {
+	state := info.State
+	return state.Msgs <= state.LastSeq-state.FirstSeq && sequence <= state.LastSeq && !mayHaveRemoved(info, sequence)
 }
 
-// FindHole returns the first sequence of the run of missing messages that ends at last. It returns 0 if that message
-// exists, is beyond the stream's last sequence, or may have been removed by retention.
+// ReplacesMessages reports whether a new message can remove an older one of any age, by a limit per subject or a rollup.
+func ReplacesMessages(config jetstream.StreamConfig) bool {
+	return config.MaxMsgsPerSubject > 0 || config.AllowRollup
+}
+
+// FindHole returns the first sequence of the run of missing messages that ends at last, whose message the caller has found
+// missing. It returns 0 if last is beyond the stream's end, or retention may have removed its message.
+//
+// If only the search for the run's beginning fails, FindHole returns last together with the error.
 //
 // A power cut can lose a stream's newest messages, and leave its index intact. The result can't be told from messages
 // that somebody has deleted. Source: the use of prior.LastSeq in nats-server's server/filestore.go.
@@ -21,21 +30,21 @@ func (s *Stream) FindHole(ctx context.Context, last uint64) (first uint64, _ err
 	if err != nil || last > info.State.LastSeq || mayHaveRemoved(info, last) {
 		return 0, err
 	}
-	info.State.LastSeq = last
-	first, err = s.Bisect(ctx, info.State, func(m *Message) bool { return m.Sequence <= last })
-	if err != nil || first > last {
-		return 0, err
-	}
-	// A limit per subject and a rollup remove a message only for a later one.
-	if info.Config.MaxMsgsPerSubject > 0 || info.Config.AllowRollup {
+	// This comes before the search, during which the relay may publish later messages.
+	if ReplacesMessages(info.Config) && info.State.LastSeq > last {
 		if later, err := s.Next(ctx, last, AnySubject); err != nil || later != nil {
 			return 0, err
 		}
 	}
+	info.State.LastSeq = last
+	first, err = s.Bisect(ctx, info.State, func(m *Message) bool { return m.Sequence <= last })
+	if err != nil {
+		return last, err
+	}
 	// Messages may have expired during the search.
 	info, err = s.Info(ctx)
-	if err != nil || mayHaveRemoved(info, last) {
-		return 0, err
+	if first > last || err == nil && mayHaveRemoved(info, last) {
+		return 0, nil
 	}
 	return first, nil
 }

@@ -1,6 +1,7 @@
 package streamview
 
 import (
+	"context"
 	"errors"
 	"fmt"
 
@@ -26,4 +27,14 @@ func CheckLeader(info *jetstream.StreamInfo) error {
 func IsLeaderless(err error) bool {
 	refusal, isRefused := errors.AsType[*jetstream.APIError](err)
 	return errors.Is(err, ErrNoLeader) || isRefused && refusal.ErrorCode == codeClusterUnavailable
+}
+
+// IsClustered reports whether a stream is in a cluster, even if it has only one replica.
+func IsClustered(info *jetstream.StreamInfo) bool {
+	return info.Cluster != nil && info.Cluster.Name != ""
+}
+
+// IsUnanswered reports whether a request has ended without any answer: its time was over, or its connection broke.
+func IsUnanswered(err error) bool {
+	return errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled)
 }

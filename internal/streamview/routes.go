@@ -149,7 +149,7 @@ func (s *Stream) readRoute(ctx context.Context) (*route.Stream, error) {
 	}
 	c := info.Config
 	found := &route.Stream{Name: s.Name, Subjects: c.Subjects, NoAck: c.NoAck, AllowsTTL: c.AllowMsgTTL, MaxMsgSize: int(c.MaxMsgSize),
-		Limits: LimitsOf(c), NeedsInterest: c.Retention == jetstream.InterestPolicy && !s.IgnoresInterest}
+		IsClustered: IsClustered(&info), Limits: LimitsOf(c), NeedsInterest: c.Retention == jetstream.InterestPolicy && !s.IgnoresInterest}
 	if t := c.SubjectTransform; t != nil {
 		found.Transform = route.Transform{Source: t.Source, Destination: t.Destination}
 	}

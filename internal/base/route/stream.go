@@ -27,6 +27,8 @@ type Stream struct {
 	AllowsTTL  bool
 	MaxMsgSize int // in bytes; below 1: it has no limit of its own
 	Limits     Limits
+	// IsClustered says that the stream is in a cluster, even if it has only one replica.
+	IsClustered bool
 	// NeedsInterest says that the stream acknowledges and drops a message that matches none of Filters, which are those of its consumers.
 	NeedsInterest bool
 	Filters       []string

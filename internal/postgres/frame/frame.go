@@ -6,6 +6,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"io"
+
+	"github.com/jackc/pglogrepl"
 )
 
 const (
@@ -101,4 +103,10 @@ func noEOF(err error) error {
 		return io.ErrUnexpectedEOF
 	}
 	return err
+}
+
+// LargeHandler is a replication.Handler that can read a message in parts. It gets the largest messages here instead of in Data,
+// and the session skips the part that it leaves unread.
+type LargeHandler interface {
+	LargeData(walStart pglogrepl.LSN, message *Reader) error
 }

@@ -50,8 +50,16 @@ func (a ConsumerAhead) IsAbout(c streamview.Consumer) bool {
 
 // Covers reports whether the record includes this finding.
 func (a ConsumerAhead) Covers(ahead streamview.ConsumerAhead) bool {
-	first, last := ahead.Skipped()
-	return a.IsAbout(ahead.Consumer) && a.First <= first && last <= a.Last
+	return NewConsumerAhead(ahead).repeats(a)
+}
+
+// repeats reports whether an earlier record is about the same consumer, and includes these sequences.
+func (a ConsumerAhead) repeats(earlier ConsumerAhead) bool {
+	return a.hasConsumerOf(earlier) && earlier.First <= a.First && a.Last <= earlier.Last
+}
+
+func (a ConsumerAhead) hasConsumerOf(earlier ConsumerAhead) bool {
+	return earlier.Stream == a.Stream && earlier.Consumer == a.Consumer && !a.CreatedAt.After(earlier.SeenAt)
 }
 
 // Describe returns the finding, with the remedy for the stream's retention and for OUTBOX_STREAM_MODE.
@@ -88,10 +96,12 @@ func (f *Facts) OpenConsumersAhead() []ConsumerAhead {
 func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead) (added []ConsumerAhead, _ error) {
 	all := slices.Clone(r.ConsumersAhead)
 	for _, next := range found {
+		if slices.ContainsFunc(all, next.repeats) { // two inspections can overlap
+			continue
+		}
 		next.At = r.Now.At
 		for i, earlier := range all {
-			isSame := earlier.Stream == next.Stream && earlier.Consumer == next.Consumer && !next.CreatedAt.After(earlier.SeenAt)
-			if isSame && earlier.At.After(r.ConsumersAccepted) {
+			if next.hasConsumerOf(earlier) && earlier.At.After(r.ConsumersAccepted) {
 				next.RestartAt = min(next.RestartAt, earlier.RestartAt)
 				all[i].RestartAt = next.RestartAt
 			}

@@ -27,6 +27,8 @@ type Facts struct {
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`
 	Refill         *Refill         `json:"refill,omitempty"`
+	// UncheckedMessages has the sequences at which the audit couldn't finish its search for a hole.
+	UncheckedMessages []uint64 `json:"unchecked_messages,omitzero"`
 	// ConsumersAccepted is when an operator last accepted ConsumersAhead. Unlike Accepted, no repair sets it.
 	ConsumersAccepted time.Time `json:"consumers_accepted,omitzero"`
 	// Incidents has the latest incident of each kind. An operator has accepted those up to IncidentsAccepted, which no repair sets.

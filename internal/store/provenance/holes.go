@@ -15,9 +15,14 @@ type Hole struct {
 	First uint64    `json:"first"`
 	Last  uint64    `json:"last"`
 	At    time.Time `json:"at"`
+	// MayBeginEarlier is true if the messages before First couldn't be checked.
+	MayBeginEarlier bool `json:"may_begin_earlier,omitempty"`
 }
 
 func (h Hole) String() string {
+	if h.MayBeginEarlier {
+		return fmt.Sprintf("the stream had acknowledged message %d, which is now lost or deleted, perhaps with earlier ones", h.Last)
+	}
 	if h.First == h.Last {
 		return fmt.Sprintf("the stream had acknowledged message %d, which is now lost or deleted", h.First)
 	}
@@ -30,9 +35,13 @@ func (f *Facts) OpenHoles() []Hole {
 }
 
 // NoteHole records the missing sequences, without those that are accepted or in an open hole. It returns nil if none is left.
-func (r *Record) NoteHole(ctx context.Context, first, last uint64) (*Hole, error) {
-	hole := Hole{First: max(first, r.AcceptedSequence()+1), Last: last, At: r.Now.At}
-	holes := r.OpenHoles()
+// A hole whose beginning is known replaces the record that lacked it.
+func (r *Record) NoteHole(ctx context.Context, hole Hole) (*Hole, error) {
+	hole.First = max(hole.First, r.AcceptedSequence()+1)
+	hole.At = r.Now.At
+	holes := slices.DeleteFunc(r.OpenHoles(), func(known Hole) bool {
+		return known.MayBeginEarlier && !hole.MayBeginEarlier && known.Last == hole.Last
+	})
 	for _, known := range holes {
 		if known.First <= hole.First && hole.First <= known.Last {
 			hole.First = known.Last + 1
@@ -47,6 +56,18 @@ func (r *Record) NoteHole(ctx context.Context, first, last uint64) (*Hole, error
 	// Keep only the newest maxHoles. That is safe, since a repair or an acceptance covers all holes.
 	holes = append(holes[max(0, len(holes)+1-maxHoles):], hole)
 	return &hole, r.store(ctx, Facts{Holes: holes})
+}
+
+// SetUnchecked adds a sequence to Facts.UncheckedMessages, or removes it. The list keeps the newest maxHoles.
+func (r *Record) SetUnchecked(ctx context.Context, sequence uint64, isUnchecked bool) error {
+	if slices.Contains(r.UncheckedMessages, sequence) == isUnchecked || !r.CanStore {
+		return nil
+	}
+	all := slices.DeleteFunc(slices.Clone(r.UncheckedMessages), func(known uint64) bool { return known == sequence })
+	if isUnchecked {
+		all = append(all, sequence)
+	}
+	return r.store(ctx, Facts{UncheckedMessages: all[max(0, len(all)-maxHoles):]})
 }
 
 // ForgetAcceptedSequence is for a change of the stream. The gaps that were accepted in the old one say nothing about the new one.

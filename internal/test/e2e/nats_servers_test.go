@@ -19,7 +19,7 @@ import (
 
 // requestEditor is a proxy that replaces a text in what clients send to NATS.
 type requestEditor struct {
-	replacer atomic.Pointer[strings.Replacer]
+	editLine atomic.Pointer[func(string) string]
 }
 
 // editNATSRequests leads the connections of b's relays and commands through a requestEditor.
@@ -44,7 +44,9 @@ func (b *bundle) editNATSRequests() *requestEditor {
 }
 
 // replace takes pairs of an old and a new text.
-func (e *requestEditor) replace(pairs ...string) { e.replacer.Store(strings.NewReplacer(pairs...)) }
+func (e *requestEditor) replace(pairs ...string) {
+	e.editLine.Store(new(strings.NewReplacer(pairs...).Replace))
+}
 
 func (e *requestEditor) serve(client net.Conn, target string) {
 	defer client.Close()
@@ -59,7 +61,7 @@ func (e *requestEditor) serve(client net.Conn, target string) {
 			if err != nil {
 				return
 			}
-			_, _ = io.WriteString(upstream, e.replacer.Load().Replace(line))
+			_, _ = io.WriteString(upstream, (*e.editLine.Load())(line))
 		}
 	}()
 	_, _ = io.Copy(client, upstream)

@@ -86,7 +86,7 @@ func TestStructure(t *testing.T) {
 		}
 	}
 	helpers := []string{"outbox-relay/internal/base/quote", "outbox-relay/internal/fault", "outbox-relay/internal/charset", "outbox-relay/internal/postgres/pgtime"}
-	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "regexp",
+	library := []string{"bytes", "cmp", "crypto/hmac", "crypto/sha256", "encoding/binary", "encoding/hex", "encoding/json", "errors", "fmt", "hash", "iter", "maps", "math", "math/bits", "regexp",
 		"hash/fnv", "slices", "sort", "strconv", "strings", "time", "unicode", "unicode/utf8", "github.com/jackc/pglogrepl"}
 	for _, folder := range pure {
 		for _, path := range importsOf(t, folder) {

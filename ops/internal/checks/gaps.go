@@ -72,7 +72,22 @@ func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 			Remedy: "nothing is lost if the application was stopped and the relay had caught up, as in a planned move. Otherwise find out " +
 				"which events consumers lack, and emit only those, since nothing can replay them. In both cases, then " + acceptGaps})
 	}
-	return report(gaps...)
+	return report(append(gaps, describeUnreadInserts(record)...)...)
+}
+
+// describeUnreadInserts returns the gaps from a time in which one of several tables couldn't be read.
+func describeUnreadInserts(record *provenance.Record) (gaps []*fault.Error) {
+	const mayBeLost = "events may be lost: the relay couldn't read their table for a while, "
+	if incident, isOpen := record.OpenIncident(provenance.VanishedRows); isOpen {
+		gaps = append(gaps, &fault.Error{What: mayBeLost + "and afterwards didn't find their rows (" + describeIncident(incident, "ids") + ")",
+			Remedy: "the relay's log has all ids. Write those events again that consumers lack, and then " + acceptGaps})
+	}
+	if incident, isOpen := record.OpenIncident(provenance.UntrackedRows); isOpen {
+		gaps = append(gaps, &fault.Error{What: mayBeLost + "and they were too many to keep track of (" + describeIncident(incident, "tables") + ")",
+			Remedy: "nothing is lost unless pending rows were deleted in that time. If so, write those events again that consumers lack. " +
+				"In both cases, then " + acceptGaps})
+	}
+	return gaps
 }
 
 // judgeConsumersAhead asks NATS only if a consumer is on record. Without an answer, the record stands.

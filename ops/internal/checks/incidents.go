@@ -20,15 +20,6 @@ var incidentChecks = []*Check{
 	{Name: "old_statuses", Kind: problem.SkipsUnrecorded, Scope: EachSurvey, needs: []string{"postgres.migrations"},
 		judge: reportIncident(provenance.UnknownStatuses, "tables", fault.Error{What: "a backfill has skipped rows with an unknown status",
 			Remedy: "count the rows by their status to find them, and see docs/incidents.md#skipped-events; then " + acceptGaps})},
-	{Name: "vanished_rows", Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"postgres.migrations"},
-		judge: reportIncident(provenance.VanishedRows, "ids", fault.Error{
-			What:   "events may be lost: the relay couldn't read their table for a while, and afterwards didn't find their rows",
-			Remedy: "the relay's log has all ids. Write those events again that consumers lack, and then " + acceptGaps})},
-	{Name: "untracked_rows", Kind: problem.StreamGap, Scope: EachSurvey, needs: []string{"postgres.migrations"},
-		judge: reportIncident(provenance.UntrackedRows, "tables", fault.Error{
-			What: "events may be lost: the relay couldn't read their table for a while, and they were too many to keep track of",
-			Remedy: "nothing is lost unless pending rows were deleted in that time. If so, write those events again that consumers lack. " +
-				"In both cases, then " + acceptGaps})},
 }
 
 func judgeChangedRows(ctx context.Context, f *facts.Set) (Result, error) {

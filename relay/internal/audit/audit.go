@@ -1,6 +1,6 @@
 // Package audit looks for two kinds of damage that a stream's last sequence doesn't show: acknowledged messages that are missing
-// (holes.go), and consumers whose position is beyond the stream's end (consumers.go, refill.go). New messages hide both, so the
-// audit comes before publishing, and records its findings in the checkpoint. It changes nothing in NATS.
+// (holes.go), and consumers whose position is beyond the stream's end (consumers.go, refill.go). New messages hide both, so events
+// wait for an inspection, but only briefly (budget.go). The audit records its findings in the checkpoint, and changes nothing in NATS.
 package audit
 
 import (
@@ -35,14 +35,19 @@ type Config struct {
 	Resending Resending
 	// Handled returns the LSN up to which every event has its outcome. It may be nil if Resending is zero.
 	Handled func() pglogrepl.LSN
+	// Waited is how long the start has waited for inspections. That counts towards the first budget.
+	Waited time.Duration
 }
 
-// Auditor serves one session or one command. Only one goroutine at a time may call its Inspect methods. The others are safe for
-// concurrent use.
+// Auditor serves one session or one command. Only one goroutine at a time may call InspectOwnStream and InspectEnd. The other
+// methods are safe for concurrent use.
 type Auditor struct {
 	config Config
-	// readFailedAt is when a message last could not be read.
-	readFailedAt time.Time
+	// inspections carries work to Run.
+	inspections chan inspection
+	// waited is how much of its budget the next call of InspectOwnStream finds used.
+	waited     time.Duration
+	unanswered unansweredRequests
 	// verdictDue has a buffer of one.
 	verdictDue chan struct{}
 	// storingRefill is held from a change of refill until that is stored. It is taken before mu.
@@ -55,6 +60,8 @@ type Auditor struct {
 	refill provenance.Refill
 	// isShifted says that a sequence of the refill may have gone to a different event.
 	isShifted bool
+	// unchecked has the sequences that Recheck must read, each with the number of its unanswered attempts.
+	unchecked map[uint64]int
 }
 
 // storedEvent identifies a message of the relay. Its id is empty if only the sequence is known.
@@ -66,7 +73,7 @@ type storedEvent struct {
 
 // New returns an auditor. It asks no server yet.
 func New(config Config) *Auditor {
-	a := &Auditor{config: config, verdictDue: make(chan struct{}, 1)}
+	a := &Auditor{config: config, inspections: make(chan inspection), waited: config.Waited, verdictDue: make(chan struct{}, 1)}
 	if cp := config.Checkpoint; cp.MessageID != "" {
 		a.last = storedEvent{sequence: cp.Sequence, id: []byte(cp.MessageID)}
 	}
@@ -74,6 +81,10 @@ func New(config Config) *Auditor {
 		if sequence > a.last.sequence {
 			a.last = storedEvent{sequence: sequence}
 		}
+	}
+	a.unchecked = map[uint64]int{}
+	for _, sequence := range config.Facts.UncheckedMessages {
+		a.unchecked[sequence] = 0
 	}
 	a.resumeRefill(config.Facts.Refill)
 	return a

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"time"
 
 	"github.com/nats-io/nats.go/jetstream"
 
@@ -12,41 +13,74 @@ import (
 	"outbox-relay/internal/streamview"
 )
 
-// InspectConsumers records the consumers of a stream that would skip events. It returns no error of NATS.
+// newConsumerInspection returns the inspection that records the consumers of a stream that would skip events. It reads the consumers
+// only while the sender waits, whose context is "waiting": new messages make the stream's end meaningless.
+//
 // resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
-func (a *Auditor) InspectConsumers(ctx context.Context, stream string, resendsUntil uint64) error {
-	found, err := a.FindConsumersAhead(ctx, stream, resendsUntil)
-	if err != nil || len(found) == 0 {
-		return err
+func (a *Auditor) newConsumerInspection(waiting context.Context, stream string, resendsUntil uint64, deadline time.Time) inspection {
+	reserve := reserveBefore(deadline) // once for confirming, and once for recording
+	return func(session context.Context) error {
+		found := slices.DeleteFunc(a.compareConsumers(waiting, stream, deadline.Add(-2*reserve)), func(ahead streamview.ConsumerAhead) bool {
+			_, last := ahead.Skipped()
+			return last <= resendsUntil
+		})
+		records, err := a.judgeConsumers(session, stream, found, deadline.Add(-reserve))
+		if err != nil || len(records) == 0 {
+			return err
+		}
+		return a.reportConsumers(session, records)
 	}
-	return a.reportConsumers(ctx, found)
 }
 
-// FindConsumersAhead returns what InspectConsumers would report. It finds nothing if the consumers can't be read.
-func (a *Auditor) FindConsumersAhead(ctx context.Context, stream string, resendsUntil uint64) (records []provenance.ConsumerAhead, _ error) {
-	view := a.config.Client.View().Named(stream)
-	found, err := view.FindConsumersAhead(ctx)
-	if route.IsTransient(err) && !errors.Is(err, jetstream.ErrStreamNotFound) && ctx.Err() == nil {
+// FindConsumersAhead returns the findings that InspectConsumers would record. It is for a command, for which no event waits, and
+// needs no Run.
+func (a *Auditor) FindConsumersAhead(ctx context.Context, stream string) ([]provenance.ConsumerAhead, error) {
+	const listingTime = 15 * time.Second
+	const confirmingTime = 10 * time.Second
+	found := a.compareConsumers(ctx, stream, time.Now().Add(listingTime))
+	return a.judgeConsumers(ctx, stream, found, time.Now().Add(confirmingTime))
+}
+
+// compareConsumers returns the consumers that it finds ahead until the deadline. It logs why others weren't compared.
+func (a *Auditor) compareConsumers(ctx context.Context, stream string, deadline time.Time) (found []streamview.ConsumerAhead) {
+	limited, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	request := requestKind{stream: stream, listsConsumers: true}
+	err := a.unanswered.begin(request)
+	if err == nil {
+		found, err = a.config.Client.View().Named(stream).FindConsumersAhead(limited)
+		if !errors.Is(err, streamview.ErrListUnanswered) {
+			a.unanswered.noteAnswered(request)
+		}
+	}
+	isInterrupted := ctx.Err() != nil && time.Now().Before(deadline)
+	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) && !isInterrupted {
 		a.config.Report.Log.Info("continuing without comparing the consumers with the stream's end", "stream", stream, "error", err)
 	}
-	found = slices.DeleteFunc(found, func(ahead streamview.ConsumerAhead) bool {
-		_, last := ahead.Skipped()
-		return last <= resendsUntil
-	})
+	return found
+}
+
+// judgeConsumers returns the records of those consumers that will skip events. No event is published before the deadline.
+func (a *Auditor) judgeConsumers(ctx context.Context, stream string, found []streamview.ConsumerAhead,
+	deadline time.Time) (records []provenance.ConsumerAhead, err error) {
 	if len(found) == 0 {
 		return nil, nil
 	}
 	if found, err = a.dropKnownAndUnrelated(ctx, stream, found); err != nil {
 		return nil, err
 	}
-	if found, err = a.watchRefill(ctx, found); err != nil {
-		return nil, err
+	// A refill can excuse a consumer only if it is watched from its first event.
+	if time.Now().Before(deadline) {
+		if found, err = a.watchRefill(ctx, found); err != nil {
+			return nil, err
+		}
 	}
-	found, err = view.ConfirmConsumersAhead(ctx, found)
-	for _, ahead := range found {
+	limited, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	for _, ahead := range a.config.Client.View().Named(stream).ConfirmConsumersAhead(limited, found) {
 		records = append(records, provenance.NewConsumerAhead(ahead))
 	}
-	return records, err
+	return records, context.Cause(ctx)
 }
 
 // dropKnownAndUnrelated removes the consumers that are recorded already, or match none of the outbox's subjects.

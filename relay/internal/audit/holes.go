@@ -1,12 +1,15 @@
 package audit
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/outbox/event"
@@ -14,89 +17,149 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// InspectEnd reads the last message that the relay's own stream has acknowledged. If that is missing, and retention can't explain
-// it, InspectEnd records a hole. If another message has taken its place, the error is window.ErrForgotten.
-//
-// acknowledged is the highest sequence in an ack that NoteStored hasn't got yet, or 0.
-func (a *Auditor) InspectEnd(ctx context.Context, acknowledged uint64) error {
+var errNoAnswerYet = errors.New("NATS hasn't answered in time")
+
+// lastMessage is the last message that the relay's own stream has acknowledged. Its sequence is 0 if there is none.
+type lastMessage struct {
+	sequence uint64
+	// id is empty if it isn't known.
+	id string
+	// isForeign is true for a checkpoint at another publisher's message, which that publisher may have deleted.
+	isForeign bool
+}
+
+// findLastMessage takes sinkport.OwnStream.Acknowledged.
+func (a *Auditor) findLastMessage(acknowledged uint64) lastMessage {
 	a.mu.Lock()
-	sequence := a.last.sequence
-	id := event.MessageID(string(a.last.id), a.last.run)
-	a.mu.Unlock()
-	if acknowledged > sequence {
-		sequence = acknowledged
-		id = ""
+	defer a.mu.Unlock()
+	switch cp := a.config.Checkpoint; {
+	case acknowledged > a.last.sequence:
+		return lastMessage{sequence: acknowledged}
+	case a.last.sequence == 0 && cp.Position.Ordinal > 0:
+		return lastMessage{sequence: cp.Sequence, isForeign: true}
 	}
-	if sequence == 0 {
-		return a.inspectForeignEnd(ctx)
-	}
-	first, err := a.findHole(ctx, sequence, id)
-	if err != nil || first == 0 {
-		return err
-	}
-	return a.recordHole(ctx, first, sequence)
+	return lastMessage{sequence: a.last.sequence, id: event.MessageID(string(a.last.id), a.last.run)}
 }
 
-// findHole returns the first sequence of the hole that includes a message, or 0 if there is no such hole. The id may be empty.
-func (a *Auditor) findHole(ctx context.Context, sequence uint64, id string) (uint64, error) {
-	if mayBeMissing, err := a.readMessage(ctx, sequence, id); err != nil || !mayBeMissing {
-		return 0, err
-	}
-	return a.config.Client.View().FindHole(ctx, sequence)
-}
-
-// readPause follows a failure to read a message. That read may have broken the connection, and would do so at each reconnect.
-const readPause = 30 * time.Second
-
-// readMessage compares the message at a sequence with the id, unless that is empty.
-//
-// A stream can take events while its messages can't be read: its cluster may lack a leader, or the link may be too slow for
-// a large message. The stream's count of messages decides then.
-func (a *Auditor) readMessage(ctx context.Context, sequence uint64, id string) (mayBeMissing bool, _ error) {
-	view := a.config.Client.View()
-	if time.Since(a.readFailedAt) > readPause {
-		found, err := a.config.Client.MessageID(ctx, view.Name, sequence)
-		if err == nil && id != "" && found != id {
-			return false, fmt.Errorf("%w: message %d of stream %s is no longer event %s", window.ErrForgotten, sequence, view.Name, id)
+// newEndInspection returns the inspection that reads the last acknowledged message, and records a hole if that is missing. Events
+// are published from the deadline on. If the search isn't finished just before then, Recheck takes it over.
+func (a *Auditor) newEndInspection(acknowledged uint64, deadline time.Time) inspection {
+	last := a.findLastMessage(acknowledged)
+	handover := deadline.Add(-reserveBefore(deadline))
+	return func(session context.Context) error {
+		postponed := make(chan error, 1)
+		overdue := time.AfterFunc(time.Until(handover), func() { postponed <- a.postpone(session, last, errNoAnswerYet) })
+		hole, err := a.findHoleWithRetries(session, last, handover)
+		isInTime := overdue.Stop()
+		if errors.Is(err, window.ErrForgotten) {
+			return cmp.Or(a.recordIfPassed(session, last, deadline), err)
 		}
-		if err == nil || sink.Gone(err) {
-			return err != nil, nil
+		if isInTime {
+			postponed <- a.postpone(session, last, err)
 		}
-		a.readFailedAt = time.Now()
+		return cmp.Or(<-postponed, a.recordHole(session, hole))
 	}
-	info, err := view.Info(ctx)
-	return streamview.HasHoles(info.State), err
 }
 
-// inspectForeignEnd is InspectEnd for a checkpoint at another publisher's message, which that publisher may have deleted. A hole
-// there counts only if the checkpoint's event is missing, too.
-func (a *Auditor) inspectForeignEnd(ctx context.Context) error {
-	cp := a.config.Checkpoint
-	if cp.Sequence == 0 || cp.Position.Ordinal == 0 {
+// recordIfPassed records a replaced message as a hole if events have been published since. Otherwise the next start finds it by itself.
+func (a *Auditor) recordIfPassed(ctx context.Context, replaced lastMessage, deadline time.Time) error {
+	if time.Now().Before(deadline) {
 		return nil
 	}
-	first, err := a.findHole(ctx, cp.Sequence, "")
-	if err != nil || first == 0 {
-		return err
+	return a.recordHole(ctx, provenance.Hole{First: replaced.sequence, Last: replaced.sequence, MayBeginEarlier: true})
+}
+
+// RecordHoleAtCheckpoint inspects the checkpoint's message for a caller that is about to move the checkpoint, and needs no Run.
+// It asks NATS until "reading" ends. It ignores a replaced message, about which package recovery decides.
+func (a *Auditor) RecordHoleAtCheckpoint(ctx, reading context.Context) error {
+	last := a.findLastMessage(0)
+	hole, err := a.findHole(reading, last)
+	if errors.Is(err, window.ErrForgotten) {
+		return nil
 	}
+	return cmp.Or(a.recordHole(ctx, hole), a.postpone(ctx, last, err))
+}
+
+// findHoleWithRetries repeats findHole until a time, if the cluster lacks a leader and the stream's state allows a hole.
+func (a *Auditor) findHoleWithRetries(ctx context.Context, last lastMessage, until time.Time) (provenance.Hole, error) {
+	const pause = 250 * time.Millisecond
+	for {
+		hole, err := a.findHole(ctx, last)
+		if !streamview.IsLeaderless(err) || hole.Last > 0 || time.Until(until) < pause {
+			return hole, err
+		}
+		info, unread := a.config.Client.View().Info(ctx)
+		if unread == nil && !streamview.MayHaveHole(info, last.sequence) || wait.For(ctx, pause) != nil {
+			return hole, err
+		}
+	}
+}
+
+// findHole returns the hole that ends with the message, or the zero value. If another message has taken its place, the error is
+// window.ErrForgotten. If only the hole's beginning wasn't found, it returns both a hole and an error.
+func (a *Auditor) findHole(ctx context.Context, last lastMessage) (provenance.Hole, error) {
+	if last.sequence == 0 {
+		return provenance.Hole{}, nil
+	}
+	view := a.config.Client.View()
+	request := requestKind{stream: view.Name}
+	if err := a.unanswered.begin(request); err != nil {
+		return provenance.Hole{}, err
+	}
+	// A read of a message has no timeout of its own while bytes arrive, and the acks of events are such bytes.
+	ctx, cancel := context.WithTimeout(ctx, silencePause)
+	defer cancel()
+	var first uint64
+	isMissing, err := a.isEventMissing(ctx, last)
+	if isMissing {
+		first, err = view.FindHole(ctx, last.sequence)
+	}
+	if !streamview.IsUnanswered(err) {
+		a.unanswered.noteAnswered(request)
+	}
+	if first == 0 {
+		return provenance.Hole{}, err
+	}
+	return provenance.Hole{First: first, Last: last.sequence, MayBeginEarlier: err != nil}, err
+}
+
+// isEventMissing reports whether the stream lacks the message. Another publisher's message counts only if the checkpoint's event is
+// missing, too.
+func (a *Auditor) isEventMissing(ctx context.Context, last lastMessage) (bool, error) {
+	stream := a.config.Client.View().Name
+	found, err := a.config.Client.MessageID(ctx, stream, last.sequence)
+	switch {
+	case err == nil && last.id != "" && found != last.id:
+		return false, fmt.Errorf("%w: message %d of stream %s is no longer event %s", window.ErrForgotten, last.sequence, stream, last.id)
+	case !sink.Gone(err):
+		return false, err
+	case last.isForeign:
+		return a.endsBeforeCheckpoint(ctx)
+	}
+	return true, nil
+}
+
+// endsBeforeCheckpoint reports whether the stream's newest event is older than the checkpoint's.
+func (a *Auditor) endsBeforeCheckpoint(ctx context.Context) (bool, error) {
 	filters := a.config.Patterns
 	if len(filters) == 0 {
 		filters = []string{streamview.AnySubject}
 	}
 	newest, err := a.config.Client.View().Last(ctx, filters...)
 	if err != nil || newest == nil {
-		return err
+		return false, err
 	}
 	at, isEvent := newest.Position()
-	if !isEvent || cp.Position.Compare(event.Position{Commit: pglogrepl.LSN(at.Commit), Ordinal: at.Ordinal}) <= 0 {
-		return nil
-	}
-	return a.recordHole(ctx, first, cp.Sequence)
+	return isEvent && a.config.Checkpoint.Position.Compare(event.Position{Commit: pglogrepl.LSN(at.Commit), Ordinal: at.Ordinal}) > 0, nil
 }
 
-func (a *Auditor) recordHole(ctx context.Context, first, last uint64) error {
+// recordHole does nothing for the zero value.
+func (a *Auditor) recordHole(ctx context.Context, found provenance.Hole) error {
+	if found.Last == 0 {
+		return nil
+	}
 	return a.config.UseFacts(ctx, func(ctx context.Context, facts *provenance.Record) error {
-		hole, err := facts.NoteHole(ctx, first, last)
+		hole, err := facts.NoteHole(ctx, found)
 		if hole != nil && err == nil {
 			a.config.Report.Log.Error("the stream lacks messages that it had stored: the relay doesn't resend them by itself", "reason", hole.String(),
 				"remedy", "unless they were deleted on purpose, run `outbox-relay verify --repair`; `outbox-relay status` has the details")

@@ -11,6 +11,8 @@ import (
 	"outbox-relay/relay/internal/decoding"
 )
 
+var _ frame.LargeHandler = (*reader)(nil)
+
 // LargeData handles a replication message that is too large to buffer. It works like r.Data, but reads the message in parts.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 	if err := cmp.Or(r.failed, r.checkPlace()); err != nil {

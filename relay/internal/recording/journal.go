@@ -9,6 +9,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/skipped"
 	"outbox-relay/relay/internal/endpoints"
@@ -81,14 +82,20 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 	})
 }
 
-// UseFacts calls the function with the checkpoint's facts, for audit.Config.
+// UseFacts calls the function with the checkpoint's facts, for audit.Config. A finding can't be made a second time, so UseFacts
+// tries again after any error that doesn't end the session.
 func (r *Recorder) UseFacts(ctx context.Context, use func(context.Context, *provenance.Record) error) error {
-	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
-		facts, err := readFacts(ctx, db)
-		if err != nil {
+	return wait.Until(ctx, checkEvery, func() (bool, error) {
+		isDone := false
+		err := r.Maintain(ctx, "audit", func(ctx context.Context, db *endpoints.Database) error {
+			facts, err := readFacts(ctx, db)
+			if err == nil {
+				err = use(ctx, facts)
+			}
+			isDone = err == nil
 			return err
-		}
-		return use(ctx, facts)
+		})
+		return err == nil && isDone, err
 	})
 }
 

@@ -304,6 +304,9 @@ func (a *Adoption) recordRows(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := inspectCheckpointMessage(ctx, ctx, e, cp); err != nil {
+		return err
+	}
 	return rows.recordTail(ctx, cp, func(without []window.Message) (foreign bool, _ error) {
 		if len(without) > 0 {
 			e.Report.Log.Warn("stream contains events without a row here: inserted in the other cluster after the copy, or deleted since",

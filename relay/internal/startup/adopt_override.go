@@ -50,7 +50,7 @@ func (a *Adoption) Apply(ctx context.Context, override Override, approve func(st
 	if err := a.claimUnchanged(ctx, found.Checkpoint); err != nil {
 		return err
 	}
-	if err := inspectCheckpointMessage(ctx, a.conns, found.Checkpoint); err != nil {
+	if err := inspectCheckpointMessage(ctx, ctx, a.conns, found.Checkpoint); err != nil {
 		return err
 	}
 	for _, step := range steps {

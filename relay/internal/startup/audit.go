@@ -2,14 +2,14 @@ package startup
 
 import (
 	"context"
-	"errors"
 	"strings"
+	"time"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/sinkport"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
-	"outbox-relay/sink/window"
 )
 
 // newAuditor returns an auditor that uses the SQL connection directly, which is possible until a session runs.
@@ -26,16 +26,25 @@ func newAuditor(e *endpoints.Conns, cp record.Checkpoint) *audit.Auditor {
 }
 
 // inspectCheckpointMessage records a hole at the checkpoint, which may be nil. Call it before moving or replacing the
-// checkpoint. If the checkpoint stays, the session's sender makes the same inspection.
-func inspectCheckpointMessage(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
+// checkpoint. If the checkpoint stays, the session's sender makes the same inspection. It asks NATS until "reading" ends.
+func inspectCheckpointMessage(ctx, reading context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	if cp == nil || cp.Stream != e.Stream.Name || cp.Sequence > e.Stream.Last {
 		return nil
 	}
-	err := newAuditor(e, *cp).InspectEnd(ctx, 0)
-	if errors.Is(err, window.ErrForgotten) { // package recovery decides about that
-		return nil
-	}
-	return err
+	return newAuditor(e, *cp).RecordHoleAtCheckpoint(ctx, reading)
+}
+
+// inspectionTimer adds up the time that a start spends on inspections. They may use half of the budget, and the session's sender the rest.
+type inspectionTimer struct{ spent time.Duration }
+
+// inspect is inspectCheckpointMessage within that time.
+func (t *inspectionTimer) inspect(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint) error {
+	began := time.Now()
+	left := sinkport.InspectionBudget(e.Stream.Replicated)/2 - t.spent
+	defer func() { t.spent += min(time.Since(began), left) }()
+	reading, cancel := context.WithTimeout(ctx, left)
+	defer cancel()
+	return inspectCheckpointMessage(ctx, reading, e, &cp)
 }
 
 // describeResending says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
@@ -65,7 +74,7 @@ func (a *Adoption) planConsumerRecords(ctx context.Context, cp *record.Checkpoin
 	}
 	auditor := newAuditor(e, *cp)
 	for _, stream := range streams {
-		found, err := auditor.FindConsumersAhead(ctx, stream, 0)
+		found, err := auditor.FindConsumersAhead(ctx, stream)
 		if err != nil {
 			return nil, err
 		}

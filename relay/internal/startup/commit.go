@@ -49,6 +49,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		TakesOver:           m.takesOver,
 		Resending:           m.resending,
 		Facts:               m.facts,
+		InspectionTime:      p.inspections.spent,
 		Checkpoint:          cp,
 		Changes:             changes,
 		Backlog:             backlog,

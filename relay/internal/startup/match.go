@@ -39,7 +39,7 @@ func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition
 		return matching{}, err
 	}
 	if e.Stream.Last > a.checkpoint.Sequence {
-		if err := inspectCheckpointMessage(ctx, e, &a.checkpoint); err != nil {
+		if err := p.inspections.inspect(ctx, e, a.checkpoint); err != nil {
 			return matching{}, err
 		}
 	}

@@ -16,7 +16,8 @@ type preparation struct {
 	// hasWaived is true if a refusal of old pending rows became a warning, because this relay passed the same check as a spare.
 	hasWaived bool
 	// reusedIDs keeps match from repeating the warnings of prepare.
-	reusedIDs reusedIDLog
+	reusedIDs   reusedIDLog
+	inspections *inspectionTimer
 }
 
 // prepare creates the slot and the checkpoint in the first run, and replaces a lost slot. Otherwise it only checks that a
@@ -35,7 +36,7 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 	if err := e.OpenStream(ctx, facts.Checkpoint); err != nil {
 		return preparation{}, err
 	}
-	p := preparation{arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}}
+	p := preparation{arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}, inspections: &inspectionTimer{}}
 	if facts.Checkpoint == nil {
 		if err := checkFirstRun(ctx, e, backfillAll); err != nil {
 			return preparation{}, err
@@ -54,7 +55,7 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 	case recovery.Create:
 		p.created, err = createCheckpointAndSlot(ctx, e)
 	case recovery.Recreate:
-		if err := retireLostSlot(ctx, e, past, p.reusedIDs); err != nil {
+		if err := retireLostSlot(ctx, e, past, p); err != nil {
 			return preparation{}, err
 		}
 		p.created, err = createCheckpointAndSlot(ctx, e)

@@ -17,7 +17,7 @@ import (
 // retireLostSlot prepares the replacement of a lost slot. It marks the rows of the messages after the checkpoint, drops the slot,
 // and resets the checkpoint. The rows that are still pending then are the backlog of the new slot. Each step can be repeated, so a
 // crash in between loses nothing and publishes nothing twice.
-func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, reusedIDs reusedIDLog) error {
+func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p preparation) error {
 	claimed, err := claimCheckpoint(ctx, e, past)
 	if err != nil {
 		return err
@@ -35,7 +35,10 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, reusedI
 	if err := recordSlotGap(ctx, e, plan.Checkpoint); err != nil {
 		return err
 	}
-	rows, err := loadRowRecorder(ctx, e, claimed, nil, reusedIDs)
+	if err := p.inspections.inspect(ctx, e, plan.Checkpoint); err != nil {
+		return err
+	}
+	rows, err := loadRowRecorder(ctx, e, claimed, nil, p.reusedIDs)
 	if err != nil {
 		return err
 	}

@@ -4,6 +4,7 @@ package startup
 
 import (
 	"context"
+	"time"
 
 	"github.com/jackc/pglogrepl"
 
@@ -41,6 +42,8 @@ type Point struct {
 	// Resending and Facts are for the session's auditor and recorder.
 	Resending audit.Resending
 	Facts     provenance.Facts
+	// InspectionTime is how long the start has waited for inspections of the stream.
+	InspectionTime time.Duration
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there
 	// are none.
 	Backlog *outbox.Backlog

@@ -23,9 +23,6 @@ const tailPart = 8192
 // foreign.
 func (r rowRecorder) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool, _ error)) error {
 	e := r.conns
-	if err := inspectCheckpointMessage(ctx, e, cp); err != nil {
-		return err
-	}
 	for cp.Sequence < e.Stream.Last {
 		tail, err := e.Client.Tail(ctx, e.Stream, cp.Sequence, tailPart)
 		if err != nil {

@@ -38,6 +38,7 @@ var rewrite = flag.Bool("rewrite", false, "write what happens into the stories")
 //	lookups work|fail|denied               how JetStream answers from now on
 //	vacant SUBJECT                         from now on, copies get no responders while no stream has the subject; the story omits them
 //	cut|uncut EVENT                        the result of a trial
+//	hold|release STREAM                    an inspection begins or ends
 //	disconnect
 //	wait DURATION
 type story struct {
@@ -132,6 +133,10 @@ func (s *story) play(t *testing.T, words []string) {
 	case "room":
 		s.limited = words[1]
 		s.room = number
+	case "hold":
+		s.window.Hold(words[1])
+	case "release":
+		s.window.Release(words[1])
 	case "nobody":
 		s.window.NoResponders(s.replies[words[1]], s.now)
 	case "lookups":

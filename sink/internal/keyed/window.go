@@ -124,6 +124,9 @@ type Window struct {
 
 	lastOfKey map[uint64]*entry
 	ready     []*entry
+	// holds counts the open calls of Hold for each stream's name. held has the events that were taken from ready because of them.
+	holds map[string]int
+	held  []*entry
 	// sequences holds the stream sequence of each aggregate's latest event. noteSequence uses it to check the order of events
 	// that are resent after a crash. It is set to nil once those events are finished.
 	sequences map[keyInStream]uint64
@@ -168,6 +171,7 @@ func New(limits window.Limits, earlier window.InTransit, trial window.Trial) *Wi
 		sequences: map[keyInStream]uint64{},
 		heard:     map[string]progress{},
 		remote:    map[string]bool{},
+		holds:     map[string]int{},
 		lanes:     map[string]*lane{},
 	}
 }
@@ -296,6 +300,10 @@ func (w *Window) NextCopy(now time.Time) (c Copy, found bool) {
 		expected := w.findStreams(en)
 		if len(expected) == 0 && !en.hasTurn() || expected.check(en.message.Subject) != nil {
 			w.awaitLookup(en)
+			continue
+		}
+		if w.isHeld(expected) {
+			w.held = append(w.held, en)
 			continue
 		}
 		return w.send(en, expected, now), true

@@ -3,6 +3,16 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"recording: a short lock makes the relay skip a table", "relay/internal/recording/committed_several.go",
+			"lockAllowance = 3 * time.Second", "lockAllowance = 0 * time.Second"},
+		endToEnd("TestShortLockOfOneTableIsWaitedOut"),
+	},
+	{
+		fault{"pipeline: an insert of a locked table is passed without a record", pipeline + "follower.go",
+			"p.journal.NoteUnread(r.insert.id)", ""},
+		endToEnd("TestRowDeletedDuringALongLockIsReported"),
+	},
+	{
 		fault{"verify: the lost messages of an emptied stream count as purged", "internal/inspect/verify/gaps.go",
 			"if !loss.Reused { // adopt", "if false { // adopt"},
 		endToEnd("TestEmptiedStreamIsRepaired"),

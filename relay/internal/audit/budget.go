@@ -1,0 +1,127 @@
+package audit
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"outbox-relay/internal/sinkport"
+)
+
+// An inspection only diagnoses, so it must not keep events from a stream that can take them. Each runs in its own goroutine. The
+// sender waits for it until the budget is used up, and then publishes while the inspection finishes.
+
+// inspection gets the session's context. Its error ends the session, so it only logs a request that NATS doesn't answer.
+type inspection func(session context.Context) error
+
+// Run carries out the work of the Inspect methods until ctx ends, or an inspection finds that the session must end.
+func (a *Auditor) Run(ctx context.Context) error {
+	group, ctx := errgroup.WithContext(ctx)
+	for {
+		select {
+		case <-ctx.Done():
+			return group.Wait()
+		case inspect := <-a.inspections:
+			group.Go(func() error { return inspect(ctx) })
+		}
+	}
+}
+
+// InspectOwnStream looks for a hole at the end of the relay's own stream, and for consumers that are ahead. If another message has
+// taken the last event's place, the error is window.ErrForgotten.
+func (a *Auditor) InspectOwnStream(ctx context.Context, stream sinkport.OwnStream) error {
+	deadline := time.Now().Add(sinkport.InspectionBudget(stream.IsClustered) - a.waited)
+	a.waited = 0
+	return a.awaitInspections(ctx, deadline, a.newEndInspection(stream.Acknowledged, deadline),
+		a.newConsumerInspection(ctx, a.config.Client.View().Name, stream.ResendsUntil, deadline))
+}
+
+// InspectEnd is the first half of InspectOwnStream, for a sender that is about to move past the last acknowledged message. All calls
+// together use at most half of the budget of the next InspectOwnStream.
+func (a *Auditor) InspectEnd(ctx context.Context, stream sinkport.OwnStream) error {
+	began := time.Now()
+	deadline := began.Add(sinkport.InspectionBudget(stream.IsClustered)/2 - a.waited)
+	defer func() { a.waited += time.Since(began) }()
+	return a.awaitInspections(ctx, deadline, a.newEndInspection(stream.Acknowledged, deadline))
+}
+
+// InspectConsumers records the consumers of any stream that would skip events.
+func (a *Auditor) InspectConsumers(ctx context.Context, stream string, budget time.Duration) {
+	deadline := time.Now().Add(budget)
+	_ = a.awaitInspections(ctx, deadline, a.newConsumerInspection(ctx, stream, 0, deadline)) // Run returns any error
+}
+
+// awaitInspections runs inspections side by side, and waits for them until the deadline.
+func (a *Auditor) awaitInspections(ctx context.Context, deadline time.Time, all ...inspection) error {
+	results := make(chan error, len(all))
+	for _, inspect := range all {
+		reporting := func(session context.Context) error {
+			err := inspect(session)
+			results <- err
+			return err
+		}
+		select {
+		case a.inspections <- reporting:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	overdue := time.After(time.Until(deadline))
+	for range all {
+		select {
+		case err := <-results:
+			if err != nil {
+				return err
+			}
+		case <-overdue:
+			return nil
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return nil
+}
+
+// reserveBefore returns the time that an inspection keeps for a last step. So its result is usually recorded before events erase the evidence.
+func reserveBefore(deadline time.Time) time.Duration { return time.Until(deadline) / 20 }
+
+// silencePause is how long a request isn't repeated after it got no answer. An answer that is too large cuts the link to a
+// leaf node, and would do so again at each reconnect.
+const silencePause = 30 * time.Second
+
+var errPaused = errors.New("the last such request got no answer, and may have broken the connection")
+
+// requestKind identifies the requests that pause together.
+type requestKind struct {
+	stream         string
+	listsConsumers bool
+}
+
+// unansweredRequests says when each kind of request was sent, unless it has had an answer since. Safe for concurrent use.
+type unansweredRequests struct {
+	mu     sync.Mutex
+	sentAt map[requestKind]time.Time
+}
+
+// begin returns errPaused if the request must not be sent now. Otherwise the request counts as unanswered until noteAnswered.
+func (u *unansweredRequests) begin(kind requestKind) error {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if time.Since(u.sentAt[kind]) < silencePause {
+		return errPaused
+	}
+	if u.sentAt == nil {
+		u.sentAt = map[requestKind]time.Time{}
+	}
+	u.sentAt[kind] = time.Now()
+	return nil
+}
+
+func (u *unansweredRequests) noteAnswered(kind requestKind) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	delete(u.sentAt, kind)
+}
