@@ -39,7 +39,7 @@ NEW_SEED := $(shell date +%s)000000
 
 .PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
-	bench bench-quick build release release-check release-publish demo pictures docs
+	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
 ## test: the main job on real servers, as any user. The programs that the tests start are
 ## compiled first, not by several tests at once
@@ -186,7 +186,7 @@ govulncheck:
 	GOTOOLCHAIN=$$(sed -n 's/^const newestGo = "\(.*\)"/\1/p' internal/tools/release/main.go) \
 		$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
-## bench: throughput next to the limits, latency and idling, in about 40 minutes;
+## bench: throughput next to the limits, latency and idling, in about 50 minutes;
 ## BENCH has more flags: BENCH="-json bench.json -svg bench.svg"
 bench:
 	$(GO) run ./internal/tools/bench $(BENCH)
@@ -194,6 +194,13 @@ bench:
 ## bench-quick: the same, smaller and once, in some minutes
 bench-quick:
 	$(GO) run ./internal/tools/bench -quick $(BENCH)
+
+## pauses: how long events wait after each fault, with this build and with AGAINST, a commit or tag, in under ten minutes
+pauses:
+	@test -n "$(AGAINST)" || { echo "set AGAINST to the commit or tag of the last release"; exit 2; }
+	earlier=$$(mktemp -d) && trap 'rm -rf "$$earlier"' EXIT && git archive "$$AGAINST" | tar -x -C "$$earlier" && \
+		$(GO) -C "$$earlier" build -buildvcs=false -o earlier . && \
+		$(GO) run ./internal/tools/bench -only ^pauses -rounds 1 -against "$$earlier/earlier" $(BENCH)
 
 ## demo: the main job on a throw-away Postgres and NATS
 demo:

@@ -28,18 +28,16 @@ func (c buildComparison) addRound(s *servers, ctx context.Context, p plan, round
 	if len(p.otherBuilds) == 0 {
 		return nil
 	}
-	builds := append([]string{s.relayProgram}, p.otherBuilds...)
-	defer func() { s.relayProgram = builds[0] }()
+	builds := s.listBuilds(p)
 	runs := make([][]float64, len(builds))
-	for i := range measure.Turns(len(builds), round) {
-		s.relayProgram = builds[i]
-		err := s.withDistantPublisher(ctx, c.follow, p, func(pub distantPublisher) (err error) {
+	err := s.eachBuild(p, round, func(i int, _ string) error {
+		return s.withDistantPublisher(ctx, c.follow, p, func(pub distantPublisher) (err error) {
 			runs[i], err = c.measureBuild(ctx, pub, p)
 			return err
 		})
-		if err != nil {
-			return fmt.Errorf("%s: %w", builds[i], err)
-		}
+	})
+	if err != nil {
+		return err
 	}
 	for i, run := range runs {
 		var figures []float64
@@ -47,6 +45,24 @@ func (c buildComparison) addRound(s *servers, ctx context.Context, p plan, round
 			figures = append(figures, figure, divideFigures(figure, runs[0][j]))
 		}
 		sheet.Add(c.follow+", "+nameBuild(builds, i), figures...)
+	}
+	return nil
+}
+
+// listBuilds returns the paths of the relays to compare, this one first.
+func (s *servers) listBuilds(p plan) []string {
+	return append([]string{s.relayProgram}, p.otherBuilds...)
+}
+
+// eachBuild calls run with each build as s.relayProgram. Each round begins with another one. i is the build's index in listBuilds.
+func (s *servers) eachBuild(p plan, round int, run func(i int, name string) error) error {
+	builds := s.listBuilds(p)
+	defer func() { s.relayProgram = builds[0] }()
+	for i := range measure.Turns(len(builds), round) {
+		s.relayProgram = builds[i]
+		if err := run(i, nameBuild(builds, i)); err != nil {
+			return fmt.Errorf("%s: %w", builds[i], err)
+		}
 	}
 	return nil
 }

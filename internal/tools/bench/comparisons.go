@@ -23,6 +23,7 @@ var comparisons = []comparison{
 	{"cost at steady rates", steadyCostColumns, (*servers).compareSteadyCosts},
 	{"wait", waitColumns, (*servers).compareWaits},
 	{"pauses", pauseColumns, (*servers).comparePauses},
+	{"pauses after faults", faultPauseColumns, (*servers).compareFaultPauses},
 	{"rows on a backlog", followedBacklogColumns, (*servers).compareFollowedBacklogs},
 	{"rows at a steady rate", followedLatencyColumns, (*servers).compareFollowedLatency},
 	{"rows that are scheduled", scheduledColumns, (*servers).compareScheduled},

@@ -3,11 +3,11 @@
 // backlog through the same publication into a file; a reader at the relay's own
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
-// poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart,
+// poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart or fault,
 // following rows, servers at a distance, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
-//	go run ./internal/tools/bench                      about 40 minutes
+//	go run ./internal/tools/bench                      about 50 minutes
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
@@ -74,7 +74,7 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 	only := flags.String("only", "", "regular expression: the cases whose name matches")
 	network := flags.Bool("network", false, "also with the relay on a host of its own, in a network namespace: for root")
 	relayBinary := flags.String("relay", "", "path of a relay to measure instead of this checkout's")
-	against := flags.String("against", "", "relay binaries to compare with this one, separated by colons; use it with -only ^builds")
+	against := flags.String("against", "", "relay binaries to compare with this one, separated by colons; use it with -only ^builds or ^pauses")
 	roundTrip := flags.Duration("round-trip", 2*time.Millisecond, "delay that the proxies add to a round trip, in the cases distance and builds")
 	from := flags.String("from", "", "a report in JSON to show instead of measuring")
 	asJSON := flags.String("json", "", "file for the report in JSON")

@@ -21,22 +21,24 @@ type restart struct {
 
 var pauseColumns = []string{"a start after kill -9", "ms until the next event is stored"}
 
-func (s *servers) comparePauses(ctx context.Context, p plan, _ int, sheet *measure.Sheet) error {
+func (s *servers) comparePauses(ctx context.Context, p plan, round int, sheet *measure.Sheet) error {
 	for _, r := range []restart{
 		{name: "nothing to match", replicas: 1, recorded: 100},
 		{name: fmt.Sprintf("just after %d events", p.backlog), replicas: 1, recorded: p.backlog},
 		{name: "10,000 messages to match", replicas: 1, recorded: 100, unrecorded: 10_000},
 		{name: "10,000 messages to match, 3 replicas", replicas: 3, recorded: 100, unrecorded: 10_000},
 	} {
-		err := s.withPublisher(ctx, "mark", 0, r.replicas, func(pub publisher) error {
-			if err := r.crash(ctx, pub); err != nil {
+		err := s.eachBuild(p, round, func(_ int, build string) error {
+			return s.withPublisher(ctx, "mark", 0, r.replicas, func(pub publisher) error {
+				if err := r.crash(ctx, pub); err != nil {
+					return err
+				}
+				pause, err := r.resume(ctx, pub)
+				if err == nil {
+					sheet.Add(r.name+", "+build, 1000*pause.Seconds())
+				}
 				return err
-			}
-			pause, err := r.resume(ctx, pub)
-			if err == nil {
-				sheet.Add(r.name, 1000*pause.Seconds())
-			}
-			return err
+			})
 		})
 		if err != nil {
 			return fmt.Errorf("%s: %w", r.name, err)

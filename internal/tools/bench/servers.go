@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -99,8 +100,10 @@ func (s *servers) path(name string) string { return filepath.Join(s.dir, name) }
 
 // broker is one nats-server process, or a cluster of them.
 type broker struct {
-	nodes        []*child.Process
-	urls         []string
+	nodes []*child.Process
+	urls  []string
+	// args has the arguments of each node.
+	args         [][]string
 	program, dir string
 	nc           *nats.Conn
 	js           jetstream.JetStream
@@ -129,14 +132,38 @@ func (b *broker) start(ctx context.Context, n int, args []string) error {
 	if b.certificate != "" {
 		args = append([]string{"--tls", "--tlscert", b.certificate, "--tlskey", b.certificate}, args...)
 	}
-	for _, node := range nodes {
-		process, err := child.Start(exec.Command(b.program, append(node.Args, args...)...), syscall.SIGKILL)
+	b.args = nil
+	for i, node := range nodes {
+		config, err := b.writeConfig(i)
+		if err != nil {
+			return err
+		}
+		b.args = append(b.args, slices.Concat([]string{"-c", config}, node.Args, args))
+		process, err := b.startNode(i)
 		if err != nil {
 			return err
 		}
 		b.nodes, b.urls = append(b.nodes, process), append(b.urls, node.URL())
 	}
 	return b.connect(ctx)
+}
+
+// nodeTag returns the tag by which a stream can be placed on a node.
+func nodeTag(i int) string { return fmt.Sprint("node", i+1) }
+
+// writeConfig writes the settings of a node that have no flag, and returns the file's path.
+func (b *broker) writeConfig(i int) (string, error) {
+	path := filepath.Join(b.dir, nodeTag(i)+".conf")
+	return path, errors.Join(os.MkdirAll(b.dir, 0o700), os.WriteFile(path, []byte("server_tags: ["+nodeTag(i)+"]\n"), 0o600))
+}
+
+func (b *broker) startNode(i int) (*child.Process, error) {
+	return child.Start(exec.Command(b.program, b.args[i]...), syscall.SIGKILL)
+}
+
+func (b *broker) endNode(i int, signal syscall.Signal) {
+	_ = b.nodes[i].Signal(signal) // it may have ended
+	<-b.nodes[i].Done()
 }
 
 // connect waits until streams can be made.
@@ -164,7 +191,7 @@ func (b *broker) connect(ctx context.Context) error {
 // dial connects to a URL of the broker, with TLS if the broker requires it.
 func (b *broker) dial(url string) (*nats.Conn, error) {
 	if b.certificate == "" {
-		return nats.Connect(url)
+		return nats.Connect(url, nats.MaxReconnects(-1), nats.ReconnectWait(20*time.Millisecond))
 	}
 	return nats.Connect(url, nats.RootCAs(b.certificate))
 }
@@ -194,9 +221,8 @@ func (b *broker) stop() {
 	if b.nc != nil {
 		b.nc.Close()
 	}
-	for _, node := range b.nodes {
-		_ = node.Signal(syscall.SIGTERM) // it may have ended
-		<-node.Done()
+	for i := range b.nodes {
+		b.endNode(i, syscall.SIGTERM)
 	}
 	b.nodes, b.urls = nil, nil
 }

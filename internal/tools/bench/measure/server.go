@@ -158,6 +158,24 @@ func (d *Database) CreateSlot(ctx context.Context, readers ...any) error {
 	return nil
 }
 
+// RestartServer restarts Postgres, and connects again.
+func (d *Database) RestartServer(ctx context.Context) error {
+	cluster := d.server.Postgres
+	if err := errors.Join(d.SQL.Close(ctx), d.server.admin.Close(ctx), cluster.Stop(ctx, pgserver.Fast), cluster.Restart(ctx)); err != nil {
+		return err
+	}
+	admin, err := pgx.Connect(ctx, cluster.URL("postgres"))
+	if err != nil {
+		return err
+	}
+	d.server.admin = admin
+	conn, err := pgx.Connect(ctx, d.URL)
+	if err == nil {
+		d.SQL = conn
+	}
+	return err
+}
+
 // Drop removes the database and its slots, and ends all its sessions.
 func (d *Database) Drop(ctx context.Context) error {
 	ctx = context.WithoutCancel(ctx)
