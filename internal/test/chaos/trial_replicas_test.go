@@ -11,20 +11,22 @@ import (
 )
 
 // awaitStreamLeader reports whether the stream gets a leader. It never does if every replica's blocks end before its Raft snapshot:
-// each then waits for a leader to catch up from, and none stands for election.
+// each then waits for a leader to catch up from, and none stands for election. One or two such replicas can prevent an election, too.
+// That counts only after a minute, in which each of them logs twelve attempts.
 //
 // Source: nats-server 2.15.3, processCatchupSnapshot and monitorStream in server/jetstream_cluster.go.
 func (tr *trial) awaitStreamLeader() (hasLeader bool) {
-	mayLead := func(node *testenv.NATSProcess) bool {
-		return strings.Count(node.Logs(), "catchup aborted, no leader") < 4
-	}
 	tr.site.jetStream("elect the stream's leader", func(ctx context.Context) error {
 		stream, err := tr.site.nats.js.Stream(ctx, streamName)
 		if err == nil {
 			err = checkLeader(stream.CachedInfo().Cluster)
 		}
 		hasLeader = err == nil
-		if !slices.ContainsFunc(tr.site.nats.nodes, mayLead) {
+		var attempts []int
+		for _, node := range tr.site.nats.nodes {
+			attempts = append(attempts, strings.Count(node.Logs(), "catchup aborted, no leader"))
+		}
+		if slices.Min(attempts) >= 4 || slices.Max(attempts) >= 12 {
 			return nil
 		}
 		return err
