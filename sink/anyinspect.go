@@ -95,8 +95,8 @@ func (s *anySender) inspectStream(ctx context.Context, conn *wireConn, reading *
 	}
 }
 
-// mayBeElecting reports whether a stream may be silent because its restarted servers elect a leader. The time counts from the
-// first request that can have timed out on the connection.
+// mayBeElecting reports whether a stream may be silent because its restarted servers elect a leader. The time allowed for that
+// starts one request timeout after connecting.
 func mayBeElecting(conn *wireConn) bool {
 	return conn.isClustered.Load() && time.Since(conn.dialedAt) < requestTimeout+sinkport.InspectionBudget(true)
 }

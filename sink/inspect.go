@@ -56,7 +56,7 @@ func (ch *Chain) describeStream() sinkport.OwnStream {
 	if stream.Acknowledged == accounted { // the inspector knows the last event, and later messages are other publishers'
 		stream.Acknowledged = 0
 	}
-	if ch.window.Others(time.Now()) == "" { // otherwise the next sequences may have been theirs
+	if ch.window.Others(time.Now()) == "" { // otherwise, other publishers may have had the next sequences
 		stream.ResendsUntil += uint64(unanswered)
 	}
 	return stream

@@ -35,7 +35,7 @@ func (f *Facts) OpenHoles() []Hole {
 }
 
 // NoteHole records the missing sequences, without those that are accepted or in an open hole. It returns nil if none is left.
-// A hole whose beginning is known replaces the record that lacked it.
+// If the hole was recorded earlier without its beginning, that record is replaced.
 func (r *Record) NoteHole(ctx context.Context, hole Hole) (*Hole, error) {
 	hole.First = max(hole.First, r.AcceptedSequence()+1)
 	hole.At = r.Now.At

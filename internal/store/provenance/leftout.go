@@ -56,7 +56,7 @@ func (r *Record) IsLeftOutSQL(t outbox.Table) string {
 // LeftOutRows says when the left-out rows were created. After a rewrite of their table, only that distinguishes them from old
 // rows that the application has made pending again.
 type LeftOutRows struct {
-	// XID is the record of NoteLeftOut that Tables describes. Tables is void once that record has changed.
+	// XID is the transaction id that NoteLeftOut had stored when Tables was measured. Ignore Tables if the stored id differs.
 	XID int64 `json:"xid"`
 	// Tables is keyed by OID. It lacks the tables that couldn't be read in time.
 	Tables map[uint32]CreationSpan `json:"tables"`

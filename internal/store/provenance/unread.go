@@ -10,7 +10,7 @@ import (
 // UnreadInserts lists inserts that the checkpoint has passed without publishing them, because their table couldn't be read.
 // Their events are lost if the rows are deleted before a sweep finds them.
 type UnreadInserts struct {
-	// Table is the table's name when its first insert was passed, quoted for SQL.
+	// Table is the name that the table had when the relay first skipped one of its inserts, quoted for SQL.
 	Table EscapedText `json:"table"`
 	// IDs are as the table has them, without a prefix.
 	IDs []EscapedText `json:"ids,omitempty"`

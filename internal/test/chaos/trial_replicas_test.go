@@ -12,7 +12,7 @@ import (
 
 // awaitStreamLeader reports whether the stream gets a leader. It never does if every replica's blocks end before its Raft snapshot:
 // each then waits for a leader to catch up from, and none stands for election. One or two such replicas can prevent an election, too.
-// That counts only after a minute, in which each of them logs twelve attempts.
+// The test then gives up only after one has logged twelve attempts to catch up, which takes a minute.
 //
 // Source: nats-server 2.15.3, processCatchupSnapshot and monitorStream in server/jetstream_cluster.go.
 func (tr *trial) awaitStreamLeader() (hasLeader bool) {

@@ -18,8 +18,8 @@ type diagnosticRequest struct {
 	modes string
 	// line matches the request's line in the protocol, after "PUB $JS.API.".
 	line string
-	// isAlsoNeeded says that a start first makes the same request for the promise. It fails only once the sender has subscribed.
-	isAlsoNeeded bool
+	// isNeededAtStart says that a start also needs this request for matching. So the test lets it fail only after the sender has subscribed.
+	isNeededAtStart bool
 	// needsHole says that the request is made only if the stream's last message is missing.
 	needsHole bool
 	// logs is how the log says that the check wasn't made.
@@ -30,12 +30,12 @@ type diagnosticRequest struct {
 var diagnosticRequests = map[string]diagnosticRequest{
 	"consumers":       {modes: "own any", line: `CONSUMER\.LIST\.`, logs: "without comparing the consumers"},
 	"state":           {modes: "own", line: `STREAM\.INFO\.EVENTS \w+\.\w+ `, needsHole: true, logs: "without comparing the consumers"},
-	"last message":    {modes: "own", line: `STREAM\.MSG\.GET\.`, isAlsoNeeded: true, needsHole: true, logs: "without checking the stream's last"},
+	"last message":    {modes: "own", line: `STREAM\.MSG\.GET\.`, isNeededAtStart: true, needsHole: true, logs: "without checking the stream's last"},
 	"search for hole": {modes: "own", line: `STREAM\.MSG\.GET\.\S+ \S+ [2-9]\d`, needsHole: true, logs: "perhaps with earlier ones"},
 	"idle stream":     {modes: "any", line: `STREAM\.INFO\.IDLE`},
 }
 
-// otherRequests are those whose answers the promise needs, and the periodic survey's request for the account.
+// otherRequests are those that publishing depends on, and the periodic survey's request for the account.
 var otherRequests = regexp.MustCompile(`^PUB \$JS\.API\.(STREAM\.NAMES|STREAM\.INFO\.EVENTS|INFO) `)
 
 func TestEventsFlowWhileADiagnosticRequestFails(t *testing.T) {
@@ -131,7 +131,7 @@ func (e *requestEditor) divert(t *testing.T, request diagnosticRequest, token st
 		switch {
 		case strings.HasPrefix(line, "SUB ") && strings.Contains(line, ".> "):
 			hasSender.Store(true)
-		case chosen.MatchString(line) && (hasSender.Load() || !request.isAlsoNeeded):
+		case chosen.MatchString(line) && (hasSender.Load() || !request.isNeededAtStart):
 			diverted.Add(1)
 			return strings.Replace(line, " ", " "+token+".", 1)
 		case strings.HasPrefix(line, "PUB $JS.") && !diagnostic.MatchString(line) && !otherRequests.MatchString(line):

@@ -18,7 +18,7 @@ import (
 // This file measures how long events wait after a fault. The time counts from when the servers can take events again, since
 // elections vary by more than builds do.
 
-var faultPauseColumns = []string{"after a fault", "s until all waiting events are stored", "build 1 takes longer by", "inspections may add"}
+var faultPauseColumns = []string{"after a fault", "s until all waiting events are stored", "build 1 minus this line, s", "inspection budget, s"}
 
 // pauseFault is a fault, with the setup that it needs.
 type pauseFault struct {

@@ -80,12 +80,12 @@ func describeUnreadInserts(record *provenance.Record) (gaps []*fault.Error) {
 	const mayBeLost = "events may be lost: the relay couldn't read their table for a while, "
 	if incident, isOpen := record.OpenIncident(provenance.VanishedRows); isOpen {
 		gaps = append(gaps, &fault.Error{What: mayBeLost + "and afterwards didn't find their rows (" + describeIncident(incident, "ids") + ")",
-			Remedy: "the relay's log has all ids. Write those events again that consumers lack, and then " + acceptGaps})
+			Remedy: "the relay's log has all ids. If consumers lack these events, insert them again. To end this report, " + acceptGaps})
 	}
 	if incident, isOpen := record.OpenIncident(provenance.UntrackedRows); isOpen {
-		gaps = append(gaps, &fault.Error{What: mayBeLost + "and they were too many to keep track of (" + describeIncident(incident, "tables") + ")",
-			Remedy: "nothing is lost unless pending rows were deleted in that time. If so, write those events again that consumers lack. " +
-				"In both cases, then " + acceptGaps})
+		gaps = append(gaps, &fault.Error{What: mayBeLost + "and skipped more rows than it can track (" + describeIncident(incident, "tables") + ")",
+			Remedy: "if pending rows were deleted in that time, insert the missing events again. Otherwise nothing is lost. " +
+				"To end this report, " + acceptGaps})
 	}
 	return gaps
 }

@@ -45,7 +45,7 @@ type Auditor struct {
 	config Config
 	// inspections carries work to Run.
 	inspections chan inspection
-	// waited is how much of its budget the next call of InspectOwnStream finds used.
+	// waited is the time already spent on inspections. The next InspectOwnStream subtracts it from its budget.
 	waited     time.Duration
 	unanswered unansweredRequests
 	// verdictDue has a buffer of one.

@@ -14,7 +14,8 @@ import (
 // An inspection only diagnoses, so it must not keep events from a stream that can take them. Each runs in its own goroutine. The
 // sender waits for it until the budget is used up, and then publishes while the inspection finishes.
 
-// inspection gets the session's context. Its error ends the session, so it only logs a request that NATS doesn't answer.
+// inspection gets the session's context. If it returns an error, the session ends. So if NATS doesn't answer, it logs
+// that and returns nil.
 type inspection func(session context.Context) error
 
 // Run carries out the work of the Inspect methods until ctx ends, or an inspection finds that the session must end.
@@ -85,8 +86,9 @@ func (a *Auditor) awaitInspections(ctx context.Context, deadline time.Time, all 
 	return nil
 }
 
-// reserveBefore returns the time that an inspection keeps for a last step. So its result is usually recorded before events erase the evidence.
-func reserveBefore(deadline time.Time) time.Duration { return time.Until(deadline) / 20 }
+// marginBefore returns 5% of the remaining time. An inspection stops reading that much earlier, to record its finding before
+// publishing resumes.
+func marginBefore(deadline time.Time) time.Duration { return time.Until(deadline) / 20 }
 
 // silencePause is how long a request isn't repeated after it got no answer. An answer that is too large cuts the link to a
 // leaf node, and would do so again at each reconnect.

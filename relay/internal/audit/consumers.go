@@ -14,17 +14,17 @@ import (
 )
 
 // newConsumerInspection returns the inspection that records the consumers of a stream that would skip events. It reads the consumers
-// only while the sender waits, whose context is "waiting": new messages make the stream's end meaningless.
+// only while the sender waits, with the sender's waitCtx: new messages make the stream's end meaningless.
 //
 // resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
-func (a *Auditor) newConsumerInspection(waiting context.Context, stream string, resendsUntil uint64, deadline time.Time) inspection {
-	reserve := reserveBefore(deadline) // once for confirming, and once for recording
+func (a *Auditor) newConsumerInspection(waitCtx context.Context, stream string, resendsUntil uint64, deadline time.Time) inspection {
+	margin := marginBefore(deadline) // once for confirming, and once for recording
 	return func(session context.Context) error {
-		found := slices.DeleteFunc(a.compareConsumers(waiting, stream, deadline.Add(-2*reserve)), func(ahead streamview.ConsumerAhead) bool {
+		found := slices.DeleteFunc(a.compareConsumers(waitCtx, stream, deadline.Add(-2*margin)), func(ahead streamview.ConsumerAhead) bool {
 			_, last := ahead.Skipped()
 			return last <= resendsUntil
 		})
-		records, err := a.judgeConsumers(session, stream, found, deadline.Add(-reserve))
+		records, err := a.judgeConsumers(session, stream, found, deadline.Add(-margin))
 		if err != nil || len(records) == 0 {
 			return err
 		}
@@ -41,7 +41,7 @@ func (a *Auditor) FindConsumersAhead(ctx context.Context, stream string) ([]prov
 	return a.judgeConsumers(ctx, stream, found, time.Now().Add(confirmingTime))
 }
 
-// compareConsumers returns the consumers that it finds ahead until the deadline. It logs why others weren't compared.
+// compareConsumers returns the consumers that are ahead. It stops searching at the deadline, and logs why any weren't compared.
 func (a *Auditor) compareConsumers(ctx context.Context, stream string, deadline time.Time) (found []streamview.ConsumerAhead) {
 	limited, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
@@ -69,7 +69,7 @@ func (a *Auditor) judgeConsumers(ctx context.Context, stream string, found []str
 	if found, err = a.dropKnownAndUnrelated(ctx, stream, found); err != nil {
 		return nil, err
 	}
-	// A refill can excuse a consumer only if it is watched from its first event.
+	// A consumer skips nothing if resent events get their old sequences. The audit can confirm that only before the first is sent.
 	if time.Now().Before(deadline) {
 		if found, err = a.watchRefill(ctx, found); err != nil {
 			return nil, err

@@ -28,7 +28,7 @@ type lastMessage struct {
 	isForeign bool
 }
 
-// findLastMessage takes sinkport.OwnStream.Acknowledged.
+// findLastMessage returns the last acknowledged message. Its argument is sinkport.OwnStream.Acknowledged.
 func (a *Auditor) findLastMessage(acknowledged uint64) lastMessage {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -45,14 +45,14 @@ func (a *Auditor) findLastMessage(acknowledged uint64) lastMessage {
 // are published from the deadline on. If the search isn't finished just before then, Recheck takes it over.
 func (a *Auditor) newEndInspection(acknowledged uint64, deadline time.Time) inspection {
 	last := a.findLastMessage(acknowledged)
-	handover := deadline.Add(-reserveBefore(deadline))
+	handover := deadline.Add(-marginBefore(deadline))
 	return func(session context.Context) error {
 		postponed := make(chan error, 1)
 		overdue := time.AfterFunc(time.Until(handover), func() { postponed <- a.postpone(session, last, errNoAnswerYet) })
 		hole, err := a.findHoleWithRetries(session, last, handover)
 		isInTime := overdue.Stop()
 		if errors.Is(err, window.ErrForgotten) {
-			return cmp.Or(a.recordIfPassed(session, last, deadline), err)
+			return cmp.Or(a.recordHoleIfOverdue(session, last, deadline), err)
 		}
 		if isInTime {
 			postponed <- a.postpone(session, last, err)
@@ -61,8 +61,9 @@ func (a *Auditor) newEndInspection(acknowledged uint64, deadline time.Time) insp
 	}
 }
 
-// recordIfPassed records a replaced message as a hole if events have been published since. Otherwise the next start finds it by itself.
-func (a *Auditor) recordIfPassed(ctx context.Context, replaced lastMessage, deadline time.Time) error {
+// recordHoleIfOverdue records a replaced message as a hole if the deadline is over, and so publishing has resumed.
+// Otherwise the next start finds it by itself.
+func (a *Auditor) recordHoleIfOverdue(ctx context.Context, replaced lastMessage, deadline time.Time) error {
 	if time.Now().Before(deadline) {
 		return nil
 	}
@@ -70,10 +71,10 @@ func (a *Auditor) recordIfPassed(ctx context.Context, replaced lastMessage, dead
 }
 
 // RecordHoleAtCheckpoint inspects the checkpoint's message for a caller that is about to move the checkpoint, and needs no Run.
-// It asks NATS until "reading" ends. It ignores a replaced message, about which package recovery decides.
-func (a *Auditor) RecordHoleAtCheckpoint(ctx, reading context.Context) error {
+// natsCtx limits the requests to NATS. It ignores a replaced message, about which package recovery decides.
+func (a *Auditor) RecordHoleAtCheckpoint(ctx, natsCtx context.Context) error {
 	last := a.findLastMessage(0)
-	hole, err := a.findHole(reading, last)
+	hole, err := a.findHole(natsCtx, last)
 	if errors.Is(err, window.ErrForgotten) {
 		return nil
 	}
@@ -106,7 +107,7 @@ func (a *Auditor) findHole(ctx context.Context, last lastMessage) (provenance.Ho
 	if err := a.unanswered.begin(request); err != nil {
 		return provenance.Hole{}, err
 	}
-	// A read of a message has no timeout of its own while bytes arrive, and the acks of events are such bytes.
+	// A read of a message times out only on an idle connection. Acks keep the connection busy, so it needs this deadline.
 	ctx, cancel := context.WithTimeout(ctx, silencePause)
 	defer cancel()
 	var first uint64

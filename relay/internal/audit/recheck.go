@@ -17,8 +17,8 @@ import (
 
 const (
 	recheckPause = 2 * time.Second
-	// maxSilentRechecks is how many reads of a message may go unanswered although its stream answers. NATS's answer about a missing
-	// message is small, so this one probably exists, and each read may cut a link.
+	// maxSilentRechecks is how many reads of a message may go unanswered although its stream answers. The answer "not found" is
+	// small, and would arrive. So the message probably exists and is too large, and each read may disconnect a leaf node.
 	maxSilentRechecks = 2
 )
 

@@ -82,7 +82,7 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 	})
 }
 
-// UseFacts calls the function with the checkpoint's facts, for audit.Config. A finding can't be made a second time, so UseFacts
+// UseFacts calls the function with the checkpoint's facts, for audit.Config. New messages erase a finding's evidence, so UseFacts
 // tries again after any error that doesn't end the session.
 func (r *Recorder) UseFacts(ctx context.Context, use func(context.Context, *provenance.Record) error) error {
 	return wait.Until(ctx, checkEvery, func() (bool, error) {

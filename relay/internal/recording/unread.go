@@ -48,7 +48,7 @@ func (r *Recorder) NoteUnread(id string) {
 	r.unread.queued = append(r.unread.queued, id)
 }
 
-// removeFinished removes the inserts whose rows these items have published or parked. run is that of the current batch from the table.
+// removeFinished removes the inserts that the items report as published or parked. run is the suffix of ids in the current sweep.
 // A new insert that reuses an id is another event, and removes nothing.
 func (l *unreadLog) removeFinished(tables outbox.Table, items []tracker.Item, run string) {
 	if len(l.set.tables) == 0 {
@@ -154,7 +154,7 @@ func (r *Recorder) checkUnreadTable(ctx context.Context, db *endpoints.Database,
 	if !unread.hasUntracked {
 		return nil
 	}
-	r.report.Log.Warn("events may be lost: too many were left to the sweep to keep track of them", "table", unread.name,
+	r.report.Log.Warn("events may be lost: their table couldn't be read, and the relay skipped more rows than it can track", "table", unread.name,
 		"remedy", "nothing is lost unless pending rows were deleted; `outbox-relay status` has the steps")
 	if err := r.incidents.store(ctx, db, provenance.UntrackedRows, []string{unread.name}); err != nil {
 		return err
@@ -169,7 +169,7 @@ func (r *Recorder) reportVanished(ctx context.Context, db *endpoints.Database, i
 	}
 	for some := range slices.Chunk(ids, 100) {
 		r.report.Log.Error("events may be lost: their table couldn't be read, and now their rows are not found", "ids", some,
-			"remedy", "write those events again that consumers lack; `outbox-relay status` has the steps")
+			"remedy", "if consumers lack these events, insert them again; `outbox-relay status` has the steps")
 	}
 	return r.incidents.store(ctx, db, provenance.VanishedRows, ids)
 }

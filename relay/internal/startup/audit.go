@@ -26,12 +26,12 @@ func newAuditor(e *endpoints.Conns, cp record.Checkpoint) *audit.Auditor {
 }
 
 // inspectCheckpointMessage records a hole at the checkpoint, which may be nil. Call it before moving or replacing the
-// checkpoint. If the checkpoint stays, the session's sender makes the same inspection. It asks NATS until "reading" ends.
-func inspectCheckpointMessage(ctx, reading context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
+// checkpoint. If the checkpoint stays, the session's sender makes the same inspection. natsCtx limits the requests to NATS.
+func inspectCheckpointMessage(ctx, natsCtx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
 	if cp == nil || cp.Stream != e.Stream.Name || cp.Sequence > e.Stream.Last {
 		return nil
 	}
-	return newAuditor(e, *cp).RecordHoleAtCheckpoint(ctx, reading)
+	return newAuditor(e, *cp).RecordHoleAtCheckpoint(ctx, natsCtx)
 }
 
 // inspectionTimer adds up the time that a start spends on inspections. They may use half of the budget, and the session's sender the rest.
@@ -42,9 +42,9 @@ func (t *inspectionTimer) inspect(ctx context.Context, e *endpoints.Conns, cp re
 	began := time.Now()
 	left := sinkport.InspectionBudget(e.Stream.Replicated)/2 - t.spent
 	defer func() { t.spent += min(time.Since(began), left) }()
-	reading, cancel := context.WithTimeout(ctx, left)
+	natsCtx, cancel := context.WithTimeout(ctx, left)
 	defer cancel()
-	return inspectCheckpointMessage(ctx, reading, e, &cp)
+	return inspectCheckpointMessage(ctx, natsCtx, e, &cp)
 }
 
 // describeResending says which sequences the session gives to the same events as earlier sessions did, if the stream has lost them.
