@@ -122,13 +122,23 @@ func findCheckpointLock(ctx context.Context, conn *pgx.Conn, tables outbox.Table
 
 // readLocks adds the names to the locks of a query, and returns one lock for each transaction. It uses the function behind
 // pg_stat_activity, because some services withhold that view.
-func readLocks(ctx context.Context, conn *pgx.Conn, query string, args ...any) ([]Lock, error) {
-	rows, _ := conn.Query(ctx, `select distinct on (l.virtualtransaction) n.nspname::text, c.relname::text, l.mode, l.granted, l.virtualtransaction,
+//
+// Events can wait for the caller's connection, whose settings allow only nested loops. With hundreds of tables, such a plan
+// takes many seconds. So the query gets the other plans back, and a time limit.
+func readLocks(ctx context.Context, conn *pgx.Conn, query string, args ...any) (locks []Lock, _ error) {
+	var batch pgx.Batch // it is one transaction
+	batch.Queue(`select pg_catalog.set_config('enable_hashjoin', 'on', true), pg_catalog.set_config('enable_seqscan', 'on', true),
+		pg_catalog.set_config('statement_timeout', '2s', true)`)
+	search := batch.Queue(`select distinct on (l.virtualtransaction) n.nspname::text, c.relname::text, l.mode, l.granted, l.virtualtransaction,
 			coalesce(l.pid, 0), coalesce(pg_catalog.pg_get_userbyid(a.usesysid)::text, ''), coalesce(a.application_name, ''),
 			coalesce(case when not l.granted then (pg_catalog.pg_blocking_pids(l.pid))[1] end, 0)
 		from (`+query+`) l join pg_catalog.pg_class c on c.oid = l.relation join pg_catalog.pg_namespace n on n.oid = c.relnamespace
 			left join pg_catalog.pg_stat_get_activity(null) a on a.pid = l.pid
 		order by l.virtualtransaction, c.relispartition, c.oid limit `+fmt.Sprint(maxLocks), args...)
-	locks, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Lock])
+	search.Query(func(rows pgx.Rows) (err error) {
+		locks, err = pgx.CollectRows(rows, pgx.RowToStructByPos[Lock])
+		return err
+	})
+	err := conn.SendBatch(ctx, &batch).Close()
 	return locks, fault.Wrap(err, "read pg_locks")
 }
