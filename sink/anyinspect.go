@@ -113,6 +113,7 @@ func (s *anySender) startInspection(ctx context.Context, conn *wireConn, name st
 		all.mu.Lock()
 		defer all.mu.Unlock()
 		all.waited.Spend(began, time.Now())
+		all.waited.ForgiveExcess(sinkport.InspectionBudget(true))
 		s.do(func(w *keyed.Window) { w.Release(name) })
 	})
 }

@@ -18,11 +18,8 @@ const writableWait = "900ms"
 // The connection must be outside a transaction, so that it holds no lock while it waits and can't cause a deadlock.
 func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLocked bool, _ error) {
 	for _, table := range tables {
-		// Preparing a DELETE waits for the lock on the table, but locks none of its partitions or indexes. Unlike LOCK TABLE,
-		// it needs no privilege.
 		attempt := `begin
-				prepare outbox_relay_awaits_lock as delete from ` + table + ` where false;
-				deallocate outbox_relay_awaits_lock;
+				` + TakeWriteLock(table) + `;
 			exception when lock_not_available then
 				set local outbox_relay.is_locked = 'yes';
 			end`
@@ -36,4 +33,11 @@ func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLoc
 		}
 	}
 	return false, nil
+}
+
+// TakeWriteLock returns PL/pgSQL statements that wait for the lock which a write takes on the table, whose name is quoted for SQL.
+//
+// Preparing a DELETE locks none of the table's partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
+func TakeWriteLock(table string) string {
+	return `prepare outbox_relay_awaits_lock as delete from ` + table + ` where false; deallocate outbox_relay_awaits_lock`
 }

@@ -22,10 +22,7 @@ import (
 // ShortLockWait is a lock_timeout well below the default deadlock_timeout, so that we give up before Postgres chooses a victim.
 const ShortLockWait = "250ms"
 
-// NoLockWait is the shortest lock_timeout, since 0 turns the timeout off.
-const NoLockWait = "1ms"
-
-// LimitLockWaits is the statement that sets a session's lock_timeout to ShortLockWait.
+// LimitLockWaits is the statement that gives a session that lock_timeout.
 const LimitLockWaits = `set lock_timeout = '` + ShortLockWait + `'`
 
 // Limits for RetryLocked.

@@ -26,6 +26,19 @@ func SendAlone(ctx context.Context, conn *pgx.Conn) Send {
 // The calls are coroutines, which take turns in the order of the items. So they may share variables, and use the connection
 // directly. The connection must be outside a transaction.
 func ReadTogether[T any](ctx context.Context, conn *pgx.Conn, items []T, read func(T, Send)) {
+	readTogether(ctx, conn, items, read, func(error) bool { return false })
+}
+
+// ErrNotSent is the result of a batch that ReadUntilLocked has left out.
+var ErrNotSent = errors.New("not sent, since another read has met a lock")
+
+// ReadUntilLocked is ReadTogether, but after a lock conflict the remaining batches of that round get ErrNotSent. Otherwise each
+// locked table would cost one lock_timeout.
+func ReadUntilLocked[T any](ctx context.Context, conn *pgx.Conn, items []T, read func(T, Send)) {
+	readTogether(ctx, conn, items, read, IsLockConflict)
+}
+
+func readTogether[T any](ctx context.Context, conn *pgx.Conn, items []T, read func(T, Send), endsRound func(error) bool) {
 	if len(items) == 1 {
 		read(items[0], SendAlone(ctx, conn))
 		return
@@ -48,7 +61,7 @@ func ReadTogether[T any](ctx context.Context, conn *pgx.Conn, items []T, read fu
 			call.err = nil
 		}
 		calls = slices.DeleteFunc(calls, func(call *batchCall) bool { return call.batch == nil })
-		sendBatches(ctx, conn, calls)
+		sendBatches(ctx, conn, calls, endsRound)
 	}
 }
 
@@ -69,7 +82,7 @@ const maxMerged = 100
 //
 // After an error, pgx prepares every statement of that round trip again. So the next round trips begin small. Otherwise the work
 // would grow with the square of the number of failing tables.
-func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*batchCall) {
+func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*batchCall, endsRound func(error) bool) {
 	waiting := slices.Clone(calls)
 	limit := maxMerged
 	for len(waiting) > 0 {
@@ -81,6 +94,12 @@ func sendBatches(ctx context.Context, conn *pgx.Conn, calls []*batchCall) {
 			limit = 1
 		}
 		waiting = waiting[done:]
+		if endsRound(err) {
+			for _, call := range waiting {
+				call.err = ErrNotSent
+			}
+			return
+		}
 	}
 }
 

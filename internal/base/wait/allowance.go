@@ -26,6 +26,9 @@ func (a *Allowance) Spend(began, ended time.Time) {
 	a.lastEnd = ended
 }
 
+// ForgiveExcess forgets the time that was spent beyond the limit, so that it doesn't delay the recovery.
+func (a *Allowance) ForgiveExcess(limit time.Duration) { a.spent = min(a.spent, limit) }
+
 func (a *Allowance) spentAt(now time.Time) time.Duration {
 	return max(0, a.spent-now.Sub(a.lastEnd)/recoveryRatio)
 }

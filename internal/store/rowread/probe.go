@@ -11,28 +11,61 @@ import (
 	"outbox-relay/outbox"
 )
 
-// ListUnreadable returns the OIDs of the tables that a Reader can't read at this moment, as for a lock or a missing privilege.
-// It takes one round trip and waits for no lock. Postgres logs nothing, so it can be called for each event.
-//
-// If the probe itself fails, the table counts as readable: the caller's own statement then gets the error.
-func ListUnreadable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) (oids []uint32) {
+// The probes in this file take one round trip, and wait for no lock. Postgres doesn't log the errors that they look for, so
+// they can be repeated for each event. Each returns the OIDs of the tables that fail.
+
+// ListUnreadable finds the tables that a Reader can't read at this moment, as for a lock or a missing privilege.
+func ListUnreadable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) []uint32 {
+	return probeTables(ctx, conn, tables, readNoRow, "others")
+}
+
+// ListReadLocked finds the tables whose rows can't be read because of a lock.
+func ListReadLocked(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) []uint32 {
+	return probeTables(ctx, conn, tables, readNoRow, "lock_not_available")
+}
+
+// ListWriteLocked finds the tables that are locked against writes. It doesn't see a lock on only a partition, an index or a row.
+func ListWriteLocked(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) []uint32 {
+	return probeTables(ctx, conn, tables, func(table outbox.Table) string { return mapping.TakeWriteLock(table.String()) }, "lock_not_available")
+}
+
+// readNoRow returns a PL/pgSQL statement that needs the same locks and privileges as a Reader.
+func readNoRow(table outbox.Table) string {
+	columns := mapping.NewRowScanner(table.Mapping()).Columns(table.Layout.Columns, "0")
+	return `execute ` + postgres.Literal(`select `+columns+` from `+table.String()+` e limit 0`)
+}
+
+// probeTables finds the tables whose statement fails with a condition of PL/pgSQL. It ignores any other error, which the caller's
+// own statement then gets.
+func probeTables(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, statement func(outbox.Table) string, condition string) (oids []uint32) {
 	postgres.ReadTogether(ctx, conn, tables, func(table outbox.Table, send postgres.Send) {
-		columns := mapping.NewRowScanner(table.Mapping()).Columns(table.Layout.Columns, "0")
+		// A lock_timeout of 0 would turn the timeout off.
 		attempt := `begin
-				set local lock_timeout = '` + postgres.NoLockWait + `';
-				execute ` + postgres.Literal(`select `+columns+` from `+table.String()+` e limit 0`) + `;
-			exception when others then
-				set local outbox_relay.is_unreadable = 'yes';
+				set local lock_timeout = '1ms';
+				` + statement(table) + `;
+			exception when ` + condition + ` then
+				set local outbox_relay.probe_failed = 'yes';
 			end`
-		var isUnreadable bool
+		var hasFailed bool
 		var batch pgx.Batch
 		batch.Queue(`do ` + postgres.Literal(attempt))
-		batch.Queue(`select (pg_catalog.current_setting('outbox_relay.is_unreadable', true) = 'yes') is true`).
-			QueryRow(func(row pgx.Row) error { return row.Scan(&isUnreadable) })
-		if send(&batch) == nil && isUnreadable {
+		batch.Queue(`select (pg_catalog.current_setting('outbox_relay.probe_failed', true) = 'yes') is true`).
+			QueryRow(func(row pgx.Row) error { return row.Scan(&hasFailed) })
+		if send(&batch) == nil && hasFailed {
 			oids = append(oids, table.Layout.OID)
 		}
 	})
+	return oids
+}
+
+// ListLockedWith returns the OIDs of all relations that can't be read because of the transaction that has locked the given table.
+// It returns none after an error, since a service may withhold pg_locks.
+func ListLockedWith(ctx context.Context, conn *pgx.Conn, table outbox.Table) []uint32 {
+	oids, _ := postgres.Value[[]uint32](ctx, conn, `with held as materialized (
+			select relation, virtualtransaction from pg_catalog.pg_locks
+			where locktype = 'relation' and mode = 'AccessExclusiveLock' and granted
+				and database = (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database()))
+		select array(select relation from held where virtualtransaction in (select virtualtransaction from held where relation = $1))`, table.Layout.OID)
 	return oids
 }
 

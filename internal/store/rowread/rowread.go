@@ -120,9 +120,9 @@ type Request struct {
 }
 
 // ReadAll reads the rows of each request's first ids, until they have so many bytes. The requests share a round trip, and each fails
-// alone. The connection needs outbox.LookupSettings.
+// alone, except that those after a lock conflict get postgres.ErrNotSent. The connection needs outbox.LookupSettings.
 func ReadAll(ctx context.Context, conn *pgx.Conn, requests []*Request, bytes int) {
-	postgres.ReadTogether(ctx, conn, requests, func(q *Request, send postgres.Send) { q.Err = q.Reader.read(ctx, conn, send, q, bytes) })
+	postgres.ReadUntilLocked(ctx, conn, requests, func(q *Request, send postgres.Send) { q.Err = q.Reader.read(ctx, conn, send, q, bytes) })
 }
 
 func (r *Reader) read(ctx context.Context, conn *pgx.Conn, send postgres.Send, q *Request, bytes int) error {

@@ -65,14 +65,15 @@ func (t *schemaTool) migrateNext(begin func()) {
 	})
 }
 
-// lockAllowance is the time in docs/limits.md for which a relay with several tables waits for locks, less one attempt.
-const lockAllowance = 2750 * time.Millisecond
+// lockAllowance is the time in docs/limits.md for which a relay with several tables waits for locks.
+const lockAllowance = 3 * time.Second
 
 func (t *schemaTool) noteLock(began time.Time) {
 	now := time.Now()
 	t.lockTime.Spend(began, now)
+	t.lockTime.ForgiveExcess(lockAllowance)
 	if t.afterLock != nil {
-		t.afterLock(began, t.lockTime.Left(lockAllowance, now) == 0)
+		t.afterLock(began, t.lockTime.Left(lockAllowance, now) < 250*time.Millisecond) // a sweep needs the time of a whole attempt
 	}
 }
 

@@ -1,10 +1,14 @@
 package e2e
 
 import (
+	"bytes"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 
+	"github.com/jackc/pgerrcode"
+	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
@@ -19,13 +23,20 @@ func insertAndDelete(id int, payload string) string {
 func (f followed) commitAndLock(sql string) (unlock func(string)) {
 	f.Helper()
 	f.expect(0, "", "wait")
+	holder := f.commitBeforeLock(sql, "")
+	return func(last string) { f.must(holder.Exec(f.Context(), last+`; commit`).Close()) }
+}
+
+// commitBeforeLock commits statements while another connection waits to lock the table, and returns that connection once it has run "locked".
+func (f followed) commitBeforeLock(sql, locked string) *pgconn.PgConn {
+	f.Helper()
 	f.run(`begin; ` + sql)
 	holder := f.connect().PgConn()
-	locking := holder.Exec(f.Context(), `begin; lock table `+f.table)
+	locking := holder.Exec(f.Context(), `begin; lock table `+f.table+`;`+locked)
 	f.awaitRows(1, fmt.Sprint("pg_locks where not granted and pid = ", holder.PID()))
 	f.exec(`commit`)
 	f.must(locking.Close())
-	return func(last string) { f.must(holder.Exec(f.Context(), last+`; commit`).Close()) }
+	return holder
 }
 
 // awaitUnreadRecord waits until the checkpoint has unread inserts, or until it has none.
@@ -141,4 +152,56 @@ func TestLossInATableThatIsLockedAtTheStart(t *testing.T) {
 			f.requireProblem("stream_gap", "may be lost")
 		})
 	}
+}
+
+// One transaction locks many tables. The test counts the statements that time out, since each holds up all tables.
+func TestManyLockedTablesShareTheirWaits(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	t.Run("read together", func(t *testing.T) { testManyLockedTables(t, `''`) })
+	t.Run("too large to be read together", func(t *testing.T) { testManyLockedTables(t, `repeat('x', 600000)`) })
+}
+
+func testManyLockedTables(t *testing.T, payload string) {
+	t.Parallel()
+	const tenants = 40
+	each := func(sql string) (all string) {
+		for i := range tenants {
+			all += strings.ReplaceAll(sql, "{}", fmt.Sprint("box", i)) + ";"
+		}
+		return all
+	}
+	g := setupGuest(t, timedBox+";"+each(`create table {} (like box including all)`), "FOLLOW=rows", timedMarker, "TABLE=box,box*")
+	g.migrate()
+	var timeouts atomic.Int64
+	r := g.streaming("POSTGRES_URL=" + testenv.WireProxy(t, g.url, func(link *testenv.WireLink) {
+		link.ToClient = func(m testenv.WireMessage) []testenv.WireMessage {
+			if m.Kind == 'E' && bytes.Contains(m.Body, []byte(pgerrcode.LockNotAvailable)) && !strings.HasSuffix(link.Parameters["application_name"], "sweep") {
+				timeouts.Add(1)
+			}
+			return []testenv.WireMessage{m}
+		}
+	}))
+	g.expect(0, "", "wait")
+
+	// The first rows are sent and wait for their marks. The second ones are not read yet.
+	release := g.holdRecording()
+	g.exec(each(`insert into {} (id) values (1)`))
+	g.awaitMessages(r, tenants)
+	var unlock func(string)
+	whileFrozen(r, func() {
+		g.exec(each(`insert into {} (id, payload) values (2, `+payload+`)`) + `insert into box (id) values (1)`)
+		unlock = g.holdOpen(each(`lock table {}`))
+		timeouts.Store(0)
+	})
+	release()
+	g.awaitRows(1, "box where sent is not null")
+	if n := timeouts.Load(); n == 0 || n >= tenants/2 {
+		t.Errorf("%d locked tables have cost %d timeouts", tenants, n)
+	}
+
+	// The allowance is used up, and a table still gets one attempt.
+	followed{guest: g, table: "box"}.commitBeforeLock(insertAndDelete(2, ""), `select pg_sleep(0.02); commit`)
+	unlock("")
+	g.awaitMessages(r, 2*tenants+2)
 }

@@ -3,6 +3,7 @@ package recording
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -36,8 +37,6 @@ type CommittedRows struct {
 	readers map[tableKey]*rowread.Reader
 	// skippedAt says when the relay last gave up reading a table, by OID. A successful read removes the entry.
 	skippedAt map[uint32]time.Time
-	// noLockWaitSince is when the connection's lock_timeout became postgres.NoLockWait. It is zero if that isn't in effect.
-	noLockWaitSince time.Time
 }
 
 // tableKey is the cache key for a table's rowread.Reader.
@@ -97,7 +96,9 @@ func (c *CommittedRows) readOnlyTable(ctx context.Context, requests []*rowread.R
 	err := c.retryLocked(ctx, requests[0].Wanted.IDs[0], func() (err error) {
 		c.readPages(ctx, requests, bytes)
 		for _, q := range requests {
-			err = cmp.Or(err, q.Err)
+			if !errors.Is(q.Err, postgres.ErrNotSent) {
+				err = cmp.Or(err, q.Err)
+			}
 		}
 		return err
 	})
@@ -149,7 +150,6 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 // idle, readPages reconnects and tries one more time.
 func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Request, bytes int) {
 	if c.conn != nil {
-		c.chooseLockWait(ctx, len(requests))
 		rowread.ReadAll(ctx, c.conn, requests, bytes)
 		if !c.conn.IsClosed() {
 			return
@@ -161,7 +161,6 @@ func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Reque
 		}
 		return
 	}
-	c.chooseLockWait(ctx, len(requests))
 	rowread.ReadAll(ctx, c.conn, requests, bytes)
 }
 
@@ -174,7 +173,6 @@ func (c *CommittedRows) connect(ctx context.Context) (err error) {
 	if !slices.ContainsFunc(c.tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
 		settings["plan_cache_mode"] = "force_generic_plan"
 	}
-	c.noLockWaitSince = time.Time{}
 	c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings)
 	return err
 }
@@ -190,7 +188,7 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 // WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. Call it
 // only after Read, which opens the connection. It implements pipeline.CommittedRows.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
-	return postgres.RetryLocked(ctx, postgres.CheckLockLimit, func() error { return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded) })
+	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
 }
 
 // HoldIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is

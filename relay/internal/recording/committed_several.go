@@ -2,6 +2,7 @@ package recording
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -14,7 +15,8 @@ import (
 )
 
 // This file decides how long all tables wait for one that can't be read. Waiting keeps that table's events in order, and saves those
-// whose rows are deleted. But it holds up every other table, so all tables share one allowance.
+// whose rows are deleted. But it holds up every other table, so all tables share one allowance. Even without it, a
+// table gets the time of one attempt.
 
 const (
 	// lockAllowance is the limit for Recorder.lockWaits. Once it is used up, it comes back in 30 s.
@@ -29,20 +31,39 @@ const (
 func (c *CommittedRows) readSeveralTables(ctx context.Context, requests []*rowread.Request, bytes int) error {
 	requests = c.dropStillUnreadable(ctx, requests)
 	c.readDespiteShortLocks(ctx, requests, bytes)
+	var explained error // the tables of one migration share their error
 	for _, q := range requests {
 		table := c.tableOf(q.Wanted)
 		if q.Err == nil {
 			delete(c.skippedAt, table.Layout.OID)
 			continue
 		}
-		if fatal := c.explainFailure(ctx, q.Err); fatal != nil {
-			return fatal
+		if !errors.Is(q.Err, explained) {
+			if fatal := c.explainFailure(ctx, q.Err); fatal != nil {
+				return fatal
+			}
+			explained = q.Err
+			c.skipTablesLockedWith(ctx, table)
 		}
 		markUnreadable(q)
 		c.skippedAt[table.Layout.OID] = time.Now()
 		c.recorder.report.Board.Raise(problem.RowsUnreadable, table.String(), "table", table.String(), "error", errclass.Summarize(q.Err))
 	}
 	return nil
+}
+
+// skipTablesLockedWith also gives up on the other tables that the same transaction has locked. They stay locked for just as long,
+// so an attempt on each would only hold up the rest.
+func (c *CommittedRows) skipTablesLockedWith(ctx context.Context, skipped outbox.Table) {
+	if c.conn == nil {
+		return
+	}
+	locked := rowread.ListLockedWith(ctx, c.conn, skipped)
+	for _, table := range c.tables.All() {
+		if slices.Contains(locked, table.Layout.OID) {
+			c.skippedAt[table.Layout.OID] = time.Now()
+		}
+	}
 }
 
 func markUnreadable(q *rowread.Request) {
@@ -70,26 +91,57 @@ func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*row
 	return others
 }
 
-// readDespiteShortLocks repeats the requests until none meets a lock, or the allowance is used up.
+// readDespiteShortLocks repeats the requests that meet a lock, if that ends in time. The others keep the lock conflict as their error.
 func (c *CommittedRows) readDespiteShortLocks(ctx context.Context, requests []*rowread.Request, bytes int) {
-	for {
+	// timedOut has the requests whose own read has met a lock.
+	var timedOut []*rowread.Request
+	for len(requests) > 0 {
 		began := time.Now()
 		c.readPages(ctx, requests, bytes)
-		locked := c.selectTables(requests, func(q *rowread.Request) bool { return postgres.IsLockConflict(q.Err) })
-		if len(locked) == 0 || ctx.Err() != nil || !c.recorder.mayKeepWaiting(began) {
+		i := slices.IndexFunc(requests, func(q *rowread.Request) bool { return postgres.IsLockConflict(q.Err) })
+		if i < 0 || ctx.Err() != nil || c.conn == nil {
 			return
 		}
-		c.awaitReadable(ctx, locked)
+		failed := requests[i]
+		locked := c.awaitUnlocked(ctx, c.selectTables(requests, needsRetry), began)
+		// A read can keep failing for a lock that the probe doesn't see.
+		if !c.recorder.mayKeepWaiting(began) && slices.Contains(timedOut, failed) {
+			locked = append(locked, c.tableOf(failed.Wanted).Layout.OID)
+		}
+		timedOut = append(timedOut, failed)
+		var next []*rowread.Request
+		for _, q := range requests {
+			switch {
+			case !needsRetry(q):
+			case slices.Contains(locked, c.tableOf(q.Wanted).Layout.OID):
+				q.Err = failed.Err
+			default:
+				next = append(next, q)
+			}
+		}
+		requests = next
 	}
 }
 
-// awaitReadable returns when all of the tables can be read, or the allowance is used up.
-func (c *CommittedRows) awaitReadable(ctx context.Context, tables []outbox.Table) {
-	for began := time.Now(); wait.For(ctx, lockProbePause) == nil; {
-		isReadable := c.conn == nil || len(rowread.ListUnreadable(ctx, c.conn, tables)) == 0
-		if !c.recorder.mayKeepWaiting(began) || isReadable {
-			return
+func needsRetry(q *rowread.Request) bool {
+	return postgres.IsLockConflict(q.Err) || errors.Is(q.Err, postgres.ErrNotSent)
+}
+
+// awaitUnlocked waits for the locked ones among the tables, within the allowance. It returns the OIDs of those that are still locked.
+//
+// One of the tables has had its attempt, at the time began. If there are others, they get the time of one more attempt together.
+func (c *CommittedRows) awaitUnlocked(ctx context.Context, tables []outbox.Table, began time.Time) []uint32 {
+	earliestEnd := time.Now()
+	if len(tables) > 1 {
+		earliestEnd = earliestEnd.Add(lockAttemptTime)
+	}
+	for {
+		isLastProbe := !c.recorder.mayKeepWaiting(began) && !time.Now().Before(earliestEnd)
+		locked := rowread.ListReadLocked(ctx, c.conn, tables)
+		if len(locked) == 0 || isLastProbe || wait.For(ctx, lockProbePause) != nil {
+			return locked
 		}
+		tables = slices.DeleteFunc(tables, func(t outbox.Table) bool { return !slices.Contains(locked, t.Layout.OID) })
 	}
 }
 
@@ -97,6 +149,7 @@ func (c *CommittedRows) awaitReadable(ctx context.Context, tables []outbox.Table
 func (r *Recorder) mayKeepWaiting(began time.Time) bool {
 	now := time.Now()
 	r.lockWaits.Spend(began, now)
+	r.lockWaits.ForgiveExcess(lockAllowance)
 	return r.lockWaits.Left(lockAllowance, now) > 0
 }
 
@@ -107,22 +160,4 @@ func (c *CommittedRows) selectTables(requests []*rowread.Request, isWanted func(
 		}
 	}
 	return tables
-}
-
-// chooseLockWait sets lock_timeout for a read of so many tables. Each locked table costs one timeout, so the connection waits for
-// no lock if all of these timeouts would exceed the allowance. It then stays so for a second at least, which saves round trips.
-//
-// An error is ignored, since the read fails in the same way.
-func (c *CommittedRows) chooseLockWait(ctx context.Context, tables int) {
-	now := time.Now()
-	canAfford := !c.tables.Several() || time.Duration(tables)*lockAttemptTime <= c.recorder.lockWaits.Left(lockAllowance, now)
-	waits := c.noLockWaitSince.IsZero()
-	switch {
-	case waits && !canAfford:
-		_, _ = c.conn.Exec(ctx, `set lock_timeout = '`+postgres.NoLockWait+`'`)
-		c.noLockWaitSince = now
-	case !waits && canAfford && now.Sub(c.noLockWaitSince) >= time.Second:
-		_, _ = c.conn.Exec(ctx, postgres.LimitLockWaits)
-		c.noLockWaitSince = time.Time{}
-	}
 }

@@ -105,9 +105,15 @@ func (w *rowWriter) writeLeftovers(ctx context.Context, batch []checkpoint.Lefto
 			own = append(own, byID[of.Known(id)])
 		}
 		n, err := w.writeTable(ctx, own)
-		if done += n; err != nil && !w.noteUnavailable(err) {
+		done += n
+		if err == nil {
+			continue
+		}
+		if !w.noteUnavailable(err) {
 			return done, err
 		}
+		w.suspendOtherLocked(ctx, ids, err)
+		untouched = w.untouchedTables()
 	}
 	return done, nil
 }

@@ -17,6 +17,7 @@ import (
 	"outbox-relay/checkpoint/tracker"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/rowread"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
@@ -92,9 +93,42 @@ func (w *rowWriter) noteUnavailable(err error) bool {
 	default:
 		return false
 	}
-	w.unavailable[table] = time.Now().Add(unavailablePause)
-	w.report.Board.Raise(problem.TableUnavailable, table, "table", cmp.Or(table, w.db.Table.String()), "error", errclass.Summarize(err))
+	w.suspendWrites(table, err)
 	return true
+}
+
+func (w *rowWriter) suspendWrites(table string, cause error) {
+	w.unavailable[table] = time.Now().Add(unavailablePause)
+	w.report.Board.Raise(problem.TableUnavailable, table, "table", cmp.Or(table, w.db.Table.String()), "error", errclass.Summarize(cause))
+}
+
+// suspendOtherLocked follows a failed write to one of several tables. If that has met a lock, it also suspends writes to the other
+// locked tables of these ids. Otherwise a migration of many tables would cost one lock_timeout for each.
+func (w *rowWriter) suspendOtherLocked(ctx context.Context, ids []string, failure error) {
+	if !w.db.Table.Several() || !postgres.IsLockConflict(failure) {
+		return
+	}
+	untouched := w.untouchedTables()
+	var others []outbox.Table
+	for _, part := range w.db.Table.Parts(ids) {
+		if !untouched[part.Table.String()] {
+			others = append(others, part.Table)
+		}
+	}
+	locked := rowread.ListWriteLocked(ctx, w.db.SQL, others)
+	for _, table := range others {
+		if slices.Contains(locked, table.Layout.OID) {
+			w.suspendWrites(table.String(), failure)
+		}
+	}
+}
+
+func listIDs(items []tracker.Item) []string {
+	ids := make([]string, len(items))
+	for i, item := range items {
+		ids[i] = string(item.ID)
+	}
+	return ids
 }
 
 // isCheckpointLocked reports whether a statement has waited for the checkpoint's row, which leftovers would need, too. Postgres
@@ -132,6 +166,8 @@ func (w *rowWriter) recordOutcomes(ctx context.Context, a checkpoint.Advance, it
 			return true, nil
 		case !held[table] && w.noteUnavailable(err):
 			held[table] = true
+			w.suspendOtherLocked(ctx, listIDs(items), err)
+			maps.Copy(held, w.untouchedTables())
 			continue
 		case !refused || held[table]:
 			return false, err
@@ -153,11 +189,7 @@ func (w *rowWriter) noteWritten(items []tracker.Item, held checkpoint.Tables) {
 	w.lockConflicts = 0
 	took := []string{""}
 	if len(w.refusals.tables) > 0 {
-		ids := make([]string, len(items))
-		for i, item := range items {
-			ids[i] = string(item.ID)
-		}
-		for _, part := range w.db.Table.Parts(ids) {
+		for _, part := range w.db.Table.Parts(listIDs(items)) {
 			if name := part.Table.String(); !held[name] {
 				took = append(took, name)
 			}
