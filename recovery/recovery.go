@@ -162,7 +162,8 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 	cp := &plan.Checkpoint
 	plan.Confirmed = f.Slot.Confirmed
 	if cp.Phase != record.Creating && f.Slot.Confirmed > cp.Confirmed {
-		cp.Foreign = true // what the slot does not bring may be in the stream, as messages of others are
+		// The skipped events may be in the stream. They match no event of the slot, like the messages of other publishers.
+		cp.Foreign = cp.Foreign || f.mayHaveSentAfterCheckpoint()
 		// Events up to there are published from the table. A crash of Postgres can set the slot back, so that it
 		// brings them after all; they are skipped then.
 		passed := cp.Position
@@ -194,6 +195,13 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 		}
 	}
 	return plan, f.enterPhase(cp, plan.Missed != "")
+}
+
+// mayHaveSentAfterCheckpoint reports whether messages after the checkpoint can be in the stream, or on their way there.
+// The record of a clean stop is not enough to rule that out: a failover or restore can undo the start of a later session.
+func (f Facts) mayHaveSentAfterCheckpoint() bool {
+	endsAtCheckpoint := f.Stream != nil && f.Stream.Last == f.Checkpoint.Sequence
+	return !endsAtCheckpoint || !transit.StoppedCleanly(*f.Checkpoint) || f.Server.Left != 0
 }
 
 // enterPhase sets the phase in which the relay resumes. missed says that there are rows to publish from the

@@ -80,6 +80,20 @@ func TestDecide(t *testing.T) {
 		{"the slot is lost, and the stream says another time", func(f *Facts) { f.Slot, f.Stream.Created = nil, made.Add(time.Hour) }, "recreate: slot slot is gone"},
 
 		{"the slot was moved", func(f *Facts) { f.Slot.Confirmed = 101 }, "resume backfilling at 0/65 foreign missed: slot slot is confirmed up to 0/65"},
+		{"the slot was moved, and the stream ends at the clean stop", func(f *Facts) {
+			f.Slot.Confirmed = 101
+			f.Stream.Last = 50
+		}, "resume backfilling at 0/65 missed: slot slot is confirmed up to 0/65"},
+		{"likewise, after a crash", func(f *Facts) {
+			f.Slot.Confirmed = 101
+			f.Stream.Last = 50
+			f.Checkpoint.Bound = 9
+		}, "resume backfilling at 0/65 foreign awaiting copies"},
+		{"likewise, after a failover", func(f *Facts) {
+			f.Slot.Confirmed = 101
+			f.Stream.Last = 50
+			f.Server = Server{SystemID: "7", Timeline: 3, Left: 102}
+		}, "resume backfilling at 0/65 left 0/66 foreign awaiting copies"},
 		{"the slot was moved, and rows don't tell", func(f *Facts) { f.Slot.Confirmed, f.Outbox.Keep = 101, true }, "fault: slot slot is confirmed up to 0/65"},
 		{"the slot was moved while a backfill ran", func(f *Facts) { f.Slot.Confirmed, f.Checkpoint.Phase = 101, record.Backfilling }, "resume backfilling at 0/65 foreign missed: slot slot is confirmed up to 0/65"},
 		{"the publication was changed", func(f *Facts) { f.Publication = "1/2" }, "resume backfilling at 0/5A missed: publication pub"},

@@ -240,7 +240,8 @@ func TestSetWithLockedTable(t *testing.T) {
 			r := b.streaming("RETENTION=1s")
 			testenv.Eventually(t, "the other table's row removed", func() bool { return b.count(`select count(*) from t_b.ob`) == 0 })
 			r.WaitLog("it is locked")
-			if said := b.output("status"); !strings.Contains(said, "can't be used: it is locked") {
+			said := b.output("status")
+			if !strings.Contains(said, "can't be used: it is locked") || strings.Contains(said, "other publishers") {
 				t.Errorf("status says %s", said)
 			}
 			testenv.Eventually(t, "the metric", func() bool { return b.metric(`outbox_relay_tables_blocked{reason="failing"}`) == 1 })
