@@ -162,7 +162,7 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 	cp := &plan.Checkpoint
 	plan.Confirmed = f.Slot.Confirmed
 	if cp.Phase != record.Creating && f.Slot.Confirmed > cp.Confirmed {
-		// The skipped events may be in the stream. They match no event of the slot, like the messages of other publishers.
+		// The slot won't deliver the skipped events, so any that were already sent look like another publisher's.
 		cp.Foreign = cp.Foreign || f.mayHaveSentAfterCheckpoint()
 		// Events up to there are published from the table. A crash of Postgres can set the slot back, so that it
 		// brings them after all; they are skipped then.
@@ -198,7 +198,7 @@ func (f Facts) resume(plan Plan) (Plan, error) {
 }
 
 // mayHaveSentAfterCheckpoint reports whether messages after the checkpoint can be in the stream, or on their way there.
-// The record of a clean stop is not enough to rule that out: a failover or restore can undo the start of a later session.
+// The record of a clean stop is not enough to rule that out: a failover or restore can erase the record of a later start.
 func (f Facts) mayHaveSentAfterCheckpoint() bool {
 	endsAtCheckpoint := f.Stream != nil && f.Stream.Last == f.Checkpoint.Sequence
 	return !endsAtCheckpoint || !transit.StoppedCleanly(*f.Checkpoint) || f.Server.Left != 0

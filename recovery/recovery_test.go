@@ -84,12 +84,12 @@ func TestDecide(t *testing.T) {
 			f.Slot.Confirmed = 101
 			f.Stream.Last = 50
 		}, "resume backfilling at 0/65 missed: slot slot is confirmed up to 0/65"},
-		{"likewise, after a crash", func(f *Facts) {
+		{"the slot was moved after a crash", func(f *Facts) {
 			f.Slot.Confirmed = 101
 			f.Stream.Last = 50
 			f.Checkpoint.Bound = 9
 		}, "resume backfilling at 0/65 foreign awaiting copies"},
-		{"likewise, after a failover", func(f *Facts) {
+		{"the slot was moved after a failover", func(f *Facts) {
 			f.Slot.Confirmed = 101
 			f.Stream.Last = 50
 			f.Server = Server{SystemID: "7", Timeline: 3, Left: 102}

@@ -123,8 +123,8 @@ func findCheckpointLock(ctx context.Context, conn *pgx.Conn, tables outbox.Table
 // readLocks adds the names to the locks of a query, and returns one lock for each transaction. It uses the function behind
 // pg_stat_activity, because some services withhold that view.
 //
-// Events can wait for the caller's connection, whose settings allow only nested loops. With hundreds of tables, such a plan
-// takes many seconds. So the query gets the other plans back, and a time limit.
+// A slow query on the caller's connection can delay events. Its settings allow only nested loops, which take many seconds with
+// hundreds of tables. So this query enables the other kinds of plans, and has a timeout.
 func readLocks(ctx context.Context, conn *pgx.Conn, query string, args ...any) (locks []Lock, _ error) {
 	var batch pgx.Batch // it is one transaction
 	batch.Queue(`select pg_catalog.set_config('enable_hashjoin', 'on', true), pg_catalog.set_config('enable_seqscan', 'on', true),

@@ -22,7 +22,7 @@ import (
 // ShortLockWait is a lock_timeout well below the default deadlock_timeout, so that we give up before Postgres chooses a victim.
 const ShortLockWait = "250ms"
 
-// LimitLockWaits is the statement that gives a session that lock_timeout.
+// LimitLockWaits is the statement that sets a session's lock_timeout to ShortLockWait.
 const LimitLockWaits = `set lock_timeout = '` + ShortLockWait + `'`
 
 // Limits for RetryLocked.

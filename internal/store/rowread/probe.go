@@ -11,8 +11,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// The probes in this file take one round trip, and wait for no lock. Postgres doesn't log the errors that they look for, so
-// they can be repeated for each event. Each returns the OIDs of the tables that fail.
+// The probes in this file take one round trip, and wait for no lock. They catch their errors, so Postgres logs nothing even
+// if a probe runs for each event. Each returns the OIDs of the tables that it finds.
 
 // ListUnreadable finds the tables that a Reader can't read at this moment, as for a lock or a missing privilege.
 func ListUnreadable(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) []uint32 {
@@ -35,7 +35,7 @@ func readNoRow(table outbox.Table) string {
 	return `execute ` + postgres.Literal(`select `+columns+` from `+table.String()+` e limit 0`)
 }
 
-// probeTables finds the tables whose statement fails with a condition of PL/pgSQL. It ignores any other error, which the caller's
+// probeTables finds the tables whose statement raises the given PL/pgSQL condition. It ignores any other error, which the caller's
 // own statement then gets.
 func probeTables(ctx context.Context, conn *pgx.Conn, tables []outbox.Table, statement func(outbox.Table) string, condition string) (oids []uint32) {
 	postgres.ReadTogether(ctx, conn, tables, func(table outbox.Table, send postgres.Send) {

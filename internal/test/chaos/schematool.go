@@ -73,7 +73,7 @@ func (t *schemaTool) noteLock(began time.Time) {
 	t.lockTime.Spend(began, now)
 	t.lockTime.ForgiveExcess(lockAllowance)
 	if t.afterLock != nil {
-		t.afterLock(began, t.lockTime.Left(lockAllowance, now) < 250*time.Millisecond) // a sweep needs the time of a whole attempt
+		t.afterLock(began, t.lockTime.Left(lockAllowance, now) < 250*time.Millisecond) // with less left, a sweep skips a locked table
 	}
 }
 

@@ -184,7 +184,7 @@ func testManyLockedTables(t *testing.T, payload string) {
 	}))
 	g.expect(0, "", "wait")
 
-	// The first rows are sent and wait for their marks. The second ones are not read yet.
+	// Rows with id 1 are sent, but not yet marked as published. Rows with id 2 are unread.
 	release := g.holdRecording()
 	g.exec(each(`insert into {} (id) values (1)`))
 	g.awaitMessages(r, tenants)

@@ -15,8 +15,8 @@ import (
 )
 
 // This file decides how long all tables wait for one that can't be read. Waiting keeps that table's events in order, and saves those
-// whose rows are deleted. But it holds up every other table, so all tables share one allowance. Even without it, a
-// table gets the time of one attempt.
+// whose rows are deleted. But it holds up every other table, so all tables share one allowance. Once that is used up, a
+// read still waits for one lock_timeout.
 
 const (
 	// lockAllowance is the limit for Recorder.lockWaits. Once it is used up, it comes back in 30 s.
@@ -31,7 +31,8 @@ const (
 func (c *CommittedRows) readSeveralTables(ctx context.Context, requests []*rowread.Request, bytes int) error {
 	requests = c.dropStillUnreadable(ctx, requests)
 	c.readDespiteShortLocks(ctx, requests, bytes)
-	var explained error // the tables of one migration share their error
+	// explained is the last error that was examined. Tables that are locked together have the same one.
+	var explained error
 	for _, q := range requests {
 		table := c.tableOf(q.Wanted)
 		if q.Err == nil {
@@ -91,7 +92,7 @@ func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*row
 	return others
 }
 
-// readDespiteShortLocks repeats the requests that meet a lock, if that ends in time. The others keep the lock conflict as their error.
+// readDespiteShortLocks retries the requests whose lock is released in time. Those that are still blocked keep their lock error.
 func (c *CommittedRows) readDespiteShortLocks(ctx context.Context, requests []*rowread.Request, bytes int) {
 	// timedOut has the requests whose own read has met a lock.
 	var timedOut []*rowread.Request
@@ -104,7 +105,7 @@ func (c *CommittedRows) readDespiteShortLocks(ctx context.Context, requests []*r
 		}
 		failed := requests[i]
 		locked := c.awaitUnlocked(ctx, c.selectTables(requests, needsRetry), began)
-		// A read can keep failing for a lock that the probe doesn't see.
+		// A read can keep failing for a lock that the probe doesn't see. So give up if it times out again after the allowance.
 		if !c.recorder.mayKeepWaiting(began) && slices.Contains(timedOut, failed) {
 			locked = append(locked, c.tableOf(failed.Wanted).Layout.OID)
 		}
@@ -129,7 +130,7 @@ func needsRetry(q *rowread.Request) bool {
 
 // awaitUnlocked waits for the locked ones among the tables, within the allowance. It returns the OIDs of those that are still locked.
 //
-// One of the tables has had its attempt, at the time began. If there are others, they get the time of one more attempt together.
+// One table has already waited since "began". Any other tables share at least one more lock_timeout.
 func (c *CommittedRows) awaitUnlocked(ctx context.Context, tables []outbox.Table, began time.Time) []uint32 {
 	earliestEnd := time.Now()
 	if len(tables) > 1 {

@@ -102,7 +102,7 @@ func (w *rowWriter) suspendWrites(table string, cause error) {
 	w.report.Board.Raise(problem.TableUnavailable, table, "table", cmp.Or(table, w.db.Table.String()), "error", errclass.Summarize(cause))
 }
 
-// suspendOtherLocked follows a failed write to one of several tables. If that has met a lock, it also suspends writes to the other
+// suspendOtherLocked is called after a failed write to one of several tables. If a lock was the cause, it suspends writes to the other
 // locked tables of these ids. Otherwise a migration of many tables would cost one lock_timeout for each.
 func (w *rowWriter) suspendOtherLocked(ctx context.Context, ids []string, failure error) {
 	if !w.db.Table.Several() || !postgres.IsLockConflict(failure) {
