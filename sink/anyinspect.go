@@ -112,8 +112,7 @@ func (s *anySender) startInspection(ctx context.Context, conn *wireConn, name st
 		all.inspector.InspectConsumers(connected, name, budget)
 		all.mu.Lock()
 		defer all.mu.Unlock()
-		all.waited.Spend(began, time.Now())
-		all.waited.ForgiveExcess(sinkport.InspectionBudget(true))
+		all.waited.Spend(sinkport.InspectionBudget(true), began, time.Now())
 		s.do(func(w *keyed.Window) { w.Release(name) })
 	})
 }

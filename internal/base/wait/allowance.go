@@ -17,17 +17,15 @@ func (a *Allowance) Left(limit time.Duration, now time.Time) time.Duration {
 	return max(0, limit-a.spentAt(now))
 }
 
-// Spend counts a wait. The time that it shares with earlier waits counts once.
-func (a *Allowance) Spend(began, ended time.Time) {
+// Spend counts a wait. The time that it shares with earlier waits counts once. Time beyond the limit isn't counted, so it
+// doesn't delay the recovery.
+func (a *Allowance) Spend(limit time.Duration, began, ended time.Time) {
 	if began.Before(a.lastEnd) {
 		began = a.lastEnd
 	}
-	a.spent = a.spentAt(began) + ended.Sub(began)
+	a.spent = min(a.spentAt(began)+ended.Sub(began), limit)
 	a.lastEnd = ended
 }
-
-// ForgiveExcess forgets the time that was spent beyond the limit, so that it doesn't delay the recovery.
-func (a *Allowance) ForgiveExcess(limit time.Duration) { a.spent = min(a.spent, limit) }
 
 func (a *Allowance) spentAt(now time.Time) time.Duration {
 	return max(0, a.spent-now.Sub(a.lastEnd)/recoveryRatio)

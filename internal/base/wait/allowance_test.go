@@ -20,8 +20,7 @@ func TestAllowance(t *testing.T) {
 	} {
 		var a Allowance
 		for _, w := range c.waits {
-			a.Spend(at(w[0]), at(w[1]))
-			a.ForgiveExcess(5 * time.Second)
+			a.Spend(5*time.Second, at(w[0]), at(w[1]))
 		}
 		if got := a.Left(5*time.Second, at(c.now)); got != time.Duration(c.left)*time.Second {
 			t.Errorf("%s: %s is left, want %d s", name, got, c.left)

@@ -70,8 +70,7 @@ const lockAllowance = 3 * time.Second
 
 func (t *schemaTool) noteLock(began time.Time) {
 	now := time.Now()
-	t.lockTime.Spend(began, now)
-	t.lockTime.ForgiveExcess(lockAllowance)
+	t.lockTime.Spend(lockAllowance, began, now)
 	if t.afterLock != nil {
 		t.afterLock(began, t.lockTime.Left(lockAllowance, now) < 250*time.Millisecond) // with less left, a sweep skips a locked table
 	}

@@ -149,8 +149,7 @@ func (c *CommittedRows) awaitUnlocked(ctx context.Context, tables []outbox.Table
 // mayKeepWaiting counts the time since a wait for a lock began, and reports whether some of the allowance is left.
 func (r *Recorder) mayKeepWaiting(began time.Time) bool {
 	now := time.Now()
-	r.lockWaits.Spend(began, now)
-	r.lockWaits.ForgiveExcess(lockAllowance)
+	r.lockWaits.Spend(lockAllowance, began, now)
 	return r.lockWaits.Left(lockAllowance, now) > 0
 }
 
