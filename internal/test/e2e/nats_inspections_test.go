@@ -82,6 +82,9 @@ func testFailingRequest(t *testing.T, request diagnosticRequest, mode, fate stri
 	b.ackNext(worker, 1)
 	diverted := link.divert(t, request, fate)
 	proxy.Cut()
+	// No event may be sent into the cut connection. Before resending it, the relay would test the link with a request that
+	// publishing depends on, and that looks the same as the request "state".
+	r.WaitLog("connected to NATS again")
 	requireFlow(r, diverted)
 
 	diverted = link.divert(t, request, fate)
