@@ -37,7 +37,7 @@ FULL = $(TEST) -tags full
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload chaos chaos-nats \
+.PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
@@ -71,6 +71,13 @@ workload: export WORKLOAD_SEED ?= $(NEW_SEED)
 workload: export WORKLOAD_TIME ?= 10m
 workload:
 	$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestRandomTransactions$$' $(E2E)
+
+## drills: restores of Postgres and NATS by docs/restoring.md, for every pair of faults and settings. DRILLS_SEED repeats a run,
+## DRILLS names single drills, and DRILLS_RELEASE a commit to drill instead
+drills: export DRILLS_SEED ?= $(NEW_SEED)
+drills: export DRILLS ?= pairs
+drills:
+	$(FULL) -v -parallel 8 ./internal/test/drills
 
 ## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
 ## engine of its own, which root must start

@@ -53,6 +53,14 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	if err != nil {
 		return err
 	}
+	// A copy of a database has the original's checkpoint, and sees the original's slot, since a cluster's slots share their names.
+	var original *replication.Slot
+	if slot != nil && slot.Plugin == "pgoutput" && slot.Database != database {
+		if _, err := store.Read(ctx); err == nil {
+			original = slot
+			slot = nil
+		}
+	}
 	if err := a.mayDrop(slot, database, there, force); err != nil {
 		return err
 	}
@@ -70,7 +78,7 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	if err != nil {
 		return err
 	}
-	a.tellDropped(slot != nil, there, dropped)
+	a.tellDropped(slot != nil, original, there, dropped)
 	// Nothing above needs the outbox's columns or its rows, so the command succeeds even if it can't read them.
 	err = a.use(ctx, nil, func(conn *pgx.Conn) error {
 		f := a.newFacts(conn)
@@ -109,11 +117,14 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 	return nil
 }
 
-// tellDropped prints what was removed, and what was not there or was kept.
-func (a Admin) tellDropped(slot bool, there checkpoint.Remains, d checkpoint.Dropped) {
-	if slot {
+// tellDropped prints what was removed, and what was not there or was kept. original is the slot of another database, or nil.
+func (a Admin) tellDropped(slot bool, original *replication.Slot, there checkpoint.Remains, d checkpoint.Dropped) {
+	switch {
+	case slot:
 		printLine(a.Out, "dropped slot %s", a.Table.Slot)
-	} else {
+	case original != nil:
+		printLine(a.Out, "kept slot %s: it belongs to database %q", original.Name, original.Database)
+	default:
 		printLine(a.Out, "slot %s does not exist", a.Table.Slot)
 	}
 	switch {

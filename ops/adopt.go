@@ -5,13 +5,16 @@ import (
 	"errors"
 	"io"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
+	"outbox-relay/internal/adoption"
+	"outbox-relay/internal/adoption/port"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/store/provenance"
-	"outbox-relay/recovery"
 	"outbox-relay/relay"
 )
 
@@ -29,7 +32,7 @@ type Adopt struct {
 	Yes     bool // do not ask
 	// StreamLost says that the stream was deleted, or restored from an older backup.
 	StreamLost bool
-	// Override names another decision of relay.Override; empty: there is none.
+	// Override names other decisions, as for relay.Override; empty: there is none.
 	Override string
 }
 
@@ -38,86 +41,131 @@ func (a Adopt) Run(ctx context.Context) error {
 	if a.StreamLost {
 		a.Override = "stream-lost"
 	}
-	run := a.runMove
-	if a.Override != "" {
-		run = a.runOverride
+	run := a.runPlan
+	if a.Override == adoption.PublishAgain {
+		run = a.runPublishAgain
 	}
 	return Admin{Postgres: a.Config.Postgres, Table: a.Config.Table}.explainLockConflict(ctx, run(ctx))
 }
 
-func (a Adopt) runMove(ctx context.Context) error {
-	found, err := relay.PrepareAdoption(ctx, a.Config, a.IDsKept, a.Log)
+func (a Adopt) runPlan(ctx context.Context) error {
+	flags, err := adoption.ParseFlags(strings.Fields(a.Override))
 	if err != nil {
 		return err
 	}
-	defer found.Close()
-	found.Silence = a.Wait
-	tell := func(format string, args ...any) { printLine(a.Out, format, args...) }
-	cp, server, stream := found.Facts.Checkpoint, found.Facts.Server, found.Stream
-	if cp.Stream == route.AnyStream {
-		tell("checkpoint: from Postgres cluster %s, for any stream: nothing stops the other relay, and what it has published since the copy repeats", cp.SystemID)
-	} else {
-		tell("checkpoint: from Postgres cluster %s, at sequence %d of stream %s", cp.SystemID, cp.Sequence, cp.Stream)
+	if a.IDsKept {
+		flags |= adoption.IDsKept
 	}
-	tell("this cluster: %s", server.SystemID)
-	if system, slot := stream.Owner(); slot != "" {
-		tell("stream %s: belongs to the relay with slot %s of Postgres cluster %s, last sequence %d", stream.Stream.Name, slot, system, stream.Stream.Last)
-	} else if stream.Stream.Name != route.AnyStream {
-		tell("stream %s: not created by a relay, last sequence %d", stream.Stream.Name, stream.Stream.Last)
-	}
-	if found.Move == (recovery.Move{}) {
-		tell("Outbox and stream already belong together: nothing to do.")
-		return nil
-	}
-	tell("To do:")
-	for _, step := range found.Steps() {
-		tell("- %s", step)
-	}
-	if a.DryRun {
-		return nil
-	}
-	if !a.Yes {
-		if err := (Admin{In: a.In, Err: a.Err}).confirm(ctx, "Has the other relay stopped, and should this one continue?"); err != nil {
-			return err
-		}
-	}
-	if err := found.Adopt(ctx, func(step string) { tell("%s ...", step) }); err != nil {
+	work := port.NewAdoption(a.Config, a.Log)
+	defer work.Close()
+	plan, err := work.Prepare(ctx, adoption.Request{Flags: flags, Silence: a.Wait})
+	if err != nil {
 		return err
 	}
-	tell("Done. Start the relay.")
+	a.printFacts(work.Findings())
+	a.printPlan(plan)
+	if len(plan.Steps) == 0 {
+		a.printNothingToDo(work.Findings())
+		return nil
+	}
+	if isApproved, err := a.approve(ctx, chooseQuestion(plan)); err != nil || !isApproved {
+		return err
+	}
+	if err := work.Apply(ctx, func(step string) { printLine(a.Out, "%s ...", step) }); err != nil {
+		return err
+	}
+	if err := work.Reread(ctx); err != nil {
+		printAdvice(a.Out, "Done. Run `outbox-relay doctor`, since the last check has failed: %s", err)
+	} else if refusal := adoption.CheckStart(work.Findings()); refusal != nil {
+		printAdvice(a.Out, "Done. But the relay can't start yet: %s", refusal)
+	} else {
+		printAdvice(a.Out, "Done. Start the relay. Then `outbox-relay status` says what is left to repair.")
+	}
 	return nil
 }
 
-func (a Adopt) runOverride(ctx context.Context) error {
-	needless := "No such fault stops the relay"
-	question := "Are the URLs and variables those of the relay, and do you accept this?"
-	done := "Done. Start the relay, and run `outbox-relay status`: it says how to repair a gap."
-	switch a.Override {
-	case "stream-lost":
-		needless = "The stream reaches the checkpoint"
-		question = "Is this the right NATS, and are the messages lost for good?"
-	case "publish-again":
-		needless = "With these variables, no rows of former settings stop a start"
-		question = "Are these the new variables, and may consumers get all these rows now?"
-		done = "Done. Start the relay with these variables. The consent holds for this one change."
+func (a Adopt) printFacts(f adoption.Facts) {
+	switch cp := f.Checkpoint; {
+	case cp == nil:
+	case cp.Stream == route.AnyStream:
+		printLine(a.Out, "checkpoint: from Postgres cluster %s, for any stream", cp.SystemID)
+	default:
+		printLine(a.Out, "checkpoint: from Postgres cluster %s, at sequence %d of stream %s", cp.SystemID, cp.Sequence, cp.Stream)
 	}
-	approved := false
+	printLine(a.Out, "this cluster: %s", f.Database.SystemID)
+	switch s := f.Stream; {
+	case s.Name == route.AnyStream, s.Content == adoption.Absent:
+	case s.OwnerSlot == "":
+		printLine(a.Out, "stream %s: not created by a relay, last sequence %d", s.Name, s.Last)
+	default:
+		printLine(a.Out, "stream %s: belongs to the relay with slot %s of Postgres cluster %s, last sequence %d", s.Name, s.OwnerSlot, s.OwnerSystem, s.Last)
+	}
+}
+
+func (a Adopt) printPlan(plan adoption.Plan) {
+	if len(plan.Steps) > 0 {
+		printLine(a.Out, "To do:")
+	}
+	for _, step := range plan.Steps {
+		printLine(a.Out, "- %s", step.What)
+	}
+	for _, warning := range plan.Warnings {
+		printAdvice(a.Out, "Warning: %s", warning)
+	}
+	for _, statement := range plan.Statements {
+		printLine(a.Out, "  %s", quote.Statement(statement))
+	}
+}
+
+func (a Adopt) printNothingToDo(f adoption.Facts) {
+	text := "No such fault stops the relay: nothing to do."
+	switch a.Override {
+	case "":
+		text = "Outbox and stream already belong together: nothing to do."
+	case "stream-lost":
+		text = "The stream reaches the checkpoint: nothing to do."
+	}
+	if refusal := adoption.CheckStart(f); refusal != nil {
+		text = "This command has nothing to do, but the relay can't start yet: " + refusal.Error()
+	}
+	printAdvice(a.Out, "%s", text)
+}
+
+func chooseQuestion(plan adoption.Plan) string {
+	switch {
+	case plan.Has(adoption.RecordLoss):
+		return "Is this the right NATS, and are the messages lost for good?"
+	case plan.Has(adoption.TakeStream), plan.Has(adoption.RenewCheckpoint):
+		return "Has the other relay stopped, and should this one continue?"
+	}
+	return "Are the URLs and variables those of the relay, and do you accept this?"
+}
+
+// approve asks the question, unless --dry-run or --yes has answered it.
+func (a Adopt) approve(ctx context.Context, question string) (bool, error) {
+	if a.DryRun || a.Yes {
+		return !a.DryRun, nil
+	}
+	err := Admin{In: a.In, Err: a.Err}.confirm(ctx, question)
+	return err == nil, err
+}
+
+func (a Adopt) runPublishAgain(ctx context.Context) error {
+	isApproved := false
 	err := relay.Override(ctx, a.Config, a.Log, a.Override, func(steps []string) (_ bool, err error) {
 		if len(steps) == 0 {
-			printLine(a.Out, "%s: nothing to do.", needless)
+			printLine(a.Out, "With these variables, no rows of former settings stop a start: nothing to do.")
 			return false, nil
 		}
 		printLine(a.Out, "To do:")
 		for _, step := range steps {
 			printLine(a.Out, "- %s", step)
 		}
-		if approved = !a.DryRun; approved && !a.Yes {
-			err = Admin{In: a.In, Err: a.Err}.confirm(ctx, question)
-		}
-		return approved, err
+		isApproved, err = a.approve(ctx, "Are these the new variables, and may consumers get all these rows now?")
+		return isApproved, err
 	})
-	if approved && err == nil {
-		printAdvice(a.Out, "%s", done)
+	if isApproved && err == nil {
+		printLine(a.Out, "Done. Start the relay with these variables. The consent holds for this one change.")
 	}
 	return err
 }

@@ -220,7 +220,8 @@ func (s *Status) batchText(r *report) {
 		r.line("batch", "%s: %s of %s done, begun %s ago", kind, figure.Grouped(int64(b.Done)), figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
 		return
 	}
-	r.line("batch", "none running; the last was a %s of %s, %s ago", kind, figure.Rows(int64(b.Rows)), seconds(b.AgeSeconds))
+	// The size of a finished batch would mislead, since a long replay or repair has many batches.
+	r.line("batch", "none running; the last was part of a %s, %s ago", kind, seconds(b.AgeSeconds))
 }
 
 // failuresText lists the newest failed rows, each with its last reason.

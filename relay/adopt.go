@@ -2,19 +2,18 @@ package relay
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"outbox-relay/internal/base/route"
-	"outbox-relay/internal/fault"
+	"outbox-relay/internal/adoption"
+	"outbox-relay/internal/adoption/port"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/startup"
 	"outbox-relay/relay/internal/telemetry"
-	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
 
@@ -37,7 +36,11 @@ type Adoption struct {
 // the result. idsKept says that the copied rows have the ids of the old ones: otherwise that is checked, as far as it can be.
 func PrepareAdoption(ctx context.Context, config Config, idsKept bool, log *slog.Logger) (*Adoption, error) {
 	a := newAdoption(config, log)
-	if err := a.Prepare(ctx, idsKept, config.Housekeeping.Retention); err != nil {
+	var request adoption.Request
+	if idsKept {
+		request.Flags = adoption.IDsKept
+	}
+	if _, err := a.Prepare(ctx, request); err != nil {
 		a.Close()
 		return nil, err
 	}
@@ -46,21 +49,39 @@ func PrepareAdoption(ctx context.Context, config Config, idsKept bool, log *slog
 
 func newAdoption(config Config, log *slog.Logger) *startup.Adoption {
 	report := telemetry.NewReporter(log, telemetry.NewMetrics(prometheus.NewRegistry()))
-	return startup.NewAdoption(endpoints.New(config.endpoints(), report))
+	return startup.NewAdoption(endpoints.New(config.endpoints(), report), config.Housekeeping.Retention)
+}
+
+func init() {
+	port.NewAdoption = func(config any, log *slog.Logger) port.Adoption { return newAdoption(config.(Config), log) }
 }
 
 // withPresentFields returns the adoption with the fields that the caller may have changed.
 func (a *Adoption) withPresentFields() *startup.Adoption {
-	a.adoption.Move, a.adoption.Facts, a.adoption.Stream, a.adoption.Silence = a.Move, a.Facts, a.Stream, a.Silence
+	a.adoption.Move = a.Move
+	a.adoption.Facts = a.Facts
+	a.adoption.Stream = a.Stream
+	a.adoption.Request.Silence = a.Silence
 	return a.adoption
 }
 
 // Steps describes the steps of Adopt.
-func (a *Adoption) Steps() []string { return a.withPresentFields().Steps() }
+func (a *Adoption) Steps() []string {
+	// If changed fields cause a refusal, Adopt returns it.
+	plan, _ := a.withPresentFields().Plan()
+	return describeSteps(plan)
+}
+
+func describeSteps(plan adoption.Plan) (descriptions []string) {
+	for _, step := range plan.Steps {
+		descriptions = append(descriptions, step.What)
+	}
+	return descriptions
+}
 
 // Adopt takes the steps, and calls begin before each.
 func (a *Adoption) Adopt(ctx context.Context, begin func(step string)) error {
-	return a.withPresentFields().Adopt(ctx, begin)
+	return a.withPresentFields().Apply(ctx, begin)
 }
 
 // Close closes the connections.
@@ -73,28 +94,24 @@ func AdoptLostStream(ctx context.Context, config Config, log *slog.Logger, appro
 	return Override(ctx, config, log, "stream-lost", approve)
 }
 
-// publishAgain is the decision that can be made next to a running relay, since it doesn't move the checkpoint.
-const publishAgain = "publish-again"
-
-var overrides = map[string]startup.Override{
-	"stream-lost": (*startup.Adoption).StreamLost, "stream-end": (*startup.Adoption).StreamEnd,
-	"skip-missed": (*startup.Adoption).SkipMissed, "start-over": (*startup.Adoption).StartOver,
-}
-
 // Override carries out an operator's decision where a start refuses. name is that of a flag of the command adopt: stream-lost, stream-end,
-// skip-missed, start-over or publish-again. approve is as for AdoptLostStream.
+// skip-missed, start-over or publish-again. All but the last can be combined, with spaces between them. approve is as for AdoptLostStream.
 func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
-	if overrides[name] == nil && name != publishAgain {
-		return fmt.Errorf("nothing was done: adopt has no flag --%s", name)
-	}
-	if name == "stream-lost" && config.Sink(replication.System{}).Stream.Name == route.AnyStream {
-		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
-			Remedy: "first " + fault.SaveNATSStore + ". If it is really lost, create the stream again, and publish the lost events with " + fault.Replay}
-	}
 	a := newAdoption(config, log)
 	defer a.Close()
-	if name == publishAgain {
+	if name == adoption.PublishAgain {
 		return a.PublishAgain(ctx, approve)
 	}
-	return a.Apply(ctx, overrides[name], approve)
+	flags, err := adoption.ParseFlags(strings.Split(name, " "))
+	if err != nil {
+		return err
+	}
+	plan, err := a.Prepare(ctx, adoption.Request{Flags: flags, Silence: adoption.DefaultSilence})
+	if err != nil {
+		return err
+	}
+	if isApproved, err := approve(describeSteps(plan)); err != nil || !isApproved {
+		return err
+	}
+	return a.Apply(ctx, func(string) {})
 }

@@ -257,7 +257,7 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 	}
 	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
 		"if nobody needs the old messages or consumers, as in development, you can delete the stream; "+
-		"otherwise hand it to this relay, with its messages and consumers: %s",
+		"otherwise, though pending rows can then repeat, hand it to this relay, with its messages and consumers: %s",
 		c.Own, route.SetAny, c.OwnCommand())
 }
 

@@ -2,15 +2,16 @@ package cli
 
 import (
 	"context"
-	"time"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"outbox-relay/internal/adoption"
 	"outbox-relay/internal/config"
 	"outbox-relay/ops"
 )
 
-// adoptDecisions are the flags of adopt that exclude each other.
+// adoptDecisions are the flags of adopt that accept a harm. The last two can't be combined with any other.
 var adoptDecisions = []struct{ flag, usage string }{
 	{"stream-lost", "the stream was deleted, or has lost messages: continue without them"},
 	{"stream-end", "continue after the stream's last message; events can repeat"},
@@ -24,19 +25,21 @@ func newAdoptCommand(std streams) *cobra.Command {
 	adopt := ops.Adopt{In: std.in, Out: std.out, Err: std.err}
 	cmd := &cobra.Command{
 		Use:     "adopt",
-		Short:   "continue in the existing stream after a move",
-		Long:    "For rows restored in another Postgres cluster, or a stream that was renamed, copied or lost.\nIt says what it will do, and asks.",
+		Short:   "continue after a move or a restore",
+		Long:    "For a database that was restored or moved, or a stream that was renamed, copied or lost.\nRun it without flags: it names those that it needs, says what it will do, and asks.",
 		Example: "outbox-relay adopt --dry-run\noutbox-relay adopt --stream-lost --dry-run",
 		Args:    rejectArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			var names []string
 			for _, decision := range adoptDecisions {
-				switch isSet, _ := cmd.Flags().GetBool(decision.flag); {
-				case isSet && adopt.Override != "":
-					return newUsageError(cmd, "pass only one of --"+adopt.Override+" and --"+decision.flag)
-				case isSet:
-					adopt.Override = decision.flag
+				if isSet, _ := cmd.Flags().GetBool(decision.flag); isSet {
+					names = append(names, decision.flag)
 				}
 			}
+			if _, err := adoption.ParseFlags(names); err != nil && len(names) > 1 {
+				return newUsageError(cmd, "pass only one of --"+names[0]+" and --"+names[len(names)-1])
+			}
+			adopt.Override = strings.Join(names, " ")
 			return runWithConfig(std, func(ctx context.Context, cfg config.Config) error {
 				if adopt.Override == "forget-publishers" {
 					return newAdmin(cfg, std).ForgetPublishers(ctx, adopt.DryRun, adopt.Yes)
@@ -49,7 +52,7 @@ func newAdoptCommand(std streams) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&adopt.DryRun, "dry-run", false, "only show what it finds and would do")
-	flags.DurationVar(&adopt.Wait, "wait", time.Minute, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
+	flags.DurationVar(&adopt.Wait, "wait", adoption.DefaultSilence, "take over only after no relay has published for this `DURATION`\n(default 1m; a running relay can take 30s to stop)")
 	flags.BoolVar(&adopt.IDsKept, "ids-kept", false, "the restored rows have their old ids: don't check that")
 	for _, decision := range adoptDecisions {
 		flags.Bool(decision.flag, false, decision.usage)

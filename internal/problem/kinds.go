@@ -118,10 +118,11 @@ var (
 		Remedy: "set OUTBOX_FOLLOW=rows to publish rows as they are committed. The relay compares only a sample, so more rows may differ. " +
 			"`outbox-relay replay --id ID` sends a row as it is now, but an inbox that knows the id drops it. " + acceptWhenCorrected})
 	PhantomEvents = declare(Kind{Name: "phantom_events", Effect: Loses,
-		Message: "the stream has events of transactions that a failover or restore has lost", Ended: "the events of lost transactions are accepted",
+		Message: "the stream has events of transactions that a failover or restore may have lost", Ended: "the events of lost transactions are accepted",
 		Remedy: "undo what consumers did with these events, but only after you have checked that the database lacks their changes. " +
-			"Then delete their ids from the inboxes: the relay's log has all ids. " +
-			"To prevent more, set synchronized_standby_slots. " + acceptWhenCorrected})
+			"Then delete their ids from the inboxes: the relay's log or the output of adopt has the ids. " +
+			"After a restore, also raise the sequence of serial ids: see docs/restoring.md#ids. " +
+			"For failovers, set synchronized_standby_slots. " + acceptWhenCorrected})
 	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
 		Message: "outbox_relay_skipped has events that the relay has skipped", Ended: "outbox_relay_skipped is empty again",
 		Remedy: "publish these events if you need them, and then delete the record"})

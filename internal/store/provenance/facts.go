@@ -54,9 +54,11 @@ type Facts struct {
 	Returns map[string]time.Time `json:"returns,omitempty"`
 	// LeftOutRows describes the rows that OUTBOX_BACKFILL=false has left pending.
 	LeftOutRows LeftOutRows `json:"left_out_rows,omitzero"`
-	// IsBackfillOrdered says that `adopt --start-over` has left missed rows to the start that creates the next slot.
-	// It stays set, since every later slot replaces a lost one, too.
-	IsBackfillOrdered bool `json:"backfill_ordered,omitempty"`
+	// IsBackfillOrdered says that adopt has left missed rows to the first start of the next slot.
+	// It stays set until a move finds no such rows, since every later slot replaces a lost one, too.
+	IsBackfillOrdered *bool `json:"backfill_ordered,omitempty"`
+	// Takeover is the id of the Postgres cluster for which adopt has begun to take the stream over. It is empty once adopt has finished.
+	Takeover *string `json:"takeover,omitempty"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.

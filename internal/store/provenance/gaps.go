@@ -101,9 +101,12 @@ func (r *Record) AnnounceLoss(ctx context.Context) error {
 	return r.store(ctx, Facts{IsLossAnnounced: new(true)})
 }
 
+// HasAnnouncedLoss reports whether AnnounceLoss was called, and ResolveAnnouncedLoss was not.
+func (f *Facts) HasAnnouncedLoss() bool { return f.IsLossAnnounced != nil && *f.IsLossAnnounced }
+
 // ResolveAnnouncedLoss ends an announcement, if there is one. If the loss is real, it calls NoteLoss first.
 func (r *Record) ResolveAnnouncedLoss(ctx context.Context, isReal bool, after uint64) error {
-	if r.IsLossAnnounced == nil || !*r.IsLossAnnounced {
+	if !r.HasAnnouncedLoss() {
 		return nil
 	}
 	if isReal {
@@ -115,9 +118,12 @@ func (r *Record) ResolveAnnouncedLoss(ctx context.Context, isReal bool, after ui
 }
 
 // NoteBackfillOrdered sets Facts.IsBackfillOrdered.
-func (r *Record) NoteBackfillOrdered(ctx context.Context) error {
+func (r *Record) NoteBackfillOrdered(ctx context.Context, isOrdered bool) error {
 	if !r.CanStore {
 		return nil
 	}
-	return r.store(ctx, Facts{IsBackfillOrdered: true})
+	return r.store(ctx, Facts{IsBackfillOrdered: &isOrdered})
 }
+
+// HasOrderedBackfill returns the value of IsBackfillOrdered.
+func (f *Facts) HasOrderedBackfill() bool { return f.IsBackfillOrdered != nil && *f.IsBackfillOrdered }

@@ -65,9 +65,10 @@ func (c Clock) CompareWrite(r Row, m Moment) Order {
 	return After
 }
 
-// IsOldRewrittenRow reports whether a rewrite has replaced the row's xmin, and its creation time is before the moment.
+// IsOldRewrittenRow reports whether the row was created before the moment, and its xmin can't show that because of a rewrite or a move.
 func (c Clock) IsOldRewrittenRow(r Row, m Moment) bool {
-	return slices.Contains(c.evidentRewrites, r.Xmin) && r.Created != 0 && r.Created+c.skew < m.At.UnixMicro()
+	isXminVoid := m.XID == 0 || slices.Contains(c.evidentRewrites, r.Xmin)
+	return isXminVoid && r.Created != 0 && r.Created+c.skew < m.At.UnixMicro()
 }
 
 // Compare places the time at which the row was finished, or else inserted.

@@ -1,6 +1,8 @@
 package provenance
 
 import (
+	"context"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 )
@@ -9,4 +11,17 @@ import (
 // checkpoint, and for one that was written with OUTBOX_STREAM_MODE=any.
 func NeedsStream(cp *record.Checkpoint) bool {
 	return cp != nil && cp.Stream != route.AnyStream && (cp.Phase == record.Streaming || cp.MessageID != "")
+}
+
+// NoteTakeover sets Facts.Takeover.
+func (r *Record) NoteTakeover(ctx context.Context, systemID string) error {
+	if !r.CanStore {
+		return nil
+	}
+	return r.store(ctx, Facts{Takeover: &systemID})
+}
+
+// IsTakingOver reports whether adopt has begun a takeover for this Postgres cluster, and hasn't finished it.
+func (f *Facts) IsTakingOver(systemID string) bool {
+	return f.Takeover != nil && *f.Takeover == systemID
 }

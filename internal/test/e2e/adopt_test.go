@@ -208,7 +208,7 @@ func TestAdoptWithKeep(t *testing.T) {
 	requireWords(t, early.adopt(1, early.with("AFTER_PUBLISH=keep")), "OUTBOX_AFTER_PUBLISH=keep", "make the copy again")
 	requireLeaves(t, old)
 	to := b.dumped()
-	requireWords(t, to.adopt(0, to.with()), "continue only if there are none") // the checkpoint says that rows are kept
+	requireWords(t, to.adopt(0, to.with()), "only rows that are inserted from now on") // the checkpoint says that rows are kept
 	ids = append(ids, to.insert(4)...)
 	r := to.streaming("AFTER_PUBLISH=keep")
 	ids = append(ids, to.insert(1)...)

@@ -16,7 +16,7 @@ import (
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
 var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion",
-	"internal/base/route", "sink/internal/keyed"}
+	"internal/base/route", "sink/internal/keyed", "internal/adoption"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
 // The layers decide about internal packages.

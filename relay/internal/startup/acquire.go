@@ -21,6 +21,7 @@ type acquisition struct {
 	// the newer Foreign and Others, and slot.latest the newer Publication.
 	plan       recovery.Plan
 	checkpoint record.Checkpoint
+	lineage    lineage
 	// batch has the rows that an earlier session began to publish from the table, if any.
 	batch record.TableBatch
 	// earlier says which of the next events earlier sessions may have sent.
@@ -55,7 +56,12 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 	if batch.End.Compare(held.checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
 		batch.End = held.checkpoint.Position
 	}
+	lineage, err := readLineage(ctx, e, held.claimed, held.plan)
+	if err != nil {
+		return acquisition{}, err
+	}
 	return acquisition{
+		lineage:     lineage,
 		slot:        &heldSlot{conns: e, past: past, latest: held},
 		plan:        held.plan,
 		checkpoint:  held.checkpoint,
@@ -64,8 +70,4 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 		walEnd:      now.WALEnd,
 		publication: now.Publication,
 	}, nil
-}
-
-func (a acquisition) lineage() lineage {
-	return newLineage(a.slot.conns, a.slot.latest.claimed, a.plan)
 }

@@ -9,7 +9,8 @@ import (
 )
 
 // PublishAgain carries out `adopt --publish-again`: the operator consents that a start with these settings publishes the rows
-// that were published or scheduled under former ones. It needs only Postgres, and a relay may be running. approve is as for Apply.
+// that were published or scheduled under former ones. It needs only Postgres, and a relay may be running. approve gets the steps,
+// and says whether to take them.
 func (a *Adoption) PublishAgain(ctx context.Context, approve func(steps []string) (bool, error)) error {
 	e := a.conns
 	if err := endpoints.InOrder(ctx, e.ConnectAs("outbox-relay adopt"), e.LoadTables); err != nil {

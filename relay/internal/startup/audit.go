@@ -57,37 +57,3 @@ func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit
 	return audit.Resending{MaxSequence: cp.Sequence + uint64(a.earlier.Events),
 		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: a.earlier.End}}
 }
-
-// planConsumerRecords returns a step of the adopt command for each consumer that is beyond the end of its stream.
-func (a *Adoption) planConsumerRecords(ctx context.Context, cp *record.Checkpoint) (steps []change, _ error) {
-	if cp == nil {
-		return nil, nil
-	}
-	e := a.conns
-	streams := []string{e.Outbox().Stream}
-	if usesAnyStream(e) {
-		facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
-		if err != nil {
-			return nil, err
-		}
-		streams = facts.Streams
-	}
-	auditor := newAuditor(e, *cp)
-	for _, stream := range streams {
-		found, err := auditor.FindConsumersAhead(ctx, stream)
-		if err != nil {
-			return nil, err
-		}
-		for _, consumer := range found {
-			f := consumer.Describe(usesAnyStream(e))
-			steps = append(steps, change{"record that " + f.What + ". Afterwards, " + f.Remedy, func(ctx context.Context) error {
-				facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
-				if err == nil {
-					_, err = facts.NoteConsumersAhead(ctx, consumer)
-				}
-				return err
-			}})
-		}
-	}
-	return steps, nil
-}

@@ -56,7 +56,7 @@ func recordGaps(ctx context.Context, e *endpoints.Conns, held hold) error {
 	if err := facts.NoteStandstill(ctx, held.claimed); err != nil {
 		return err
 	}
-	if facts.IsBackfillOrdered && held.claimed.Phase == record.Creating && !e.Config.Backfill {
+	if facts.HasOrderedBackfill() && held.claimed.Phase == record.Creating && !e.Config.Backfill {
 		if err := facts.NoteMissed(ctx); err != nil {
 			return err
 		}

@@ -1,11 +1,15 @@
 package startup
 
 import (
+	"context"
 	"slices"
 	"time"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/postgres/pgtime"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
@@ -20,8 +24,12 @@ type lineage struct {
 	claimed record.Checkpoint
 	// timeline is the server's present one.
 	timeline int32
-	// hasFailedOver is true if the server has left the checkpoint's timeline.
-	hasFailedOver bool
+	// left is where the server has left the checkpoint's timeline, or 0.
+	left pglogrepl.LSN
+	// walEnd is where WAL ended after the checkpoint was read.
+	walEnd pglogrepl.LSN
+	// isReloaded is true if the checkpoint was written in another cluster or table, as before a dump was restored.
+	isReloaded bool
 	// restartedAt is Postgres's start time if that is later than the checkpoint's last update, and otherwise zero. A restart can
 	// be the only sign that the database was restored from a disk snapshot, since such a restore keeps the timeline.
 	restartedAt time.Time
@@ -29,17 +37,31 @@ type lineage struct {
 	hasMissed bool
 }
 
-func newLineage(e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan) lineage {
+func readLineage(ctx context.Context, e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan) (lineage, error) {
+	recorded, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return lineage{}, err
+	}
+	now, err := e.DB.Table.State(ctx, e.DB.SQL)
+	if err != nil {
+		return lineage{}, err
+	}
 	server := e.System
-	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, hasFailedOver: plan.Left != 0, hasMissed: plan.Missed != ""}
+	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, left: plan.Left, walEnd: now.WALEnd,
+		isReloaded: recorded.IsReloaded || claimed.SystemID != server.ID, hasMissed: plan.Missed != ""}
 	if started, err := pgtime.Parse(server.Started); err == nil && !claimed.UpdatedAt.After(started) {
 		l.restartedAt = started
 	}
-	return l
+	return l, nil
 }
 
+// hasFailedOver reports whether the server has left the checkpoint's timeline.
+func (l lineage) hasFailedOver() bool { return l.left != 0 }
+
 // mayBeRestored reports whether the database may have lost transactions since the checkpoint, and given their ids to other rows.
-func (l lineage) mayBeRestored() bool { return l.hasFailedOver || !l.restartedAt.IsZero() }
+func (l lineage) mayBeRestored() bool {
+	return l.hasFailedOver() || l.isReloaded || !l.restartedAt.IsZero()
+}
 
 // mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
 // written, or the slot is new.
@@ -65,6 +87,6 @@ func (l lineage) isFromTwin(m window.Message) bool {
 // hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains. Those on
 // other subjects count only in a work queue, where nothing but a sequence remains of them.
 func (l lineage) hasFoundPublisher(found window.Found, removesConsumed bool) bool {
-	return found.Lost > 0 && !l.hasFailedOver || found.Others.Messages > 0 && removesConsumed ||
+	return found.Lost > 0 && !l.mayBeSetBack(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
 		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !l.isFromTwin(m) })
 }

@@ -1,10 +1,10 @@
 package startup
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
@@ -83,16 +83,19 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 		return matching{}, recordRefusal(ctx, e, refusal)
 	}
 	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
+	gone := slices.Repeat([]window.Message{{Gone: true}}, m.found.Lost)
+	if err := a.lineage.recordUndone(ctx, e, slices.Concat(m.found.Unmatched, gone)); err != nil {
+		return matching{}, err
+	}
 	if err == nil {
 		m.found.Unmatched, m.redeliverable, err = recordRowsOfUnmatched(ctx, rows, a, m.found.Unmatched)
 	}
-	var reportErr error
-	m.checkpoint, reportErr = reportOtherPublishers(ctx, e, a.lineage(), m.checkpoint, m.found)
-	if err := cmp.Or(err, reportErr); err != nil {
+	m.checkpoint = reportOtherPublishers(e, a.lineage, m.checkpoint, m.found)
+	if err != nil {
 		return matching{}, explainAmbiguous(ctx, e, m.checkpoint, err)
 	}
 
-	if a.lineage().hasFoundPublisher(m.found, e.Stream.RemovesConsumed) {
+	if a.lineage.hasFoundPublisher(m.found, e.Stream.RemovesConsumed) {
 		if err := facts.NotePublisher(ctx, m.checkpoint.Sequence, e.Stream.Last); err != nil {
 			return matching{}, err
 		}
@@ -118,14 +121,14 @@ func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp rec
 }
 
 // reportOtherPublishers reports the messages that belong to no event. It returns the checkpoint with Foreign and Others updated.
-func reportOtherPublishers(ctx context.Context, e *endpoints.Conns, l lineage, cp record.Checkpoint, found window.Found) (record.Checkpoint, error) {
-	isForeign, err := l.reportUnmatched(ctx, e, found, cp.Phase == record.Backfilling)
+func reportOtherPublishers(e *endpoints.Conns, l lineage, cp record.Checkpoint, found window.Found) record.Checkpoint {
+	isForeign := l.reportUnmatched(e, found, cp.Phase == record.Backfilling)
 	cp.Foreign = cp.Foreign || isForeign
 	if found.Others.Messages > 0 {
 		e.Report.OtherMessages(found.Others)
 		cp.Others = found.Others.Subject
 	}
-	return cp, err
+	return cp
 }
 
 // limitUnrecorded returns how many events an earlier session can have stored after the checkpoint.
@@ -141,7 +144,7 @@ func limitUnrecorded(cp record.Checkpoint, batch record.TableBatch) int {
 func listCandidates(ctx context.Context, e *endpoints.Conns, a acquisition, tail []window.Message, bound int) (events window.Events, err error) {
 	cp := a.checkpoint
 	e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
-	lineage := a.lineage()
+	lineage := a.lineage
 	if err := markUndone(tail, e.System, lineage.origin); err != nil {
 		return events, err
 	}

@@ -3,15 +3,12 @@ package startup
 import (
 	"context"
 	"fmt"
-	"slices"
 
 	"outbox-relay/checkpoint/record"
-	"outbox-relay/internal/transit"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
-	"outbox-relay/sink/window"
 )
 
 // retireLostSlot prepares the replacement of a lost slot. It marks the rows of the messages after the checkpoint, drops the slot,
@@ -42,7 +39,11 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p prepa
 	if err != nil {
 		return err
 	}
-	cp, err := recordTailOfLostSlot(ctx, rows, plan.Checkpoint, newLineage(e, claimed, plan))
+	lineage, err := readLineage(ctx, e, claimed, plan)
+	if err != nil {
+		return err
+	}
+	cp, err := rows.recordTail(ctx, plan.Checkpoint, lineage)
 	if err != nil {
 		return err
 	}
@@ -60,19 +61,6 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p prepa
 	}
 	past.Unreadable = nil
 	return nil
-}
-
-// recordTailOfLostSlot marks the rows of the messages after the checkpoint, and returns the checkpoint at the stream's end.
-func recordTailOfLostSlot(ctx context.Context, rows rowRecorder, cp record.Checkpoint, l lineage) (record.Checkpoint, error) {
-	sentSince := false
-	err := rows.recordTail(ctx, &cp, func(without []window.Message) (foreign bool, _ error) {
-		sentSince = sentSince || slices.ContainsFunc(without, l.isFromTwin)
-		return l.reportUnmatched(ctx, rows.conns, window.Found{Unmatched: without}, true)
-	})
-	if sentSince || l.hasFailedOver { // a relay may have run after this checkpoint's clean stop, and its messages may still arrive
-		cp = transit.WithoutCleanStop(cp)
-	}
-	return cp, err
 }
 
 // checkpointForNewSlot returns a copy of cp for a slot that nobody has read yet. The copy has no position in WAL, names the

@@ -61,7 +61,7 @@ func describeRival(stream sink.Stream, m window.Message) string {
 // If this relay has never published, it looks for messages from another outbox. If our database may be a clone, it looks for
 // messages from the original.
 func checkRivals(ctx context.Context, e *endpoints.Conns, a acquisition, m matching, seen arrivals) error {
-	lineage := a.lineage()
+	lineage := a.lineage
 	if i := slices.IndexFunc(m.found.Unmatched, lineage.isFromOtherOutbox); i >= 0 && m.isNewcomer {
 		return otherOutboxFault(e, m.found.Unmatched[i])
 	}

@@ -3,6 +3,7 @@ package startup
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
@@ -17,34 +18,35 @@ import (
 // tailPart is how many messages are read from the stream, and recorded in one statement.
 const tailPart = 8192
 
-// recordTail marks the rows of all messages after the checkpoint as published. The checkpoint's sequence
-// moves along, so that a restart continues from there; its position stays, because no slot tells the
-// positions of these events. report gets the messages that have no row, and returns whether they are
-// foreign.
-func (r rowRecorder) recordTail(ctx context.Context, cp *record.Checkpoint, report func(without []window.Message) (foreign bool, _ error)) error {
+// recordTail marks the rows of all messages after the checkpoint as published, and returns the checkpoint at the stream's end. The
+// stored sequence moves along, so that a restart continues from there. The position stays, because no slot tells that of these events.
+func (r rowRecorder) recordTail(ctx context.Context, cp record.Checkpoint, l lineage) (record.Checkpoint, error) {
 	e := r.conns
+	// A relay may have run after this checkpoint's clean stop, and its messages may still arrive.
+	mayHaveRunSince := l.hasFailedOver()
 	for cp.Sequence < e.Stream.Last {
 		tail, err := e.Client.Tail(ctx, e.Stream, cp.Sequence, tailPart)
 		if err != nil {
-			return err
+			return cp, err
 		}
-		if cp.SystemID == e.System.ID { // the LSNs of another cluster say nothing here
-			if err := markUndone(tail, e.System, r.origin); err != nil {
-				return err
-			}
+		if err := markUndone(tail, e.System, r.origin); err != nil {
+			return cp, err
 		}
-		without, err := r.recordPart(ctx, cp, tail)
+		if err := l.recordUndone(ctx, e, tail); err != nil {
+			return cp, err
+		}
+		without, err := r.recordPart(ctx, &cp, tail)
 		if err != nil {
-			return err
+			return cp, err
 		}
-		isForeign, err := report(without)
-		if err != nil {
-			return err
-		}
-		cp.Foreign = cp.Foreign || isForeign
+		mayHaveRunSince = mayHaveRunSince || slices.ContainsFunc(without, l.isFromTwin)
+		cp.Foreign = l.reportUnmatched(e, window.Found{Unmatched: without}, true) || cp.Foreign
 		e.Report.Log.Info("checked which pending rows are already in the stream", "sequence", cp.Sequence, "last_sequence", e.Stream.Last)
 	}
-	return nil
+	if mayHaveRunSince {
+		cp = transit.WithoutCleanStop(cp)
+	}
+	return cp, nil
 }
 
 // recordPart does that for one part of the tail, and updates cp when it is recorded. It returns the messages

@@ -1,7 +1,6 @@
 package startup
 
 import (
-	"context"
 	"errors"
 	"fmt"
 
@@ -48,19 +47,4 @@ func markUndone(tail []window.Message, server replication.System, origin string)
 		m.Undone = left != 0 && m.Commit >= left
 	}
 	return nil
-}
-
-// acceptTimeline returns the step that moves the checkpoint to the server's timeline without comparing the two. Its position
-// stays valid: the server has the checkpoint, and so all transactions that committed before it was written.
-func (a *Adoption) acceptTimeline() change {
-	e := a.conns
-	text := fmt.Sprintf("continue on timeline %d without its history: events of transactions that the server has lost are NOT REPORTED", e.System.Timeline)
-	return change{text, func(ctx context.Context) error {
-		cp, err := e.DB.Store.Read(ctx)
-		if err != nil {
-			return err
-		}
-		cp.Timeline = e.System.Timeline
-		return e.DB.Store.Begin(ctx, cp)
-	}}
 }

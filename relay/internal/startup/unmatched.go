@@ -1,10 +1,8 @@
 package startup
 
 import (
-	"context"
 	"slices"
 
-	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
@@ -43,6 +41,8 @@ const (
 // unmatchedFacts are those by which judgeUnmatched decides.
 type unmatchedFacts struct {
 	hasFailedOver bool
+	// mayBeSetBack is true on any evidence of a restore, even one that has kept the timeline.
+	mayBeSetBack bool
 	// isFromTable is true if rows were being published from the table.
 	isFromTable bool
 	deletesRows bool
@@ -59,7 +59,7 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 	switch {
 	case len(messages)+found.Lost == 0:
 		return nil, noUnmatched
-	case f.hasFailedOver:
+	case f.hasFailedOver, f.mayBeSetBack:
 		return messages, lostTransactions
 	case f.isFromTable && f.deletesRows && found.Lost == 0 && allHaveIDs:
 		return messages, deletedRows
@@ -67,49 +67,22 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 	return messages, otherPublisher
 }
 
-// reportUnmatched reports messages in the stream that belong to no event. It returns whether they count as foreign, so that gone
-// messages can't be attributed to events any more.
-func (l lineage) reportUnmatched(ctx context.Context, e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool, err error) {
-	report := e.Report
-	messages, cause := judgeUnmatched(found,
-		unmatchedFacts{hasFailedOver: l.hasFailedOver, isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
+// reportUnmatched reports the messages that belong to no event, except those that recordUndone has reported. It returns whether
+// they count as foreign, so that gone messages can't be attributed to events any more.
+func (l lineage) reportUnmatched(e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool) {
+	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), mayBeSetBack: l.mayBeSetBack(found.Unmatched),
+		isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
 	n := len(messages) + found.Lost
 	switch cause {
 	case noUnmatched:
 	case deletedRows:
-		report.Log.Info("stream contains messages without a row: the application deleted it, or it was removed after publishing", "messages", n)
+		e.Report.Log.Info("stream contains messages without a row: the application deleted it, or it was removed after publishing", "messages", n)
 	case otherPublisher:
-		report.ForeignMessages(n)
+		e.Report.ForeignMessages(n)
 	case lostTransactions:
-		report.Metrics.Stream.Phantoms.Add(float64(n))
-		reportLostTransactions(e, messages)
-		err = recordLostTransactions(ctx, e, messages)
-	}
-	return cause == otherPublisher || cause == lostTransactions, err
-}
-
-// reportLostTransactions logs the ids of events that nobody can take back: consumers may have acted on them.
-func reportLostTransactions(e *endpoints.Conns, messages []window.Message) {
-	for some := range slices.Chunk(messages, 100) {
-		var ids []string
-		for _, m := range some {
-			ids = append(ids, m.ID)
+		if others := slices.DeleteFunc(slices.Clone(messages), l.hasOurOrigin); len(others) > 0 {
+			e.Report.ForeignMessages(len(others))
 		}
-		e.Report.Log.Error("stream contains events from transactions lost in a failover or restore",
-			"messages", len(some), "first_sequence", some[0].Sequence, "last_sequence", some[len(some)-1].Sequence, "ids", ids,
-			"remedy", "set synchronized_standby_slots, so that only what the standbys have is published; correct what consumers did with these events")
 	}
-}
-
-// recordLostTransactions keeps some of these ids for status.
-func recordLostTransactions(ctx context.Context, e *endpoints.Conns, messages []window.Message) error {
-	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
-	if err != nil {
-		return err
-	}
-	var ids []string
-	for _, m := range messages {
-		ids = append(ids, m.ID)
-	}
-	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+	return cause == otherPublisher || cause == lostTransactions
 }

@@ -26,18 +26,16 @@ var unreached = map[string]string{
 	"match: return ambiguous(gone, fmt.Sprintf(": "a purge to a sequence that was never there: nobody does that by accident",
 
 	// Mistakes of operators, and moves, that end a start by name: recovery's tables of cases have each.
-	"adopt: return Move{}, &fault.Error{What: \"the copy has no checkpoint": "a copy without the relay's tables",
-	"adopt: return m, &fault.Error{":                                        "an adoption into another stream, or with rows that tell nothing",
-	"faults: return &fault.Error{What: fmt.Sprintf(\"the check":             "an old primary, or another OUTBOX_STREAM",
-	"faults: return f.Outbox.RestartFault(":                                 "a slot without a checkpoint, or a timeline of another server",
-	"faults: return &fault.Error{What: fmt.Sprintf(\"stream %s was cr":      "a stream that was made again",
-	"recovery: return Plan{}, f.noCheckpoint()":                             "a slot without a checkpoint",
-	"faults: return \"with OUTBOX_BACKFILL=false":                           "OUTBOX_BACKFILL is true",
-	"recovery: cp.Phase = record.Streaming":                                 "OUTBOX_BACKFILL is true",
-	"recovery: return &fault.Error{What: \"a backfill is not":               "OUTBOX_BACKFILL is true",
-	"recovery: return Plan{}, err":                                          "one of these",
-	"recovery: return fmt.Sprintf(\"message %d of stream %s has":            "a stream that has forgotten messages, and stored others at their places before any relay looked",
-	"resync: return fmt.Errorf(\"%w: stream %s now reports that it":         "a stream that was made again while a relay runs",
+	"faults: return &fault.Error{What: fmt.Sprintf(\"the check":        "an old primary, or another OUTBOX_STREAM",
+	"faults: return f.Outbox.RestartFault(":                            "a slot without a checkpoint, or a timeline of another server",
+	"faults: return &fault.Error{What: fmt.Sprintf(\"stream %s was cr": "a stream that was made again",
+	"recovery: return Plan{}, f.noCheckpoint()":                        "a slot without a checkpoint",
+	"faults: return \"with OUTBOX_BACKFILL=false":                      "OUTBOX_BACKFILL is true",
+	"recovery: cp.Phase = record.Streaming":                            "OUTBOX_BACKFILL is true",
+	"recovery: return &fault.Error{What: \"a backfill is not":          "OUTBOX_BACKFILL is true",
+	"recovery: return Plan{}, err":                                     "one of these",
+	"recovery: return fmt.Sprintf(\"message %d of stream %s has":       "a stream that has forgotten messages, and stored others at their places before any relay looked",
+	"resync: return fmt.Errorf(\"%w: stream %s now reports that it":    "a stream that was made again while a relay runs",
 
 	// Calls that an owner may make, and the model doesn't.
 	"tracker: return false":   "an outcome for an event that is recorded already: the window takes each event out once",

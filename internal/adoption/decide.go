@@ -1,0 +1,219 @@
+// Package adoption plans the adopt command. The facts of both servers and the operator's flags go in, and a plan or a refusal
+// comes out. It is pure: package startup of the relay reads the facts, and carries out the steps.
+//
+// The facts are independent, since a disaster can change all of them. Each harm is an obstacle that one flag passes
+// (obstacles.go). If the flags suffice, they select steps from one fixed order (steps.go).
+package adoption
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"outbox-relay/internal/fault"
+)
+
+// Request is what the operator has asked for.
+type Request struct {
+	Flags Flags
+	// Silence is how long the stream must have had no new event before a takeover continues.
+	Silence time.Duration
+}
+
+// DefaultSilence is twice the interval at which a running relay checks that it still owns its stream.
+const DefaultSilence = time.Minute
+
+// Plan is the result of Decide.
+type Plan struct {
+	// Steps is empty if there is nothing to do.
+	Steps []Step
+	// Warnings name the harms that no step can prevent or record.
+	Warnings []string
+	// Statements are SQL for the operator, which the last of the Warnings explains.
+	Statements []string
+}
+
+// Has reports whether one of the steps has this action.
+func (p Plan) Has(action Action) bool {
+	return slices.ContainsFunc(p.Steps, func(s Step) bool { return s.Action == action })
+}
+
+// Decide returns the plan, or an error whose remedy leads to a plan.
+func Decide(f Facts, r Request) (Plan, error) {
+	if f.Checkpoint == nil {
+		return f.decideWithoutCheckpoint(r.Flags &^ IDsKept)
+	}
+	if err := f.checkFlags(r.Flags); err != nil {
+		return Plan{}, err
+	}
+	plan := Plan{Steps: f.describeSteps(r.Silence, f.listActions(r.Flags)...)}
+	if plan.Has(OpenStream) || plan.Has(ContinueStream) {
+		if f.Stream.Content == Absent && f.Stream.CreateCommand != "" {
+			return Plan{}, &fault.Error{What: fmt.Sprintf("stream %s does not exist, and the relay may not create it", f.Stream.Name),
+				Remedy: "first " + fault.SaveNATSStore + ". Then create it, and run this command again: " + f.Stream.CreateCommand}
+		}
+	}
+	return f.addWarnings(plan), nil
+}
+
+// CheckStart returns why a relay would refuse to start with these facts, with the remedy. It returns nil if it knows no reason.
+func CheckStart(f Facts) error {
+	switch {
+	case f.Checkpoint == nil && (f.Move.Owner || f.Slot.Exists):
+		return f.refuseWithoutCheckpoint()
+	case f.Checkpoint == nil, f.Slot.State == SlotMisconfigured:
+		return f.Slot.Fault
+	case !f.hasMoved() && (f.Stream.Content == Refillable || f.changesMode()):
+		// The start refills or creates the stream by itself.
+		f.Stream.Content = Whole
+	}
+	if f.hasMoved() || len(f.listMoveObstacles())+len(f.listSlotObstacles()) > 0 {
+		return f.refuse(0)
+	}
+	return nil
+}
+
+// checkFlags returns an error if the flags are too few for these facts, or would take a stream without need.
+func (f Facts) checkFlags(flags Flags) error {
+	consents := flags &^ IDsKept
+	obstacles := f.listMoveObstacles()
+	needed := collectFlags(obstacles, flags)
+	switch {
+	case consents.HasAny(SkipMissed) && f.Slot.State == SlotMisconfigured:
+		return f.Slot.Fault
+	case consents.HasAny(SkipMissed) && !flags.containsAll(collectFlags(f.listSlotObstacles(), flags)):
+		return f.refuse(flags)
+	case consents == SkipMissed && !f.Move.Rows && !f.Move.Stream:
+		// This changes only the checkpoint's place in the slot, so the stream doesn't matter.
+		return nil
+	case f.changesMode() && (consents.HasAny(StreamLost|StartOver) || f.Stream.Content == Absent && (consents == 0 || f.Move.Rows)):
+		return f.refuseChangeOfMode()
+	case f.changesMode() && !f.movesWith(flags) && !f.Move.Rows:
+		return nil
+	case !f.usesOwnStream() && consents.HasAny(StreamLost):
+		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
+			Remedy: "first " + fault.SaveNATSStore + ". If it is really lost, create the stream again, and publish the lost events with " + fault.Replay}
+	case !flags.containsAll(needed), f.needsHandOver(needed):
+		return f.refuse(flags)
+	case consents.HasAny(StartOver) && (f.Move.Owner || f.Move.Stream), f.Move.Owner && !needed.containsAll(consents):
+		return f.refuse(flags)
+	}
+	return f.Stream.InUse
+}
+
+// movesWith reports whether a command with these flags makes outbox and stream belong together. A flag that the move doesn't
+// need doesn't do that, since the operator may have a test copy in mind. The caller has checked that no needed flag is missing.
+func (f Facts) movesWith(flags Flags) bool {
+	consents := flags &^ IDsKept
+	switch {
+	case consents.HasAny(StartOver):
+		return false
+	case consents == 0, f.IsInterrupted && !f.Move.Owner:
+		return true
+	}
+	return consents.HasAny(collectFlags(f.listMoveObstacles(), flags))
+}
+
+// needsHandOver reports whether only an administrator of NATS may give the stream to this relay. That is so if the move needs
+// flags, and the stream may be another outbox's: an old backup of NATS looks the same as a wrong URL.
+func (f Facts) needsHandOver(needed Flags) bool {
+	s := f.Stream
+	isOurs := s.OwnerSlot != "" && !f.Move.Owner
+	if needed&^IDsKept == 0 || !f.hasMoved() || isOurs {
+		return false
+	}
+	hasUnknownOwner := f.Move.Owner && (s.OwnerSlot != f.Slot.Name || s.OwnerSystem != f.Checkpoint.SystemID)
+	return hasUnknownOwner || f.hasLostMessages() && s.LastOrigin == ForeignOrigin && (f.Move.Owner || needed.HasAny(StreamLost))
+}
+
+// refuse returns an error that names all obstacles, and the one command that passes them.
+func (f Facts) refuse(given Flags) error {
+	obstacles := f.listMoveObstacles()
+	if f.Move.Owner || f.Move.Stream {
+		// The slot's obstacles are left to a second command, since their flags must not take a stream.
+		given &^= StartOver
+	} else {
+		obstacles = append(obstacles, f.listSlotObstacles()...)
+	}
+	needed := collectFlags(obstacles, given)
+	if f.changesMode() && needed.HasAny(StreamLost|StartOver) {
+		return f.refuseChangeOfMode()
+	}
+	advice := "run " + needed.Command()
+	switch {
+	case len(obstacles) == 0:
+		return &fault.Error{What: f.describeMove(), Remedy: "check both URLs and OUTBOX_STREAM, and keep a test copy away from the original's NATS. " +
+			"If this database is to publish to this stream, use no flag, and " + advice}
+	case f.needsHandOver(needed):
+		obstacles = append(obstacles, obstacle{what: f.describeOwner(), caution: "make sure that no other outbox uses this stream, since its relay would stop"})
+		advice = "have an administrator of NATS hand the stream over, and then " + advice + ". This hands it over: " + f.Stream.HandOverCommand
+	case f.Move.Owner:
+		obstacles = append(obstacles, obstacle{what: f.describeOwner(), caution: "make sure that this database is no test copy, since that relay will stop"})
+	case needed.HasAny(StartOver) && f.Database.KeepsRows && f.Database.Backfills:
+		advice = "set OUTBOX_BACKFILL=false, and " + advice
+	}
+	return describeObstacles(obstacles, advice)
+}
+
+func (f Facts) describeMove() string {
+	switch {
+	case f.Move.Owner:
+		return f.describeOwner()
+	case f.Move.Stream:
+		return fmt.Sprintf("the checkpoint belongs to stream %s, and OUTBOX_STREAM is %s", f.Checkpoint.Stream, f.Stream.Name)
+	}
+	return fmt.Sprintf("the checkpoint was written by Postgres cluster %s, and this is %s", f.Checkpoint.SystemID, f.Database.SystemID)
+}
+
+func (f Facts) describeOwner() string {
+	s := f.Stream
+	if s.OwnerSlot == "" {
+		return fmt.Sprintf("the last event in stream %s is from another outbox", s.Name)
+	}
+	return fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s)", s.Name, s.OwnerSlot, s.OwnerSystem)
+}
+
+func (f Facts) refuseChangeOfMode() error {
+	former := "OUTBOX_STREAM_MODE=any"
+	if !f.usesOwnStream() {
+		former = "OUTBOX_STREAM_MODE=own and OUTBOX_STREAM=" + f.Checkpoint.Stream
+	}
+	return &fault.Error{What: "the last relay had " + former + ", and this command has the other mode",
+		Remedy: "use the last relay's variables for this command, and change the mode afterwards"}
+}
+
+// decideWithoutCheckpoint can only clear the way for a first run.
+func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
+	if !flags.HasAny(StartOver) || !f.Slot.Exists {
+		if flags == 0 || flags == StreamLost || flags == SkipMissed && f.Slot.Exists {
+			return Plan{}, f.refuseWithoutCheckpoint()
+		}
+		return Plan{}, nil
+	}
+	// A missing stream isn't created here, since its name could be a mistake.
+	if f.Database.Backfills || f.Stream.Content == Absent {
+		return Plan{Steps: f.describeSteps(0, DropSlot, AwaitFirstRun)}, nil
+	}
+	if f.Move.Owner {
+		return Plan{}, f.refuseWithoutCheckpoint()
+	}
+	if f.Stream.InUse != nil {
+		return Plan{}, f.Stream.InUse
+	}
+	return Plan{Steps: f.describeSteps(0, DropSlot, CreateSlot, BeginAtSlot)}, nil
+}
+
+func (f Facts) refuseWithoutCheckpoint() error {
+	advice := "start the relay"
+	if f.Slot.Exists {
+		advice = "make sure that nothing needs the slot, and run " + StartOver.Command()
+	}
+	if f.Move.Owner {
+		advice = "have an administrator of NATS hand the stream over, which stops its relay, and then " + advice +
+			". This hands it over: " + f.Stream.HandOverCommand
+	}
+	return &fault.Error{
+		What: fmt.Sprintf("the copy has no checkpoint for slot %s, so it isn't known which pending rows are in the stream already", f.Slot.Name),
+		Remedy: "check OUTBOX_SLOT, and restore the tables outbox_relay_* together with the outbox if you can. Otherwise the relay begins as a " +
+			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/restoring.md#ids). For that, " + advice}
+}

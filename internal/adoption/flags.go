@@ -1,0 +1,53 @@
+package adoption
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Flags is a set of the command's flags. With each one, the operator consents to one kind of harm.
+type Flags uint8
+
+// These are the single flags. docs/incidents.md has the price of each.
+const (
+	StreamLost Flags = 1 << iota
+	StreamEnd
+	SkipMissed
+	StartOver
+	IDsKept
+)
+
+// flagNames is in the order of the constants.
+var flagNames = []string{"stream-lost", "stream-end", "skip-missed", "start-over", "ids-kept"}
+
+// PublishAgain is the name of a flag that needs no plan. It only records a consent, and works next to a running relay.
+const PublishAgain = "publish-again"
+
+// ParseFlags returns the flags with these names, which have no leading dashes.
+func ParseFlags(names []string) (flags Flags, _ error) {
+	for _, name := range names {
+		i := slices.Index(flagNames, name)
+		if i < 0 {
+			return 0, fmt.Errorf("nothing was done: adopt has no flag --%s", name)
+		}
+		flags |= 1 << i
+	}
+	return flags, nil
+}
+
+func (f Flags) containsAll(other Flags) bool { return f&other == other }
+
+// HasAny reports whether the two sets have a flag in common.
+func (f Flags) HasAny(other Flags) bool { return f&other != 0 }
+
+// Command returns the command line with these flags, in backquotes.
+func (f Flags) Command() string {
+	words := []string{"outbox-relay adopt"}
+	for i, name := range flagNames {
+		if f.HasAny(1 << i) {
+			words = append(words, "--"+name)
+		}
+	}
+	return "`" + strings.Join(words, " ") + "`"
+}

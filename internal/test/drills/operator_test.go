@@ -1,0 +1,136 @@
+package drills
+
+import (
+	"bufio"
+	"fmt"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+var (
+	adoptFlag     = regexp.MustCompile(`--(stream-lost|stream-end|skip-missed|start-over|ids-kept)`)
+	setval        = regexp.MustCompile(`(?m)^ +SELECT setval.*;$`)
+	repairCommand = regexp.MustCompile("`outbox-relay (verify --repair[^`]*)`")
+)
+
+// followManual takes the steps of docs/restoring.md that come after the restore of the servers.
+func (d *drill) followManual() {
+	if d.has("nats-empty") {
+		d.declareStream()
+	}
+	if d.has("mirror", "lagging-mirror") && d.has("own") {
+		d.env["OUTBOX_STREAM"] = "COPY"
+	}
+	d.require("migrate")
+	d.followAdopt()
+	for _, statement := range setval.FindAllString(d.transcript.String(), -1) {
+		d.raiseSequence(statement)
+	}
+	if d.has("nats-empty", "nats-backup") {
+		d.recreateConsumer()
+	}
+	d.startRelay()
+	d.reports = d.readStatus()
+	d.repair()
+	if strings.Contains(d.readStatus(), "--accept-gaps") {
+		d.run("verify", "--accept-gaps", "--yes")
+	}
+	d.write()
+	d.require("wait")
+	d.consume()
+	d.transcript.WriteString(d.relay.Logs())
+}
+
+// followAdopt runs adopt without flags, and then whatever its last line names.
+func (d *drill) followAdopt() {
+	backfill := d.env["OUTBOX_BACKFILL"]
+	defer func() { d.env["OUTBOX_BACKFILL"] = backfill }()
+	var flags, earlier []string
+	for {
+		args := slices.Concat([]string{"adopt", "--yes", "--wait", "1s"}, flags)
+		_, wouldSucceed := d.run(append(args, "--dry-run")...)
+		if d.has("killed-adopt") {
+			for step := 1 + d.random.IntN(2); d.killAtStep(step, args); {
+				step += 1 + d.random.IntN(2)
+			}
+		}
+		output, succeeded := d.run(args...)
+		if succeeded != wouldSucceed {
+			d.Errorf("--dry-run has given another verdict than %s", args)
+		}
+		output = strings.TrimSpace(output)
+		advice := output[strings.LastIndexByte(output, '\n')+1:]
+		if succeeded && !strings.Contains(advice, "can't start yet") {
+			return
+		}
+		if slices.Contains(earlier, advice) {
+			d.Fatalf("the advice leads nowhere: %s", advice)
+		}
+		earlier = append(earlier, advice)
+		flags = adoptFlag.FindAllString(advice, -1)
+		if strings.Contains(advice, "set OUTBOX_BACKFILL=false") {
+			d.env["OUTBOX_BACKFILL"] = "false"
+		}
+	}
+}
+
+// killAtStep runs adopt, and kills it as soon as it announces that step. It returns false if the command has fewer steps.
+func (d *drill) killAtStep(step int, args []string) bool {
+	command := exec.CommandContext(d.Context(), d.binary, args...)
+	for name, value := range d.env {
+		command.Env = append(command.Env, name+"="+value)
+	}
+	output, err := command.StdoutPipe()
+	d.must(err)
+	command.Stderr = command.Stdout
+	d.must(command.Start())
+	fmt.Fprintf(&d.transcript, "$ %s, killed at step %d\n", strings.Join(args, " "), step)
+	for lines := bufio.NewScanner(output); lines.Scan(); {
+		if strings.HasSuffix(lines.Text(), " ...") {
+			step--
+		}
+		if step == 0 {
+			_ = command.Process.Kill() // it may have ended by itself
+		}
+		fmt.Fprintln(&d.transcript, lines.Text())
+	}
+	_ = command.Wait() // the next run shows a failure
+	testenv.Eventually(d, "the end of its connections", func() bool {
+		return d.holds(`not exists (select from pg_stat_activity where application_name like 'outbox-relay%')`)
+	})
+	return step <= 0
+}
+
+// raiseSequence runs a printed statement. Where the output or the manual asks for it, it inserts the consumer's highest id.
+func (d *drill) raiseSequence(statement string) {
+	highest := fmt.Sprint(d.findHighestConsumedID() + 1000)
+	if d.hasLostMessages() {
+		statement = strings.Replace(statement, "));", ", "+highest+"));", 1)
+	}
+	d.exec(strings.ReplaceAll(statement, "HIGHEST_ID", highest))
+}
+
+func (d *drill) readStatus() string {
+	output, _ := d.run("status")
+	return strings.Join(strings.Fields(output), " ")
+}
+
+// repair sends the missing rows as status says. With any, the manual asks for a replay after each loss at NATS.
+func (d *drill) repair() {
+	if d.has("any") && (d.hasLostMessages() || strings.Contains(d.reports, "outbox-relay replay")) {
+		for _, table := range d.tables {
+			d.run("replay", "--yes", "--table", table, "--from", d.installedAt.UTC().Format(time.RFC3339Nano))
+		}
+	}
+	for _, command := range repairCommand.FindAllStringSubmatch(d.reports, -1) {
+		d.run(append(strings.Fields(command[1]), "--yes")...)
+	}
+	if repairCommand.MatchString(d.readStatus()) {
+		d.run("verify", "--repair", "--all", "--yes")
+	}
+}

@@ -1,0 +1,104 @@
+package startup
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
+	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink/window"
+)
+
+// This file finds and records undone events: those that were published, and that a failover or restore has taken from the database.
+
+// hasOurOrigin reports whether a relay of this outbox has sent the message. Old releases and minimal headers name no origin.
+func (l lineage) hasOurOrigin(m window.Message) bool {
+	return !m.Gone && m.Other == "" && (m.Origin == l.origin || m.Origin == "" && m.Stranger == "")
+}
+
+// mayBeSetBack reports whether there is evidence of a failover, restore or move. A crash or restart is none. The messages are
+// those after the checkpoint that match no event of the slot.
+func (l lineage) mayBeSetBack(messages []window.Message) bool {
+	return l.isReloaded || l.claimed.Timeline != l.timeline || slices.ContainsFunc(messages, l.provesRestore)
+}
+
+// provesRestore reports whether the message can't have come from the database as it is now. That reveals the restores that keep
+// both timeline and tables, such as that of a disk snapshot.
+func (l lineage) provesRestore(m window.Message) bool {
+	if !l.hasOurOrigin(m) || m.Sequence <= l.claimed.Sequence || l.restartedAt.IsZero() && !l.hasMissed {
+		return false
+	}
+	return m.Commit > l.walEnd || m.Timeline > l.timeline || transit.StoppedCleanly(l.claimed)
+}
+
+// findUndone returns the messages whose events the database may have lost: those of our origin that are gone, have no row, or differ
+// from their row. It returns none without evidence of a restore. Call it before marking rows, which may delete them.
+func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) ([]window.Message, error) {
+	if !l.mayBeSetBack(messages) {
+		return nil, nil
+	}
+	var suspects []window.Message
+	for _, m := range messages {
+		hasSurvived := m.Commit != 0 && m.Commit < l.left && !m.Undone
+		if m.Gone || l.hasOurOrigin(m) && !hasSurvived {
+			suspects = append(suspects, m)
+		}
+	}
+	rows, err := readRowEvidence(ctx, e.DB, listRowIDs(e, suspects), l.origin)
+	agrees := func(m window.Message, id string) bool {
+		row, exists := rows[id]
+		return exists && m.Agrees(row)
+	}
+	return slices.DeleteFunc(suspects, func(m window.Message) bool {
+		id, hasRun := cutRun(m.ID)
+		return !m.Undone && agrees(m, m.ID) || hasRun && agrees(m, id)
+	}), err
+}
+
+// cutRun removes the suffix ":<run>" that a replay or sweep adds to a row's id. A row's own id can contain a colon, too.
+func cutRun(messageID string) (id string, hasRun bool) {
+	colon := strings.LastIndexByte(messageID, ':')
+	if colon <= 0 {
+		return messageID, false
+	}
+	return messageID[:colon], true
+}
+
+// listRowIDs returns the ids that the rows of these messages can have.
+func listRowIDs(e *endpoints.Conns, messages []window.Message) (ids []string) {
+	for _, m := range messages {
+		if m.Gone || m.Other != "" || !e.DB.CanBeID(m.ID) {
+			continue
+		}
+		ids = append(ids, m.ID)
+		if id, hasRun := cutRun(m.ID); hasRun {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// recordUndone logs the ids of the undone events among the messages, and records some of them for status.
+func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) error {
+	undone, err := l.findUndone(ctx, e, messages)
+	if err != nil || len(undone) == 0 {
+		return err
+	}
+	e.Report.Metrics.Stream.Phantoms.Add(float64(len(undone)))
+	var ids []string
+	for some := range slices.Chunk(slices.DeleteFunc(undone, func(m window.Message) bool { return m.Gone }), 100) {
+		for _, m := range some {
+			ids = append(ids, m.ID)
+		}
+		e.Report.Log.Error("stream contains events from transactions lost in a failover or restore",
+			"messages", len(some), "first_sequence", some[0].Sequence, "last_sequence", some[len(some)-1].Sequence, "ids", ids[len(ids)-len(some):],
+			"remedy", "these events may be undone: check each, and see docs/restoring.md#undone-events; for failovers, set synchronized_standby_slots")
+	}
+	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return err
+	}
+	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+}
