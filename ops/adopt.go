@@ -71,7 +71,7 @@ func (a Adopt) runPlan(ctx context.Context) error {
 	if isApproved, err := a.approve(ctx, chooseQuestion(plan)); err != nil || !isApproved {
 		return err
 	}
-	if err := work.Apply(ctx, func(step string) { printLine(a.Out, "%s ...", step) }); err != nil {
+	if err := work.Apply(ctx, a.printProgress); err != nil {
 		return err
 	}
 	if err := work.Reread(ctx); err != nil {
@@ -115,6 +115,14 @@ func (a Adopt) printPlan(plan adoption.Plan) {
 	for _, statement := range plan.Statements {
 		printLine(a.Out, "  %s", quote.Statement(statement))
 	}
+}
+
+// printProgress names a step without its explanation, which printPlan has shown.
+func (a Adopt) printProgress(step string) {
+	for _, separator := range []string{": ", "; ", ". "} {
+		step, _, _ = strings.Cut(step, separator)
+	}
+	printLine(a.Out, "%s ...", step)
 }
 
 func (a Adopt) printNothingToDo(f adoption.Facts) {

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 )
 
@@ -40,6 +41,9 @@ func (p Plan) Has(action Action) bool {
 
 // Decide returns the plan, or an error whose remedy leads to a plan.
 func Decide(f Facts, r Request) (Plan, error) {
+	if err := CheckMode(f.Stream.Name, r.Flags); err != nil {
+		return Plan{}, err
+	}
 	if f.Checkpoint == nil {
 		return f.decideWithoutCheckpoint(r.Flags &^ IDsKept)
 	}
@@ -54,6 +58,15 @@ func Decide(f Facts, r Request) (Plan, error) {
 		}
 	}
 	return f.addWarnings(plan), nil
+}
+
+// CheckMode refuses a flag that has no meaning for the configured stream. It needs no facts, so it can run before connecting.
+func CheckMode(stream string, flags Flags) error {
+	if stream != route.AnyStream || !flags.HasAny(StreamLost) {
+		return nil
+	}
+	return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
+		Remedy: "first " + fault.SaveNATSStore + ". If it is really lost, create the stream again, and publish the lost events with " + fault.Replay}
 }
 
 // CheckStart returns why a relay would refuse to start with these facts, with the remedy. It returns nil if it knows no reason.
@@ -90,9 +103,6 @@ func (f Facts) checkFlags(flags Flags) error {
 		return f.refuseChangeOfMode()
 	case f.changesMode() && !f.movesWith(flags) && !f.Move.Rows:
 		return nil
-	case !f.usesOwnStream() && consents.HasAny(StreamLost):
-		return &fault.Error{What: "--stream-lost is not needed with OUTBOX_STREAM_MODE=any, since the checkpoint refers to no stream",
-			Remedy: "first " + fault.SaveNATSStore + ". If it is really lost, create the stream again, and publish the lost events with " + fault.Replay}
 	case !flags.containsAll(needed), f.needsHandOver(needed):
 		return f.refuse(flags)
 	case consents.HasAny(StartOver) && (f.Move.Owner || f.Move.Stream), f.Move.Owner && !needed.containsAll(consents):
@@ -126,62 +136,6 @@ func (f Facts) needsHandOver(needed Flags) bool {
 	return hasUnknownOwner || f.hasLostMessages() && s.LastOrigin == ForeignOrigin && (f.Move.Owner || needed.HasAny(StreamLost))
 }
 
-// refuse returns an error that names all obstacles, and the one command that passes them.
-func (f Facts) refuse(given Flags) error {
-	obstacles := f.listMoveObstacles()
-	if f.Move.Owner || f.Move.Stream {
-		// The slot's obstacles are left to a second command, since their flags must not take a stream.
-		given &^= StartOver
-	} else {
-		obstacles = append(obstacles, f.listSlotObstacles()...)
-	}
-	needed := collectFlags(obstacles, given)
-	if f.changesMode() && needed.HasAny(StreamLost|StartOver) {
-		return f.refuseChangeOfMode()
-	}
-	advice := "run " + needed.Command()
-	switch {
-	case len(obstacles) == 0:
-		return &fault.Error{What: f.describeMove(), Remedy: "check both URLs and OUTBOX_STREAM, and keep a test copy away from the original's NATS. " +
-			"If this database is to publish to this stream, use no flag, and " + advice}
-	case f.needsHandOver(needed):
-		obstacles = append(obstacles, obstacle{what: f.describeOwner(), caution: "make sure that no other outbox uses this stream, since its relay would stop"})
-		advice = "have an administrator of NATS hand the stream over, and then " + advice + ". This hands it over: " + f.Stream.HandOverCommand
-	case f.Move.Owner:
-		obstacles = append(obstacles, obstacle{what: f.describeOwner(), caution: "make sure that this database is no test copy, since that relay will stop"})
-	case needed.HasAny(StartOver) && f.Database.KeepsRows && f.Database.Backfills:
-		advice = "set OUTBOX_BACKFILL=false, and " + advice
-	}
-	return describeObstacles(obstacles, advice)
-}
-
-func (f Facts) describeMove() string {
-	switch {
-	case f.Move.Owner:
-		return f.describeOwner()
-	case f.Move.Stream:
-		return fmt.Sprintf("the checkpoint belongs to stream %s, and OUTBOX_STREAM is %s", f.Checkpoint.Stream, f.Stream.Name)
-	}
-	return fmt.Sprintf("the checkpoint was written by Postgres cluster %s, and this is %s", f.Checkpoint.SystemID, f.Database.SystemID)
-}
-
-func (f Facts) describeOwner() string {
-	s := f.Stream
-	if s.OwnerSlot == "" {
-		return fmt.Sprintf("the last event in stream %s is from another outbox", s.Name)
-	}
-	return fmt.Sprintf("stream %s belongs to another relay (slot %s of Postgres cluster %s)", s.Name, s.OwnerSlot, s.OwnerSystem)
-}
-
-func (f Facts) refuseChangeOfMode() error {
-	former := "OUTBOX_STREAM_MODE=any"
-	if !f.usesOwnStream() {
-		former = "OUTBOX_STREAM_MODE=own and OUTBOX_STREAM=" + f.Checkpoint.Stream
-	}
-	return &fault.Error{What: "the last relay had " + former + ", and this command has the other mode",
-		Remedy: "use the last relay's variables for this command, and change the mode afterwards"}
-}
-
 // decideWithoutCheckpoint can only clear the way for a first run.
 func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
 	if !flags.HasAny(StartOver) || !f.Slot.Exists {
@@ -201,19 +155,4 @@ func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
 		return Plan{}, f.Stream.InUse
 	}
 	return Plan{Steps: f.describeSteps(0, DropSlot, CreateSlot, BeginAtSlot)}, nil
-}
-
-func (f Facts) refuseWithoutCheckpoint() error {
-	advice := "start the relay"
-	if f.Slot.Exists {
-		advice = "make sure that nothing needs the slot, and run " + StartOver.Command()
-	}
-	if f.Move.Owner {
-		advice = "have an administrator of NATS hand the stream over, which stops its relay, and then " + advice +
-			". This hands it over: " + f.Stream.HandOverCommand
-	}
-	return &fault.Error{
-		What: fmt.Sprintf("the copy has no checkpoint for slot %s, so it isn't known which pending rows are in the stream already", f.Slot.Name),
-		Remedy: "check OUTBOX_SLOT, and restore the tables outbox_relay_* together with the outbox if you can. Otherwise the relay begins as a " +
-			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/restoring.md#ids). For that, " + advice}
 }

@@ -77,7 +77,7 @@ func (f Facts) describeLoss() string {
 	text := fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired",
 		f.Checkpoint.Sequence)
 	if f.Stream.Content == Absent {
-		return "BEFORE YOU AGREE, " + fault.SaveNATSStore + ". Only then " + text
+		return text + ". BEFORE YOU AGREE, " + fault.SaveNATSStore
 	}
 	return text
 }

@@ -27,6 +27,9 @@ func (f Facts) addWarnings(plan Plan) Plan {
 		plan.Warnings = append(plan.Warnings, "The relay can't see what was published after this database's state. If it is from a backup, "+
 			"consumers may have events that it has lost, which status does NOT REPORT, and pending rows can REPEAT.")
 	}
+	if f.Stream.FirstGone != 0 && f.Slot.State == SlotReplaceable {
+		plan.Warnings = append(plan.Warnings, "Messages after the checkpoint are consumed or expired. If their rows are pending here, these events REPEAT.")
+	}
 	// An interrupted takeover may have moved the checkpoint past messages that are gone.
 	return f.addIDAdvice(plan, isBlind || f.Stream.FirstGone != 0 || f.IsInterrupted)
 }

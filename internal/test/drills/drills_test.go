@@ -31,20 +31,24 @@ func TestDrills(t *testing.T) {
 			scenarios = append(scenarios, parseScenario(t, text))
 		}
 	}
-	binary := testenv.RelayBinary(t)
-	if release := os.Getenv("DRILLS_RELEASE"); release != "" {
-		binary = testenv.ReleaseBinary(t, release)
-	}
 	outcomes := &tally{counts: map[string]int{}}
 	t.Cleanup(func() { t.Logf("DRILLS_SEED=%d: %d drills; events:\n%s", seed, len(scenarios), outcomes) })
 	for _, s := range scenarios {
 		t.Run(s.String(), func(t *testing.T) {
 			t.Parallel()
-			d := &drill{T: t, scenario: s, binary: binary, random: rand.New(rand.NewPCG(seed, uint64(crc32.ChecksumIEEE([]byte(s.String())))))}
+			d := newDrill(t, s, seed)
 			d.install()
 			d.liveUntilDisaster()
 			d.followManual()
 			d.judge(outcomes)
 		})
 	}
+}
+
+func newDrill(t *testing.T, s scenario, seed uint64) *drill {
+	binary := testenv.RelayBinary(t)
+	if release := os.Getenv("DRILLS_RELEASE"); release != "" {
+		binary = testenv.ReleaseBinary(t, release)
+	}
+	return &drill{T: t, scenario: s, binary: binary, random: rand.New(rand.NewPCG(seed, uint64(crc32.ChecksumIEEE([]byte(s.String())))))}
 }

@@ -59,6 +59,11 @@ func (d *drill) judge(outcomes *tally) {
 	if isCleanMove && (d.hasReported(missedReport) || !d.hasReported(allIsWell) && !d.hasReported(emitReport)) {
 		d.Error("status reports something after a clean move")
 	}
+	// The notice of other publishers ends after 32 events.
+	for judged := len(d.events); len(d.events) < judged+32; {
+		d.write()
+	}
+	d.require("wait")
 	// A relay learns of an acceptance only at its next survey or start.
 	d.relay.Terminate()
 	d.startRelay()

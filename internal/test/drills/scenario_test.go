@@ -82,10 +82,17 @@ func listAllPairs() map[pair]bool {
 	return all
 }
 
-// coverPairs returns scenarios in which each pair of values occurs. Each is the best of some random ones.
-func coverPairs(seed uint64) (chosen []scenario) {
+// coverPairs returns scenarios in which each pair of values occurs with each stream mode, since the modes recover in different ways.
+func coverPairs(seed uint64) []scenario {
 	random := rand.New(rand.NewPCG(seed, 0))
-	for uncovered := listAllPairs(); len(uncovered) > 0; {
+	return slices.Concat(coverPairsWithout(random, "any"), coverPairsWithout(random, "own"))
+}
+
+// coverPairsWithout covers the pairs that lack a value. Each scenario is the best of some random ones.
+func coverPairsWithout(random *rand.Rand, excluded string) (chosen []scenario) {
+	uncovered := listAllPairs()
+	maps.DeleteFunc(uncovered, func(p pair, _ bool) bool { return p[0] == excluded || p[1] == excluded })
+	for len(uncovered) > 0 {
 		var best scenario
 		var mostCovered []pair
 		for range 200 {
@@ -95,7 +102,7 @@ func coverPairs(seed uint64) (chosen []scenario) {
 			}
 			isRefused := slices.ContainsFunc(refusedPairs, func(p pair) bool { return s.has(p[0]) && s.has(p[1]) })
 			covered := slices.DeleteFunc(s.listPairs(), func(p pair) bool { return !uncovered[p] })
-			if len(covered) > len(mostCovered) && !isRefused {
+			if len(covered) > len(mostCovered) && !isRefused && !s.has(excluded) {
 				best = s
 				mostCovered = covered
 			}

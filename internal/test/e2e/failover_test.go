@@ -209,7 +209,7 @@ func TestFailoverThatLosesTransactions(t *testing.T) {
 	r.Kill()
 	r = p.start(noWindow)
 	p.requireStatus("published", p.insert(1))
-	requireWords(t, p.awaitStatusFromAfar("that a failover or restore has lost"), phantoms[0], phantoms[9]+", and more)")
+	requireWords(t, p.awaitStatusFromAfar("that a failover or restore may have lost"), phantoms[0], phantoms[9]+", and more)")
 	requireLeaves(p.bundle, r)
 }
 
@@ -341,7 +341,7 @@ func TestRestore(t *testing.T) {
 	b.dropSlot()
 	lost := b.insert(2)
 	b.exec(`update outbox_relay_checkpoints set timeline = 1`)
-	b.publish(nats.Header{"Nats-Msg-Id": {"event_phantom"}})
+	b.publish(nats.Header{"Nats-Msg-Id": {"event_phantom"}, "Outbox-Position": {"1/FF/0/1"}})
 	b.publishCopy(lost[0])
 	requireEnd(t, b.start("AFTER_PUBLISH=keep"), 1, "is gone", "on timeline 1 (this is 2", "backup restored", "adopt --start-over")
 	r = b.streaming()

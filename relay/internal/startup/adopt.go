@@ -53,6 +53,9 @@ func NewAdoption(conns *endpoints.Conns, retention time.Duration) *Adoption {
 // Prepare connects to Postgres and NATS, and returns the plan for the request. It changes nothing.
 func (a *Adoption) Prepare(ctx context.Context, request adoption.Request) (adoption.Plan, error) {
 	a.Request = request
+	if err := adoption.CheckMode(a.conns.Outbox().Stream, request.Flags); err != nil {
+		return adoption.Plan{}, err
+	}
 	if err := endpoints.InOrder(ctx, a.connect, a.Reread); err != nil {
 		return adoption.Plan{}, err
 	}

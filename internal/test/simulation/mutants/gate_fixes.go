@@ -3,6 +3,21 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"adopt: rows from the time of a move are left out silently", "relay/internal/startup/adopt_actions.go",
+			"case found && a.Facts.Outbox.Keep:", "case false:"},
+		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
+	},
+	{
+		fault{"startup: a restored dump is no evidence of undone events", "relay/internal/startup/undone.go",
+			"if !l.mayBeSetBack(messages) {", "if !l.hasFailedOver() {"},
+		guard{"internal/test/drills", "TestDrills"},
+	},
+	{
+		fault{"verify: after a move, a repair sends the rows from before the relay", "internal/store/provenance/rows.go",
+			"isXminVoid := m.XID == 0 ||", "isXminVoid :="},
+		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
+	},
+	{
 		fault{"recording: a short lock makes the relay skip a table", "relay/internal/recording/committed_several.go",
 			"lockAllowance = 3 * time.Second", "lockAllowance = 0 * time.Second"},
 		endToEnd("TestShortLockOfOneTableIsWaitedOut"),

@@ -1,0 +1,129 @@
+package drills
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+// These are the cases that the crossed drills don't reach.
+
+// publishOnce returns an installation whose relay has published some events, and has stopped cleanly.
+func publishOnce(t *testing.T, settings string) *drill {
+	testenv.Full(t)
+	t.Parallel()
+	d := newDrill(t, parseScenario(t, settings+",planned"), 1)
+	d.install()
+	d.publish()
+	d.stopRelay()
+	return d
+}
+
+func (d *drill) publishAgain() {
+	d.startRelay()
+	d.publish()
+	d.stopRelay()
+}
+
+func (d *drill) requireRefusal(words string, flags ...string) string {
+	d.Helper()
+	output, succeeded := d.run(append([]string{"adopt", "--yes", "--wait", "1s"}, flags...)...)
+	if succeeded || !strings.Contains(output, words) {
+		d.Fatalf("adopt %s doesn't refuse with %q: %s", flags, words, output)
+	}
+	return output
+}
+
+func (d *drill) requireRecovery(report string) {
+	d.Helper()
+	d.followManual()
+	d.judge(&tally{counts: map[string]int{}})
+	if !d.hasReported(report) {
+		d.Errorf("status hasn't said %q", report)
+	}
+}
+
+func TestRefusalsLeaveTheStreamToItsOwner(t *testing.T) {
+	d := publishOnce(t, "dump-other-cluster")
+	original := d.cluster
+	restore := d.backUpPostgres()
+	d.publishAgain()
+	restore()
+	for _, flag := range []string{"--start-over", "--stream-lost", "--stream-end", "--skip-missed"} {
+		d.requireRefusal("run `outbox-relay adopt`", flag)
+	}
+	stream, err := d.js.Stream(t.Context(), "EVENTS")
+	d.must(err)
+	d.must(stream.Purge(t.Context()))
+	for _, flags := range [][]string{nil, {"--dry-run"}, {"--stream-end", "--stream-lost"}} {
+		d.requireRefusal("run `outbox-relay adopt --stream-end`", flags...)
+	}
+	d.usePostgres(original)
+	d.startRelay()
+}
+
+func TestBackupOfNATSFromBeforeAMove(t *testing.T) {
+	d := publishOnce(t, "dump-other-cluster,nats-backup")
+	restoreNATS := d.backUpNATS()
+	d.backUpPostgres()()
+	d.followAdopt()
+	d.publishAgain()
+	restoreNATS()
+	_, handOver, _ := strings.Cut(d.requireRefusal("nats stream edit", "--stream-lost"), "This hands it over: ")
+	testenv.Shell(t, d.nats.URL(), handOver)
+	d.requireRecovery(lossReport)
+}
+
+func TestLossIsRecordedAfterOthersHaveRefilledTheStream(t *testing.T) {
+	d := publishOnce(t, "nats-backup")
+	kept := len(d.events)
+	restore := d.backUpNATS()
+	d.publishAgain()
+	restore()
+	for range d.events {
+		_, err := d.js.Publish(t.Context(), "events.other.service", nil)
+		d.must(err)
+	}
+	d.followAdopt()
+	if status := d.readStatus(); !strings.Contains(status, fmt.Sprintf("%s %d to %d", lossReport, kept+1, len(d.events))) {
+		t.Error(status)
+	}
+}
+
+// The repair must send the rows from the time of the move, and none from before the relay.
+func TestKeptRowsOfAMoveAreRepaired(t *testing.T) {
+	d := publishOnce(t, "dump-other-cluster,keep,no-backfill")
+	d.scenario = parseScenario(t, "dump-other-cluster,keep,no-backfill")
+	d.write()
+	d.backUpPostgres()()
+	d.requireRecovery(missedReport)
+}
+
+// A disk snapshot keeps the timeline, the tables and the slot.
+func TestSnapshotUndoesEvents(t *testing.T) {
+	d := publishOnce(t, "serial")
+	d.stopPostgres()
+	snapshot := testenv.CopyPostgres(t, d.cluster, "", nil)
+	saved := len(d.events)
+	d.usePostgres(d.cluster)
+	d.publishAgain()
+	d.stopPostgres()
+	d.usePostgres(snapshot)
+	for _, e := range d.events[saved:] {
+		e.isUndone = true
+	}
+	d.scenario = parseScenario(t, "point-in-time,serial")
+	d.requireRecovery(undoneReport)
+}
+
+func TestDropFreesACopyInTheSameCluster(t *testing.T) {
+	d := publishOnce(t, "own")
+	d.exec(`create database preview template postgres`)
+	d.env["OUTBOX_POSTGRES_URL"] = d.cluster.URL("preview")
+	output, _ := d.run("drop", "outbox_relay")
+	if !strings.Contains(output, "deleted 1 row from outbox_relay_checkpoints") || !d.holds(`exists (select from pg_replication_slots)`) {
+		t.Error(output)
+	}
+}
