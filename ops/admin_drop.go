@@ -53,7 +53,7 @@ func (a Admin) drop(ctx context.Context, conn *pgx.Conn, force bool) error {
 	if err != nil {
 		return err
 	}
-	// A copy of a database has the original's checkpoint, and sees the original's slot, since a cluster's slots share their names.
+	// A copy of a database has the original's checkpoint, and sees the original's slot, since slot names are cluster-wide.
 	var original *replication.Slot
 	if slot != nil && slot.Plugin == "pgoutput" && slot.Database != database {
 		if _, err := store.Read(ctx); err == nil {

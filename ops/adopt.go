@@ -65,7 +65,7 @@ func (a Adopt) runPlan(ctx context.Context) error {
 	a.printFacts(work.Findings())
 	a.printPlan(plan)
 	if len(plan.Steps) == 0 {
-		a.printNothingToDo(work.Findings())
+		a.printNothingToDo(plan, work.Findings())
 		return nil
 	}
 	if isApproved, err := a.approve(ctx, chooseQuestion(plan)); err != nil || !isApproved {
@@ -125,13 +125,16 @@ func (a Adopt) printProgress(step string) {
 	printLine(a.Out, "%s ...", step)
 }
 
-func (a Adopt) printNothingToDo(f adoption.Facts) {
+func (a Adopt) printNothingToDo(plan adoption.Plan, f adoption.Facts) {
 	text := "No such fault stops the relay: nothing to do."
 	switch a.Override {
 	case "":
 		text = "Outbox and stream already belong together: nothing to do."
 	case "stream-lost":
 		text = "The stream reaches the checkpoint: nothing to do."
+	}
+	if len(plan.Warnings) > 0 {
+		text += " The warnings above still apply."
 	}
 	if refusal := adoption.CheckStart(f); refusal != nil {
 		text = "This command has nothing to do, but the relay can't start yet: " + refusal.Error()

@@ -143,7 +143,8 @@ func (s Slot) Check(database string) error {
 			Remedy: another}
 	case s.Database != database:
 		return &fault.Error{What: fmt.Sprintf("slot %s belongs to database %q, not to %q", s.Name, s.Database, database),
-			Remedy: "a slot's name is unique in a Postgres cluster: set OUTBOX_SLOT=" + own}
+			Remedy: "if this database replaces that one, see docs/restoring.md#restoring-postgres. Otherwise, " +
+				"a slot's name is unique in a Postgres cluster: set OUTBOX_SLOT=" + own}
 	case s.Temporary:
 		return &fault.Error{What: fmt.Sprintf("slot %s is temporary", s.Name), Remedy: another}
 	case s.TwoPhase:

@@ -1,7 +1,7 @@
 // Package adoption plans the adopt command. The facts of both servers and the operator's flags go in, and a plan or a refusal
 // comes out. It is pure: package startup of the relay reads the facts, and carries out the steps.
 //
-// The facts are independent, since a disaster can change all of them. Each harm is an obstacle that one flag passes
+// The facts are independent, since a disaster can change all of them. Each harm is an obstacle that a flag overrides
 // (obstacles.go). If the flags suffice, they select steps from one fixed order (steps.go).
 package adoption
 
@@ -51,7 +51,7 @@ func Decide(f Facts, r Request) (Plan, error) {
 		return Plan{}, err
 	}
 	plan := Plan{Steps: f.describeSteps(r.Silence, f.listActions(r.Flags)...)}
-	if plan.Has(OpenStream) || plan.Has(ContinueStream) {
+	if plan.Has(CreateStream) || plan.Has(ContinueStream) {
 		if f.Stream.Content == Absent && f.Stream.CreateCommand != "" {
 			return Plan{}, &fault.Error{What: fmt.Sprintf("stream %s does not exist, and the relay may not create it", f.Stream.Name),
 				Remedy: "first " + fault.SaveNATSStore + ". Then create it, and run this command again: " + f.Stream.CreateCommand}
@@ -86,7 +86,7 @@ func CheckStart(f Facts) error {
 	return nil
 }
 
-// checkFlags returns an error if the flags are too few for these facts, or would take a stream without need.
+// checkFlags returns an error if the flags are too few for these facts, or would take over a stream without being needed.
 func (f Facts) checkFlags(flags Flags) error {
 	consents := flags &^ IDsKept
 	obstacles := f.listMoveObstacles()
@@ -111,8 +111,8 @@ func (f Facts) checkFlags(flags Flags) error {
 	return f.Stream.InUse
 }
 
-// movesWith reports whether a command with these flags makes outbox and stream belong together. A flag that the move doesn't
-// need doesn't do that, since the operator may have a test copy in mind. The caller has checked that no needed flag is missing.
+// movesWith reports whether the command carries out the move. It doesn't with --start-over, or if all its flags are unrelated to
+// the move, since the database may be a test copy. The caller has checked that no needed flag is missing.
 func (f Facts) movesWith(flags Flags) bool {
 	consents := flags &^ IDsKept
 	switch {
@@ -136,7 +136,8 @@ func (f Facts) needsHandOver(needed Flags) bool {
 	return hasUnknownOwner || f.hasLostMessages() && s.LastOrigin == ForeignOrigin && (f.Move.Owner || needed.HasAny(StreamLost))
 }
 
-// decideWithoutCheckpoint can only clear the way for a first run.
+// decideWithoutCheckpoint plans steps only for --start-over. They drop the slot. Without a backfill, they also create a new
+// slot and a checkpoint if the stream exists.
 func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
 	if !flags.HasAny(StartOver) || !f.Slot.Exists {
 		if flags == 0 || flags == StreamLost || flags == SkipMissed && f.Slot.Exists {
@@ -146,7 +147,7 @@ func (f Facts) decideWithoutCheckpoint(flags Flags) (Plan, error) {
 	}
 	// A missing stream isn't created here, since its name could be a mistake.
 	if f.Database.Backfills || f.Stream.Content == Absent {
-		return Plan{Steps: f.describeSteps(0, DropSlot, AwaitFirstRun)}, nil
+		return Plan{Steps: f.describeSteps(0, DropSlot, LeaveSlotToNextStart)}, nil
 	}
 	if f.Move.Owner {
 		return Plan{}, f.refuseWithoutCheckpoint()

@@ -2,9 +2,9 @@ package adoption
 
 import (
 	"errors"
-	"iter"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"outbox-relay/checkpoint/record"
@@ -24,6 +24,7 @@ type state struct {
 	hasCrashed, lacksHistory, hasNewIDs, isInterrupted bool
 	keeps, backfills, mayCreate                        bool
 	hasSlot, hasLater, hasGone                         bool
+	isSlotOlder                                        bool
 	slot                                               SlotState
 	content                                            Content
 	origin                                             Origin
@@ -35,7 +36,7 @@ func (s state) isPossible() bool {
 	isUnmarked := s.keeps || !s.backfills
 	switch {
 	case s.lacksCheckpoint && (s.isMoved || s.wasAny || s.hasCrashed || s.lacksHistory || s.isInterrupted):
-	case s.lacksCheckpoint && !(s.hasSlot && s.slot == SlotUnusable || !s.hasSlot && s.slot == SlotUsable):
+	case s.lacksCheckpoint && s.slot != either(s.hasSlot, SlotUnusable, SlotUsable):
 	case !compares && (s.isRenamed || s.hasLater || s.hasNewIDs || s.origin != UnknownOrigin || s.content != Whole && s.content != Absent):
 	case s.isAny && (s.owner != "" || s.content == Absent):
 	case s.content == Absent && (s.owner != "" || s.hasLater || s.hasNewIDs || s.origin != UnknownOrigin):
@@ -43,37 +44,42 @@ func (s state) isPossible() bool {
 	case s.content == Refillable && (s.isMoved || s.isRenamed || s.slot != SlotUsable || !s.hasSlot || s.lacksHistory):
 	case s.hasGone && !s.hasLater, s.hasNewIDs && !s.isMoved:
 	case s.isMoved && (s.slot != SlotUsable || s.lacksHistory):
-	case s.slot == SlotReplaceable && isUnmarked, s.slot == SlotMissedRows && !(isUnmarked && s.hasSlot):
+	case s.slot == SlotReplaceable && isUnmarked, s.slot == SlotMissedRows && (!isUnmarked || !s.hasSlot):
 	default:
 		return true
 	}
 	return false
 }
 
-func allStates() iter.Seq[state] {
-	return func(yield func(state) bool) {
-		for n := 0; ; n++ {
-			rest := n
-			choose := func(choices int) int {
-				chosen := rest % choices
-				rest /= choices
-				return chosen
-			}
-			var s state
-			for _, field := range [...]*bool{&s.lacksCheckpoint, &s.isMoved, &s.isRenamed, &s.wasAny, &s.isAny, &s.hasCrashed, &s.lacksHistory,
-				&s.hasNewIDs, &s.isInterrupted, &s.keeps, &s.backfills, &s.mayCreate, &s.hasSlot, &s.hasLater, &s.hasGone} {
-				*field = choose(2) == 1
-			}
-			s.slot = SlotState(choose(int(SlotMisconfigured) + 1))
-			s.content = Content(choose(int(Absent) + 1))
-			s.origin = Origin(choose(int(ForeignOrigin) + 1))
-			s.owner = []string{"", thisCluster, oldCluster, otherCluster}[choose(4)]
-			if rest > 0 || s.isPossible() && !yield(s) {
-				return
+var allStates = sync.OnceValue(func() (possible []state) {
+	for n := 0; ; n++ {
+		rest := n
+		choose := func(choices int) int {
+			chosen := rest % choices
+			rest /= choices
+			return chosen
+		}
+		var s state
+		for _, field := range [...]*bool{&s.lacksCheckpoint, &s.isMoved, &s.isRenamed, &s.wasAny, &s.isAny, &s.hasCrashed, &s.lacksHistory,
+			&s.hasNewIDs, &s.isInterrupted, &s.keeps, &s.backfills, &s.mayCreate, &s.hasSlot, &s.hasLater, &s.hasGone} {
+			*field = choose(2) == 1
+		}
+		s.slot = SlotState(choose(int(SlotMisconfigured) + 1))
+		s.content = Content(choose(int(Absent) + 1))
+		s.origin = Origin(choose(int(ForeignOrigin) + 1))
+		s.owner = []string{"", thisCluster, oldCluster, otherCluster}[choose(4)]
+		if rest > 0 {
+			return possible
+		}
+		if s.isPossible() {
+			possible = append(possible, s)
+			if s.slot == SlotMissedRows {
+				s.isSlotOlder = true
+				possible = append(possible, s)
 			}
 		}
 	}
-}
+})
 
 func either[T any](condition bool, yes, no T) T {
 	if condition {
@@ -88,7 +94,8 @@ func (s state) facts() Facts {
 	f := Facts{IsInterrupted: s.isInterrupted,
 		Move:     Move{Rows: s.isMoved, Stream: s.isRenamed, Owner: s.owner != "" && s.owner != thisCluster},
 		Database: Database{SystemID: thisCluster, LacksHistory: s.lacksHistory, HasNewIDs: s.hasNewIDs, KeepsRows: s.keeps, Backfills: s.backfills},
-		Slot:     Slot{Name: "relay", Exists: s.hasSlot, State: s.slot, Fault: []error{nil, nil, errSlot, errSlot, errMisconfigured}[s.slot]},
+		Slot: Slot{Name: "relay", Exists: s.hasSlot, State: s.slot, PredatesRestore: s.isSlotOlder,
+			Fault: []error{nil, nil, errSlot, errSlot, errMisconfigured}[s.slot]},
 		Stream: Stream{Name: either(s.isAny, route.AnyStream, "EVENTS"), Content: s.content, LastOrigin: s.origin, OwnerSystem: s.owner,
 			OwnerSlot: either(s.owner == "", "", "relay"), HandOverCommand: "HAND-OVER", CreateCommand: either(s.mayCreate, "", "CREATE"),
 			Last: either(s.hasLater, 20, []uint64{10, 10, 5, 5, 0}[s.content]), Undone: either(s.hasLater, 10, 0), FirstGone: either[uint64](s.hasGone, 11, 0)}}
@@ -101,14 +108,14 @@ func (s state) facts() Facts {
 
 func (s state) canStart() bool {
 	hasStream := s.content < Damaged || s.lacksCheckpoint || s.wasAny
-	hasSlot := s.slot == SlotUsable || s.slot == SlotReplaceable && !(s.hasGone && s.hasCrashed)
+	hasSlot := s.slot == SlotUsable || s.slot == SlotReplaceable && (!s.hasGone || !s.hasCrashed)
 	return hasStream && hasSlot && !s.isMoved && !s.isRenamed && !s.lacksHistory && (s.owner == "" || s.owner == thisCluster)
 }
 
 func (s state) apply(steps []Step) state {
 	for _, step := range steps {
 		is := func(actions ...Action) bool { return slices.Contains(actions, step.Action) }
-		if is(TakeStream, OpenStream, ContinueStream) {
+		if is(TakeStream, CreateStream, ContinueStream) {
 			s.owner = thisCluster
 			s.content = min(s.content, Damaged)
 		}
@@ -176,10 +183,8 @@ func TestNoDeadEnd(t *testing.T) {
 		state state
 		flags Flags
 	}
-	states := 0
 	longest := 0
-	for first := range allStates() {
-		states++
+	for _, first := range allStates() {
 		for _, flags := range []Flags{0, StreamLost, StreamEnd, SkipMissed, StartOver, allFlags} {
 			var path []attempt
 			for s := first; ; {
@@ -203,12 +208,12 @@ func TestNoDeadEnd(t *testing.T) {
 			longest = max(longest, len(path))
 		}
 	}
-	t.Logf("%d states, at most %d commands", states, longest)
+	t.Logf("%d states, at most %d commands", len(allStates()), longest)
 }
 
 func TestEveryPlanKeepsTheRules(t *testing.T) {
 	t.Parallel()
-	for s := range allStates() {
+	for _, s := range allStates() {
 		for flags := range either(s.hasNewIDs, allFlags+1, IDsKept) {
 			if plan, err := Decide(s.facts(), Request{Flags: flags}); err == nil {
 				if broken := findBrokenRule(s, flags, plan); broken != "" {

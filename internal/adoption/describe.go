@@ -27,7 +27,7 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 			s.Name, s.OwnerSlot, s.OwnerSystem)
 	case AnnounceLoss:
 		return f.describeLoss()
-	case OpenStream:
+	case CreateStream:
 		return fmt.Sprintf("create stream %s from the OUTBOX_STREAM_* settings", s.Name)
 	case ContinueStream:
 		return f.describeEmptyStream()
@@ -36,7 +36,7 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 	case RecordConsumers:
 		return "record that " + strings.Join(f.ConsumersAhead, "; and that ")
 	case RecordUndone:
-		return fmt.Sprintf("record that this database may have lost the events of %d published messages, and log their ids: "+
+		return fmt.Sprintf("record that this database may have lost the events of %d published messages, and log the ids that remain: "+
 			"status reports that until you accept it", s.Undone)
 	case RecordMissed:
 		return "record that rows may stay unpublished: status reports that until you repair or accept it"
@@ -49,16 +49,16 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 		return "create slot " + f.Slot.Name
 	case FindLeftOutRows:
 		return "look for rows that the old relay hasn't published: status reports them unless the next start publishes them"
-	case AwaitFirstRun, OrderBackfill:
+	case LeaveSlotToNextStart, OrderBackfill:
 		return f.describeNextStart()
 	case RecordLoss:
 		return f.describeNewEnd()
 	case LeaveStream:
-		return fmt.Sprintf("leave stream %s, whose consumers get no more events, for stream %s", cp.Stream, s.Name)
+		return fmt.Sprintf("switch from stream %s to stream %s: the old stream's consumers get no more events", cp.Stream, s.Name)
 	case RenameStream:
 		return "write the stream's name into the checkpoint"
 	case ContinueAtEnd:
-		return fmt.Sprintf("continue after the last message of stream %s: no event is lost, and those after %s that it has had already REPEAT",
+		return fmt.Sprintf("continue after the last message of stream %s: this step loses no event, but those after position %s can REPEAT",
 			s.Name, cp.Position)
 	case AcceptTimeline:
 		return fmt.Sprintf("continue on timeline %d without its history: only the rows show which events the server has lost", f.Database.Timeline)
@@ -87,7 +87,7 @@ func (f Facts) describeEmptyStream() string {
 		return fmt.Sprintf("create stream %s, which continues at sequence %d, from the OUTBOX_STREAM_* settings "+
 			"(if yours had others, as a work queue does, create it first)", f.Stream.Name, f.Checkpoint.Sequence+1)
 	}
-	return fmt.Sprintf("move the empty stream %s, so that it continues at sequence %d", f.Stream.Name, f.Checkpoint.Sequence+1)
+	return fmt.Sprintf("move the empty stream %s forward, so that it continues at sequence %d", f.Stream.Name, f.Checkpoint.Sequence+1)
 }
 
 func (f Facts) describeNewEnd() string {

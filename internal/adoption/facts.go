@@ -33,7 +33,7 @@ type Move struct {
 type Database struct {
 	SystemID string
 	Timeline int32
-	// MayBeSetBack is true on evidence of a move, restore or failover. The database may then lack published events.
+	// MayBeSetBack is true if the database may lack published events. A restart is enough, since it is all that shows of a disk snapshot.
 	MayBeSetBack bool
 	// LacksHistory is true if the timeline has changed, and the server withholds the timeline's history.
 	LacksHistory bool
@@ -62,6 +62,8 @@ type Slot struct {
 	Exists      bool
 	UnreadBytes int64
 	State       SlotState
+	// PredatesRestore is true if a dump was restored under the slot. Postgres may then be unable to decode its WAL.
+	PredatesRestore bool
 	// Fault is the error with which a start refuses the slot. It is nil if State is SlotUsable or SlotReplaceable.
 	Fault error
 }

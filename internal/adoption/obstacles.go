@@ -15,17 +15,17 @@ type obstacle struct {
 	what string
 	// caution is what the operator should check or try first.
 	caution string
-	// flag is the one that a refusal advises. Each of the alternatives passes the obstacle, too.
+	// flag is the one that a refusal advises. Each of the alternatives overrides the obstacle, too.
 	flag         Flags
 	alternatives Flags
 }
 
-func (o obstacle) isPassedBy(flags Flags) bool { return flags.HasAny(o.flag | o.alternatives) }
+func (o obstacle) isOverriddenBy(flags Flags) bool { return flags.HasAny(o.flag | o.alternatives) }
 
-// collectFlags returns the flags that pass all the obstacles. It prefers those that the operator has given.
+// collectFlags returns the flags that override all the obstacles. It prefers those that the operator has given.
 func collectFlags(obstacles []obstacle, given Flags) (flags Flags) {
 	for _, o := range obstacles {
-		if o.isPassedBy(given) {
+		if o.isOverriddenBy(given) {
 			flags |= given & (o.flag | o.alternatives)
 		} else {
 			flags |= o.flag
@@ -44,7 +44,7 @@ func describeObstacles(obstacles []obstacle, advice string) *fault.Error {
 	return &fault.Error{What: strings.Join(facts, "; and "), Remedy: strings.Join(cautions, ". Also ") + ". To continue all the same, " + advice}
 }
 
-// listMoveObstacles returns the obstacles that must be passed together, since passing one would erase the evidence of the others.
+// listMoveObstacles returns the obstacles that must be overridden together, since the steps for one would hide the others.
 func (f Facts) listMoveObstacles() []obstacle {
 	return slices.Concat(f.listStreamObstacles(), f.listCopyObstacles())
 }
@@ -90,7 +90,7 @@ func (f Facts) listCopyObstacles() (found []obstacle) {
 	}
 	if f.Database.HasNewIDs {
 		found = append(found, obstacle{flag: IDsKept, alternatives: StartOver,
-			what: "the ids of the rows have changed, unless the last events are from outbox_emit: rows are pending, and none has the id of a recent message",
+			what: "all rows are pending, and none has the id of a recent message: the ids of the rows have changed, or these events are from outbox_emit",
 			caution: "restore table and data in one step, or with pg_restore --disable-triggers, " +
 				"since a restore of the data alone fires the trigger that gives ids"})
 	}
@@ -111,7 +111,7 @@ func (f Facts) describeGoneMessage() obstacle {
 
 const checkPostgres = "check that OUTBOX_POSTGRES_URL and the other variables are the relay's"
 
-// listSlotObstacles returns the obstacles that a later command can pass just as well. A move to another cluster has none, since it
+// listSlotObstacles returns the obstacles that the operator can override in a separate command. A move to another cluster has none, since it
 // begins a new slot.
 func (f Facts) listSlotObstacles() (found []obstacle) {
 	if f.Move.Rows {
@@ -121,6 +121,11 @@ func (f Facts) listSlotObstacles() (found []obstacle) {
 	case SlotUnusable:
 		return []obstacle{{flag: StartOver, what: fault.Of(f.Slot.Fault).What, caution: checkPostgres}}
 	case SlotMissedRows:
+		if f.Slot.PredatesRestore {
+			found = append(found, obstacle{flag: StartOver, alternatives: SkipMissed, caution: checkPostgres,
+				what: fmt.Sprintf("slot %s is from before the restore of a dump, and the rows don't show what was published", f.Slot.Name)})
+			break
+		}
 		found = append(found, obstacle{flag: SkipMissed, alternatives: StartOver, what: fault.Of(f.Slot.Fault).What, caution: checkPostgres})
 	case SlotReplaceable:
 		if f.Stream.FirstGone != 0 && !transit.StoppedCleanly(*f.Checkpoint) {

@@ -6,11 +6,11 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// refuse returns an error that names all obstacles, and the one command that passes them.
+// refuse returns an error that names the next command, and the obstacles that this command overrides.
 func (f Facts) refuse(given Flags) error {
 	obstacles := f.listMoveObstacles()
 	if f.Move.Owner || f.Move.Stream {
-		// The slot's obstacles are left to a second command, since their flags must not take a stream.
+		// The slot's obstacles are left to a second command, since a flag that repairs the slot must not also take over a stream.
 		given &^= StartOver
 	} else {
 		obstacles = append(obstacles, f.listSlotObstacles()...)
@@ -23,7 +23,7 @@ func (f Facts) refuse(given Flags) error {
 	switch {
 	case len(obstacles) == 0:
 		return &fault.Error{What: f.describeMove(), Remedy: "check both URLs and OUTBOX_STREAM, and keep a test copy away from the original's NATS. " +
-			"If this database is to publish to this stream, use no flag, and " + advice}
+			"If this database should publish to this stream, " + advice + " without flags"}
 	case f.needsHandOver(needed):
 		obstacles = append(obstacles, obstacle{what: f.describeOwner(), caution: "make sure that no other outbox uses this stream, since its relay would stop"})
 		advice = "have an administrator of NATS hand the stream over, and then " + advice + ". This hands it over: " + f.Stream.HandOverCommand
@@ -72,7 +72,7 @@ func (f Facts) refuseWithoutCheckpoint() error {
 			". This hands it over: " + f.Stream.HandOverCommand
 	}
 	return &fault.Error{
-		What: fmt.Sprintf("the copy has no checkpoint for slot %s, so it isn't known which pending rows are in the stream already", f.Slot.Name),
+		What: fmt.Sprintf("this database is new, or the copy has no checkpoint for slot %s: it isn't known which pending rows were published", f.Slot.Name),
 		Remedy: "check OUTBOX_SLOT, and restore the tables outbox_relay_* together with the outbox if you can. Otherwise the relay begins as a " +
-			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/restoring.md#ids). For that, " + advice}
+			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/restoring.md#ids). To begin that way, " + advice}
 }

@@ -14,8 +14,9 @@ type Action int
 const (
 	CheckSilence Action = iota
 	TakeStream
+	// AnnounceLoss records only the intention, which RecordLoss confirms.
 	AnnounceLoss
-	OpenStream
+	CreateStream
 	ContinueStream
 	AwaitSilence
 	RecordConsumers
@@ -25,7 +26,7 @@ const (
 	DropSlot
 	CreateSlot
 	FindLeftOutRows
-	AwaitFirstRun
+	LeaveSlotToNextStart
 
 	RecordLoss
 	LeaveStream
@@ -80,7 +81,7 @@ func (f Facts) chooseActions(flags Flags) [actionCount]bool {
 		CheckSilence:    move.Owner && flags&^IDsKept != 0,
 		TakeStream:      move.Owner,
 		AnnounceLoss:    recordsLoss,
-		OpenStream:      leaves && f.Stream.Content == Absent,
+		CreateStream:    leaves && f.Stream.Content == Absent,
 		ContinueStream:  acceptsLoss && f.Stream.Last == 0,
 		AwaitSilence:    f.usesOwnStream() && (move.Owner || move.Rows || isResumed),
 		RecordUndone:    passesMessages && f.Stream.Undone > 0,

@@ -16,16 +16,16 @@ func (f Facts) addWarnings(plan Plan) Plan {
 		return plan
 	}
 	if plan.Has(FindLeftOutRows) && f.Database.KeepsRows {
-		plan.Warnings = append(plan.Warnings, "With OUTBOX_AFTER_PUBLISH=keep, the search for unpublished rows can miss some. Unless the application "+
-			"has been stopped since `outbox-relay wait` last succeeded, replay the rows from that time on.")
+		plan.Warnings = append(plan.Warnings, "With OUTBOX_AFTER_PUBLISH=keep, the search for unpublished rows can miss some. If the application "+
+			"has written rows since `outbox-relay wait` last succeeded, replay the rows from that time on.")
 	}
 	if plan.Has(RenewCheckpoint) && !f.usesOwnStream() {
 		plan.Warnings = append(plan.Warnings, "With OUTBOX_STREAM_MODE=any, nothing stops the other relay. Stop it yourself.")
 	}
 	isBlind := !f.comparesMessages() || f.hasLostMessages()
 	if isBlind {
-		plan.Warnings = append(plan.Warnings, "The relay can't see what was published after this database's state. If it is from a backup, "+
-			"consumers may have events that it has lost, which status does NOT REPORT, and pending rows can REPEAT.")
+		plan.Warnings = append(plan.Warnings, "If this database was restored, the relay can't see what was published after the backup. "+
+			"Consumers may have events that the database lacks, which status does NOT REPORT, and pending rows can REPEAT.")
 	}
 	if f.Stream.FirstGone != 0 && f.Slot.State == SlotReplaceable {
 		plan.Warnings = append(plan.Warnings, "Messages after the checkpoint are consumed or expired. If their rows are pending here, these events REPEAT.")
@@ -55,7 +55,7 @@ func (f Facts) addIDAdvice(plan Plan, hasUnreadMessages bool) Plan {
 	if hasUnreadMessages {
 		advice = "Some messages are gone or weren't read, so replace " + unknownID + " by the highest id that a consumer has seen, plus a margin."
 	}
-	plan.Warnings = append(plan.Warnings, "A restored sequence gives used ids again, and inboxes drop such events. "+
-		"Run this SQL as the table's owner BEFORE THE APPLICATION STARTS; it never lowers a sequence. "+advice)
+	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences give used ids again, "+
+		"and inboxes drop such events. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS; it never lowers a sequence. "+advice)
 	return plan
 }

@@ -55,7 +55,7 @@ type Facts struct {
 	// LeftOutRows describes the rows that OUTBOX_BACKFILL=false has left pending.
 	LeftOutRows LeftOutRows `json:"left_out_rows,omitzero"`
 	// IsBackfillOrdered says that adopt has left missed rows to the first start of the next slot.
-	// It stays set until a move finds no such rows, since every later slot replaces a lost one, too.
+	// No start clears it, since any later slot needs a backfill, too. Only a move that finds no unpublished rows does.
 	IsBackfillOrdered *bool `json:"backfill_ordered,omitempty"`
 	// Takeover is the id of the Postgres cluster for which adopt has begun to take the stream over. It is empty once adopt has finished.
 	Takeover *string `json:"takeover,omitempty"`

@@ -23,8 +23,8 @@ type Record struct {
 	CanStore     bool      // migrate has added the column
 	HasPublished bool      // the relay has, by its checkpoint
 	StartedAt    time.Time // the relay's first run; zero if that is not recorded
-	// IsReloaded is true if the last start ran in another database or with another checkpoint table, as before a dump was restored.
-	IsReloaded bool
+	// IsCopied is true if the last start ran in another database or with another checkpoint table. That is so after the restore of a dump.
+	IsCopied bool
 
 	// leftOutXID is the record of NoteLeftOut, or 0 if there is none.
 	leftOutXID int64
@@ -49,7 +49,7 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	}
 	r.StartedAt = started.Time
 	if r.Database != database {
-		r.IsReloaded = r.Database != ""
+		r.IsCopied = r.Database != ""
 		r.forgetDatabase()
 		r.Database = database
 	}

@@ -1,9 +1,12 @@
 package drills
 
 import (
+	"context"
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -12,7 +15,6 @@ import (
 
 // publishOnce returns an installation whose relay has published some events, and has stopped cleanly.
 func publishOnce(t *testing.T, settings string) *drill {
-	testenv.Full(t)
 	t.Parallel()
 	d := newDrill(t, parseScenario(t, settings+",planned"), 1)
 	d.install()
@@ -46,6 +48,7 @@ func (d *drill) requireRecovery(report string) {
 }
 
 func TestRefusalsLeaveTheStreamToItsOwner(t *testing.T) {
+	testenv.Full(t)
 	d := publishOnce(t, "dump-other-cluster")
 	original := d.cluster
 	restore := d.backUpPostgres()
@@ -65,6 +68,7 @@ func TestRefusalsLeaveTheStreamToItsOwner(t *testing.T) {
 }
 
 func TestBackupOfNATSFromBeforeAMove(t *testing.T) {
+	testenv.Full(t)
 	d := publishOnce(t, "dump-other-cluster,nats-backup")
 	restoreNATS := d.backUpNATS()
 	d.backUpPostgres()()
@@ -77,6 +81,7 @@ func TestBackupOfNATSFromBeforeAMove(t *testing.T) {
 }
 
 func TestLossIsRecordedAfterOthersHaveRefilledTheStream(t *testing.T) {
+	testenv.Full(t)
 	d := publishOnce(t, "nats-backup")
 	kept := len(d.events)
 	restore := d.backUpNATS()
@@ -101,24 +106,39 @@ func TestKeptRowsOfAMoveAreRepaired(t *testing.T) {
 	d.requireRecovery(missedReport)
 }
 
-// A disk snapshot keeps the timeline, the tables and the slot.
-func TestSnapshotUndoesEvents(t *testing.T) {
-	d := publishOnce(t, "serial")
-	d.stopPostgres()
-	snapshot := testenv.CopyPostgres(t, d.cluster, "", nil)
-	saved := len(d.events)
-	d.usePostgres(d.cluster)
+func TestDumpUndoesEvents(t *testing.T) {
+	d := publishOnce(t, "dump-other-cluster,serial")
+	d.scenario = parseScenario(t, "dump-other-cluster,serial")
+	restore := d.backUpPostgres()
 	d.publishAgain()
-	d.stopPostgres()
-	d.usePostgres(snapshot)
-	for _, e := range d.events[saved:] {
-		e.isUndone = true
-	}
-	d.scenario = parseScenario(t, "point-in-time,serial")
+	restore()
 	d.requireRecovery(undoneReport)
 }
 
+// The checkpoint is behind the stream, and the emitted events there have no rows. That is no sign of a restore.
+func TestCrashUndoesNothing(t *testing.T) {
+	testenv.Full(t)
+	d := publishOnce(t, "emit,work-queue")
+	d.startRelay()
+	holder, err := pgx.Connect(t.Context(), d.cluster.URL("postgres"))
+	d.must(err)
+	t.Cleanup(func() { _ = holder.Close(context.Background()) })
+	_, err = holder.Exec(t.Context(), `begin; select from outbox_relay_checkpoints for update`)
+	d.must(err)
+	unrecorded := d.write()
+	testenv.Eventually(t, "the last event", func() bool {
+		d.consume()
+		return unrecorded[len(unrecorded)-1].id != ""
+	})
+	d.write()
+	d.relay.Kill()
+	d.must(d.cluster.Kill())
+	d.usePostgres(d.cluster)
+	d.requireRecovery(allIsWell)
+}
+
 func TestDropFreesACopyInTheSameCluster(t *testing.T) {
+	testenv.Full(t)
 	d := publishOnce(t, "own")
 	d.exec(`create database preview template postgres`)
 	d.env["OUTBOX_POSTGRES_URL"] = d.cluster.URL("preview")

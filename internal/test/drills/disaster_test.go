@@ -110,6 +110,8 @@ func (d *drill) backUpPostgres() (restore func()) {
 		return d.upgrade
 	case d.has("point-in-time", "before-failover"):
 		load = d.copyFiles()
+	case d.has("disk-snapshot"):
+		load = d.takeSnapshot()
 	default:
 		load = d.dump()
 	}
@@ -159,6 +161,20 @@ func (d *drill) copyFiles() (restore func()) {
 	}
 }
 
+// takeSnapshot copies the files, too, but its restore keeps the timeline. Like a base backup, half of the snapshots lack the slot.
+func (d *drill) takeSnapshot() (restore func()) {
+	d.stopPostgres()
+	snapshot := testenv.CopyPostgres(d, d.cluster, "", nil)
+	d.usePostgres(d.cluster)
+	return func() {
+		d.stopPostgres()
+		d.usePostgres(snapshot)
+		if d.tossCoin() {
+			d.dropSlot()
+		}
+	}
+}
+
 func (d *drill) dump() (restore func()) {
 	file := filepath.Join(d.TempDir(), "dump.sql")
 	d.runClient("pg_dump", "--clean", "--if-exists", "--file", file)
@@ -166,8 +182,8 @@ func (d *drill) dump() (restore func()) {
 		if d.has("dump-other-cluster") {
 			d.stopPostgres()
 			d.usePostgres(testenv.OwnPostgres(d, nil))
-		} else {
-			d.dropSlot() // as the manual says
+		} else if d.tossCoin() {
+			d.dropSlot() // the manual says so, but an operator may read it too late
 		}
 		d.runClient("psql", "--set", "ON_ERROR_STOP=1", "--file", file)
 	}

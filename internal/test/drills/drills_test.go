@@ -15,7 +15,7 @@ import (
 func TestMain(m *testing.M) { testenv.Main(m) }
 
 // usualDrills run in CI.
-const usualDrills = `dump-other-cluster,serial,killed-adopt dump-other-cluster,nats-empty,keep,work-queue dump-same-cluster,serial
+const usualDrills = `disk-snapshot,serial,work-queue dump-other-cluster,nats-empty,keep,killed-adopt dump-same-cluster,serial
 	pg_upgrade,lagging-mirror,no-backfill before-failover,emit dump-other-cluster,keep,no-backfill,planned`
 
 // DRILLS is "pairs" for all pairs of values, or a list like usualDrills. DRILLS_SEED chooses these scenarios and their details.

@@ -110,7 +110,7 @@ func (d *drill) judgeUndone(e *event) (outcome string, isFine bool) {
 
 func (d *drill) judgeMissing(e *event) (outcome string, isFine bool) {
 	switch {
-	case !e.isEmitted && !(d.has("delete") && e.isLostByNATS):
+	case !e.isEmitted && (!d.has("delete") || !e.isLostByNATS):
 		return "MISSING, though it has a row", false
 	case e.isLostByNATS && d.hasReported(lossReport), e.isEmitted && d.hasReported(emitReport):
 		return "missing without a row, and reported", true

@@ -11,7 +11,7 @@ import (
 
 // factors has the values that the drills cross. The first value of each factor is its default.
 var factors = [][]string{
-	{"postgres-intact", "point-in-time", "before-failover", "dump-same-cluster", "dump-other-cluster", "pg_upgrade"},
+	{"postgres-intact", "point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "dump-other-cluster", "pg_upgrade"},
 	{"nats-intact", "nats-empty", "nats-backup", "mirror", "lagging-mirror"},
 	{"own", "any"},
 	{"inserts", "rows"},

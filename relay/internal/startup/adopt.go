@@ -151,8 +151,8 @@ func (a *Adoption) planAfterSilence(ctx context.Context) ([]adoption.Step, error
 	return slices.DeleteFunc(plan.Steps, func(s adoption.Step) bool { return s.Action <= adoption.AwaitSilence }), err
 }
 
-// claimUnchanged takes ownership of the checkpoint, and records what the plan's writes would hide. It returns an error if a relay
-// has updated the checkpoint since Prepare.
+// claimUnchanged takes ownership of the checkpoint, unless a relay has updated it since Prepare. It records when the checkpoint
+// last advanced, and any hole at its message, since the plan overwrites that evidence.
 func (a *Adoption) claimUnchanged(ctx context.Context, plan adoption.Plan) error {
 	e := a.conns
 	read := a.Facts.Checkpoint

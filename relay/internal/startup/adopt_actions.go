@@ -17,29 +17,29 @@ import (
 
 // actions has the function that carries out each action of a plan.
 var actions = map[adoption.Action]func(*Adoption, context.Context) error{
-	adoption.CheckSilence:    (*Adoption).checkSilence,
-	adoption.TakeStream:      (*Adoption).takeStream,
-	adoption.AnnounceLoss:    (*Adoption).announceLoss,
-	adoption.OpenStream:      (*Adoption).openStream,
-	adoption.ContinueStream:  (*Adoption).continueStream,
-	adoption.AwaitSilence:    (*Adoption).awaitSilence,
-	adoption.RecordConsumers: (*Adoption).recordConsumers,
-	adoption.RecordUndone:    (*Adoption).recordUndone,
-	adoption.RecordMissed:    (*Adoption).recordMissed,
-	adoption.MarkRows:        (*Adoption).markRows,
-	adoption.DropSlot:        (*Adoption).dropSlot,
-	adoption.CreateSlot:      (*Adoption).createSlot,
-	adoption.FindLeftOutRows: (*Adoption).recordLeftOutRows,
-	adoption.AwaitFirstRun:   func(*Adoption, context.Context) error { return nil },
-	adoption.RecordLoss:      (*Adoption).recordLoss,
-	adoption.LeaveStream:     (*Adoption).leaveStream,
-	adoption.RenameStream:    (*Adoption).renameStream,
-	adoption.ContinueAtEnd:   (*Adoption).continueAtEnd,
-	adoption.AcceptTimeline:  (*Adoption).acceptTimeline,
-	adoption.SkipMissedRows:  (*Adoption).skipMissedRows,
-	adoption.OrderBackfill:   (*Adoption).orderBackfill,
-	adoption.BeginAtSlot:     (*Adoption).beginAtSlot,
-	adoption.RenewCheckpoint: (*Adoption).renewCheckpoint,
+	adoption.CheckSilence:         (*Adoption).checkSilence,
+	adoption.TakeStream:           (*Adoption).takeStream,
+	adoption.AnnounceLoss:         (*Adoption).announceLoss,
+	adoption.CreateStream:         (*Adoption).createStream,
+	adoption.ContinueStream:       (*Adoption).continueStream,
+	adoption.AwaitSilence:         (*Adoption).awaitSilence,
+	adoption.RecordConsumers:      (*Adoption).recordConsumers,
+	adoption.RecordUndone:         (*Adoption).recordUndone,
+	adoption.RecordMissed:         (*Adoption).recordMissed,
+	adoption.MarkRows:             (*Adoption).markRows,
+	adoption.DropSlot:             (*Adoption).dropSlot,
+	adoption.CreateSlot:           (*Adoption).createSlot,
+	adoption.FindLeftOutRows:      (*Adoption).recordLeftOutRows,
+	adoption.LeaveSlotToNextStart: func(*Adoption, context.Context) error { return nil },
+	adoption.RecordLoss:           (*Adoption).recordLoss,
+	adoption.LeaveStream:          (*Adoption).leaveStream,
+	adoption.RenameStream:         (*Adoption).renameStream,
+	adoption.ContinueAtEnd:        (*Adoption).continueAtEnd,
+	adoption.AcceptTimeline:       (*Adoption).acceptTimeline,
+	adoption.SkipMissedRows:       (*Adoption).skipMissedRows,
+	adoption.OrderBackfill:        (*Adoption).orderBackfill,
+	adoption.BeginAtSlot:          (*Adoption).beginAtSlot,
+	adoption.RenewCheckpoint:      (*Adoption).renewCheckpoint,
 }
 
 // checkSilence fails at the first new event, since nothing has told the other relay to stop yet.
@@ -48,6 +48,9 @@ func (a *Adoption) checkSilence(ctx context.Context) error { return a.watchStrea
 // awaitSilence gives the other relay time to notice the takeover, and its last messages time to arrive.
 func (a *Adoption) awaitSilence(ctx context.Context) error {
 	if err := a.watchStream(ctx, 3*a.Request.Silence); err != nil {
+		if a.Move.Owner {
+			return fmt.Errorf("THE STREAM NOW BELONGS TO THIS CLUSTER (to undo that, run adopt on the other one), but the move isn't finished: %w", err)
+		}
 		return err
 	}
 	return a.noteTakeover(ctx, a.conns.System.ID)
@@ -99,7 +102,7 @@ func (a *Adoption) announceLoss(ctx context.Context) error {
 	return a.note(ctx, (*provenance.Record).AnnounceLoss)
 }
 
-func (a *Adoption) openStream(ctx context.Context) (err error) {
+func (a *Adoption) createStream(ctx context.Context) (err error) {
 	a.conns.Stream, err = a.conns.Client.OpenStream(ctx, a.configured.Stream)
 	return err
 }
@@ -131,7 +134,7 @@ func (a *Adoption) recordMissed(ctx context.Context) error {
 // markRows marks the rows whose events are among the messages after the checkpoint, and moves the checkpoint along.
 func (a *Adoption) markRows(ctx context.Context) error {
 	e := a.conns
-	// With a clean stop on record, gone messages are skipped. The operator has consented to that if there are any.
+	// Treat the checkpoint as cleanly stopped, so that recordPart skips gone messages. The operator has consented to that.
 	cp := transit.AfterCleanStop(*a.Facts.Checkpoint)
 	rows, err := loadRowRecorder(ctx, e, cp, nil, reusedIDLog{})
 	if err != nil {

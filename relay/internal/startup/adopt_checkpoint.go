@@ -154,8 +154,8 @@ func (a *Adoption) createCheckpoint(ctx context.Context, cp record.Checkpoint) e
 	return a.recordMissed(ctx)
 }
 
-// renewCheckpoint writes the checkpoint of this Postgres cluster. The next start then publishes the pending rows, unless
-// OUTBOX_AFTER_PUBLISH=keep leaves all rows pending.
+// renewCheckpoint writes the checkpoint of this Postgres cluster. The next start then publishes the pending rows, except with
+// OUTBOX_AFTER_PUBLISH=keep or OUTBOX_BACKFILL=false.
 func (a *Adoption) renewCheckpoint(ctx context.Context) error {
 	e := a.conns
 	cp, err := e.DB.Store.Read(ctx)

@@ -36,7 +36,7 @@ func (a *Adoption) Findings() adoption.Facts {
 func (a *Adoption) Reread(ctx context.Context) error {
 	a.found = adoption.Facts{}
 	a.Move = recovery.Move{}
-	return endpoints.InOrder(ctx, a.readDatabase, a.readSlot, a.readStream, a.readMessages)
+	return endpoints.InOrder(ctx, a.readDatabase, a.readStream, a.readSlot, a.readMessages)
 }
 
 func (a *Adoption) readDatabase(ctx context.Context) (err error) {
@@ -79,9 +79,10 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 	found.Name = e.DB.Table.Slot
 	if slot != nil {
 		found.Exists = true
-		found.UnreadBytes = int64(slot.Lag())
+		found.UnreadBytes = slot.Lag()
 	}
 	f := a.Facts
+	f.Stream = nil
 	var plan recovery.Plan
 	if !a.Move.Rows {
 		if found.Fault = AddPublication(ctx, e, &f); found.Fault != nil {
@@ -93,6 +94,7 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 	if f.Checkpoint != nil {
 		plan.Left = f.Server.Left
 		a.lineage, err = readLineage(ctx, e, *f.Checkpoint, plan)
+		found.PredatesRestore = a.lineage.isCopied && hasSkippedWAL(plan.Confirmed, *f.Checkpoint)
 	}
 	return err
 }

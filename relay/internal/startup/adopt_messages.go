@@ -25,18 +25,18 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 	e := a.conns
 	found := &a.found
 	highest := highestIDs{}
-	found.Database.MayBeSetBack = a.lineage.mayBeSetBack(nil)
+	found.Database.MayBeSetBack = a.lineage.mayBeRestored() || a.lineage.hasEvidenceOfRestore(nil) || a.Move.Owner
 	err := a.visitLaterMessages(ctx, func(messages []window.Message) error {
 		if i := slices.IndexFunc(messages, isGone); i >= 0 && found.Stream.FirstGone == 0 {
 			found.Stream.FirstGone = messages[i].Sequence
 		}
-		found.Database.MayBeSetBack = found.Database.MayBeSetBack || a.lineage.mayBeSetBack(messages)
+		found.Database.MayBeSetBack = found.Database.MayBeSetBack || a.lineage.hasEvidenceOfRestore(messages)
 		highest.add(e.DB.Table, listRowIDs(e, messages))
 		undone, err := a.lineage.findUndone(ctx, e, messages)
 		found.Stream.Undone += len(undone)
 		return err
 	})
-	if err != nil || !found.Database.MayBeSetBack && !a.Move.Stream && !a.Move.Owner {
+	if err != nil || !found.Database.MayBeSetBack && !a.Move.Stream {
 		return err
 	}
 	recent, err := a.readRecentMessages(ctx)

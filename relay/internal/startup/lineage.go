@@ -28,11 +28,15 @@ type lineage struct {
 	left pglogrepl.LSN
 	// walEnd is where WAL ended after the checkpoint was read.
 	walEnd pglogrepl.LSN
-	// isReloaded is true if the checkpoint was written in another cluster or table, as before a dump was restored.
-	isReloaded bool
+	// isCopied is true if the checkpoint was written in another cluster or table. That is so after the restore of a dump.
+	isCopied bool
 	// restartedAt is Postgres's start time if that is later than the checkpoint's last update, and otherwise zero. A restart can
 	// be the only sign that the database was restored from a disk snapshot, since such a restore keeps the timeline.
 	restartedAt time.Time
+	// lacksEventsInSlot is true if the slot has vanished, or if it should have had the events of the messages in question and didn't.
+	lacksEventsInSlot bool
+	// expectsOthers is true if other publishers were seen in the stream, or have a subject there.
+	expectsOthers bool
 	// hasMissed is true if events may have bypassed the slot.
 	hasMissed bool
 }
@@ -48,7 +52,9 @@ func readLineage(ctx context.Context, e *endpoints.Conns, claimed record.Checkpo
 	}
 	server := e.System
 	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, left: plan.Left, walEnd: now.WALEnd,
-		isReloaded: recorded.IsReloaded || claimed.SystemID != server.ID, hasMissed: plan.Missed != ""}
+		isCopied: recorded.IsCopied || claimed.SystemID != server.ID, hasMissed: plan.Missed != "",
+		lacksEventsInSlot: plan.Action == recovery.Recreate && !plan.DropSlot,
+		expectsOthers:     claimed.Others != "" || e.Stream.SharedSubject != "" || recorded.HasRegularPublisher()}
 	if started, err := pgtime.Parse(server.Started); err == nil && !claimed.UpdatedAt.After(started) {
 		l.restartedAt = started
 	}
@@ -60,7 +66,7 @@ func (l lineage) hasFailedOver() bool { return l.left != 0 }
 
 // mayBeRestored reports whether the database may have lost transactions since the checkpoint, and given their ids to other rows.
 func (l lineage) mayBeRestored() bool {
-	return l.hasFailedOver() || l.isReloaded || !l.restartedAt.IsZero()
+	return l.hasFailedOver() || l.isCopied || !l.restartedAt.IsZero()
 }
 
 // mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
@@ -87,6 +93,6 @@ func (l lineage) isFromTwin(m window.Message) bool {
 // hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains. Those on
 // other subjects count only in a work queue, where nothing but a sequence remains of them.
 func (l lineage) hasFoundPublisher(found window.Found, removesConsumed bool) bool {
-	return found.Lost > 0 && !l.mayBeSetBack(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
+	return found.Lost > 0 && !l.hasEvidenceOfRestore(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
 		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !l.isFromTwin(m) })
 }

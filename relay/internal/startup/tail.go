@@ -19,7 +19,8 @@ import (
 const tailPart = 8192
 
 // recordTail marks the rows of all messages after the checkpoint as published, and returns the checkpoint at the stream's end. The
-// stored sequence moves along, so that a restart continues from there. The position stays, because no slot tells that of these events.
+// stored sequence moves along, so that a restart continues from there. The position in WAL stays, since these events'
+// positions are unknown without the slot.
 func (r rowRecorder) recordTail(ctx context.Context, cp record.Checkpoint, l lineage) (record.Checkpoint, error) {
 	e := r.conns
 	// A relay may have run after this checkpoint's clean stop, and its messages may still arrive.

@@ -18,25 +18,32 @@ func (l lineage) hasOurOrigin(m window.Message) bool {
 	return !m.Gone && m.Other == "" && (m.Origin == l.origin || m.Origin == "" && m.Stranger == "")
 }
 
-// mayBeSetBack reports whether there is evidence of a failover, restore or move. A crash or restart is none. The messages are
-// those after the checkpoint that match no event of the slot.
-func (l lineage) mayBeSetBack(messages []window.Message) bool {
-	return l.isReloaded || l.claimed.Timeline != l.timeline || slices.ContainsFunc(messages, l.provesRestore)
+// hasEvidenceOfRestore reports whether a failover, restore or move has happened. A crash or restart alone is no evidence. Pass the
+// messages after the checkpoint, without any that have been matched with the slot.
+func (l lineage) hasEvidenceOfRestore(messages []window.Message) bool {
+	return l.isCopied || l.claimed.Timeline != l.timeline || slices.ContainsFunc(messages, l.suggestsRestore)
 }
 
-// provesRestore reports whether the message can't have come from the database as it is now. That reveals the restores that keep
-// both timeline and tables, such as that of a disk snapshot.
-func (l lineage) provesRestore(m window.Message) bool {
-	if !l.hasOurOrigin(m) || m.Sequence <= l.claimed.Sequence || l.restartedAt.IsZero() && !l.hasMissed {
+// suggestsRestore reports whether only a restore explains the message well. That reveals the restores that keep both timeline and
+// tables, such as that of a disk snapshot.
+func (l lineage) suggestsRestore(m window.Message) bool {
+	hasRestarted := !l.restartedAt.IsZero()
+	// After a clean stop, no relay of this database has sent anything.
+	isUnexplained := transit.StoppedCleanly(l.claimed) || hasRestarted && l.lacksEventsInSlot && (m.Gone || m.Commit > l.claimed.Position.Commit)
+	switch {
+	case m.Gone:
+		return hasRestarted && isUnexplained && !l.expectsOthers
+	case !l.hasOurOrigin(m), m.Sequence <= l.claimed.Sequence, !hasRestarted && !l.hasMissed:
 		return false
 	}
-	return m.Commit > l.walEnd || m.Timeline > l.timeline || transit.StoppedCleanly(l.claimed)
+	return isUnexplained || m.Commit > l.walEnd || m.Timeline > l.timeline
 }
 
-// findUndone returns the messages whose events the database may have lost: those of our origin that are gone, have no row, or differ
-// from their row. It returns none without evidence of a restore. Call it before marking rows, which may delete them.
+// findUndone returns the messages whose events the database may have lost. Those are all messages that are gone, and ours that
+// a failover has undone, that have no row, or that differ from their row. Without evidence of a restore, it returns none.
+// Call it before marking rows, which may delete them.
 func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) ([]window.Message, error) {
-	if !l.mayBeSetBack(messages) {
+	if !l.hasEvidenceOfRestore(messages) {
 		return nil, nil
 	}
 	var suspects []window.Message
@@ -101,4 +108,12 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 		return err
 	}
 	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+}
+
+// recordUndoneAfterMatching is recordUndone for the messages that matching has left over. isComplete is false if matching has failed.
+func recordUndoneAfterMatching(ctx context.Context, e *endpoints.Conns, l lineage, found window.Found, isComplete bool) error {
+	change := e.DB.Tables.Change()
+	l.lacksEventsInSlot = isComplete && !l.hasMissed && !change.Events && !change.Messages
+	gone := slices.Repeat([]window.Message{{Gone: true}}, found.Lost)
+	return l.recordUndone(ctx, e, slices.Concat(found.Unmatched, gone))
 }

@@ -41,8 +41,8 @@ const (
 // unmatchedFacts are those by which judgeUnmatched decides.
 type unmatchedFacts struct {
 	hasFailedOver bool
-	// mayBeSetBack is true on any evidence of a restore, even one that has kept the timeline.
-	mayBeSetBack bool
+	// hasEvidenceOfRestore is true on any evidence of a restore, even one that has kept the timeline.
+	hasEvidenceOfRestore bool
 	// isFromTable is true if rows were being published from the table.
 	isFromTable bool
 	deletesRows bool
@@ -59,7 +59,7 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 	switch {
 	case len(messages)+found.Lost == 0:
 		return nil, noUnmatched
-	case f.hasFailedOver, f.mayBeSetBack:
+	case f.hasFailedOver, f.hasEvidenceOfRestore:
 		return messages, lostTransactions
 	case f.isFromTable && f.deletesRows && found.Lost == 0 && allHaveIDs:
 		return messages, deletedRows
@@ -70,7 +70,7 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 // reportUnmatched reports the messages that belong to no event, except those that recordUndone has reported. It returns whether
 // they count as foreign, so that gone messages can't be attributed to events any more.
 func (l lineage) reportUnmatched(e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool) {
-	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), mayBeSetBack: l.mayBeSetBack(found.Unmatched),
+	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), hasEvidenceOfRestore: l.hasEvidenceOfRestore(found.Unmatched),
 		isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
 	n := len(messages) + found.Lost
 	switch cause {

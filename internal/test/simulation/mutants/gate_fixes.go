@@ -9,8 +9,8 @@ var undoneFixes = []guardedFault{
 	},
 	{
 		fault{"startup: a restored dump is no evidence of undone events", "relay/internal/startup/undone.go",
-			"if !l.mayBeSetBack(messages) {", "if !l.hasFailedOver() {"},
-		guard{"internal/test/drills", "TestDrills"},
+			"if !l.hasEvidenceOfRestore(messages) {", "if !l.hasFailedOver() {"},
+		guard{"internal/test/drills", "TestDumpUndoesEvents"},
 	},
 	{
 		fault{"verify: after a move, a repair sends the rows from before the relay", "internal/store/provenance/rows.go",
