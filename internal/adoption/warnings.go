@@ -27,8 +27,9 @@ func (f Facts) addWarnings(plan Plan) Plan {
 		plan.Warnings = append(plan.Warnings, "If this database was restored, the relay can't see what was published after the backup. "+
 			"Consumers may have events that the database lacks, which status does NOT REPORT, and pending rows can REPEAT.")
 	}
-	if f.Stream.FirstGone != 0 && f.Slot.State == SlotReplaceable {
-		plan.Warnings = append(plan.Warnings, "Messages after the checkpoint are consumed or expired. If their rows are pending here, these events REPEAT.")
+	if f.Stream.FirstGone != 0 && !f.Move.Rows {
+		plan.Warnings = append(plan.Warnings, "Messages after the checkpoint are consumed or expired. After a restore, their events can REPEAT, "+
+			"and the relay may stop at its start to ask for your consent.")
 	}
 	// An interrupted takeover may have moved the checkpoint past messages that are gone.
 	return f.addIDAdvice(plan, isBlind || f.Stream.FirstGone != 0 || f.IsInterrupted)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -23,7 +24,7 @@ type Record struct {
 	CanStore     bool      // migrate has added the column
 	HasPublished bool      // the relay has, by its checkpoint
 	StartedAt    time.Time // the relay's first run; zero if that is not recorded
-	// IsCopied is true if the last start ran in another database or with another checkpoint table. That is so after the restore of a dump.
+	// IsCopied is true if the last start had another checkpoint table in the same cluster. That is so after the restore of a dump.
 	IsCopied bool
 
 	// leftOutXID is the record of NoteLeftOut, or 0 if there is none.
@@ -49,7 +50,8 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	}
 	r.StartedAt = started.Time
 	if r.Database != database {
-		r.IsCopied = r.Database != ""
+		cluster, _, _ := strings.Cut(database, " ")
+		r.IsCopied = strings.HasPrefix(r.Database, cluster+" ")
 		r.forgetDatabase()
 		r.Database = database
 	}

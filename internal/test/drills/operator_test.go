@@ -34,7 +34,7 @@ func (d *drill) followManual() {
 	if d.has("nats-empty", "nats-backup") {
 		d.recreateConsumer()
 	}
-	d.startRelay()
+	d.startOrFollowRefusal()
 	d.reports = d.readStatus()
 	d.repair()
 	if strings.Contains(d.readStatus(), "--accept-gaps") {
@@ -46,11 +46,26 @@ func (d *drill) followManual() {
 	d.transcript.WriteString(d.relay.Logs())
 }
 
-// followAdopt runs adopt without flags, and then whatever its last line names.
-func (d *drill) followAdopt() {
-	backfill := d.env["OUTBOX_BACKFILL"]
-	defer func() { d.env["OUTBOX_BACKFILL"] = backfill }()
-	var flags, earlier []string
+// startOrFollowRefusal allows the one refusal that the manual announces. Only a start can compare consumed messages with the slot.
+func (d *drill) startOrFollowRefusal() {
+	d.relay = testenv.StartBinary(d, d.binary, d.env)
+	testenv.Eventually(d, "the relay to stream or stop", func() bool { return strings.Contains(d.relay.Logs(), "msg=streaming") || !d.relay.Running() })
+	if d.relay.Running() {
+		d.require("wait")
+		return
+	}
+	if !d.has("work-queue") || !strings.Contains(d.relay.Logs(), "`outbox-relay adopt --stream-end`") {
+		d.Fatal("the relay doesn't start")
+	}
+	d.transcript.WriteString(d.relay.Logs())
+	d.awaitFreeSlot()
+	d.followAdopt("--stream-end")
+	d.startRelay()
+}
+
+// followAdopt runs adopt, and then whatever its last line names.
+func (d *drill) followAdopt(flags ...string) {
+	var earlier []string
 	for {
 		args := slices.Concat([]string{"adopt", "--yes", "--wait", "1s"}, flags)
 		_, wouldSucceed := d.run(append(args, "--dry-run")...)

@@ -142,6 +142,9 @@ func (d *drill) describeStream(name string, subjects ...string) jetstream.Stream
 	if d.has("work-queue") {
 		config.Retention = jetstream.WorkQueuePolicy
 	}
+	if d.has("own") {
+		config.Duplicates = 100 * time.Millisecond // a real restore takes longer than the window, too
+	}
 	return config
 }
 

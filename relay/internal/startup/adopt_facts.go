@@ -94,7 +94,11 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 	if f.Checkpoint != nil {
 		plan.Left = f.Server.Left
 		a.lineage, err = readLineage(ctx, e, *f.Checkpoint, plan)
-		found.PredatesRestore = a.lineage.isCopied && hasSkippedWAL(plan.Confirmed, *f.Checkpoint)
+		found.PredatesRestore = a.lineage.isCopied
+		// With this flag, the operator says that a start has failed to match the messages with the slot.
+		if a.Request.Flags.HasAny(adoption.StreamEnd) {
+			a.lineage = a.lineage.afterMatching(e)
+		}
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
@@ -82,7 +83,8 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 		return matching{}, recordRefusal(ctx, e, refusal)
 	}
 	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
-	if err := recordUndoneAfterMatching(ctx, e, a.lineage, m.found, err == nil); err != nil {
+	gone := slices.Repeat([]window.Message{{Gone: true}}, m.found.Lost)
+	if err := a.lineage.afterMatching(e).recordUndone(ctx, e, slices.Concat(m.found.Unmatched, gone)); err != nil {
 		return matching{}, err
 	}
 	if err == nil {

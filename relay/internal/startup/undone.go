@@ -110,10 +110,10 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
 }
 
-// recordUndoneAfterMatching is recordUndone for the messages that matching has left over. isComplete is false if matching has failed.
-func recordUndoneAfterMatching(ctx context.Context, e *endpoints.Conns, l lineage, found window.Found, isComplete bool) error {
+// afterMatching returns the lineage by which to judge messages that match no event of the slot.
+func (l lineage) afterMatching(e *endpoints.Conns) lineage {
 	change := e.DB.Tables.Change()
-	l.lacksEventsInSlot = isComplete && !l.hasMissed && !change.Events && !change.Messages
-	gone := slices.Repeat([]window.Message{{Gone: true}}, found.Lost)
-	return l.recordUndone(ctx, e, slices.Concat(found.Unmatched, gone))
+	hasOtherExplanation := l.hasMissed || change.Events || change.Messages
+	l.lacksEventsInSlot = l.lacksEventsInSlot || !hasOtherExplanation
+	return l
 }
