@@ -56,7 +56,7 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 	if batch.End.Compare(held.checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
 		batch.End = held.checkpoint.Position
 	}
-	lineage, err := readLineage(ctx, e, held.claimed, held.plan)
+	lineage, err := readLineageAt(ctx, e, held.claimed, held.plan, now.WALEnd)
 	if err != nil {
 		return acquisition{}, err
 	}

@@ -42,16 +42,21 @@ type lineage struct {
 }
 
 func readLineage(ctx context.Context, e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan) (lineage, error) {
-	recorded, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
-	if err != nil {
-		return lineage{}, err
-	}
 	now, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
 		return lineage{}, err
 	}
+	return readLineageAt(ctx, e, claimed, plan, now.WALEnd)
+}
+
+// readLineageAt is readLineage for a caller that has already read where WAL ends.
+func readLineageAt(ctx context.Context, e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan, walEnd pglogrepl.LSN) (lineage, error) {
+	recorded, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
+	if err != nil {
+		return lineage{}, err
+	}
 	server := e.System
-	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, left: plan.Left, walEnd: now.WALEnd,
+	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, left: plan.Left, walEnd: walEnd,
 		isCopied: recorded.IsCopied || claimed.SystemID != server.ID, hasMissed: plan.Missed != "",
 		lacksEventsInSlot: plan.Action == recovery.Recreate && !plan.DropSlot,
 		expectsOthers:     claimed.Others != "" || e.Stream.SharedSubject != "" || recorded.HasRegularPublisher()}

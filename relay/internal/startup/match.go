@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
@@ -83,8 +82,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 		return matching{}, recordRefusal(ctx, e, refusal)
 	}
 	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
-	gone := slices.Repeat([]window.Message{{Gone: true}}, m.found.Lost)
-	if err := a.lineage.afterMatching(e).recordUndone(ctx, e, slices.Concat(m.found.Unmatched, gone)); err != nil {
+	if err := a.lineage.afterMatching(e).recordUndone(ctx, e, listLeftOver(m.found)); err != nil {
 		return matching{}, err
 	}
 	if err == nil {

@@ -93,9 +93,11 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 	if err != nil || len(undone) == 0 {
 		return err
 	}
-	e.Report.Metrics.Stream.Phantoms.Add(float64(len(undone)))
+	for _, m := range undone {
+		e.Report.Metrics.Stream.Phantoms.Add(float64(1 + m.Before))
+	}
 	var ids []string
-	for some := range slices.Chunk(slices.DeleteFunc(undone, func(m window.Message) bool { return m.Gone }), 100) {
+	for some := range slices.Chunk(slices.DeleteFunc(undone, isGone), 100) {
 		for _, m := range some {
 			ids = append(ids, m.ID)
 		}
@@ -108,6 +110,15 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 		return err
 	}
 	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+}
+
+// listLeftOver returns the messages that match no event. One entry stands for all that are gone, since other publishers can
+// have sent millions through a work queue.
+func listLeftOver(found window.Found) []window.Message {
+	if found.Lost == 0 {
+		return found.Unmatched
+	}
+	return append(slices.Clip(found.Unmatched), window.Message{Gone: true, Before: found.Lost - 1})
 }
 
 // afterMatching returns the lineage by which to judge messages that match no event of the slot.
