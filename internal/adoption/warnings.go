@@ -57,6 +57,7 @@ func (f Facts) addIDAdvice(plan Plan, hasUnreadMessages bool) Plan {
 		advice = "Some messages are gone or weren't read, so replace " + unknownID + " by the highest id that a consumer has seen, plus a margin."
 	}
 	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences give used ids again, "+
-		"and inboxes drop such events. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS; it never lowers a sequence. "+advice)
+		"and inboxes drop such events. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS. "+
+		"While nobody inserts, it can't lower a sequence. "+advice)
 	return plan
 }
