@@ -267,14 +267,14 @@ var (
 		Remedy: "set OUTBOX_HTTP_ADDR to a free port"})
 	ConsumerStuck = declare(Kind{Name: "consumer_stuck", Effect: Notice,
 		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
-		Remedy: "start its service; if that fails at this message, fix it, or have it terminate the message"})
+		Remedy: "start its service; if that fails at this message, fix it, or have it save the message as a dead letter"})
 	ConsumerMissing = declare(Kind{Name: "consumer_missing", Effect: Notice,
 		Message: "NATS lists a consumer as missing", Ended: "NATS lists no more consumers as missing",
 		Remedy: "start the NATS servers that have its replicas"})
 	ConsumerUnmatched = declare(Kind{Name: "consumer_unmatched", Effect: Notice,
 		Message: "a consumer's filter matches none of the relay's subjects", Ended: "no more consumers without a matching subject",
-		Remedy: "check OUTBOX_SUBJECT; before you change it, add the new subjects to the consumer's filters. If it has changed already, " +
-			"an edited filter skips the events since then: create the consumer again instead, starting before the change. " +
+		Remedy: "check OUTBOX_SUBJECT; before you change it, add the new subjects to the consumer's filters, also in the code that declares it. " +
+			"If the variable has changed already, an edited filter skips the events since then: create the consumer again instead, starting before the change. " +
 			"Delete a consumer that nobody needs"})
 	NotChecked = declare(Kind{Name: "not_checked", Effect: Notice, Level: slog.LevelInfo,
 		Message: "a check could not be made", Ended: "all checks could be made",

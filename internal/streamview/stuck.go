@@ -25,6 +25,9 @@ type Stuck struct {
 	Paused   bool      `json:"paused"` // somebody has paused the consumer
 	// IsSought says that the message has the origin of Stream.OfOrigin.
 	IsSought bool `json:"-"`
+	// MaxAge is the stream's age limit, or 0 if it has none. It counts from Stored, the time at which the message was stored.
+	MaxAge time.Duration `json:"-"`
+	Stored time.Time     `json:"-"`
 }
 
 // Sightings has the times at which consumers were first seen at their oldest message, where their info doesn't say since when they are there.
@@ -97,7 +100,8 @@ func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings)
 		return nil, nil
 	}
 	since = slices.MaxFunc([]time.Time{since, oldest.Stored}, time.Time.Compare)
-	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused, IsSought: s.IsSought(oldest)}, nil
+	return &Stuck{Sequence: oldest.Sequence, ID: oldest.EventID(), Since: since, Loops: loops, Paused: c.info.Paused, IsSought: s.IsSought(oldest),
+		MaxAge: info.Config.MaxAge, Stored: oldest.Stored}, nil
 }
 
 // findOldest returns the first message that the consumer isn't done with, or nil. Until the first ack, the floor can be before its start.

@@ -601,6 +601,16 @@ var liveCases = []boardCase{
 				!strings.Contains(problems[1].What, "consumer audit is stuck at message 1 ") {
 				t.Errorf("status has %+v", problems)
 			}
+			stream, err := b.js.Stream(t.Context(), "EVENTS")
+			b.must(err)
+			config := stream.CachedInfo().Config
+			config.MaxAge = 24 * time.Hour
+			_, err = b.js.UpdateStream(t.Context(), config)
+			b.must(err)
+			expiring := scene{bundle: b}.statusProblems()
+			if strings.Contains(fmt.Sprint(problems), "expire") || !strings.Contains(fmt.Sprint(expiring), "events expire") {
+				t.Errorf("status has %+v without an age limit, and %+v with one", problems, expiring)
+			}
 			isFixed.Store(true)
 			failing.Stop()
 			working, err := email.Consume(func(m jetstream.Msg) { _ = m.Ack() })

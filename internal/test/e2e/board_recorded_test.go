@@ -239,6 +239,9 @@ var recordedCases = []boardCase{
 		edits: edits{func(w *world) { w.Variables.MaxBytes = 1 << 30 }}},
 	{name: "paused consumer", kinds: kinds{problem.ConsumerStuck}, says: "nats consumer resume",
 		edits: edits{addConsumer(streamview.Consumer{Stuck: &streamview.Stuck{Paused: true}})}},
+	{name: "paused consumer whose events expire", kinds: kinds{problem.ConsumerStuck},
+		says:  "expire .* the next one at 2026-01-01 01:00:00 UTC.*nats consumer resume.*--max-age.*replay --from",
+		edits: edits{addConsumer(streamview.Consumer{Stuck: &streamview.Stuck{Paused: true, MaxAge: time.Hour, Stored: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}})}},
 	{name: "missing consumer without settings", kinds: kinds{problem.ConsumerMissing}, says: "it isn't known whether it is durable",
 		edits: edits{addConsumer(streamview.Consumer{Missing: true})}},
 }

@@ -1,6 +1,7 @@
 package checks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -69,7 +70,21 @@ func describeStuck(c streamview.Consumer, name string) *fault.Error {
 	}
 	f.What = fmt.Sprintf("consumer %s is stuck at %s since %s, %s; its backlog is %s",
 		name, message, figure.Time(c.Stuck.Since), state, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged)))
+	if c.Stuck.MaxAge > 0 {
+		addExpiry(f, c)
+	}
 	return f
+}
+
+// addExpiry says that the stream's age limit will remove a stuck consumer's events. Earlier ones may have expired already, so the time
+// of its oldest message is no safe start for a replay.
+func addExpiry(f *fault.Error, c streamview.Consumer) {
+	f.What += fmt.Sprintf(". Its unhandled events expire at the stream's age limit of %s, the next one at %s",
+		figure.Span(c.Stuck.MaxAge), figure.Time(c.Stuck.Stored.Add(c.Stuck.MaxAge)))
+	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) +
+		". If that takes too long, raise the age limit first: `" + quote.StreamCommand("edit", c.Stream, "--max-age=DURATION") + "`. " +
+		"If events have expired, run `outbox-relay replay --from TIME` once the consumer works, with a time well before the last event " +
+		"that it handled before it got stuck. Only events that still have a row can be replayed, and all consumers get them again"
 }
 
 func describeMissing(c streamview.Consumer, name string) *fault.Error {
