@@ -12,10 +12,8 @@ interface OrderPlaced {
   quantity: number
 }
 
-const db = new pg.Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 10_000, query_timeout: 10_000 })
-// A connection was lost, in use or idle: the next query makes another.
-db.on('connect', (client) => client.on('error', (err) => console.error(err.message)))
-db.on('error', () => {})
+const db = new pg.Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 10_000 })
+db.on('error', (err) => console.error(err.message)) // an idle connection was lost: the next query opens another
 const nc = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1 })
 const stop = new AbortController()
 process.once('SIGTERM', () => stop.abort())

@@ -21,8 +21,27 @@ create table inbox (
     event_id   text not null,
     version    text not null default '', -- the header Outbox-Version, if the message has it
     handled_at timestamptz not null default now(),
+    swept_at   timestamptz,              -- the newest sweep of this id, as of handled_at; 1970 if there was none
     primary key (consumer, source, event_id, version)
 );
+create index inbox_latest_version on inbox (consumer, source, event_id, handled_at) where version <> '';
+
+-- Events that can't be handled. To try one again, set its column retry to true.
+create table dead_letters (
+    id        bigint generated always as identity primary key,
+    consumer  text not null,
+    source    text not null, -- source, event_id and version are empty if the inbox can't store them
+    event_id  text not null,
+    version   text not null,
+    subject   text not null,
+    header    bytea not null, -- JSON. Header and payload are bytea, since text and jsonb reject some values
+    payload   bytea not null,
+    error     text not null,
+    failed_at timestamptz not null default now(),
+    retry     boolean not null default false
+);
+create index on dead_letters (consumer, event_id);
+create index on dead_letters (consumer, id) where retry;
 
 -- The warehouse's.
 create table shelf (

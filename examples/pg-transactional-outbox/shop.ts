@@ -6,7 +6,7 @@
 import { randomUUID } from 'node:crypto'
 import { once } from 'node:events'
 import { setTimeout } from 'node:timers/promises'
-import { AckPolicy, jetstream, jetstreamManager } from '@nats-io/jetstream'
+import { AckPolicy, JetStreamApiError, jetstream, jetstreamManager } from '@nats-io/jetstream'
 import { connect, headers } from '@nats-io/transport-node'
 import pg from 'pg'
 import {
@@ -39,7 +39,7 @@ const config: PollingListenerConfig = {
   },
 }
 const logger = getDefaultLogger('shop')
-const db = new pg.Pool(config.dbListenerConfig)
+const db = new pg.Pool({ ...config.dbListenerConfig, connectionTimeoutMillis: 20_000, statement_timeout: 20_000, query_timeout: 25_000 })
 const nc = await connect({ servers: process.env.NATS_URL })
 const stopped = once(process, 'SIGTERM')
 
@@ -95,8 +95,13 @@ async function forward(): Promise<void> {
 /** Records each event that it gets, and stops at a message that is none of the shop's. */
 async function consume(): Promise<void> {
   const consumer = await jetstream(nc).consumers.get('SHOP', 'shipping')
-  const messages = await consumer.consume()
+  const messages = await consumer.consume({ abort_on_missing_resource: true })
   void stopped.then(() => messages.close())
+  // The library doesn't report an outage, or a consumer that was lost during one.
+  const check = setInterval(() => consumer.info().catch((err: unknown) => {
+    if (err instanceof JetStreamApiError && err.status === 404) messages.stop(err)
+    else console.error('waiting for NATS', String(err))
+  }), 5000)
   console.log('consuming')
   for await (const message of messages) {
     const event = message.json<CloudEvent>()
@@ -105,6 +110,8 @@ async function consume(): Promise<void> {
     await db.query('insert into received values ($1, $2, $3)', [event.id, event.subject, JSON.stringify(event.data)])
     message.ack()
   }
+  clearInterval(check)
+  if (nc.isClosed()) throw await nc.closed() ?? new Error('the connection to NATS is closed')
 }
 
 const part = [setup, consume, forward, write].find(({ name }) => name === process.argv[2])

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"log"
 	"os"
 	"os/signal"
@@ -20,54 +21,132 @@ import (
 	"outbox-relay-examples/orders/inbox"
 )
 
-// patience is how long a group waits for the rest of its transaction: longer than an outage of the relay.
-const patience = 10 * time.Minute
+const (
+	// patience is how long a group waits for the rest of its transaction: longer than an outage of the relay.
+	patience = 10 * time.Minute
+	// timeout limits the work for one group. After it, the program exits with an error.
+	timeout = time.Minute
+	// heartbeat is how often NATS confirms an idle subscription.
+	heartbeat = 2 * time.Second
+)
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	must(err)
-	_, err = db.Exec(ctx, `create table if not exists consumed (consumer text primary key, sequence bigint not null)`)
-	must(err)
-	var last uint64
-	must(db.QueryRow(ctx, `select coalesce(max(sequence), 0) from consumed where consumer = 'transactions'`).Scan(&last))
-
-	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1))
+	createTable(ctx, db)
+	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1),
+		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { log.Print("waiting for NATS: ", err) }))
 	must(err)
 	js, err := jetstream.New(nc)
 	must(err)
-	// A durable consumer would deliver the beginning of a transaction again after its end.
-	consumer, err := js.OrderedConsumer(ctx, "EVENTS", jetstream.OrderedConsumerConfig{
-		DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: last + 1,
-	})
-	must(err)
-	messages, err := consumer.Messages()
-	must(err)
-	context.AfterFunc(ctx, messages.Stop)
+	for {
+		stream, err := js.Stream(ctx, "EVENTS")
+		if err == nil {
+			err = consume(ctx, db, stream)
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		if nc.IsClosed() || errors.Is(err, jetstream.ErrStreamNotFound) {
+			must(errors.Join(err, nc.LastError()))
+		}
+		log.Print("waiting for NATS: ", err)
+		time.Sleep(time.Second)
+	}
+}
+
+// consume handles groups from the stored position on. It returns at any interruption, since the stream may have been restored meanwhile.
+func consume(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) error {
+	start, err := findStart(ctx, db, stream)
+	if err != nil {
+		return err
+	}
+	// A consumer with acks would deliver the beginning of a transaction again after its end.
+	consumer, err := stream.CreateConsumer(ctx, jetstream.ConsumerConfig{DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: start,
+		AckPolicy: jetstream.AckNonePolicy, MemoryStorage: true, Replicas: 1, InactiveThreshold: 5 * time.Minute})
+	if err != nil {
+		return err
+	}
+	messages, err := consumer.Messages(jetstream.PullHeartbeat(heartbeat))
+	if err != nil {
+		return err
+	}
+	defer messages.Stop()
+	defer context.AfterFunc(ctx, messages.Stop)()
 	var group []jetstream.Msg
+	var received uint64
 	for {
 		msg, err := messages.Next(jetstream.NextMaxWait(patience))
-		switch {
-		case errors.Is(err, jetstream.ErrMsgIteratorClosed) && ctx.Err() != nil:
-			return
-		case errors.Is(err, nats.ErrTimeout): // the last event was parked, and nothing follows
-			group = handle(ctx, db, group)
-			continue
+		if errors.Is(err, nats.ErrTimeout) {
+			// If NATS answers, the group's last event was parked, and nothing follows.
+			if _, err = consumer.Info(ctx); err == nil {
+				group = handle(ctx, db, group)
+				continue
+			}
 		}
-		must(err)
-		if msg.Headers().Get("Outbox-Position") == "" {
-			log.Printf("ignored a message on %s: it has no Outbox-Position, so it isn't from the relay", msg.Subject())
-			continue
+		if err != nil {
+			return err
 		}
-		if len(group) > 0 && transaction(msg) != transaction(group[0]) { // the last event was parked
-			group = handle(ctx, db, group)
+		received++
+		if meta, err := msg.Metadata(); err != nil || meta.Sequence.Consumer != received {
+			return cmp.Or(err, errors.New("a delivery was lost"))
 		}
-		group = append(group, msg)
-		if msg.Headers().Get("Outbox-Last") != "" || strings.HasSuffix(transaction(msg), "/0/0") { // 0/0: from the table
-			group = handle(ctx, db, group)
-		}
+		group = addToGroup(ctx, db, group, msg)
 	}
+}
+
+// findStart returns the sequence after the last handled message. If the stream was restored or replaced, that number means nothing.
+// It returns 1 then, and the inbox drops the events that were handled before.
+func findStart(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) (uint64, error) {
+	last, storedAt := readPosition(ctx, db)
+	state := stream.CachedInfo().State
+	if last < max(state.FirstSeq, 1) {
+		return last + 1, nil
+	}
+	msg, err := stream.GetMsg(ctx, last)
+	if err != nil && !errors.Is(err, jetstream.ErrMsgNotFound) {
+		return 0, fmt.Errorf("read message %d: %w", last, err)
+	}
+	if err == nil && (storedAt == 0 || storedAt == msg.Time.UnixNano()) {
+		return last + 1, nil
+	}
+	log.Printf("the stream no longer has the message that was handled as number %d: reading it from the start", last)
+	return 1, nil
+}
+
+func createTable(ctx context.Context, db *pgxpool.Pool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_, err := db.Exec(ctx, `create table if not exists consumed (consumer text primary key, sequence bigint not null);
+		alter table consumed add column if not exists stored_at bigint`)
+	must(err)
+}
+
+// readPosition returns the sequence of the last handled message, and when NATS stored it, in Unix nanoseconds. Each is 0 if it isn't known.
+func readPosition(ctx context.Context, db *pgxpool.Pool) (sequence uint64, storedAt int64) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	must(db.QueryRow(ctx, `select coalesce(max(sequence), 0), coalesce(max(stored_at), 0) from consumed where consumer = 'transactions'`).
+		Scan(&sequence, &storedAt))
+	return sequence, storedAt
+}
+
+// addToGroup handles each group that the message completes, and returns the messages that still wait.
+func addToGroup(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg, msg jetstream.Msg) []jetstream.Msg {
+	if msg.Headers().Get("Outbox-Position") == "" || inbox.EventID(msg.Headers()) == "" {
+		log.Printf("ignored a message on %s: it has no Outbox-Position or no id, so it isn't from the relay", msg.Subject())
+		return group
+	}
+	if len(group) > 0 && transaction(msg) != transaction(group[0]) { // the last event was parked
+		group = handle(ctx, db, group)
+	}
+	group = append(group, msg)
+	if msg.Headers().Get("Outbox-Last") != "" || strings.HasSuffix(transaction(msg), "/0/0") { // 0/0: from the table
+		return handle(ctx, db, group)
+	}
+	return group
 }
 
 // transaction is the position without the event's number: all events of a transaction have the same.
@@ -82,22 +161,28 @@ func handle(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg) []jets
 	if len(group) == 0 {
 		return nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
 	must(pgx.BeginFunc(ctx, db, func(tx pgx.Tx) error {
 		events := 0
 		for _, msg := range group {
-			tag, err := tx.Exec(ctx, `insert into inbox (consumer, event_id, version) values ('transactions', $1, $2) on conflict do nothing`,
-				inbox.EventID(msg.Headers()), msg.Headers().Get("Outbox-Version"))
+			// The key needs no source, since a stream with groups has only one outbox.
+			event := inbox.Event{ID: inbox.EventID(msg.Headers()), Version: msg.Headers().Get("Outbox-Version"), Header: msg.Headers()}
+			isNew, err := inbox.Record(ctx, tx, "transactions", event)
 			if err != nil {
 				return err
 			}
-			events += int(tag.RowsAffected()) // 0: a replay of an event that was handled
+			if isNew {
+				events++
+			}
 		}
 		log.Printf("transaction %s: %d events", transaction(group[0]), events) // the work
 		last, err := group[len(group)-1].Metadata()
 		if err != nil {
 			return err
 		}
-		_, err = tx.Exec(ctx, `insert into consumed values ('transactions', $1) on conflict (consumer) do update set sequence = excluded.sequence`, last.Sequence.Stream)
+		_, err = tx.Exec(ctx, `insert into consumed values ('transactions', $1, $2) on conflict (consumer) do update set sequence = $1, stored_at = $2`,
+			last.Sequence.Stream, last.Timestamp.UnixNano())
 		return err
 	}))
 	return nil

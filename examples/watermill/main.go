@@ -23,11 +23,14 @@ import (
 	"github.com/ThreeDotsLabs/watermill/components/forwarder"
 	"github.com/ThreeDotsLabs/watermill/message"
 	_ "github.com/jackc/pgx/v5/stdlib"
+	natsgo "github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 )
 
 const (
 	outboxTopic = "outbox" // its table is watermill_outbox
 	ordersTopic = "orders" // the subject, and the name of its stream
+	durable     = "shipping"
 )
 
 var logger = watermill.NewStdLogger(false, false)
@@ -115,10 +118,12 @@ func consume(ctx context.Context, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	stream, err := nats.NewSubscriber(nats.SubscriberConfig{
-		URL:       os.Getenv("NATS_URL"),
-		JetStream: nats.JetStreamConfig{AutoProvision: true, DurablePrefix: "shipping"},
-	}, logger)
+	conn, err := natsgo.Connect(os.Getenv("NATS_URL"))
+	if err != nil {
+		return err
+	}
+	config := nats.SubscriberConfig{JetStream: nats.JetStreamConfig{AutoProvision: true, DurablePrefix: durable}}
+	stream, err := nats.NewSubscriberWithNatsConn(conn, config.GetSubscriberSubscriptionConfig(), logger)
 	if err != nil {
 		return err
 	}
@@ -127,12 +132,45 @@ func consume(ctx context.Context, db *sql.DB) error {
 		return err
 	}
 	log.Print("consuming")
-	for event := range events {
-		_, err := db.ExecContext(context.WithoutCancel(ctx), `insert into received values ($1, $2, $3)`, event.UUID, event.Metadata.Get("order"), string(event.Payload))
-		if err != nil {
-			return err
+	for err == nil {
+		select {
+		case event, isOpen := <-events:
+			if !isOpen {
+				return stream.Close()
+			}
+			err = recordEvent(ctx, db, event)
+		case <-time.After(5 * time.Second):
+			err = checkConsumer(ctx, conn)
 		}
-		event.Ack()
 	}
-	return stream.Close()
+	return err
+}
+
+func recordEvent(ctx context.Context, db *sql.DB, event *message.Message) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 20*time.Second)
+	defer cancel()
+	_, err := db.ExecContext(ctx, `insert into received values ($1, $2, $3)`, event.UUID, event.Metadata.Get("order"), string(event.Payload))
+	if err != nil {
+		return err
+	}
+	event.Ack()
+	return nil
+}
+
+// checkConsumer returns the faults that need a restart, and logs the others. The subscription reports neither.
+func checkConsumer(ctx context.Context, conn *natsgo.Conn) error {
+	js, err := jetstream.New(conn)
+	if err != nil {
+		return err
+	}
+	consumer, err := js.PushConsumer(ctx, ordersTopic, durable)
+	switch {
+	case conn.IsClosed(), errors.Is(err, jetstream.ErrConsumerNotFound), errors.Is(err, jetstream.ErrStreamNotFound):
+		return errors.Join(err, conn.LastError())
+	case err != nil:
+		log.Print("waiting for NATS: ", err)
+	case !consumer.CachedInfo().PushBound:
+		return errors.New("the consumer no longer delivers to this process: restart it")
+	}
+	return nil
 }

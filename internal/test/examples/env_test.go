@@ -130,16 +130,6 @@ func (s *shop) publishMinimal(event, payload string) {
 	}
 }
 
-// publishVersions publishes a row as the relay does with OUTBOX_HEADERS=minimal: a first version, and a second one twice.
-func (s *shop) publishVersions(event, payload string) {
-	s.Helper()
-	for _, header := range []nats.Header{{"Nats-Msg-Id": {event}, "Outbox-Version": {"a"}},
-		{"Nats-Msg-Id": {event + ":sweep-1x"}, "Outbox-Version": {"b"}}, {"Nats-Msg-Id": {event + ":sweep-2x"}, "Outbox-Version": {"b"}}} {
-		_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: "events.order.placed", Data: []byte(payload), Header: header})
-		s.must(err)
-	}
-}
-
 // awaitAnswered waits until the consumer has answered so many messages for good,
 // and has none at hand.
 func (s *shop) awaitAnswered(consumer string, n uint64) {

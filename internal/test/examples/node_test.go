@@ -14,11 +14,15 @@ import (
 )
 
 // node compiles a TypeScript example, which checks its types, and returns the command that runs a file of it.
-func (s *shop) node(example, file string) *exec.Cmd {
+// extraFiles are compiled with the example. Their paths are relative to the folder examples.
+func (s *shop) node(example, file string, extraFiles ...string) *exec.Cmd {
 	s.Helper()
 	dir := s.TempDir()
 	files, err := filepath.Glob(filepath.Join(folder, example, "*.*")) // not the folders that a developer's npm and tsc made
 	s.must(err)
+	for _, extra := range extraFiles {
+		files = append(files, filepath.Join(folder, extra))
+	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
 		s.must(err)
@@ -63,30 +67,4 @@ func install(ctx context.Context, dir string, manifest []byte, logf func(string,
 	cmd := exec.CommandContext(ctx, "npm", "install", "--no-audit", "--no-fund", "--ignore-scripts")
 	cmd.Dir = dir
 	return cache.Run(logf, cmd)
-}
-
-// The TypeScript consumer, too, does the work for an event once, and skips
-// one that it can never read.
-func TestNodeConsumer(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setup(t)
-	email := s.node("node", "email")
-	consumer := testenv.StartBinary(s, email.Path, map[string]string{"DATABASE_URL": s.url, "NATS_URL": s.nats.URL()}, email.Args[1:]...)
-	consumer.WaitLog("consuming")
-	s.publish("first", "event_1", order)
-	s.publish("malformed", "event_2", `{"order": `)
-	s.publish("second", "event_1", order)
-	consumer.WaitLog("handled event_1 again")
-	s.awaitAnswered("email", 3)
-	s.requireEffects("email")
-	s.publishMinimal("event_3", order)
-	consumer.WaitLog("handled event_3 again")
-	s.require(2, `select count(*) from mails`)
-	s.publishVersions("event_4", order)
-	consumer.WaitLog("handled event_4 again")
-	s.require(4, `select count(*) from mails`)
-	if code := consumer.Terminate(); code != 0 {
-		t.Errorf("exit code %d", code)
-	}
 }

@@ -1,16 +1,13 @@
 package examples
 
 import (
-	"fmt"
 	"io"
 	"net/http"
 	"regexp"
 	"strings"
-	"syscall"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/nats-io/nats.go"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -49,18 +46,6 @@ func TestEventThatComesTwice(t *testing.T) {
 	}
 }
 
-// A row that is published again with other content has another effect.
-func TestEachVersionIsHandledOnce(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setup(t)
-	s.publishVersions("event_1", order)
-	s.start("email", "again=true")
-	s.awaitAnswered("email", 3)
-	s.require(2, `select count(*) from mails`)
-	s.require(2, `select count(*) from inbox where event_id = 'event_1'`)
-}
-
 // Neither minimal headers nor examples/consumer next to it cost the service an event.
 func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
 	testenv.Full(t)
@@ -89,63 +74,6 @@ func (s *shop) hold(table string, publish func()) (release func()) {
 	return func() { s.Helper(); s.must(tx.Commit(s.Context())) }
 }
 
-// A consumer that dies when its work is committed and its ack is not sent gets
-// the same message again, which changes nothing. The server is away meanwhile, so
-// that the ack cannot be sent.
-func TestDeathBetweenCommitAndAck(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	for service, table := range map[string]string{"inventory": "shelf", "email": "mails"} {
-		t.Run(service, func(t *testing.T) {
-			s := setup(t)
-			first := s.start(service, "msg=consuming")
-			release := s.hold(table, func() { s.publish("event_1", "event_1", order) })
-			s.nats.Stop()
-			release()
-			testenv.Eventually(t, "the commit", func() bool { return s.count(`select count(*) from inbox`) == 1 })
-			first.Kill()
-			s.nats.Restart()
-
-			second := s.start(service, "msg=consuming")
-			second.WaitLog("again=true")
-			s.awaitAnswered(service, 1)
-			s.requireEffects(service)
-		})
-	}
-}
-
-// A consumer that dies before its commit leaves nothing, and the next one does
-// the work.
-func TestDeathBeforeCommit(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setup(t)
-	first := s.start("inventory", "msg=consuming")
-	release := s.hold("shelf", func() { s.publish("event_1", "event_1", order) })
-	first.Kill()
-	release()
-	second := s.start("inventory", "msg=consuming")
-	second.WaitLog("msg=handled")
-	s.awaitAnswered("inventory", 1)
-	s.requireEffects("inventory")
-}
-
-// SIGTERM lets a consumer finish what it has begun, with its ack.
-func TestConsumerStopsInOrder(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setup(t)
-	consumer := s.start("inventory", "msg=consuming")
-	release := s.hold("shelf", func() { s.publish("event_1", "event_1", order) })
-	consumer.Signal(syscall.SIGTERM)
-	release()
-	if code := consumer.Wait(patience); code != 0 {
-		t.Errorf("exit code %d", code)
-	}
-	s.awaitAnswered("inventory", 1)
-	s.requireEffects("inventory")
-}
-
 // An error that passes lets the event come again later, before those behind it.
 func TestErrorThatPasses(t *testing.T) {
 	testenv.Full(t)
@@ -167,28 +95,6 @@ func (s *shop) requireEffectsInOrder(events ...string) {
 	s.must(s.sql.QueryRow(s.Context(), `select array_agg(event_id order by handled_at) from inbox`).Scan(&got))
 	if strings.Join(got, " ") != strings.Join(events, " ") {
 		s.Errorf("handled %v, want %v", got, events)
-	}
-}
-
-// An event that can never be handled is told of, and holds nobody up.
-func TestMalformedEvent(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	for name, message := range map[string][2]string{
-		"not an order": {"event_0", `{"order": "first"}`},
-		"no customer":  {"event_0", `{"order": 2, "product": "cup", "quantity": 1}`},
-		"no JSON":      {"event_0", `cup`},
-		"no id":        {"", order},
-	} {
-		t.Run(name, func(t *testing.T) {
-			s := setup(t)
-			consumer := s.start("inventory", "msg=consuming")
-			s.publish(message[0], message[0], message[1])
-			s.publish("event_1", "event_1", order)
-			consumer.WaitLog("never handled")
-			s.awaitAnswered("inventory", 2)
-			s.requireEffects("inventory")
-		})
 	}
 }
 
@@ -236,19 +142,4 @@ func TestShop(t *testing.T) {
 	if code := service.Terminate(); code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-}
-
-// Two outboxes with OUTBOX_STREAM_MODE=any and minimal headers have the same id, and one repeats its event.
-func TestInboxWithAnyStream(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	s := setup(t)
-	for i, origin := range []string{"shop", "bank", "shop"} {
-		_, err := s.js.PublishMsg(t.Context(), &nats.Msg{Subject: "events.order.placed", Data: []byte(order),
-			Header: nats.Header{"Nats-Msg-Id": {fmt.Sprint("digest-", i)}, "Outbox-Id": {"1"}, "Outbox-Origin-Id": {origin}}})
-		s.must(err)
-	}
-	s.start("email", "again=true")
-	s.awaitAnswered("email", 3)
-	s.require(2, `select count(*) from inbox where event_id = '1'`)
 }

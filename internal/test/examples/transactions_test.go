@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -45,4 +46,14 @@ func TestTransactions(t *testing.T) {
 		p.WaitLog(want)
 	}
 	testenv.Eventually(t, "all events in the inbox", func() bool { return s.count(`select count(*) from inbox where consumer = 'transactions'`) == number })
+
+	// A new stream has other events under the sequences that the program has passed.
+	p.Freeze()
+	s.must(s.js.DeleteStream(t.Context(), "EVENTS"))
+	s.createStream(jetstream.LimitsPolicy)
+	for range 10 {
+		publish("0/0", false)
+	}
+	p.Thaw()
+	s.awaitCount(number, `select count(*) from inbox`)
 }

@@ -3,6 +3,11 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"inbox: content that returns is dropped", "examples/orders/inbox/inbox.go",
+			"returning inbox.version <> latest.version", "returning false"},
+		guard{"internal/test/examples", "TestKeysOfInboxInGo"},
+	},
+	{
 		fault{"adopt: rows from the time of a move are left out silently", "relay/internal/startup/adopt_actions.go",
 			"case found && a.Facts.Outbox.Keep:", "case false:"},
 		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
