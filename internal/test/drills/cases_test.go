@@ -125,11 +125,9 @@ func TestCrashUndoesNothing(t *testing.T) {
 	t.Cleanup(func() { _ = holder.Close(context.Background()) })
 	_, err = holder.Exec(t.Context(), `begin; select from outbox_relay_checkpoints for update`)
 	d.must(err)
-	unrecorded := d.write()
-	testenv.Eventually(t, "the last event", func() bool {
-		d.consume()
-		return unrecorded[len(unrecorded)-1].id != ""
-	})
+	d.write()
+	testenv.Eventually(t, "the last event", func() bool { return d.openConsumedStream().CachedInfo().State.LastSeq == uint64(len(d.events)) })
+	d.consume()
 	d.write()
 	d.relay.Kill()
 	d.must(d.cluster.Kill())

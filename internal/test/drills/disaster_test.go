@@ -67,9 +67,6 @@ func (d *drill) backUpNATS() (restore func()) {
 		saved = 0
 	case d.has("nats-backup"):
 		d.restartNATS(func(store string) error { return os.CopyFS(backup, os.DirFS(store)) })
-		var err error
-		d.consumer, err = d.js.Consumer(d.Context(), "EVENTS", "billing")
-		d.must(err)
 	case d.has("lagging-mirror"):
 		d.promoteMirror("unused")
 	}

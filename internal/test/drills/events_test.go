@@ -1,15 +1,9 @@
 package drills
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
-
-	"github.com/nats-io/nats.go/jetstream"
-
-	"outbox-relay/internal/test/testenv"
 )
 
 // event is what the drill knows of one event.
@@ -23,6 +17,8 @@ type event struct {
 	id string
 	// deliveries counts the messages that the present consumer has got, except replays.
 	deliveries int
+	// allDeliveries also counts replays, and the messages of earlier consumers.
+	allDeliveries int
 }
 
 // write commits a few events of each kind, and returns them.
@@ -39,45 +35,6 @@ func (d *drill) write() []*event {
 		}
 	}
 	return d.events[first:]
-}
-
-// recreateConsumer starts the consumer at the beginning of its stream. It reads the mirror if there is one, since a work queue
-// can't feed both a mirror and a consumer.
-func (d *drill) recreateConsumer() {
-	stream := "EVENTS"
-	if d.has("mirror", "lagging-mirror") {
-		stream = "COPY"
-	}
-	err := d.js.DeleteConsumer(d.Context(), stream, "billing")
-	if !errors.Is(err, jetstream.ErrConsumerNotFound) {
-		d.must(err)
-	}
-	d.consumer, err = d.js.CreateConsumer(d.Context(), stream, jetstream.ConsumerConfig{Durable: "billing"})
-	d.must(err)
-	for _, e := range d.events {
-		e.deliveries = 0
-	}
-}
-
-// consume handles all messages that wait for the consumer.
-func (d *drill) consume() {
-	testenv.Eventually(d, "the consumer to catch up", func() bool {
-		batch, err := d.consumer.FetchNoWait(1000)
-		d.must(err)
-		for m := range batch.Messages() {
-			var payload struct{ N int }
-			d.must(json.Unmarshal(m.Data(), &payload))
-			e := d.events[payload.N]
-			e.id = m.Headers().Get("ce-source") + " " + m.Headers().Get("ce-id")
-			if m.Headers().Get("Outbox-Replay") == "" {
-				e.deliveries++
-			}
-			d.must(m.DoubleAck(d.Context()))
-		}
-		info, err := d.consumer.Info(d.Context())
-		d.must(err)
-		return info.NumPending == 0 && info.NumAckPending == 0
-	})
 }
 
 // rowID returns the event's id without its source and table.

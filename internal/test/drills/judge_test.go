@@ -41,6 +41,7 @@ const (
 func (d *drill) hasReported(words string) bool { return strings.Contains(d.reports, words) }
 
 func (d *drill) judge(outcomes *tally) {
+	d.judgeEffects(outcomes)
 	faults := map[string][]int{}
 	for n, e := range d.events {
 		outcome, isFine := d.judgeEvent(e)

@@ -37,7 +37,8 @@ type drill struct {
 	events []*event
 	// installedAt is before all events except those from before the relay.
 	installedAt time.Time
-	consumer    jetstream.Consumer
+	// inbox is connected to the consumer's database.
+	inbox *pgx.Conn
 	// transcript has the output of all commands and relays since the disaster.
 	transcript strings.Builder
 	// reports is what status has said before the operator repaired or accepted anything.
@@ -113,6 +114,7 @@ func (d *drill) install() {
 		_, err := d.js.CreateStream(d.Context(), mirror)
 		d.must(err)
 	}
+	d.createInbox()
 	d.recreateConsumer()
 }
 
