@@ -21,7 +21,7 @@ create table inbox (
     event_id   text not null,
     version    text not null default '', -- the header Outbox-Version, if the message has it
     handled_at timestamptz not null default now(),
-    swept_at   timestamptz,              -- the newest sweep of this id, as of handled_at; 1970 if there was none
+    swept_at   timestamptz,              -- the last sweep seen for this id when this row was written; 1970: none; null: unknown
     primary key (consumer, source, event_id, version)
 );
 create index inbox_latest_version on inbox (consumer, source, event_id, handled_at) where version <> '';

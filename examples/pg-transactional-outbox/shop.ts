@@ -40,7 +40,7 @@ const config: PollingListenerConfig = {
 }
 const logger = getDefaultLogger('shop')
 const db = new pg.Pool({ ...config.dbListenerConfig, connectionTimeoutMillis: 20_000, statement_timeout: 20_000, query_timeout: 25_000 })
-const nc = await connect({ servers: process.env.NATS_URL })
+const nc = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1 })
 const stopped = once(process, 'SIGTERM')
 
 /** Creates the tables and the stream. It fails in a database that has them, since the library would drop its table. */

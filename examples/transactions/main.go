@@ -52,7 +52,7 @@ func main() {
 		if nc.IsClosed() || errors.Is(err, jetstream.ErrStreamNotFound) {
 			must(errors.Join(err, nc.LastError()))
 		}
-		log.Print("waiting for NATS: ", err)
+		log.Print("resuming from the stored position: ", err)
 		time.Sleep(time.Second)
 	}
 }
@@ -91,14 +91,14 @@ func consume(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) err
 		}
 		received++
 		if meta, err := msg.Metadata(); err != nil || meta.Sequence.Consumer != received {
-			return cmp.Or(err, errors.New("a delivery was lost"))
+			return cmp.Or(err, errors.New("the deliveries have a gap"))
 		}
 		group = addToGroup(ctx, db, group, msg)
 	}
 }
 
-// findStart returns the sequence after the last handled message. If the stream was restored or replaced, that number means nothing.
-// It returns 1 then, and the inbox drops the events that were handled before.
+// findStart returns the sequence after the last handled message. If that message hasn't expired, but is missing or has another
+// timestamp, the stream may have been restored. findStart returns 1 then, and the inbox drops the events that were handled before.
 func findStart(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) (uint64, error) {
 	last, storedAt := readPosition(ctx, db)
 	state := stream.CachedInfo().State

@@ -118,7 +118,7 @@ func consume(ctx context.Context, db *sql.DB) error {
 	if err != nil {
 		return err
 	}
-	conn, err := natsgo.Connect(os.Getenv("NATS_URL"))
+	conn, err := natsgo.Connect(os.Getenv("NATS_URL"), natsgo.MaxReconnects(-1))
 	if err != nil {
 		return err
 	}
@@ -170,7 +170,7 @@ func checkConsumer(ctx context.Context, conn *natsgo.Conn) error {
 	case err != nil:
 		log.Print("waiting for NATS: ", err)
 	case !consumer.CachedInfo().PushBound:
-		return errors.New("the consumer no longer delivers to this process: restart it")
+		return errors.New("the consumer no longer delivers here: restart this process")
 	}
 	return nil
 }

@@ -26,7 +26,7 @@ const (
 	defaultTimeout = 4 * time.Second
 	// checkInterval is how often Run checks the durable consumer, and looks for dead letters to retry.
 	checkInterval = 5 * time.Second
-	// maxRejections is how often in a row Postgres must reject an event's values before the event becomes a dead letter.
+	// maxRejections is how many times in a row Postgres must reject an event's values before the event becomes a dead letter.
 	maxRejections = 5
 	// A failed event comes again after firstDelay. The delay doubles up to maxDelay.
 	firstDelay = 100 * time.Millisecond
@@ -266,9 +266,9 @@ const recordVersionSQL = latestVersionSQL + `insert into inbox (consumer, source
 	on conflict do nothing`
 
 // recordSweepSQL is for a known version that a sweep has sent. A row that goes from content A to B and back to A has the first version
-// again. That is a new event, and the statement returns true. If the version is the latest, the row was only saved twice: it returns false.
+// again. That is a new event, and the statement returns true. If the version is the latest, the same content was saved again: it returns false.
 // It returns no row for a sweep that was seen before, or that is older than the latest version's.
-// In an upgraded inbox, swept_at can be null. The sweep was earlier than handled_at, so that time takes its place.
+// In an upgraded inbox, the latest version can lack swept_at. Its handled_at then serves as an upper bound.
 const recordSweepSQL = latestVersionSQL + `update inbox set swept_at = to_timestamp($5), handled_at = now() from latest
 	where (consumer, source, event_id, inbox.version) = ($1, $2, $3, $4)
 		and (inbox.swept_at is null or inbox.swept_at < to_timestamp($5)) and coalesce(latest.swept_at, latest.handled_at) <= to_timestamp($5)
@@ -402,7 +402,8 @@ func (c *Consumer) runTransaction(ctx context.Context, work func(context.Context
 	})
 }
 
-// setTimeoutsSQL makes Postgres end the transaction and free its locks, even if this process is frozen or cut off. Shorter limits stay.
+// setTimeoutsSQL sets this transaction's timeouts, unless they are shorter already. Postgres then stops waiting and frees the locks,
+// even if this process is frozen or its connection is gone.
 const setTimeoutsSQL = `select set_config(name, $1, true)
 	from unnest(array['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout']) as name
 	where current_setting(name)::interval not between '1ms' and $1::text::interval`

@@ -67,7 +67,7 @@ func (l *inboxLab) awaitFailures(p *testenv.Process, n int) {
 	})
 }
 
-// Five rejections in a row make a dead letter, so each fault lasts for five attempts.
+// Each fault lasts five attempts, enough to make a dead letter if it were mistaken for a rejection.
 func checkOutagesMakeNoDeadLetters(l *inboxLab) {
 	// After the outages, Postgres rejects the first event once, as in a race with another writer.
 	l.exec(`create sequence attempts; alter table mails add check (nextval('attempts') > 1)`)

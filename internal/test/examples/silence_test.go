@@ -70,7 +70,7 @@ func TestNoExampleHangsSilently(t *testing.T) {
 	}
 }
 
-// startExamples returns once each example consumes. The first example gets a consumer that an operator has created.
+// startExamples returns once each example consumes. examples/consumer gets a consumer that an operator has created.
 func (s *shop) startExamples(examples map[string][]string) map[string]*testenv.Process {
 	stream, err := s.js.CreateStream(s.Context(), jetstream.StreamConfig{Name: "SHOP"})
 	s.must(err)
