@@ -19,33 +19,35 @@ func main() {
 	defer stop()
 	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1))
 	must(err)
-	defer nc.Close()
+	nc.SetDisconnectErrHandler(func(_ *nats.Conn, err error) { log.Print("waiting for NATS: ", err) })
 	js, err := jetstream.New(nc)
 	must(err)
-	// An existing consumer keeps its settings, since an operator may have recreated it. Change them with `nats consumer edit`.
-	consumer, err := js.Consumer(ctx, "EVENTS", "printer")
-	if errors.Is(err, jetstream.ErrConsumerNotFound) {
-		consumer, err = js.CreateConsumer(ctx, "EVENTS", jetstream.ConsumerConfig{
-			Durable: "printer", FilterSubject: "events.order.>", MaxAckPending: 1, // one at a time: in order
-		})
+	config := jetstream.ConsumerConfig{Durable: "printer"}
+	if existing, err := js.Consumer(ctx, "EVENTS", config.Durable); err == nil {
+		config = existing.CachedInfo().Config // an operator may have chosen where it starts, or added filters
 	}
+	if config.FilterSubjects == nil {
+		config.FilterSubject = "events.order.>"
+	}
+	config.MaxAckPending = 1 // one at a time: in order
+	consumer, err := js.CreateOrUpdateConsumer(ctx, "EVENTS", config)
 	must(err)
-	for ctx.Err() == nil {
-		msg, err := consumer.Next(jetstream.FetchContext(ctx))
-		if err == nil {
-			// A message can come again. See ../orders/inbox for handling each event once.
-			log.Printf("%s %s %s", msg.Headers().Get("ce-id"), msg.Subject(), msg.Data())
-			must(msg.Ack())
-			continue
+	consuming, err := consumer.Consume(func(msg jetstream.Msg) {
+		// A message can come again. See ../orders/inbox for handling each event once.
+		log.Printf("%s %s %s", msg.Headers().Get("ce-id"), msg.Subject(), msg.Data())
+		must(msg.Ack())
+	}, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {
+		log.Print(err)
+		if _, err := consumer.Info(ctx); errors.Is(err, jetstream.ErrConsumerNotFound) || errors.Is(err, jetstream.ErrStreamNotFound) {
+			log.Fatal(err)
 		}
-		_, infoErr := consumer.Info(ctx)
-		if nc.IsClosed() || errors.Is(infoErr, jetstream.ErrConsumerNotFound) || errors.Is(infoErr, jetstream.ErrStreamNotFound) {
-			must(errors.Join(infoErr, nc.LastError()))
-		}
-		if !errors.Is(err, nats.ErrTimeout) && ctx.Err() == nil { // a timeout means that there are no events
-			log.Print("waiting for NATS: ", err)
-			time.Sleep(time.Second)
-		}
+	}))
+	must(err)
+	select {
+	case <-ctx.Done():
+		_ = nc.FlushTimeout(time.Second) // if the last ack is lost, its message comes again
+	case <-consuming.Closed():
+		log.Fatal("stopped: the consumer was deleted, or the connection is closed; the connection's last error: ", nc.LastError())
 	}
 }
 

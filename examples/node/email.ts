@@ -29,5 +29,5 @@ await consume<OrderPlaced>(nc, {
       [data.order, data.customer, `Thank you, ${data.customer}: ${data.quantity} × ${data.product}`])
   },
 }, stop.signal)
-await nc.drain()
+await nc.close() // unlike drain, this works during an outage, too
 await db.end()

@@ -1,6 +1,5 @@
 // An inbox handles each event of a JetStream stream once, however often it is delivered. It records the event in the same
 // transaction as the event's effect. It needs the tables inbox and dead_letters of examples/orders/tables.sql.
-import { setTimeout as sleep } from 'node:timers/promises'
 import {
   AckPolicy, DeliverPolicy, JetStreamApiCodes, JetStreamApiError, jetstream, jetstreamManager, type Consumer, type JsMsg,
 } from '@nats-io/jetstream'
@@ -36,7 +35,10 @@ export interface Inbox<T> {
   subject: string // wildcards allowed
   from?: Date // a new durable consumer starts with the events stored since; default: with the oldest
   db: Pool
-  /** Does the work for an event, in the transaction that records it. After the timeout, every query on tx fails. */
+  /**
+   * Does the work for an event, in the transaction that records it. After the timeout, every query on tx fails.
+   * It must not commit or roll back, so don't use an ORM's transaction() on tx.
+   */
   handle: (tx: PoolClient, event: Event<T>) => Promise<void>
   /** Limits each attempt at an event. The default is 10 s. If a process dies during an attempt, all events wait about that long. */
   timeoutMillis?: number
@@ -60,21 +62,41 @@ interface Message {
 export async function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSignal): Promise<void> {
   const durable = await openDurable(nc, inbox)
   void logServerErrors(nc)
+  const messages = await durable.consume({ max_messages: 1, expires: checkIntervalMillis, abort_on_missing_resource: true })
+  signal.addEventListener('abort', () => messages.stop())
+  if (signal.aborted) messages.stop()
   console.log('consuming')
   const failures = new FailureStreak()
   let nextCheck = 0
-  while (!signal.aborted) {
-    if (performance.now() > nextCheck) {
-      await checkDurable(nc, durable)
+  try {
+    for await (const msg of addIdleTicks(messages)) {
+      if (msg) await handleMessage(inbox, msg, failures)
+      if (msg && performance.now() < nextCheck) continue
+      await checkDurable(durable)
       await retryDeadLetters(inbox, signal)
       nextCheck = performance.now() + checkIntervalMillis
     }
-    const msg = await fetchMessage(durable, signal).catch((err: unknown) => {
-      console.error("can't fetch events", String(err))
-      return sleep(1000, undefined)
+  } finally {
+    messages.stop()
+  }
+  // The library ends without an error if the connection closes, as it does when NATS refuses the credentials.
+  if (!signal.aborted) throw (nc.isClosed() && await nc.closed()) || new Error('the subscription has ended')
+}
+
+// addIdleTicks yields each message, and undefined whenever none has come for the check interval.
+async function* addIdleTicks(messages: AsyncIterable<JsMsg>): AsyncGenerator<JsMsg | undefined> {
+  const iterator = messages[Symbol.asyncIterator]()
+  let next: Promise<IteratorResult<JsMsg, unknown>> | undefined
+  while (true) {
+    next ??= iterator.next()
+    let timer: NodeJS.Timeout | undefined
+    const tick = new Promise<undefined>((resolve) => {
+      timer = setTimeout(resolve, checkIntervalMillis, undefined)
     })
-    if (msg) await handleMessage(inbox, msg, failures)
-    else nextCheck = 0
+    const result = await Promise.race([next, tick]).finally(() => clearTimeout(timer))
+    if (result?.done) return
+    if (result) next = undefined
+    yield result?.value
   }
 }
 
@@ -114,30 +136,15 @@ async function logServerErrors(nc: NatsConnection): Promise<void> {
   }
 }
 
-// checkDurable throws the faults that need a restart, and logs the others. A fetch can't tell them from an idle stream.
-async function checkDurable(nc: NatsConnection, durable: Consumer): Promise<void> {
-  const info = await durable.info().catch(async (err: unknown) => {
-    if (nc.isClosed()) throw await nc.closed() ?? err // for example, after NATS has refused the credentials
+// checkDurable throws the faults that need a restart, and logs the others. Without it, they can look like an idle stream.
+async function checkDurable(durable: Consumer): Promise<void> {
+  const info = await durable.info().catch((err: unknown) => {
     if (isMissing(err)) throw err
     console.error('waiting for NATS', String(err))
   })
+  if (info?.paused) console.error('the durable consumer is paused')
   if (info && (info.config.max_ack_pending !== 1 || (info.config.max_deliver ?? -1) > 0)) {
     throw new Error(`consumer ${info.name}: its max_ack_pending or max_deliver was changed: restart this service, which resets them`)
-  }
-}
-
-// fetchMessage returns undefined if the signal comes, or no message comes within the check interval.
-async function fetchMessage(durable: Consumer, signal: AbortSignal): Promise<JsMsg | undefined> {
-  const batch = await durable.fetch({ max_messages: 1, expires: checkIntervalMillis - 500 })
-  const stop = (): void => batch.stop()
-  const timer = setTimeout(stop, signal.aborted ? 0 : checkIntervalMillis) // a fetch doesn't expire while NATS is unreachable
-  signal.addEventListener('abort', stop)
-  try {
-    for await (const msg of batch) return msg
-    return undefined
-  } finally {
-    clearTimeout(timer)
-    signal.removeEventListener('abort', stop)
   }
 }
 
@@ -178,11 +185,11 @@ async function handleMessage<T>(inbox: Inbox<T>, msg: JsMsg, failures: FailureSt
       return saveDeadLetter(inbox, msg.subject, message, err)
     })
   } catch (err) {
-    console.error('not handled yet', message.event.id, String(err))
+    console.error('not handled yet', message.event.id, describeError(err))
     msg.nak(Math.min(firstDelayMillis * 2 ** (failures.count - 1), maxDelayMillis))
     return
   }
-  await msg.ackAck().catch((err: unknown) => console.error('the ack may be lost: the event will be redelivered', message.event.id, String(err)))
+  await msg.ackAck().catch((err: unknown) => console.error('the ack may be lost: the event will be redelivered', message.event.id, describeError(err)))
 }
 
 // handleOnce records the event and calls the handler, in one transaction. For a repeat, it doesn't call the handler.
@@ -264,7 +271,7 @@ async function saveDeadLetter<T>(inbox: Inbox<T>, subject: string, message: Mess
   const { event, header, payload } = message
   const insertLetter = async (tx: PoolClient, source: string, id: string, version: string): Promise<void> => {
     await tx.query('insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error) values ($1, $2, $3, $4, $5, $6, $7, $8)',
-      [inbox.name, source, id, version, toASCII(subject), Buffer.from(JSON.stringify(header)), Buffer.from(payload), toASCII(String(cause))])
+      [inbox.name, source, id, version, toASCII(subject), Buffer.from(JSON.stringify(header)), Buffer.from(payload), toASCII(describeError(cause))])
   }
   try {
     await runTransaction(inbox, async (tx) => {
@@ -274,9 +281,9 @@ async function saveDeadLetter<T>(inbox: Inbox<T>, subject: string, message: Mess
       return runTransaction(inbox, (tx) => insertLetter(tx, '', '', '')) // the inbox can't store the event's key
     })
   } catch (err) {
-    throw new Error(`${String(cause)}; and its dead letter can't be saved: ${String(err)}`)
+    throw new Error(`${describeError(cause)}; and its dead letter can't be saved: ${String(err)}`)
   }
-  console.error('never handled', event.id, 'see the table dead_letters:', String(cause))
+  console.error('never handled', event.id, 'see the table dead_letters:', describeError(cause))
 }
 
 // retryDeadLetters makes one attempt at each dead letter whose column retry is true. A failure resets that column.
@@ -306,12 +313,16 @@ async function retryOldestDeadLetter<T>(inbox: Inbox<T>): Promise<boolean> {
     if (id) console.log('handled a dead letter', id)
   } catch (err) {
     if (!id) throw err
-    console.error('a dead letter has failed again', id, String(err))
+    console.error('a dead letter has failed again', id, describeError(err))
     await runTransaction(inbox, async (tx) => {
-      await tx.query('update dead_letters set retry = false, error = $2, failed_at = now() where id = $1', [id, toASCII(String(err))])
+      await tx.query('update dead_letters set retry = false, error = $2, failed_at = now() where id = $1', [id, toASCII(describeError(err))])
     })
   }
   return id !== ''
+}
+
+function describeError(err: unknown): string {
+  return err instanceof Error && err.cause ? `${String(err)}: ${describeError(err.cause)}` : String(err)
 }
 
 // toASCII returns text that Postgres accepts in every encoding. An error can quote the very value that was rejected.
@@ -343,15 +354,17 @@ async function runTransaction<T>(inbox: Inbox<T>, work: (tx: PoolClient) => Prom
 }
 
 async function workAndCommit(tx: PoolClient, timeoutMillis: number, work: (tx: PoolClient) => Promise<void>): Promise<void> {
-  await tx.query('begin')
-  await tx.query(setTimeoutsSQL, [`${timeoutMillis}ms`])
+  await beginTransaction(tx, timeoutMillis)
   await work(tx)
   const end = await tx.query('commit')
   if (end.command !== 'COMMIT') throw new Error('rolled back: handle went on after an error of Postgres')
 }
 
-// setTimeoutsSQL sets this transaction's timeouts, unless they are shorter already. Postgres then stops waiting and frees the locks,
+// beginTransaction also sets the transaction's timeouts, unless they are shorter already. Postgres then stops waiting and frees the locks,
 // even if this process is frozen or its connection is gone.
-const setTimeoutsSQL = `select set_config(name, $1, true)
-  from unnest(array['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout']) as name
-  where current_setting(name)::interval not between '1ms' and $1::text::interval`
+async function beginTransaction(tx: PoolClient, timeoutMillis: number): Promise<void> {
+  const limit = tx.escapeLiteral(`${timeoutMillis}ms`)
+  await tx.query(`begin; select set_config(name, ${limit}, true)
+    from unnest(array['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout']) as name
+    where current_setting(name)::interval not between '1ms' and ${limit}`)
+}

@@ -1,7 +1,9 @@
 -- Upgrades an inbox that was copied from version 1.0.0 or older. The old code continues to work afterwards.
--- Run it with psql, outside a transaction, and give the consumers' role the privileges that docs/consuming.md names.
+-- Run it with `psql -v ON_ERROR_STOP=1`, outside a transaction, and give the consumers' role the privileges that docs/consuming.md names.
 
+set lock_timeout = '5s'; -- consumers would wait behind this statement. If it times out, run the file again
 alter table inbox add column swept_at timestamptz;
+reset lock_timeout;
 create index concurrently inbox_latest_version on inbox (consumer, source, event_id, handled_at) where version <> '';
 
 -- Events that can't be handled. To try one again, set its column retry to true.

@@ -36,15 +36,14 @@ func main() {
 	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	must(err)
 	createTable(ctx, db)
-	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1),
-		nats.DisconnectErrHandler(func(_ *nats.Conn, err error) { log.Print("waiting for NATS: ", err) }))
+	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1))
 	must(err)
 	js, err := jetstream.New(nc)
 	must(err)
 	for {
 		stream, err := js.Stream(ctx, "EVENTS")
 		if err == nil {
-			err = consume(ctx, db, stream)
+			err = consume(ctx, db, nc, stream)
 		}
 		if ctx.Err() != nil {
 			return
@@ -58,7 +57,7 @@ func main() {
 }
 
 // consume handles groups from the stored position on. It returns at any interruption, since the stream may have been restored meanwhile.
-func consume(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) error {
+func consume(ctx context.Context, db *pgxpool.Pool, nc *nats.Conn, stream jetstream.Stream) error {
 	start, err := findStart(ctx, db, stream)
 	if err != nil {
 		return err
@@ -75,6 +74,10 @@ func consume(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) err
 	}
 	defer messages.Stop()
 	defer context.AfterFunc(ctx, messages.Stop)()
+	nc.SetDisconnectErrHandler(func(_ *nats.Conn, err error) {
+		log.Print("waiting for NATS: ", err)
+		messages.Stop()
+	})
 	var group []jetstream.Msg
 	var received uint64
 	for {
@@ -119,6 +122,12 @@ func findStart(ctx context.Context, db *pgxpool.Pool, stream jetstream.Stream) (
 func createTable(ctx context.Context, db *pgxpool.Pool) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+	var isCurrent bool
+	must(db.QueryRow(ctx, `select exists (select from pg_attribute where attrelid = to_regclass('consumed') and attname = 'stored_at')`).Scan(&isCurrent))
+	if isCurrent {
+		return // ALTER TABLE needs the table's owner, and waits for a running pg_dump
+	}
+	log.Print("creating or upgrading the table consumed")
 	_, err := db.Exec(ctx, `create table if not exists consumed (consumer text primary key, sequence bigint not null);
 		alter table consumed add column if not exists stored_at bigint`)
 	must(err)
@@ -143,10 +152,17 @@ func addToGroup(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg, ms
 		group = handle(ctx, db, group)
 	}
 	group = append(group, msg)
-	if msg.Headers().Get("Outbox-Last") != "" || strings.HasSuffix(transaction(msg), "/0/0") { // 0/0: from the table
+	if msg.Headers().Get("Outbox-Last") != "" || isFromTable(msg) {
 		return handle(ctx, db, group)
 	}
 	return group
+}
+
+// isFromTable reports whether a backfill, a replay or a sweep has sent the message. Such events belong to no transaction.
+func isFromTable(msg jetstream.Msg) bool {
+	header := msg.Headers()
+	isSwept := strings.Contains(cmp.Or(header.Get("Outbox-Id"), header.Get("Nats-Msg-Id")), ":sweep-")
+	return strings.HasSuffix(transaction(msg), "/0/0") || header.Get("Outbox-Replay") != "" || isSwept
 }
 
 // transaction is the position without the event's number: all events of a transaction have the same.

@@ -54,7 +54,8 @@ type Consumer struct {
 	Subject string    // wildcards allowed
 	From    time.Time // a new durable consumer starts with the events stored since; zero: with the oldest
 	DB      *pgxpool.Pool
-	Do      func(context.Context, pgx.Tx, Event) error
+	// Do does the work for an event, in the transaction that records it. It must not commit or roll back that transaction.
+	Do func(context.Context, pgx.Tx, Event) error
 	// Timeout limits each attempt at an event. Zero means 4 s. If a process dies during an attempt, all events wait about that long.
 	Timeout time.Duration
 }
@@ -65,32 +66,46 @@ func (c *Consumer) timeout() time.Duration { return cmp.Or(c.Timeout, defaultTim
 // It returns an error if the stream or the durable consumer is missing, or the connection is closed. Restart the service then.
 func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
 	durable, err := c.openDurable(ctx, js)
+	if err == nil {
+		err = c.consume(ctx, js.Conn(), durable)
+	}
 	if err != nil {
 		return fmt.Errorf("consumer %s of stream %s: %w", c.Name, c.Stream, err)
 	}
+	return nil
+}
+
+func (c *Consumer) consume(ctx context.Context, nc *nats.Conn, durable jetstream.Consumer) error {
+	// The library pulls again after two missed heartbeats, but only within one call of Next.
+	messages, err := durable.Messages(jetstream.PullExpiry(checkInterval), jetstream.PullHeartbeat(checkInterval/3))
+	if err != nil {
+		return err
+	}
+	defer messages.Stop()
+	defer context.AfterFunc(ctx, messages.Drain)()
 	slog.Info("consuming", "consumer", c.Name)
 	var failures failureStreak
 	var nextCheck time.Time
-	for ctx.Err() == nil {
+	for {
 		if time.Now().After(nextCheck) {
-			if err := c.checkDurable(ctx, js.Conn(), durable); err != nil {
-				return fmt.Errorf("consumer %s of stream %s: %w", c.Name, c.Stream, err)
+			if err := c.checkDurable(ctx, nc, durable); err != nil {
+				return err
 			}
 			c.retryDeadLetters(ctx)
 			nextCheck = time.Now().Add(checkInterval)
 		}
-		msg, err := fetchMessage(ctx, durable)
-		if msg != nil {
+		msg, err := messages.Next(jetstream.NextMaxWait(checkInterval))
+		switch {
+		case err == nil:
 			c.handleMessage(context.WithoutCancel(ctx), msg, &failures)
-			continue
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, jetstream.ErrNoHeartbeat):
+			slog.Warn("waiting for NATS", "consumer", c.Name, "error", err)
+		case !errors.Is(err, nats.ErrTimeout):
+			return errors.Join(err, nc.LastError())
 		}
-		if err != nil {
-			slog.Warn("can't fetch events", "consumer", c.Name, "error", err)
-			time.Sleep(time.Second)
-		}
-		nextCheck = time.Time{}
 	}
-	return nil
 }
 
 // openDurable creates or updates the durable consumer. An existing one keeps its starting point, since an operator may have chosen it.
@@ -121,7 +136,7 @@ func (c *Consumer) openDurable(ctx context.Context, js jetstream.JetStream) (jet
 	return js.CreateOrUpdateConsumer(ctx, c.Stream, config)
 }
 
-// checkDurable returns the faults that need a restart, and logs the others. A fetch can't tell them from an idle stream.
+// checkDurable returns the faults that need a restart, and logs the others. Without it, they can look like an idle stream.
 func (c *Consumer) checkDurable(ctx context.Context, nc *nats.Conn, durable jetstream.Consumer) error {
 	infoCtx, cancel := context.WithTimeout(ctx, checkInterval)
 	defer cancel()
@@ -137,19 +152,10 @@ func (c *Consumer) checkDurable(ctx context.Context, nc *nats.Conn, durable jets
 		slog.Warn("waiting for NATS", "consumer", c.Name, "error", err)
 	case info.Config.MaxAckPending != 1 || info.Config.MaxDeliver > 0:
 		return errors.New("its max_ack_pending or max_deliver was changed: restart this service, which resets them")
+	case info.Paused:
+		slog.Warn("the durable consumer is paused", "consumer", c.Name)
 	}
 	return nil
-}
-
-// fetchMessage returns neither a message nor an error if ctx ends, or no message comes within checkInterval.
-func fetchMessage(ctx context.Context, durable jetstream.Consumer) (jetstream.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, checkInterval)
-	defer cancel()
-	msg, err := durable.Next(jetstream.FetchContext(ctx))
-	if ctx.Err() != nil || errors.Is(err, nats.ErrTimeout) {
-		return msg, nil
-	}
-	return msg, err
 }
 
 // failureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.
@@ -394,16 +400,12 @@ func (c *Consumer) runTransaction(ctx context.Context, work func(context.Context
 		slog.Error("the handler still runs after its timeout, and later events wait: it must return when its context ends", "consumer", c.Name)
 	})
 	defer overdue.Stop()
-	return pgx.BeginFunc(ctx, c.DB, func(tx pgx.Tx) error {
-		if _, err := tx.Exec(ctx, setTimeoutsSQL, fmt.Sprintf("%dms", c.timeout().Milliseconds())); err != nil {
-			return err
-		}
-		return work(ctx, tx)
-	})
+	options := pgx.TxOptions{BeginQuery: fmt.Sprintf(beginSQL, c.timeout().Milliseconds())}
+	return pgx.BeginTxFunc(ctx, c.DB, options, func(tx pgx.Tx) error { return work(ctx, tx) })
 }
 
-// setTimeoutsSQL sets this transaction's timeouts, unless they are shorter already. Postgres then stops waiting and frees the locks,
+// beginSQL begins a transaction and sets its timeouts, unless they are shorter already. Postgres then stops waiting and frees the locks,
 // even if this process is frozen or its connection is gone.
-const setTimeoutsSQL = `select set_config(name, $1, true)
+const beginSQL = `begin; select set_config(name, '%[1]dms', true)
 	from unnest(array['statement_timeout', 'lock_timeout', 'idle_in_transaction_session_timeout']) as name
-	where current_setting(name)::interval not between '1ms' and $1::text::interval`
+	where current_setting(name)::interval not between '1ms' and '%[1]dms'`

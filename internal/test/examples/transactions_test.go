@@ -56,4 +56,11 @@ func TestTransactions(t *testing.T) {
 	}
 	p.Thaw()
 	s.awaitCount(number, `select count(*) from inbox`)
+
+	// Swept rows have no Outbox-Last, and this one returns to its first content.
+	for i, version := range []string{"A", "B", "A"} {
+		commit := fmt.Sprint("1/0/D", i)
+		s.send(nats.Header{"Outbox-Id": {fmt.Sprint("row:sweep-1", i)}, "Outbox-Version": {version}, "Outbox-Position": {commit + "/1"}}, "")
+		p.WaitLog("transaction " + commit + ": 1 events")
+	}
 }
