@@ -63,13 +63,15 @@ export async function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: Ab
   const durable = await openDurable(nc, inbox)
   void logServerErrors(nc)
   const messages = await durable.consume({ max_messages: 1, expires: checkIntervalMillis, abort_on_missing_resource: true })
-  signal.addEventListener('abort', () => messages.stop())
+  // Stopping drops a message that is on its way, and other processes would wait for its redelivery. So give it time to arrive.
+  signal.addEventListener('abort', () => setTimeout(() => messages.stop(), 250))
   if (signal.aborted) messages.stop()
   console.log('consuming')
   const failures = new FailureStreak()
   let nextCheck = 0
   try {
     for await (const msg of addIdleTicks(messages)) {
+      if (signal.aborted) messages.stop()
       if (msg) await handleMessage(inbox, msg, failures)
       if (msg && performance.now() < nextCheck) continue
       await checkDurable(durable)
