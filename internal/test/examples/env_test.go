@@ -5,6 +5,7 @@ package examples
 import (
 	"context"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -102,31 +103,40 @@ func (s *shop) require(n int, sql string, args ...any) {
 	}
 }
 
+// startProgram points a program to the shop's servers, unless env has other URLs.
+func (s *shop) startProgram(command []string, env map[string]string) *testenv.Process {
+	s.Helper()
+	all := map[string]string{"DATABASE_URL": s.url, "NATS_URL": s.nats.URL()}
+	maps.Copy(all, env)
+	return testenv.StartBinary(s, command[0], all, command[1:]...)
+}
+
 // start starts a service of examples/orders.
 func (s *shop) start(service, ready string) *testenv.Relay {
 	s.Helper()
-	env := map[string]string{"DATABASE_URL": s.url, "NATS_URL": s.nats.URL(), "ADDRESS": "127.0.0.1:0"}
-	p := testenv.StartBinary(s, build(s, "orders"), env, service)
+	p := s.startProgram([]string{build(s, "orders"), service}, map[string]string{"ADDRESS": "127.0.0.1:0"})
 	p.WaitLog(ready)
 	return p
+}
+
+func (s *shop) send(header nats.Header, payload string) {
+	s.Helper()
+	_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: "events.order.placed", Header: header, Data: []byte(payload)})
+	s.must(err)
 }
 
 // publish puts a message into the stream as the relay does. msgID is what the
 // stream tells duplicates by.
 func (s *shop) publish(msgID, event, payload string) {
 	s.Helper()
-	msg := &nats.Msg{Subject: "events.order.placed", Data: []byte(payload), Header: nats.Header{
-		"Nats-Msg-Id": {msgID}, "ce-id": {event}, "ce-type": {"placed"}}}
-	_, err := s.js.PublishMsg(s.Context(), msg)
-	s.must(err)
+	s.send(nats.Header{"Nats-Msg-Id": {msgID}, "ce-id": {event}, "ce-type": {"placed"}}, payload)
 }
 
 // publishMinimal publishes an event and its replay as the relay does with OUTBOX_HEADERS=minimal, under each header for the id.
 func (s *shop) publishMinimal(event, payload string) {
 	s.Helper()
 	for _, header := range []nats.Header{{"Nats-Msg-Id": {event}}, {"Outbox-Id": {event + ":fix"}, "Outbox-Replay": {"fix"}}} {
-		_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: "events.order.placed", Data: []byte(payload), Header: header})
-		s.must(err)
+		s.send(header, payload)
 	}
 }
 

@@ -3,7 +3,6 @@ package examples
 import (
 	"cmp"
 	"fmt"
-	"maps"
 	"path/filepath"
 	"testing"
 
@@ -76,14 +75,6 @@ func (s *shop) createStream(retention jetstream.RetentionPolicy) {
 	s.must(err)
 }
 
-// startProgram points a program to the shop's servers, unless env has other URLs.
-func (s *shop) startProgram(command []string, env map[string]string) *testenv.Process {
-	s.Helper()
-	all := map[string]string{"DATABASE_URL": s.url, "NATS_URL": s.nats.URL()}
-	maps.Copy(all, env)
-	return testenv.StartBinary(s, command[0], all, command[1:]...)
-}
-
 func (l *inboxLab) startEmail() *testenv.Process {
 	l.Helper()
 	p := l.startProgram(l.email, nil)
@@ -101,12 +92,6 @@ func (l *inboxLab) stop(p *testenv.Process) {
 // formatOrder returns a payload. The customer can have escapes of JSON.
 func formatOrder(number int, customer string) string {
 	return fmt.Sprintf(`{"order": %d, "customer": "%s", "product": "cup", "quantity": 1}`, number, customer)
-}
-
-func (s *shop) send(header nats.Header, payload string) {
-	s.Helper()
-	_, err := s.js.PublishMsg(s.Context(), &nats.Msg{Subject: "events.order.placed", Header: header, Data: []byte(payload)})
-	s.must(err)
 }
 
 // sendOrder publishes order 1 of a customer, whose name is also the event's id.
@@ -147,14 +132,13 @@ func (l *inboxLab) requireMails(want string) {
 	}
 }
 
-// readStreamAgain stops the replicas, deletes their durable consumer, and returns a new process that has read the whole stream.
-func (l *inboxLab) readStreamAgain(replicas ...*testenv.Process) *testenv.Process {
+// readStreamAgain stops the replicas, deletes their durable consumer, and waits until a new process has read the whole stream.
+func (l *inboxLab) readStreamAgain(replicas ...*testenv.Process) {
 	l.Helper()
 	for _, p := range replicas {
 		l.stop(p)
 	}
 	l.must(l.js.DeleteConsumer(l.Context(), "EVENTS", "email"))
-	p := l.startEmail()
+	l.startEmail()
 	l.awaitIdle("email")
-	return p
 }

@@ -29,8 +29,7 @@ type library struct {
 
 func (l *library) startPart(name string) *testenv.Process {
 	l.Helper()
-	env := map[string]string{"DATABASE_URL": l.url, "NATS_URL": l.nats.URL()}
-	return testenv.StartBinary(l, l.program[0], env, append(slices.Clone(l.program[1:]), name)...)
+	return l.startProgram(append(slices.Clone(l.program), name), nil)
 }
 
 // open starts all parts, and waits until events flow.

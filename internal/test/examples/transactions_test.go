@@ -27,7 +27,7 @@ func TestTransactions(t *testing.T) {
 		s.must(err)
 	}
 	start := func() *testenv.Relay {
-		return testenv.StartBinary(t, build(t, "transactions"), map[string]string{"NATS_URL": s.nats.URL(), "DATABASE_URL": s.url})
+		return s.startProgram([]string{build(t, "transactions")}, nil)
 	}
 	publish("0/0", false)
 	publish("0/0", false)
