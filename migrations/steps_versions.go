@@ -1,10 +1,14 @@
 package migrations
 
-import "fmt"
+import (
+	"fmt"
+
+	"outbox-relay/internal/postgres"
+)
 
 // versionTable is where releases up to schema 11 look up which of their migrations to run. It has goose's
 // layout.
-func (t Target) versionTable() string { return t.derivedName("_migrations") }
+func (t Target) versionTable() string { return postgres.VersionTable(t.Table) }
 
 // hasVersionTable is false if the name belongs to another tool's table, such as schema_migrations.
 const hasVersionTable = `exists (select from pg_attribute where attrelid = to_regclass({'versions'}) and attname = 'is_applied')`

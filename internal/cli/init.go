@@ -21,6 +21,7 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/inspect/readers"
 	"outbox-relay/internal/postgres"
 )
 
@@ -92,6 +93,8 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 			return err
 		})
 		report.WriteString(preview.String())
+		warnings, failure := readers.Check(ctx, conn, cfg.Relay.Table)
+		report.WriteString(formatOtherReaders(warnings, failure, ""))
 	}
 	writeWarnings(&report, proposal.Warnings)
 	if _, unwritten := io.WriteString(std.err, report.String()); err != nil || unwritten != nil {

@@ -25,9 +25,12 @@ func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
 	for _, difference := range c.Differences {
 		writeAdvice(&text, difference)
 	}
-	verdict, next := judgeComparison(c)
+	verdict, next := judgeComparison(c, proposal)
 	fmt.Fprintf(&text, "\nVerdict: %s.\n", quote.Line(verdict))
-	if hasHandover {
+	switch {
+	case hasHandover && proposal.ReplacesDebezium:
+		text.WriteString("Don't just stop Debezium and start the relay: follow the steps above.\n")
+	case hasHandover:
 		text.WriteString("Don't just stop the poller and start the relay: follow the steps above, for a poller that marks no row.\n")
 	}
 	if next == "" {
@@ -37,7 +40,7 @@ func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
 }
 
 // judgeComparison returns the verdict, and the step that comes before migrate; empty if there is none.
-func judgeComparison(c detect.Comparison) (verdict, next string) {
+func judgeComparison(c detect.Comparison, proposal detect.Proposal) (verdict, next string) {
 	switch {
 	case len(c.Differences) > 0:
 		next = "remove the differences, and run init again"
@@ -46,7 +49,10 @@ func judgeComparison(c detect.Comparison) (verdict, next string) {
 		}
 		return fmt.Sprintf("consumers will notice the switch (differences just above: %d)", len(c.Differences)), next
 	case c.Pairs > 0:
-		return fmt.Sprintf("consumers get the same. The relay keeps the poller's subject, body and headers in the messages that were compared (%d)", c.Pairs), ""
+		return fmt.Sprintf("consumers get the same. The relay keeps %s's subject, body and headers in the messages that were compared (%d)",
+			proposal.Publisher(), c.Pairs), ""
+	case proposal.ReplacesDebezium:
+		return "init couldn't compare the relay's messages with Debezium's, since " + c.Obstacle, c.Remedy
 	}
 	return "init couldn't compare the relay's messages with a poller's, since " + c.Obstacle, c.Remedy
 }

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -36,7 +37,7 @@ func newMigrateCommand(std streams) *cobra.Command {
 			}
 			return runUntilSignal(cfg, func(ctx context.Context, cfg config.Config) error {
 				if printOnly {
-					return printMigrations(cfg, partitioned, roles, std)
+					return printMigrations(ctx, cfg, partitioned, roles, std)
 				}
 				out, bars := openTerminal(std.err)
 				return applyMigrations(ctx, cfg, partitioned, roles, newLogger(cfg.Log, out), bars)
@@ -89,6 +90,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
+	logOtherReaders(ctx, cfg, log)
 	var faults []error
 	for i, table := range tables {
 		target := migrationTarget(table)
@@ -198,8 +200,8 @@ func migrateWithProgress(ctx context.Context, server *pgx.ConnConfig, target mig
 	return migrations.Up(ctx, server, target, log, step)
 }
 
-// printMigrations prints the SQL of migrate, with the privileges of the roles. It needs no connection.
-func printMigrations(cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
+// printMigrations prints the SQL of migrate, with the privileges of the roles. It connects only to warn of other readers.
+func printMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, std streams) error {
 	tables := cfg.Relay.Table.Exact()
 	targets := make([]migrations.Target, len(tables))
 	for i, table := range tables {
@@ -213,5 +215,11 @@ func printMigrations(cfg config.Config, partitioned bool, roles outbox.Roles, st
 	if err != nil {
 		return err
 	}
-	return std.printResult(script)
+	if err := std.printResult(script); err != nil {
+		return err
+	}
+	// The warnings are SQL comments, since a container with a terminal mixes standard error into the script.
+	warnings, failure := checkOtherReaders(ctx, cfg)
+	_, _ = io.WriteString(std.err, formatOtherReaders(warnings, failure, "-- "))
+	return nil
 }

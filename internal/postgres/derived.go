@@ -31,3 +31,6 @@ func FunctionName(function, table string) string {
 
 // TriggerName returns the name of the built-in outbox's trigger, which is also that of its function.
 func TriggerName(table string) string { return DerivedName("on_", table, "_create") }
+
+// VersionTable returns the name of the table that lists the migrations of a managed outbox.
+func VersionTable(table string) string { return DerivedName("", table, "_migrations") }

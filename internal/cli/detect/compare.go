@@ -60,6 +60,9 @@ func (p Proposal) Compare(previews map[string]string) Comparison {
 	}
 	s.compareCounters(&result)
 	s.compareUnpaired(previews, &result)
+	if p.ReplacesDebezium {
+		result.pointToDebeziumRecipe()
+	}
 	if result.Pairs < fewestPairs {
 		result.Obstacle, result.Remedy = s.explainLackOfPairs(result.Pairs)
 	}
@@ -153,9 +156,11 @@ func (m *message) hasSubject(subject string) bool {
 	return m.stream.has(subject) && m.stream.transform(subject) == m.Subject
 }
 
-// listHeaders returns the names of the headers that aren't just for the server.
+// listHeaders returns the names of the headers that are meant for consumers.
 func (m *message) listHeaders() []string {
-	return filter(slices.Sorted(maps.Keys(m.Header)), func(name string) bool { return !strings.HasPrefix(name, "Nats-Expected-") })
+	return filter(slices.Sorted(maps.Keys(m.Header)), func(name string) bool {
+		return !strings.HasPrefix(name, "Nats-Expected-") && !isDebeziumHeader(name)
+	})
 }
 
 // describeHeaderChange describes a header of the poller that the relay's message doesn't have in the same way.

@@ -33,8 +33,18 @@ type Proposal struct {
 	Backlog  []string   // sentences about its rows that are pending and due
 	Open     []Question // that got no answer; the settings are incomplete if there is one
 	Handover Advice     // how to switch without losing or repeating rows; zero: the usual steps do
+	// ReplacesDebezium says that Debezium seems to publish the table, and no poller.
+	ReplacesDebezium bool
 
 	evidence *survey // for Compare
+}
+
+// Publisher names the program that the relay replaces, for use within a sentence.
+func (p Proposal) Publisher() string {
+	if p.ReplacesDebezium {
+		return "Debezium"
+	}
+	return "the poller"
 }
 
 // Advice is a warning with what to do about it.
@@ -106,8 +116,8 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.reserveGivenColumns()
 	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
-		s.chooseAttributes, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders, s.keepStructuredEvents, s.offerEncoding,
-		s.describeBacklog} {
+		s.chooseAttributes, s.recognizeDebezium, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders,
+		s.keepStructuredEvents, s.offerEncoding, s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err
 		}

@@ -22,7 +22,9 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	mode := s.chooseValue(afterVariable, s.guessAfterPublish(hasMarker))
 	followsRows, err := s.chooseFollow(mode == "delete" || s.isOpen(afterVariable) || hasMarker && mode != "keep")
 	var backfill guess
-	if !hasMarker {
+	if s.proposal.ReplacesDebezium {
+		backfill = guess{value: "false", reason: "Debezium publishes the existing rows"}
+	} else if !hasMarker {
 		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
 			question: "Shall the relay publish the rows that are in the table already: true or false?"}
 	}
@@ -32,6 +34,11 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	}
 	switch {
 	case len(s.relays) > 0: // the first start is over
+	case s.proposal.ReplacesDebezium:
+		s.proposal.Handover = debeziumHandover
+		if !falseValues.has(old) {
+			s.warn("with a backfill, the relay repeats the rows in the table that Debezium has published: set OUTBOX_BACKFILL=false")
+		}
 	case !falseValues.has(old):
 		if hasMarker && len(s.pairs) > 0 && !s.mayHavePublished(ctx) {
 			s.proposal.Handover = unmarkedRows

@@ -70,7 +70,7 @@ func (s *survey) chooseHeaders(context.Context) error {
 	list := s.learnHeaders()
 	for _, h := range list {
 		if !h.isConstant() {
-			s.use(h.column, describeHeader(h.name), "the poller sends it in the same way")
+			s.use(h.column, describeHeader(h.name), s.proposal.Publisher()+" sends it in the same way")
 		}
 	}
 	s.noteConstants(list)

@@ -43,7 +43,7 @@ func (s *survey) listMemberNames() (names []string) {
 // listHeaderNames returns the names in the headers of the pairs.
 func (s *survey) listHeaderNames() (names []string) {
 	for _, m := range s.pairs {
-		names = slices.AppendSeq(names, maps.Keys(m.Header))
+		names = append(names, m.listHeaders()...)
 	}
 	return slices.CompactFunc(distinct(names), strings.EqualFold)
 }

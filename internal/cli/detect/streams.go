@@ -37,11 +37,11 @@ func listStreams(streams []*stream) string {
 }
 
 // chooseStreams decides the mode and the stream for the rows' subjects. Invented subjects aren't among these: they get the default stream.
-// topics are those that a poller has published without a stream.
-func (s *survey) chooseStreams(template string, subjects, topics []string) {
+// topics are those that a poller has published without a stream. isTemplateKnown says that the template is from the user or from NATS.
+func (s *survey) chooseStreams(template string, subjects, topics []string, isTemplateKnown bool) {
 	_, pattern, _ := config.ParseSubject(template)
 	targets := filter(s.streams, func(st *stream) bool {
-		isGiven := s.user.Given(streamVariable) == st.Config.Name && pattern == ">" || s.user.Given(subjectVariable) != "" && st.has(pattern)
+		isGiven := s.user.Given(streamVariable) == st.Config.Name && pattern == ">" || isTemplateKnown && st.has(pattern)
 		return slices.ContainsFunc(subjects, st.has) || len(subjects) == 0 && isGiven
 	})
 	var mode, name guess

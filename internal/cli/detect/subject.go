@@ -63,7 +63,7 @@ func (s *survey) chooseSubject(ctx context.Context) error {
 	if s.hasSeveralTables() && len(s.streams) > 0 {
 		s.warn("init compares only the messages of %s. Run it with --table for each other table that has rows: one relay has one subject for all", s.table.SQL)
 	}
-	s.chooseStreams(template, subjects, coreTopics)
+	s.chooseStreams(template, subjects, coreTopics, isLearned || s.user.Given(subjectVariable) != "")
 	if len(coreTopics) > 0 {
 		s.warnOfCoreSubscribers()
 	} else {
@@ -85,6 +85,8 @@ func (s *survey) learnSubject() (g guess) {
 			return guess{check: s.checkTemplate, question: fmt.Sprintf("Which subject does the poller use? A few messages in stream %s fit %s, "+
 				"and a stream that removes consumed messages fits %s. %s.", s.pairs[0].stream.Config.Name, g.value, other, restExplained)}
 		}
+	case s.proposal.ReplacesDebezium && len(s.rows) == 0:
+		g = s.guessRouterSubject()
 	default:
 		g = guess{value: s.matchTemplate(), reason: "with it, the rows have subjects that the streams or their consumers name"}
 	}

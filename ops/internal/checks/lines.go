@@ -9,7 +9,7 @@ import (
 	"outbox-relay/ops/internal/facts"
 )
 
-// ListLines returns one result for each line of doctor. A check of Postgres or NATS has a line, or one for each stream. The group
+// ListLines returns one result for each line of doctor. A check of Postgres or NATS has a line, or one for each part. The group
 // Relay has a line for each kind of problem that was found, unless Kind.Check names a line that shows it.
 func (results Results) ListLines(s facts.Settings) (lines Results) {
 	var ofRelay Results
@@ -17,10 +17,10 @@ func (results Results) ListLines(s facts.Settings) (lines Results) {
 		switch {
 		case r.Check.Group == Relay && r.State != OK:
 			ofRelay = append(ofRelay, r)
-		case r.Check.Group != Relay && len(r.PerStream) == 0:
+		case r.Check.Group != Relay && len(r.Parts) == 0:
 			lines = append(lines, r)
 		}
-		for _, part := range r.PerStream {
+		for _, part := range r.Parts {
 			part.Check = r.Check
 			lines = append(lines, part)
 		}

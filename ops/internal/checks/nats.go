@@ -107,10 +107,10 @@ func withEachStream(decide streamJudge) judge {
 		streams, err := f.Streams(ctx)
 		all := skip(noStream)
 		for _, name := range routes.Unreadable {
-			all.PerStream = append(all.PerStream, skip(StreamUnreadable).withPrefix(name))
+			all.Parts = append(all.Parts, skip(StreamUnreadable).withPrefix(name))
 		}
 		for _, stream := range streams {
-			all.PerStream = append(all.PerStream, judgeSharedStream(ctx, f, stream, decide).withPrefix(stream.Name))
+			all.Parts = append(all.Parts, judgeSharedStream(ctx, f, stream, decide).withPrefix(stream.Name))
 		}
 		return all, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect/readers"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/ops/internal/facts"
@@ -23,6 +24,7 @@ var replicationChecks = []*Check{
 	{Name: "slot_limits", needs: []string{"variables"}, judge: withFact(pickRoom, judgeSlotLimits)},
 	{Name: "standbys", needs: []string{"variables"}, judge: judgeStandbys},
 	{Name: "synchronous", Scope: EachStatus, Kind: problem.StandbyNames, needs: []string{"variables"}, judge: judgeStandbyNames},
+	{Name: "other_readers", needs: []string{"variables"}, judge: judgeOtherReaders},
 }
 
 func pickRoom(f *facts.Set) facts.Fact[outbox.Room] { return f.Room }
@@ -163,4 +165,19 @@ func judgeStandbyNames(ctx context.Context, f *facts.Set) (Result, error) {
 		return reportAs(Fault, problem.StandbyNames, names.Fault()), nil
 	}
 	return report(names.Fault()), nil
+}
+
+// judgeOtherReaders gives each warning a line, since each has another remedy.
+func judgeOtherReaders(ctx context.Context, f *facts.Set) (Result, error) {
+	warnings, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) ([]*fault.Error, error) {
+		return readers.Check(ctx, conn, f.Settings.Relay.Table)
+	})
+	if len(warnings) == 0 {
+		return pass("no other program has a logical slot, or a publication that the relay's tables join"), err
+	}
+	result := Result{State: Warning}
+	for _, w := range warnings {
+		result.Parts = append(result.Parts, advise(w))
+	}
+	return result, nil
 }

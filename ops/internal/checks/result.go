@@ -34,8 +34,8 @@ type Result struct {
 	Findings []problem.Problem
 	// Failure says why the check could not be made, or is nil.
 	Failure *fault.Error
-	// PerStream has a result for each of our streams, if the check is made for each.
-	PerStream []Result
+	// Parts has the lines that doctor prints in place of this result, such as one for each stream.
+	Parts []Result
 
 	// faults become findings of the check's kind.
 	faults []*fault.Error

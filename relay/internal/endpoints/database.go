@@ -136,8 +136,12 @@ func (d *Database) NewDecoder(from event.Position) *decoder.Decoder {
 	return events
 }
 
-// FlushWAL commits a transaction that changes no table, and so writes and flushes WAL.
-func FlushWAL(ctx context.Context, conn *pgx.Conn) error {
-	_, err := conn.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, 'outbox_relay', '')`)
+// FlushWAL makes Postgres flush all WAL that has been written, and gives other slots no change or message to decode.
+//
+// It locks the checkpoint's row for a moment. A row lock is a record in WAL, so the commit flushes at once. If the row can't be locked,
+// the transaction still gets an id, and the WAL writer soon flushes its commit. Source: RecordTransactionCommit in xact.c.
+func (d *Database) FlushWAL(ctx context.Context) error {
+	checkpointRow := d.Table.Kept(postgres.CheckpointsTable) + postgres.WhereSlot("$1")
+	_, err := d.SQL.Exec(ctx, `select pg_catalog.pg_current_xact_id(), (select true from `+checkpointRow+` for key share skip locked)`, d.Table.Slot)
 	return fault.Wrap(err, "flush WAL")
 }

@@ -154,5 +154,7 @@ func (p *standbyPrompter) promptAfterMove(ctx context.Context) error {
 	if !p.moved && !movedBefore {
 		return nil
 	}
-	return endpoints.FlushWAL(ctx, p.conn)
+	// A logical message needs no lock, so it can't get stuck together with the recorder.
+	_, err = p.conn.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, 'outbox_relay', '')`)
+	return fault.Wrap(err, "flush WAL")
 }

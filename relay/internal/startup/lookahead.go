@@ -61,7 +61,7 @@ func mayHaveSentPast(place endpoints.SlotPlace, cp record.Checkpoint, ahead *loo
 func runLookahead(ctx context.Context, e *endpoints.Conns, wal *replication.Session, ahead *lookahead) error {
 	// The walsender sends only WAL that is flushed. The last records before end may not be, and if nothing
 	// commits, it takes up to a quarter of a minute until they are. A commit of our own flushes them.
-	if err := endpoints.FlushWAL(ctx, e.DB.SQL); err != nil {
+	if err := e.DB.FlushWAL(ctx); err != nil {
 		return err
 	}
 	reading, cancel := context.WithCancel(ctx)

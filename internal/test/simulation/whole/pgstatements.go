@@ -30,6 +30,7 @@ var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{" set facts = facts || $3::jsonb", (*statementCall).writeSettings},
 	{" set facts = facts || $2 ", (*statementCall).writeFacts},
 	{"'padding'", none},
+	{" for key share skip locked)", none}, // The model's WAL is always flushed.
 	{" c set tables = ", (*statementCall).writeRoster},
 	{"pg_catalog.pg_replication_slots r,", (*statementCall).readSlot},
 	{"select pg_catalog.pg_current_snapshot()::text,", (*statementCall).readState},

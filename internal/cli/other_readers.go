@@ -1,0 +1,63 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"time"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/config"
+	"outbox-relay/internal/dial"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/inspect/readers"
+	"outbox-relay/internal/postgres"
+)
+
+// otherReadersTimeout is the longest that the check of other readers delays a command.
+const otherReadersTimeout = 3 * time.Second
+
+// checkOtherReaders opens a connection of its own, since a timeout would break the command's.
+func checkOtherReaders(ctx context.Context, cfg config.Config) ([]*fault.Error, error) {
+	if cfg.Relay.Postgres == nil {
+		return nil, &fault.Error{What: "OUTBOX_POSTGRES_URL isn't set"}
+	}
+	url, err := cfg.Relay.Postgres()
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, otherReadersTimeout)
+	defer cancel()
+	conn, err := dial.Postgres(ctx, url, map[string]string{"lock_timeout": postgres.ShortLockWait, "jit": "off"})
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	return readers.Check(ctx, conn, cfg.Relay.Table)
+}
+
+// logOtherReaders makes the check for migrate.
+func logOtherReaders(ctx context.Context, cfg config.Config, log *slog.Logger) {
+	warnings, err := checkOtherReaders(ctx, cfg)
+	for _, w := range warnings {
+		log.Warn("the database has other readers of WAL", "reason", w.What, "remedy", w.Remedy)
+	}
+	if err != nil {
+		log.Info("other readers of WAL were not checked", "error", err, "remedy", "see "+readers.Page)
+	}
+}
+
+// formatOtherReaders returns the result of the check as lines that each begin with prefix.
+func formatOtherReaders(warnings []*fault.Error, failure error, prefix string) string {
+	var text strings.Builder
+	for _, w := range warnings {
+		fmt.Fprintf(&text, "\n%sWarning: %s.\n", prefix, quote.Line(w.What))
+		fmt.Fprintf(&text, "%s    Remedy: %s\n", prefix, quote.Line(w.Remedy))
+	}
+	if failure != nil {
+		fmt.Fprintf(&text, "\n%sOther readers of WAL were not checked (%s). If the database has any, see %s\n",
+			prefix, quote.Line(fault.Of(failure).What), readers.Page)
+	}
+	return text.String()
+}

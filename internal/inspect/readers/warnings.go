@@ -1,0 +1,98 @@
+package readers
+
+import (
+	"fmt"
+	"regexp"
+	"strings"
+
+	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
+	"outbox-relay/internal/postgres"
+	"outbox-relay/outbox"
+)
+
+// Page is the manual's section on other readers.
+const Page = "docs/deploy.md#other-readers-of-wal"
+
+// DebeziumSetting makes Debezium Server ignore all logical messages of the relay and its functions. A shorter pattern such as outbox.*
+// would also drop the events of an application that writes its own messages with the prefix "outbox".
+const DebeziumSetting = "debezium.source.message.prefix.exclude.list=outbox[-_](relay|event:|notice:).*"
+
+// gibibyte is also the size of held WAL from which a slot without a reader gets a warning.
+const gibibyte = 1 << 30
+
+func (s Slot) describe() string {
+	switch {
+	case s.PID == 0:
+		return fmt.Sprintf("%s (%s, no reader now)", s.Name, s.Plugin)
+	case s.Application == "":
+		return fmt.Sprintf("%s (%s)", s.Name, s.Plugin)
+	}
+	return fmt.Sprintf("%s (%s, read by %s)", s.Name, s.Plugin, s.Application)
+}
+
+// warnOfMessages returns one warning for all slots that aren't a relay's, or none.
+func warnOfMessages(slots []Slot) []*fault.Error {
+	var names []string
+	for _, s := range slots {
+		if !s.IsRelay {
+			names = append(names, s.describe())
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []*fault.Error{{
+		What: "the relay writes logical messages to WAL, which can stop the reader of another slot: " + strings.Join(names, ", "),
+		Remedy: "make each reader ignore them, unless it does already, as a subscription does. Debezium Server needs `" + DebeziumSetting + "`. " +
+			"With a text plugin such as wal2json, don't pass binary payloads to outbox_emit. See " + Page,
+	}}
+}
+
+// warnOfPublications returns one warning for all these publications, or none.
+func warnOfPublications(publications []string, tables []outbox.Table) []*fault.Error {
+	if len(publications) == 0 {
+		return nil
+	}
+	forSubscriber := "run `outbox-relay migrate` with the subscriber's URL, the same flags and the same other variables"
+	forDebezium := "a table.include.list without the relay's tables"
+	if tables[0].Columns.AsIs {
+		forDebezium += ", or `debezium.source.schema.exclude.list=" + regexp.QuoteMeta(tables[0].OwnSchema) + "`"
+	} else {
+		forSubscriber += ", and then `" + deleteVersionsSQL(tables) + "` there"
+	}
+	return []*fault.Error{{
+		What: "the tables or columns that migrate creates are also in publication " + strings.Join(publications, ", ") +
+			". A subscriber that lacks them stops, and a first copy or snapshot of the relay's tables includes the signing key",
+		Remedy: "if a subscriber lacks them, " + forSubscriber + ". Debezium needs " + forDebezium +
+			". To publish a list of tables instead, or to rotate a key that was copied, see " + Page,
+	}}
+}
+
+// deleteVersionsSQL empties the lists of applied migrations, whose rows on a subscriber would collide with the publisher's.
+// On the wrong database it does no harm, since migrate fills them again. It fails on a table that only has the same name.
+func deleteVersionsSQL(tables []outbox.Table) string {
+	var statements []string
+	for _, t := range tables {
+		name := postgres.Quote(t.Schema, postgres.VersionTable(t.Name))
+		if t.Schema == "public" { // a log line would escape the quotes
+			name = postgres.Name(t.Schema, postgres.VersionTable(t.Name))
+		}
+		statements = append(statements, "DELETE FROM "+name+" WHERE is_applied")
+	}
+	return quote.Statement(strings.Join(statements, "; "))
+}
+
+// warnOfUnreadSlots returns a warning for each slot that has no reader and holds much WAL, also if it is another relay's.
+func warnOfUnreadSlots(slots []Slot) (warnings []*fault.Error) {
+	for _, s := range slots {
+		if s.PID == 0 && s.HeldBytes >= gibibyte {
+			warnings = append(warnings, &fault.Error{
+				What: fmt.Sprintf("slot %s has no reader, and holds %.1f GiB of WAL, which can fill the disk", s.Name, float64(s.HeldBytes)/gibibyte),
+				Remedy: "ask its owner whether it is still needed, and if so, to start its reader. " +
+					"Only the owner should drop it: its unread changes would be lost",
+			})
+		}
+	}
+	return warnings
+}
