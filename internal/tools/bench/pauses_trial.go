@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"time"
 
+	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
@@ -123,7 +124,15 @@ func (t *faultTrial) createConsumers(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	message, err := durable.Next()
+	// On a cluster, a new consumer's subscription can reach our server after the answer to its creation.
+	var message jetstream.Msg
+	err = await(ctx, "the consumer's first message", 0, func() (bool, error) {
+		message, err = durable.Next()
+		if errors.Is(err, nats.ErrNoResponders) {
+			return false, nil
+		}
+		return true, err
+	})
 	if err != nil {
 		return err
 	}
