@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/url"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -240,7 +241,8 @@ func TestDoctorOfAServer(t *testing.T) {
 	d.exec(`alter system set max_slot_wal_keep_size = '50GB'`)
 	d.must(cluster.Restart(t.Context()))
 	d.reconnect()
-	requireAll(d, d.diagnose(d.doctor()), append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover", "nats.stream_durability")...)
+	requireAll(d, d.diagnose(d.doctor()), append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover",
+		"postgres.other_readers", "nats.stream_durability")...)
 	line := d.diagnose(d.doctor(keep))["postgres.slot_limits"]
 	d.requireLine(ailment{check: "postgres.slot_limits", state: "warning", words: []string{"is 50GB", "OUTBOX_AFTER_PUBLISH=keep"}}, line)
 	d.requireTLS()
@@ -305,7 +307,7 @@ func TestDoctorNamesEachRight(t *testing.T) {
 		t.Errorf("got %+v, want the state %s", line, want)
 	}
 	delete(lines, "postgres.output_plugin")
-	requireAll(d, lines, append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover", "postgres.slot_limits", "nats.stream_durability")...)
+	requireAll(d, lines, slices.Concat(usual, streamLines, []string{"postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover"})...)
 
 	granted := regexp.MustCompile(`(?m)^grant (.*) on (.*) to `+role).FindAllStringSubmatch(testenv.RolesSQL(t, all...), -1)
 	if len(granted) < 7 {

@@ -102,7 +102,7 @@ func describeFirstRun(ctx context.Context, conn *pgx.Conn, cfg config.Config, pr
 	comparison := proposal.Compare(previews)
 	example := comparison.Example
 	if comparison.Pairs > 0 {
-		writeMessage(report, "Row "+example.ID+" as "+proposal.Publisher()+"'s message in stream "+example.Stream, example.Poller)
+		writeMessage(report, "Row "+example.ID+" as "+proposal.PredecessorName()+"'s message in stream "+example.Stream, example.Poller)
 		writeMessage(report, "The same row as the relay's message", example.Relay)
 	} else {
 		writeMessage(report, "Row "+string(sample.Event.ID)+" as a message", previewEvent(message, sample.Event))

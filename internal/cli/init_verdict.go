@@ -50,7 +50,7 @@ func judgeComparison(c detect.Comparison, proposal detect.Proposal) (verdict, ne
 		return fmt.Sprintf("consumers will notice the switch (differences just above: %d)", len(c.Differences)), next
 	case c.Pairs > 0:
 		return fmt.Sprintf("consumers get the same. The relay keeps %s's subject, body and headers in the messages that were compared (%d)",
-			proposal.Publisher(), c.Pairs), ""
+			proposal.PredecessorName(), c.Pairs), ""
 	case proposal.ReplacesDebezium:
 		return "init couldn't compare the relay's messages with Debezium's, since " + c.Obstacle, c.Remedy
 	}

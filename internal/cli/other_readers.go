@@ -18,10 +18,10 @@ import (
 // otherReadersTimeout is the longest that the check of other readers delays a command.
 const otherReadersTimeout = 3 * time.Second
 
-// checkOtherReaders opens a connection of its own, since a timeout would break the command's.
+// checkOtherReaders opens a connection of its own, since a timeout would break the command's. Without a URL, it finds nothing.
 func checkOtherReaders(ctx context.Context, cfg config.Config) ([]*fault.Error, error) {
 	if cfg.Relay.Postgres == nil {
-		return nil, &fault.Error{What: "OUTBOX_POSTGRES_URL isn't set"}
+		return nil, nil
 	}
 	url, err := cfg.Relay.Postgres()
 	if err != nil {
@@ -56,8 +56,8 @@ func formatOtherReaders(warnings []*fault.Error, failure error, prefix string) s
 		fmt.Fprintf(&text, "%s    Remedy: %s\n", prefix, quote.Line(w.Remedy))
 	}
 	if failure != nil {
-		fmt.Fprintf(&text, "\n%sOther readers of WAL were not checked (%s). If the database has any, see %s\n",
-			prefix, quote.Line(fault.Of(failure).What), readers.Page)
+		reason := strings.Join(strings.Fields(fault.Of(failure).What), " ") // pgx gives each attempt a line
+		fmt.Fprintf(&text, "\n%sOther readers of WAL were not checked (%s). If the database has any, see %s\n", prefix, quote.Line(reason), readers.Page)
 	}
 	return text.String()
 }

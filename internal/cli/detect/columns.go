@@ -128,7 +128,7 @@ func (s *survey) choosePayload(context.Context) error {
 // guessPayload goes by the pairs, and only then by the candidates' names. The guess is empty if the envelope gives the body.
 func (s *survey) guessPayload(candidates []*column, envelope headerList) guess {
 	if bodies := prefer(s.learnPayload(), (*column).isFromRecipe); len(bodies) > 0 {
-		return guess{value: bodies[0].SQL, reason: "it is the body of " + s.proposal.Publisher() + "'s messages"}
+		return guess{value: bodies[0].SQL, reason: "it is the body of " + s.proposal.PredecessorName() + "'s messages"}
 	}
 	isEnvelopeWhole := len(envelope) > 0 && len(envelope) == len(s.listMemberNames())
 	if closest := s.findClosestBody(); closest != nil && !isEnvelopeWhole {

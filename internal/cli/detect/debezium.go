@@ -29,18 +29,18 @@ var debeziumHandover = Advice{
 		"With a pause: stop the writers, write one last event, and wait until the stream has it. Stop Debezium, and start the relay. " +
 			"Resume the writers once the relay is streaming.",
 		"The details, a switch without a pause, and the way back are in " + debeziumPage,
-		"If another program publishes this table, follow docs/switching.md instead.",
+		"If a poller publishes this table, follow docs/switching.md instead: it may not have sent all existing rows.",
 	},
 }
 
-// recognizeDebezium decides whether the relay replaces Debezium. It needs the roles of the marker and the aggregate type.
+// recognizeDebezium decides whether the relay replaces Debezium. It must run after chooseMarker and chooseAttributes.
 func (s *survey) recognizeDebezium(ctx context.Context) error {
 	s.proposal.ReplacesDebezium = s.isPublishedByDebezium(ctx)
 	if !s.proposal.ReplacesDebezium {
 		return nil
 	}
 	if slices.ContainsFunc(s.listOriginals(), (*message).hasDebeziumHeaders) {
-		s.warn("the relay doesn't send the headers %s*, which describe Debezium's own process. They don't count as a difference", debeziumHeaderPrefix)
+		s.warn("the relay doesn't send the headers %s*, which describe Debezium's own process: check that no consumer reads them", debeziumHeaderPrefix)
 	}
 	s.forgetRowsBeforeTrigger()
 	return nil
@@ -49,10 +49,11 @@ func (s *survey) recognizeDebezium(ctx context.Context) error {
 // isPublishedByDebezium prefers the evidence of paired messages. A slot alone proves little, since a connector for other
 // tables can run next to a poller.
 func (s *survey) isPublishedByDebezium(ctx context.Context) bool {
+	hasRowsToDelete := s.user.Given(afterVariable) == "delete" && s.hasRow(ctx, "true") // they wait for a poller
 	switch {
 	case slices.ContainsFunc(s.pairs, (*message).hasDebeziumHeaders):
 		return true
-	case s.mapping().HasMarker(), slices.ContainsFunc(s.pairs, (*message).hasPollerHeaders):
+	case s.mapping().HasMarker(), hasRowsToDelete, slices.ContainsFunc(s.pairs, (*message).hasPollerHeaders):
 		return false
 	}
 	// If a catalog can't be read, the user gets the steps for a poller.
@@ -64,12 +65,12 @@ func (s *survey) isPublishedByDebezium(ctx context.Context) bool {
 		return false
 	}
 	hasRouterColumns := s.columnOf(aggregateTypeVariable) != nil && s.columnOf(aggregateIDVariable) != nil
-	isPublished, _ := postgres.Value[bool](ctx, s.conn, isPublishedSQL, s.table.SQL, hasRouterColumns)
-	return isPublished
+	isInPublication, _ := postgres.Value[bool](ctx, s.conn, isInPublicationSQL, s.table.SQL, hasRouterColumns)
+	return isInPublication
 }
 
-// isPublishedSQL is true if a publication lists the table $1. If $2 is true, a publication of all tables or of a schema counts, too.
-const isPublishedSQL = `select exists (select from pg_publication_rel where prrelid = to_regclass($1))
+// isInPublicationSQL is true if a publication lists the table $1. If $2 is true, a publication of all tables or of a schema counts, too.
+const isInPublicationSQL = `select exists (select from pg_publication_rel where prrelid = to_regclass($1))
 	or $2 and exists (select from pg_publication p where puballtables or p.oid in (select pnpubid from pg_publication_namespace))`
 
 func isDebeziumHeader(name string) bool { return strings.HasPrefix(name, debeziumHeaderPrefix) }
@@ -83,11 +84,11 @@ func (m *message) hasDebeziumHeaders() bool {
 	return false
 }
 
-// hasPollerHeaders reports whether the headers rule out Debezium, which sends either none, or one named id.
+// hasPollerHeaders reports whether the headers rule out Debezium, which sends either no headers, or headers that include id.
 func (m *message) hasPollerHeaders() bool { return len(m.Header) > 0 && m.Header["id"] == nil }
 
-// forgetRowsBeforeTrigger leaves out the rows that are older than the manual's trigger. The relay won't publish them, and the user can't
-// fill their new columns, since Debezium's router takes an update for a mistake.
+// forgetRowsBeforeTrigger leaves out the rows that are older than the manual's trigger. The relay won't publish them, and the user shouldn't
+// fill their new columns, since Debezium's router warns or fails at each UPDATE.
 func (s *survey) forgetRowsBeforeTrigger() {
 	added := filter(s.table.Columns, (*column).isFromRecipe)
 	if len(added) == 0 {
@@ -109,10 +110,10 @@ func (s *survey) guessRouterSubject() guess {
 	if !isKnown || s.columnOf(aggregateTypeVariable) == nil {
 		return guess{}
 	}
-	return guess{value: prefix + "{aggregate_type>}", reason: "the default of Debezium's router; check its route.by.field"}
+	return guess{value: prefix + "{aggregate_type>}", reason: "the default of Debezium's router; check that its route.by.field is the aggregate type"}
 }
 
-// pointToDebeziumRecipe replaces the general remedies for another body or header.
+// pointToDebeziumRecipe replaces the general remedies for a body or header that differs.
 func (c *Comparison) pointToDebeziumRecipe() {
 	for _, difference := range c.Differences {
 		if step := difference.Steps[0]; step == bodyRemedy || step == headerRemedy {

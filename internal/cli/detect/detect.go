@@ -39,8 +39,8 @@ type Proposal struct {
 	evidence *survey // for Compare
 }
 
-// Publisher names the program that the relay replaces, for use within a sentence.
-func (p Proposal) Publisher() string {
+// PredecessorName names the program that the relay replaces, for use within a sentence.
+func (p Proposal) PredecessorName() string {
 	if p.ReplacesDebezium {
 		return "Debezium"
 	}

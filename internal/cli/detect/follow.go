@@ -22,8 +22,8 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	mode := s.chooseValue(afterVariable, s.guessAfterPublish(hasMarker))
 	followsRows, err := s.chooseFollow(mode == "delete" || s.isOpen(afterVariable) || hasMarker && mode != "keep")
 	var backfill guess
-	if s.proposal.ReplacesDebezium {
-		backfill = guess{value: "false", reason: "Debezium publishes the existing rows"}
+	if hasMarker && s.proposal.ReplacesDebezium {
+		backfill = guess{value: "false", reason: "Debezium publishes the existing rows, and marks none"}
 	} else if !hasMarker {
 		backfill = guess{value: "false", reason: "nothing shows whether the existing rows were published; if none was, set true",
 			question: "Shall the relay publish the rows that are in the table already: true or false?"}
@@ -37,18 +37,25 @@ func (s *survey) chooseAfterPublish(ctx context.Context) error {
 	case s.proposal.ReplacesDebezium:
 		s.proposal.Handover = debeziumHandover
 		if !falseValues.has(old) {
-			s.warn("with a backfill, the relay repeats the rows in the table that Debezium has published: set OUTBOX_BACKFILL=false")
+			s.warn("a backfill publishes the rows that are in the table. If Debezium has published them, set OUTBOX_BACKFILL=false")
+		} else if followsRows {
+			s.warnOfOldPendingRows()
 		}
 	case !falseValues.has(old):
 		if hasMarker && len(s.pairs) > 0 && !s.mayHavePublished(ctx) {
 			s.proposal.Handover = unmarkedRows
 		}
 	case followsRows:
-		s.warn("the relay leaves no pending row out: its first start stops if there are old ones. Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
+		s.warnOfOldPendingRows()
 	default:
 		s.proposal.Handover = s.adviseOnCursor(hasMarker)
 	}
 	return err
+}
+
+func (s *survey) warnOfOldPendingRows() {
+	s.warn("the relay leaves no pending row out: its first start stops if there are old ones. " +
+		"Mark or delete them before, or set OUTBOX_PUBLISH_PENDING=true to publish them")
 }
 
 // guessAfterPublish keeps the rows that can't be marked. That isn't safe if the application schedules rows, since a due time needs a mark or a deletion.

@@ -70,7 +70,7 @@ func (s *survey) chooseHeaders(context.Context) error {
 	list := s.learnHeaders()
 	for _, h := range list {
 		if !h.isConstant() {
-			s.use(h.column, describeHeader(h.name), s.proposal.Publisher()+" sends it in the same way")
+			s.use(h.column, describeHeader(h.name), s.proposal.PredecessorName()+" sends it in the same way")
 		}
 	}
 	s.noteConstants(list)
@@ -84,7 +84,7 @@ func (s *survey) chooseHeaders(context.Context) error {
 			s.addHeader(&list, c, class.reason)
 		case s.isUsed(c), s.dismiss(c):
 		case s.isShownByPairs(c):
-			s.uses[c] = Use{Role: notSent, Reason: "it is no header or member of the poller's messages"}
+			s.uses[c] = Use{Role: notSent, Reason: "it is no header or member of " + s.proposal.PredecessorName() + "'s messages"}
 		default:
 			others = append(others, c)
 		}
@@ -163,7 +163,9 @@ func (s *survey) takeGivenHeaders(given string) {
 // dismiss gives a column its line if it says nothing about the event, and reports whether it did.
 func (s *survey) dismiss(c *column) bool {
 	var reason string
-	switch {
+	switch body := s.columnOf(payloadVariable); {
+	case body != nil && body.isFromRecipe() && payloadNames.has(c.Name):
+		reason = body.SQL + " is the body instead"
 	case expiryNames.has(c.Name):
 		reason = "an expiry, which the relay neither obeys nor writes"
 	case dueNames.has(c.Name) && !attemptNames.has(c.Name):

@@ -126,7 +126,7 @@ func (s *survey) explainLackOfPairs(pairs int) (obstacle, remedy string) {
 	const byHand = "check that your consumers expect the subject, body and headers above"
 	switch {
 	case pairs > 0:
-		return fmt.Sprintf("a constant needs %d pairs of a row and its message", fewestPairs), "let " + s.proposal.Publisher() + " send a few more events"
+		return fmt.Sprintf("a constant needs %d pairs of a row and its message", fewestPairs), "let " + s.proposal.PredecessorName() + " send a few more events"
 	case !s.proposal.AsIs:
 		return "the table is the relay's own", ""
 	case s.user.Given(natsVariable) == "":
@@ -140,7 +140,7 @@ func (s *survey) explainLackOfPairs(pairs int) (obstacle, remedy string) {
 	case len(s.streams) > 0 && len(s.rows) == 0 && s.hasSeveralTables() && len(s.relays) == 0:
 		return "the first table has no rows", "list a table with rows first" + again
 	case s.proposal.ReplacesDebezium:
-		return "no recent message has its row in the table", "write a few events whose rows stay" + again + "; or compare by " + debeziumRecipe
+		return "no recent message has its row in the table", "write a few events without deleting their rows" + again + "; or compare by hand, with " + debeziumRecipe
 	case len(s.streams) > 0 && len(s.rows) == 0:
 		return "the table has no rows", "pause the poller until a few rows wait" + again
 	case len(s.streams) == 0, s.valueOf(subjectsVariable) != "" && len(s.findTargets()) == 0:

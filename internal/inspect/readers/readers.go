@@ -54,7 +54,7 @@ func ListSlots(ctx context.Context, conn *pgx.Conn, ownSlot string) ([]Slot, err
 	if err != nil || len(slots) == 0 {
 		return nil, fault.Wrap(err, "list the slots")
 	}
-	mayAllBeRelays, err := postgres.Value[bool](ctx, conn, mayAllBeRelaysSQL, postgres.CheckpointsTable)
+	assumeRelay, err := postgres.Value[bool](ctx, conn, assumeRelaySQL, postgres.CheckpointsTable)
 	if err != nil {
 		return nil, fault.Wrap(err, "look for other relays")
 	}
@@ -65,18 +65,18 @@ func ListSlots(ctx context.Context, conn *pgx.Conn, ownSlot string) ([]Slot, err
 	for i := range slots {
 		slot := &slots[i]
 		slot.Application = applications[slot.PID]
-		slot.IsRelay = slot.belongsToRelay(relays, mayAllBeRelays)
+		slot.IsRelay = slot.belongsToRelay(relays, assumeRelay)
 	}
 	return slots, nil
 }
 
-// mayAllBeRelaysSQL is true if the role can't read some relay's checkpoints, and all publications look like a relay's.
-const mayAllBeRelaysSQL = `select exists (select from pg_class where relname = $1 and relkind = 'r'
+// assumeRelaySQL is true if the role can't read some relay's checkpoints, and all publications look like a relay's.
+const assumeRelaySQL = `select exists (select from pg_class where relname = $1 and relkind = 'r'
 		and not (has_schema_privilege(relnamespace, 'usage') and has_table_privilege(oid, 'select')))
 	and not exists (select from pg_publication where puballtables or pubupdate or pubdelete or not pubviaroot)`
 
-// belongsToRelay knows a relay's slot by its checkpoint, or by the name of its reader. With neither, it returns inDoubt.
-func (s Slot) belongsToRelay(relays []provenance.Relay, inDoubt bool) bool {
+// belongsToRelay knows a relay's slot by its checkpoint, or by the name of its reader. With neither, it returns assumeRelay.
+func (s Slot) belongsToRelay(relays []provenance.Relay, assumeRelay bool) bool {
 	hasCheckpoint := slices.ContainsFunc(relays, func(r provenance.Relay) bool { return r.Slot == s.Name })
 	switch {
 	case s.Plugin != "pgoutput":
@@ -86,7 +86,7 @@ func (s Slot) belongsToRelay(relays []provenance.Relay, inDoubt bool) bool {
 	case s.Application != "":
 		return strings.HasPrefix(s.Application, postgres.WalsenderName)
 	}
-	return inDoubt
+	return assumeRelay
 }
 
 // listAffectedPublications returns the publications that include the relay's tables without listing them, and those that will get the

@@ -18,8 +18,14 @@ const Page = "docs/deploy.md#other-readers-of-wal"
 // would also drop the events of an application that writes its own messages with the prefix "outbox".
 const DebeziumSetting = "debezium.source.message.prefix.exclude.list=outbox[-_](relay|event:|notice:).*"
 
-// gibibyte is also the size of held WAL from which a slot without a reader gets a warning.
-const gibibyte = 1 << 30
+const (
+	gibibyte = 1 << 30
+	// unreadSlotWarnBytes is how much WAL a slot without a reader must hold to get a warning.
+	unreadSlotWarnBytes = gibibyte
+)
+
+// warningStays ends each remedy whose effect this package can't see.
+const warningStays = ". This warning remains after the fix. See " + Page
 
 func (s Slot) describe() string {
 	switch {
@@ -43,9 +49,9 @@ func warnOfMessages(slots []Slot) []*fault.Error {
 		return nil
 	}
 	return []*fault.Error{{
-		What: "the relay writes logical messages to WAL, which can stop the reader of another slot: " + strings.Join(names, ", "),
+		What: "the relay writes logical messages to WAL, which can crash the reader of another slot: " + strings.Join(names, ", "),
 		Remedy: "make each reader ignore them, unless it does already, as a subscription does. Debezium Server needs `" + DebeziumSetting + "`. " +
-			"With a text plugin such as wal2json, don't pass binary payloads to outbox_emit. See " + Page,
+			"With a text plugin such as wal2json, don't pass binary payloads to outbox_emit" + warningStays,
 	}}
 }
 
@@ -54,23 +60,23 @@ func warnOfPublications(publications []string, tables []outbox.Table) []*fault.E
 	if len(publications) == 0 {
 		return nil
 	}
-	forSubscriber := "run `outbox-relay migrate` with the subscriber's URL, the same flags and the same other variables"
+	forSubscriber := "run `outbox-relay migrate` with the subscriber's URL and the relay's other variables"
 	forDebezium := "a table.include.list without the relay's tables"
 	if tables[0].Columns.AsIs {
 		forDebezium += ", or `debezium.source.schema.exclude.list=" + regexp.QuoteMeta(tables[0].OwnSchema) + "`"
 	} else {
-		forSubscriber += ", and then `" + deleteVersionsSQL(tables) + "` there"
+		forSubscriber += ", and then `" + deleteVersionsSQL(tables) + "` there. A partitioned outbox also needs each new partition there"
 	}
 	return []*fault.Error{{
 		What: "the tables or columns that migrate creates are also in publication " + strings.Join(publications, ", ") +
 			". A subscriber that lacks them stops, and a first copy or snapshot of the relay's tables includes the signing key",
 		Remedy: "if a subscriber lacks them, " + forSubscriber + ". Debezium needs " + forDebezium +
-			". To publish a list of tables instead, or to rotate a key that was copied, see " + Page,
+			". If the key has reached a place that you don't trust, rotate it" + warningStays,
 	}}
 }
 
 // deleteVersionsSQL empties the lists of applied migrations, whose rows on a subscriber would collide with the publisher's.
-// On the wrong database it does no harm, since migrate fills them again. It fails on a table that only has the same name.
+// On the wrong database it does no harm, since migrate fills them again. The condition makes it fail on an unrelated table.
 func deleteVersionsSQL(tables []outbox.Table) string {
 	var statements []string
 	for _, t := range tables {
@@ -86,11 +92,11 @@ func deleteVersionsSQL(tables []outbox.Table) string {
 // warnOfUnreadSlots returns a warning for each slot that has no reader and holds much WAL, also if it is another relay's.
 func warnOfUnreadSlots(slots []Slot) (warnings []*fault.Error) {
 	for _, s := range slots {
-		if s.PID == 0 && s.HeldBytes >= gibibyte {
+		if s.PID == 0 && s.HeldBytes >= unreadSlotWarnBytes {
 			warnings = append(warnings, &fault.Error{
 				What: fmt.Sprintf("slot %s has no reader, and holds %.1f GiB of WAL, which can fill the disk", s.Name, float64(s.HeldBytes)/gibibyte),
-				Remedy: "ask its owner whether it is still needed, and if so, to start its reader. " +
-					"Only the owner should drop it: its unread changes would be lost",
+				Remedy: "find the team that owns it, and ask them to start its reader. " +
+					"Don't drop it without asking its owner: its unread changes would be lost",
 			})
 		}
 	}

@@ -178,7 +178,7 @@ func TestRelaysAreNoOtherReaders(t *testing.T) {
 	}
 }
 
-func TestCheckOfOtherReadersFailsNoMigration(t *testing.T) {
+func TestPrintSurvivesAHangingCheckOfOtherReaders(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
@@ -187,10 +187,8 @@ func TestCheckOfOtherReadersFailsNoMigration(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = silent.Close() }()
-	for _, url := range []string{"", "postgres://owner@" + silent.Addr().String() + "/shop"} {
-		r := testenv.StartRelay(t, map[string]string{"OUTBOX_POSTGRES_URL": url}, "migrate", "--print")
-		requireEnd(t, r, 0, "outbox_relay_checkpoints", "\n-- Other readers of WAL were not checked")
-	}
+	r := testenv.StartRelay(t, map[string]string{"OUTBOX_POSTGRES_URL": "postgres://owner@" + silent.Addr().String() + "/shop"}, "migrate", "--print")
+	requireEnd(t, r, 0, "outbox_relay_checkpoints", "\n-- Other readers of WAL were not checked")
 }
 
 // Nobody is there to restart a reader that such a message stops.
@@ -257,6 +255,9 @@ func TestInitTellsDebeziumFromAPoller(t *testing.T) {
 			want: "docs/debezium.md#the-same-messages|the header id|" + verdictNoticed, never: "':__debezium|header __debezium|a-poller-with-a-cursor"},
 		"a marker that nobody writes": {sql: addLongID + `update box set sent_at = null`, sent: routed, want: "\nOUTBOX_BACKFILL=false|Debezium seems"},
 		"a poller next to it":         {sql: published, sent: sentPlain + " union all " + otherTable, want: verdictSame, never: "Debezium seems"},
+		"a deleting poller with the router's columns": {sent: otherTable, given: []string{"AFTER_PUBLISH=delete"},
+			sql:  published + dropMarker + `alter table box add aggregatetype text default 'a', add aggregateid text default 'b'`,
+			want: "if none was, set true", never: "Debezium seems"},
 		"a cursor next to it": {sql: published + dropMarker, sent: sentPlain + " union all " + otherTable,
 			want: "a-poller-with-a-cursor", never: "Debezium seems"},
 	})

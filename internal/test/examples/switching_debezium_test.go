@@ -13,7 +13,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// routedShop is a shop whose outbox a router publishes to stream SHOP. The table written has a copy of each event.
+// routedShop is a shop whose outbox a router publishes to stream SHOP. The table named "written" has a copy of each event.
 type routedShop struct {
 	*shop
 	slot       string
@@ -147,8 +147,8 @@ func (s *routedShop) decodeID(m *jetstream.RawStreamMsg) (id string) {
 	return id
 }
 
-// countRepeats requires that each written event is in SHOP as the router would send it, or else is among others. It counts the extra copies.
-func (s *routedShop) countRepeats(others ...*jetstream.RawStreamMsg) (repeats int) {
+// countRepeats requires that each written event is in SHOP as the router would send it, or in newStream. It counts the extra copies.
+func (s *routedShop) countRepeats(newStream ...*jetstream.RawStreamMsg) (repeats int) {
 	s.Helper()
 	copies := map[string]int{}
 	for _, m := range s.readStream("SHOP") {
@@ -157,7 +157,7 @@ func (s *routedShop) countRepeats(others ...*jetstream.RawStreamMsg) (repeats in
 			s.Fatal("the relay sends Debezium's run id")
 		}
 	}
-	for _, m := range others {
+	for _, m := range newStream {
 		copies[m.Header.Get("ce-id")]++
 	}
 	var id, kind string

@@ -167,7 +167,7 @@ func judgeStandbyNames(ctx context.Context, f *facts.Set) (Result, error) {
 	return report(names.Fault()), nil
 }
 
-// judgeOtherReaders gives each warning a line, since each has another remedy.
+// judgeOtherReaders gives each warning a line, since each has its own remedy.
 func judgeOtherReaders(ctx context.Context, f *facts.Set) (Result, error) {
 	warnings, err := facts.Ask(ctx, f, func(ctx context.Context, conn *pgx.Conn) ([]*fault.Error, error) {
 		return readers.Check(ctx, conn, f.Settings.Relay.Table)

@@ -154,7 +154,7 @@ func (p *standbyPrompter) promptAfterMove(ctx context.Context) error {
 	if !p.moved && !movedBefore {
 		return nil
 	}
-	// A logical message needs no lock, so it can't get stuck together with the recorder.
+	// Unlike Database.FlushWAL, a logical message can't wait for a lock on the checkpoint's table.
 	_, err = p.conn.Exec(ctx, `select pg_catalog.pg_logical_emit_message(true, 'outbox_relay', '')`)
 	return fault.Wrap(err, "flush WAL")
 }
