@@ -385,8 +385,15 @@ func TestAnyTableName(t *testing.T) {
 			schema := cmp.Or(map[string]string{"syntax": table}[name], "public")
 			b.exec(`create table schema_migrations (version bigint); create schema if not exists ` + postgres.Quote(schema))
 			b.env["OUTBOX_TABLE"] = postgres.Quote(schema, table)
-			b.applyByGoose(b.printMigration("--partitioned"))
+			script, stderr, _ := strings.Cut(b.printMigration("--partitioned"), "\n-- Warning: ")
+			b.applyByGoose(script)
 			b.requireNothingToMigrate()
+			_, cure, _ := strings.Cut(stderr, "`DELETE FROM ")
+			cure, _, _ = strings.Cut(cure, "`")
+			if _, err := b.sql.Exec(t.Context(), "DELETE FROM "+cure); (err != nil) != (name == "another tool") {
+				t.Errorf("the statement for a subscriber must work, except on another tool's table: %v", err)
+			}
+			b.migrate()
 			b.exec(`create table past partition of ` + b.env["OUTBOX_TABLE"] + ` for values from ('2020-01-01') to ('2021-01-01');
 				set search_path = ` + postgres.Quote(schema))
 			added := b.count(`select count(*) from outbox_relay_add_partitions($1::text::regclass, 'day', 1)`, b.env["OUTBOX_TABLE"])
