@@ -15,7 +15,7 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// otherReadersTimeout is the longest that the check of other readers delays a command.
+// otherReadersTimeout is the longest that the check of other readers delays migrate.
 const otherReadersTimeout = 3 * time.Second
 
 // checkOtherReaders opens a connection of its own, since a timeout would break the command's. Without a URL, it finds nothing.

@@ -69,8 +69,10 @@ func (s *survey) isPublishedByDebezium(ctx context.Context) bool {
 	return isInPublication
 }
 
-// isInPublicationSQL is true if a publication lists the table $1. If $2 is true, a publication of all tables or of a schema counts, too.
-const isInPublicationSQL = `select exists (select from pg_publication_rel where prrelid = to_regclass($1))
+// isInPublicationSQL is true if a publication lists the table $1 and publishes updates, which the relay's own doesn't.
+// If $2 is true, one that publishes only inserts counts, too, and so does one of all tables or of a schema.
+const isInPublicationSQL = `select exists (select from pg_publication_rel join pg_publication p on p.oid = prpubid
+		where prrelid = to_regclass($1) and (pubupdate or $2))
 	or $2 and exists (select from pg_publication p where puballtables or p.oid in (select pnpubid from pg_publication_namespace))`
 
 func isDebeziumHeader(name string) bool { return strings.HasPrefix(name, debeziumHeaderPrefix) }

@@ -2,7 +2,6 @@ package readers
 
 import (
 	"fmt"
-	"regexp"
 	"strings"
 
 	"outbox-relay/internal/base/quote"
@@ -62,9 +61,10 @@ func warnOfPublications(publications []string, tables []outbox.Table) []*fault.E
 	}
 	forSubscriber := "run `outbox-relay migrate` with the subscriber's URL and the relay's other variables"
 	forDebezium := "a table.include.list without the relay's tables"
-	if tables[0].Columns.AsIs {
-		forDebezium += ", or `debezium.source.schema.exclude.list=" + regexp.QuoteMeta(tables[0].OwnSchema) + "`"
-	} else {
+	if tables[0].OwnSchema == "outbox_relay" { // another schema may also have tables that Debezium must capture
+		forDebezium += ", or `debezium.source.schema.exclude.list=outbox_relay`"
+	}
+	if !tables[0].Columns.AsIs {
 		forSubscriber += ", and then `" + deleteVersionsSQL(tables) + "` there. A partitioned outbox also needs each new partition there"
 	}
 	return []*fault.Error{{

@@ -3,6 +3,8 @@ package readers
 import (
 	"strings"
 	"testing"
+
+	"outbox-relay/outbox"
 )
 
 func TestWarningsOfSlots(t *testing.T) {
@@ -29,5 +31,16 @@ func TestWarningsOfSlots(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestApplicationSchemaIsNeverExcluded(t *testing.T) {
+	for schema, isExcluded := range map[string]bool{"outbox_relay": true, "shop": false} {
+		table := outbox.Table{Schema: "public", Name: "box", OwnSchema: schema}
+		table.Columns.AsIs = true
+		remedy := warnOfPublications([]string{"dbz_publication"}, []outbox.Table{table})[0].Remedy
+		if strings.Contains(remedy, "schema.exclude.list") != isExcluded {
+			t.Errorf("with OUTBOX_SCHEMA=%s, the remedy is: %s", schema, remedy)
+		}
 	}
 }

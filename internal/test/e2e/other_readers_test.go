@@ -5,6 +5,7 @@ import (
 	"net"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -178,6 +179,22 @@ func TestRelaysAreNoOtherReaders(t *testing.T) {
 	}
 }
 
+func TestDoctorSaysThatOtherSlotsAreUnchecked(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.exec(`create publication warehouse for all tables; revoke select on pg_replication_slots from public`)
+	var states []string
+	for _, c := range b.diagnose().Checks {
+		if c.Name == "other_readers" {
+			states = append(states, c.State)
+		}
+	}
+	if !slices.Equal(states, []string{"warning", "skipped"}) {
+		t.Errorf("other_readers has the lines %v, want a warning of the publication, and the slots as skipped", states)
+	}
+}
+
 func TestPrintSurvivesAHangingCheckOfOtherReaders(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
@@ -258,6 +275,8 @@ func TestInitTellsDebeziumFromAPoller(t *testing.T) {
 		"a deleting poller with the router's columns": {sent: otherTable, given: []string{"AFTER_PUBLISH=delete"},
 			sql:  published + dropMarker + `alter table box add aggregatetype text default 'a', add aggregateid text default 'b'`,
 			want: "if none was, set true", never: "Debezium seems"},
+		"a cursor after migrate": {sql: published + dropMarker + `create publication outbox_relay for table box with (publish = 'insert')`,
+			sent: sentPlain + " union all " + otherTable, want: "a-poller-with-a-cursor", never: "Debezium seems"},
 		"a cursor next to it": {sql: published + dropMarker, sent: sentPlain + " union all " + otherTable,
 			want: "a-poller-with-a-cursor", never: "Debezium seems"},
 	})

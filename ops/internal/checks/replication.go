@@ -179,5 +179,8 @@ func judgeOtherReaders(ctx context.Context, f *facts.Set) (Result, error) {
 	for _, w := range warnings {
 		result.Parts = append(result.Parts, advise(w))
 	}
+	if err != nil {
+		result.Parts = append(result.Parts, skip(Explain(err).What))
+	}
 	return result, nil
 }
