@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 	"time"
 
@@ -37,31 +38,7 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	var r Removal
 	var last, final made
 	var cutoff time.Time
-	// walked is the step; waiting are its rows whose outcome is still in the leftovers;
-	// old are its rows that may go, locked; removed are those that Postgres did delete.
-	// last and final are the step's last row and the table's, for noneOlder.
-	m := t.Mapping()
-	deleting := m
-	deleting.Deletes = true
-	leftovers := t.Kept("outbox_relay_leftovers")
-	mayWait := postgres.MayBeAmong("known", `select l.id from `+leftovers+` l where l.slot = $3`)
-	err := conn.QueryRow(ctx, fmt.Sprintf(`with %[11]s,
-		walked as materialized (
-			select %[5]s as id, (%[7]s) collate "default" as known, %[6]s as created_at from %[1]s e where %[8]s order by %[5]s limit %[2]d),
-		waiting as (select l.id from (select known from walked where %[12]s offset 0) w,
-			lateral (select id from %[3]s where slot = $3 and id = w.known and waiting offset 0) l),
-		old as materialized (select %[5]s as id from %[1]s e where %[5]s = any (array(select id from walked))
-				and %[9]s = 'published' and %[10]s < now() - $2::interval
-				and (%[7]s) collate "default" <> all (array(select id from waiting))
-				and not exists (select from %[4]s b, unnest(b.ids[b.done + 1:]) as u(id) where u.id = %[7]s)
-			for update of e skip locked),
-		removed as (delete from %[1]s e where %[5]s = any (array(select id from old)) returning 1),
-		final as materialized (select %[5]s as id, %[6]s as created_at from %[1]s e order by %[5]s desc limit 1)
-		select (select count(*) from walked), (select count(*) from removed), (select count(*) from old) - (select count(*) from removed), now() - $2::interval,
-			last.id::text, coalesce(last.created_at, 'epoch'), final.id::text, coalesce(final.created_at, 'epoch')
-		from (select id, created_at from walked order by id desc limit 1) last, final`,
-		t, limit, leftovers, t.Kept("outbox_relay_batches"), m.Key(), m.FiniteCreation(), t.Known(m.ID()),
-		t.followsInWalk(after), m.Marker(), m.RetainedSince(), deleting.LockFirst("first_lock", "published", ""), mayWait), after, age, t.Slot).
+	err := conn.QueryRow(ctx, t.buildRemoval(after, limit), pgx.NamedArgs{"after": after, "age": age, "slot": t.Slot}).
 		Scan(&r.Walked, &r.Removed, &r.Unchanged, &cutoff, &last.id, &last.at, &final.id, &final.at)
 	switch {
 	case errors.Is(err, pgx.ErrNoRows): // nothing is behind after
@@ -74,18 +51,64 @@ func (t Table) RemovePublished(ctx context.Context, conn *pgx.Conn, after string
 	return r, nil
 }
 
-// followsInWalk returns the condition that the row e comes after the id in $1. The empty id is before all.
+// removalSQL is the statement of RemovePublished. Its parts are:
+//   - walked: the rows that this step examines.
+//   - waiting: those of them whose outcome still waits in outbox_relay_leftovers.
+//   - old: those that may be removed, which it locks.
+//   - removed: those that Postgres did delete.
+//   - last and final: the step's last row and the table's last row, for noneOlder.
+const removalSQL = `with {first lock},
+	walked as materialized (
+		select {key} as id, ({known id}) collate "default" as known, {created at} as created_at
+		from {table} e where {follows} order by {key} limit {limit}),
+	waiting as (select l.id from (select known from walked where {may wait} offset 0) w,
+		lateral (select id from {leftovers} where slot = @slot and id = w.known and waiting offset 0) l),
+	old as materialized (select {key} as id from {table} e where {key} = any (array(select id from walked))
+			and {marker} = 'published' and {retained since} < now() - @age::interval
+			and ({known id}) collate "default" <> all (array(select id from waiting))
+			and not exists (select from {batches} b, unnest(b.ids[b.done + 1:]) as u(id) where u.id = {known id})
+		for update of e skip locked),
+	removed as (delete from {table} e where {key} = any (array(select id from old)) returning 1),
+	final as materialized (select {key} as id, {created at} as created_at from {table} e order by {key} desc limit 1)
+	select (select count(*) from walked), (select count(*) from removed), (select count(*) from old) - (select count(*) from removed),
+		now() - @age::interval, last.id::text, coalesce(last.created_at, 'epoch'), final.id::text, coalesce(final.created_at, 'epoch')
+	from (select id, created_at from walked order by id desc limit 1) last, final`
+
+// buildRemoval fills in the names and expressions of removalSQL.
+func (t Table) buildRemoval(after string, limit int) string {
+	m := t.Mapping()
+	deleting := m
+	deleting.Deletes = true
+	leftovers := t.Kept("outbox_relay_leftovers")
+	return strings.NewReplacer(
+		"{table}", t.String(),
+		"{leftovers}", leftovers,
+		"{batches}", t.Kept("outbox_relay_batches"),
+		"{first lock}", deleting.LockFirst("first_lock", "published", ""),
+		"{key}", m.Key(),
+		"{known id}", t.Known(m.ID()),
+		"{created at}", m.FiniteCreation(),
+		"{marker}", m.Marker(),
+		"{retained since}", m.RetainedSince(),
+		"{follows}", t.followsInWalk(after),
+		"{may wait}", postgres.MayBeAmong("known", `select l.id from `+leftovers+` l where l.slot = @slot`),
+		"{limit}", strconv.Itoa(limit),
+	).Replace(removalSQL)
+}
+
+// followsInWalk returns the condition that the row e comes after the id in @after. The empty id is before all.
 func (t Table) followsInWalk(after string) string {
 	if after == "" {
-		return "$1::text = ''"
+		return "@after::text = ''"
 	}
 	m := t.Mapping()
-	return m.Key() + " > $1::text::" + m.KeyType()
+	return m.Key() + " > @after::text::" + m.KeyType()
 }
 
 // NextID returns the first id behind after, in the order of the walk; pgx.ErrNoRows: there is none.
 func (t Table) NextID(ctx context.Context, conn *pgx.Conn, after string) (id string, err error) {
-	err = conn.QueryRow(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+t.followsInWalk(after)+` order by `+t.Mapping().Key()+` limit 1`, after).Scan(&id)
+	err = conn.QueryRow(ctx, `select `+t.ID("e")+` from `+t.String()+` e where `+t.followsInWalk(after)+` order by `+t.Mapping().Key()+` limit 1`,
+		pgx.NamedArgs{"after": after}).Scan(&id)
 	return id, fault.Wrap(err, "read the next id of %s", t)
 }
 

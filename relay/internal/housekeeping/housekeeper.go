@@ -31,6 +31,10 @@ const (
 	// minPause and maxPause bound the pause between two full scans of the tables: see passPause.
 	minPause = time.Second
 	maxPause = time.Minute
+	// maxIdlePause replaces maxPause after a pass of retention that has kept most of the rows that it read.
+	maxIdlePause = time.Hour
+	// fewKeptRows is the number of kept rows up to which a pass is too cheap to need maxIdlePause.
+	fewKeptRows = 2 * removeStep
 	// unfitPause is how long automatic retries ignore a failed row after finding that it still can't be published. This saves
 	// reading the row's whole payload at every scan. At most maxUnfit rows are ignored at a time.
 	unfitPause = 10 * time.Minute
@@ -80,7 +84,7 @@ type Housekeeper struct {
 	failed int
 	// Activity shows which task is running, for the relay's status report.
 	Activity telemetry.Activity
-	// retention is the progress of the current scan for old published rows.
+	// retention is the state of the removal of old published rows.
 	retention retention
 	// retries is the progress of the current scan for failed rows to retry.
 	retries retries
@@ -120,7 +124,7 @@ type Config struct {
 
 // NewHousekeeper returns the housekeeper of a session. The caller runs its Jobs, and then closes it.
 func NewHousekeeper(c Config) *Housekeeper {
-	h := &Housekeeper{config: c, report: c.Report, tables: c.Tables, limits: c.Limits,
+	h := &Housekeeper{config: c, report: c.Report, tables: c.Tables, limits: c.Limits, retention: newRetention(c.Tables),
 		recorderIdle: c.RecorderIdle, streaming: c.IsStreaming, retries: retries{unfit: map[unfit]time.Time{}}}
 	if c.Retention > 0 {
 		h.chores = append(h.chores, &chore{name: "retention", do: h.stepRetention})
@@ -170,6 +174,10 @@ func (h *Housekeeper) attemptChore(ctx context.Context, c *chore) time.Duration 
 	}
 	c.failed = 0
 	h.report.Board.Clear(problem.HousekeepingPaused, c.name)
+	// A firewall or idle_session_timeout could cut the connection during a long pause, and the next step would then fail.
+	if rest > maxPause {
+		h.disconnect()
+	}
 	return rest
 }
 
@@ -197,7 +205,9 @@ func (h *Housekeeper) connect(ctx context.Context) error {
 	config.OnNotice = func(_ *pgconn.PgConn, notice *pgconn.Notice) {
 		// The SQL function that drops partitions raises a notice when it can't get a lock. The notice's code is
 		// LockNotAvailable. Before version 13 of the relay's schema, the code was SuccessfulCompletion.
-		h.retention.inUse = h.retention.inUse || notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion
+		if notice.Code == pgerrcode.LockNotAvailable || notice.Code == pgerrcode.SuccessfulCompletion {
+			h.retention.hasMissedLock = true
+		}
 		h.report.HousekeepingNotices.Mention("Postgres notice about housekeeping", "notice", notice.Message)
 		h.report.HousekeepingNotices.Lapse("no more Postgres notices about housekeeping")
 	}

@@ -261,7 +261,7 @@ func TestRetention(t *testing.T) {
 	h.eventuallyRemoved(1200)
 	stop()
 	h.published("61 min", ids[1900:2000]...)
-	h.retention.after = ""
+	h.retention.tables[0].pass = pass{}
 	stop = h.start()
 	h.eventuallyRemoved(1300)
 	stop()
@@ -489,7 +489,7 @@ func TestManyFailures(t *testing.T) {
 		h.limits.tooLarge[id] = true
 	}
 	steps := 1
-	for h.do("retries") != passPause(time.Minute) {
+	for h.do("retries") != passPause(time.Minute, maxPause) {
 		steps++
 	}
 	if steps != 4 || h.count(`events where status = 'pending' and id = $1`, ids[3*retryStep]) != 1 {
@@ -533,6 +533,7 @@ func (h *house) keepAlso(schemas ...string) {
 	table, err = table.Inspect(h.Context(), h.sql)
 	h.must(err)
 	h.tables = table.All()
+	h.retention = newRetention(h.tables)
 }
 
 // The tables can have the same ids. One that can't be published yet holds up no retry of another table's.

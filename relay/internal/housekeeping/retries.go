@@ -58,7 +58,7 @@ func (h *Housekeeper) nextRetryTable() time.Duration {
 	if h.retries.table != 0 {
 		return 0
 	}
-	return passPause(h.config.Retries.Backoff)
+	return passPause(h.config.Retries.Backoff, maxPause)
 }
 
 // postponedIDs returns the ids of the table's rows that can't be published yet.
