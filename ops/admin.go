@@ -35,6 +35,7 @@ type Admin struct {
 	StayUp      bool                   // the relay of this machine has relay.Config.StayUp
 	NoBackfill  bool                   // the relay leaves rows from before its slot alone
 	BackfillAll bool                   // as in relay.Config
+	Retention   time.Duration          // as in relay.Housekeeping
 	YieldsLocks bool                   // has no effect, as in relay.Config
 	In          io.Reader              // answers to questions; read only if it is a terminal
 	Out         io.Writer              // results

@@ -30,6 +30,7 @@ func (a Admin) inspect(ctx context.Context, settings map[string]string, do func(
 // newFacts returns facts that are read over a connection of use. The caller closes them.
 func (a Admin) newFacts(conn *pgx.Conn) *facts.Set {
 	config := relay.Config{Postgres: a.Postgres, Table: a.configured, Backfill: !a.NoBackfill, BackfillAll: a.BackfillAll, StayUp: a.StayUp,
+		Housekeeping: relay.Housekeeping{Retention: a.Retention},
 		Sink: func(system replication.System) sink.Config {
 			c := a.Sink
 			c.Stream.SystemID = system.ID

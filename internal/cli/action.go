@@ -74,7 +74,8 @@ func (s streams) printResult(text string) error {
 func newAdmin(cfg config.Config, std streams) ops.Admin {
 	return ops.Admin{
 		Postgres: cfg.Relay.Postgres, Table: cfg.Relay.Table, Sink: cfg.Relay.Sink(replication.System{}), HTTP: cfg.HTTP.Addr,
-		StayUp: cfg.Relay.StayUp, NoBackfill: !cfg.Relay.Backfill, BackfillAll: cfg.Relay.BackfillAll, In: std.in, Out: std.out, Err: std.err,
+		StayUp: cfg.Relay.StayUp, NoBackfill: !cfg.Relay.Backfill, BackfillAll: cfg.Relay.BackfillAll, Retention: cfg.Relay.Housekeeping.Retention,
+		In: std.in, Out: std.out, Err: std.err,
 	}
 }
 

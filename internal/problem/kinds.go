@@ -259,6 +259,12 @@ var (
 	RemovalRefused = declare(Kind{Name: "removal_refused", Effect: Notice, Lapses: true,
 		Message: "Postgres refuses to remove published rows", Ended: "removing published rows works again",
 		Remedy: fixRefusal + ": the next pass tries again"})
+	PartitionMissing = declare(Kind{Name: "partition_missing", Effect: Notice,
+		Message: "the outbox's partitions have run out, or soon will", Ended: "the outbox has partitions for the time ahead",
+		Remedy: "add partitions with outbox_relay_add_partitions"})
+	ExpiredRowsStay = declare(Kind{Name: "expired_rows_stay", Effect: Notice,
+		Message: "the default partition has expired rows, which retention never removes", Ended: "no more expired rows found in the default partition",
+		Remedy: "delete the expired rows, and don't move them to another partition"})
 	RetryRefused = declare(Kind{Name: "retry_refused", Effect: Notice, Lapses: true,
 		Message: "Postgres refuses to set failed rows back to pending: trying again later", Ended: "retrying failed rows works again",
 		Remedy: fixRefusal + ": the relay tries again after ten minutes"})

@@ -547,6 +547,23 @@ var liveCases = []boardCase{
 		b.insert(1)
 		return scene{b, b.streaming("RETENTION=1s"), fix}
 	}},
+	{kinds: kinds{problem.PartitionMissing, problem.ExpiredRowsStay}, says: "no partition for new rows", cause: func(t stage) scene {
+		b := t.useMode(setupPartitioned(t.T))
+		b.serveMetrics()
+		b.exec(`insert into events (aggregate_type, event_type, payload) values ('order', 'created', '{}');
+			update events set status = 'published', published_at = now() - interval '2 days'`)
+		b.requireNoProblem(problem.PartitionMissing.Name, problem.ExpiredRowsStay.Name)
+		b.env["OUTBOX_RETENTION"] = "1d"
+		b.grant()
+		return scene{b, b.streaming(), func(remedy string) {
+			b.runStatement(remedy)
+			b.runStatement(b.remedyFor("expired rows"))
+			b.runToEnd(0, "wait")
+			if rows := b.count(`select count(*) from events`); rows != 1 || len(b.messages()) != 1 {
+				t.Errorf("the remedies leave %d rows and %d messages, want only those of the new event", rows, len(b.messages()))
+			}
+		}}
+	}},
 	{kinds: kinds{problem.RetryRefused}, cause: func(t stage) scene {
 		b := t.useMode(setupServed(t.T))
 		r := b.streaming("RETRY_ATTEMPTS=1", "RETRY_BACKOFF=1s")

@@ -301,7 +301,7 @@ func (s scene) requireOver(all kinds) {
 // runStatement runs the statement at the end of a remedy.
 func (b *bundle) runStatement(remedy string) {
 	b.Helper()
-	statement := regexp.MustCompile(`\b(DELETE FROM|ROLLBACK PREPARED|SELECT pg_terminate_backend).*`).FindString(remedy)
+	statement := regexp.MustCompile(`\b(DELETE FROM|ROLLBACK PREPARED|SELECT pg_terminate_backend|SELECT \S+_add_partitions).*`).FindString(remedy)
 	if statement == "" {
 		b.Fatalf("no statement in %s", remedy)
 	}

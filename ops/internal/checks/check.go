@@ -61,7 +61,8 @@ type judge func(context.Context, *facts.Set) (Result, error)
 var All = slices.Concat(
 	inGroup(Postgres, serverChecks, replicationChecks, tableChecks, publicationChecks, slotChecks, eventChecks),
 	inGroup(NATS, natsChecks, ownStreamChecks, anyStreamChecks, limitChecks, permissionChecks),
-	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, incidentChecks, outcomeChecks, otherTableChecks, sharingChecks, consumerChecks),
+	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, incidentChecks, outcomeChecks, otherTableChecks, sharingChecks,
+		partitionChecks, consumerChecks),
 )
 
 // inGroup fills in the group, the default name, and the prefixes of needs and causes.
