@@ -28,6 +28,10 @@ migrate:
   # Existing roles, which get the rights that they need: that in secrets.POSTGRES_URL, and the application's.
   grantRelay: relay
   grantWriter: ""
+  # For the pods of the jobs migrate and drop. They don't get the relay's labels and annotations,
+  # since these may inject a sidecar that keeps a job from ending.
+  podAnnotations: {}
+  podLabels: {}
 
 resources:
   requests: {cpu: 50m, memory: 64Mi}
@@ -39,6 +43,7 @@ goMemLimit: 160MiB
 terminationGracePeriodSeconds: 20
 
 # Variables that are not the relay's own, such as OTEL_EXPORTER_OTLP_ENDPOINT, as a container has them.
+# These three values also apply to the jobs.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -46,8 +51,11 @@ extraVolumeMounts: []
 # An existing account, where a cloud or a mesh identifies pods by it. They get no token for the Kubernetes API.
 serviceAccountName: ""
 
+# Only for the relay's pods. The jobs have their own, under migrate.
 podAnnotations: {}
 podLabels: {}
+
+# For the relay and the jobs. Of affinity, the jobs get only nodeAffinity.
 nodeSelector: {}
 tolerations: []
 affinity: {}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -20,7 +21,7 @@ secrets:
   NATS_CA: {secret: nats, key: ca.crt}
   HTTP_TOKEN: {secret: outbox-relay, key: http-token}
 files: {postgres-ca.crt: {secret: db-ca, key: ca.crt}}
-migrate: {enabled: true, grantWriter: shop}
+migrate: {enabled: true, grantWriter: shop, podLabels: {mesh: none}, podAnnotations: {c: d}}
 extraEnv: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: "http://collector:4318"}]
 extraVolumes: [{name: extra, emptyDir: {}}]
 extraVolumeMounts: [{name: extra, mountPath: /extra}]
@@ -30,7 +31,9 @@ podAnnotations: {a: b}
 podLabels: {team: shop}
 nodeSelector: {disk: ssd}
 tolerations: [{key: db, operator: Exists}]
-affinity: {nodeAffinity: {}}
+affinity:
+  nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: zone, operator: Exists}]}]}}
+  podAntiAffinity: {requiredDuringSchedulingIgnoredDuringExecution: [{topologyKey: zone, labelSelector: {matchLabels: {team: shop}}}]}
 priorityClassName: high
 serviceMonitor: {enabled: true, labels: {release: prometheus}}
 prometheusRule: {enabled: true, labels: {release: prometheus}, docsURL: "https://example.com/relay/"}
@@ -52,6 +55,7 @@ func (c *cluster) testChart() {
 		}
 		if values == everything {
 			c.requireCoherent(objects)
+			c.requireJobsPlacedLikeRelay(objects)
 		}
 	}
 	for name, values := range map[string]string{
@@ -95,6 +99,33 @@ func (c *cluster) requireCoherent(kinds map[string]object) {
 	links := strings.Count(string(rules), `"runbook_url":"https://example.com/relay/incidents.md#`)
 	if alerts := strings.Count(string(rules), `"alert":`); alerts == 0 || links != alerts {
 		c.Errorf("%d of %d alerts link to their runbook", links, alerts)
+	}
+}
+
+// requireJobsPlacedLikeRelay checks that the jobs' pods can run on the relay's nodes, and have labels and annotations of their own.
+func (c *cluster) requireJobsPlacedLikeRelay(kinds map[string]object) {
+	c.Helper()
+	relay := object(kinds["Deployment"].at("spec", "template").(map[string]any))
+	for _, template := range []any{kinds["Job"].at("spec", "template"), kinds["CronJob"].at("spec", "jobTemplate", "spec", "template")} {
+		job := object(template.(map[string]any))
+		for path, want := range map[string]any{
+			"spec.nodeSelector":      relay.at("spec", "nodeSelector"),
+			"spec.tolerations":       relay.at("spec", "tolerations"),
+			"spec.priorityClassName": "high",
+			"spec.affinity":          map[string]any{"nodeAffinity": relay.at("spec", "affinity", "nodeAffinity")},
+			"metadata.annotations":   map[string]any{"c": "d"},
+			"metadata.labels.mesh":   "none",
+			"metadata.labels.team":   nil,
+		} {
+			if got := job.at(strings.Split(path, ".")...); !reflect.DeepEqual(got, want) {
+				c.Errorf("a job's pod has %v at %s, want %v", got, path, want)
+			}
+		}
+		for _, want := range []string{"disk:ssd", "key:db", "OTEL_EXPORTER_OTLP_ENDPOINT"} {
+			if !strings.Contains(fmt.Sprint(job), want) {
+				c.Errorf("a job's pod lacks %s", want)
+			}
+		}
 	}
 }
 

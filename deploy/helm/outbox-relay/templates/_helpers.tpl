@@ -111,6 +111,17 @@ imagePullSecrets:
 {{- with .Values.serviceAccountName }}
 serviceAccountName: {{ . }}
 {{- end }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ . }}
+{{- end }}
+{{- with .Values.nodeSelector }}
+nodeSelector:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
+{{- with .Values.tolerations }}
+tolerations:
+  {{- toYaml . | nindent 2 }}
+{{- end }}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext:
@@ -123,11 +134,22 @@ securityContext:
 {{- $ := .release }}
 metadata:
   labels:
+    {{- with $.Values.migrate.podLabels }}{{ toYaml . | nindent 4 }}{{ end }}
     {{- include "outbox-relay.labels" $ | nindent 4 }}
     app.kubernetes.io/component: {{ first .args }}
+  {{- with $.Values.migrate.podAnnotations }}
+  annotations:
+    {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
   restartPolicy: Never
   {{- include "outbox-relay.pod" $ | nindent 2 }}
+  {{- /* Rules about other pods are left out: one that keeps the relays apart could leave no node for the job. */}}
+  {{- with ($.Values.affinity).nodeAffinity }}
+  affinity:
+    nodeAffinity:
+      {{- toYaml . | nindent 6 }}
+  {{- end }}
   containers:
     - name: {{ first .args }}
       image: {{ include "outbox-relay.image" $ | quote }}
@@ -138,6 +160,9 @@ spec:
         {{- include "outbox-relay.config" $ | trim | nindent 8 }}
         - name: OUTBOX_POSTGRES_URL_FILE
           value: /etc/outbox-relay/secrets/POSTGRES_URL
+        {{- with $.Values.extraEnv }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumeMounts:
         {{- include "outbox-relay.mounts" $ | nindent 8 }}
       resources:
