@@ -1,7 +1,8 @@
 # The relay as one static binary: no shell, no package manager, no root. It needs BuildKit: Docker 23 or newer, or
 # DOCKER_BUILDKIT=1.
 # docker build --build-arg COMMIT=$(git rev-parse HEAD) -t outbox-relay .
-FROM --platform=$BUILDPLATFORM golang:1.26-alpine AS build
+# `make release` reads the version of Go from the next line, so that image and archives have the same.
+FROM --platform=$BUILDPLATFORM golang:1.26.12-alpine AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN --mount=type=cache,target=/go/pkg/mod go mod download

@@ -190,7 +190,7 @@ lint:
 ## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database. It checks
 ## the standard library of the Go that builds the releases
 govulncheck:
-	GOTOOLCHAIN=$$(sed -n 's/^const newestGo = "\(.*\)"/\1/p' internal/tools/release/main.go) \
+	GOTOOLCHAIN=$$(sed -n 's/^FROM .*golang:\([0-9.]*\).*/go\1/p' Dockerfile) \
 		$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.10.0 .
 
 ## bench: throughput next to the limits, latency and idling, in about 50 minutes;
@@ -230,8 +230,9 @@ build:
 	$(GO) build -ldflags "-s -w" -o outbox-relay .
 
 ## release: the archives, their bills of materials and the chart, in dist. PLATFORMS=linux/amd64 builds only that one.
-## With TAG, the checkout must be exactly that tag
-RELEASE_TOOL = $(GO) run ./internal/tools/release $(if $(PLATFORMS),-targets "$$PLATFORMS") $(if $(TAG),-tag "$$TAG")
+## With TAG, the checkout must be exactly that tag. CHART_IMAGE is the image, without a tag, that the packaged chart names
+RELEASE_TOOL = $(GO) run ./internal/tools/release $(if $(PLATFORMS),-targets "$$PLATFORMS") $(if $(TAG),-tag "$$TAG") \
+	$(if $(CHART_IMAGE),-image "$$CHART_IMAGE")
 release:
 	$(RELEASE_TOOL)
 
@@ -245,4 +246,4 @@ release-check: release
 ## release-publish: attaches the files of `make release` to a new GitHub release of TAG; needs gh
 release-publish:
 	gh release create "$${TAG:?set it to the tag of the release}" --verify-tag $(if $(findstring -,$(TAG)),--prerelease) \
-		--notes "See CHANGELOG.md." dist/*.tar.gz dist/*.tgz dist/*.cdx.json dist/SHA256SUMS
+		--notes-file dist/NOTES.md dist/*.tar.gz dist/*.tgz dist/*.cdx.json dist/SHA256SUMS

@@ -52,20 +52,24 @@ jobs:
           fi
         env:
           GH_TOKEN: ${{ github.token }}
-      # This refuses a tag that differs from the source's version, before anything is published.
-      - run: make release
-      - name: Attest the files
-        uses: actions/attest-build-provenance@v3
-        with:
-          subject-checksums: dist/SHA256SUMS
-
       - name: Name the image after the repository, in lower case
         id: image
         run: |
           echo "name=$REGISTRY/${GITHUB_REPOSITORY,,}" >> "$GITHUB_OUTPUT"
           echo "tag=${TAG#v}" >> "$GITHUB_OUTPUT"
-      - uses: docker/setup-buildx-action@v3
-      - uses: docker/login-action@v3
+      # This refuses a tag that differs from the source's version, before anything is published.
+      - run: make release
+        env:
+          CHART_IMAGE: ${{ steps.image.outputs.name }}
+      # GitHub attests for a private repository only with an Enterprise plan. Without one, the release has no attestations.
+      - name: Attest the files
+        continue-on-error: ${{ github.event.repository.private }}
+        uses: actions/attest-build-provenance@v3
+        with:
+          subject-checksums: dist/SHA256SUMS
+
+      - uses: docker/setup-buildx-action@v4
+      - uses: docker/login-action@v4
         with:
           registry: ${{ env.REGISTRY }}
           username: ${{ github.actor }}
@@ -73,7 +77,7 @@ jobs:
       # The Dockerfile cross-compiles, so arm64 needs no emulator.
       - name: Publish the image
         id: push
-        uses: docker/build-push-action@v6
+        uses: docker/build-push-action@v7
         with:
           context: .
           platforms: linux/amd64,linux/arm64
@@ -84,6 +88,7 @@ jobs:
           tags: ${{ steps.image.outputs.name }}:${{ steps.image.outputs.tag }}
           push: true
       - name: Attest the image
+        continue-on-error: ${{ github.event.repository.private }}
         uses: actions/attest-build-provenance@v3
         with:
           subject-name: ${{ steps.image.outputs.name }}

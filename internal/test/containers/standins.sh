@@ -35,7 +35,7 @@ mkdir -p "$root/etc/ssl/certs" "$root/usr/local/go"
 cp /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs"
 (cd "$(go env GOROOT)" && cp -r VERSION go.env bin lib pkg src "$root/usr/local/go")
 mv modules/cache/download "$root/modules"
-finish golang:1.26-alpine <<'EOD'
+finish "$(grep -o 'golang:[^ ]*' "$(dirname "$0")/../../../Dockerfile")" <<'EOD'
 ENV PATH=/usr/local/go/bin:/bin GOPATH=/go GOTOOLCHAIN=local GOPROXY=file:///modules
 EOD
 

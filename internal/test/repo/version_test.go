@@ -25,7 +25,7 @@ func TestOneVersionEverywhere(t *testing.T) {
 		"deploy/kubernetes/migrate.yaml":      image,
 		"deploy/kubernetes/sidecar.yaml":      image,
 		"docs/deploy.md":                      image,
-		"CHANGELOG.md":                        "\n## " + version.Number + "\n",
+		"CHANGELOG.md":                        "# Changelog\n\n## " + version.Number + "\n",
 	} {
 		if !strings.Contains(readFile(t, file), want) {
 			t.Errorf("%s lacks %q", file, want)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"outbox-relay/internal/base/version"
@@ -23,17 +24,31 @@ type member struct {
 	// name is its path in the archive, and source its path on this machine.
 	name, source string
 	mode         int64
+	// edit changes the file's content for the archive. It may be nil.
+	edit func([]byte) []byte
+}
+
+var (
+	// imageName matches the name of an image that has no tag. Only its registry may have a port.
+	imageName = regexp.MustCompile(`^([a-z0-9.-]+:\d+/)?[a-z0-9][a-z0-9._/-]*$`)
+	// imageValue matches the line of image.repository in the chart's values.
+	imageValue = regexp.MustCompile(`(?m)^  repository: .*$`)
+)
+
+// newMember returns the member for a file of the checkout.
+func (r *release) newMember(name, pathInCheckout string) member {
+	return member{name: name, source: filepath.Join(r.source, pathInCheckout), mode: 0o644}
 }
 
 // archive packs the binary and the bundled files into one folder.
 func (r *release) archive(path, folder, binary, system string) error {
-	members := []member{{filepath.Join(folder, "outbox-relay"), binary, 0o755}}
+	members := []member{{name: filepath.Join(folder, "outbox-relay"), source: binary, mode: 0o755}}
 	for _, name := range r.bundled {
-		members = append(members, member{filepath.Join(folder, name), filepath.Join(r.source, name), 0o644})
+		members = append(members, r.newMember(filepath.Join(folder, name), name))
 	}
 	if system == "linux" {
 		// Install scripts written for earlier archives expect the unit next to the binary.
-		members = append(members, member{filepath.Join(folder, filepath.Base(systemdUnit)), filepath.Join(r.source, systemdUnit), 0o644})
+		members = append(members, r.newMember(filepath.Join(folder, filepath.Base(systemdUnit)), systemdUnit))
 	}
 	return r.writeTarball(path, members)
 }
@@ -43,10 +58,18 @@ func (r *release) packageChart(path string) error {
 	var members []member
 	for _, name := range r.bundled {
 		if inChart, found := strings.CutPrefix(name, "deploy/helm/outbox-relay/"); found {
-			members = append(members, member{filepath.Join("outbox-relay", inChart), filepath.Join(r.source, name), 0o644})
+			m := r.newMember(filepath.Join("outbox-relay", inChart), name)
+			if inChart == "values.yaml" && r.image != "" {
+				m.edit = r.replaceImage
+			}
+			members = append(members, m)
 		}
 	}
 	return r.writeTarball(path, members)
+}
+
+func (r *release) replaceImage(values []byte) []byte {
+	return imageValue.ReplaceAllLiteral(values, []byte("  repository: "+r.image))
 }
 
 // writeTarball writes a tar.gz that depends only on the members and the release's time.
@@ -59,7 +82,7 @@ func (r *release) writeTarball(path string, members []member) (err error) {
 	packed := gzip.NewWriter(file)
 	files := tar.NewWriter(packed)
 	for _, m := range members {
-		if err := r.add(files, m.name, m.source, m.mode); err != nil {
+		if err := r.add(files, m); err != nil {
 			return err
 		}
 	}
@@ -76,12 +99,15 @@ func (r *release) listBundledFiles(ctx context.Context) ([]string, error) {
 	return strings.Split(strings.TrimSuffix(out, "\x00"), "\x00"), nil
 }
 
-func (r *release) add(files *tar.Writer, name, path string, mode int64) error {
-	content, err := os.ReadFile(path)
+func (r *release) add(files *tar.Writer, m member) error {
+	content, err := os.ReadFile(m.source)
 	if err != nil {
 		return err
 	}
-	header := &tar.Header{Typeflag: tar.TypeReg, Name: name, Mode: mode, Size: int64(len(content)), ModTime: r.time, Format: tar.FormatUSTAR}
+	if m.edit != nil {
+		content = m.edit(content)
+	}
+	header := &tar.Header{Typeflag: tar.TypeReg, Name: m.name, Mode: m.mode, Size: int64(len(content)), ModTime: r.time, Format: tar.FormatUSTAR}
 	if err := files.WriteHeader(header); err != nil {
 		return err
 	}

@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -71,4 +74,19 @@ func (r *release) chooseArchiveTime(ctx context.Context) (_ time.Time, err error
 		return time.Time{}, fmt.Errorf("SOURCE_DATE_EPOCH: %w: give seconds since 1970", err)
 	}
 	return time.Unix(seconds, 0).UTC(), nil
+}
+
+var builderImage = regexp.MustCompile(`(?m)^FROM .*golang:(\d+\.\d+\.\d+)`)
+
+// readToolchain returns the Go that builds the image, such as go1.26.12. The go command downloads it if the machine has another.
+func readToolchain(source string) (string, error) {
+	dockerfile, err := os.ReadFile(filepath.Join(source, "Dockerfile"))
+	if err != nil {
+		return "", err
+	}
+	match := builderImage.FindSubmatch(dockerfile)
+	if match == nil {
+		return "", errors.New("the Dockerfile names no exact version of Go: build FROM an image such as golang:1.26.12-alpine")
+	}
+	return "go" + string(match[1]), nil
 }

@@ -58,3 +58,9 @@ func TestVersionOfACheckout(t *testing.T) {
 		})
 	}
 }
+
+func TestDockerfileNamesAnExactGo(t *testing.T) {
+	if toolchain, err := readToolchain("../../.."); !strings.HasPrefix(toolchain, "go1.") {
+		t.Errorf("the toolchain is %q: %v", toolchain, err)
+	}
+}

@@ -1,5 +1,5 @@
-// Command release builds the files of a release: an archive and a bill of materials for each platform, the Helm chart, and their
-// checksums. The same commit gives the same bytes, wherever the checkout is and whichever Go the machine has.
+// Command release builds the files of a release: an archive and a bill of materials for each platform, the Helm chart, their
+// checksums, and the release's notes. The same commit gives the same bytes, wherever the checkout is and whichever Go the machine has.
 package main
 
 import (
@@ -20,19 +20,22 @@ import (
 
 const sbomTool = "github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod@v1.10.0"
 
-// newestGo builds the releases: the go command downloads it where the machine has another.
-const newestGo = "go1.26.12"
-
 func main() {
-	r := release{toolchain: newestGo}
+	r := release{repositoryURL: findRepositoryURL()}
 	flag.StringVar(&r.source, "source", ".", "the checkout")
 	flag.StringVar(&r.out, "out", "dist", "the folder to make")
 	flag.StringVar(&r.requiredTag, "tag", "", "fail unless the checkout is exactly this tag")
+	flag.StringVar(&r.image, "image", "", "the image, without a tag, that the packaged chart names")
 	targets := flag.String("targets", "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64", "platforms")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
-	if err := r.run(ctx, strings.Split(*targets, ",")); err != nil {
+	var err error
+	r.toolchain, err = readToolchain(r.source)
+	if err == nil {
+		err = r.run(ctx, strings.Split(*targets, ","))
+	}
+	if err != nil {
 		fmt.Fprintf(os.Stderr, "release: %s\n", err)
 		os.Exit(1)
 	}
@@ -47,11 +50,19 @@ type release struct {
 	time        time.Time // of all files: SOURCE_DATE_EPOCH, or that of the commit
 	bundled     []string  // files that every archive has besides the binary, relative to source
 	sums        strings.Builder
+
+	// image replaces image.repository in the packaged chart, unless it is empty.
+	image string
+	// repositoryURL is the repository's page on GitHub, or empty if that is unknown.
+	repositoryURL string
 }
 
 func (r *release) run(ctx context.Context, targets []string) (err error) {
 	if r.out, err = filepath.Abs(r.out); err != nil {
 		return err
+	}
+	if r.image != "" && !imageName.MatchString(r.image) {
+		return fmt.Errorf("CHART_IMAGE is %q: write the image's name in lower case and without a tag, such as registry.example.com/outbox-relay", r.image)
 	}
 	if err := r.identify(ctx); err != nil {
 		return err
@@ -63,6 +74,9 @@ func (r *release) run(ctx context.Context, targets []string) (err error) {
 		return err
 	}
 	if err := os.MkdirAll(r.out, 0o755); err != nil {
+		return err
+	}
+	if err := r.writeNotes(); err != nil {
 		return err
 	}
 	for _, target := range targets {

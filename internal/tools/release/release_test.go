@@ -29,6 +29,8 @@ const host = runtime.GOOS + "/" + runtime.GOARCH
 // untrackedFile is in a bundled folder, but must not be released.
 const untrackedFile = "deploy/nats/local.creds"
 
+const pushedImage = "registry.example.com:5000/shop/relay"
+
 // checkout clones the repository into a folder, tags it, and adds untrackedFile.
 func checkout(t *testing.T, folder string) string {
 	t.Helper()
@@ -49,7 +51,7 @@ func checkout(t *testing.T, folder string) string {
 
 func released(t *testing.T, source string) (files map[string][]byte) {
 	t.Helper()
-	r := release{source: source, out: filepath.Join(t.TempDir(), "dist"), toolchain: runtime.Version()}
+	r := release{source: source, out: filepath.Join(t.TempDir(), "dist"), toolchain: runtime.Version(), image: pushedImage}
 	if err := r.run(t.Context(), []string{host}); err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +78,8 @@ func TestRelease(t *testing.T) {
 	requireChart(t, files[chartFile])
 
 	again := released(t, checkout(t, "another/and deeper"))
-	if len(files) != 4 || len(again) != 4 {
-		t.Errorf("%d and %d files, want 4", len(files), len(again))
+	if len(files) != 5 || len(again) != 5 {
+		t.Errorf("%d and %d files, want 5", len(files), len(again))
 	}
 	for name, content := range files {
 		if !slices.Equal(content, again[name]) {
@@ -152,7 +154,7 @@ func requireArchive(t *testing.T, packed []byte, folder string) {
 	}
 }
 
-// requireChart checks that Helm renders the packaged chart as it renders the chart's folder.
+// requireChart checks that Helm renders the packaged chart as it renders the chart's folder with the release's image.
 func requireChart(t *testing.T, packed []byte) {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), chartFile)
@@ -164,14 +166,15 @@ func requireChart(t *testing.T, packed []byte) {
 		t.Fatal(err)
 	}
 	helm := filepath.Join(installed, "bin", "helm")
-	render := func(chart string) string {
-		out, err := exec.Command(helm, "template", "shop", chart, "--set", "prometheusRule.enabled=true,config.NATS_URL=nats://nats").Output()
+	render := func(chart, values string) string {
+		out, err := exec.Command(helm, "template", "shop", chart, "--set", "prometheusRule.enabled=true,config.NATS_URL=nats://nats"+values).Output()
 		if err != nil {
 			t.Fatalf("helm template %s: %v", chart, err)
 		}
 		return string(out)
 	}
-	if got := render(path); got != render("../../../deploy/helm/outbox-relay") || !strings.Contains(got, "outbox-relay:"+version.Number) {
+	want := render("../../../deploy/helm/outbox-relay", ",image.repository="+pushedImage)
+	if got := render(path, ""); got != want || !strings.Contains(got, pushedImage+":"+version.Number) {
 		t.Errorf("the packaged chart gives:\n%s", got)
 	}
 }
