@@ -18,6 +18,7 @@ import (
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/sinkport"
+	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
@@ -139,10 +140,26 @@ func (s *session) connectPipeline(from startup.Point) {
 			s.report.Log.Info("streaming", "slot", db.Table.Slot, "stream", stream.Name, "position", after.String(), "sequence", stream.Last)
 		},
 		Tables: db.Tables.Usable(), Signers: db.Tables.Signers(), Interim: db.Tables.Interim, Halt: s.config.Halt,
-		Checkpoint: from.Checkpoint, Batch: from.Batch, Backlog: from.Backlog,
+		Checkpoint: from.Checkpoint, Batch: from.Batch, Backlog: adaptBacklog(from.Backlog),
 		Found: from.Found, Unmatched: from.Unmatched, Earlier: from.Earlier, Stream: stream, HasRegularPublisher: from.HasRegularPublisher,
 		RecordedBefore: from.RecordedBefore, TakesOver: from.TakesOver, Changes: from.Changes, DuplicateWindow: duplicateWindow,
 	})
+}
+
+// backlogPort implements pipeline.Backlog.
+type backlogPort struct{ *outbox.Backlog }
+
+// adaptBacklog returns nil if the session has no backlog.
+func adaptBacklog(backlog *outbox.Backlog) pipeline.Backlog {
+	if backlog == nil {
+		return nil
+	}
+	return backlogPort{backlog}
+}
+
+func (b backlogPort) Close() (unread []string) {
+	b.Backlog.Close()
+	return b.Unread
 }
 
 // auditingListener is a listener of the sender that also inspects streams.

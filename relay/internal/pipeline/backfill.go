@@ -113,8 +113,7 @@ func (t *tableRows) listBacklog() error {
 			return err
 		}
 	}
-	unread := t.backlog.Unread
-	t.backlog.Close()
+	unread := t.backlog.Close()
 	t.backlog = nil
 	return t.list.Complete(ctx, rows, unread)
 }

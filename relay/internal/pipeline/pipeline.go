@@ -1,6 +1,8 @@
 // Package pipeline reads events from the slot and rows from the table, and publishes them in order. It reports each event's
 // outcome (stored, parked or skipped) to a checkpoint.Tracker. Package recording takes the outcomes from there and writes them
 // to Postgres.
+//
+// The stories in testdata show its behaviour case by case. Begin with testdata/README.md.
 package pipeline
 
 import (
@@ -64,7 +66,7 @@ type Config struct {
 	// Batch is a batch of table rows that an earlier session left unfinished, if any.
 	Batch record.TableBatch
 	// Backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
-	Backlog *outbox.Backlog
+	Backlog Backlog
 	// Found and Unmatched are the result of comparing the slot with the stream at startup, from the checkpoint on. Found says
 	// which events the stream already contains. Unmatched holds the messages for which no event was found, by id.
 	Found     window.Found
@@ -128,7 +130,7 @@ func New(c Config) *Pipeline {
 
 // Read publishes the slot's events until ctx ends or reading fails. The stop function must cancel ctx. If the replication
 // connection is lost, the pipeline calls stop to interrupt its own blocked calls.
-func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal *replication.Session) error {
+func (p *Pipeline) Read(ctx context.Context, stop context.CancelCauseFunc, wal Slot) error {
 	p.publisher.ctx = ctx
 	p.reader.stop = stop
 	if p.reader.first.due {

@@ -16,8 +16,15 @@ import (
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
+	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
+
+// Slot delivers the replication messages. Its methods are documented at replication.Session.
+type Slot interface {
+	Ask()
+	Run(context.Context, replication.Handler) error
+}
 
 // Sender publishes events to JetStream, and tells a Listener whether each was stored or rejected. Its methods are documented at sink.Chain.
 type Sender interface {
@@ -119,6 +126,15 @@ type CommittedRows interface {
 	// HoldIfReverted reports whether a row is pending only because a trigger has reverted the relay's update. If so, it keeps
 	// the periodic search for pending rows from sending the row again.
 	HoldIfReverted(ctx context.Context, id string, version rowversion.Version) (bool, error)
+}
+
+// Backlog yields the ids of the rows to backfill, all from one snapshot. Only the reader's goroutine calls it.
+type Backlog interface {
+	Snapshot(context.Context) (outbox.Snapshot, error)
+	// Next returns up to limit ids of one table. The result is empty if none is left.
+	Next(ctx context.Context, limit int) ([]string, error)
+	// Close releases the snapshot, and returns the names of the tables that couldn't be read.
+	Close() (unread []string)
 }
 
 // BacklogList is the durable list of the rows that a backfill publishes.

@@ -32,7 +32,7 @@ type tableRows struct {
 	// bar creates the progress bar of a backfill. If it is nil, progress is logged.
 	bar telemetry.NewBar
 	// backlog yields the ids of the rows to backfill. It is nil if there is no backfill, or if these ids are already stored in Postgres.
-	backlog *outbox.Backlog
+	backlog Backlog
 	// number counts the rows of the backfill so far. It is used to number their messages.
 	number uint64
 }
