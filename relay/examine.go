@@ -115,7 +115,8 @@ func (e *Examination) AddPublication(ctx context.Context, f *recovery.Facts) err
 
 // AddStream adds to the facts what the stream has of the checkpoint.
 func (e *Examination) AddStream(ctx context.Context, f *recovery.Facts) error {
-	return startup.AddStream(ctx, e.conns, f)
+	_, err := startup.AddStream(ctx, e.conns, f)
+	return err
 }
 
 // ExplainStream adds the remedy for a stream that doesn't exist, or belongs to another relay. known says that the

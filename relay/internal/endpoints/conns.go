@@ -45,7 +45,7 @@ type Conns struct {
 
 	// Client is the connection to NATS. It outlives the session, and the supervisor closes it.
 	Client *sink.Client
-	// Stream is the stream's state at the time of the last request to its leader.
+	// Stream is the stream's state from which a start or an adoption works. Only package startup sets it.
 	Stream sink.Stream
 }
 
@@ -211,23 +211,24 @@ func (c *Conns) CheckSlot(ctx context.Context) error {
 	return slot.Check(database)
 }
 
-// OpenStream reads the stream's state from its leader. If the configuration allows it, a missing stream is created.
+// OpenStream returns the stream's state from its leader, and leaves c.Stream alone. If the configuration allows it, a missing
+// stream is created.
 //
 // If the relay has published to the stream before, a missing stream is an error instead. Either somebody deleted the stream, or
 // this is the wrong NATS server, so an operator must step in.
-func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (err error) {
+func (c *Conns) OpenStream(ctx context.Context, cp *record.Checkpoint) (sink.Stream, error) {
 	config := c.Config.Sink(c.System).Stream
 	known := provenance.NeedsStream(cp)
 	forgotten := provenance.CheckForgottenMode(cp, config)
 	config.Create = config.Create && !known && forgotten == nil
-	c.Stream, err = c.Client.OpenStream(ctx, config)
+	stream, err := c.Client.OpenStream(ctx, config)
 	if forgotten != nil && errors.Is(err, sink.ErrNoStream) {
-		return forgotten
+		return stream, forgotten
 	}
 	if cp != nil && config.Name == route.AnyStream {
-		c.Stream.Created = cp.StreamCreated
+		stream.Created = cp.StreamCreated
 	}
-	return c.ExplainStream(err, known)
+	return stream, c.ExplainStream(err, known)
 }
 
 // ExplainStream adds a remedy if err says that the stream is missing or belongs to another relay. The argument "known" is true

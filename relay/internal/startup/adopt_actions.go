@@ -66,9 +66,11 @@ func (a *Adoption) watchStream(ctx context.Context, grace time.Duration) error {
 		if err := wait.For(ctx, time.Second); err != nil {
 			return err
 		}
-		if err := e.OpenStream(ctx, a.Facts.Checkpoint); err != nil {
+		stream, err := e.OpenStream(ctx, a.Facts.Checkpoint)
+		if err != nil {
 			return err
 		}
+		e.Stream = stream
 		tail, err := e.Client.Tail(ctx, e.Stream, last, int(e.Stream.Last-last))
 		if err != nil {
 			return err

@@ -134,7 +134,8 @@ func (a *Adoption) readStream(ctx context.Context) (err error) {
 	found.Name = config.Name
 	if usesAnyStream(e) {
 		a.Stream.Stream.Name = route.AnyStream
-		return AddStream(ctx, e, &a.Facts)
+		e.Stream, err = AddStream(ctx, e, &a.Facts)
+		return err
 	}
 	found.HandOverCommand = config.OwnCommand()
 	if !config.Create {
@@ -150,7 +151,7 @@ func (a *Adoption) readStream(ctx context.Context) (err error) {
 	}
 	a.Move.Owner = a.Stream.Faults.Owner != nil
 	a.expectOwner(a.Stream.Owner())
-	if err := AddStream(ctx, e, &a.Facts); err != nil {
+	if e.Stream, err = AddStream(ctx, e, &a.Facts); err != nil {
 		return err
 	}
 	a.Stream.Stream = e.Stream

@@ -105,38 +105,37 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 
 // AddStream sets f.Stream to the stream's current state. That includes the stream's last sequence, and the id of the message at
 // the checkpoint's sequence. If the stream has lost messages, AddStream also looks for an older checkpoint to resume from.
-func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error {
-	if err := e.OpenStream(ctx, f.Checkpoint); err != nil {
-		return err
-	}
-	if f.Checkpoint == nil {
-		return nil
+//
+// It returns the state from which it has taken these facts.
+func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) (sink.Stream, error) {
+	cp := f.Checkpoint
+	stream, err := e.OpenStream(ctx, cp)
+	if err != nil || cp == nil {
+		return stream, err
 	}
 	// With OUTBOX_STREAM_MODE=any, there is no single stream to compare with the checkpoint. Make up a stream state that passes
 	// the comparison.
-	if cp := f.Checkpoint; cp.Stream == route.AnyStream || usesAnyStream(e) {
+	if cp.Stream == route.AnyStream || usesAnyStream(e) {
 		f.Stream = &recovery.Stream{Created: cp.StreamCreated, Last: cp.Sequence, Gone: true}
-		return nil
+		return stream, nil
 	}
-	if err := awaitSequence(ctx, e, f.Checkpoint); err != nil {
-		return err
+	if stream, err = awaitSequence(ctx, e, stream, cp); err != nil {
+		return stream, err
 	}
-	s := &recovery.Stream{Created: e.Stream.Created, Begin: e.Stream.Begin, Last: e.Stream.Last}
+	s := &recovery.Stream{Created: stream.Created, Begin: stream.Begin, Last: stream.Last}
 	f.Stream = s
-	if cp := f.Checkpoint; cp.MessageID != "" && cp.Sequence > 0 && cp.Sequence <= s.Last {
-		id, err := e.Client.MessageID(ctx, e.Stream.Name, cp.Sequence)
+	if cp.MessageID != "" && cp.Sequence > 0 && cp.Sequence <= s.Last {
+		id, err := e.Client.MessageID(ctx, stream.Name, cp.Sequence)
 		s.ID = id
 		s.Gone = sink.Gone(err)
 		if err != nil && !s.Gone {
-			return err
+			return stream, err
 		}
 	}
-	if f.Forgotten() == "" {
-		return nil
+	if f.Forgotten() != "" {
+		s.Older, err = newestVerifiedCheckpoint(ctx, e, stream)
 	}
-	var err error
-	s.Older, err = newestVerifiedCheckpoint(ctx, e)
-	return err
+	return stream, err
 }
 
 // awaitSequence gives a replicated stream about 10 s to reach the checkpoint's sequence. A newly elected leader can be behind
@@ -144,34 +143,34 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) error
 //
 // The loop counts attempts instead of using a deadline. If this process were frozen for a while, a deadline could pass without
 // the stream being read again.
-func awaitSequence(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint) error {
-	for attempt := 0; e.Stream.Last < cp.Sequence && e.Stream.Replicated && attempt < 40; attempt++ {
+func awaitSequence(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp *record.Checkpoint) (latest sink.Stream, err error) {
+	for attempt := 0; stream.Last < cp.Sequence && stream.Replicated && attempt < 40; attempt++ {
 		if err := wait.For(ctx, 250*time.Millisecond); err != nil {
-			return err
+			return stream, err
 		}
-		if err := e.OpenStream(ctx, cp); err != nil {
-			return err
+		if stream, err = e.OpenStream(ctx, cp); err != nil {
+			return stream, err
 		}
 	}
-	return nil
+	return stream, nil
 }
 
 // newestVerifiedCheckpoint searches the saved older checkpoints, and returns the newest one that agrees with the stream, or
 // nil. A checkpoint agrees if the message at its sequence has the expected id. A checkpoint at sequence 0 always agrees.
-func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.Older, error) {
+func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns, stream sink.Stream) (*record.Older, error) {
 	kept, err := e.DB.Store.Older(ctx)
 	if err != nil {
 		return nil, err
 	}
 	for _, k := range kept {
 		switch {
-		case k.Sequence > e.Stream.Last:
+		case k.Sequence > stream.Last:
 			continue
 		case k.Sequence == 0:
 			// The stream was still empty at this checkpoint, so there is no message to compare.
 			return &k, nil
 		}
-		id, err := e.Client.MessageID(ctx, e.Stream.Name, k.Sequence)
+		id, err := e.Client.MessageID(ctx, stream.Name, k.Sequence)
 		switch {
 		case err == nil && id == k.MessageID:
 			return &k, nil
@@ -182,24 +181,25 @@ func newestVerifiedCheckpoint(ctx context.Context, e *endpoints.Conns) (*record.
 	return nil, nil
 }
 
-// readPlan reads the state of Postgres and NATS, and returns the plan for starting. Another relay can make the plan stale, so a
-// session reads the plan again once it holds the slot.
-func readPlan(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
+// readPlan reads the state of Postgres and NATS, and returns the plan for starting, with the stream's state on which it rests.
+// Another relay can make the plan stale, so a session reads the plan again once it holds the slot.
+func readPlan(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, sink.Stream, error) {
+	var stream sink.Stream
 	f, err := ReadFacts(ctx, e, past)
 	if err == nil {
 		err = AddPublication(ctx, e, &f)
 	}
 	if err == nil {
-		err = AddStream(ctx, e, &f)
+		stream, err = AddStream(ctx, e, &f)
 	}
 	if err != nil {
-		return recovery.Plan{}, err
+		return recovery.Plan{}, stream, err
 	}
 	plan, err := recovery.Decide(f)
 	if e.Config.Backfill && e.DB.Tables.NeedsBackfill() {
 		plan = addBackfill(plan)
 	}
-	return plan, err
+	return plan, stream, err
 }
 
 // addBackfill returns the plan for a start that must publish rows of a table that has joined, or that can be used again. These

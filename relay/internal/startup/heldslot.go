@@ -49,10 +49,7 @@ func (s *heldSlot) takeOnNewConnection(ctx context.Context, skipTo pglogrepl.LSN
 	if err := s.conns.ConnectReplication(ctx); err != nil {
 		return hold{}, err
 	}
-	// Pass a copy of Conns, because takeSlot overwrites its Stream. The session must begin at the stream's end that was
-	// matched: its sender then finds the messages that have arrived since.
-	scratch := *s.conns
-	return takeSlot(ctx, &scratch, s.past, skipTo, s.latest.recordedBefore)
+	return takeSlot(ctx, s.conns, s.past, skipTo, s.latest.recordedBefore)
 }
 
 // compareHolds returns an error if something has happened between two holds of the slot that voids the findings of the first.

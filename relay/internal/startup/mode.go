@@ -43,10 +43,11 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 			"after_position", cp.Position.String(), "remedy", "none needed: consumers of that mode drop repeats")
 	}
 	// Read the stream's last sequence again. Another relay may have published more before we took ownership of the checkpoint.
-	if err := e.OpenStream(ctx, cp); err != nil {
+	stream, err := e.OpenStream(ctx, cp)
+	if err != nil {
 		return err
 	}
-	if err := CheckStreamUnused(ctx, e, e.Stream); err != nil {
+	if err := CheckStreamUnused(ctx, e, stream); err != nil {
 		return err
 	}
 	if !usesAnyStream(e) {
@@ -54,7 +55,7 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 		if err == nil {
 			err = facts.NoteOtherStreams(ctx)
 		}
-		if err == nil && facts.Accepted.Sequence > e.Stream.Last { // it is that of another stream
+		if err == nil && facts.Accepted.Sequence > stream.Last { // it is that of another stream
 			err = facts.ForgetAcceptedSequence(ctx)
 		}
 		if err != nil {
@@ -64,8 +65,8 @@ func switchMode(ctx context.Context, e *endpoints.Conns, cp *record.Checkpoint, 
 			e.Report.Log.Warn("the relay's variables seem to be missing", "reason", warning.What, "remedy", warning.Remedy)
 		}
 	}
-	e.Report.Log.Info("changing the stream mode", "old_stream", cp.Stream, "stream", e.Stream.Name)
-	return e.DB.Store.SwitchStream(ctx, cp, e.Stream.Name, e.Stream.Created, e.Stream.Last)
+	e.Report.Log.Info("changing the stream mode", "old_stream", cp.Stream, "stream", stream.Name)
+	return e.DB.Store.SwitchStream(ctx, cp, stream.Name, stream.Created, stream.Last)
 }
 
 // beginAnyStream prepares a session with OUTBOX_STREAM_MODE=any. After an unclean stop, it logs which events may be published twice.

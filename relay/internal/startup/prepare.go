@@ -33,7 +33,7 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 	if err != nil {
 		return preparation{}, err
 	}
-	if err := e.OpenStream(ctx, facts.Checkpoint); err != nil {
+	if e.Stream, err = e.OpenStream(ctx, facts.Checkpoint); err != nil {
 		return preparation{}, err
 	}
 	p := preparation{arrivals: arrivals{after: e.Stream.Last, latest: time.Now()}, reusedIDs: reusedIDLog{}, inspections: &inspectionTimer{}}
@@ -50,7 +50,7 @@ func prepare(ctx context.Context, e *endpoints.Conns, past *Past, backfillAll bo
 		// A halted relay takes the slot only once its facts allow a start: the remedy, such as adopt, may need the slot
 		// to be free. If another relay moves meanwhile, the worst result is one more attempt.
 		if past.Halted {
-			_, err = readPlan(ctx, e, past)
+			_, _, err = readPlan(ctx, e, past)
 		}
 	case recovery.Create:
 		p.created, err = createCheckpointAndSlot(ctx, e)

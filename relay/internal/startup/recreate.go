@@ -19,13 +19,14 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p prepa
 	if err != nil {
 		return err
 	}
-	plan, err := readPlan(ctx, e, past) // now nobody else moves the checkpoint
+	plan, stream, err := readPlan(ctx, e, past) // now nobody else moves the checkpoint
 	switch {
 	case err != nil:
 		return err
 	case plan.Action != recovery.Recreate: // another relay has done it meanwhile
 		return replication.ErrSlotInUse
 	}
+	e.Stream = stream
 	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", plan.Checkpoint.Position.String(),
 		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost, if there were any")
 	e.Report.Metrics.Stream.Healed.Inc()

@@ -18,6 +18,7 @@ import (
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
 	"outbox-relay/replication"
+	"outbox-relay/sink"
 )
 
 // This file takes the slot and claims the checkpoint.
@@ -30,6 +31,8 @@ type hold struct {
 	epoch   int64
 	// plan was made while nobody else could move slot or checkpoint.
 	plan recovery.Plan
+	// stream is the stream's state on which the plan rests.
+	stream sink.Stream
 	// checkpoint is the plan's, or an older one if the stream has lost messages.
 	checkpoint record.Checkpoint
 	// recordedBefore is the highest position that any hold of this start has found in the checkpoint.
@@ -49,7 +52,7 @@ func takeSlot(ctx context.Context, e *endpoints.Conns, past *Past, skipTo pglogr
 	if err != nil {
 		return hold{}, err
 	}
-	plan, err := readPlanAfterLateCopies(ctx, e, past)
+	plan, stream, err := readPlanAfterLateCopies(ctx, e, past)
 	if err != nil {
 		return hold{}, err
 	}
@@ -57,8 +60,8 @@ func takeSlot(ctx context.Context, e *endpoints.Conns, past *Past, skipTo pglogr
 		return hold{}, errclass.ErrSlotLost
 	}
 	wal.Confirm(plan.Confirmed)
-	reportPlan(e, plan)
-	h := hold{wal: wal, claimed: claimed, epoch: past.Transit.Epoch(), plan: plan, checkpoint: plan.Checkpoint,
+	reportPlan(e, plan, stream)
+	h := hold{wal: wal, claimed: claimed, epoch: past.Transit.Epoch(), plan: plan, stream: stream, checkpoint: plan.Checkpoint,
 		recordedBefore: slices.MaxFunc([]event.Position{recordedBefore, claimed.Position, {Commit: claimed.Confirmed}}, event.Position.Compare)}
 	if plan.GoBack != nil {
 		h.checkpoint, err = goBack(ctx, e.DB, plan, h.recordedBefore)
@@ -87,18 +90,18 @@ func startReading(ctx context.Context, e *endpoints.Conns, past *Past, skipTo pg
 
 // readPlanAfterLateCopies returns the plan for starting. If messages of an earlier session must arrive first, it waits for
 // them, and makes the plan again.
-func readPlanAfterLateCopies(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, error) {
-	plan, err := readPlan(ctx, e, past)
+func readPlanAfterLateCopies(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Plan, sink.Stream, error) {
+	plan, stream, err := readPlan(ctx, e, past)
 	left := time.Until(e.Client.Landing())
 	if err != nil || !mustAwaitCopies(plan, e.DB.Tables.Interim) || left <= 0 {
-		return plan, err
+		return plan, stream, err
 	}
 	e.Report.Log.Info("waiting for messages of an earlier session that may still arrive", "duration", left.Round(time.Second))
 	endPause := reportPause(e, "messages of an earlier session may still arrive", left)
 	err = wait.For(ctx, left)
 	endPause()
 	if err != nil {
-		return plan, err
+		return plan, stream, err
 	}
 	return readPlan(ctx, e, past)
 }
@@ -147,9 +150,8 @@ func claimCheckpoint(ctx context.Context, e *endpoints.Conns, past *Past) (recor
 
 // reportPlan logs the differences from the checkpoint: the stream's creation time, the timeline, or
 // messages that the broker has lost.
-func reportPlan(e *endpoints.Conns, plan recovery.Plan) {
+func reportPlan(e *endpoints.Conns, plan recovery.Plan, stream sink.Stream) {
 	log := e.Report.Log
-	stream := e.Stream
 	cp := plan.Checkpoint
 	if !cp.StreamCreated.Equal(stream.Created) {
 		log.Info("stream reports another creation time, but has the checkpoint's message: its server restarted",
