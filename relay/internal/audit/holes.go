@@ -28,6 +28,9 @@ type lastMessage struct {
 	isForeign bool
 }
 
+// isReplacedBy reports whether the id that the stream has at the message's sequence proves that another message is there.
+func (m lastMessage) isReplacedBy(id string) bool { return m.id != "" && id != m.id }
+
 // findLastMessage returns the last acknowledged message. Its argument is sinkport.OwnStream.Acknowledged.
 func (a *Auditor) findLastMessage(acknowledged uint64) lastMessage {
 	a.mu.Lock()
@@ -130,7 +133,7 @@ func (a *Auditor) isEventMissing(ctx context.Context, last lastMessage) (bool, e
 	stream := a.config.Client.View().Name
 	found, err := a.config.Client.MessageID(ctx, stream, last.sequence)
 	switch {
-	case err == nil && last.id != "" && found != last.id:
+	case err == nil && last.isReplacedBy(found):
 		return false, fmt.Errorf("%w: message %d of stream %s is no longer event %s", window.ErrForgotten, last.sequence, stream, last.id)
 	case !sink.Gone(err):
 		return false, err

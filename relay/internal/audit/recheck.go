@@ -7,6 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/nats-io/nats.go/jetstream"
+
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
@@ -73,8 +75,7 @@ func (a *Auditor) searchAgain(ctx context.Context, sequence uint64) (_ provenanc
 	if err != nil {
 		return provenance.Hole{}, errors.Is(err, streamview.ErrDenied)
 	}
-	mayBeReplaced := streamview.ReplacesMessages(info.Config) && info.State.LastSeq > sequence
-	if !streamview.MayHaveHole(info, sequence) || mayBeReplaced {
+	if !canProveHole(info, sequence) {
 		return provenance.Hole{}, true
 	}
 	hole, err := a.findHole(ctx, lastMessage{sequence: sequence})
@@ -84,4 +85,10 @@ func (a *Auditor) searchAgain(ctx context.Context, sequence uint64) (_ provenanc
 		a.unchecked[sequence]++
 	}
 	return hole, err == nil || errors.Is(err, streamview.ErrDenied) || a.unchecked[sequence] >= maxSilentRechecks
+}
+
+// canProveHole reports whether the stream may lack the message at the sequence, with neither retention nor a newer message to explain it.
+func canProveHole(info jetstream.StreamInfo, sequence uint64) bool {
+	mayBeReplaced := streamview.ReplacesMessages(info.Config) && info.State.LastSeq > sequence
+	return streamview.MayHaveHole(info, sequence) && !mayBeReplaced
 }

@@ -104,23 +104,46 @@ func (a *Auditor) VerdictDue() <-chan struct{} { return a.verdictDue }
 func (a *Auditor) JudgeRefill(ctx context.Context) (pause time.Duration, _ error) {
 	a.storingRefill.Lock()
 	defer a.storingRefill.Unlock()
-	isOver := a.isResendingOver()
-	a.mu.Lock()
-	refill := a.refill
-	isExact := !a.isShifted && a.last.sequence >= refill.Until
-	hasVerdict := refill.Until > 0 && (isExact || a.isShifted || isOver)
-	if hasVerdict {
-		a.refill = provenance.Refill{}
-		a.isShifted = false
-	}
-	a.mu.Unlock()
-	if !hasVerdict {
+	verdict, consumers := a.takeVerdict()
+	if verdict == noVerdict {
 		return time.Second, nil
 	}
-	if !isExact {
-		if err := a.reportConsumers(ctx, refill.Consumers); err != nil {
+	if verdict == refillDiffers {
+		if err := a.reportConsumers(ctx, consumers); err != nil {
 			return 0, err
 		}
 	}
 	return time.Second, a.storeRefill(ctx, provenance.Refill{})
+}
+
+type refillVerdict int
+
+const (
+	// noVerdict means that there is no refill, or that it isn't finished.
+	noVerdict refillVerdict = iota
+	// refillExact means that each lost sequence has its original event again.
+	refillExact
+	// refillDiffers means that the refill's consumers may skip events.
+	refillDiffers
+)
+
+// takeVerdict judges the refill. If there is a verdict, it forgets the refill and returns its consumers.
+func (a *Auditor) takeVerdict() (verdict refillVerdict, _ []provenance.ConsumerAhead) {
+	isOver := a.isResendingOver()
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case a.refill.Until == 0:
+		return noVerdict, nil
+	case !a.isShifted && a.last.sequence >= a.refill.Until:
+		verdict = refillExact
+	case a.isShifted || isOver:
+		verdict = refillDiffers
+	default:
+		return noVerdict, nil
+	}
+	consumers := a.refill.Consumers
+	a.refill = provenance.Refill{}
+	a.isShifted = false
+	return verdict, consumers
 }

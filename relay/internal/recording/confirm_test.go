@@ -1,12 +1,14 @@
 package recording
 
 import (
+	"errors"
 	"testing"
 	"time"
 
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/outbox"
+	"outbox-relay/replication"
 )
 
 // What waits for OUTBOX_CONFIRM_DELAY is bounded, however long that is and however often
@@ -54,6 +56,30 @@ func TestConfirmationsKeepUpWithAStandby(t *testing.T) {
 		safe, err := c.takeConfirmable(now, outbox.State{WALEnd: end, Standbys: end - 1})
 		if want := end - 1001; err != nil || end > 1000 && safe != want {
 			t.Fatalf("WAL ends at %s: %s is confirmed (%v), not %s", end, safe, err, want)
+		}
+	}
+}
+
+// The LSNs 100 and 200 were recorded a minute apart, and the delay is an hour.
+func TestTakeConfirmable(t *testing.T) {
+	for name, c := range map[string]struct {
+		waited  time.Duration
+		state   outbox.State
+		want    pglogrepl.LSN
+		wantErr error
+	}{
+		"neither is due":                  {waited: time.Hour - 1, state: outbox.State{WALEnd: 300, Standbys: outbox.NoStandbys}},
+		"the first is due":                {waited: time.Hour, state: outbox.State{WALEnd: 300, Standbys: outbox.NoStandbys}, want: 100},
+		"both are due":                    {waited: 2 * time.Hour, state: outbox.State{WALEnd: 200, Standbys: 200}, want: 200},
+		"a standby lacks the checkpoint":  {waited: 2 * time.Hour, state: outbox.State{WALEnd: 300, Standbys: 299}},
+		"an LSN is beyond the end of WAL": {waited: 2 * time.Hour, state: outbox.State{WALEnd: 199, Standbys: 199}, wantErr: replication.ErrMalformed},
+	} {
+		began := time.Now()
+		confirms := confirmations{delay: time.Hour}
+		confirms.add(100, began)
+		confirms.add(200, began.Add(time.Minute))
+		if got, err := confirms.takeConfirmable(began.Add(c.waited), c.state); got != c.want || !errors.Is(err, c.wantErr) {
+			t.Errorf("%s: %d is confirmed, with the error %v", name, got, err)
 		}
 	}
 }

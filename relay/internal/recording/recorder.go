@@ -403,9 +403,8 @@ func (r *Recorder) isWorthConfirming(b tracker.Batch) bool {
 	return b.Safe > r.at.confirm && b.Safe > r.at.ownEnd+ownNoise && time.Since(r.at.written) >= idleInterval
 }
 
-// recordBatch writes the batch's results and the new checkpoint to Postgres. If Postgres refuses to change one of the rows,
-// recordBatch may return nil without having written anything. The recorder then tries a smaller batch at once.
-func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
+// planAdvance returns how the checkpoint moves with the batch, and the batch's outcomes with the ids of their rows.
+func (r *Recorder) planAdvance(b tracker.Batch) (checkpoint.Advance, []tracker.Item) {
 	advance := checkpoint.Advance{Position: r.at.position, Sequence: b.Sequence, Confirm: b.Safe, Keep: r.confirms.delay}
 	if b.Last != nil {
 		advance.MessageID = new(string(b.Last))
@@ -420,6 +419,13 @@ func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
 		// and marked as published.
 		items = withRowIDs(items, r.batch.Run)
 	}
+	return advance, items
+}
+
+// recordBatch writes the batch's results and the new checkpoint to Postgres. If Postgres refuses to change one of the rows,
+// recordBatch may return nil without having written anything. The recorder then tries a smaller batch at once.
+func (r *Recorder) recordBatch(ctx context.Context, b tracker.Batch) error {
+	advance, items := r.planAdvance(b)
 	written, err := r.rows.recordOutcomes(ctx, advance, items)
 	if err != nil {
 		return err
@@ -504,7 +510,7 @@ func (r *Recorder) batchStep(items []tracker.Item) checkpoint.BatchStep {
 // session that the stream has no event beyond the checkpoint.
 func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 	for {
-		left := 0
+		var isFlushed, isClean bool
 		err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 			if !r.publication.changed {
 				// Make runRound check the publication now, instead of waiting until the next check is due.
@@ -514,13 +520,8 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 			if _, err := r.runRound(ctx); err != nil {
 				return err
 			}
-			left = len(r.tracker.Batch(1, func(uint32) bool { return true }).Items)
-			// Also wait until all recorded LSNs are confirmed to the slot, unless confirmations are held back on purpose. They
-			// are held back if OUTBOX_CONFIRM_DELAY is set or the publication has changed.
-			if r.confirms.delay == 0 && !r.publication.changed {
-				left += len(r.confirms.pending)
-			}
-			if left == 0 && drained && r.tracker.Safe() >= r.earlierEnd {
+			isFlushed, isClean = r.judgeStop(drained)
+			if isClean {
 				return db.Store.MarkCleanStop(ctx)
 			}
 			return nil
@@ -528,11 +529,20 @@ func (r *Recorder) Flush(ctx context.Context, drained bool) error {
 		switch {
 		case err != nil:
 			return fmt.Errorf("record the last outcomes: %w", err)
-		case left == 0:
+		case isFlushed:
 			return nil
 		}
 		if err := wait.For(ctx, 10*time.Millisecond); err != nil {
 			return err
 		}
 	}
+}
+
+// judgeStop reports whether Flush has nothing left to record or confirm, and whether it may then record a clean stop.
+func (r *Recorder) judgeStop(drained bool) (isFlushed, isClean bool) {
+	hasOutcomes := len(r.tracker.Batch(1, func(uint32) bool { return true }).Items) > 0
+	// Confirmations are held back on purpose if OUTBOX_CONFIRM_DELAY is set or the publication has changed.
+	mustConfirm := len(r.confirms.pending) > 0 && r.confirms.delay == 0 && !r.publication.changed
+	isFlushed = !hasOutcomes && !mustConfirm
+	return isFlushed, isFlushed && drained && r.tracker.Safe() >= r.earlierEnd
 }

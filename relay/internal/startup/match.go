@@ -9,10 +9,12 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/store/tableset"
 	"outbox-relay/internal/transit"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
 
@@ -109,13 +111,18 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 
 // pairMessages reads the messages after the checkpoint and the events that they can belong to, and pairs them.
 func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (window.Found, error) {
-	// A message that is gone can be another publisher's if one was seen, or if the stream has a subject for one.
-	hasOthers := cp.Foreign || cp.Others != "" || e.Stream.SharedSubject != ""
-	hasOtherEvents := mayHaveOtherEvents(e.DB.Tables.Change(), cp, a.batch)
+	mayBeForeign := mayGoneMessageBeForeign(cp, e.Stream, e.DB.Tables.Change(), a.batch)
 	bound := limitUnrecorded(cp, a.batch)
-	return e.Client.MatchTail(ctx, e.Stream, cp.Sequence, hasOthers || hasOtherEvents, bound, func(tail []window.Message) (window.Events, error) {
+	return e.Client.MatchTail(ctx, e.Stream, cp.Sequence, mayBeForeign, bound, func(tail []window.Message) (window.Events, error) {
 		return listCandidates(ctx, e, a, tail, bound)
 	})
+}
+
+// mayGoneMessageBeForeign reports whether a consumed or expired message after the checkpoint can be anything but the next event.
+// It can be another publisher's if one was seen, or if the stream has a subject for one.
+func mayGoneMessageBeForeign(cp record.Checkpoint, stream sink.Stream, change tableset.Change, batch record.TableBatch) bool {
+	hasOthers := cp.Foreign || cp.Others != "" || stream.SharedSubject != ""
+	return hasOthers || mayHaveOtherEvents(change, cp, batch)
 }
 
 // reportOtherPublishers reports the messages that belong to no event. It returns the checkpoint with Foreign and Others updated.

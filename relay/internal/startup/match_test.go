@@ -10,6 +10,9 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/tableset"
+	"outbox-relay/outbox/event"
+	"outbox-relay/recovery"
+	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
 
@@ -196,6 +199,92 @@ func TestCheckMatchAfterChange(t *testing.T) {
 			if err := checkMatchAfterChange(c.change, c.checkpoint, c.batch, hasFailedOver, c.found, c.err); (err != nil) != c.isRefused {
 				t.Errorf("%s, failover %t: got %v", name, hasFailedOver, err)
 			}
+		}
+	}
+}
+
+// If a gone message is wrongly counted as the next event, that event is never sent.
+func TestMayGoneMessageBeForeign(t *testing.T) {
+	crashed := record.Checkpoint{Bound: UnrecordedBound}
+	otherMarker := tableset.Change{Events: true}
+	for name, c := range map[string]struct {
+		checkpoint record.Checkpoint
+		stream     sink.Stream
+		change     tableset.Change
+		batch      record.TableBatch
+		want       bool
+	}{
+		"only the relay publishes":            {checkpoint: crashed},
+		"a foreign message was seen":          {checkpoint: record.Checkpoint{Foreign: true}, want: true},
+		"others were seen on their subject":   {checkpoint: record.Checkpoint{Others: "mail"}, want: true},
+		"the stream has a subject for others": {stream: sink.Stream{SharedSubject: "mail"}, want: true},
+		"another marker after a crash":        {checkpoint: crashed, change: otherMarker, want: true},
+		"another marker after a clean stop":   {change: otherMarker},
+		"another marker during a batch":       {checkpoint: crashed, change: otherMarker, batch: record.TableBatch{IDs: []string{"a"}}},
+	} {
+		if got := mayGoneMessageBeForeign(c.checkpoint, c.stream, c.change, c.batch); got != c.want {
+			t.Errorf("%s: got %t", name, got)
+		}
+	}
+}
+
+func TestLimitUnrecorded(t *testing.T) {
+	for _, c := range []struct{ bound, rows, done, want int }{{100, 0, 0, 100}, {100, 5, 2, 3}, {100, 5, 5, 100}, {0, 5, 2, 0}} {
+		if got := limitUnrecorded(record.Checkpoint{Bound: c.bound}, record.TableBatch{IDs: make([]string, c.rows), Done: c.done}); got != c.want {
+			t.Errorf("%+v: got %d", c, got)
+		}
+	}
+}
+
+func TestCountSlotMessages(t *testing.T) {
+	for m, want := range map[*window.Message]int{&fromSlot: 1, &gone: 1, &fromTable: 0, &undone: 0, &stray: 0} {
+		if got := countSlotMessages([]window.Message{*m}); got != want {
+			t.Errorf("%+v counts as %d", m, got)
+		}
+	}
+}
+
+func TestFirstUseOfAStream(t *testing.T) {
+	for name, c := range map[string]struct {
+		checkpoint              record.Checkpoint
+		found                   int
+		hasPublished, takesOver bool
+	}{
+		"an empty stream":              {checkpoint: record.Checkpoint{Phase: record.Backfilling}},
+		"a poller's stream":            {checkpoint: record.Checkpoint{Phase: record.Backfilling, Sequence: 9}, takesOver: true},
+		"the same without a backfill":  {checkpoint: record.Checkpoint{Phase: record.Streaming, Sequence: 9}},
+		"the backfill has begun":       {checkpoint: record.Checkpoint{Phase: record.Backfilling, Sequence: 9, Backfilled: 1}, hasPublished: true},
+		"a backfill after a lost slot": {checkpoint: record.Checkpoint{Phase: record.Backfilling, Sequence: 9, MessageID: "a"}, hasPublished: true},
+		"an event of the slot":         {checkpoint: record.Checkpoint{Position: event.Position{Commit: 8, Ordinal: 1}}, hasPublished: true},
+		"an unrecorded event":          {found: 1, hasPublished: true},
+	} {
+		if got := hasPublished(c.checkpoint, window.Found{Proved: c.found}); got != c.hasPublished {
+			t.Errorf("%s: hasPublished is %t", name, got)
+		}
+		if got := takesOverStream(c.checkpoint); got != c.takesOver {
+			t.Errorf("%s: takesOverStream is %t", name, got)
+		}
+	}
+}
+
+// A consumer that is ahead goes unreported only if resent events get their old sequences.
+func TestDescribeResending(t *testing.T) {
+	for name, c := range map[string]struct {
+		matched    matching
+		plan       recovery.Plan
+		hasChanged bool
+		want       uint64
+	}{
+		"nothing shifts the events": {matched: matching{checkpoint: record.Checkpoint{Sequence: 10}}, want: 15},
+		"foreign messages":          {matched: matching{checkpoint: record.Checkpoint{Foreign: true}}},
+		"other subjects":            {matched: matching{checkpoint: record.Checkpoint{Others: "mail"}}},
+		"an unmatched message":      {matched: matching{found: unmatched(stray)}},
+		"late copies":               {plan: recovery.Plan{AwaitCopies: true}},
+		"missed rows":               {plan: recovery.Plan{Missed: "the slot was advanced"}},
+		"other settings":            {hasChanged: true},
+	} {
+		if got := describeResending(acquisition{plan: c.plan, earlier: window.InTransit{Events: 5}}, c.matched, c.hasChanged); got.MaxSequence != c.want {
+			t.Errorf("%s: sequences are kept up to %d, want %d", name, got.MaxSequence, c.want)
 		}
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"errors"
 	"testing"
 
+	"github.com/jackc/pglogrepl"
+
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
@@ -92,6 +94,18 @@ func TestCheckMode(t *testing.T) {
 	} {
 		if err := checkMode(c.checkpoint, c.staysAny, c.wasReady); (err != nil) != c.isRefused {
 			t.Errorf("%s: got %v", name, err)
+		}
+	}
+}
+
+func TestHasSkippedWAL(t *testing.T) {
+	for _, c := range []struct {
+		slot  pglogrepl.LSN
+		phase record.Phase
+		want  bool
+	}{{99, record.Streaming, false}, {100, record.Streaming, false}, {101, record.Streaming, true}, {101, record.Creating, false}} {
+		if got := hasSkippedWAL(c.slot, record.Checkpoint{Phase: c.phase, Confirmed: 100}); got != c.want {
+			t.Errorf("%+v: got %t", c, got)
 		}
 	}
 }

@@ -46,14 +46,24 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	if !l.hasEvidenceOfRestore(messages) {
 		return nil, nil
 	}
-	var suspects []window.Message
+	suspects := l.selectSuspects(messages)
+	rows, err := readRowEvidence(ctx, e.DB, listRowIDs(e, suspects), l.origin)
+	return dropThoseWithRows(suspects, rows), err
+}
+
+// selectSuspects returns the messages that are gone, and those of this outbox that aren't known to have committed before a failover.
+func (l lineage) selectSuspects(messages []window.Message) (suspects []window.Message) {
 	for _, m := range messages {
 		hasSurvived := m.Commit != 0 && m.Commit < l.left && !m.Undone
 		if m.Gone || l.hasOurOrigin(m) && !hasSurvived {
 			suspects = append(suspects, m)
 		}
 	}
-	rows, err := readRowEvidence(ctx, e.DB, listRowIDs(e, suspects), l.origin)
+	return suspects
+}
+
+// dropThoseWithRows removes the messages that agree with a row. If a failover has undone an insert, a row with its id is another event.
+func dropThoseWithRows(suspects []window.Message, rows map[string]window.Evidence) []window.Message {
 	agrees := func(m window.Message, id string) bool {
 		row, exists := rows[id]
 		return exists && m.Agrees(row)
@@ -61,7 +71,7 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	return slices.DeleteFunc(suspects, func(m window.Message) bool {
 		id, hasRun := cutRun(m.ID)
 		return !m.Undone && agrees(m, m.ID) || hasRun && agrees(m, id)
-	}), err
+	})
 }
 
 // cutRun removes the suffix ":<run>" that a replay or sweep adds to a row's id. A row's own id can contain a colon, too.

@@ -17,13 +17,29 @@ const (
 	recording = "relay/internal/recording/"
 )
 
-var wholeHistories = guard{"internal/test/simulation/whole", "TestHistories"}
+var (
+	wholeHistories = guard{"internal/test/simulation/whole", "TestHistories"}
+	stories        = guard{"relay/internal/pipeline", "TestStories"}
+)
 
 func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
 
 var guardedFaults = slices.Concat(brokenSafeguards, undoneFixes)
 
 var brokenSafeguards = []guardedFault{
+	{
+		fault{"pipeline: a postponed row is no barrier if it is the first unrecorded event", pipeline + "barrier.go", "index >= recorded", "index > recorded"},
+		stories,
+	},
+	{
+		fault{"audit: any message at the last sequence counts as the last event", "relay/internal/audit/holes.go",
+			"a.findHoleWithRetries(session, last, handover)", "a.findHoleWithRetries(session, lastMessage{sequence: last.sequence}, handover)"},
+		guard{"relay/internal/audit", "TestReplacedLastMessageEndsTheSession"},
+	},
+	{
+		fault{"startup: a gone message on a shared stream counts as the next event", startup + "match.go", ` || stream.SharedSubject != ""`, ""},
+		guard{"relay/internal/startup", "TestMayGoneMessageBeForeign"},
+	},
 	{
 		fault{"pipeline: the version of a changed row isn't saved before it is sent", pipeline + "changes.go", "if len(c.next) == 0 {", "if true {"},
 		endToEnd("TestRowIsChangedBackAfterItsMessageWasConsumed"),
@@ -131,7 +147,7 @@ var brokenSafeguards = []guardedFault{
 	},
 	{
 		fault{"outbox: retention removes parked rows of a table without a publication time", "outbox/retention.go",
-			"and %[9]s = 'published' and", "and %[9]s <> 'pending' and"},
+			"and {marker} = 'published' and", "and {marker} <> 'pending' and"},
 		guard{"outbox", "TestRetentionRemovesWhatIsOldAndPublished"},
 	},
 	{
