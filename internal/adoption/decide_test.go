@@ -4,11 +4,11 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/test/testenv"
 )
 
 const (
@@ -51,8 +51,20 @@ func (s state) isPossible() bool {
 	return false
 }
 
-var allStates = sync.OnceValue(func() (possible []state) {
-	for n := 0; ; n++ {
+// checkStates runs a check on a sample of the possible states, and with -tags full on all of them.
+func checkStates(t *testing.T, check func(*testing.T, []state)) {
+	t.Parallel()
+	// The stride is a prime, so that the sample has every value of each field.
+	t.Run("a sample", func(t *testing.T) { check(t, listStates(23)) })
+	t.Run("all", func(t *testing.T) {
+		testenv.Full(t)
+		check(t, listStates(1))
+	})
+}
+
+// listStates steps through all combinations of a state's fields, and returns the possible ones.
+func listStates(stride int) (possible []state) {
+	for n := 0; ; n += stride {
 		rest := n
 		choose := func(choices int) int {
 			chosen := rest % choices
@@ -79,7 +91,7 @@ var allStates = sync.OnceValue(func() (possible []state) {
 			}
 		}
 	}
-})
+}
 
 func either[T any](condition bool, yes, no T) T {
 	if condition {
@@ -177,14 +189,15 @@ func (s *state) followAdvice(t *testing.T, advice string, flags Flags) Flags {
 }
 
 // Whatever the operator tries first, the advice ends at a relay that starts, and never returns to an earlier attempt.
-func TestNoDeadEnd(t *testing.T) {
-	t.Parallel()
+func TestNoDeadEnd(t *testing.T) { checkStates(t, followAllAdvice) }
+
+func followAllAdvice(t *testing.T, states []state) {
 	type attempt struct {
 		state state
 		flags Flags
 	}
 	longest := 0
-	for _, first := range allStates() {
+	for _, first := range states {
 		for _, flags := range []Flags{0, StreamLost, StreamEnd, SkipMissed, StartOver, allFlags} {
 			var path []attempt
 			for s := first; ; {
@@ -208,12 +221,13 @@ func TestNoDeadEnd(t *testing.T) {
 			longest = max(longest, len(path))
 		}
 	}
-	t.Logf("%d states, at most %d commands", len(allStates()), longest)
+	t.Logf("%d states, at most %d commands", len(states), longest)
 }
 
-func TestEveryPlanKeepsTheRules(t *testing.T) {
-	t.Parallel()
-	for _, s := range allStates() {
+func TestEveryPlanKeepsTheRules(t *testing.T) { checkStates(t, checkAllPlans) }
+
+func checkAllPlans(t *testing.T, states []state) {
+	for _, s := range states {
 		for flags := range either(s.hasNewIDs, allFlags+1, IDsKept) {
 			if plan, err := Decide(s.facts(), Request{Flags: flags}); err == nil {
 				if broken := findBrokenRule(s, flags, plan); broken != "" {
