@@ -260,7 +260,7 @@ var (
 		Message: "Postgres refuses to remove published rows", Ended: "removing published rows works again",
 		Remedy: fixRefusal + ": the next pass tries again"})
 	PartitionMissing = declare(Kind{Name: "partition_missing", Effect: Notice,
-		Message: "the outbox's partitions have run out, or soon will", Ended: "the outbox has partitions for the time ahead",
+		Message: "the outbox lacks a partition for new rows, or soon will", Ended: "the outbox has partitions for the time ahead",
 		Remedy: "add partitions with outbox_relay_add_partitions"})
 	ExpiredRowsStay = declare(Kind{Name: "expired_rows_stay", Effect: Notice,
 		Message: "the default partition has expired rows, which retention never removes", Ended: "no more expired rows found in the default partition",

@@ -116,7 +116,7 @@ func TestOtherPartitioningIsNotJudged(t *testing.T) {
 
 func TestLockedPartitionHoldsUpNoCheck(t *testing.T) {
 	conn, table := createTable(t, "timestamptz", `range (created_at);
-		create table old partition of events for values from ('2020-01-01') to ('2020-01-08');
+		create table old partition of events for values from ('2020-01-06 00:00Z') to ('2020-01-13 00:00Z');
 		create table rest partition of events default`)
 	other, err := pgx.ConnectConfig(t.Context(), conn.Config())
 	must(t, err)
@@ -125,5 +125,22 @@ func TestLockedPartitionHoldsUpNoCheck(t *testing.T) {
 	must(t, CheckDefault(t.Context(), conn, table, day))
 	if err := CheckSupply(t.Context(), conn, table); err == nil || !strings.Contains(err.Error(), "'week', 4)") {
 		t.Errorf("the check returns %v, want a remedy with weekly partitions", err)
+	}
+}
+
+// The function's partitions begin at midnight UTC. After partitions with other bounds, they would leave a gap.
+func TestRemedyContinuesThePartitions(t *testing.T) {
+	conn, table := createTable(t, "timestamptz", `range (created_at)`)
+	for bounds, want := range map[string]string{
+		"('2020-01-01 00:00Z') to ('2020-01-02 00:00Z')":   "'day', 14)",
+		"('2020-01-01 00:00Z') to ('2020-02-01 00:00Z')":   "'month', 3)",
+		"('2020-01-01 00:00+1') to ('2020-01-02 00:00+1')": "leave a gap",
+		"('2020-01-05 00:00Z') to ('2020-01-12 00:00Z')":   "leave a gap",
+		"('2020-01-05 00:00Z') to ('2020-02-05 00:00Z')":   "leave a gap",
+	} {
+		must(t, postgres.Each(t.Context(), conn, `drop table if exists old; create table old partition of events for values from `+bounds))
+		if got := fmt.Sprint(CheckSupply(t.Context(), conn, table)); !strings.HasSuffix(got, want) || !strings.Contains(got, "inserts fail") {
+			t.Errorf("%s: %s", bounds, got)
+		}
 	}
 }

@@ -30,6 +30,19 @@ var (
 	monthly = period{"month", 31 * day, 3}
 )
 
+// beginsAt reports whether outbox_relay_add_partitions lets partitions of this size begin at that time.
+func (p period) beginsAt(t time.Time) bool {
+	t = t.UTC()
+	isMidnight := t.Truncate(day).Equal(t)
+	switch p {
+	case weekly:
+		return isMidnight && t.Weekday() == time.Monday
+	case monthly:
+		return isMidnight && t.Day() == 1
+	}
+	return isMidnight
+}
+
 // CheckSupply returns a *fault.Error if new rows of the table have no partition of their own, or soon won't.
 func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) error {
 	l, err := readLayout(ctx, conn, t)
@@ -48,12 +61,17 @@ func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) err
 	if l.defaultPartition == "" {
 		harm = "their inserts fail"
 	}
+	found := &fault.Error{What: fmt.Sprintf("table %s has no partition for %s: %s", t, rows, harm),
+		Remedy: "add partitions regularly, and first on any Postgres subscriber of the table. Inserts wait while Postgres reads the default partition. "}
 	size := choosePeriod(l.measurePartition())
+	if from.After(allTime.from) && !size.beginsAt(from) {
+		found.Remedy += "Create them like your earlier ones, since those of outbox_relay_add_partitions would leave a gap"
+		return found
+	}
 	function := postgres.Quote(cmp.Or(t.OwnSchema, t.Schema)) + ".outbox_relay_add_partitions"
-	add := fmt.Sprintf("SELECT %s(%s, '%s', %d)", function, postgres.Literal(t.String()), size.name, size.ahead)
-	return &fault.Error{What: fmt.Sprintf("table %s has no partition for %s: %s", t, rows, harm), SQL: add,
-		Remedy: "add partitions regularly, and first on any Postgres subscriber of the table. Inserts wait while Postgres reads the default " +
-			"partition. Unless another tool creates your partitions, run as the table's owner: " + add}
+	found.SQL = fmt.Sprintf("SELECT %s(%s, '%s', %d)", function, postgres.Literal(t.String()), size.name, size.ahead)
+	found.Remedy += "Unless another tool creates your partitions, run as the table's owner: " + found.SQL
+	return found
 }
 
 // findMissingPartition returns the time from which a partition is missing, if that needs attention now. It looks ahead by the
