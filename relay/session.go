@@ -147,7 +147,7 @@ func (s *session) connectPipeline(from startup.Point) {
 }
 
 // backlogPort implements pipeline.Backlog.
-type backlogPort struct{ *outbox.Backlog }
+type backlogPort struct{ backlog *outbox.Backlog }
 
 // adaptBacklog returns nil if the session has no backlog.
 func adaptBacklog(backlog *outbox.Backlog) pipeline.Backlog {
@@ -157,9 +157,17 @@ func adaptBacklog(backlog *outbox.Backlog) pipeline.Backlog {
 	return backlogPort{backlog}
 }
 
+func (b backlogPort) Snapshot(ctx context.Context) (outbox.Snapshot, error) {
+	return b.backlog.Snapshot(ctx)
+}
+
+func (b backlogPort) Next(ctx context.Context, limit int) ([]string, error) {
+	return b.backlog.Next(ctx, limit)
+}
+
 func (b backlogPort) Close() (unread []string) {
-	b.Backlog.Close()
-	return b.Unread
+	b.backlog.Close()
+	return b.backlog.Unread
 }
 
 // auditingListener is a listener of the sender that also inspects streams.
