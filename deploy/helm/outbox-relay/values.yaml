@@ -43,7 +43,7 @@ goMemLimit: 160MiB
 terminationGracePeriodSeconds: 20
 
 # Variables that are not the relay's own, such as OTEL_EXPORTER_OTLP_ENDPOINT, as a container has them.
-# These three values also apply to the jobs.
+# The jobs get extraEnv, extraVolumes and extraVolumeMounts, too.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []

@@ -62,10 +62,10 @@ func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) err
 		harm = "their inserts fail"
 	}
 	found := &fault.Error{What: fmt.Sprintf("table %s has no partition for %s: %s", t, rows, harm),
-		Remedy: "add partitions regularly, and first on any Postgres subscriber of the table. Inserts wait while Postgres reads the default partition. "}
+		Remedy: "add partitions ahead of time, and first on any Postgres subscriber. Adding one blocks inserts while Postgres scans the default partition. "}
 	size := choosePeriod(l.measurePartition())
 	if from.After(allTime.from) && !size.beginsAt(from) {
-		found.Remedy += "Create them like your earlier ones, since those of outbox_relay_add_partitions would leave a gap"
+		found.Remedy += "Begin the next partition where your last one ends, since outbox_relay_add_partitions would leave a gap"
 		return found
 	}
 	function := postgres.Quote(cmp.Or(t.OwnSchema, t.Schema)) + ".outbox_relay_add_partitions"

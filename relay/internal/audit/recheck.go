@@ -87,7 +87,8 @@ func (a *Auditor) searchAgain(ctx context.Context, sequence uint64) (_ provenanc
 	return hole, err == nil || errors.Is(err, streamview.ErrDenied) || a.unchecked[sequence] >= maxSilentRechecks
 }
 
-// canProveHole reports whether the stream may lack the message at the sequence, with neither retention nor a newer message to explain it.
+// canProveHole reports whether reading the sequence could reveal a hole. The stream must lack some message, and neither retention
+// nor a newer message may be able to have removed this one.
 func canProveHole(info jetstream.StreamInfo, sequence uint64) bool {
 	mayBeReplaced := streamview.ReplacesMessages(info.Config) && info.State.LastSeq > sequence
 	return streamview.MayHaveHole(info, sequence) && !mayBeReplaced

@@ -72,7 +72,8 @@ type database struct {
 	errors map[string]error
 	// pageSize is how many rows of a table one read returns at most.
 	pageSize int
-	// invisible is a transaction that has committed and that queries don't see yet, or 0. The end of that closes visible.
+	// invisible is a transaction that has committed and that queries don't see yet, or 0. The channel below is closed
+	// when they see it.
 	invisible uint32
 	visible   chan struct{}
 	key       string
@@ -211,7 +212,7 @@ func (d *database) Read(_ context.Context, ids []string, _ int, isReplay bool) (
 	return rows, answered, nil
 }
 
-// Columns says that the table lacks the column headers.
+// Columns says that the table has no column named "headers".
 func (d *database) Columns(_ string, names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return name == "headers" })
 }
@@ -288,10 +289,10 @@ func (c committedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid ui
 func (c committedRows) WriteChanges(_ context.Context, changes rowread.Changes, recorded rowread.Span) error {
 	var saved []string
 	for _, position := range slices.SortedFunc(maps.Keys(changes), event.Position.Compare) {
-		saved = append(saved, formatPosition(position)+" is sent as "+c.database.nameDigest(changes[position]))
+		saved = append(saved, c.database.nameDigest(changes[position])+" for "+formatPosition(position))
 	}
 	forgotten := "; forget those after " + formatPosition(recorded.After) + " up to " + formatPosition(recorded.Last)
-	return c.database.story.logCall("save that %s%s", strings.Join(saved, ", "), textIf(recorded != rowread.Span{}, forgotten))
+	return c.database.story.logCall("save version %s%s", strings.Join(saved, ", "), textIf(recorded != rowread.Span{}, forgotten))
 }
 
 func (c committedRows) HoldIfReverted(_ context.Context, id string, _ rowversion.Version) (bool, error) {

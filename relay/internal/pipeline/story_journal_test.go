@@ -163,7 +163,7 @@ func (j *journal) Add(_ context.Context, part checkpoint.BacklogPart) error {
 }
 
 func (j *journal) Complete(_ context.Context, rows int, unread []string) error {
-	return j.story.logCall("complete the list of %d rows%s", rows, textIf(len(unread) > 0, ", without table "+formatIDs(unread)))
+	return j.story.logCall("complete the list of %d rows%s", rows, textIf(len(unread) > 0, "; unreadable: table "+formatIDs(unread)))
 }
 
 func (j *journal) RowsLeft(context.Context) (rows int, _ error) {

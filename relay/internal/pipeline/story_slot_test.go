@@ -172,7 +172,7 @@ func encodeBegin(transaction uint32) []byte {
 	return encode("B", uint64(transaction), postgresNow(), transaction)
 }
 
-// encodeInsert returns the messages that describe the row's table and its insert. They lack the column unpublished.
+// encodeInsert returns the messages that describe the row's table and its insert. They omit the column that the second argument names.
 func encodeInsert(r row, unpublished string) (relation, insert []byte) {
 	values := r.listValues()
 	delete(values, unpublished)

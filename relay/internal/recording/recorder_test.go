@@ -84,7 +84,7 @@ func TestPlanAdvance(t *testing.T) {
 	}
 }
 
-// After a clean stop, the next start doesn't look for events in the stream. A wrong record of one would repeat them.
+// After a clean stop, the next start doesn't look for events in the stream. If a stop is wrongly recorded as clean, stored events are sent again.
 func TestJudgeStop(t *testing.T) {
 	unconfirmed := []confirmation{{lsn: 100}}
 	for name, c := range map[string]struct {

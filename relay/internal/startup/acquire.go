@@ -38,8 +38,8 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 	if err != nil {
 		return acquisition{}, err
 	}
-	// The start matches the stream up to this end, so the session must begin there, even if a lookahead takes the slot again.
-	// Its sender then finds the messages that have arrived since.
+	// Matching stops at held.stream.Last, so the session must begin there, even if a lookahead takes the slot again.
+	// The session's sender then finds the messages that have arrived since.
 	e.Stream = held.stream
 	if !past.Streamed {
 		past.Unclean.Store(!transit.StoppedCleanly(held.checkpoint))
