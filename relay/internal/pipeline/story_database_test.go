@@ -9,6 +9,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgerrcode"
@@ -68,8 +69,9 @@ type database struct {
 	rows    map[string]row
 	// payloads names each digest by the payload that it stands for.
 	payloads map[rowversion.Digest]string
-	// errors has the error of each table that can't be read.
+	// errors has the error of each table that can't be read. It needs mu, since the pipeline reads a locked table again on a timer.
 	errors map[string]error
+	mu     sync.Mutex
 	// pageSize is how many rows of a table one read returns at most.
 	pageSize int
 	// invisible is a transaction that has committed and that queries don't see yet, or 0. The channel below is closed
@@ -103,6 +105,8 @@ func (d *database) runCommand(c command) bool {
 			delete(d.rows, id)
 		}
 	case "table":
+		d.mu.Lock()
+		defer d.mu.Unlock()
 		d.errors[c.args[0].Key] = map[string]error{"locked": errclass.ErrPostponed, "denied": errDenied, "invalid": errEncoding}[c.args[1].Key]
 	case "pages":
 		d.pageSize = c.number("of")
@@ -121,6 +125,13 @@ func (d *database) runCommand(c command) bool {
 		return false
 	}
 	return true
+}
+
+// findError returns the error of the id's table.
+func (d *database) findError(id string) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.errors[tableOf(id)]
 }
 
 // readRow passes the row through a decoder, so that its digest is that of an insert with the same values.
@@ -190,8 +201,12 @@ func awaitClosed(ctx context.Context, c <-chan struct{}) error {
 	}
 }
 
-func (d *database) States(_ context.Context, ids []string, _ bool) (map[string]outbox.RowState, error) {
-	if err := cmp.Or(d.story.countCall("States"), d.errors[tableOf(ids[0])]); err != nil {
+func (d *database) States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error) {
+	if isReplay && errors.Is(d.findError(ids[0]), errclass.ErrPostponed) {
+		<-ctx.Done()
+		return nil, context.Cause(ctx)
+	}
+	if err := cmp.Or(d.story.countCall("States"), d.findError(ids[0])); err != nil {
 		return nil, err
 	}
 	states := map[string]outbox.RowState{}
@@ -205,7 +220,7 @@ func (d *database) States(_ context.Context, ids []string, _ bool) (map[string]o
 }
 
 func (d *database) Read(_ context.Context, ids []string, _ int, isReplay bool) (map[string]*outbox.Row, int, error) {
-	if err := cmp.Or(d.story.logCall("read %s%s", formatIDs(ids), textIf(isReplay, " for a replay")), d.errors[tableOf(ids[0])]); err != nil {
+	if err := cmp.Or(d.story.logCall("read %s%s", formatIDs(ids), textIf(isReplay, " for a replay")), d.findError(ids[0])); err != nil {
 		return nil, 0, err
 	}
 	rows, answered := d.readPage(ids)
@@ -275,7 +290,7 @@ func (c committedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid ui
 	var lists []string
 	for _, w := range wanted {
 		page := &rowread.Page{Unreadable: true, Answered: len(w.IDs)}
-		if d.errors[tableOf(w.IDs[0])] == nil {
+		if d.findError(w.IDs[0]) == nil {
 			page = &rowread.Page{Snapshot: d.takeSnapshot(), Now: time.Now()}
 			page.Rows, page.Answered = d.readPage(w.IDs)
 		}

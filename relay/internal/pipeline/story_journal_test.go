@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
@@ -33,9 +32,9 @@ type journal struct {
 	publisherSeenAfter *uint64
 }
 
-// record takes the finished events from the tracker, and marks their rows. It returns false if there was nothing to record.
-func (j *journal) record() bool {
-	batch := j.story.tracker.Batch(math.MaxInt, func(uint32) bool { return true })
+// record takes up to limit finished events from the tracker, and marks their rows. It returns false if there was nothing to record.
+func (j *journal) record(limit int) bool {
+	batch := j.story.tracker.Batch(limit, func(uint32) bool { return true })
 	for _, item := range batch.Items {
 		j.story.out.add("record %s", j.describe(item))
 		j.markRow(item)

@@ -73,6 +73,10 @@ func describeTables(c command) outbox.Table {
 	if c.has("rows") {
 		tables.Columns = event.Columns{FollowsRows: true, DueAt: "due_at"}
 	}
+	if c.has("as-is") {
+		tables.Columns = event.Columns{AsIs: true, Names: map[string]string{"id": "id", "payload": "payload", "status": "status"},
+			Statuses: event.Statuses{Pending: []string{"pending"}, Ignored: []string{"draft"}}}
+	}
 	if c.has("several") {
 		tables.Columns.First = event.TableName{Schema: tables.Schema, Table: tables.Name}
 		return tables.WithTables([]outbox.Table{describe("b")})

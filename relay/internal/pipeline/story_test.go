@@ -1,9 +1,11 @@
 package pipeline
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -158,7 +160,7 @@ func (s *story) runStep(step []command) string {
 		s.slot.deliver()
 	}
 	synctest.Wait()
-	for !s.sender.isHeld && s.sender.ackOldest() || !s.journal.isHeld && s.journal.record() {
+	for !s.sender.isHeld && s.sender.ackOldest() || !s.journal.isHeld && s.journal.record(math.MaxInt) {
 		synctest.Wait()
 	}
 	if s.pipeline.IsPassingOn() {
@@ -177,7 +179,7 @@ func (s *story) runCommand(c command) bool {
 		s.sender.isHeld = c.has("acks")
 		s.journal.isHeld = c.has("records")
 	case "record":
-		s.journal.record()
+		s.journal.record(cmp.Or(c.number("events"), math.MaxInt))
 	case "sleep":
 		time.Sleep(time.Duration(c.number("seconds")) * time.Second)
 	case "sweep":
