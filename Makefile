@@ -202,7 +202,7 @@ bench:
 bench-quick:
 	$(GO) run ./internal/tools/bench -quick $(BENCH)
 
-## pauses: how long events wait after each fault, with this build and with AGAINST, a commit or tag, in under ten minutes
+## pauses: how long events wait after each fault, with this build and with AGAINST, a commit or tag, in about ten minutes
 pauses:
 	@test -n "$(AGAINST)" || { echo "set AGAINST to the commit or tag of the last release"; exit 2; }
 	earlier=$$(mktemp -d) && trap 'rm -rf "$$earlier"' EXIT && git archive "$$AGAINST" | tar -x -C "$$earlier" && \
