@@ -265,8 +265,11 @@ func (r *run) season(t *testing.T, p plan, random *rand.Rand, events, faults int
 		t.Logf("%s after %s; %d rows, %s", names(chosen), time.Since(began).Round(time.Millisecond), s.writers.rows.Load(), r.progress())
 	}
 	harm := others.judge()
-	s.writers.pacer.SetLimit(sprint)
-	s.await("the last events", func() bool { return r.events+int(s.writers.rows.Load()) >= events })
+	// Write the events that the season still owes. A shared stream is too slow for that, so later seasons write them instead.
+	if !p.shared {
+		s.writers.pacer.SetLimit(sprint)
+		s.await("the last events", func() bool { return r.events+int(s.writers.rows.Load()) >= events })
+	}
 	n, found := s.finish()
 	found.merge(harm)
 	r.events += n

@@ -79,6 +79,22 @@ func (w *writers) pause() (resume func()) {
 	return w.gate.Unlock
 }
 
+// pauseAfter returns at once, and pauses the writers after the delay. resume ends the pause, or cancels it if it hasn't begun.
+func (w *writers) pauseAfter(delay time.Duration) (resume func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var pausing sync.WaitGroup
+	pausing.Go(func() {
+		if wait.For(ctx, delay) == nil {
+			defer w.pause()()
+			<-ctx.Done()
+		}
+	})
+	return func() {
+		cancel()
+		pausing.Wait()
+	}
+}
+
 // writer is one application with one connection.
 type writer struct {
 	*writers
