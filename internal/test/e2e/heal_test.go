@@ -333,7 +333,8 @@ func TestOvertakenAndKilled(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	b := setup(t)
+	// Use a Postgres of its own: each start rereads all WAL since the large insert, which would include that of other tests.
+	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	r := b.streaming(noWindow)
 	ids := b.insert(2)
 	b.requireStatus("published", ids)
@@ -344,9 +345,11 @@ func TestOvertakenAndKilled(t *testing.T) {
 		b.publishCopy(id)
 	}
 	all, told := uint64(len(ids)+len(late)), false
+	// Each start waits half a minute for late copies. So let it store many messages, or a slow machine needs dozens of starts.
+	const minMessagesPerStart = 400
 	for from := b.last(); from < all; from = b.last() { // read once: what was killed can still land
 		r = b.start(noWindow)
-		testenv.Eventually(t, "more messages", func() bool { return b.last() > from })
+		testenv.Eventually(t, "more messages", func() bool { return b.last() >= min(from+minMessagesPerStart, all) })
 		r.Kill()
 		told = told || strings.Contains(r.Logs(), "events stored out of order")
 	}
