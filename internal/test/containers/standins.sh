@@ -3,6 +3,7 @@
 # programs of this machine and of the current folder, where the test has put them. They behave like the official images as far
 # as this project relies on that.
 set -eu
+project=$(dirname "$0")/../../..
 
 # begin begins an image that has the usual commands.
 begin() {
@@ -22,6 +23,19 @@ programs() {
 	done
 }
 
+# compiled_packages copies the compiled relay and its dependencies from Go's build cache into a folder of the image. That makes
+# building the relay's image minutes faster. Go still compiles a package there if its sources or flags differ.
+compiled_packages() {
+	archives=$(CGO_ENABLED=0 go -C "$project" list -trimpath -deps -export -f '{{.Export}}' .)
+	mkdir "$root$1"
+	(
+		cd "$(go env GOCACHE)"
+		# Each compiled package is a file HASH-d. Go finds it through an index file *-a that contains the hash, so copy both.
+		basename --multiple --suffix=-d $archives | grep -RlF --include='*-a' --file=- . | xargs cp --parents --target-directory="$root$1"
+		cp --parents $(realpath --relative-to=. $archives) "$root$1"
+	)
+}
+
 # finish gives the image its name, and the instructions on stdin.
 finish() {
 	chmod 755 "$root"
@@ -35,8 +49,9 @@ mkdir -p "$root/etc/ssl/certs" "$root/usr/local/go"
 cp /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs"
 (cd "$(go env GOROOT)" && cp -r VERSION go.env bin lib pkg src "$root/usr/local/go")
 mv modules/cache/download "$root/modules"
-finish "$(grep -o 'golang:[^ ]*' "$(dirname "$0")/../../../Dockerfile")" <<'EOD'
-ENV PATH=/usr/local/go/bin:/bin GOPATH=/go GOTOOLCHAIN=local GOPROXY=file:///modules
+compiled_packages /compiled
+finish "$(grep -o 'golang:[^ ]*' "$project/Dockerfile")" <<'EOD'
+ENV PATH=/usr/local/go/bin:/bin GOPATH=/go GOCACHE=/compiled GOTOOLCHAIN=local GOPROXY=file:///modules
 EOD
 
 begin
