@@ -265,7 +265,7 @@ func (r *run) season(t *testing.T, p plan, random *rand.Rand, events, faults int
 		t.Logf("%s after %s; %d rows, %s", names(chosen), time.Since(began).Round(time.Millisecond), s.writers.rows.Load(), r.progress())
 	}
 	harm := others.judge()
-	// Write the events that the season still owes. A shared stream is too slow for that, so later seasons write them instead.
+	// Write at full speed until the run has enough events. On a shared stream that takes too long, so leave it to later seasons.
 	if !p.shared {
 		s.writers.pacer.SetLimit(sprint)
 		s.await("the last events", func() bool { return r.events+int(s.writers.rows.Load()) >= events })

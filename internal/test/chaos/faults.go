@@ -81,10 +81,10 @@ func (s *season) strike(faults ...fault) {
 	}
 }
 
-// sharedStreamCatchUp is how long the writers continue while a relay catches up on a shared stream. There, each event waits for
-// the previous one's ack. On a busy machine, three replicas give fewer acks than the writers insert rows, so without a pause the
-// backlog would grow with each fault.
-const sharedStreamCatchUp = 10 * time.Second
+// writeTimeDuringCatchUp is how long the writers continue before they pause to let the relay catch up on a shared stream.
+// There, each event waits for the previous one's ack. On a busy machine that is slower than the writers, so the backlog would
+// grow with each fault.
+const writeTimeDuringCatchUp = 10 * time.Second
 
 // recover waits for an event that is committed now, or for any: the next fault
 // then meets a relay that still has a backlog.
@@ -92,7 +92,7 @@ func (s *season) recover() {
 	s.Helper()
 	if s.random.IntN(5) > 0 {
 		if s.shared {
-			defer s.writers.pauseAfter(sharedStreamCatchUp)()
+			defer s.writers.pauseAfter(writeTimeDuringCatchUp)()
 		}
 		s.awaitArrival(s.insertMarker(), true)
 		return

@@ -144,6 +144,13 @@ func (w *witness) progress() (seen uint64, messages int) {
 	return w.seen, len(w.messages)
 }
 
+// countEvents returns the number of different ids that were seen.
+func (w *witness) countEvents() int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return len(w.ids)
+}
+
 // has reports whether a message with that id was seen.
 func (w *witness) has(id string) bool {
 	w.mu.Lock()
