@@ -91,38 +91,31 @@ func (s *season) sampleOnce() {
 	s.query(s.sampler.look)
 }
 
-// extraWaitPerEvent prolongs the wait for an event whenever an earlier one arrives. The time left never exceeds recovery.
-// On a busy machine a backlog takes minutes, especially on a shared stream, where each event waits for the previous one's ack.
-const extraWaitPerEvent = 25 * time.Millisecond
-
-// awaitArrival waits until the event is in the stream. It gives up if earlier events stop arriving, or keep taking more than
-// extraWaitPerEvent each. If required is set, that fails the test.
+// awaitArrival waits until the event is in the stream, or its arrivalDeadline has passed. If required is set, the latter
+// fails the test.
 func (s *season) awaitArrival(id string, required bool) {
 	s.Helper()
-	// Events that are written during the wait must not prolong it, or it would never end for a lost event.
 	written := s.backlog
 	if s.writers != nil {
 		written += int(s.writers.rows.Load())
 	}
-	countArrived := func() int { return min(s.witness.countEvents(), written) }
-	began, arrivedAtStart := time.Now(), countArrived()
-	deadline := began.Add(recovery)
-	for arrivedAtLastPoll := arrivedAtStart; !s.witness.has(id); time.Sleep(10 * time.Millisecond) {
+	began := time.Now()
+	deadline := newArrivalDeadline(began, written, s.witness.countEvents())
+	for ; !s.witness.has(id); time.Sleep(10 * time.Millisecond) {
 		s.requireAlive()
-		arrived := countArrived()
-		left := min(recovery, time.Until(deadline)+time.Duration(arrived-arrivedAtLastPoll)*extraWaitPerEvent)
-		deadline, arrivedAtLastPoll = time.Now().Add(left), arrived
-		if left > 0 {
+		now := time.Now()
+		deadline.extend(now, s.witness.countEvents())
+		if now.Before(deadline.at) {
 			continue
 		}
 		if required {
 			s.Fatalf("event %s is still not stored after %s; %d earlier events arrived in that time",
-				id, time.Since(began).Round(time.Second), arrived-arrivedAtStart)
+				id, time.Since(began).Round(time.Second), deadline.countArrivals())
 		}
 		return
 	}
 	if waited := time.Since(began); waited > recovery {
-		s.Logf("event %s waited %s behind %d earlier ones", id, waited.Round(time.Second), countArrived()-arrivedAtStart)
+		s.Logf("event %s waited %s behind %d earlier ones", id, waited.Round(time.Second), deadline.countArrivals())
 	}
 }
 

@@ -1,0 +1,35 @@
+package chaos
+
+import (
+	"testing"
+	"time"
+)
+
+// The awaited event never arrives in these cases. Each says how long chaos waits before it gives up.
+func TestOnlyAnAdvancingBacklogExtendsTheWait(t *testing.T) {
+	t.Parallel()
+	const storedAtStart = 1000
+	for name, c := range map[string]struct {
+		backlog, eventsPerSecond int
+		stallsAfter, want        time.Duration
+	}{
+		"nothing arrives":                    {backlog: 60_000, want: recovery},
+		"the backlog arrives in ten minutes": {backlog: 60_000, eventsPerSecond: 100, stallsAfter: time.Hour, want: 10*time.Minute + recovery},
+		"the relay is fast, and then stalls": {backlog: 60_000, eventsPerSecond: 5000, stallsAfter: 10 * time.Second, want: 10*time.Second + recovery},
+		"the relay has half the needed rate": {backlog: 60_000, eventsPerSecond: 20, stallsAfter: time.Hour, want: 2 * recovery},
+		"only later events arrive":           {eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
+		"more is stored than was counted":    {backlog: -10, eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
+	} {
+		began := time.Now()
+		deadline := newArrivalDeadline(began, storedAtStart+c.backlog, storedAtStart)
+		var waited time.Duration
+		for began.Add(waited).Before(deadline.at) {
+			waited += time.Second
+			arrived := c.eventsPerSecond * int(min(waited, c.stallsAfter).Seconds())
+			deadline.extend(began.Add(waited), storedAtStart+arrived)
+		}
+		if waited != c.want {
+			t.Errorf("%s: the wait ends after %s, want %s", name, waited, c.want)
+		}
+	}
+}
