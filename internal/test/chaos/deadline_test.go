@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The awaited event never arrives in these cases. Each says how long chaos waits before it gives up.
+// The awaited event never arrives in these cases. The field want is how long the wait lasts.
 func TestOnlyAnAdvancingBacklogExtendsTheWait(t *testing.T) {
 	t.Parallel()
 	const storedAtStart = 1000
@@ -16,9 +16,9 @@ func TestOnlyAnAdvancingBacklogExtendsTheWait(t *testing.T) {
 		"nothing arrives":                    {backlog: 60_000, want: recovery},
 		"the backlog arrives in ten minutes": {backlog: 60_000, eventsPerSecond: 100, stallsAfter: time.Hour, want: 10*time.Minute + recovery},
 		"the relay is fast, and then stalls": {backlog: 60_000, eventsPerSecond: 5000, stallsAfter: 10 * time.Second, want: 10*time.Second + recovery},
-		"the relay has half the needed rate": {backlog: 60_000, eventsPerSecond: 20, stallsAfter: time.Hour, want: 2 * recovery},
-		"only later events arrive":           {eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
-		"more is stored than was counted":    {backlog: -10, eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
+		"events arrive too slowly":           {backlog: 60_000, eventsPerSecond: 20, stallsAfter: time.Hour, want: 2 * recovery},
+		"events arrive without a backlog":    {eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
+		"stored exceeds written":             {backlog: -10, eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
 	} {
 		began := time.Now()
 		deadline := newArrivalDeadline(began, storedAtStart+c.backlog, storedAtStart)

@@ -91,8 +91,7 @@ func (s *season) sampleOnce() {
 	s.query(s.sampler.look)
 }
 
-// awaitArrival waits until the event is in the stream, or its arrivalDeadline has passed. If required is set, the latter
-// fails the test.
+// awaitArrival waits until the event is in the stream. If its arrivalDeadline expires and required is set, the test fails.
 func (s *season) awaitArrival(id string, required bool) {
 	s.Helper()
 	written := s.backlog
@@ -109,13 +108,13 @@ func (s *season) awaitArrival(id string, required bool) {
 			continue
 		}
 		if required {
-			s.Fatalf("event %s is still not stored after %s; %d earlier events arrived in that time",
-				id, time.Since(began).Round(time.Second), deadline.countArrivals())
+			s.Fatalf("event %s is still not stored after %s; the backlog drained by %d of %d events",
+				id, time.Since(began).Round(time.Second), deadline.drained, deadline.backlog)
 		}
 		return
 	}
 	if waited := time.Since(began); waited > recovery {
-		s.Logf("event %s waited %s behind %d earlier ones", id, waited.Round(time.Second), deadline.countArrivals())
+		s.Logf("event %s arrived after %s, with a backlog of %d at the start", id, waited.Round(time.Second), deadline.backlog)
 	}
 }
 
