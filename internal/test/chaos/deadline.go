@@ -6,8 +6,8 @@ import "time"
 // especially on a shared stream, where each event waits for the previous one's ack.
 const extraWaitPerEvent = 25 * time.Millisecond
 
-// arrivalDeadline is when the wait for one event ends. It keeps moving only while the backlog drains by at least one event per
-// extraWaitPerEvent.
+// arrivalDeadline is when the wait for one event ends. Each event of the backlog postpones it. So it expires only if the backlog
+// is used up, stalls, or keeps taking more than extraWaitPerEvent for each event.
 type arrivalDeadline struct {
 	at time.Time
 	// backlog is how many events were written but not stored when the wait began. Only that many arrivals extend the wait.
