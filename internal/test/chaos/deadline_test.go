@@ -18,7 +18,7 @@ func TestOnlyAnAdvancingBacklogExtendsTheWait(t *testing.T) {
 		"the relay is fast, and then stalls": {backlog: 60_000, eventsPerSecond: 5000, stallsAfter: 10 * time.Second, want: 10*time.Second + recovery},
 		"events arrive too slowly":           {backlog: 60_000, eventsPerSecond: 20, stallsAfter: time.Hour, want: 2 * recovery},
 		"events arrive without a backlog":    {eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
-		"stored exceeds written":             {backlog: -10, eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
+		"stored exceeds written":             {backlog: -500, eventsPerSecond: 100, stallsAfter: time.Hour, want: recovery},
 	} {
 		began := time.Now()
 		deadline := newArrivalDeadline(began, storedAtStart+c.backlog, storedAtStart)
