@@ -28,6 +28,7 @@ var Releases = []Release{
 	{Version: "0.6", Commit: "7436650", Schema: 14},
 	{Version: "0.7", Commit: "046f42a7", Schema: 15},
 	{Version: "1.0.0", Commit: "051021b3", Schema: 16},
+	{Version: "1.1.0", Commit: "462289d5", Schema: 16},
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
