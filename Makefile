@@ -33,6 +33,8 @@ GOTEST = $(GO) test
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1. lint runs vet.
 TEST = $(GOTEST) -vet=off -count=1 -timeout 80m
 FULL = $(TEST) -tags full
+# The command after this gets a new folder, in which its tests share the programs and clusters that they build.
+WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && trap 'rm -rf "$$TEST_RUN_FOLDER"' EXIT INT TERM &&
 
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
@@ -46,14 +48,14 @@ NEW_SEED := $(shell date +%s)000000
 test:
 	@$(GO) run ./internal/tools/findpostgres
 	$(GO) build ./...
-	$(TEST) $(E2E) ./...
+	$(WITH_RUN_FOLDER) $(TEST) $(E2E) ./...
 
 ## test-all: every test once, on the oldest Postgres, as root and after .ci/install. Two stages run at a time, the longest first
 test-all: export POSTGRES_VERSION ?= 15
 test-all:
 	$(GO) build -tags full ./...
 	CGO_ENABLED=1 $(GO) build -race -o /dev/null .
-	$(MAKE) -j 2 --keep-going --no-print-directory --output-sync test-e2e test-rest test-race test-containers
+	$(WITH_RUN_FOLDER) $(MAKE) -j 2 --keep-going --no-print-directory --output-sync test-e2e test-rest test-race test-containers
 
 test-e2e:
 	$(FULL) $(E2E)

@@ -27,7 +27,7 @@ var (
 
 // admit holds a test back while the machine is overloaded. Only its first call waits.
 func admit(tb testing.TB) {
-	if _, isRunning := admitted.LoadOrStore(tb, true); isRunning || !fullTier {
+	if _, isRunning := admitted.LoadOrStore(tb, true); isRunning || runningTier == defaultTier {
 		return
 	}
 	ctx, cancel := context.WithTimeout(tb.Context(), longestHold)

@@ -8,19 +8,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 
 	"outbox-relay/internal/test/testenv/machine"
 )
-
-var built builds
-
-// builds has the binaries built by this test binary, each built once.
-type builds struct {
-	mu  sync.Mutex
-	dir string // empty: none yet
-}
 
 // program says how a binary is built.
 type program struct {
@@ -30,7 +21,7 @@ type program struct {
 	static bool
 }
 
-// RelayBinary builds the relay, once per test binary, and returns its path. It is there until Main ends.
+// RelayBinary builds the relay, once per run, and returns its path.
 // If it has the race detector (see hasRaceDetector), it ends with code 66 on the first race.
 func RelayBinary(tb testing.TB) string {
 	tb.Helper()
@@ -80,43 +71,17 @@ func ExampleBinary(tb testing.TB, folder string) string {
 	return program{module: "examples", pkg: "./" + folder}.require(tb)
 }
 
+// require returns the path of the program, which is built once per run.
 func (p program) require(tb testing.TB) string {
 	tb.Helper()
 	NotShort(tb)
-	path, err := built.get(p)
+	name := "outbox-relay-" + url.PathEscape(p.module+p.pkg)
+	key := fmt.Sprintf("%+v %q", p, []string{os.Getenv("GOFLAGS"), os.Getenv("CGO_ENABLED")})
+	path, err := createOncePerRun(name, key, p.build)
 	if err != nil {
 		tb.Fatalf("build %s: %v", p.pkg, err)
 	}
 	return path
-}
-
-func (b *builds) get(p program) (string, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.dir == "" {
-		dir, err := os.MkdirTemp("", "outbox-relay-build-")
-		if err != nil {
-			return "", err
-		}
-		b.dir = dir
-	}
-	path := filepath.Join(b.dir, "outbox-relay-"+url.PathEscape(p.module+p.pkg))
-	if p.race {
-		path += "race"
-	}
-	if p.static {
-		path += "static"
-	}
-	if _, err := os.Stat(path); err == nil {
-		return path, nil
-	}
-	return path, p.build(path)
-}
-
-func (b *builds) remove() error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return os.RemoveAll(b.dir)
 }
 
 func (p program) build(output string) error {

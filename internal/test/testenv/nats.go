@@ -36,6 +36,7 @@ func NATS(tb testing.TB, o NATSOptions) *NATSServer {
 	tb.Helper()
 	NotShort(tb)
 	admit(tb)
+	testProcessCPU.include(tb)
 	options := server.Options{
 		ServerName: "test",
 		Host:       "127.0.0.1",

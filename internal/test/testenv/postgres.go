@@ -22,55 +22,6 @@ import (
 // startTimeout leaves time for a download.
 const startTimeout = 5 * time.Minute
 
-// lazyCluster is made for the first test that asks for it, and lasts until Main ends.
-type lazyCluster struct {
-	once    sync.Once
-	cluster *pgserver.Cluster
-	err     error
-}
-
-var (
-	shared lazyCluster // runs, and has the databases of many tests
-	seed   lazyCluster // is stopped, and only copied
-	blank  lazyCluster // likewise, without the seasoned templates
-)
-
-// get starts the cluster, and lets prepare work on it before anybody else gets it. prepare may be nil.
-func (l *lazyCluster) get(prepare func(context.Context, *pgserver.Cluster) error) (*pgserver.Cluster, error) {
-	l.once.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
-		defer cancel()
-		l.cluster, l.err = pgserver.Start(ctx, pgserver.Options{Logf: logToStderr, InMemory: true})
-		if l.err == nil && prepare != nil {
-			l.err = prepare(ctx, l.cluster)
-		}
-	})
-	return l.cluster, l.err
-}
-
-// close must come after the last test.
-func (l *lazyCluster) close() error {
-	if l.cluster == nil {
-		return nil
-	}
-	return l.cluster.Close()
-}
-
-// Postgres returns the cluster that the test binary shares. A test that stops
-// it has to start it again.
-func Postgres(tb testing.TB) *pgserver.Cluster {
-	tb.Helper()
-	NotShort(tb)
-	c, err := shared.get(nil)
-	if err != nil {
-		tb.Fatalf("start Postgres: %v", err)
-	}
-	if !c.Running() {
-		tb.Fatalf("an earlier test left the shared Postgres stopped; its log:\n%s", c.LogTail())
-	}
-	return c
-}
-
 // logToStderr shows progress at once, which tb.Log does not.
 func logToStderr(format string, args ...any) { fmt.Fprintf(os.Stderr, format+"\n", args...) }
 
@@ -89,11 +40,7 @@ func OwnPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 		})
 	}
 	copiesOfBlank.Store(tb.Name(), true)
-	original, err := blank.get(func(ctx context.Context, c *pgserver.Cluster) error { return c.Stop(ctx, pgserver.Fast) })
-	if err != nil {
-		tb.Fatalf("make the blank cluster: %v", err)
-	}
-	return startCopy(tb, original, settings)
+	return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) { return blankSeed.start(ctx, tb, settings) })
 }
 
 // SeasonedPostgres is OwnPostgres for a test that takes a seasoned or inhabited database. It copies a cluster that has
@@ -101,22 +48,7 @@ func OwnPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 func SeasonedPostgres(tb testing.TB, settings map[string]string) *pgserver.Cluster {
 	tb.Helper()
 	NotShort(tb)
-	original, err := seed.get(func(ctx context.Context, c *pgserver.Cluster) error {
-		return errors.Join(makeTemplates(tb, c), c.Stop(ctx, pgserver.Fast))
-	})
-	if err != nil {
-		tb.Fatalf("make the seasoned cluster: %v", err)
-	}
-	return startCopy(tb, original, settings)
-}
-
-func startCopy(tb testing.TB, original *pgserver.Cluster, settings map[string]string) *pgserver.Cluster {
-	tb.Helper()
-	c := CopyPostgres(tb, original, "", settings)
-	if err := c.Restart(tb.Context()); err != nil {
-		tb.Fatal(err)
-	}
-	return c
+	return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) { return seasonedSeed.start(ctx, tb, settings) })
 }
 
 // OwnPostgresSince is OwnPostgres of at least that major version.
@@ -170,6 +102,7 @@ func owned(tb testing.TB, start func(context.Context) (*pgserver.Cluster, error)
 		if err := c.Close(); err != nil {
 			tb.Errorf("close Postgres: %v", err)
 		}
+		chargeCPU(tb, c.CPU())
 	})
 	return c
 }
@@ -198,6 +131,7 @@ func EncodedDatabase(tb testing.TB, c *pgserver.Cluster, encoding string) string
 // createDatabase creates a database that Cleanup drops.
 func createDatabase(tb testing.TB, c *pgserver.Cluster, name, options string) {
 	tb.Helper()
+	testProcessCPU.include(tb)
 	if err := execute(c, "CREATE DATABASE "+postgres.Quote(name)+" "+options); err != nil {
 		tb.Fatalf("create database %s: %v", name, err)
 	}

@@ -49,6 +49,7 @@ func StartProgram(tb testing.TB, pkg string, env map[string]string, args ...stri
 // StartBinary starts the program at that path, likewise.
 func StartBinary(tb testing.TB, binary string, env map[string]string, args ...string) *Process {
 	tb.Helper()
+	testProcessCPU.include(tb)
 	r := &Process{tb: tb}
 	cmd := exec.Command(binary, args...)
 	cmd.Dir = tb.TempDir()
@@ -63,6 +64,7 @@ func StartBinary(tb testing.TB, binary string, env map[string]string, args ...st
 			r.dump()
 		}
 		r.Kill()
+		chargeCPU(tb, r.process.CPU())
 		if tb.Failed() {
 			tb.Logf("output of %s (process %d):\n%s", filepath.Base(binary), r.Pid(), r.Logs())
 		}

@@ -37,7 +37,7 @@ func run(m *testing.M) int {
 		return 1
 	}
 	code := m.Run()
-	err := errors.Join(shared.close(), seed.close(), blank.close(), built.remove())
+	err := errors.Join(clusters.close(), os.RemoveAll(privateFolder.path))
 	if code == 0 {
 		err = errors.Join(err, findLeaks())
 	}
@@ -46,6 +46,13 @@ func run(m *testing.M) int {
 		return max(code, 1)
 	}
 	return code
+}
+
+// writeAttribute adds an attribute to the test's events in `go test -json`. The output of -v, which people read, gets none.
+func writeAttribute(tb testing.TB, key, value string) {
+	if flag.Lookup("test.v").Value.String() == "test2json" {
+		tb.Attr(key, value)
+	}
 }
 
 func findLeaks() error {

@@ -1,6 +1,7 @@
 package machine
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"os"
@@ -19,6 +20,21 @@ import (
 func ProcessCPU(pid int) (time.Duration, error) {
 	ns, err := sum(pid, "schedstat", number)
 	return time.Duration(ns), err
+}
+
+// ChildrenCPU returns the CPU time of the children of a process that have ended, and for which it has waited.
+// Source: proc_pid_stat(5): the fields cutime and cstime, in hundredths of a second.
+func ChildrenCPU(pid int) (time.Duration, error) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return 0, err
+	}
+	// The second field is the program's name in parentheses, and can contain spaces.
+	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
+	const cutime, cstime = 13, 14
+	user, userErr := number(fields[cutime])
+	system, systemErr := number(fields[cstime])
+	return time.Duration(user+system) * 10 * time.Millisecond, errors.Join(userErr, systemErr)
 }
 
 // ProcessWakeUps is how often the living threads of a process have waited.

@@ -58,6 +58,8 @@ type Cluster struct {
 	mu      sync.Mutex
 	process *child.Process // nil: never started
 	closed  bool
+	// earlierCPU is the CPU time of the servers that ran before process.
+	earlierCPU time.Duration
 }
 
 // Start makes a cluster in a temporary folder and starts it. It returns when
@@ -68,11 +70,21 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
+	return found.start(ctx, o, (*Cluster).initdb)
+}
+
+// StartSaved is Start with a copy of a data directory that Save has written for this installation.
+func (i Installation) StartSaved(ctx context.Context, o Options, saved string) (*Cluster, error) {
+	return i.start(ctx, o, func(c *Cluster, ctx context.Context) error { return copyData(ctx, saved, c.data()) })
+}
+
+// start runs a new cluster, whose data directory fill creates.
+func (i Installation) start(ctx context.Context, o Options, fill func(*Cluster, context.Context) error) (*Cluster, error) {
 	user, err := serverUser()
 	if err != nil {
 		return nil, err
 	}
-	c, err := create(ctx, &Cluster{installation: found, root: o.chooseRoot(), password: o.Password, user: user}, (*Cluster).initdb, o.settings())
+	c, err := create(ctx, &Cluster{installation: i, root: o.chooseRoot(), password: o.Password, user: user}, fill, o.settings())
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +92,22 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
+}
+
+// Save stops the server, and copies its data directory to a new folder, which outlives the cluster.
+func (c *Cluster) Save(ctx context.Context, folder string) error {
+	if err := c.Stop(ctx, Fast); err != nil {
+		return err
+	}
+	return copyData(ctx, c.data(), folder)
+}
+
+// copyData copies a data directory, with its owner and modes.
+func copyData(ctx context.Context, from, to string) error {
+	if out, err := exec.CommandContext(ctx, "cp", "-a", from, to).CombinedOutput(); err != nil {
+		return fmt.Errorf("copy the data: %w\n%s", err, out)
+	}
+	return nil
 }
 
 // Copy makes a copy of a cluster that is stopped, with settings over those that
@@ -90,8 +118,8 @@ func (c *Cluster) Copy(ctx context.Context, signal string, settings map[string]s
 		return nil, errors.New("copy a cluster: it is still running")
 	}
 	fill := func(twin *Cluster, ctx context.Context) error {
-		if out, err := twin.as(ctx, "cp", "-a", c.data(), twin.data()).CombinedOutput(); err != nil {
-			return fmt.Errorf("copy the data: %w\n%s", err, out)
+		if err := copyData(ctx, c.data(), twin.data()); err != nil {
+			return err
 		}
 		if signal == "" {
 			return nil
@@ -151,6 +179,9 @@ func (c *Cluster) launch() error {
 	defer log.Close()
 	cmd := c.command(context.Background(), "postgres", "-D", c.data())
 	cmd.Stdout, cmd.Stderr = log, log
+	if c.process != nil {
+		c.earlierCPU += c.process.CPU()
+	}
 	c.process, err = child.Start(cmd, syscall.SIGQUIT)
 	return err
 }
@@ -158,12 +189,7 @@ func (c *Cluster) launch() error {
 // command is one of the server's programs, run as the server's user and
 // untouched by our environment.
 func (c *Cluster) command(ctx context.Context, program string, args ...string) *exec.Cmd {
-	return c.as(ctx, filepath.Join(c.Bin(), program), args...)
-}
-
-// as is any program, likewise.
-func (c *Cluster) as(ctx context.Context, program string, args ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, program, args...)
+	cmd := exec.CommandContext(ctx, filepath.Join(c.Bin(), program), args...)
 	cmd.Dir = c.dir
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C", "TZ=UTC"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: c.user}
@@ -262,6 +288,16 @@ func (c *Cluster) current() *child.Process {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.process
+}
+
+// CPU returns the CPU time of all servers that the cluster has had, with their backends. It leaves out a server that still runs.
+func (c *Cluster) CPU() time.Duration {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.process == nil || c.process.Running() {
+		return c.earlierCPU
+	}
+	return c.earlierCPU + c.process.CPU()
 }
 
 // Running reports whether the server, or a backend of it, runs.
