@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// This file records the CPU time of each test, as attributes named cpu in the output of `go test -json`. .ci/gotest adds them up.
+// This file records the CPU time of each test, as attributes named cpu in the output of `go test -json`. .ci/report adds them up.
 // A test is charged for the servers and programs that it gets from this package, and for a share of the test process.
 
 // chargeCPU adds to the CPU time of a test.

@@ -28,8 +28,30 @@ func query[T any](tb testing.TB, url, sql string, args ...any) T {
 }
 
 func TestPostgresIsShared(t *testing.T) {
-	if first, second := Postgres(t), Postgres(t); first != second {
-		t.Error("two clusters")
+	first := Postgres(t)
+	if Postgres(t) != first {
+		t.Error("a second call returns another cluster")
+	}
+	t.Run("subtest", func(t *testing.T) {
+		if Postgres(t) != first {
+			t.Error("a subtest gets another cluster than its parent")
+		}
+	})
+}
+
+// namedTB stands for another top-level test.
+type namedTB struct {
+	testing.TB
+	name string
+}
+
+func (n namedTB) Name() string { return n.name }
+
+func TestSimultaneousTestsShareAClusterOnlyInTheDefaultTier(t *testing.T) {
+	first := Postgres(t)
+	second := Postgres(namedTB{t, "TestAnother"})
+	if isShared := first == second; isShared != (runningTier == defaultTier) {
+		t.Errorf("in tier %d, the cluster is shared: %t", runningTier, isShared)
 	}
 }
 

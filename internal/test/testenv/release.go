@@ -32,7 +32,7 @@ var Releases = []Release{
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
-// cached across runs, and must not be changed. It places the test in the last tier.
+// cached across runs, and must not be changed. The test is at least in the tier ci.
 func ReleaseSource(tb testing.TB, revision string) string {
 	tb.Helper()
 	git := Program(tb, "git")
@@ -63,7 +63,7 @@ func ReleaseSource(tb testing.TB, revision string) string {
 }
 
 // ReleaseBinary builds the relay of a commit or tag, and returns its path. The binary is cached across
-// runs. It places the test in the last tier.
+// runs. The test is at least in the tier ci.
 func ReleaseBinary(tb testing.TB, revision string) string {
 	tb.Helper()
 	const name = "outbox-relay"

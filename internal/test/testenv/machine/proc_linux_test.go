@@ -2,6 +2,7 @@ package machine
 
 import (
 	"os"
+	"os/exec"
 	"testing"
 	"time"
 )
@@ -30,5 +31,25 @@ func TestOwnFigures(t *testing.T) {
 	}
 	if _, err := ProcessCPU(1 << 30); err == nil {
 		t.Error("a process that is not there has ProcessCPU time")
+	}
+}
+
+func TestChildrenCPUCountsAChildThatHasEnded(t *testing.T) {
+	before, err := ChildrenCPU(os.Getpid())
+	if err != nil {
+		t.Fatal(err)
+	}
+	child := exec.CommandContext(t.Context(), "sh", "-c", `i=0; while [ $i -lt 50000 ]; do i=$((i + 1)); done`)
+	if err := child.Run(); err != nil {
+		t.Fatal(err)
+	}
+	after, err := ChildrenCPU(os.Getpid())
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The kernel rounds the user's and the system's time down to hundredths of a second.
+	want := child.ProcessState.UserTime() + child.ProcessState.SystemTime()
+	if got := after - before; (got - want).Abs() > 20*time.Millisecond {
+		t.Errorf("the children's CPU time grew by %s, want %s", got, want)
 	}
 }
