@@ -13,28 +13,42 @@ import (
 	"outbox-relay/internal/test/testenv/cache"
 )
 
-// node compiles a TypeScript example, which checks its types, and returns the command that runs a file of it.
-// extraFiles are compiled with the example. Their paths are relative to the folder examples.
+// node compiles a TypeScript example, and returns the command that runs a file of it.
 func (s *shop) node(example, file string, extraFiles ...string) *exec.Cmd {
 	s.Helper()
-	dir := s.TempDir()
+	return exec.Command("node", filepath.Join(compileTypeScript(s, example, extraFiles...), file+".js"))
+}
+
+// compileTypeScript checks the types of an example, and returns the folder with its JavaScript.
+// extraFiles are compiled with the example. Their paths are relative to the folder examples.
+func compileTypeScript(tb testing.TB, example string, extraFiles ...string) string {
+	tb.Helper()
+	dir := tb.TempDir()
 	files, err := filepath.Glob(filepath.Join(folder, example, "*.*")) // not the folders that a developer's npm and tsc made
-	s.must(err)
+	if err != nil {
+		tb.Fatal(err)
+	}
 	for _, extra := range extraFiles {
 		files = append(files, filepath.Join(folder, extra))
 	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
-		s.must(err)
-		s.must(os.WriteFile(filepath.Join(dir, filepath.Base(file)), text, 0o600))
+		if err != nil {
+			tb.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, filepath.Base(file)), text, 0o600); err != nil {
+			tb.Fatal(err)
+		}
 	}
-	s.must(os.Symlink(nodeModules(s, filepath.Join(folder, example)), filepath.Join(dir, "node_modules")))
-	compile := exec.CommandContext(s.Context(), filepath.Join(dir, "node_modules", ".bin", "tsc"))
+	if err := os.Symlink(nodeModules(tb, filepath.Join(folder, example)), filepath.Join(dir, "node_modules")); err != nil {
+		tb.Fatal(err)
+	}
+	compile := exec.CommandContext(tb.Context(), filepath.Join(dir, "node_modules", ".bin", "tsc"))
 	compile.Dir = dir
 	if out, err := compile.CombinedOutput(); err != nil {
-		s.Fatalf("tsc: %v\n%s", err, out)
+		tb.Fatalf("tsc: %v\n%s", err, out)
 	}
-	return exec.Command("node", filepath.Join(dir, "dist", file+".js"))
+	return filepath.Join(dir, "dist")
 }
 
 // nodeModules returns a folder with the dependencies of a project, fetched by npm once.

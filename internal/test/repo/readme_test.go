@@ -2,13 +2,10 @@ package repo
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-
-	"outbox-relay/internal/test/testenv"
 )
 
 func readFile(t *testing.T, name string) string {
@@ -33,15 +30,6 @@ func TestGuidesShowTheExamples(t *testing.T) {
 				t.Errorf("%s shows what is not in the examples:\n%s", page, block[1])
 			}
 		}
-	}
-}
-
-func TestExamplesCompile(t *testing.T) {
-	testenv.NotShort(t) // the examples have modules of their own to download
-	vet := exec.Command("go", "vet", "./...")
-	vet.Dir, vet.Env = "examples", append(os.Environ(), "GOWORK=off")
-	if out, err := vet.CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
 	}
 }
 
