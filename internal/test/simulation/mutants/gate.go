@@ -1,6 +1,6 @@
 package main
 
-// This file checks that `make test` catches each of guardedFaults. For each, it runs only the test that guards against it.
+// This file checks that .ci/run catches each of guardedFaults. For each, it runs only the test that guards against it.
 
 import (
 	"bytes"
@@ -41,7 +41,7 @@ func checkGate(only *regexp.Regexp) error {
 	return errors.Join(failures...)
 }
 
-// checkGuardsPass runs the guards on the unchanged code. One that is skipped belongs to the last tier, and so guards nothing.
+// checkGuardsPass runs the guards on the unchanged code. One that is skipped belongs to the tier full, and so guards nothing.
 func checkGuardsPass(faults []guardedFault) error {
 	testsByFolder := map[string][]string{}
 	for _, f := range faults {
@@ -80,9 +80,10 @@ func (f guardedFault) checkCaught() error {
 	})
 }
 
-// runTests runs tests as `make test` does. The flag goes into GOFLAGS, so that it also applies to the relays that they build.
+// runTests runs tests in the tier ci, which includes the default tier.
+// The flag goes into GOFLAGS, so that it also applies to the relays that they build.
 func runTests(folder string, tests []string, flag string) ([]byte, error) {
-	cmd := exec.Command("go", "test", "-vet=off", "-count=1", "-v", "-run", "^("+strings.Join(tests, "|")+")$", "./"+folder)
+	cmd := exec.Command("go", "test", "-vet=off", "-count=1", "-tags=ci", "-v", "-run", "^("+strings.Join(tests, "|")+")$", "./"+folder)
 	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flag)
 	return cmd.CombinedOutput()
 }
@@ -96,7 +97,7 @@ var testMessage = regexp.MustCompile(`(?m)^ +\w+_test\.go:\d+: (.*)`)
 // summarizeFailure returns the last message of a test's own code, apart from those of skipped subtests.
 func summarizeFailure(output []byte) (last []byte) {
 	for _, message := range testMessage.FindAllSubmatch(output, -1) {
-		if !bytes.Contains(message[1], []byte("last tier")) {
+		if !bytes.Contains(message[1], []byte("belongs to the tier full")) {
 			last = message[1]
 		}
 	}

@@ -2,7 +2,7 @@ package main
 
 import "slices"
 
-// guardedFault is a fault that loses or repeats an event, with a test of `make test` that notices it.
+// guardedFault is a fault that loses or repeats an event, with a test of .ci/run that notices it.
 type guardedFault struct {
 	fault
 	guard guard

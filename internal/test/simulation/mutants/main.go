@@ -5,7 +5,7 @@
 // survives. SIMULATE_SEED repeats a run; -most says how many histories a mutant may survive, and -only which mutants are
 // tried: those whose name matches.
 //
-// With -gate, it checks instead that `make test` catches the faults of gate_faults.go and gate_fixes.go.
+// With -gate, it checks instead that .ci/run catches the faults of gate_faults.go and gate_fixes.go.
 package main
 
 import (
@@ -36,7 +36,7 @@ func main() {
 	most := flag.Int("most", 100_000, "histories that a mutant may survive")
 	only := flag.String("only", "", "regular expression: try only these mutants")
 	play := flag.Bool("play", false, "play histories of this program's own core, and print how many it took until one went wrong")
-	gate := flag.Bool("gate", false, "check that make test catches faults that lose, repeat or reorder events")
+	gate := flag.Bool("gate", false, "check that .ci/run catches faults that lose, repeat or reorder events")
 	flag.Parse()
 	seed, _ := strconv.ParseUint(os.Getenv("SIMULATE_SEED"), 10, 64)
 	if *play {

@@ -15,7 +15,7 @@ func TestNamedMutants(t *testing.T) {
 	}
 }
 
-// Each fault of the gate still applies, and nobody has removed its guard or moved it to the last tier.
+// Each fault of the gate still applies, and nobody has removed its guard or moved it to the tier full.
 func TestGuardsStayInTheGate(t *testing.T) {
 	t.Chdir("../../../..")
 	for _, f := range guardedFaults {
@@ -23,7 +23,7 @@ func TestGuardsStayInTheGate(t *testing.T) {
 			t.Error(err)
 		}
 		if body := readTestBody(t, f.guard); body == "" || strings.Contains(body, "\n\ttestenv.Full(t)") {
-			t.Errorf("make test doesn't run %s, which guards against this fault: %s", f.guard.test, f.name)
+			t.Errorf(".ci/run doesn't run %s, which guards against this fault: %s", f.guard.test, f.name)
 		}
 	}
 }
