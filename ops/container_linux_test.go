@@ -77,6 +77,7 @@ func (c *contained) requireContained(r *testenv.Relay) {
 }
 
 func TestRunsInAContainer(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	url := testenv.SeasonedDatabase(t, testenv.Postgres(t))

@@ -353,6 +353,7 @@ func count(t *testing.T, e *ends, sql string, args ...any) (n int) {
 
 // A page without a token only shows, and says what would change that.
 func TestPageIsReadOnlyWithoutToken(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)

@@ -49,6 +49,7 @@ type fault struct {
 
 // TestContainers runs what docs/deploy.md says of containers, word for word, and then the faults.
 func TestContainers(t *testing.T) {
+	testenv.Full(t)
 	if os.Getenv(variable) == "" {
 		inNamespaces(t)
 		return

@@ -39,6 +39,7 @@ func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
 }
 
 func TestAnyStreamThatIsMappedAndFull(t *testing.T) {
+	testenv.Full(t)
 	b, poller := setupTopology(t, topologies["mapped"])
 	b.declareStream(jetstream.StreamConfig{Subjects: []string{"shop.>"}, MaxMsgs: 1, Discard: jetstream.DiscardNew})
 	_, err := poller.Publish(t.Context(), "events.poller", nil)
@@ -108,6 +109,7 @@ func TestAnyStreamKnownOnlyByItsAcks(t *testing.T) {
 }
 
 func TestAnyStreamNeedsItsInbox(t *testing.T) {
+	testenv.Full(t)
 	b, _ := setupTopology(t, topologies["publish-only"])
 	b.declareStream(jetstream.StreamConfig{})
 	delete(b.env, "OUTBOX_NATS_INBOX_PREFIX")
@@ -135,6 +137,7 @@ func TestAnyStreamWaitsWhileConsumersAreDenied(t *testing.T) {
 }
 
 func TestAnyStreamParksWhatCutsTheLink(t *testing.T) {
+	testenv.Full(t)
 	way := topologies["leaf with a domain"]
 	way.config += "\nmax_payload: 65536"
 	b, _ := setupTopology(t, way)
@@ -150,6 +153,7 @@ func TestAnyStreamParksWhatCutsTheLink(t *testing.T) {
 }
 
 func TestAnyStreamParksALongSubject(t *testing.T) {
+	testenv.Full(t)
 	b, _ := setupTopology(t, topology{config: "max_control_line: 400"})
 	b.declareStream(jetstream.StreamConfig{})
 	b.streaming()
@@ -190,6 +194,7 @@ func TestAUserWhoMayOnlyPublishIsLedToAny(t *testing.T) {
 
 // Without the hub's API, the relay can't see that an event cuts the link.
 func TestAnyStreamHintsAtTheSizeOfAnUnansweredEvent(t *testing.T) {
+	testenv.Full(t)
 	way := topologies["leaf without a domain"]
 	way.config += "\nmax_payload: 65536"
 	b, _ := setupTopology(t, way)

@@ -227,6 +227,7 @@ func TestAnyStreamSendsARowThatChangesBeforeItsMark(t *testing.T) {
 }
 
 func TestAnyStreamWithFaultyTables(t *testing.T) {
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	b.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
 	testFaultyTables(b)

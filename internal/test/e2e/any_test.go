@@ -172,6 +172,7 @@ func TestAnyStreamPassesAnEventParkedByHand(t *testing.T) {
 
 // Only the rows show that other subjects have a stream.
 func TestAnyStreamParksSubjectsWithoutOne(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	g := setupTextbook(t, `; alter table box add topic text`, "SUBJECT={topic>}", "STREAM_MODE=any")
 	g.declareStream(orderStream)

@@ -67,7 +67,6 @@ func newConfigurator(t *testing.T) func(name, config string) func(*server.Option
 
 // setupTopology prepares a relay whose subjects end in the aggregate id. It also returns a poller's client, in the relay's place.
 func setupTopology(t *testing.T, way topology) (*bundle, jetstream.JetStream) {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	configure := newConfigurator(t)

@@ -15,10 +15,9 @@ var textbookVariables = []string{"COLUMN_HEADERS=meta", "COLUMN_STATUS=state", "
 // managedLayout undoes them.
 var managedLayout = []string{"TABLE_LAYOUT=managed", "COLUMN_STATUS=", "COLUMN_PUBLISHED_AT=", "STATUS_PENDING=", "STATUS_PUBLISHED="}
 
-// setupTextbook is for a parallel test of the last tier. more is SQL that follows CREATE TABLE.
+// setupTextbook is for a parallel test that runs on one version of Postgres. more is SQL that follows CREATE TABLE.
 func setupTextbook(t *testing.T, more string, variables ...string) guest {
 	t.Helper()
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	return setupGuest(t, textbookTable+";"+more, slices.Concat(textbookVariables, variables)...)
@@ -30,6 +29,7 @@ func (g guest) requireIDs(ids string) []message {
 }
 
 func TestAsIsStatuses(t *testing.T) {
+	testenv.Full(t)
 	const insert = `insert into box (state) values ('Done'), ('pending'), ('Again'), (null)`
 	g := setupTextbook(t, insert)
 	g.migrate()
@@ -48,6 +48,7 @@ func TestAsIsStatuses(t *testing.T) {
 }
 
 func TestAsIsHousekeeping(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (state, sent) select 'Done', '2020-01-01' from generate_series(1, 450)`, "RETENTION=1h", "RETRY_BACKOFF=1s")
 	g.migrate()
 	g.exec(`insert into box default values`)
@@ -59,6 +60,7 @@ func TestAsIsHousekeeping(t *testing.T) {
 }
 
 func TestAsIsLockedRowsAndHalt(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (meta) values (null), (`+badHeaders+`)`, "STATUS_FAILED=Bad")
 	g.migrate()
 	g.expect(1, "park 2", "run", "ON_REJECT=halt")
@@ -75,6 +77,7 @@ func TestAsIsLockedRowsAndHalt(t *testing.T) {
 }
 
 func TestAsIsColumnsChangeUnderTheRelay(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `create type state as enum ('New', 'Again', 'Sent', 'Done')`)
 	g.migrate()
 	g.streaming()
@@ -92,6 +95,7 @@ func TestAsIsColumnsChangeUnderTheRelay(t *testing.T) {
 
 // A row in WAL lacks a column that was added, and configured, later.
 func TestAsIsPayloadColumnIsAdded(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "", "PAYLOAD_COLUMNS=id")
 	g.migrate()
 	g.streaming().Terminate()
@@ -103,6 +107,7 @@ func TestAsIsPayloadColumnIsAdded(t *testing.T) {
 }
 
 func TestAsIsSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all); insert into t1.box (id) values (1)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}")
 	g.migrate()
 	g.streaming()
@@ -118,6 +123,7 @@ func TestAsIsSeveralTables(t *testing.T) {
 }
 
 func TestAsIsPrintedMigration(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "", `SCHEMA="it's $$ {ours}"`)
 	writer := g.role + "w"
 	g.exec("create role " + writer)
@@ -131,6 +137,7 @@ func TestAsIsPrintedMigration(t *testing.T) {
 }
 
 func TestAsIsSwitchNeedsADrop(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `alter table box add aggregate_type text, add event_type text`)
 	managed := append(slices.Clone(managedLayout), g.asOwner())
 	g.expect(1, "outbox-relay init", "migrate", append(managed, "COLUMN_HEADERS=")...)
@@ -149,6 +156,7 @@ func TestAsIsSwitchNeedsADrop(t *testing.T) {
 }
 
 func TestAsIsAdoptADump(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (meta) values (null), (`+badHeaders+`)`)
 	g.env = g.with(g.asOwner())
 	g.expect(0, "", "migrate")
@@ -162,6 +170,7 @@ func TestAsIsAdoptADump(t *testing.T) {
 }
 
 func TestOldRowsStopTheFirstRun(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (sent) values (now()), (null)`)
 	g.migrate()
 	g.expect(1, "OUTBOX_BACKFILL=true", "doctor")
@@ -172,6 +181,7 @@ func TestOldRowsStopTheFirstRun(t *testing.T) {
 }
 
 func TestOtherPublisherIsReported(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	g.serveMetrics()
@@ -184,6 +194,7 @@ func TestOtherPublisherIsReported(t *testing.T) {
 }
 
 func TestDoctorChecksTheMapping(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `alter table box add constraint known check (state in ('New', 'Sent')), add constraint timed check (state <> 'Sent' or sent is not null)`)
 	g.migrate()
 	g.expect(1, "constraint known", "doctor", "STATUS_PUBLISHED=Done")
@@ -198,6 +209,7 @@ func TestDoctorChecksTheMapping(t *testing.T) {
 
 // The table has added columns, and NULL in each column that allows it.
 func TestNullColumns(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `alter table box add aggregate_type text, add event_type text, add created_at timestamptz, add page text, add edge text`, managedLayout...)
 	g.expect(0, "", "migrate --grant-relay "+g.role+" --grant-writer "+g.role, g.asOwner())
 	g.exec(`set role ` + g.role + `; insert into box (id, meta) values (default, null), (7, ` + badHeaders + `); reset role`)

@@ -97,6 +97,7 @@ func TestFailureDoesNotHideANewRowFromTheBackfill(t *testing.T) {
 
 // An operator has parked an event by hand. That lets a relay that halts pass this event, and no later one with its id.
 func TestParkingDoesNotPassToANewRow(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "", "ON_REJECT=halt")
 	g.migrate()
 	requireLeaves(t, g.streaming())
@@ -111,6 +112,7 @@ func TestParkingDoesNotPassToANewRow(t *testing.T) {
 
 // Each table has a row 1, and only one of them is replaced. Retention removes the new row, and not the report.
 func TestLostRowOfSeveralTables(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}", "RETENTION=1h")
 	g.migrate()
 	r := g.streaming()
@@ -130,6 +132,7 @@ func TestLostRowOfSeveralTables(t *testing.T) {
 
 // Two parked events have the same id and no row, and a third one's row is locked. None takes the record of another.
 func TestKeptEventDoesNotPassToANewRow(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	r := g.streaming()
@@ -151,6 +154,7 @@ func TestKeptEventDoesNotPassToANewRow(t *testing.T) {
 
 // The relay was away, so it finds the new row when it parks the earlier events.
 func TestReplacedBeforeItIsParked(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	requireLeaves(t, g.streaming())

@@ -24,6 +24,7 @@ func listChecks(d ops.Diagnosis, states ...string) (names []string) {
 }
 
 func TestDoctorListsEveryCheck(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.streaming()
 	want := listChecks(b.diagnose())
@@ -56,6 +57,7 @@ func TestRowSecurityHidesItsSymptoms(t *testing.T) {
 }
 
 func TestRetiredStreamEndsItsProblem(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.useAnyStream(jetstream.StreamConfig{Subjects: []string{"events.order.>"}}, jetstream.StreamConfig{Name: "INVOICES", Subjects: []string{"events.invoice.>"}})
 	s := scene{bundle: b, relay: b.streaming()}
@@ -100,6 +102,7 @@ func TestNeighboursConsumersDontCount(t *testing.T) {
 }
 
 func TestFailedAdoptRecordsNoLoss(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.publishAndStop(func() { b.insert(3) })
 	wrong := setupFresh(t)
@@ -112,6 +115,7 @@ func TestFailedAdoptRecordsNoLoss(t *testing.T) {
 
 // The unedited permissions.conf lets the relay read messages only in EVENTS.
 func TestDoctorFindsUnreadableMessages(t *testing.T) {
+	testenv.Full(t)
 	const permission = "$JS.API.STREAM.MSG.GET.ORDERS"
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.useAnyStream(jetstream.StreamConfig{Name: "ORDERS"})
@@ -130,6 +134,7 @@ func TestDoctorFindsUnreadableMessages(t *testing.T) {
 
 // Without rows or a record of its subjects, nothing shows that the other stream takes its events.
 func TestDeletedStreamWithUnknownSubjects(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.env["OUTBOX_AFTER_PUBLISH"] = "delete"
 	b.useAnyStream(jetstream.StreamConfig{Subjects: []string{"events.order.>"}}, jetstream.StreamConfig{Name: "INVOICES", Subjects: []string{"events.invoice.>"}})
@@ -145,6 +150,7 @@ func TestDeletedStreamWithUnknownSubjects(t *testing.T) {
 }
 
 func TestStreamWithoutRoomForAnotherEvent(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.streaming()
 	b.requireStatus("published", b.insert(2))
@@ -156,6 +162,7 @@ func TestStreamWithoutRoomForAnotherEvent(t *testing.T) {
 }
 
 func TestStatusSeesDeniedSubjects(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.env["OUTBOX_SUBJECT"] = "shop.{aggregate_type}.{event_type}" // permissions.conf doesn't allow it
 	b.useAnyStream(jetstream.StreamConfig{Subjects: []string{"shop.>"}})

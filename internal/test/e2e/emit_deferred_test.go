@@ -9,10 +9,9 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// setupLean is setup for a parallel test of the last tier that runs on one version of Postgres.
+// setupLean is setup for a parallel test that runs on one version of Postgres.
 func setupLean(t *testing.T) *bundle {
 	t.Helper()
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	return setup(t)
@@ -74,6 +73,7 @@ func TestEmitWhileTheSlotIsCreated(t *testing.T) {
 }
 
 func TestEmittedEventsSurviveARotation(t *testing.T) {
+	testenv.Full(t)
 	b := setupLean(t)
 	spy := b.spy()
 	r := b.streaming(noWindow)
@@ -101,6 +101,7 @@ func TestEmittedEventsSurviveARotation(t *testing.T) {
 }
 
 func TestEmittedEventsSurviveTheirTable(t *testing.T) {
+	testenv.Full(t)
 	b := setupLean(t)
 	requireLeaves(t, b.streaming())
 	ids := b.emitMany(2)
@@ -135,6 +136,7 @@ func TestEmitToAnOlderRelay(t *testing.T) {
 }
 
 func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
+	testenv.Full(t)
 	b := setupLean(t)
 	b.serveMetrics()
 	deferred := b.emitMany(1)
@@ -149,6 +151,7 @@ func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
 }
 
 func TestEmitRefusesAnEventThatNoStreamTakes(t *testing.T) {
+	testenv.Full(t)
 	b := setupLean(t)
 	_, err := b.sql.Exec(t.Context(), `select outbox_emit('order', 'placed', '{}', aggregate_id => repeat(repeat('x', 1 << 20), 65))`)
 	if !postgres.HasCode(err, pgerrcode.ProgramLimitExceeded) {

@@ -39,6 +39,7 @@ func TestEveryCommandReadsAnEnvFile(t *testing.T) {
 
 // The relay's file has another name than the operator's, and each sees their own.
 func TestPrintedCommandsCarryTheEnvFile(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.useAnyStream()
 	relays := writeEnvFile(t, "relay.env", b.with())
@@ -67,6 +68,7 @@ func TestPrintedCommandsCarryTheEnvFile(t *testing.T) {
 }
 
 func TestSidecarWaitsForItsEnvFile(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	path := filepath.Join(t.TempDir(), "outbox.env")
 	r := testenv.StartRelay(t, map[string]string{"OUTBOX_ENV_FILE": path, "OUTBOX_ON_FATAL": "wait", "OUTBOX_HTTP_ADDR": ""})
@@ -79,6 +81,7 @@ func TestSidecarWaitsForItsEnvFile(t *testing.T) {
 
 // The event trigger makes one statement outlast every limit of connecting.
 func TestLongMigrationFinishes(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `create function public.linger() returns event_trigger language plpgsql as 'begin perform pg_sleep(12); end';
 		create event trigger linger on ddl_command_end when tag in ('CREATE PUBLICATION') execute function public.linger()`)
 	g.migrate()

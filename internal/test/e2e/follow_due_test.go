@@ -16,7 +16,6 @@ import (
 // The zone's name is its rule for Postgres, and names a file for Go (RFC 8536).
 func setupBeforeWinter(t *testing.T, delay time.Duration) followed {
 	t.Helper()
-	testenv.Full(t)
 	t.Parallel()
 	end := time.Now().UTC().Add(delay).Truncate(time.Minute)
 	begin := end.AddDate(0, 0, -100)
@@ -36,6 +35,7 @@ func setupBeforeWinter(t *testing.T, delay time.Duration) followed {
 }
 
 func TestRowIsDueBeforeClocksGoBack(t *testing.T) {
+	testenv.Full(t)
 	f := setupBeforeWinter(t, 40*time.Minute)
 	f.run(`insert into {} (id, payload, due) values (1, 'backlog', localtimestamp)`)
 	f.streaming()
@@ -47,6 +47,7 @@ func TestRowIsDueBeforeClocksGoBack(t *testing.T) {
 
 // The clocks have shown the next 50 minutes already.
 func TestRowStaysDueAfterClocksGoBack(t *testing.T) {
+	testenv.Full(t)
 	f := setupBeforeWinter(t, -10*time.Minute)
 	f.streaming()
 	f.run(`insert into {} (id, payload, due) values (1, 'shown', localtimestamp + '30 min'), (2, 'later', localtimestamp + '55 min')`)
@@ -57,6 +58,7 @@ func TestRowStaysDueAfterClocksGoBack(t *testing.T) {
 
 // The release a577305 leaves the first row to the sweep. The message that it has sent must not count as that row's.
 func TestUpgradeAfterCrashBeforeClocksGoBack(t *testing.T) {
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	f := setupBeforeWinter(t, 40*time.Minute)
 	f.createWorkQueue()

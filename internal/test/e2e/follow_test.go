@@ -48,7 +48,7 @@ func setupFollowed(t *testing.T, shape string, variables ...string) followed {
 	return f
 }
 
-// eachFollowedShape runs a test on all shapes. Only the first is part of the quick tier.
+// eachFollowedShape runs a test on all shapes. All but one are in the tier full.
 func eachFollowedShape(t *testing.T, test func(followed), variables ...string) {
 	testenv.NotShort(t)
 	t.Parallel()

@@ -39,6 +39,7 @@ func TestStartWithoutVariablesAfterAny(t *testing.T) {
 }
 
 func TestCommandsRefuseTheTableOfAnotherSlot(t *testing.T) {
+	testenv.Full(t)
 	g := guest{bundle: setupVerdict(t, testenv.NATSOptions{})}
 	billsSlot := "SLOT=" + g.slot() + "_bills"
 	bills := []string{billsSlot, "TABLE=bills,tenant_*", "PUBLICATION=bills", "STREAM=BILLS", "SUBJECT=bills.{event_type}"}
@@ -133,6 +134,7 @@ func TestStartOverWithoutTheRelaysTablesOrFollow(t *testing.T) {
 }
 
 func TestRollbackToAnOldStreamWarns(t *testing.T) {
+	testenv.Full(t)
 	const warning = "events went to SHOP"
 	g := guest{bundle: setupVerdict(t, testenv.NATSOptions{})}
 	requireLeaves(t, g.streaming())

@@ -36,7 +36,6 @@ func (b *bundle) requirePeakWithinDefaults(r *testenv.Relay) {
 
 // setupLarge has its own server, since every slot of a server reads its large WAL.
 func setupLarge(t *testing.T, options testenv.NATSOptions) *bundle {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	return setupFreshOn(t, testenv.OwnPostgres(t, nil), options)
@@ -47,6 +46,7 @@ func (b *bundle) insertOfSize(mebibytes int) (id string) {
 }
 
 func TestLargeInputIsNotHeld(t *testing.T) {
+	testenv.Full(t)
 	b := setupLarge(t, testenv.NATSOptions{})
 	backlog := b.insertOfSize(80)
 	r := b.startCapped()
@@ -70,6 +70,7 @@ func TestLargeInputIsNotHeld(t *testing.T) {
 }
 
 func TestLargestEventsAreKeptWithinMemoryLimit(t *testing.T) {
+	testenv.Full(t)
 	b := setupLarge(t, testenv.NATSOptions{})
 	r := b.startCapped()
 	const (
@@ -93,6 +94,7 @@ func TestLargestEventsAreKeptWithinMemoryLimit(t *testing.T) {
 }
 
 func TestLargeEventsArePublishedVerbatim(t *testing.T) {
+	testenv.Full(t)
 	b := setupLarge(t, testenv.NATSOptions{MaxPayload: 16 << 20})
 	b.startCapped()
 	b.exec(`truncate outbox_relay_secret; insert into outbox_relay_secret (since) values ('epoch')`) // the relay doesn't know this one yet

@@ -14,6 +14,7 @@ import (
 )
 
 func TestUnloadedStreamSendsToTheServersLogFirst(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		useKey := func(key string) func(*server.Options) { return func(o *server.Options) { o.JetStreamKey = key } }
 		b := setupFreshOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: useKey("right")})

@@ -98,7 +98,6 @@ func (c *crashing) putConsumerAhead() *testenv.Relay {
 }
 
 func runInBothModes(t *testing.T, run func(t *testing.T, mode string)) {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"own", "any"} {
@@ -110,6 +109,7 @@ func runInBothModes(t *testing.T, run func(t *testing.T, mode string)) {
 }
 
 func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		c.createConsumer(jetstream.ConsumerConfig{Durable: "future", DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: 1000})
@@ -142,6 +142,7 @@ func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
 }
 
 func TestAcceptedConsumerStaysAccepted(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		r := c.putConsumerAhead()
@@ -156,6 +157,7 @@ func TestAcceptedConsumerStaysAccepted(t *testing.T) {
 
 // The stream loses only another publisher's messages, so a running relay has no reason to stop.
 func TestConsumerAheadIsFoundAtAReconnect(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		c.createConsumer(jetstream.ConsumerConfig{Durable: "neighbour", FilterSubject: "events.other"})
@@ -269,6 +271,7 @@ func TestConsumersAreComparedBeforeTheFirstEvent(t *testing.T) {
 
 // Earlier releases needed no permission for consumers.
 func TestUnreadableConsumersHoldNothingUp(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b := setupFresh(t)
 		b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.>"}})

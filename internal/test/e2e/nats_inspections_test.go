@@ -204,6 +204,7 @@ func TestHoleIsFoundAndRecordedBesidePublishing(t *testing.T) {
 
 // The answer with a large message exceeds max_payload, and cuts the leaf node's link.
 func TestUnreadableLastMessageBehindALeafNode(t *testing.T) {
+	testenv.Full(t)
 	b, _ := setupTopology(t, topologies["leaf with a domain"])
 	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, MaxMsgsPerSubject: 2})
 	r := b.streaming("STREAM_MODE=own")

@@ -128,6 +128,7 @@ func (b *bundle) cutOffServerOf(r *testenv.Relay, nodes []*testenv.NATSProcess) 
 }
 
 func TestIsolatedServerIsLeft(t *testing.T) {
+	testenv.Full(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b, nodes := setupReplicated(t, mode)
 		r := b.streaming()

@@ -58,6 +58,7 @@ func TestPassedRowsOfSeveralTables(t *testing.T) {
 
 // Rows that OUTBOX_BACKFILL=false has left out are no problem, also after a restart. A row that is pending again is one.
 func TestPassedRowsBesideRowsLeftOut(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box default values`, "BACKFILL=false")
 	g.migrate()
 	r := g.streaming()

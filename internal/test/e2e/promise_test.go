@@ -6,7 +6,7 @@ import (
 )
 
 // The whole promise in one short story: a backfill, kill -9 and an outage of NATS under load, and a
-// parked event that is retried. The last tier tries each of them at length.
+// parked event that is retried. The other tiers try each of them at length.
 func TestEachEventOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	b := setup(t)

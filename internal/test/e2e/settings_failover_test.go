@@ -13,7 +13,6 @@ import (
 // setupLostSession returns a table with unsent rows, and a standby that has these rows and gets nothing more.
 func setupLostSession(t *testing.T, crashes bool, insert string, variables ...string) (followed, *pair) {
 	t.Helper()
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuestOn(t, startPrimary(t), changingBox, append([]string{"FOLLOW=rows", timedMarker, "COLUMN_ID=id"}, variables...)...)
@@ -43,6 +42,7 @@ func setupLostSession(t *testing.T, crashes bool, insert string, variables ...st
 }
 
 func TestFailoverLosesAChangeOfTheMessage(t *testing.T) {
+	testenv.Full(t)
 	const change = "PAYLOAD_COLUMNS=id,payload"
 	f, p := setupLostSession(t, false, `insert into {} (id, payload) values (1, 'a'), (2, 'b')`)
 	r := f.streaming(change)
@@ -81,6 +81,7 @@ func (f followed) awaitEventOfRow(id string) {
 }
 
 func TestFailoverLosesAChangeOfTheMarker(t *testing.T) {
+	testenv.Full(t)
 	const remedy = "adopt --stream-end"
 	f := loseChangeOfMarker(t)
 	said := f.expect(1, remedy, "doctor", fewerPendingValues)
@@ -98,6 +99,7 @@ func TestFailoverLosesAChangeOfTheMarker(t *testing.T) {
 
 // If no start after the failover has the changed settings, neither server has a trace of them. The warning must lead to the row.
 func TestFailoverLosesAChangeThatIsRolledBack(t *testing.T) {
+	testenv.Full(t)
 	f := loseChangeOfMarker(t)
 	requireWords(t, f.streaming().Logs(), "first_id=1 last_id=1", "rolled back a setting")
 	f.awaitRows(2, "box where state = 'sent'")

@@ -16,7 +16,6 @@ type ownTenants struct {
 
 func setupOwnTenants(t *testing.T) *ownTenants {
 	t.Helper()
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := &ownTenants{bundle: setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})}
@@ -152,6 +151,7 @@ func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
 
 // A clean stop has left a batch unfinished, whose ids have the table's old name.
 func TestSetRenameDuringABatch(t *testing.T) {
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.exec(`insert into t_a.ob (id, aggregate_type, event_type, payload, status) values (7, 'order', 'placed', '{}', 'failed');
@@ -199,6 +199,7 @@ func TestSetChangesAfterCrash(t *testing.T) {
 
 // The slot's events are published although their tables have gone, also of one that no relay has ever seen.
 func TestSetLosesTablesWhileDown(t *testing.T) {
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.create("t_c")
@@ -214,6 +215,7 @@ func TestSetLosesTablesWhileDown(t *testing.T) {
 }
 
 func TestSetReportsReplacedFirstTable(t *testing.T) {
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming("TABLE=public.ob"))
 	b.add("ob")
@@ -254,6 +256,7 @@ func TestSetWithLockedTable(t *testing.T) {
 
 // Tables with faults and an unrelated one stop no other, also at a start, and no restart is needed after the fix.
 func TestSetWithFaultyTables(t *testing.T) {
+	testenv.Full(t)
 	b := setupOwnTenants(t)
 	testFaultyTables(b)
 }

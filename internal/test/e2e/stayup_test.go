@@ -16,7 +16,6 @@ import (
 
 // setupSidecar returns a bundle whose relay serves HTTP and stays up at a fatal error.
 func setupSidecar(t *testing.T) *bundle {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -60,6 +59,7 @@ func (b *bundle) requireResumes(r *testenv.Relay) {
 }
 
 func TestSidecarOutlastsDeletedStream(t *testing.T) {
+	testenv.Full(t)
 	b := setupSidecar(t)
 	r := b.streaming()
 	b.requireStatus("published", b.insert(1))
@@ -73,6 +73,7 @@ func TestSidecarOutlastsDeletedStream(t *testing.T) {
 }
 
 func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
+	testenv.Full(t)
 	b := setupSidecar(t)
 	r := b.streaming("ON_REJECT=halt")
 	before := b.insert(1)
@@ -90,6 +91,7 @@ func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
 }
 
 func TestSidecarOutlastsFaultsOfFirstStart(t *testing.T) {
+	testenv.Full(t)
 	b := setupSidecar(t)
 	file := filepath.Join(t.TempDir(), "password")
 	b.env = b.with("NATS_PASSWORD=", "NATS_PASSWORD_FILE="+file)
@@ -107,6 +109,7 @@ func TestSidecarOutlastsFaultsOfFirstStart(t *testing.T) {
 }
 
 func TestHaltedSidecarObeysSIGTERM(t *testing.T) {
+	testenv.Full(t)
 	b := setupSidecar(t)
 	for _, change := range []string{"NATS_PASSWORD=wrong", "SUBJECT=.", "TABLE=a.b.c", "STREAM=a.b", "HTTP_ADDR=x", "SHUTDOWN_GRACE=x", "UNKNOWN=x"} {
 		r := b.start(change)
@@ -118,6 +121,7 @@ func TestHaltedSidecarObeysSIGTERM(t *testing.T) {
 }
 
 func TestSidecarPublishesWhilePortIsInUse(t *testing.T) {
+	testenv.Full(t)
 	b := setupSidecar(t)
 	other, err := net.Listen("tcp", b.env["OUTBOX_HTTP_ADDR"])
 	b.must(err)

@@ -5,10 +5,13 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // The poller has marked every row, and writes more than the marker.
 func TestDoctorFindsRefusedMarkWithoutPendingRow(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `alter table box add worker text, add tries int not null default 0, add created timestamp default now(), alter payload drop default`,
 		"STATUS_FAILED=Bad")
 	g.migrate()
@@ -33,6 +36,7 @@ func TestDoctorFindsRefusedMarkWithoutPendingRow(t *testing.T) {
 }
 
 func TestDoctorAcceptsStreamOfPoller(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, "", "SUBJECT=events.a.b")
 	g.migrate()
 	g.declareStream(jetstream.StreamConfig{})
@@ -45,6 +49,7 @@ func TestDoctorAcceptsStreamOfPoller(t *testing.T) {
 
 // A trigger fills the payload of new rows, and the user has forgotten the pending ones.
 func TestDoctorWarnsOfEmptyBodiesBeforeFirstStart(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (payload) values (null)`)
 	g.migrate()
 	g.expect(0, "get an empty body", "doctor --json")
@@ -56,6 +61,7 @@ func TestDoctorWarnsOfEmptyBodiesBeforeFirstStart(t *testing.T) {
 
 // A poller gives a row a status of its own while it sends it. After the relay's first start, such a row is stuck.
 func TestDoctorAcceptsClaimedRowBeforeFirstStart(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box (state) values ('Busy')`)
 	g.migrate()
 	g.expect(0, "if your poller has claimed them", "doctor --json")

@@ -78,6 +78,7 @@ func TestHeadersAsApplicationsWriteThem(t *testing.T) {
 
 // Each event follows a parked one, and comes right after the stream has got its subject.
 func TestNoEventIsParkedOnOlderSettings(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `; alter table box add topic text`, "SUBJECT={topic>}")
 	config := jetstream.StreamConfig{Subjects: []string{"orders"}}
 	g.declareStream(config)

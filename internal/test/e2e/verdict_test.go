@@ -35,7 +35,6 @@ func (b *bundle) loseStreamAndAdopt() *testenv.Relay {
 }
 
 func setupVerdict(t *testing.T, options testenv.NATSOptions) *bundle {
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.Postgres(t), options)
@@ -44,6 +43,7 @@ func setupVerdict(t *testing.T, options testenv.NATSOptions) *bundle {
 }
 
 func TestLostEventsWithoutRowsCanBeAccepted(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.env = b.with("AFTER_PUBLISH=delete")
 	b.loseStreamAndAdopt()
@@ -54,6 +54,7 @@ func TestLostEventsWithoutRowsCanBeAccepted(t *testing.T) {
 }
 
 func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
+	testenv.Full(t)
 	g := setupTextbook(t, `insert into box default values`, "AFTER_PUBLISH=delete")
 	g.migrate()
 	r := g.streaming("AFTER_PUBLISH=keep", "BACKFILL=false")
@@ -73,6 +74,7 @@ func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
 }
 
 func TestFullServerFailsDoctorOnAnyMachine(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{Edit: func(o *server.Options) {
 		o.JetStreamMaxStore = 1 << 20
 		o.JetStreamMaxMemory = 1 << 20
@@ -147,6 +149,7 @@ func TestDeniedSubjectIsNamedOnlyByCommands(t *testing.T) {
 
 // Each of these checks is skipped or fails if NATS denies its request, which it would log as a violation.
 func TestShippedPermissionsAllowAllOfDoctor(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.streaming()
 	for _, check := range b.diagnose().Checks {
@@ -157,6 +160,7 @@ func TestShippedPermissionsAllowAllOfDoctor(t *testing.T) {
 }
 
 func TestStreamLostTwiceIsRepairedWhole(t *testing.T) {
+	testenv.Full(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	requireLeaves(t, b.loseStreamAndAdopt())
 	b.loseStreamAndAdopt()

@@ -15,7 +15,6 @@ import (
 // setupStream starts a relay on a stream with these options.
 func setupStream(t *testing.T, config jetstream.StreamConfig, changes ...string) *bundle {
 	t.Helper()
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -48,6 +47,7 @@ func TestVerifyStreamOptions(t *testing.T) {
 }
 
 func TestGapIsAFindingUntilAccepted(t *testing.T) {
+	testenv.Full(t)
 	b := setupStream(t, jetstream.StreamConfig{})
 	ids := b.insert(5)
 	b.requireStatus("published", ids)
@@ -112,6 +112,7 @@ func TestRowThatWaitsTooLongIsAFinding(t *testing.T) {
 }
 
 func TestReplayKeepsUnreadMessages(t *testing.T) {
+	testenv.Full(t)
 	b := setupStream(t, jetstream.StreamConfig{MaxMsgs: 4})
 	ids := b.insert(6)
 	b.requireStatus("published", ids)
@@ -157,6 +158,7 @@ func TestRepairOfLostWorkQueue(t *testing.T) {
 }
 
 func TestShowAfterFilterWasWidened(t *testing.T) {
+	testenv.Full(t)
 	b := setupStream(t, jetstream.StreamConfig{})
 	b.exec(`insert into events (aggregate_type, event_type, payload) values ('invoice', 'a', '1'), ('order', 'a', '2')`)
 	b.runToEnd(0, "wait")

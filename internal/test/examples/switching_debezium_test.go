@@ -24,7 +24,6 @@ type routedShop struct {
 }
 
 func setupRouted(t *testing.T, stream jetstream.StreamConfig, deletesRows bool) *routedShop {
-	testenv.Full(t)
 	t.Parallel()
 	// The router decodes WAL again at each read, so it must not get that of other tests.
 	s := &routedShop{shop: setupOn(t, testenv.Database(t, testenv.OwnPostgres(t, nil))), slot: "debezium", deletesRows: deletesRows}
@@ -178,6 +177,7 @@ func (s *routedShop) countRepeats(newStream ...*jetstream.RawStreamMsg) (repeats
 
 // The table is always empty, so only a slot can deliver its events.
 func TestSwitchingFromDebeziumWithAPauseAndBack(t *testing.T) {
+	testenv.Full(t)
 	s := setupRouted(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy}, true)
 	env := s.prepare("Debezium seems to publish this table")
 	s.stopWriter()
@@ -196,6 +196,7 @@ func TestSwitchingFromDebeziumWithAPauseAndBack(t *testing.T) {
 }
 
 func TestSwitchingFromDebeziumWithoutAPauseAndBack(t *testing.T) {
+	testenv.Full(t)
 	s := setupRouted(t, jetstream.StreamConfig{Storage: jetstream.MemoryStorage}, false)
 	env := s.prepare(verdictSame, "OUTBOX_STREAM_MODE=any")
 	before := s.count(`select count(*) from written`)
@@ -211,6 +212,7 @@ func TestSwitchingFromDebeziumWithoutAPauseAndBack(t *testing.T) {
 }
 
 func TestSwitchingFromDebeziumToANewStream(t *testing.T) {
+	testenv.Full(t)
 	s := setupRouted(t, jetstream.StreamConfig{}, false)
 	env := s.initializeSaying("Debezium seems to publish this table")
 	s.migrateForOwnRole(env)

@@ -21,6 +21,7 @@ import (
 
 // TestKubernetes does what docs/deploy.md says, first with Helm, then without.
 func TestKubernetes(t *testing.T) {
+	testenv.Full(t)
 	testenv.Program(t, "psql")
 	testenv.Program(t, "jq")
 	c := startCluster(t)

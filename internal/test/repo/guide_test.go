@@ -21,6 +21,7 @@ import (
 // The commands of the getting-started guide, as the page has them, print what
 // it says that they print.
 func TestGettingStarted(t *testing.T) {
+	testenv.Full(t)
 	steps := guideSteps(readFile(t, filepath.Join("docs", "getting-started.md")))
 	if len(steps) == 0 {
 		t.Fatal("the guide has no commands")
@@ -69,7 +70,6 @@ var guideBuild = []string{"CGO_ENABLED=" + os.Getenv("CGO_ENABLED"), "GOFLAGS=" 
 
 func startShell(t *testing.T) *guideShell {
 	t.Helper()
-	testenv.Full(t)
 	if _, err := machine.RunGo(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
 		t.Fatal(err)
 	}

@@ -31,6 +31,7 @@ func unit(t *testing.T) (path, analyze string) {
 // systemd itself reads the unit without a word. An unknown key or value is only a
 // warning to it.
 func TestSystemdUnit(t *testing.T) {
+	testenv.Full(t)
 	path, analyze := unit(t)
 	if out, err := exec.Command(analyze, "verify", "--man=no", path).CombinedOutput(); err != nil || len(out) > 0 {
 		t.Errorf("systemd-analyze verify: %v\n%s", err, out)
@@ -40,6 +41,7 @@ func TestSystemdUnit(t *testing.T) {
 // What the service could do besides its work stays little: 1.2 of 10 by systemd 252,
 // where 9.6 is a unit without any restriction.
 func TestSystemdUnitIsHardened(t *testing.T) {
+	testenv.Full(t)
 	path, analyze := unit(t)
 	if out, err := exec.Command(analyze, "security", "--offline=true", "--no-pager", "--threshold=15", path).CombinedOutput(); err != nil {
 		t.Errorf("systemd-analyze security: %v\n%s", err, out)
