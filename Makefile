@@ -1,13 +1,13 @@
 # CONTRIBUTING.md says what each tier of tests needs.
 
 GO ?= go
-# `make test` compiles with Go's defaults, so it shares its packages with `go run ./demo` and `go test`. test-all builds
-# releases and images, too. It compiles everything as they do, and so only once.
-test-all test-versions test-containers build: export CGO_ENABLED = 0
-test-all test-versions test-containers build: export GOFLAGS += -trimpath
+# `make test` compiles with Go's defaults, so it shares its packages with `go run ./demo` and `go test`. The other tests
+# build releases and images, too. They compile everything as those do, and so only once.
+test-% build: export CGO_ENABLED = 0
+test-% build: export GOFLAGS += -trimpath
 # The checks spend much of their time in compiler and linker. These are faster with more memory, and without DWARF.
-test test-all lint mutants-gate: export GOGC ?= 300
-test test-all mutants-gate: export GOFLAGS += -ldflags=-w
+test test-% lint mutants-gate: export GOGC ?= 300
+test test-% mutants-gate: export GOFLAGS += -ldflags=-w
 # The versions of Postgres that test-versions adds to the oldest.
 VERSIONS ?= 16 17 18
 
@@ -33,13 +33,18 @@ GOTEST = $(GO) test
 # Go caches test results without knowing the sources of the programs that a test builds, hence -count=1. lint runs vet.
 TEST = $(GOTEST) -vet=off -count=1 -timeout 80m
 FULL = $(TEST) -tags full
+# The tier of test-e2e, test-rest and test-race.
+TIER = full
+# .ci/run sets PASSED_TESTS to the tests that need not run again, separated by |.
+SKIP_PASSED = -skip "^($$PASSED_TESTS)\$$"
 # The command after this gets a new folder, in which its tests share the programs and clusters that they build.
 WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && trap 'rm -rf "$$TEST_RUN_FOLDER"' EXIT INT TERM &&
 
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-all test-e2e test-race test-rest test-containers test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
+.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-page test-monitoring \
+	test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
@@ -50,23 +55,27 @@ test:
 	$(GO) build ./...
 	$(WITH_RUN_FOLDER) $(TEST) $(E2E) ./...
 
-## test-all: every test once, on the oldest Postgres, as root and after .ci/install. Two stages run at a time, the longest first
-test-all: export POSTGRES_VERSION ?= 15
-test-all:
-	$(GO) build -tags full ./...
+## test-ci: the tests of .ci/run, on the oldest Postgres, as root and after .ci/install
+## test-all: every test once, likewise. Two stages run at a time, the longest first
+test-ci test-all: export POSTGRES_VERSION ?= 15
+test-ci: STAGES = TIER=ci test-e2e test-rest test-race
+test-all: STAGES = test-e2e test-rest test-race test-containers
+test-all: export SIMULATE_WHOLE ?= 500
+test-ci test-all:
+	$(GO) build ./...
 	CGO_ENABLED=1 $(GO) build -race -o /dev/null .
-	$(WITH_RUN_FOLDER) $(MAKE) -j 2 --keep-going --no-print-directory --output-sync test-e2e test-rest test-race test-containers
+	$(WITH_RUN_FOLDER) $(MAKE) -j 2 --keep-going --no-print-directory --output-sync $(STAGES)
 
+## test-e2e: all tests of the relay as a process
 test-e2e:
-	$(FULL) $(E2E)
+	$(TEST) -tags $(TIER) $(SKIP_PASSED) $(E2E)
 
 # NATS runs inside these test processes, with the race detector. With more tests at once, next to test-e2e, it misses its timeouts.
 test-race:
-	RELAY_RACE=1 CGO_ENABLED=1 $(FULL) -parallel 4 -race $(RACE)
+	RELAY_RACE=1 CGO_ENABLED=1 $(TEST) -tags $(TIER) -parallel 4 -race $(RACE)
 
-test-rest: export SIMULATE_WHOLE ?= 500
 test-rest:
-	@$(FULL) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
+	@$(TEST) -tags $(TIER) $(SKIP_PASSED) $(filter-out $(shell $(GO) list $(E2E) ./internal/test/containers $(RACE)),$(shell $(GO) list ./...))
 
 ## workload: random transactions of an application on POSTGRES_VERSION, for WORKLOAD_TIME. WORKLOAD_SEED is the first seed
 workload: export WORKLOAD_SEED ?= $(NEW_SEED)
@@ -85,6 +94,30 @@ drills:
 ## engine of its own, which root must start
 test-containers:
 	$(FULL) ./internal/test/containers
+
+## test-kubernetes: the chart and the manifests, as root
+test-kubernetes:
+	$(FULL) ./internal/test/kubernetes
+
+## test-examples: the examples in all their languages, and the guides for switching
+test-examples:
+	$(FULL) ./internal/test/examples
+
+## test-page: the status page, in a browser
+test-page:
+	$(FULL) -run '^TestPage' ./ops
+
+## test-monitoring: the metrics, alerts and dashboard, with Prometheus
+test-monitoring:
+	$(FULL) ./internal/test/monitoring
+
+## test-costs: the tests that count pages, round trips, allocations or memory
+test-costs:
+	$(FULL) -run 'Cost(Follows|IsFlat)|Effort|RoundTrips|Allocations|Memory' $(E2E) ./outbox
+
+## test-release: the archives and their reproducible build, the static binary, and the docs as a site
+test-release:
+	$(FULL) ./internal/tools/release ./internal/test/repo ./site
 
 ## test-upgrade: rolls from the release FROM, a commit or tag, to this one and back, under load
 test-upgrade:
@@ -177,7 +210,7 @@ counts:
 mutants:
 	$(GO) run ./internal/test/simulation/mutants $(MUTANTS)
 
-## mutants-gate: whether `make test` catches faults that lose, repeat or reorder events
+## mutants-gate: whether .ci/run catches faults that lose, repeat or reorder events
 mutants-gate:
 	$(GO) run ./internal/test/simulation/mutants -gate $(MUTANTS)
 

@@ -1,7 +1,8 @@
-name: weekly
+name: scheduled
 
 on:
   schedule:
+    - cron: "43 2 * * 1-6"
     - cron: "43 2 * * 0"
   workflow_dispatch:
 
@@ -13,13 +14,14 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        command:
-          - .ci/run
-          - make mutants-gate
-          - .ci/install && make test-versions
+        # Every night has test-all. On Sunday, it is part of test-versions.
+        command: >-
+          ${{ fromJSON(github.event.schedule == '43 2 * * 1-6'
+            && '["make test-all"]'
+            || '["make test-versions", "make mutants-gate", ".ci/run"]') }}
     runs-on: ubuntu-latest
     timeout-minutes: 240
-    # .ci/run needs root on Debian. Its tests mount disks, make namespaces, and start a container engine, whose files can't be on an overlay.
+    # The tests need root on Debian. They mount disks, make namespaces, and start a container engine, whose files can't be on an overlay.
     container:
       image: golang:1.26-bookworm
       options: --privileged --init --shm-size 2g
@@ -37,4 +39,5 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/install
       - run: ${{ matrix.command }}
