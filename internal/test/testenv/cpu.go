@@ -31,37 +31,38 @@ type cpuShares struct {
 	mu sync.Mutex
 	// lastTotal is the previous result of readTotal.
 	lastTotal time.Duration
-	// shares has the CPU time of each running test so far.
-	shares map[testing.TB]time.Duration
+	// shares has the CPU time of each running test so far, by the test's name.
+	shares map[string]time.Duration
 }
 
 func newCPUShares(readTotal func() time.Duration) *cpuShares {
-	return &cpuShares{readTotal: readTotal, shares: map[testing.TB]time.Duration{}}
+	return &cpuShares{readTotal: readTotal, shares: map[string]time.Duration{}}
 }
 
 // include gives the test a share from now until it ends, and then charges it. A second call does nothing.
 func (c *cpuShares) include(tb testing.TB) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if _, isIncluded := c.shares[tb]; isIncluded {
+	test := tb.Name()
+	if _, isIncluded := c.shares[test]; isIncluded {
 		return
 	}
 	c.updateShares()
-	c.shares[tb] = 0
+	c.shares[test] = 0
 	tb.Cleanup(func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		c.updateShares()
-		chargeCPU(tb, c.shares[tb])
-		delete(c.shares, tb)
+		chargeCPU(tb, c.shares[test])
+		delete(c.shares, test)
 	})
 }
 
 // updateShares divides the time that was used since its last call. The caller holds mu.
 func (c *cpuShares) updateShares() {
 	total := c.readTotal()
-	for tb := range c.shares {
-		c.shares[tb] += (total - c.lastTotal) / time.Duration(len(c.shares))
+	for test := range c.shares {
+		c.shares[test] += (total - c.lastTotal) / time.Duration(len(c.shares))
 	}
 	c.lastTotal = total
 }
