@@ -252,7 +252,7 @@ func TestGoldenSessionTruncated(t *testing.T) {
 // name, or every event comes out of it, as pglogrepl reads it: none is skipped.
 // What flips inside a value only the connection's own checksums can tell.
 func TestGoldenSessionFlipped(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	s := golden(t)
 	flips, told := 0, 0

@@ -77,7 +77,7 @@ func (d *demo) requireEnd(code int) {
 }
 
 func TestDemo(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := startDemo(t)
 	d.requireEnd(0)
 	for _, want := range []string{"packs 2 × espresso cup", "Thank you, Ada: 2", "rolled back", "status page   http://127.0.0.1:", "p50 ", "p99 ", "kill -9",

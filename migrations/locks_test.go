@@ -13,7 +13,7 @@ import (
 )
 
 func TestMigrationPassesAutovacuum(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	target := Target{Schema: "public", Table: "events", Publication: "outbox_relay", Names: map[string]string{"id": "id"}}
 	for _, way := range []string{"Up", "Script"} {

@@ -18,7 +18,7 @@ import (
 )
 
 func TestPartitionedOutbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	neighbour := Target{Schema: "shop", Table: "order_events", Publication: "p", Partitioned: true}
 	oddly := odd
@@ -64,7 +64,7 @@ func TestPartitionedOutbox(t *testing.T) {
 }
 
 func TestPartitionedNeedsAPartitionedTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := made(t, usual)
 	requireError(t, Up(t.Context(), config, partitioned, quiet()), "public.events", "not partitioned", "OUTBOX_TABLE")
@@ -76,7 +76,7 @@ func TestPartitionedNeedsAPartitionedTable(t *testing.T) {
 }
 
 func TestPartitionKeyThatIsUpdated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ by, also, want string }{
 		"status":     {by: "list (status)", want: "partitioned by status"},
@@ -126,7 +126,7 @@ func names(t *testing.T, conn *pgx.Conn, sql string, args ...any) []string {
 }
 
 func TestAddPartitions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, target := range map[string]Target{"usual": partitioned, "odd": {Schema: odd.Schema, Table: odd.Table, Publication: "p", Partitioned: true}} {
 		for _, unit := range []string{"day", "week", "month"} {
@@ -226,7 +226,7 @@ func TestDropPartitions(t *testing.T) {
 }
 
 func TestDropPartitionsInUse(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		use  string
@@ -272,7 +272,7 @@ func TestDropPartitionsNeedsReadCommitted(t *testing.T) {
 }
 
 func TestDropPartitionsOfOtherKeys(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for by, refused := range map[string]bool{
 		"range (created_at)": false, "range (day)": false, "range (local)": false,
@@ -321,7 +321,7 @@ func refused(t *testing.T, conn *pgx.Conn, sql, code string) {
 }
 
 func TestDropPartitionsRefuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := made(t, partitioned)
 	past := pastPartition(t, conn, 2020)
@@ -363,7 +363,7 @@ func TestDropPartitionsRefuses(t *testing.T) {
 }
 
 func TestDropPartitionsOfAnotherTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	oddly := odd
 	oddly.Partitioned = true
@@ -378,7 +378,7 @@ func TestDropPartitionsOfAnotherTable(t *testing.T) {
 
 // A partition that an administrator adds, as pg_cron does, belongs to the owner of the table: the retention drops no others.
 func TestPartitionsOfAnAdministrator(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	_, conn := made(t, partitioned)
 	owner := fmt.Sprintf("shop_owner_%d", time.Now().UnixNano())

@@ -9,7 +9,7 @@ import (
 
 // From Postgres 16 on, a role is a member of each role that it creates.
 func TestCreatedRoleIsNotTrusted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config := parse(t, testenv.OwnPostgres(t, nil).URL("postgres"))
 	conn := connect(t, config)

@@ -30,7 +30,7 @@ func ulids(ctx context.Context, config *pgx.ConnConfig, n int) ([]string, error)
 }
 
 func TestULID(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config := migrated(t, usual)
 	before := time.Now().Add(-time.Second)
@@ -89,7 +89,7 @@ func requireRandomTail(t *testing.T, ids []string) {
 }
 
 func TestULIDsOfSessionsDiffer(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config := migrated(t, usual)
 	const sessions, each = 8, 20_000

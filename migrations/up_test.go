@@ -236,7 +236,7 @@ func runAlone(t *testing.T, config *pgx.ConnConfig, rendered []File) {
 }
 
 func TestFilesAlone(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	withColumn := Target{Schema: "shop", Table: "order_events", Publication: "p", Columns: []string{"retried_at"}}
 	for name, target := range map[string]Target{"usual": usual, "odd": odd, "column": withColumn, "partitioned": partitioned} {
@@ -258,7 +258,7 @@ func TestFilesAlone(t *testing.T) {
 }
 
 func TestOutboxesSideBySide(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	execute(t, conn, "create schema shop; create schema "+postgres.Quote(odd.Schema))
@@ -332,7 +332,7 @@ func TestExistingPartitionedTable(t *testing.T) {
 }
 
 func TestFillfactor(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	const options = "select coalesce(array_to_string(reloptions, ','), '') from pg_class where oid = 'events'::regclass"
@@ -425,7 +425,7 @@ func TestRightsAreGrantedBeforePublishing(t *testing.T) {
 }
 
 func TestPublicationOfAllColumnsIsLeftAlone(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, of := range []string{"for all tables", "for tables in schema public", "for table events"} {
 		t.Run(of, func(t *testing.T) {
@@ -443,7 +443,7 @@ func TestPublicationOfAllColumnsIsLeftAlone(t *testing.T) {
 }
 
 func TestRefusals(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	withColumn := usual
 	withColumn.Columns = []string{"tenant"}
@@ -496,7 +496,7 @@ func TestRefusals(t *testing.T) {
 }
 
 func TestLackingPrivilege(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	role := "migrator_" + testenv.SlotName(t, config.ConnString())
@@ -558,7 +558,7 @@ func TestUpCallsNoFunctionsOfOthers(t *testing.T) {
 
 // Somebody reads the table for long, such as pg_dump. Whoever inserts must not wait for that, too.
 func TestInsertsWhileUpWaitsForALock(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	config, conn := newDatabase(t)
 	execute(t, conn, `create table events (id uuid primary key default gen_random_uuid(), aggregate_type text, event_type text, payload jsonb)`)

@@ -320,7 +320,7 @@ func TestStatus(t *testing.T) {
 
 // NATS that does not answer is one line of the status.
 func TestStatusWithoutNATS(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	d.nats.Stop()
@@ -621,7 +621,7 @@ func TestDropLeavesWhatIsShared(t *testing.T) {
 // Status, retry, park and replay live on what deploy/postgres/roles.sql grants the
 // relay; what a role may not, it is told.
 func TestCommandsLeastPrivilege(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setupOn(t, testenv.SeasonedPostgres(t, nil))
 	testenv.GrantRoles(t, d.url, "OUTBOX_RETRY_ATTEMPTS")
@@ -688,7 +688,7 @@ func (d *desk) ids(n uint64) (ids []string) {
 // The commands and the real relay: what a replay and a retry ask for is published
 // once, in order, and an event that was parked by hand no longer halts the relay.
 func TestCommandsMoveTheRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	r := d.relay("OUTBOX_ON_REJECT=halt")

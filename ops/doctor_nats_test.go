@@ -169,7 +169,7 @@ func TestDoctorOfStreams(t *testing.T) {
 
 // A stream that the checkpoint knows and that is gone, or was made again.
 func TestDoctorOfALostStream(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	r := d.relay()

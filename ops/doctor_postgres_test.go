@@ -156,7 +156,7 @@ func TestDoctorBeforeTheFirstRun(t *testing.T) {
 
 // What has happened since a relay ran: what the next start fixes is a warning.
 func TestDoctorAfterARun(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const remade = `begin; drop publication outbox_relay; create publication outbox_relay for table events with (publish = 'insert', publish_via_partition_root = true); commit`
 	d := setup(t)
@@ -387,7 +387,7 @@ func TestDoctorCompilesNoStatement(t *testing.T) {
 
 // The command: its exit codes, and its text.
 func TestDoctorCommand(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	code, out := d.command("doctor")

@@ -68,7 +68,7 @@ func TestWaitForALockIsNoStall(t *testing.T) {
 // An outage is no stall, however long: a restart does not fix it. The relay is
 // not ready meanwhile, and says why.
 func TestOutagesAreNoStall(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)
@@ -103,7 +103,7 @@ func TestOutagesAreNoStall(t *testing.T) {
 
 // With rows, events wait for the rest of their transaction. A restart would only read it again.
 func TestEventsThatAwaitTheirCommitAreNoStall(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)

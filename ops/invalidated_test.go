@@ -10,7 +10,7 @@ import (
 // A slot that Postgres has invalidated is not ok, and the advice is about the setting by
 // which it did: the one that bounds idle slots from 18 on, and the one that bounds WAL.
 func TestSlotIsInvalidated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"min_wal_size": "32MB", "max_wal_size": "32MB"}))
 	r := d.relay()

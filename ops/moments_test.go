@@ -165,7 +165,7 @@ func TestParkedByHandAndPublished(t *testing.T) {
 // The status page is open to whoever reaches it, and logs are read by many: neither has payloads, also if Postgres reports a
 // whole row.
 func TestRefusalsWithoutPayload(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	port := testenv.FreePort(t)

@@ -27,7 +27,7 @@ func editSink(c *relay.Config, edit func(*sink.Config)) {
 // A standby that could not take over is not ready, and says why: a rolling update
 // would end the relay that works. It leaves everything as it is.
 func TestStandbyThatCouldNotTakeOver(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	e := newEndsOn(t, testenv.SeasonedPostgres(t, nil))
 	first := serve(t, e.config())
@@ -75,7 +75,7 @@ func TestStandbyThatCouldNotTakeOver(t *testing.T) {
 
 // It looks again and again, and is ready again when what was wrong is right.
 func TestStandbyLooksAgain(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEndsOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_wal_senders": "3"}))

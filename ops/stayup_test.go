@@ -11,7 +11,7 @@ import (
 
 // A relay that stays up never asks for a restart. It replaces a stalled session itself, once.
 func TestStalledSidecarStaysHealthy(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)

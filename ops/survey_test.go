@@ -9,7 +9,7 @@ import (
 
 // A survey reads Postgres. If it is asked for before the record is written, the problem stays hidden until the next one.
 func TestSurveyIsAskedForAfterTheRecord(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, c := range []struct{ name, cause, lockedTable, records string }{
 		{"parked", `insert into events (aggregate_type, event_type, payload, headers) values ('order', 'placed', '{}', '{"Nats-Rollup": "all"}')`,

@@ -43,7 +43,7 @@ func (e *ends) lockTable(t *testing.T, table string) (release func()) {
 
 // A record that takes long shows long before it is a stall.
 func TestSlowRecordIsToldBeforeItIsAStall(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
@@ -92,7 +92,7 @@ func TestLongHousekeepingIsTold(t *testing.T) {
 
 // A restart that has not helped is not asked for again; one that has may.
 func TestRestartThatDoesNotHelpIsNotRepeated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	e := newEnds(t)

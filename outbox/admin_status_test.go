@@ -123,7 +123,7 @@ func TestStatusCostIsFlat(t *testing.T) {
 // Rows that wait since an outage are found however many there are, and a few
 // among many exactly.
 func TestCensus(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	requireAbout := func(what string, got, want, off int64) {
@@ -165,7 +165,7 @@ func TestCensus(t *testing.T) {
 
 // A partitioned table is counted like one in one piece.
 func TestCensusOfAPartitionedTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.exec(`create table parts (like events) partition by range (id)`)

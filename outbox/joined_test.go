@@ -14,7 +14,7 @@ import (
 
 // What is wrong with a further table is said of that table.
 func TestFaultOfAnotherTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for sql, want := range map[string]string{
 		``: ``,

@@ -539,7 +539,7 @@ func (k *keeper) insert() []byte {
 // also while nobody reads: before Run, when a start matches a long tail of the stream, and behind it, when
 // the last events are recorded.
 func TestWalsenderHearsWhileNobodyReads(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setup(t)
 	s := b.started()
 	hears := func(when string) {

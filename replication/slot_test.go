@@ -51,7 +51,7 @@ func TestCreateSlotWaits(t *testing.T) {
 }
 
 func TestCreateSlotFails(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, map[string]string{"max_replication_slots": "2"}) // one is another tool's
 	b := setupOn(t, cluster)

@@ -54,7 +54,7 @@ func serveWith(t *testing.T, n int, limits string) *testenv.NATSServer {
 // What only a change of the configuration helps ends the relay, with the variable that helps. TryCreate says
 // it beforehand in the same words, and creates nothing; cured, both find nothing wrong.
 func TestCreateUnderLimits(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		limits string

@@ -132,7 +132,7 @@ func TestLateCopiesOfAnEarlierSession(t *testing.T) {
 // to other places. It waits until they can't land any more: one would fit the place of another, and
 // the event would be stored twice.
 func TestLateCopiesBehindMessagesOfOthers(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const events = 5
 	server := testenv.NATS(t, testenv.NATSOptions{})

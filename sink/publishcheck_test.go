@@ -17,7 +17,7 @@ import (
 // The test runs on the oldest and the newest supported nats-server. The expected results differ because only the newest has
 // message tracing. To use tracing, the user also needs permission for the trace report.
 func TestPublishCheckReachesNoSubscriber(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const (
 		allowed   = "allowed"

@@ -57,7 +57,7 @@ func remote(t *testing.T, secure bool, lines string) (*testenv.Network, *testenv
 // On a link on which bytes move, an event takes the time that it needs, and those around it, too: no
 // connection is lost, and nothing is sent twice.
 func TestSlowLink(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, secure := range map[string]bool{"plain": false, "TLS": true} {
 		t.Run(name, func(t *testing.T) {
@@ -112,7 +112,7 @@ func sized(i, size int) *event.Event {
 
 // A start and a resync read messages from the stream. A large one takes the time that it needs.
 func TestLargeAnswerOnASlowLink(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	network, _, config := remote(t, false, "")
 	client := connectTo(t, config)
@@ -135,7 +135,7 @@ func TestLargeAnswerOnASlowLink(t *testing.T) {
 // A server that has stopped is noticed although its kernel still takes what is sent, and so is a link on
 // which nothing moves.
 func TestDeadConnection(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, end := range map[string]func(*testing.T, *testenv.Network, *testenv.Process) (resume func()){
 		"frozen server": func(_ *testing.T, _ *testenv.Network, s *testenv.Process) func() { s.Freeze(); return s.Thaw },
@@ -201,7 +201,7 @@ func (p patient) Rejected(_ context.Context, _ uint64, e *event.Event, reason st
 // The server closes a connection that brings no whole message for too long. The log says what to change
 // there, and the event isn't at fault, however often that happens.
 func TestServerGivesUpASlowLink(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	network, _, config := remote(t, false, `ping_interval: "1s"`)
 	network.Throttle(t, "32kbit", "32kbit")

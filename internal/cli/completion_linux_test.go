@@ -13,7 +13,7 @@ import (
 
 // The shells themselves complete a command and a flag, as they do for a user at a terminal.
 func TestCompletion(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	for shell, start := range map[string]string{"bash": "bash --norc --noprofile -i", "zsh": "zsh -f -i", "fish": "fish --no-config -i"} {
 		t.Run(shell, func(t *testing.T) {
 			testenv.Program(t, shell)

@@ -114,7 +114,7 @@ func (w *watched) requireStuckAt(want uint64, later time.Duration) {
 }
 
 func TestFindStuck(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	for _, version := range testenv.NATSVersions() {
 		t.Run("nats-server "+version, func(t *testing.T) {
 			server := testenv.NATSProcesses(t, testenv.NATSBinary(t, version), 1)[0]

@@ -19,7 +19,7 @@ const firstStableSchema = 11
 
 // The exported Go API outside internal/ has no incompatible change since any release that promised it.
 func TestExportedAPIStays(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	current := loadExportedAPI(t, "../../..")
 	for _, release := range testenv.ReleasesToBuild() {
@@ -37,7 +37,7 @@ func TestExportedAPIStays(t *testing.T) {
 
 // An internal package whose type is in an exported signature can never move, since apidiff compares paths.
 func TestExportedAPINamesFewInternalPackages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	want := []string{"charset", "fault", "mapping", "problem", "rowversion", "streamview"}
 	named := map[string]bool{}
 	notePackage := func(p *types.Package) string {

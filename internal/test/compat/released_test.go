@@ -26,7 +26,7 @@ func TestReleasedInterfaceStays(t *testing.T) {
 
 // Each release really offered the entries of its list.
 func TestListsMatchReleases(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	for _, release := range testenv.ReleasesToBuild() {
 		t.Run(release.Commit, func(t *testing.T) {

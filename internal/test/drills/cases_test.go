@@ -48,7 +48,7 @@ func (d *drill) requireRecovery(report string) {
 }
 
 func TestRefusalsLeaveTheStreamToItsOwner(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := publishOnce(t, "dump-other-cluster")
 	original := d.cluster
 	restore := d.backUpPostgres()
@@ -68,7 +68,7 @@ func TestRefusalsLeaveTheStreamToItsOwner(t *testing.T) {
 }
 
 func TestBackupOfNATSFromBeforeAMove(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := publishOnce(t, "dump-other-cluster,nats-backup")
 	restoreNATS := d.backUpNATS()
 	d.backUpPostgres()()
@@ -81,7 +81,7 @@ func TestBackupOfNATSFromBeforeAMove(t *testing.T) {
 }
 
 func TestLossIsRecordedAfterOthersHaveRefilledTheStream(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := publishOnce(t, "nats-backup")
 	kept := len(d.events)
 	restore := d.backUpNATS()
@@ -117,7 +117,7 @@ func TestDumpUndoesEvents(t *testing.T) {
 
 // The checkpoint is behind the stream, and the emitted events there have no rows. That is no sign of a restore.
 func TestCrashUndoesNothing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := publishOnce(t, "emit,work-queue")
 	d.startRelay()
 	holder, err := pgx.Connect(t.Context(), d.cluster.URL("postgres"))
@@ -136,7 +136,7 @@ func TestCrashUndoesNothing(t *testing.T) {
 }
 
 func TestDropFreesACopyInTheSameCluster(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	d := publishOnce(t, "own")
 	d.exec(`create database preview template postgres`)
 	d.env["OUTBOX_POSTGRES_URL"] = d.cluster.URL("preview")

@@ -99,7 +99,7 @@ func requireWords(t testing.TB, text string, words ...string) {
 // A dump without privileges doesn't have what migrate has revoked either. In the copy, too, nobody but the roles that need it
 // can have events published.
 func TestDumpLetsNobodyElseEmit(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	copied := b.dumped()
@@ -123,6 +123,7 @@ func (b *bundle) requireClosed() {
 // A dump is restored in another cluster while the relay of the first one runs. The other one takes the
 // stream over: it has each event once, and the first relay stops. Then the new cluster is given up.
 func TestAdoptADump(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -197,7 +198,7 @@ func TestAdoptWithDelete(t *testing.T) {
 
 // Rows don't show what was published. So the copy must be made behind a clean stop.
 func TestAdoptWithKeep(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -219,7 +220,7 @@ func TestAdoptWithKeep(t *testing.T) {
 
 // The command is killed in each of its steps, and repeated.
 func TestAdoptIsKilled(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -246,7 +247,7 @@ func TestAdoptIsKilled(t *testing.T) {
 
 // What can't be adopted is refused by name.
 func TestAdoptRefuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -280,7 +281,7 @@ func TestAdoptRefuses(t *testing.T) {
 // The new cluster has got the tables by a subscription, which still runs: its rows would be published
 // twice.
 func TestAdoptASubscription(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
@@ -347,6 +348,7 @@ func TestAdoptAnUpgrade(t *testing.T) {
 
 // The stream is gone, and a mirror of it has taken its place, with the same sequences.
 func TestAdoptAMirror(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -418,7 +420,7 @@ func TestRestoredStream(t *testing.T) {
 
 // An outbox whose last events were emitted has no rows for them. It can be moved all the same, as docs/moving.md says.
 func TestAdoptAfterEmittedEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -445,7 +447,7 @@ func TestAdoptAfterEmittedEvents(t *testing.T) {
 
 // Nor do the messages of a replay have the ids of rows: they are called <id>:<run>.
 func TestAdoptAfterAReplay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -468,6 +470,7 @@ func TestAdoptAfterAReplay(t *testing.T) {
 // docs/moving.md, "To a new stream": what the first relay has published is not in the second stream, too. wait waits for a row
 // that was locked when its event was published.
 func TestNewStreamWhileARowIsLocked(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

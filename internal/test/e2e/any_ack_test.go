@@ -14,7 +14,7 @@ import (
 )
 
 func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, prefix := range map[string]string{"plain": "events", "mapped": "shop"} {
 		t.Run(name, func(t *testing.T) {
@@ -39,7 +39,7 @@ func TestAnyStreamWithEventsThatNobodyWants(t *testing.T) {
 }
 
 func TestAnyStreamThatIsMappedAndFull(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b, poller := setupTopology(t, topologies["mapped"])
 	b.declareStream(jetstream.StreamConfig{Subjects: []string{"shop.>"}, MaxMsgs: 1, Discard: jetstream.DiscardNew})
 	_, err := poller.Publish(t.Context(), "events.poller", nil)
@@ -69,7 +69,8 @@ func TestInitAsksAboutInterest(t *testing.T) {
 
 // The commands, a spare and a crash, where no lookup finds the stream.
 func TestAnyStreamKnownOnlyByItsAcks(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "publish-only")
 	t.Parallel()
 	for _, name := range []string{"mapped", "imported", "publish-only"} {
 		t.Run(name, func(t *testing.T) {
@@ -109,7 +110,7 @@ func TestAnyStreamKnownOnlyByItsAcks(t *testing.T) {
 }
 
 func TestAnyStreamNeedsItsInbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b, _ := setupTopology(t, topologies["publish-only"])
 	b.declareStream(jetstream.StreamConfig{})
 	delete(b.env, "OUTBOX_NATS_INBOX_PREFIX")
@@ -121,7 +122,7 @@ func TestAnyStreamNeedsItsInbox(t *testing.T) {
 }
 
 func TestAnyStreamWaitsWhileConsumersAreDenied(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
 	b.declareWorker("EVENTS", "")
 	deny := func(subjects ...string) {
@@ -137,7 +138,7 @@ func TestAnyStreamWaitsWhileConsumersAreDenied(t *testing.T) {
 }
 
 func TestAnyStreamParksWhatCutsTheLink(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	way := topologies["leaf with a domain"]
 	way.config += "\nmax_payload: 65536"
 	b, _ := setupTopology(t, way)
@@ -153,7 +154,7 @@ func TestAnyStreamParksWhatCutsTheLink(t *testing.T) {
 }
 
 func TestAnyStreamParksALongSubject(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b, _ := setupTopology(t, topology{config: "max_control_line: 400"})
 	b.declareStream(jetstream.StreamConfig{})
 	b.streaming()

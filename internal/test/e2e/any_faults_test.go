@@ -15,7 +15,7 @@ import (
 // These tests are for the faults that the fault suite doesn't cover with OUTBOX_STREAM_MODE=any.
 
 func TestAnyStreamRepeatsAfterTheDuplicateWindow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Subjects: []string{"events.>", "probe"}, Duplicates: 100 * time.Millisecond})
 	ids := b.crashAfter(b.streaming(), 3)
 	// Once the stream has stored a later id twice, it has forgotten the events' ids, too.
@@ -31,7 +31,7 @@ func TestAnyStreamRepeatsAfterTheDuplicateWindow(t *testing.T) {
 }
 
 func TestAnyStreamRepeatsNoRemovedMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy, Duplicates: time.Hour})
 	ids := b.crashAfter(b.streaming(), 3)
 	b.must(b.stream().DeleteMsg(t.Context(), 3))
@@ -44,7 +44,7 @@ func TestAnyStreamRepeatsNoRemovedMessage(t *testing.T) {
 }
 
 func TestAnyStreamAfterALostSlot(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	unmarked := b.crashAfter(b.streaming(), 3)
 	b.must(b.stream().Purge(t.Context()))
@@ -57,7 +57,7 @@ func TestAnyStreamAfterALostSlot(t *testing.T) {
 }
 
 func TestAnyStreamStopsAtFaultsOfTheDatabase(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for says, statement := range map[string]string{
 		"has no column payload": `alter table events rename column payload to other`,
@@ -74,7 +74,7 @@ func TestAnyStreamStopsAtFaultsOfTheDatabase(t *testing.T) {
 }
 
 func TestAnyStreamPublishesDeferredEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	withoutSlot := b.emitMany(2)
 	b.streaming()
@@ -85,7 +85,7 @@ func TestAnyStreamPublishesDeferredEvents(t *testing.T) {
 }
 
 func TestAnyStreamMarksALockedRowLater(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	earlier := b.pastRun(1)
 	locked := b.insert(1)
@@ -102,7 +102,7 @@ func TestAnyStreamMarksALockedRowLater(t *testing.T) {
 }
 
 func TestAnyStreamParksAnIllegalHeader(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	b.streaming()
 	b.requireFailed(b.insertRow(`'{"Nats-Msg-Id": "mine"}'`, `'1'`), "is reserved")
@@ -110,7 +110,7 @@ func TestAnyStreamParksAnIllegalHeader(t *testing.T) {
 }
 
 func TestAnyStreamStoresAReusedID(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour})
 	b.streaming()
 	b.exec(`alter table events disable trigger on_events_create`)
@@ -124,7 +124,7 @@ func TestAnyStreamStoresAReusedID(t *testing.T) {
 
 // The clone is a restored snapshot, so its event has the id of the original's second one.
 func TestAnyStreamGetsTheEventsOfAClone(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
@@ -159,7 +159,7 @@ const terminateRelayBackends = `select pg_terminate_backend(pid) from pg_stat_ac
 
 // The frozen relay has events that it hasn't recorded, and others that it hasn't read from its socket.
 func TestAnyStreamResumesAfterATakeover(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour})
 	first := b.streaming()
 	release := b.holdRecording()
@@ -189,7 +189,7 @@ func TestAnyStreamResumesAfterATakeover(t *testing.T) {
 
 // The test plays a slow network: it keeps a copy from a relay that is then killed, and delivers it after a newer event.
 func TestAnyStreamGetsALateCopy(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t)
 	copies := b.subscribeToEvents()
 	r := b.streaming()
@@ -206,7 +206,7 @@ func TestAnyStreamGetsALateCopy(t *testing.T) {
 }
 
 func TestAnyStreamSendsARowThatChangesBeforeItsMark(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "time")
 	f.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
 	r := f.streaming()
@@ -227,14 +227,14 @@ func TestAnyStreamSendsARowThatChangesBeforeItsMark(t *testing.T) {
 }
 
 func TestAnyStreamWithFaultyTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupOwnTenants(t)
 	b.useAnyStream(jetstream.StreamConfig{Duplicates: time.Hour})
 	testFaultyTables(b)
 }
 
 func TestAnyStreamWaitsForAPrivilegeOrLogin(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
@@ -261,12 +261,12 @@ func TestAnyStreamWaitsForAPrivilegeOrLogin(t *testing.T) {
 }
 
 func TestAnyStreamConfirmsNoRefusedOutcome(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testRefusedOutcomes(t, setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour}))
 }
 
 func TestAnyStreamMarksARefusingRowLater(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour})
 	r := b.streaming()
 	obstacle := obstacles["a trigger raises"]
@@ -281,12 +281,12 @@ func TestAnyStreamMarksARefusingRowLater(t *testing.T) {
 }
 
 func TestAnyStreamParksAnUnprintableRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testUnprintableRow(t, setupAny(t, jetstream.StreamConfig{Duplicates: time.Hour}), false)
 }
 
 func TestAnyStreamParksAnIllegalEncoding(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const encoding = "WIN1252"
 	b := setupEncoded(t, encoding)
@@ -299,7 +299,7 @@ func TestAnyStreamParksAnIllegalEncoding(t *testing.T) {
 }
 
 func TestAnyStreamReleasesNoCommit(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, standby := setupStoppedStandby(t)
@@ -308,7 +308,7 @@ func TestAnyStreamReleasesNoCommit(t *testing.T) {
 }
 
 func TestAnyStreamBackfillsSkippedEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		says       string
@@ -345,8 +345,8 @@ func TestAnyStreamBackfillsSkippedEvents(t *testing.T) {
 
 // The stream's limit stops each request halfway, and the relay is killed there.
 func TestAnyStreamKilledInARetryOrReplay(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	b := setupAny(t, jetstream.StreamConfig{MaxMsgSize: 10, Duplicates: time.Hour})
 	r := b.streaming()
 	ids := b.insert(4)
@@ -372,7 +372,7 @@ func TestAnyStreamKilledInARetryOrReplay(t *testing.T) {
 }
 
 func TestAnyStreamWaitsForAFullAccount(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	limitStorage := func(bytes int64) {
 		limits := map[string]server.JetStreamAccountLimits{"": {MaxMemory: -1, MaxStore: bytes}}
@@ -388,7 +388,7 @@ func TestAnyStreamWaitsForAFullAccount(t *testing.T) {
 }
 
 func TestAnyStreamStopsWhileRunning(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for says, statements := range map[string]string{
 		"column payload": `alter table events disable trigger on_events_create;
@@ -409,7 +409,7 @@ func TestAnyStreamStopsWhileRunning(t *testing.T) {
 
 // The first event of a stream, and the first of outbox_emit, make the recorder read the checkpoint before it writes it.
 func TestCheckpointDeletedBeforeTheFirstEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	r := b.streaming()
 	b.runToEnd(0, "wait")

@@ -15,7 +15,7 @@ func setupSkipping(t *testing.T, variables ...string) followed {
 }
 
 func TestAnyStreamDoesNotWaitForTheRecordOfASkip(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, skip := range map[string]string{"marked": "sent = now()", "postponed": "due = 'infinity'"} {
 		t.Run(name, func(t *testing.T) {
@@ -32,7 +32,7 @@ func TestAnyStreamDoesNotWaitForTheRecordOfASkip(t *testing.T) {
 }
 
 func TestRowIsPendingAgainBeforeItsSkipIsRecorded(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupSkipping(t)
 	r := f.streaming()
 	release := f.holdRecording()
@@ -45,7 +45,7 @@ func TestRowIsPendingAgainBeforeItsSkipIsRecorded(t *testing.T) {
 
 // If c had overtaken b before the crash, it would be sent again after b, so that the aggregate ends with its newest event.
 func TestCrashAfterAPostponedRowRepeatsNothing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupSkipping(t)
 	r := f.streaming()
 	release := f.holdRecording()

@@ -103,7 +103,7 @@ func TestAnyStreamBackfillsHaveTheirOwnIDs(t *testing.T) {
 }
 
 func TestAnyStreamEndsWithTheLastEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Retention: jetstream.WorkQueuePolicy})
 	ids := b.crashAfter(b.streaming(), 3)
 	b.consume(1)
@@ -150,7 +150,7 @@ func TestAnyStreamInTheCommands(t *testing.T) {
 }
 
 func TestAnyStreamPassesAnEventParkedByHand(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Retention: jetstream.InterestPolicy})
 	_, err := b.js.CreateConsumer(t.Context(), "EVENTS", jetstream.ConsumerConfig{Durable: "orders", FilterSubject: "events.order.>"})
 	b.must(err)
@@ -172,7 +172,7 @@ func TestAnyStreamPassesAnEventParkedByHand(t *testing.T) {
 
 // Only the rows show that other subjects have a stream.
 func TestAnyStreamParksSubjectsWithoutOne(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	g := setupTextbook(t, `; alter table box add topic text`, "SUBJECT={topic>}", "STREAM_MODE=any")
 	g.declareStream(orderStream)
@@ -186,7 +186,7 @@ func TestAnyStreamParksSubjectsWithoutOne(t *testing.T) {
 }
 
 func TestAnyStreamRetriesWhatItsStreamRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{MaxMsgSize: 2000, MaxMsgs: 2, Discard: jetstream.DiscardNew})
 	r := b.streaming("RETRY_ATTEMPTS=1", "RETRY_BACKOFF=1s")
 	large := b.insertRow("'{}'", "to_jsonb(repeat('x', 3000))")
@@ -203,7 +203,7 @@ func TestAnyStreamRetriesWhatItsStreamRefused(t *testing.T) {
 }
 
 func TestAnyStreamInMemoryComesBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	inMemory := jetstream.StreamConfig{Storage: jetstream.MemoryStorage}
 	b := setupAny(t, inMemory)
 	r := b.streaming()
@@ -220,7 +220,7 @@ func TestAnyStreamInMemoryComesBack(t *testing.T) {
 }
 
 func TestAnyStreamWithSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
 	b.useAnyStream(jetstream.StreamConfig{})
@@ -233,7 +233,7 @@ func TestAnyStreamWithSeveralTables(t *testing.T) {
 }
 
 func TestStreamModeChangesInARollingUpdate(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t)
 	r := b.streaming("STREAM_MODE=own")
 	want := b.insert(200)
@@ -254,7 +254,7 @@ func TestStreamModeChangesInARollingUpdate(t *testing.T) {
 }
 
 func TestStreamModeAfterACrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t)
 	ids := b.crashAfter(b.streaming("STREAM_MODE=own"), 3)
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
@@ -280,7 +280,7 @@ func TestStreamModeAfterACrash(t *testing.T) {
 }
 
 func TestAnyStreamAdoptsOnlyTheCheckpoint(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{})
 	want := append(b.pastRun(3), b.insert(2)...)
 	config := b.stream().CachedInfo().Config
@@ -312,7 +312,7 @@ func TestDevWithAnyStream(t *testing.T) {
 }
 
 func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	small := billStream
 	small.MaxMsgs = 1
 	b := setupAny(t, orderStream, small)
@@ -334,7 +334,7 @@ func TestAnyStreamReplayChecksOnlyItsStreams(t *testing.T) {
 
 // Before the first start, one new row among random ids has no stream.
 func TestAnyStreamIsFoundByTheRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id uuid primary key default gen_random_uuid(), topic text, payload text default '{}', sent timestamptz)`,
 		"COLUMN_PUBLISHED_AT=sent", "SUBJECT={topic>}")
@@ -352,7 +352,7 @@ func TestAnyStreamIsFoundByTheRows(t *testing.T) {
 
 // With replicas, nats-server 2.10 keeps the id of a message that it has refused, and then answers "duplicate".
 func TestAnyStreamTakesNoDuplicateWithoutASequence(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	b := setupAny(t)
 	node := testenv.NATSProcesses(t, testenv.NATSBinary(t, "v2.10.27"), 3)[0]

@@ -29,7 +29,7 @@ func (g guest) requireIDs(ids string) []message {
 }
 
 func TestAsIsStatuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	const insert = `insert into box (state) values ('Done'), ('pending'), ('Again'), (null)`
 	g := setupTextbook(t, insert)
 	g.migrate()
@@ -48,7 +48,7 @@ func TestAsIsStatuses(t *testing.T) {
 }
 
 func TestAsIsHousekeeping(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box (state, sent) select 'Done', '2020-01-01' from generate_series(1, 450)`, "RETENTION=1h", "RETRY_BACKOFF=1s")
 	g.migrate()
 	g.exec(`insert into box default values`)
@@ -60,7 +60,7 @@ func TestAsIsHousekeeping(t *testing.T) {
 }
 
 func TestAsIsLockedRowsAndHalt(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box (meta) values (null), (`+badHeaders+`)`, "STATUS_FAILED=Bad")
 	g.migrate()
 	g.expect(1, "park 2", "run", "ON_REJECT=halt")
@@ -77,7 +77,7 @@ func TestAsIsLockedRowsAndHalt(t *testing.T) {
 }
 
 func TestAsIsColumnsChangeUnderTheRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `create type state as enum ('New', 'Again', 'Sent', 'Done')`)
 	g.migrate()
 	g.streaming()
@@ -95,7 +95,7 @@ func TestAsIsColumnsChangeUnderTheRelay(t *testing.T) {
 
 // A row in WAL lacks a column that was added, and configured, later.
 func TestAsIsPayloadColumnIsAdded(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "", "PAYLOAD_COLUMNS=id")
 	g.migrate()
 	g.streaming().Terminate()
@@ -107,7 +107,7 @@ func TestAsIsPayloadColumnIsAdded(t *testing.T) {
 }
 
 func TestAsIsSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all); insert into t1.box (id) values (1)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}")
 	g.migrate()
 	g.streaming()
@@ -123,7 +123,7 @@ func TestAsIsSeveralTables(t *testing.T) {
 }
 
 func TestAsIsPrintedMigration(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "", `SCHEMA="it's $$ {ours}"`)
 	writer := g.role + "w"
 	g.exec("create role " + writer)
@@ -137,7 +137,7 @@ func TestAsIsPrintedMigration(t *testing.T) {
 }
 
 func TestAsIsSwitchNeedsADrop(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `alter table box add aggregate_type text, add event_type text`)
 	managed := append(slices.Clone(managedLayout), g.asOwner())
 	g.expect(1, "outbox-relay init", "migrate", append(managed, "COLUMN_HEADERS=")...)
@@ -156,7 +156,7 @@ func TestAsIsSwitchNeedsADrop(t *testing.T) {
 }
 
 func TestAsIsAdoptADump(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box (meta) values (null), (`+badHeaders+`)`)
 	g.env = g.with(g.asOwner())
 	g.expect(0, "", "migrate")
@@ -170,7 +170,7 @@ func TestAsIsAdoptADump(t *testing.T) {
 }
 
 func TestOldRowsStopTheFirstRun(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box (sent) values (now()), (null)`)
 	g.migrate()
 	g.expect(1, "OUTBOX_BACKFILL=true", "doctor")
@@ -181,7 +181,7 @@ func TestOldRowsStopTheFirstRun(t *testing.T) {
 }
 
 func TestOtherPublisherIsReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	g.serveMetrics()
@@ -209,7 +209,7 @@ func TestDoctorChecksTheMapping(t *testing.T) {
 
 // The table has added columns, and NULL in each column that allows it.
 func TestNullColumns(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `alter table box add aggregate_type text, add event_type text, add created_at timestamptz, add page text, add edge text`, managedLayout...)
 	g.expect(0, "", "migrate --grant-relay "+g.role+" --grant-writer "+g.role, g.asOwner())
 	g.exec(`set role ` + g.role + `; insert into box (id, meta) values (default, null), (7, ` + badHeaders + `); reset role`)

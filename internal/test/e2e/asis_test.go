@@ -186,6 +186,7 @@ func (s shape) testLifeCycle(g guest) {
 
 // A time that can't be null in the application, such as Go's time.Time, is written as a placeholder.
 func TestPlaceholderTimeIsPending(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	const insert = `insert into box (sent_at) select unnest('{0001-01-01, epoch, 9999-12-31, -infinity, infinity, now}'::timestamptz[])`
 	g := setupGuest(t, `create table box (id serial primary key, body json default '{}', sent_at timestamptz not null default 'epoch'); `+insert,

@@ -31,7 +31,8 @@ const accept = "adopt --skip-missed"
 // and, once that is fixed, that something may be missing. What was skipped
 // stays pending.
 func TestPublicationChangedWhileRunning(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts left out")
 	t.Parallel()
 	for _, c := range []struct {
 		name, change string
@@ -109,7 +110,8 @@ func TestPublicationMadeAgainWhileRunning(t *testing.T) {
 
 // The slot can't be read past the drop, and is replaced. Its earlier events have no row from which to publish them later.
 func TestEventsBeforeADroppedPublicationArePublished(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own")
 	t.Parallel()
 	boardCase{}.runInEachMode(t, func(t stage) {
 		b := t.useMode(setupFresh(t))
@@ -141,7 +143,7 @@ func (b *bundle) ids() []string {
 // What does not matter to the message may change under a running relay, and
 // what does is read by its name.
 func TestTableAlteredWhileRunning(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -192,6 +194,7 @@ func TestTableAlteredWhileRunning(t *testing.T) {
 }
 
 func TestPublicationExtendedBeneathARunningRelay(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -213,7 +216,7 @@ func TestPublicationExtendedBeneathARunningRelay(t *testing.T) {
 // relay ends by its name, and with the name back what was inserted meanwhile is
 // delivered, since the row still has it.
 func TestNeededColumnRenamedWhileRunning(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, column := range []string{"payload", "event_type", "status", "created_at"} {
 		t.Run(column, func(t *testing.T) {
@@ -243,7 +246,7 @@ func TestNeededColumnRenamedWhileRunning(t *testing.T) {
 // A column that the table may lack is not taken for missing when it has another
 // name: the message would come without it.
 func TestColumnThatMayBeMissingRenamedWhileRunning(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -271,6 +274,7 @@ func TestColumnThatMayBeMissingRenamedWhileRunning(t *testing.T) {
 
 // Without its id an event can't be told from others: the slot stops before it.
 func TestIDRenamedWhileRunning(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -293,6 +297,7 @@ func TestIDRenamedWhileRunning(t *testing.T) {
 // A table that moves to another name takes its events along; the relay has to be
 // told.
 func TestTableRenamedWhileRunning(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -315,6 +320,7 @@ func TestTableRenamedWhileRunning(t *testing.T) {
 // Two outboxes in one database, each with its own table, slot, publication and
 // stream, side by side.
 func TestTwoOutboxesInOneDatabase(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	second := []string{"TABLE=billing.events", "SLOT=" + b.slot() + "_billing", "PUBLICATION=billing", "STREAM=BILLING", "SUBJECT=billing.{event_type}"}

@@ -97,6 +97,7 @@ func TestRowsThatNoMessageCanCarry(t *testing.T) {
 // An id that cannot be in a header, or that begins or ends with what readers
 // trim, is no id of a message.
 func TestIDsThatNoMessageCanCarry(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -116,6 +117,7 @@ func TestIDsThatNoMessageCanCarry(t *testing.T) {
 
 // A subject longer than the server's line would close the connection for good.
 func TestSubjectTooLong(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	subject, columns := "SUBJECT=events", make([]string, 20)
@@ -146,6 +148,7 @@ func TestSubjectTooLong(t *testing.T) {
 // looked, is parked in its place: the refusal names no event, and the limits that are
 // read after it do.
 func TestStreamTakesLessThanBefore(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -176,6 +179,7 @@ func TestStreamTakesLessThanBefore(t *testing.T) {
 // A server that comes back taking less would close the connection on an event
 // that was on its way.
 func TestServerTakesLessThanBefore(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -243,7 +247,7 @@ func TestHaltBeforeARejectedEvent(t *testing.T) {
 // Halted by the server's answer: what was sent behind the event is refused with
 // it, since it is chained.
 func TestHaltBeforeAnEventThatTheServerRefuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -347,7 +351,7 @@ func TestIDUsedAgainLater(t *testing.T) {
 // Whether a row is still there when its event is recorded is the application's
 // affair: the event was committed, and is delivered.
 func TestRowDeletedBeforeItWasRecorded(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -443,6 +447,7 @@ func TestTransactionsOfAllKinds(t *testing.T) {
 // A row that was born published, such as one that is copied or moved from one
 // partition to another, is no event, and is told.
 func TestInsertedWithAnotherStatus(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

@@ -188,6 +188,7 @@ func TestPostgresAwayAndItsPasswordWrong(t *testing.T) {
 }
 
 func TestNoSuchDatabase(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	address, err := url.Parse(b.url)
@@ -215,7 +216,7 @@ func TestNATSAwayAtStart(t *testing.T) {
 
 // A server that takes the connection and then says nothing holds nobody up.
 func TestSilentServersAtStart(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // the kernel accepts
@@ -305,6 +306,7 @@ func TestColumnIsMissing(t *testing.T) {
 
 // A publication that would skip events is refused, by what is wrong.
 func TestPublicationIsNotUsable(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	const columns = `(id, version, aggregate_type, aggregate_id, event_type, payload, headers, status, created_at)`
@@ -341,6 +343,7 @@ func TestPublicationIsNotUsable(t *testing.T) {
 }
 
 func TestUnloggedTable(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`alter publication outbox_relay drop table events; alter table events set unlogged`)
@@ -352,6 +355,7 @@ func TestUnloggedTable(t *testing.T) {
 
 // What is inserted into a child table is in the outbox for whoever reads that, and in no publication.
 func TestTableInheritsFromTheOutbox(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table events_2026 () inherits (events)`)
@@ -361,6 +365,7 @@ func TestTableInheritsFromTheOutbox(t *testing.T) {
 }
 
 func TestSlotIsNotTheRelays(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	slot := b.slot()
@@ -384,7 +389,7 @@ func TestSlotIsNotTheRelays(t *testing.T) {
 
 // A second service of the cluster with the first one's slot is no standby of it.
 func TestSlotOfAnotherDatabase(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b, other := setup(t), setup(t)
 	requireRefusal := func() {
@@ -400,7 +405,7 @@ func TestSlotOfAnotherDatabase(t *testing.T) {
 }
 
 func TestRelayThatStandsByLeavesAtOnce(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	first := b.streaming()
@@ -414,7 +419,7 @@ func TestRelayThatStandsByLeavesAtOnce(t *testing.T) {
 
 // Who holds the slot need not be a relay.
 func TestSlotHeldByAnotherProgram(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.requireWorks()
@@ -445,7 +450,8 @@ func TestSlotHeldByAnotherProgram(t *testing.T) {
 // A slot that is gone, or whose WAL is, is recreated, and what it has lost comes
 // from the table; with keep the rows don't tell what was published.
 func TestSlotIsLost(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "gone mark")
 	t.Parallel()
 	for _, how := range []string{"gone", "invalidated"} {
 		for _, mode := range []string{"mark", "delete", "keep"} {

@@ -16,6 +16,7 @@ import (
 // Each kind of stream that can't keep the promise ends the relay by name, with
 // what to do, and before it has made a slot or published anything.
 func TestStreamsThatCannotKeepThePromise(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	early := b.insert(1)
@@ -113,6 +114,7 @@ func TestStreamOfAnotherRelay(t *testing.T) {
 // What becomes of the stream under a running relay is seen at the next trouble,
 // and publishing stops before anything is lost.
 func TestStreamChangedWhileRunning(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -130,6 +132,7 @@ func TestStreamChangedWhileRunning(t *testing.T) {
 
 // Subjects that are taken away for a while cost time, and no event.
 func TestSubjectsTakenAwayWhileRunning(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -215,7 +218,7 @@ func TestStreamIsMadeAgain(t *testing.T) {
 // nats-server before August 2026 changes a stream's creation time; here the
 // checkpoint's is changed, which comes to the same.
 func TestStreamSaysAnotherCreationTime(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, emptied := range []bool{false, true} {
 		t.Run(fmt.Sprintf("emptied=%t", emptied), func(t *testing.T) {

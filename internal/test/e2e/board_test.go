@@ -101,7 +101,8 @@ func TestEveryKindHasACase(t *testing.T) {
 }
 
 func TestFaultsShowOnEverySurface(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "interrupted/own")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, c := range boardCases {
@@ -329,7 +330,7 @@ func TestLongTextIsCutInLogAndBoard(t *testing.T) {
 
 // Without its only table in the publication no relay runs, and wait doesn't wait for one.
 func TestWaitFailsWithoutPublication(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

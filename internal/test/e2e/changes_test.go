@@ -206,7 +206,8 @@ func (w *way) replicas() int {
 // While 10,000 events are in flight, something on their way changes, and changes back.
 // Each is stored once and in order, and the first warning names the cause.
 func TestChangesOnTheWay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "replicas")
 	testenv.OneVersion(t)
 	t.Parallel()
 	operator := testenv.NewOperator(t)

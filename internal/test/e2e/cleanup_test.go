@@ -41,7 +41,7 @@ func withParkedRow(t *testing.T, shape string) (guest, *testenv.Relay) {
 
 // The application's cleanup deletes a parked row. status reports that until its remedy is run.
 func TestDeletedParkedRowIsReported(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for shape := range cleanupShapes {
 		t.Run(shape, func(t *testing.T) {
@@ -60,7 +60,7 @@ func TestDeletedParkedRowIsReported(t *testing.T) {
 
 // A new row gets the id of a parked one. It is an event of its own, and the loss of the old one stays reported.
 func TestFailureDoesNotPassToANewRow(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for shape := range cleanupShapes {
 		t.Run(shape, func(t *testing.T) {
@@ -80,7 +80,7 @@ func TestFailureDoesNotPassToANewRow(t *testing.T) {
 
 // The slot doesn't deliver the new row, so the backfill must not take it for the parked one.
 func TestFailureDoesNotHideANewRowFromTheBackfill(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for shape, cleanup := range map[string]string{"mark": "truncate box", "partitions": "delete from box"} {
 		t.Run(shape, func(t *testing.T) {
@@ -97,7 +97,7 @@ func TestFailureDoesNotHideANewRowFromTheBackfill(t *testing.T) {
 
 // An operator has parked an event by hand. That lets a relay that halts pass this event, and no later one with its id.
 func TestParkingDoesNotPassToANewRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "", "ON_REJECT=halt")
 	g.migrate()
 	requireLeaves(t, g.streaming())
@@ -112,7 +112,7 @@ func TestParkingDoesNotPassToANewRow(t *testing.T) {
 
 // Each table has a row 1, and only one of them is replaced. Retention removes the new row, and not the report.
 func TestLostRowOfSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `create schema t1; create table t1.box (like box including all)`, "TABLE=box,t*.box", "SUBJECT=events.{schema}", "RETENTION=1h")
 	g.migrate()
 	r := g.streaming()
@@ -132,7 +132,7 @@ func TestLostRowOfSeveralTables(t *testing.T) {
 
 // Two parked events have the same id and no row, and a third one's row is locked. None takes the record of another.
 func TestKeptEventDoesNotPassToANewRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	r := g.streaming()
@@ -154,7 +154,7 @@ func TestKeptEventDoesNotPassToANewRow(t *testing.T) {
 
 // The relay was away, so it finds the new row when it parks the earlier events.
 func TestReplacedBeforeItIsParked(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "")
 	g.migrate()
 	requireLeaves(t, g.streaming())
@@ -169,6 +169,7 @@ func TestReplacedBeforeItIsParked(t *testing.T) {
 
 // A row can be parked after the command has listed it for a replay. If it is mended, the replay publishes it, which is no loss.
 func TestReplayedParkedRowIsNoLoss(t *testing.T) {
+	testenv.CI(t)
 	g, _ := withParkedRow(t, "mark")
 	g.exec(`update box set meta = null`)
 	g.exec(`select outbox_relay.outbox_relay_ask('box', '{"replay": "run", "ids": ["1"]}')`)

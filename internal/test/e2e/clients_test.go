@@ -69,6 +69,7 @@ func TestCloudEventsSDKReadsEvents(t *testing.T) {
 
 // A consumer that takes one message at a time gets every event that isn't parked.
 func TestHeadersThatLoseEventsAreParked(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -100,6 +101,7 @@ func TestHeadersThatLoseEventsAreParked(t *testing.T) {
 }
 
 func TestCoreSubscriberReplies(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -120,7 +122,7 @@ func TestCoreSubscriberReplies(t *testing.T) {
 }
 
 func TestPublisherOnTheRelaysSubjectsStarvesNothing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -29,7 +29,7 @@ const inLosAngeles = `do $$ begin execute format('alter database %I set timezone
 
 // The settings of init give the same whole message from the table and from the slot, in the order of the inserts, and at the right times.
 func TestInitKeepsEveryColumn(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const trace = "00-11111111111111111111111111111111-2222222222222222-01"
 	insert := func(first, last int) string {
@@ -85,7 +85,7 @@ func TestInitKeepsEveryColumn(t *testing.T) {
 
 // An event that was inserted before the publication had its header column gets it from the row.
 func TestHeaderColumnOfBuiltInTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())
@@ -132,7 +132,7 @@ func TestDomainsChangeNoVerdict(t *testing.T) {
 }
 
 func TestLargeObjectIsRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for kind, variable := range map[string]string{"oid": "PAYLOAD_COLUMNS=id,payload", "text": "COLUMN_PAYLOAD=payload"} {
 		t.Run(kind, func(t *testing.T) {
@@ -168,7 +168,7 @@ func TestSettingNeedsAPrivilege(t *testing.T) {
 }
 
 func TestBackupsAfterMigrate(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id serial primary key, payload text, sent timestamptz)`, "COLUMN_PUBLISHED_AT=sent")
@@ -199,7 +199,7 @@ func TestBackupsAfterMigrate(t *testing.T) {
 
 // Kiritimati is 14 hours ahead of UTC, and Pago Pago 11 behind, so one of them always has another date.
 func TestDateIsDueAtLocalMidnight(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, zone := range []string{"Pacific/Kiritimati", "Pacific/Pago_Pago"} {
 		t.Run(zone, func(t *testing.T) {

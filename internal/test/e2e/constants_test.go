@@ -15,6 +15,7 @@ import (
 
 // The SDK reads a structured event, whether its row comes from a backfill, from WAL, or from a second table.
 func TestConstantsGiveStructuredCloudEvents(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id text primary key, kind text default 'placed', payload jsonb default '{"n": 1}');
@@ -39,7 +40,7 @@ func TestConstantsGiveStructuredCloudEvents(t *testing.T) {
 }
 
 func TestConstantHeaderOfBuiltInTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -52,7 +53,7 @@ func TestConstantHeaderOfBuiltInTable(t *testing.T) {
 }
 
 func TestVerifyAfterConstantHasChanged(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, "", "PAYLOAD_COLUMNS=n,'1':v")
 	g.migrate()
 	g.publishAndStop(func() { g.exec(`insert into box (n) values (1)`) })

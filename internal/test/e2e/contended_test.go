@@ -20,7 +20,8 @@ func setupTally(t *testing.T, shape, timing string, variables ...string) followe
 }
 
 func TestCheckpointAdvancesWhileATriggerWaitsForARow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts")
 	t.Parallel()
 	for name, c := range map[string]struct{ shape, timing, variable string }{
 		"inserts":                   {"time", "", "FOLLOW=inserts"},
@@ -54,7 +55,7 @@ func TestCheckpointAdvancesWhileATriggerWaitsForARow(t *testing.T) {
 
 // After a lost slot, the start itself marks the rows whose messages it finds.
 func TestStartDoesNotWaitForATriggersRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupTally(t, "time", "", "FOLLOW=inserts")
 	f.crashWithUnrecorded(`insert into {} (id, payload) values (1, 'a')`, 1)
 	f.dropSlot()

@@ -124,7 +124,7 @@ var malformedAt = regexp.MustCompile(`(?:message at|after) ([0-9A-F]+/[0-9A-F]+)
 // What flips inside a value (an id, a payload) looks like another value, and
 // nobody can tell but TLS.
 func TestMessagesCutAndFlipped(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()
@@ -194,7 +194,7 @@ func TestMessagesCutAndFlipped(t *testing.T) {
 // A transaction that says that it commits where no WAL is yet leaves no
 // checkpoint there: the next relay would skip every event up to it.
 func TestBeginBeyondTheEndOfWAL(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()
@@ -214,6 +214,7 @@ func TestBeginBeyondTheEndOfWAL(t *testing.T) {
 // A keepalive that names WAL which is not written yet is not confirmed: the slot
 // would skip what is to come.
 func TestKeepaliveBeyondTheEndOfWAL(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	c, through := b.corrupting()

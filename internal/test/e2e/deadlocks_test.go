@@ -80,7 +80,7 @@ func (m migrated) findMigration(name string) testenv.Migration {
 }
 
 func TestOutcomesDeadlockNoMigration(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	const unknownKey = statusMarker + ";FOLLOW=rows"
 	for name, c := range map[string]struct{ create, variables, pending string }{
@@ -120,7 +120,7 @@ func TestOutcomesDeadlockNoMigration(t *testing.T) {
 }
 
 func TestRetentionDeadlocksNoMigration(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	m := setupMigrated(t, migratedPartitionedBox, statusMarker+";COLUMN_CREATED_AT=made;RETENTION=1s", "public.box")
 	m.migrate()
 	m.streaming()
@@ -134,7 +134,8 @@ func TestRetentionDeadlocksNoMigration(t *testing.T) {
 }
 
 func TestCommandsDeadlockNoMigration(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "managed")
 	t.Parallel()
 	for name, variables := range map[string]string{"managed": managedBox, "as it is": statusMarker + ";FOLLOW=rows"} {
 		t.Run(name, func(t *testing.T) {
@@ -157,7 +158,7 @@ func TestCommandsDeadlockNoMigration(t *testing.T) {
 
 // After its first attempt, migrate makes autovacuum leave. It must not keep that lock while it waits for a stronger one.
 func TestMigrateDeadlocksNoMigration(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	m := setupMigrated(t, migratedBox, managedBox, "public.box")
 	var r *testenv.Process
 	m.interleave(testenv.Migration{Name: "fill and alter", First: `update box set payload = ''`, Rest: `alter table box alter payload set not null`},
@@ -171,7 +172,7 @@ func TestMigrateDeadlocksNoMigration(t *testing.T) {
 
 // The outcome of a replay waits for the locked table. Its row was published before, and not by a poller.
 func TestReplayDuringMigrationBlamesNoPoller(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	m := setupMigrated(t, migratedBox+"; create table box2 (like box including all)", statusMarker+";TABLE=box,box2", "public.box")
 	m.migrate()
 	r := m.streaming()

@@ -72,7 +72,7 @@ func (o owned) await(status string, ids []string) {
 // were: the rows that are there already, new ones, a crash, one that can't be
 // stored, a retry, and a replay.
 func TestDebeziumOutbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	o := setupOwned(t, fmt.Sprintf(debezium, "jsonb"))
 	before := o.insertOrders(3)
@@ -129,6 +129,7 @@ func TestDebeziumOutbox(t *testing.T) {
 // Debezium's users often delete a row in the transaction that inserts it: WAL has
 // it all the same. What can't be stored is kept whole, since its row is gone.
 func TestDebeziumOutboxThatIsAlwaysEmpty(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	o := setupOwned(t, fmt.Sprintf(debezium, "jsonb"), "AFTER_PUBLISH=keep")
 	o.migrate()

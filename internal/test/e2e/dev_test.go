@@ -217,7 +217,8 @@ func TestDevKeepsUpWithCleaner(t *testing.T) {
 
 // A cleaner locks one table after another, and a record needs several of them. The cleaner must not be a deadlock's victim.
 func TestDevGivesWayToCleaner(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "events")
 	t.Parallel()
 	for _, lockedFirst := range []string{"events", "outbox_relay_checkpoints", "outbox_relay_leftovers"} {
 		t.Run(lockedFirst, func(t *testing.T) {
@@ -249,7 +250,7 @@ func TestDevGivesWayToCleaner(t *testing.T) {
 
 // A stop in the middle of a query ends dev's connection, whose backend holds dev's lock a little longer.
 func TestDevDropsSlotAfterInterruptedQuery(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	l := setupSharedLaptop(t, "built-in")
 	l.startDev()
@@ -280,7 +281,7 @@ func TestDevDropsSlotAfterInterruptedQuery(t *testing.T) {
 
 // An event of outbox_emit that was not read before the tables were emptied is still published.
 func TestDevKeepsUnreadEmittedEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	l := setupSharedLaptop(t, "built-in")
 	l.startDev()
@@ -350,7 +351,7 @@ func readDocumentedDrop(t *testing.T) string {
 }
 
 func TestDevRefusesWhatRunHasUsed(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	l := setupSharedLaptop(t, "built-in")
 	l.startDev()
@@ -422,7 +423,7 @@ func TestDevOfTwoDatabases(t *testing.T) {
 
 // The command that `run` prints for a new database with an old stream lets it publish there.
 func TestNewDatabaseWithOldStream(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	l := setupSharedLaptop(t, "built-in")

@@ -102,7 +102,7 @@ func TestNeighboursConsumersDontCount(t *testing.T) {
 }
 
 func TestFailedAdoptRecordsNoLoss(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.publishAndStop(func() { b.insert(3) })
 	wrong := setupFresh(t)

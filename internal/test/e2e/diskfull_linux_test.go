@@ -15,6 +15,7 @@ import (
 // store, and refuses those behind it for their place. That is no fault of other publishers. The relay says
 // what it is, sends little until there is room, and then continues.
 func TestDiskIsFull(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	var disk *testenv.Disk
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -51,6 +52,7 @@ func (b *bundle) received() int64 {
 // have been the first in a file of the stream. A message that was consumed looks the same, and the relay takes it for
 // stored. Once this fails, docs/limits.md has an entry less, and chaos may fill the disk of an empty stream.
 func TestDiskIsFullAtTheFirstMessage(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	var disk *testenv.Disk
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -68,7 +70,7 @@ func TestDiskIsFullAtTheFirstMessage(t *testing.T) {
 }
 
 func TestAnyStreamWaitsForAFullDisk(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, earlier := range map[string]int{"at the first message": 0, "later": 3} {
 		t.Run(name, func(t *testing.T) {

@@ -71,7 +71,7 @@ func (b *bundle) own() (ids []string) {
 // Others publish 200 messages per second to the stream, on a subject of their own. Events continue, each once and
 // in order, without a new session; and everybody is told why they go one at a time.
 func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	// Not parallel: an event gets through only if the relay is quicker than the next message of the others.
 	b := setup(t)
@@ -106,7 +106,7 @@ func TestOthersOnASubjectOfTheirOwn(t *testing.T) {
 // A relay that was frozen wakes next to its successor, with events at hand that the other one has published meanwhile.
 // It sends none of them again, although it can't read the stream as quickly as others publish there.
 func TestTakeOverBesideOthers(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -131,7 +131,8 @@ func TestTakeOverBesideOthers(t *testing.T) {
 // A hub takes messages of 64 KiB, and its leaf node larger ones. An event in between makes the hub cut the
 // leaf node's link, for everybody and without a word to the relay. It is left behind, and the others continue.
 func TestEventThatOnlyTheHubRefuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "before others")
 	testenv.OneVersion(t)
 	for name, behind := range map[string]int{"before others": 30, "the last one": 0} {
 		t.Run(name, func(t *testing.T) { eventThatOnlyTheHubRefuses(t, behind) })
@@ -177,7 +178,7 @@ func eventThatOnlyTheHubRefuses(t *testing.T, behind int) {
 
 // An idle relay has seen the messages of others. When they are gone, it doesn't take them for events that were stored.
 func TestOthersAreGoneWhileIdle(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -209,7 +210,7 @@ func TestOthersAreGoneWhileIdle(t *testing.T) {
 
 // Two of three servers are down, and the third one is behind. Without a leader it answers from what it has: nothing is lost.
 func TestServerWithoutALeaderIsBehind(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -254,7 +255,7 @@ func TestServerWithoutALeaderIsBehind(t *testing.T) {
 
 // Others publish large messages while the relay is down. It asks for no more of them at once than its link takes.
 func TestLargeMessagesOfOthersOnASlowLink(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

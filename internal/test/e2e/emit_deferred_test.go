@@ -26,6 +26,7 @@ func (b *bundle) emitMany(n int) (ids []string) {
 
 // It runs on every version, since outbox_emit reads the slots by a function of the catalog.
 func TestEmitWithoutSlotOrSecret(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	ids := b.emitMany(1200)
@@ -49,7 +50,7 @@ func TestEmitWithoutSlotOrSecret(t *testing.T) {
 
 // Neither another slot nor the relay's unfinished one is a reason to write an event to WAL.
 func TestEmitWhileTheSlotIsCreated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, nil), testenv.NATSOptions{})
@@ -73,7 +74,7 @@ func TestEmitWhileTheSlotIsCreated(t *testing.T) {
 }
 
 func TestEmittedEventsSurviveARotation(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	spy := b.spy()
 	r := b.streaming(noWindow)
@@ -101,7 +102,7 @@ func TestEmittedEventsSurviveARotation(t *testing.T) {
 }
 
 func TestEmittedEventsSurviveTheirTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	requireLeaves(t, b.streaming())
 	ids := b.emitMany(2)
@@ -115,7 +116,7 @@ func TestEmittedEventsSurviveTheirTable(t *testing.T) {
 
 // A relay of schema 11 registers no slot, and still gets the events of all its tables.
 func TestEmitToAnOlderRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	old := testenv.ReleaseBinary(t, "5f09a50")
@@ -136,7 +137,7 @@ func TestEmitToAnOlderRelay(t *testing.T) {
 }
 
 func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	b.serveMetrics()
 	deferred := b.emitMany(1)
@@ -151,7 +152,7 @@ func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
 }
 
 func TestEmitRefusesAnEventThatNoStreamTakes(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	_, err := b.sql.Exec(t.Context(), `select outbox_emit('order', 'placed', '{}', aggregate_id => repeat(repeat('x', 1 << 20), 65))`)
 	if !postgres.HasCode(err, pgerrcode.ProgramLimitExceeded) {

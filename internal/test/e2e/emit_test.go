@@ -75,6 +75,7 @@ func TestEmittedEvents(t *testing.T) {
 // Rows that were published again are not mixed up with events without a row: those that are recorded together with such an
 // event get their outcome, and a parked one is kept.
 func TestEmittedEventsAfterReplay(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -108,7 +109,8 @@ func TestEmittedEventsAfterReplay(t *testing.T) {
 // The command wait ends once everything that was committed before is published, with no other writer and in any mode:
 // a backlog, rows that nobody may see as published, and events without a row.
 func TestWaitForEverything(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -144,7 +146,7 @@ func TestWaitForEverything(t *testing.T) {
 
 // After a lost slot, the relay's own events without a row are not messages of other publishers.
 func TestEmittedEventsAfterALostSlot(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)

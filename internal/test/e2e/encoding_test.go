@@ -110,7 +110,7 @@ func eachEncoding(t *testing.T, test func(t *testing.T, encoding string)) {
 // A row with bytes that are no characters of the server's encoding is parked, with its
 // reason, and all others are published: those that come out of the slot.
 func TestSlotBringsRowsThatDoNotConvert(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -134,7 +134,7 @@ func TestSlotBringsRowsThatDoNotConvert(t *testing.T) {
 
 // The same rows, where they were there before the slot.
 func TestTableHasRowsThatDoNotConvert(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -149,7 +149,7 @@ func TestTableHasRowsThatDoNotConvert(t *testing.T) {
 // An id that has such bytes names no row: the event is kept as a leftover, and others are
 // published. A list of pending rows can't have it, and the relay says how to find it.
 func TestIDThatDoesNotConvert(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, encoding := range []string{"WIN1252", "WIN1253", "SQL_ASCII"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -175,7 +175,8 @@ func TestIDThatDoesNotConvert(t *testing.T) {
 
 // A relay that halts before such a row skips it once it is parked.
 func TestHaltBeforeRowsThatDoNotConvert(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "WIN1253")
 	t.Parallel()
 	eachEncoding(t, func(t *testing.T, encoding string) {
 		b := setupEncoded(t, encoding)
@@ -253,7 +254,7 @@ func TestNamesInAnotherEncoding(t *testing.T) {
 // label stands for it, which the output function refuses as it does a value that is too
 // large to be printed.
 func TestRowsThatPostgresCannotPrint(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, before := range []bool{true, false} {
 		name := "from the slot"

@@ -92,7 +92,7 @@ func TestLongMigrationFinishes(t *testing.T) {
 
 // A failed init leaves an empty file. A deployment that has always had one keeps working.
 func TestEmptyEnvFileInstallsNoOutbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := guest{bundle: setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})}

@@ -15,6 +15,7 @@ import (
 // JetStream that is switched off by a restart of the server is waited for by a
 // relay that has streamed.
 func TestJetStreamIsSwitchedOff(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -34,7 +35,7 @@ func TestJetStreamIsSwitchedOff(t *testing.T) {
 // So is whatever else about the relay's surroundings was right once: none of it
 // concerns what is to be published.
 func TestWhatWasRightBeforeIsWaitedFor(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})

@@ -124,6 +124,7 @@ func (p *pair) failoverOracle() *oracle {
 // With synchronized_standby_slots nothing is sent that the standby has not, so
 // a failover under load loses nothing and leaves nothing over.
 func TestFailover(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	p := setupPair(t)
 	r := p.streaming(noWindow)
@@ -154,6 +155,7 @@ func TestFailover(t *testing.T) {
 
 // A standby that is away holds up what is read: said, and no fault.
 func TestStandbyIsAwaited(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgresSince(t, 17, nil), testenv.NATSOptions{})
 	b.exec(`select pg_create_physical_replication_slot('standby')`)
@@ -175,6 +177,7 @@ func TestStandbyIsAwaited(t *testing.T) {
 // Without it the stream can hold what the failover lost: told by name. The new
 // server's LSNs start below those of what was lost, and nothing is skipped.
 func TestFailoverThatLosesTransactions(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	p := setupPair(t)
 	p.serveMetrics()
@@ -216,7 +219,8 @@ func TestFailoverThatLosesTransactions(t *testing.T) {
 // A standby can have all events of a backfill and of the slot behind it, and know only of the backfill's first batch.
 // What the relay has published since is found in the stream, and not published again.
 func TestFailoverDuringBackfill(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -256,7 +260,8 @@ func TestFailoverDuringBackfill(t *testing.T) {
 // The promoted server doesn't know which ids a sequence had given in lost transactions, and gives them again: to other
 // events, which are published.
 func TestIDsOfLostTransactionsAreUsedAgain(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "copied")
 	t.Parallel()
 	for _, slot := range []string{"copied", "missing"} {
 		t.Run(slot, func(t *testing.T) {
@@ -300,7 +305,7 @@ func TestIDsOfLostTransactionsAreUsedAgain(t *testing.T) {
 // A backup restored to a point in time has no slot; a dump has not even the
 // system identifier. Both are named, and nothing is guessed.
 func TestRestore(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	archive := t.TempDir()
 	for dir := archive; dir != os.TempDir() && dir != "/"; dir = filepath.Dir(dir) {

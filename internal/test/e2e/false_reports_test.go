@@ -20,7 +20,8 @@ func (b *bundle) limitStream(messages int64) {
 }
 
 func TestReplayOutlastsAJoiningTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own")
 	testenv.OneVersion(t)
 	t.Parallel()
 	boardCase{}.runInEachMode(t, func(t stage) {
@@ -41,7 +42,7 @@ func TestReplayOutlastsAJoiningTable(t *testing.T) {
 }
 
 func TestReplayNoticesASlotThatWasAdvancedUnseen(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)

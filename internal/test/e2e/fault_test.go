@@ -81,7 +81,7 @@ func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
 }
 
 func TestDeleteModeSurvivesImmediateStop(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"fsync": "on"}), testenv.NATSOptions{})
 	b.streaming(noWindow, "AFTER_PUBLISH=delete")
@@ -100,7 +100,7 @@ func TestDeleteModeSurvivesImmediateStop(t *testing.T) {
 }
 
 func TestLinkToNATSCutWithThousandsInFlight(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -139,7 +139,7 @@ func (b *bundle) awaitRest() {
 // What a relay that was killed had still under way lands while its successor
 // matches the stream with the slot: behind what was matched, it is matched again.
 func TestLateCopiesLandWhileMatching(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -217,7 +217,7 @@ func (b *bundle) requireIDs(want []string) {
 }
 
 func TestForgedHeadersOfForeignMessages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -232,7 +232,7 @@ func TestForgedHeadersOfForeignMessages(t *testing.T) {
 }
 
 func TestForeignMessagesUnderLoad(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -330,7 +330,7 @@ func TestWorkQueueConsumedThenKilled(t *testing.T) {
 }
 
 func TestForeignMessageConsumedBeforeTheCrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -366,6 +366,7 @@ func TestForeignMessageConsumedBeforeTheCrash(t *testing.T) {
 }
 
 func TestPurgeToAHighSequence(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -414,7 +415,8 @@ func (b *bundle) requireFatal(r *testenv.Relay, want string) {
 // What a publication has skipped comes from the table. With keep the rows
 // don't tell what that is: the relay ends, until the change is accepted.
 func TestTableDroppedFromPublicationAndAddedAgain(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "running=true mark")
 	t.Parallel()
 	for _, running := range []bool{true, false} {
 		for _, mode := range []string{"mark", "delete", "keep"} {
@@ -536,6 +538,7 @@ func TestIdleRelayLetsAnIdleDatabaseRest(t *testing.T) {
 }
 
 func TestIdleOutboxBesideABusyTable(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming()
@@ -562,7 +565,8 @@ func TestIdleOutboxBesideABusyTable(t *testing.T) {
 }
 
 func TestFastShutdownOfPostgres(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "under load")
 	t.Parallel()
 	for _, state := range []string{"idle", "under load", "NATS down"} {
 		t.Run(state, func(t *testing.T) {
@@ -610,7 +614,7 @@ func TestFastShutdownOfPostgres(t *testing.T) {
 }
 
 func TestTakeOver(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	first := b.streaming(noWindow)
@@ -670,7 +674,7 @@ func testRefusedOutcomes(t *testing.T, b *bundle) {
 // A record that gave up waiting for its synchronous standby is none, also where the
 // database hides the warning that tells so.
 func TestRecordThatIsOnlyLocal(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter database ` + pgx.Identifier{b.database()}.Sanitize() + ` set client_min_messages = error`)
@@ -695,7 +699,7 @@ func TestRecordThatIsOnlyLocal(t *testing.T) {
 // Triggers of the application raise warnings of the SQLSTATE that reports a
 // commit which was not replicated.
 func TestWarningsOfTriggers(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create function warn() returns trigger language plpgsql as $$ begin raise warning 'careful'; return new; end $$`)
@@ -711,7 +715,7 @@ func TestWarningsOfTriggers(t *testing.T) {
 // A server whose max_payload was lowered ends the connection of who sends more, and the
 // client library does not come back from that.
 func TestMaxPayloadIsLowered(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

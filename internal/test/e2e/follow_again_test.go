@@ -9,7 +9,7 @@ import (
 
 // An ORM that saves an entity again also writes the marker that it has loaded. A row that was parked or scheduled is sent only once.
 func TestRowsThatAreSentAgainAreReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	r := f.streaming()
 	f.run(`insert into {} (id, payload, due) values (1, 'a', null), (2, repeat('x', 2000000), null), (3, 'swept', now() + '2 s')`)

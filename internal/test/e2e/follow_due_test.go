@@ -35,7 +35,7 @@ func setupBeforeWinter(t *testing.T, delay time.Duration) followed {
 }
 
 func TestRowIsDueBeforeClocksGoBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupBeforeWinter(t, 40*time.Minute)
 	f.run(`insert into {} (id, payload, due) values (1, 'backlog', localtimestamp)`)
 	f.streaming()
@@ -47,7 +47,7 @@ func TestRowIsDueBeforeClocksGoBack(t *testing.T) {
 
 // The clocks have shown the next 50 minutes already.
 func TestRowStaysDueAfterClocksGoBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupBeforeWinter(t, -10*time.Minute)
 	f.streaming()
 	f.run(`insert into {} (id, payload, due) values (1, 'shown', localtimestamp + '30 min'), (2, 'later', localtimestamp + '55 min')`)

@@ -124,7 +124,7 @@ func TestRowIsPublishedAsCommitted(t *testing.T) {
 }
 
 func TestCancelledAndDeletedRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "partitions in a time zone", "COLUMN_DUE_AT=")
 	r := f.streaming()
 	f.run(`insert into {} (id, payload) values (1, 'kept'), (2, 'cancelled'), (3, 'done'); update {} set state = 'bad' where id = 2; update {} set state = 'sent' where id = 3`)
@@ -138,6 +138,7 @@ func TestCancelledAndDeletedRows(t *testing.T) {
 
 // Most due columns are a poller's next attempt, so a cleanup during an outage cancels only the rows that were scheduled.
 func TestCleanupCancelsOnlyScheduledRows(t *testing.T) {
+	testenv.CI(t)
 	eachFollowedShape(t, func(f followed) {
 		requireLeaves(f, f.streaming())
 		f.run(`insert into {} (id, payload, due) values (1, 'always', null), (2, 'now', now()), (3, 'scheduled', now() + '1 day')`)
@@ -148,6 +149,7 @@ func TestCleanupCancelsOnlyScheduledRows(t *testing.T) {
 }
 
 func TestLastRowThatIsSentEndsItsTransaction(t *testing.T) {
+	testenv.CI(t)
 	eachFollowedShape(t, func(f followed) {
 		f.streaming()
 		f.run(`insert into {} (id, payload, due) values (1, 'before scheduled', null), (2, '', now() + '1 day')`)
@@ -161,7 +163,7 @@ func TestLastRowThatIsSentEndsItsTransaction(t *testing.T) {
 }
 
 func TestTransactionThatIsSentAgainHasOneEnd(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "time", "CONFIRM_DELAY=1h", noWindow)
 	broker := &forgetful{bundle: f.bundle}
 	r := f.streaming()
@@ -178,6 +180,7 @@ func TestTransactionThatIsSentAgainHasOneEnd(t *testing.T) {
 }
 
 func TestRowIsPublishedWhenDue(t *testing.T) {
+	testenv.CI(t)
 	eachFollowedShape(t, func(f followed) {
 		f.run(`insert into {} (id, payload, due) values (1, 'old, next month', now() + '30 days'), (2, 'old', now() - interval '1 day')`)
 		r := f.streaming()
@@ -200,6 +203,7 @@ func TestRowIsPublishedWhenDue(t *testing.T) {
 }
 
 func TestRowIsPendingAgain(t *testing.T) {
+	testenv.CI(t)
 	eachFollowedShape(t, func(f followed) {
 		r := f.streaming()
 		f.upsert(7, "a")
@@ -264,6 +268,7 @@ func TestRowsOfConsumedMessagesAfterCrash(t *testing.T) {
 
 // Row 2 equals its insert after the crash, but consumers got another version.
 func TestRowIsChangedBackAfterItsMessageWasConsumed(t *testing.T) {
+	testenv.CI(t)
 	f := setupFollowed(t, "time")
 	f.createWorkQueue()
 	r := f.streaming()
@@ -286,7 +291,8 @@ func TestRowIsChangedBackAfterItsMessageWasConsumed(t *testing.T) {
 }
 
 func TestRowThatCannotBeMarkedIsSentOnce(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "refused")
 	t.Parallel()
 	for name, trigger := range map[string][2]string{
 		"refused":  {"before", "raise 'no'"},
@@ -314,6 +320,7 @@ func TestRowThatCannotBeMarkedIsSentOnce(t *testing.T) {
 }
 
 func TestParkedRowIsPublishedOnceCorrected(t *testing.T) {
+	testenv.CI(t)
 	eachFollowedShape(t, func(f followed) {
 		f.streaming()
 		f.run(`insert into {} (id, payload) values (1, repeat('x', 2000000))`)
@@ -337,7 +344,8 @@ func TestCommandsReadVersionsWithOldStringSyntax(t *testing.T) {
 }
 
 func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "after \"\", publishes=false")
 	t.Parallel()
 	for _, before := range []string{"", "AFTER_PUBLISH=keep", "BACKFILL=false"} {
 		for _, publishes := range []bool{true, false} {
@@ -396,7 +404,7 @@ func TestFirstSweepStopsBeforeOldRows(t *testing.T) {
 
 // Events that were unrecorded at a crash are matched under the settings with which they were sent.
 func TestFollowChangesAfterCrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	f := setupFollowed(t, "time")
 	r := f.streaming("FOLLOW=inserts", "COLUMN_DUE_AT=")
@@ -412,7 +420,7 @@ func TestFollowChangesAfterCrash(t *testing.T) {
 }
 
 func TestLockedTableIsLeftToSweep(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	r := f.streaming()
 	var unlock func(string)
@@ -438,7 +446,7 @@ func TestLockedTableIsLeftToSweep(t *testing.T) {
 }
 
 func TestInsertsReportChangedRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, shape := range []string{"time", "delete"} {
 		t.Run(shape, func(t *testing.T) {
@@ -461,7 +469,8 @@ func TestInsertsReportChangedRows(t *testing.T) {
 
 // A poller that is stopped between publishing and marking leaves rows whose messages the stream has.
 func TestTakeoverMarksRowsOfPoller(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts 1h0m0s")
 	t.Parallel()
 	for _, follow := range []string{"rows", "inserts"} {
 		for _, window := range []time.Duration{100 * time.Millisecond, time.Hour} {
@@ -497,6 +506,7 @@ func (f followed) requeue(id int) {
 
 // A start marks the row of a message that it finds, and ends before the checkpoint has passed that message.
 func TestRowIsPendingAgainDuringRecovery(t *testing.T) {
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	r := f.streaming()
 	release := f.holdRecording()
@@ -541,7 +551,7 @@ func TestRowIsPendingAgainWhileBrokerForgets(t *testing.T) {
 }
 
 func TestRowIsPendingAgainDuringItsReplay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "time")
 	f.streaming()
 	f.upsert(1, "a")
@@ -561,7 +571,7 @@ func TestRowIsPendingAgainDuringItsReplay(t *testing.T) {
 
 // A start finds the late copy of a parked event and marks its row, and ends before the checkpoint has passed the copy.
 func TestRowIsPendingAgainAfterItsLateCopy(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.env["OUTBOX_FOLLOW"] = "rows"

@@ -46,6 +46,7 @@ func (f followed) awaitUnreadRecord(isOpen bool) {
 }
 
 func TestShortLockOfOneTableIsWaitedOut(t *testing.T) {
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	f.streaming()
 	unlock := f.commitAndLock(insertAndDelete(1, "before") + `insert into box (id, payload) values (1, 'other table')`)
@@ -56,6 +57,7 @@ func TestShortLockOfOneTableIsWaitedOut(t *testing.T) {
 }
 
 func TestRowDeletedDuringALongLockIsReported(t *testing.T) {
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	f.streaming()
 	unlock := f.commitAndLock(insertAndDelete(1, "lost") + `insert into box (id, payload) values (1, 'other table')`)
@@ -69,7 +71,8 @@ func TestRowDeletedDuringALongLockIsReported(t *testing.T) {
 }
 
 func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "crash and a loss")
 	testenv.OneVersion(t)
 	t.Parallel()
 	const deleteOne = `delete from box2 where id = 2`
@@ -120,7 +123,7 @@ func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
 }
 
 func TestInsertAfterAGrantIsRead(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	f.streaming()
 	f.run(`revoke select on {} from ` + f.role + `;` + insertAndDelete(1, "lost"))
@@ -132,7 +135,8 @@ func TestInsertAfterAGrantIsRead(t *testing.T) {
 }
 
 func TestLossInATableThatIsLockedAtTheStart(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "plain")
 	t.Parallel()
 	for name, second := range map[string]string{
 		"plain":       `create table box2 (like box including all)`,

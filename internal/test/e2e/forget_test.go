@@ -38,7 +38,8 @@ func (f *forgetful) cutPower() {
 // With the slot held back, the lost tail is sent again: by a relay that runs,
 // and by one that starts.
 func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark inserts")
 	t.Parallel()
 	for _, name := range []string{"mark inserts", "delete inserts", "keep inserts", "mark rows", "delete rows"} {
 		t.Run(name, func(t *testing.T) {
@@ -78,7 +79,7 @@ func TestBrokerForgetsWhatTheSlotStillHas(t *testing.T) {
 // Having gone back, the relay confirms again only what is stored again: what was
 // confirmed once says nothing now.
 func TestGoneBackAndInterrupted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(f.nats.URL(), "nats://"))

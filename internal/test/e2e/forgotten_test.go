@@ -39,7 +39,7 @@ func TestStartWithoutVariablesAfterAny(t *testing.T) {
 }
 
 func TestCommandsRefuseTheTableOfAnotherSlot(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := guest{bundle: setupVerdict(t, testenv.NATSOptions{})}
 	billsSlot := "SLOT=" + g.slot() + "_bills"
 	bills := []string{billsSlot, "TABLE=bills,tenant_*", "PUBLICATION=bills", "STREAM=BILLS", "SUBJECT=bills.{event_type}"}
@@ -74,7 +74,8 @@ func TestCommandsRefuseTheTableOfAnotherSlot(t *testing.T) {
 
 // adopt has neither the relay's OUTBOX_AFTER_PUBLISH nor its OUTBOX_BACKFILL. Row 2 comes before it, and row 3 before the next start.
 func TestStartOverKeepsItsDecision(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own mark stay unpublished")
 	t.Parallel()
 	const dropSlot = `select pg_drop_replication_slot(slot) from outbox_relay.outbox_relay_checkpoints`
 	const dropCheckpoint = `delete from outbox_relay.outbox_relay_checkpoints`
@@ -114,7 +115,7 @@ func TestStartOverKeepsItsDecision(t *testing.T) {
 }
 
 func TestStartOverWithoutTheRelaysTablesOrFollow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	for variable, c := range map[string]struct{ says, status string }{
 		"TABLE=events,bills": {"stay unpublished", "pending"},
 		"FOLLOW=rows":        {"with OUTBOX_FOLLOW=rows, it publishes", "published"},

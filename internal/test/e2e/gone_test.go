@@ -8,7 +8,7 @@ import (
 
 // No limit explains the hole that a deleted test message leaves, so it stands for no event.
 func TestDeletedMessageIsNoEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -27,7 +27,7 @@ func TestDeletedMessageIsNoEvent(t *testing.T) {
 
 // After one message by hand and a run of the relay's own, a crash on a work queue needs no repair.
 func TestForeignMessageLapses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -62,7 +62,7 @@ func TestForeignMessageLapses(t *testing.T) {
 
 // The consumed messages of a publisher that has come back never count as events, until an operator says that it is gone.
 func TestReturningPublisherIsRemembered(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -27,7 +27,7 @@ func hung(t *testing.T, changes ...string) (*bundle, *testenv.Relay) {
 // All that a stop takes ends within the grace, whatever hangs. The bound is far above
 // the grace, and below what each wait that has a limit of its own would add.
 func TestStopWhileNATSHangs(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	_, r := hung(t, "SHUTDOWN_GRACE=1s")
@@ -46,7 +46,7 @@ func TestStopWhileNATSHangs(t *testing.T) {
 
 // A second signal ends it at once.
 func TestSecondSignal(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	_, r := hung(t, "SHUTDOWN_GRACE=1h")
@@ -71,7 +71,7 @@ func requireRuns(t *testing.T, r *testenv.Relay) {
 
 // A crash is no wrong configuration: systemd starts the relay again only after the former. SIGQUIT ends it as a panic does.
 func TestCrashHasItsOwnExitCode(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	r := setup(t).streaming()
 	r.Signal(syscall.SIGQUIT)

@@ -42,7 +42,7 @@ func TestHeadersThatARowSets(t *testing.T) {
 
 // What the server would refuse is parked, and what it would ignore is written as it knows it.
 func TestLifetimesAsTheServerReadsThem(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	_, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, AllowMsgTTL: true})
@@ -59,6 +59,7 @@ func TestLifetimesAsTheServerReadsThem(t *testing.T) {
 
 // The header that has the id can be changed at any time, also after a crash: each event is stored once.
 func TestHeaderOfTheIDIsChanged(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	header, other := "Outbox-Id", "Nats-Msg-Id"
@@ -120,7 +121,7 @@ func requireEnds(t testing.TB, messages []message, want string) {
 
 // A poller that sends a column as its headers has the message's id there.
 func TestHeadersMayRepeatTheRowsID(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for mode, idHeader := range map[string]string{"own": "Nats-Msg-Id", "any": "Outbox-Id"} {
 		t.Run(mode, func(t *testing.T) {

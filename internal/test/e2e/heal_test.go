@@ -12,7 +12,8 @@ import (
 // A slot that is lost again and again under load, with the relay killed before
 // that and while it heals: each event once.
 func TestSlotLostUnderLoad(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
@@ -111,6 +112,7 @@ func TestParkedByHand(t *testing.T) {
 
 // A batch does not outlive its checkpoint, whose row somebody has deleted.
 func TestBatchOfAnEarlierLife(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.insert(20_000)
@@ -156,7 +158,7 @@ func TestBrokerForgetsARetry(t *testing.T) {
 // A slot that is ahead of the checkpoint can't tell which events the messages were
 // that are gone.
 func TestSlotAheadAndMessagesConsumed(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.workQueue()
@@ -178,7 +180,7 @@ func TestSlotAheadAndMessagesConsumed(t *testing.T) {
 // A slot was advanced by hand, and a crash of Postgres takes that back. So events that were published from the table
 // come out of the slot after all. They are not published again.
 func TestCrashTakesBackWhatTheSlotPassedOver(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	r := b.streaming(noWindow)
@@ -217,7 +219,7 @@ func (b *bundle) awaitFreeSlot() {
 
 // What lands late, after the slot was recreated, is not sent again.
 func TestLateCopyWhileHealing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
@@ -246,7 +248,7 @@ func TestLateCopyWhileHealing(t *testing.T) {
 
 // Two relays find a lost slot at once: one recreates it.
 func TestTwoRelaysHeal(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_slot_wal_keep_size": "1MB", "min_wal_size": "32MB", "max_wal_size": "32MB"}), testenv.NATSOptions{})
 	r := b.streaming()
@@ -272,7 +274,8 @@ func TestTwoRelaysHeal(t *testing.T) {
 // A backfill has its list, and then events are skipped, by the publication or by the slot. The relay that finds
 // this out dies before it has another list. The next one doesn't continue with the old one, which lacks those events.
 func TestPassedOverWhileABackfillHasItsList(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "slot")
 	t.Parallel()
 	for what, pass := range map[string]func(b *bundle) []string{
 		"publication": func(b *bundle) []string {
@@ -313,6 +316,7 @@ func TestPassedOverWhileABackfillHasItsList(t *testing.T) {
 
 // A backfill that is not finished is not forgotten by a change of the configuration.
 func TestBackfillIsTurnedOff(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	ids := b.insert(10)
@@ -329,8 +333,8 @@ func TestBackfillIsTurnedOff(t *testing.T) {
 // Events that overtook others, as the stream tells at the start, are not sent
 // again, wherever the relay is killed while it sends the others.
 func TestOvertakenAndKilled(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	// Use a Postgres of its own: each start rereads all WAL since the large insert, which would include that of other tests.

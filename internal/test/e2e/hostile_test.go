@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // hostile is a row of one who means ill, or does not know.
@@ -59,6 +61,7 @@ func hostileRows() []hostile {
 // headers has, and stop nothing: those between them are published in their order,
 // and nothing else is published by the relay's connection.
 func TestHostileRows(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	published := make(chan *nats.Msg, 100_000)

@@ -9,7 +9,7 @@ import (
 // What is published goes when it is old, what failed is published when the
 // stream takes it by now, and events still come.
 func TestHousekeepingBesidePublishing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`delete from events`) // which would be old enough, and is removed first
@@ -47,6 +47,7 @@ func TestHousekeepingBesidePublishing(t *testing.T) {
 
 // Nothing is opened where nothing is switched on.
 func TestNoHousekeeping(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

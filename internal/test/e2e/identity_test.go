@@ -90,7 +90,8 @@ func (b *bundle) startCopy(snapshot *pgserver.Cluster) *bundle {
 
 // A restored disk snapshot stays on its timeline, and its sequence gives ids that the stream already has.
 func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "only the position differs")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -141,7 +142,7 @@ func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
 
 // The events that a restore has lost were consumed. Their sequences are not those of the events that came after it.
 func TestSnapshotRestoreOnAWorkQueue(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))
@@ -165,7 +166,7 @@ func TestSnapshotRestoreOnAWorkQueue(t *testing.T) {
 // Another outbox stores its event 1 exactly where this relay sends its own. JetStream answers "duplicate" with
 // the expected sequence.
 func TestDuplicateOfAnotherOutbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -180,7 +181,7 @@ func TestDuplicateOfAnotherOutbox(t *testing.T) {
 
 // The snapshot is from the middle of a backfill, and the stream has later events of the slot, too.
 func TestRestoreIntoAnUnfinishedBatch(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))

@@ -140,6 +140,7 @@ func (b *bundle) subscribeTo(pattern string) func() []string {
 }
 
 func TestInitAsksAgainAfterTypo(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, `create table outbox (id int primary key, topic text not null, payload json, state int, colour text)`)

@@ -73,6 +73,7 @@ func TestInitAsksWhereItIsNotSure(t *testing.T) {
 }
 
 func TestInitTakesTableAsSQLSpellsIt(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	cluster := testenv.Postgres(t)

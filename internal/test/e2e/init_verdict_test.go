@@ -88,7 +88,7 @@ func TestInitKeepsSubjectsOfCoreNATS(t *testing.T) {
 }
 
 func TestInitGivesStepsForCursor(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	const steps = "stop the writers|add a marker|surely sent"
 	runPollerCases(t, map[string]pollerCase{
 		"no marker": {sql: dropMarker, sent: sentPlain, want: "BACKFILL=false|" + steps},

@@ -52,7 +52,7 @@ func (b *bundle) requireWarnedRoles(want string) {
 }
 
 func TestEmitIsWithheldFromRolesWithDefaultPrivileges(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupHTTPAPI(t)
 	said := b.runToEnd(0, "migrate", "--grant-writer", "named")
 	requireWords(t, said, "role anon may write the relay's tables", "GRANT EXECUTE ON FUNCTION public.outbox_emit(text,text,bytea,text,jsonb) TO anon")
@@ -83,7 +83,7 @@ func TestRolesThatEmitByAccidentAreNamed(t *testing.T) {
 
 // Some ORMs name every column of their model, with DEFAULT.
 func TestWriterMayNameTheTriggersColumns(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, flag := range []string{"--partitioned=false", "--partitioned=true"} {
 		b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
@@ -109,6 +109,7 @@ func TestWriterMayNameTheTriggersColumns(t *testing.T) {
 }
 
 func TestEmittedPayloadsAreLabelledByContent(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming()

@@ -11,8 +11,9 @@ import (
 const noWindow = "STREAM_DUPLICATE_WINDOW=100ms"
 
 func TestKilledAtRandomMoments(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {

@@ -94,7 +94,7 @@ func TestLargestEventsAreKeptWithinMemoryLimit(t *testing.T) {
 }
 
 func TestLargeEventsArePublishedVerbatim(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLarge(t, testenv.NATSOptions{MaxPayload: 16 << 20})
 	b.startCapped()
 	b.exec(`truncate outbox_relay_secret; insert into outbox_relay_secret (since) values ('epoch')`) // the relay doesn't know this one yet

@@ -95,7 +95,8 @@ func TestLastReasonForAFailedConnectionIsReported(t *testing.T) {
 }
 
 func TestOwnStreamPassesAnEventParkedByHand(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "a work queue has no room for a large event")
 	testenv.OneVersion(t)
 	t.Parallel()
 	const insert = `insert into events (aggregate_type, aggregate_id, event_type, payload) values ('a', $1, 'c', '{}') returning id`
@@ -154,7 +155,8 @@ func TestDoctorFindsRowsWithoutAggregateID(t *testing.T) {
 
 // The new variable changes the ids of the messages, so JetStream would drop no repeat.
 func TestAdviceForAggregateIDsRepeatsNothing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts")
 	t.Parallel()
 	follow := func(isBackfill bool, variables ...string) func(*testing.T) {
 		return func(t *testing.T) {

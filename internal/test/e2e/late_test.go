@@ -94,7 +94,8 @@ func (b *bundle) isRaised(k *problem.Kind) bool {
 const manyEvents = 1000
 
 func TestLatenessIsReportedWhateverItsCause(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "slow acks own")
 	testenv.OneVersion(t)
 	t.Parallel()
 	tests := map[string]func(*testing.T){}
@@ -275,7 +276,7 @@ func TestAdvancingBulkIsShownAsThat(t *testing.T) {
 }
 
 func TestRestartIsNoAllClear(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupServed(t)

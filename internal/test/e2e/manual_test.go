@@ -27,7 +27,7 @@ var omittedOutput = []struct {
 // The manual shows real runs of init, doctor and a blocked status. After a change:
 // go test -tags full ./internal/test/e2e -run TestOutputInTheManual -update
 func TestOutputInTheManual(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, map[string]string{"autovacuum": "off", "max_slot_wal_keep_size": "50GB"})

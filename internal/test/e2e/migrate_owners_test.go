@@ -10,7 +10,7 @@ import (
 const trap = ` language plpgsql as $$ begin raise 'a foreign function ran as %', current_user; end $$;`
 
 func TestMigrateBuildsOnNothingOfUntrustedRoles(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	intern := b.someone("_intern", `grant create on schema public to %s`)
@@ -29,7 +29,7 @@ func TestMigrateBuildsOnNothingOfUntrustedRoles(t *testing.T) {
 }
 
 func TestOverloadsAreNeverCalled(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.env["OUTBOX_RETENTION"] = "1h"
@@ -49,7 +49,7 @@ func TestOverloadsAreNeverCalled(t *testing.T) {
 
 // The installer need not own the schema, and its functions keep working when a superuser repairs the outbox.
 func TestSuperuserRepairsTheOutboxOfAnotherRole(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	installer := b.someone("_installer", `grant create on schema public to %s`, b.text(`select format('grant create on database %I to %%s', current_database())`))

@@ -55,7 +55,8 @@ func (b *bundle) applyByGolangMigrate(script string) {
 
 // Under each tool, the printed SQL does all that migrate does, and leaves the session as it was.
 func TestPrintedMigration(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "psql")
 	t.Parallel()
 	for name, apply := range map[string]func(*bundle, string){
 		"psql":                  func(b *bundle, script string) { b.runPsql(script + script + nextMigration) },

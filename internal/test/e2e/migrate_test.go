@@ -87,7 +87,8 @@ func (b *bundle) requireOutboxWorks(schema, name string) {
 
 // Whatever happened to the definitions, the doctor sees it, one migrate repairs it, and a second runs no DDL.
 func TestMigrateRepairs(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "outbox dropped")
 	t.Parallel()
 	for name, c := range map[string]struct{ damage, schema, table string }{
 		"tables emptied":    {damage: `truncate outbox_relay_secret, events_migrations`},
@@ -126,7 +127,7 @@ func TestMigrateRepairs(t *testing.T) {
 }
 
 func TestMigrateAfterASchemaOnlyDump(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	schema := setup(t).dumpSchema()
 	b := setupDatabase(t, testenv.Postgres(t), testenv.Database(t, testenv.Postgres(t)), testenv.NATSOptions{})
@@ -146,7 +147,7 @@ func TestMigrateAfterASchemaOnlyDump(t *testing.T) {
 
 // A repair touches no checkpoint, secret or publication, and the relay's role keeps working without new grants.
 func TestMigrateKeepsHistory(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())
@@ -178,7 +179,7 @@ func TestMigrateKeepsHistory(t *testing.T) {
 }
 
 func TestMigrateAfterTheOutboxChangedItsSchema(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	requireLeaves(t, b.streaming())
@@ -202,7 +203,7 @@ func (b *bundle) requireOwnIDIsKept(id string) {
 }
 
 func TestMigrateRefusesWithNothingChanged(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const complete = applicationOutbox + `alter table events add version int, add status text, add published_at timestamptz, add failed_at timestamptz,
 		add failed_reasons text[], add failed_attempts int, add retried_at timestamptz, add retried_attempts int;`
@@ -227,7 +228,7 @@ func TestMigrateRefusesWithNothingChanged(t *testing.T) {
 
 // Schema 11 put its trigger on the application's table, and then failed.
 func TestMigrateRemovesABrokenTrigger(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.exec(applicationOutbox + `create function audit() returns trigger language plpgsql as 'begin return new; end';
@@ -245,6 +246,7 @@ func TestMigrateRemovesABrokenTrigger(t *testing.T) {
 }
 
 func TestMigrateKeepsAnAdoptedTableWorking(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.env["OUTBOX_COLUMN_ID"] = "id"
@@ -261,6 +263,7 @@ func TestMigrateKeepsAnAdoptedTableWorking(t *testing.T) {
 }
 
 func TestMigrateLeavesADroppedTriggerIfTheApplicationGivesIDs(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`drop trigger on_events_create on events;
@@ -270,7 +273,8 @@ func TestMigrateLeavesADroppedTriggerIfTheApplicationGivesIDs(t *testing.T) {
 
 // The blue/green recipe of docs/moving.md, with either way to create the new cluster's tables.
 func TestMigrateAfterASubscription(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "dump")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, createTables := range map[string]func(blue, green *bundle){
@@ -311,7 +315,7 @@ func TestMigrateReportsAnEditedTriggerAfterARename(t *testing.T) {
 }
 
 func TestMigrateGrantsOnlyOnce(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.env["OUTBOX_TABLE"] = "orders"
@@ -351,7 +355,7 @@ func TestMigrateReportsGrantsWithoutEffect(t *testing.T) {
 }
 
 func TestMigrateLeavesANewerSchemaAlone(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`alter function outbox_retry set work_mem = '1MB'; insert into events_migrations (version_id, is_applied) values (1000, true)`)
@@ -370,7 +374,8 @@ func TestMigrateLeavesANewerSchemaAlone(t *testing.T) {
 }
 
 func TestAnyTableName(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "key word")
 	t.Parallel()
 	for name, table := range map[string]string{
 		"longest":      strings.Repeat("é", 31) + "x",
@@ -410,6 +415,7 @@ func TestAnyTableName(t *testing.T) {
 
 // A running relay follows the secret that migrate creates, and still accepts those that it has seen.
 func TestSecretIsReplacedWhileRunning(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()

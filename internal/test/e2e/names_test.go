@@ -34,7 +34,7 @@ func (b *bundle) saying(env map[string]string, words, command string) (code int)
 // Names that are not in quotes fold to lower case: where a name of another case is there,
 // the error shows how it is written.
 func TestNamesOfAnotherCase(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.exec(`create table "outboxEvents" (id text primary key, "aggregateType" text not null, event_type text, payload jsonb)`)
@@ -50,7 +50,7 @@ func TestNamesOfAnotherCase(t *testing.T) {
 // Postgres pads what is in a column of type character, and compares it without the
 // padding: its text is no id.
 func TestIDOfTypeCharacter(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.exec(`create table shop (id char(26) primary key, aggregate_type text not null, event_type text not null, payload jsonb not null)`)
@@ -69,7 +69,7 @@ func TestIDOfTypeCharacter(t *testing.T) {
 
 // Logical decoding does not send generated columns.
 func TestGeneratedColumnInTheSubject(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	kind := "stored"

@@ -41,6 +41,7 @@ func TestUnloadedStreamSendsToTheServersLogFirst(t *testing.T) {
 }
 
 func TestCounterStreamIsNotTakenForAFullOne(t *testing.T) {
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{AllowMsgCounter: true})
 	r := b.streaming()
 	b.insert(1)

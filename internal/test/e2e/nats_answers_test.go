@@ -20,7 +20,7 @@ func requireNoSubscriberBlamed(t *testing.T, r *testenv.Relay) {
 // With replicas, the leader on nats-server 2.10 keeps the id of a message that it has refused. It then answers "duplicate" without a
 // sequence for the whole duplicate window. The other replicas don't have that id.
 func TestBlockedMessageIDEndsWithANewLeader(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b := setupServed(t)
 		b.dialProcess(testenv.ConfiguredNATS(t, testenv.NATSBinary(t, testenv.OldestNATS), 3, testenv.NoRoutePool)[0])
@@ -52,7 +52,7 @@ func TestBlockedMessageIDEndsWithANewLeader(t *testing.T) {
 //
 // Source: processClusteredInboundMsg in nats-server 2.10.27, server/jetstream_cluster.go.
 func TestErrorWithoutACodeBlamesNoSubscriber(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b := setupServed(t)
 		b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}})

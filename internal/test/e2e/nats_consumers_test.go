@@ -109,7 +109,8 @@ func runInBothModes(t *testing.T, run func(t *testing.T, mode string)) {
 }
 
 func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own")
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		c.createConsumer(jetstream.ConsumerConfig{Durable: "future", DeliverPolicy: jetstream.DeliverByStartSequencePolicy, OptStartSeq: 1000})
@@ -142,7 +143,7 @@ func TestConsumerAheadIsReportedUntilItIsRecreated(t *testing.T) {
 }
 
 func TestAcceptedConsumerStaysAccepted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		r := c.putConsumerAhead()
@@ -157,7 +158,7 @@ func TestAcceptedConsumerStaysAccepted(t *testing.T) {
 
 // The stream loses only another publisher's messages, so a running relay has no reason to stop.
 func TestConsumerAheadIsFoundAtAReconnect(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		c := setupCrashing(t, testenv.OldestNATS, "STREAM_MODE="+mode)
 		c.createConsumer(jetstream.ConsumerConfig{Durable: "neighbour", FilterSubject: "events.other"})
@@ -175,7 +176,8 @@ func TestConsumerAheadIsFoundAtAReconnect(t *testing.T) {
 }
 
 func TestRefillExcusesConsumerOnlyIfItIsExact(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, name := range []string{"inserts", "rows", "rows with a cancelled event"} {
@@ -214,7 +216,7 @@ func TestRefillExcusesConsumerOnlyIfItIsExact(t *testing.T) {
 
 // The stream has room for only a part of the lost events, and the relay is killed while it waits.
 func TestRefillIsWatchedAcrossACrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, isExact := range []bool{true, false} {
@@ -250,6 +252,7 @@ func TestRefillIsWatchedAcrossACrash(t *testing.T) {
 
 // This test needs no old server. Instead, a proxy has the relay read the consumers of another stream, which has one message more.
 func TestConsumersAreComparedBeforeTheFirstEvent(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	for _, mode := range []string{"own", "any"} {
 		b := setupFresh(t)
@@ -271,7 +274,7 @@ func TestConsumersAreComparedBeforeTheFirstEvent(t *testing.T) {
 
 // Earlier releases needed no permission for consumers.
 func TestUnreadableConsumersHoldNothingUp(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b := setupFresh(t)
 		b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.>"}})
@@ -287,6 +290,7 @@ func TestUnreadableConsumersHoldNothingUp(t *testing.T) {
 }
 
 func TestNewSubjectNamesTheConsumersThatItCutsOff(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	r := b.streaming()

@@ -95,11 +95,14 @@ func TestLostEndIsReportedAfterAReconnect(t *testing.T) {
 	b.requireCount(7, 4)
 	b.runToEnd(0, "verify", "--repair", "--yes")
 	b.requireCount(10, 7)
+	// The relay updates its record of problems once per second, and all of the above can take less.
+	testenv.Eventually(t, "status to forget the outage", func() bool { return len(b.listProblems("interrupted")) == 0 })
 	b.requireNothingWrong()
 }
 
 func TestLostEndIsReportedAtAStart(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "age limit")
 	testenv.OneVersion(t)
 	t.Parallel()
 	stop := func(b *bundle, r *testenv.Relay) { requireLeaves(b, r) }
@@ -144,7 +147,7 @@ func TestLostEndIsReportedAtAStart(t *testing.T) {
 }
 
 func TestLostEndOfLargeEventsInSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -159,7 +162,7 @@ func TestLostEndOfLargeEventsInSeveralTables(t *testing.T) {
 
 // The checkpoint of an idle relay moves on to the messages of other publishers. Their absence counts only together with an event's.
 func TestHoleAtAnotherPublishersMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -186,7 +189,7 @@ func TestHoleAtAnotherPublishersMessage(t *testing.T) {
 
 // Before the relay has connected again, another publisher takes the sequences that the stream has lost.
 func TestLostEndIsRefilledByOthers(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	f := &forgetful{bundle: setupFresh(t)}
@@ -205,7 +208,8 @@ func TestLostEndIsRefilledByOthers(t *testing.T) {
 
 // The relay has the shipped permissions.
 func TestRemovedMessagesAreNoHole(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "purge")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, c := range map[string]struct {

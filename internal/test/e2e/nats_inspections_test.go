@@ -39,7 +39,8 @@ var diagnosticRequests = map[string]diagnosticRequest{
 var otherRequests = regexp.MustCompile(`^PUB \$JS\.API\.(STREAM\.NAMES|STREAM\.INFO\.EVENTS|INFO) `)
 
 func TestEventsFlowWhileADiagnosticRequestFails(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "consumers fails with own")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, request := range diagnosticRequests {
@@ -176,7 +177,7 @@ func TestStreamsAreInspectedSideBySide(t *testing.T) {
 
 // Neither an unreadable message nor a locked checkpoint holds events up, and the finding is recorded once that is over, even after a crash.
 func TestHoleIsFoundAndRecordedBesidePublishing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFailingSubjects(t, "own")
@@ -204,7 +205,7 @@ func TestHoleIsFoundAndRecordedBesidePublishing(t *testing.T) {
 
 // The answer with a large message exceeds max_payload, and cuts the leaf node's link.
 func TestUnreadableLastMessageBehindALeafNode(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b, _ := setupTopology(t, topologies["leaf with a domain"])
 	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, MaxMsgsPerSubject: 2})
 	r := b.streaming("STREAM_MODE=own")

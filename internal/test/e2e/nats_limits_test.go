@@ -10,7 +10,7 @@ import (
 )
 
 func TestHeadersOutsideASCII(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	const headers = `{"user": "José M", "share": "5%", "plain": "a b", "baggage": "k=%20é"}`
 	for i, c := range []struct{ setting, want string }{{"park", "José M|5%|a b|k=%20é"}, {"encode", "Jos%C3%A9%20M|5%25|a b|k=%20%C3%A9"}} {
@@ -38,7 +38,7 @@ func (b *bundle) ackNext(c jetstream.Consumer, n int) {
 }
 
 func TestReplayKeepsTheUnreadMessageOfItsSubject(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	stream, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.>"}, MaxMsgsPerSubject: 1})
 	b.must(err)

@@ -68,6 +68,7 @@ func (e *requestEditor) serve(client net.Conn, target string) {
 }
 
 func TestStreamNotFoundIsAskedAgain(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.serveMetrics()
@@ -90,7 +91,7 @@ func TestStreamNotFoundIsAskedAgain(t *testing.T) {
 
 // A server answers a request for message 0 with a code that the relay doesn't know.
 func TestUnknownCodeIsAskedAgainOnANewConnection(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -128,7 +129,8 @@ func (b *bundle) cutOffServerOf(r *testenv.Relay, nodes []*testenv.NATSProcess) 
 }
 
 func TestIsolatedServerIsLeft(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own")
 	runInBothModes(t, func(t *testing.T, mode string) {
 		b, nodes := setupReplicated(t, mode)
 		r := b.streaming()
@@ -182,7 +184,8 @@ func TestIsolatedServerIsLeftByAUserWhoCanOnlyPublish(t *testing.T) {
 
 // Each relay is watched until it reports that events are late, which takes longer than it would wait for a leader.
 func TestServerIsKeptIfItIsNotAtFault(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "own full")
 	testenv.OneVersion(t)
 	t.Parallel()
 	fill := func(b *bundle) {

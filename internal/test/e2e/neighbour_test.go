@@ -12,7 +12,7 @@ import (
 )
 
 func TestCommandsLeaveNoSettingInAPooler(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, parameters := range map[string]map[string]string{
 		"plain sessions":         nil,
@@ -57,7 +57,7 @@ func requireNothingLeftInPooler(b *bundle, parameters map[string]string) {
 }
 
 func TestQuietDatabaseGetsItsWALBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, map[string]string{"autovacuum": "off"}), testenv.NATSOptions{})
@@ -75,7 +75,7 @@ func TestQuietDatabaseGetsItsWALBack(t *testing.T) {
 
 // Postgres lets replay_lag grow while replay_lsn is behind a commit, such as that of the last checkpoint.
 func TestIdleRelayCatchesUp(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgres(t, map[string]string{"autovacuum": "off"}), testenv.NATSOptions{})
 	b.streaming()
@@ -87,7 +87,7 @@ func TestIdleRelayCatchesUp(t *testing.T) {
 }
 
 func TestTriggerThatNeedsASearchPath(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupUnmigrated(t)
 	b.exec(`create schema history; create table history.audit (what text); grant usage on schema history to public; grant insert on history.audit to public;

@@ -12,7 +12,8 @@ import (
 // relay does not start, and one that runs ends, each time with the table, the role and the
 // remedy; so do the commands.
 func TestRowLevelSecurity(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "of the outbox, without a policy")
 	t.Parallel()
 	const remedy = `ALTER ROLE "relay" BYPASSRLS`
 	policies := map[string]string{
@@ -44,7 +45,7 @@ func TestRowLevelSecurity(t *testing.T) {
 
 // A role that row level security does not concern works as ever.
 func TestRowLevelSecurityBypassed(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	b.exec(`alter table events enable row level security; alter table events force row level security; alter role relay bypassrls`)
@@ -58,7 +59,8 @@ func TestRowLevelSecurityBypassed(t *testing.T) {
 // default. The relay's own tables are among them. It starts, runs on when such a
 // publication is made, heals, and goes.
 func TestPublicationOfAllTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "a schema")
 	t.Parallel()
 	for name, of := range map[string]string{"all tables": "all tables", "a schema": "tables in schema public"} {
 		t.Run(name, func(t *testing.T) {
@@ -96,7 +98,7 @@ func TestPublicationOfAllTables(t *testing.T) {
 // Where default privileges let nobody execute new functions, what roles.sql grants is
 // enough for all that the relay does, and the commands as its role.
 func TestFunctionsAreForNobody(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	b.exec(`alter default privileges revoke execute on functions from public`)

@@ -40,7 +40,8 @@ func backwards(ids []string) []string {
 // ids' own type has it, and not as their text would: those from before the slot, those
 // that a lost slot has not brought, what is retried in one request, and what is replayed.
 func TestRowsComeInTheOrderOfTheirIDs(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "bigint, backfill and replay")
 	t.Parallel()
 	for kind, ids := range idKinds {
 		setupTable := func(t *testing.T) owned {

@@ -70,7 +70,8 @@ func (b *bundle) followSubscriberCure(warning string) {
 }
 
 func TestSubscriptionFollowsTheCure(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "as-is, after migrate")
 	t.Parallel()
 	const tables = `create table users (id int primary key);` + boxTable
 	const insertEvent = `insert into events (aggregate_type, event_type, payload) values ('order', 'placed', '{}') returning id`
@@ -121,6 +122,7 @@ func TestSubscriptionFollowsTheCure(t *testing.T) {
 }
 
 func TestOtherReadersAreNamed(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupBare(t, testenv.Postgres(t), boxAsIs...)
 	b.exec(boxTable + `; create publication "All
@@ -210,6 +212,7 @@ func TestPrintSurvivesAHangingCheckOfOtherReaders(t *testing.T) {
 
 // Nobody is there to restart a reader that such a message stops.
 func TestStartAfterCrashWritesNoLogicalMessage(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	slot := b.createOtherSlot("indexer", "test_decoding")
@@ -235,7 +238,7 @@ func TestStartAfterCrashWritesNoLogicalMessage(t *testing.T) {
 }
 
 func TestDebeziumSettingExcludesOnlyOurMessages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	slot := b.createOtherSlot("indexer", "test_decoding")

@@ -33,7 +33,7 @@ func outage(t testing.TB) time.Duration {
 // from the relay all the time, memory stays flat, and the log says once what is
 // wrong and once that it is over.
 func TestNATSDownUnderLoad(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -83,7 +83,7 @@ func (b *bundle) walsender() int {
 // A stream that is full takes nothing for as long as it is. It is asked more and
 // more rarely, and told of once; the probe for readiness says so.
 func TestStreamFull(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -13,7 +13,8 @@ import (
 // partitions at once goes out under the root's name, by id and in commit order,
 // and its rows are recorded where they are.
 func TestPartitionedOutbox(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -57,6 +58,7 @@ func TestPartitionedOutbox(t *testing.T) {
 // An old partition goes while events come steadily, however long it takes to read:
 // the recorder, which waits for it meanwhile, does not keep it for ever.
 func TestOldPartitionIsDroppedUnderLoad(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	b.exec(`create table old partition of events for values from ('2024-01-01') to ('2024-02-01')`)
@@ -80,7 +82,7 @@ func TestOldPartitionIsDroppedUnderLoad(t *testing.T) {
 // While pg_dump has the outbox locked, no partition can be dropped: the expired ones aren't read again and again for that,
 // during which nothing would be recorded.
 func TestPartitionExpiresWhileTheTableIsInUse(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	b.exec(`create table old partition of events for values from ('2024-01-01') to ('2024-02-01')`)
@@ -112,7 +114,7 @@ func TestPartitionExpiresWhileTheTableIsInUse(t *testing.T) {
 // they are reported. What is inserted into it then is published as ever, and a partition
 // that was made empty is nothing to report.
 func TestTableIsAttachedWithPendingRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	r := b.streaming()
@@ -142,6 +144,7 @@ func TestTableIsAttachedWithPendingRows(t *testing.T) {
 // Whoever rewrites an old partition has it locked for as long as that takes. The relay needs nothing of it, not even to
 // start.
 func TestOldPartitionIsLocked(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	b.exec(`create table old partition of events for values from ('2024-01-01') to ('2024-02-01')`)
@@ -165,7 +168,7 @@ func TestOldPartitionIsLocked(t *testing.T) {
 // What is inserted into an unlogged partition writes no WAL. The relay stops, and publishes it once the partition is
 // logged, whether that was noticed by a running relay or at a start.
 func TestPartitionIsUnlogged(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	r := b.streaming()
@@ -203,7 +206,7 @@ func setupPartitioned(t *testing.T) *bundle {
 
 // The time of an insert only says where to look first.
 func TestRowWithAnotherTimeThanItsInsertIsMarked(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, follow := range []string{"inserts", "rows"} {
 		g := setupGuest(t, migratedPartitionedBox, strings.Split(statusMarker+";COLUMN_ID=id;COLUMN_CREATED_AT=made;FOLLOW="+follow, ";")...)
@@ -219,6 +222,7 @@ func TestRowWithAnotherTimeThanItsInsertIsMarked(t *testing.T) {
 
 // The relay first looks for a row near the time that its id or its insert suggests.
 func TestRowWithAnUnexpectedTimeIsSentAsCommitted(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	f := followed{guest: setupGuest(t, `create table box (id int, payload text, made timestamptz default now(), sent timestamptz, primary key (id, made))
 		partition by range (made); create table box_rest partition of box default`, "FOLLOW=rows", "COLUMN_ID=id", "COLUMN_CREATED_AT=made", timedMarker)}

@@ -43,7 +43,7 @@ func (b *bundle) requireNothingWrong() {
 
 // The oldest of 20,000 rows, and a row of another table, whose id must name that table.
 func TestPassedRowsOfSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.forgetFailures()
@@ -58,7 +58,7 @@ func TestPassedRowsOfSeveralTables(t *testing.T) {
 
 // Rows that OUTBOX_BACKFILL=false has left out are no problem, also after a restart. A row that is pending again is one.
 func TestPassedRowsBesideRowsLeftOut(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box default values`, "BACKFILL=false")
 	g.migrate()
 	r := g.streaming()
@@ -76,7 +76,7 @@ func TestPassedRowsBesideRowsLeftOut(t *testing.T) {
 
 // With delete, in partitions, and with an id that needs quotes: a row came back without an insert that the slot shows.
 func TestPassedRowsInPartitions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id text primary key, payload jsonb default '{}', done timestamptz) partition by hash (id);
 		create table box_0 partition of box for values with (modulus 2, remainder 0);
@@ -90,7 +90,8 @@ func TestPassedRowsInPartitions(t *testing.T) {
 
 // Rows that are on their way are not passed, however many there are, and neither are those that keep leaves pending.
 func TestRowsOnTheirWayAreNotPassed(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	testenv.OneVersion(t)
 	for _, mode := range []string{"mark", "delete", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -121,7 +122,7 @@ func TestRowsOnTheirWayAreNotPassed(t *testing.T) {
 // A row that is written all the time never has the same version twice. If each write is an upsert, the relay has passed the
 // row. If each is a new insert, it hasn't.
 func TestBusyRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	for write, isPassed := range map[string]bool{
 		`insert into box (id) values (1) on conflict (id) do update set state = 'New'`: true,

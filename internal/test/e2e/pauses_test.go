@@ -20,6 +20,7 @@ func requireNoWaitForCopies(tb testing.TB, r *testenv.Relay) {
 
 // After a clean stop no copy is under way, so a message that shifts the events costs no wait.
 func TestStartAfterAStrayMessage(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)
@@ -36,6 +37,7 @@ func TestStartAfterAStrayMessage(t *testing.T) {
 
 // The message ends the session. The process has seen all its copies answered, so the next session begins at once.
 func TestStrayMessageWithTheRelaysHeaders(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming(noWindow)

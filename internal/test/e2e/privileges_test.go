@@ -46,7 +46,7 @@ func TestLeastPrivilege(t *testing.T) {
 
 // Without one of its rights the relay ends, and says why.
 func TestRightIsMissing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	requireLeaves(t, b.streaming())
@@ -70,6 +70,7 @@ func TestRightIsMissing(t *testing.T) {
 
 // The application's role inserts events and learns their ids; that is all.
 func TestWriterOnlyInserts(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	name := pgx.Identifier{b.slot()}.Sanitize()
@@ -117,7 +118,7 @@ func TestWriterOnlyInserts(t *testing.T) {
 // these tests, has no permission too many: each one that is taken away is named,
 // and is all that is missing.
 func TestPermissionIsMissing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	user := testenv.RelayUser(t)
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -172,6 +173,7 @@ func TestPermissionIsMissing(t *testing.T) {
 
 // A permission that is taken from a running relay is waited for.
 func TestPermissionComesBack(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	user := testenv.RelayUser(t)
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {
@@ -194,7 +196,7 @@ func TestPermissionComesBack(t *testing.T) {
 
 // migrate can grant the rights of roles that exist: with them a relay runs, and an application inserts.
 func TestMigrateGrants(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	migrate := func(code int, want string) {
@@ -223,6 +225,7 @@ func TestMigrateGrants(t *testing.T) {
 // Where any role may create functions in the schema, as in databases that were made before Postgres 15, one could have the
 // relay call its own instead of a built-in one.
 func TestFunctionsOfOthersAreNotCalled(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFresh(t)
 	b.exec(`create table called (by text); grant insert on called to public`)

@@ -32,7 +32,7 @@ func imitateNeon(link *testenv.WireLink) {
 
 // The database and the relay's role have defaults with which no relay could work.
 func TestProxyThatDropsStartupParameters(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
@@ -53,6 +53,7 @@ func TestProxyThatDropsStartupParameters(t *testing.T) {
 }
 
 func TestSettingsAreTheSameBehindAProxy(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	own := url.Values{"application_name": {"outbox-relay-test"}, "options": {`-cwork_mem=5MB`}, "app.note": {`it's\`}, "default_transaction_read_only": {"on"}}
@@ -95,7 +96,8 @@ func (b *bundle) useLossyProxy() (lose func(application string)) {
 const lostConnection = "Postgres no longer has one of the relay's connections"
 
 func TestProxyLosesTheServer(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "spare")
 	t.Parallel()
 	for name, application := range map[string]string{"walsender": postgres.WalsenderName, "recorder": recorderName, "rows": "outbox-relay rows", "all": ""} {
 		t.Run(name, func(t *testing.T) {
@@ -126,7 +128,7 @@ func TestProxyLosesTheServer(t *testing.T) {
 
 // Both connections are silent, while Postgres has their processes. The first probe fails, and the second finds them.
 func TestSilenceIsNoLostConnection(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	var silence sync.RWMutex

@@ -55,7 +55,8 @@ func trigger(do, when string) string {
 // marked, the log says what Postgres says, and the outcome is written as soon as it can be.
 // After a crash, and after a lost slot, nothing is published again.
 func TestOutcomeThatPostgresRefuses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "a trigger takes the status back")
 	t.Parallel()
 	for name, o := range obstacles {
 		t.Run(name, func(t *testing.T) {
@@ -103,7 +104,7 @@ func unobstruct(create string) string {
 // Where Postgres refuses every outcome, the relay publishes all the same, and Postgres is
 // not flooded with statements that fail.
 func TestEveryOutcomeIsRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create function obstruct() returns trigger as $$ begin raise exception 'none'; end $$ language plpgsql;
@@ -129,6 +130,7 @@ func TestEveryOutcomeIsRefused(t *testing.T) {
 
 // With delete, a foreign key can hold a row for as long as the application likes.
 func TestForeignKeyHoldsARow(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table orders (id int generated always as identity primary key, event text references events (id))`)
@@ -162,7 +164,7 @@ func TestForeignKeyHoldsARow(t *testing.T) {
 
 // Retention skips a row that Postgres keeps from being removed.
 func TestForeignKeyHoldsAnOldRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`create table orders (id int generated always as identity primary key, event text references events (id))`)
@@ -178,6 +180,7 @@ func TestForeignKeyHoldsAnOldRow(t *testing.T) {
 
 // An automatic retry that Postgres refuses stops no other.
 func TestRetryThatPostgresRefuses(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(trigger(`raise exception 'not that one'`, "before"))
@@ -191,7 +194,7 @@ func TestRetryThatPostgresRefuses(t *testing.T) {
 
 // A rule in the place of an update can't be in the relay's statement: it is refused by name.
 func TestRulesAreRefused(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ rule, mode string }{
 		"do instead of an update": {`on update to events do instead nothing`, "mark"},

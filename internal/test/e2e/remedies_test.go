@@ -36,7 +36,7 @@ var harmfulAdvice = regexp.MustCompile(`pg_drop_replication_slot|(UPDATE|DELETE 
 
 // An event without a row waits in the slot. Whatever doctor takes for the cause, its statements leave that event, and other programs' objects, alone.
 func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupAlone(t, nil)
@@ -87,7 +87,8 @@ func TestPastedStatementsKeepWaitingEvents(t *testing.T) {
 }
 
 func TestAdoptAfterMissedRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "lost, mark")
 	t.Parallel()
 	for name, c := range map[string]struct{ mode, before, after, says, ids string }{
 		"publication":  {"keep", `alter publication outbox_relay drop table box`, `alter publication outbox_relay add table box`, "the slot keeps", "1 3 4"},
@@ -128,7 +129,7 @@ func TestAdoptAfterMissedRows(t *testing.T) {
 
 // The policy fails in a session that hasn't set the tenant.
 func TestOwnerNeedsNoBypassOfRowSecurity(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id serial primary key, tenant text, event_type text, payload text, status text default 'pending',
 			created_at timestamp default now(), available_at timestamptz);

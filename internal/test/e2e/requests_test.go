@@ -74,7 +74,7 @@ func request(b *bundle, content any) string {
 // A role that may do no more than connect emits what a request is made of: nothing is
 // published, and nothing waits for it.
 func TestRequestsOfAnyone(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -112,6 +112,7 @@ func TestRequestsOfAnyone(t *testing.T) {
 
 // Only granted roles can ask, and read what requests are signed with.
 func TestRequestsOfStrangersAreRefused(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	stranger, half := b.someone("_stranger"), b.someone("_half", retrier[0])
@@ -135,6 +136,7 @@ func TestRequestsOfStrangersAreRefused(t *testing.T) {
 // Default privileges that give new tables and functions to everybody do not give away who
 // may ask, and roles that could retry before still can.
 func TestDefaultPrivilegesGiveNothingAway(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	stranger := b.someone("_stranger")
@@ -154,7 +156,7 @@ func TestDefaultPrivilegesGiveNothingAway(t *testing.T) {
 // The transaction that a request and its proof are of is not the row's own id: with a
 // savepoint that is another, and so in a block that catches exceptions.
 func TestRequestsWithinSavepoints(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "keep"} {
 		t.Run(mode, func(t *testing.T) {
@@ -199,6 +201,7 @@ func TestRequestsWithinSavepoints(t *testing.T) {
 
 // A signature is valid in its own transaction only, for its own outbox and its own words.
 func TestSignatureIsNotUsedAgain(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -224,6 +227,7 @@ func TestSignatureIsNotUsedAgain(t *testing.T) {
 
 // A publication of all tables shows nobody the secret.
 func TestSecretIsNotDecoded(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	spy := b.spy()
@@ -239,7 +243,7 @@ func TestSecretIsNotDecoded(t *testing.T) {
 
 // A heal leaves rows to the slot that this brings by a request: not to one without proof.
 func TestHealBelievesNoForgedRequest(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
@@ -266,6 +270,7 @@ func TestHealBelievesNoForgedRequest(t *testing.T) {
 
 // Requests that the release before has made are taken: it knew of no proof.
 func TestRequestsOfTheReleaseBefore(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()

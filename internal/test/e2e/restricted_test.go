@@ -30,7 +30,8 @@ func (b *bundle) promoteWithoutHistory(timeline int) {
 }
 
 func TestTimelineWithoutHistory(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "AFTER_PUBLISH=mark")
 	t.Parallel()
 	for _, c := range []struct{ setting, flag string }{
 		{"AFTER_PUBLISH=keep", "--stream-end"},
@@ -66,7 +67,7 @@ func TestTimelineWithoutHistory(t *testing.T) {
 }
 
 func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, wrong := range []string{"0/1", "FFFF/0"} {
 		t.Run(wrong, func(t *testing.T) {
@@ -98,7 +99,7 @@ func TestCommandsDoNotTrustTheLSNOfAMessage(t *testing.T) {
 }
 
 func TestRevokedCatalogsStopNothing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
@@ -122,7 +123,7 @@ func TestRevokedCatalogsStopNothing(t *testing.T) {
 // Postgres decides by the catalog at the time of an insert whether it is published. So a backfill must come after the
 // transactions that have written before the repair, and only migrate waits for them.
 func TestRepairOfThePublicationMissesNoOpenTransaction(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, damage := range []string{
 		`alter publication outbox_relay drop table events`,
@@ -157,7 +158,7 @@ func TestRepairOfThePublicationMissesNoOpenTransaction(t *testing.T) {
 }
 
 func TestMigrateWithRevokedCatalogs(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	cluster := testenv.Postgres(t)
 	b := setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})
@@ -171,7 +172,7 @@ func TestMigrateWithRevokedCatalogs(t *testing.T) {
 }
 
 func TestPublishingNeedsNoMeasureOfLateness(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for denied, says := range map[string]string{
 		"pg_stat_replication_slots":                      "Nothing is wrong.",
@@ -192,6 +193,7 @@ func TestPublishingNeedsNoMeasureOfLateness(t *testing.T) {
 }
 
 func TestForbiddenPluginIsNamed(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgresSince(t, 18, nil), testenv.NATSOptions{})
 	allow := func(plugins string) {

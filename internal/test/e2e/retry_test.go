@@ -71,6 +71,7 @@ func TestRetry(t *testing.T) {
 
 // A limit that was raised lets an event through that was too large for it.
 func TestRetryOnceTheLimitIsRaised(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -105,6 +106,7 @@ func (b *bundle) ask(content any) {
 
 // What is asked for names ids, and what it says of them is not believed.
 func TestRequestsThatAreNone(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	r := b.streaming()
@@ -194,8 +196,8 @@ func (w *writers) committed(b *bundle, _ string, ids []string) int {
 // Killed again and again while failed rows are published from the table, with
 // other writers: each once, and the others in commit order.
 func TestRetryKilledAtRandomMoments(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	t.Parallel()
 	b := setup(t)
 	b.forgetFailures()
@@ -235,7 +237,7 @@ func TestRetryKilledAtRandomMoments(t *testing.T) {
 // was sent is recorded; also where consumers have taken that at once, so that only
 // what was announced tells which events were stored.
 func TestRetryKilledAtEachStep(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, consumed := range []bool{false, true} {
 		t.Run(fmt.Sprintf("consumed=%t", consumed), func(t *testing.T) {
@@ -280,8 +282,8 @@ func TestRetryKilledAtEachStep(t *testing.T) {
 
 // Killed again and again in the middle of a replay: each of its messages once.
 func TestReplayKilledAtRandomMoments(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -30,6 +30,7 @@ func setupLeftOutRows(t *testing.T, variables ...string) (guest, *testenv.Relay)
 }
 
 func TestLeftOutRowsStaySoAfterARewrite(t *testing.T) {
+	testenv.CI(t)
 	g, _ := setupLeftOutRows(t, "COLUMN_CREATED_AT=made")
 	g.rewrite("box")
 	g.exec(`grant select on box to public`) // this and the vacuum replace the table's row in pg_class
@@ -49,14 +50,14 @@ func TestLeftOutRowsStaySoAfterARewrite(t *testing.T) {
 }
 
 func TestRewrittenRowsOfUnknownAgeAreReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g, _ := setupLeftOutRows(t)
 	g.rewrite("box")
 	requireWords(t, g.expect(1, "2 rows are pending", "wait"), "may be old rows that OUTBOX_BACKFILL=false has left out")
 }
 
 func TestRewriteDoesNotHideKeptRowsThatAreWanted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g, r := setupLeftOutRows(t, "AFTER_PUBLISH=keep")
 	requireLeaves(t, r)
 	g.rewrite("box")
@@ -67,7 +68,8 @@ func TestRewriteDoesNotHideKeptRowsThatAreWanted(t *testing.T) {
 
 // A backfill publishes a new row that has the id of a parked one. A table's new file alone doesn't show that the row is new.
 func TestParkedRowStaysParkedAfterARewrite(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "rewritten, then vacuumed")
 	t.Parallel()
 	const correct = `update box set meta = null where id = 1`
 	for name, change := range map[string]func(guest){
@@ -109,7 +111,7 @@ func TestParkedRowStaysParkedAfterARewrite(t *testing.T) {
 
 // The rows were published elsewhere before their partition was attached, so verify must not offer to send them.
 func TestRewrittenRowsOfAnAttachedPartitionAreNotMissing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	g := setupGuest(t, createRewritable+` partition by range (id); create table box_low partition of box for values from (0) to (100)`,
 		"COLUMN_PUBLISHED_AT=sent", "COLUMN_CREATED_AT=made")
@@ -125,7 +127,7 @@ func TestRewrittenRowsOfAnAttachedPartitionAreNotMissing(t *testing.T) {
 }
 
 func TestRewriteDoesNotHideARequeuedRow(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ leftOut, says string }{
 		"no row was left out":      {says: "only inserts are published"},

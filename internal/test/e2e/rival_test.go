@@ -20,7 +20,7 @@ func (b *bundle) createUnownedStream() {
 
 // Two services write the same ids and payloads. The one that publishes first keeps the stream.
 func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	first := setupSerial(t, testenv.Postgres(t))
@@ -69,7 +69,7 @@ func TestSecondOutboxOnAStreamWithoutOwner(t *testing.T) {
 
 // A backfilled message has no position, so only its origin shows that it is another outbox's.
 func TestNoMessageStopsAnEstablishedRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -85,7 +85,7 @@ func TestNoMessageStopsAnEstablishedRelay(t *testing.T) {
 }
 
 func TestCloneStopsBesideItsOriginal(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.OwnPostgres(t, nil))

@@ -29,7 +29,7 @@ var timesByType = [][]string{
 // A row gives the same message from the slot and from the table, whatever its types and the database's settings are.
 // ROWS_SEED draws other uses of the columns, and other rows.
 func TestSameRowSameMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const rows = 40
 	random := rand.New(rand.NewPCG(testenv.Number[uint64](t, "ROWS_SEED", 1), 0))

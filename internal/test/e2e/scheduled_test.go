@@ -65,7 +65,7 @@ func (b *bundle) runEach(statements string) {
 }
 
 func TestScheduledRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupSchedule(t, scheduleTable)
 	g.exec(`insert into box (made, due) values ('2020-01-01', '2100-01-01 00:00+00'), ('2020-01-01', 'infinity'), ('2020-01-01', now() - interval '1 min')`)
 	if rows := g.countRows(); *rows.Scheduled != 2 || *rows.Pending != 1 || *rows.LagSeconds < 60 || *rows.LagSeconds > 3600 {
@@ -102,7 +102,7 @@ func TestScheduledRows(t *testing.T) {
 
 // An old row that is pending again is not among the newest, and BACKFILL=false doesn't excuse it.
 func TestRowWithSeveralMessages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupSchedule(t, scheduleTable, "BACKFILL=false")
 	g.exec(`insert into box (made, sent) select '2020-01-01', '2020-01-01' from generate_series(1, 11000)`)
 	g.streaming()
@@ -131,7 +131,7 @@ func TestRowWithSeveralMessages(t *testing.T) {
 }
 
 func TestCancelledRowsAreNoFindings(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupSchedule(t, scheduleTable)
 	g.streaming()
 	for _, change := range []string{"sent = now()", "due = 'tomorrow'", "payload = '1'"} {
@@ -151,7 +151,7 @@ func TestCancelledRowsAreNoFindings(t *testing.T) {
 
 // A poller's index has only NULL, so the sweep doesn't find a placeholder.
 func TestRowThatTheSweepMisses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupSchedule(t, scheduleTable+`; create index on box (due) where sent is null`)
 	g.streaming()
 	g.exec(`insert into box (due) values (null), (null)`)
@@ -161,7 +161,7 @@ func TestRowThatTheSweepMisses(t *testing.T) {
 }
 
 func TestScheduledRowsInPartitionsWithDelete(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupSchedule(t, `create table box (id serial primary key, payload jsonb default '{}', made timestamptz default now(), due bigint) partition by hash (id);
 		create table box_0 partition of box for values with (modulus 2, remainder 0);
 		create table box_1 partition of box for values with (modulus 2, remainder 1)`, "COLUMN_PUBLISHED_AT=", "AFTER_PUBLISH=delete")
@@ -183,7 +183,7 @@ func TestScheduledRowsInPartitionsWithDelete(t *testing.T) {
 }
 
 func TestScheduledRowsOfSeveralBuiltInTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.forgetFailures()

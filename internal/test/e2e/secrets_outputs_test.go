@@ -33,7 +33,8 @@ func (w *watched) requireCommandsHideSecrets() {
 }
 
 func TestAcceptedSecretsAreHidden(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "token in the URL")
 	testenv.OneVersion(t)
 	for name, configure := range map[string]func(w *watched, o *server.Options, host string) []string{
 		"token in the URL": func(_ *watched, o *server.Options, host string) []string {

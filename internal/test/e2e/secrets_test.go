@@ -95,7 +95,7 @@ func (w *watched) requireServesNone(r *testenv.Relay) {
 // Secrets are in no log line at debug level, in no answer of the HTTP server, in
 // no output of a command, and not on the command line.
 func TestSecretsAreHidden(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	w := setupWatched(t)
@@ -122,7 +122,7 @@ func TestSecretsAreHidden(t *testing.T) {
 
 // Nor are they in an error.
 func TestErrorsHideSecrets(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	w := setupWatched(t)
 	right := w.env["OUTBOX_POSTGRES_URL"]
@@ -181,6 +181,7 @@ func TestErrorsHideSecrets(t *testing.T) {
 
 // A password that is rotated is read from its file when the relay connects again.
 func TestNATSPasswordIsRotated(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	user := testenv.RelayUser(t)
 	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {

@@ -19,7 +19,8 @@ func (f followed) startSpareWith(changes ...string) (*testenv.Relay, string) {
 }
 
 func TestSpareForeseesRefusals(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "a new marker")
 	t.Parallel()
 	for name, c := range map[string]struct {
 		before, after []string
@@ -46,7 +47,7 @@ func TestSpareForeseesRefusals(t *testing.T) {
 }
 
 func TestSpareThatWasReadyTakesOver(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		before, after []string
@@ -74,7 +75,7 @@ func TestSpareThatWasReadyTakesOver(t *testing.T) {
 }
 
 func TestSpareTakesOverFromAnyAfterACrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t)
 	f.declareStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events"}})
 	old := f.streaming("STREAM_MODE=any")
@@ -88,7 +89,7 @@ func TestSpareTakesOverFromAnyAfterACrash(t *testing.T) {
 
 // A spare has no reason to look at old rows while the slot is intact. So being ready is no license to publish them later.
 func TestReadySpareBackfillsNoOldRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("a")
 	f.env = f.with("AFTER_PUBLISH=mark")

@@ -13,6 +13,7 @@ import (
 // These tests change OUTBOX_TABLE.
 
 func TestJoiningTableIsBackfilledAlone(t *testing.T) {
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("kept")
 	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'before the join')`)
@@ -31,8 +32,8 @@ func TestJoiningTableIsBackfilledAlone(t *testing.T) {
 }
 
 func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
-	testenv.Full(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("kept")
 	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'before the join')`)
@@ -51,7 +52,7 @@ func TestCrashInTheBackfillOfAJoiningTable(t *testing.T) {
 
 // The slot has the new table's row ahead of the row whose message is gone. That message must not count as the new table's event.
 func TestTableJoinsAfterCrashWithConsumedMessages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -76,7 +77,7 @@ func TestTableJoinsAfterCrashWithConsumedMessages(t *testing.T) {
 }
 
 func TestTableJoinsAfterCrashInAReplay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -97,7 +98,7 @@ func TestTableJoinsAfterCrashInAReplay(t *testing.T) {
 }
 
 func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
 	join := func(table string) {
 		f.exec(`create table ` + table + ` (like box including all)`)
@@ -121,7 +122,7 @@ func TestJoinIsNoDamageWithoutBackfills(t *testing.T) {
 }
 
 func TestTableThatIsTakenOutIsReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "second table")
 	f.publishAndLeave("a")
 	f.upsert(2, "left behind")
@@ -138,7 +139,7 @@ func TestTableThatIsTakenOutIsReported(t *testing.T) {
 
 // OUTBOX_BACKFILL=false is for the rows of a new table. Those of a table that was away are missed events.
 func TestTableThatReturnsWithoutBackfillIsReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts", "BACKFILL=false", "TABLE=box,box*")
 	f.exec(`create table box2 (like box including all); insert into box2 (id, payload) values (1, 'left out')`)
 	f.migrate()
@@ -160,6 +161,7 @@ func TestTableThatReturnsWithoutBackfillIsReported(t *testing.T) {
 
 // A trigger pauses the listing of the backlog after the first table, so that the second is locked only after the start's checks.
 func TestTableThatIsLockedDuringTheListingIsBackfilledLater(t *testing.T) {
+	testenv.CI(t)
 	f := setupFollowed(t, "second table", "FOLLOW=inserts", "COLUMN_DUE_AT=")
 	f.exec(`insert into box (id, payload) values (1, 'first'); insert into box2 (id, payload) values (1, 'second');
 		create function pause() returns trigger language plpgsql set lock_timeout = 0 as 'begin perform pg_advisory_xact_lock(1); return new; end';

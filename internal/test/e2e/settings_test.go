@@ -68,6 +68,7 @@ func (f followed) runPrintedStatement(remedy string) {
 }
 
 func TestNewMarkerPublishesNoRowAgain(t *testing.T) {
+	testenv.CI(t)
 	f := setupChanging(t)
 	f.publishAndLeave("a", "b")
 	f.upsert(3, "c")
@@ -85,6 +86,7 @@ func TestNewMarkerPublishesNoRowAgain(t *testing.T) {
 
 // The statement must not pass a failed row off as published, and the consent must name all that it lets out.
 func TestNewMarkerNamesEachKindOfRows(t *testing.T) {
+	testenv.CI(t)
 	f := setupChanging(t, append(newMarker, "COLUMN_PUBLISHED_AT=", "STATUS_IGNORED=skipped", "COLUMN_DUE_AT=due")...)
 	f.publishAndLeave("a")
 	f.run(`insert into {} (id, state, due) values (2, 'skipped', null), (3, 'new', now() + '30 days')`)
@@ -99,7 +101,7 @@ func TestNewMarkerNamesEachKindOfRows(t *testing.T) {
 }
 
 func TestConsentCountsForOneChange(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "COLUMN_DUE_AT=due")
 	r := f.streaming()
 	schedule := func(id int) {
@@ -124,7 +126,7 @@ func TestConsentCountsForOneChange(t *testing.T) {
 }
 
 func TestDroppedMarkerPublishesNoRowAgain(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t)
 	f.publishAndLeave("a")
 	f.exec(`alter table box drop column sent cascade`)
@@ -139,7 +141,8 @@ func TestDroppedMarkerPublishesNoRowAgain(t *testing.T) {
 
 // A migration gives old rows a new xmin.
 func TestRewrittenRowsAreNotPublishedAgain(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "an update")
 	t.Parallel()
 	for name, c := range map[string]struct {
 		migration string
@@ -163,7 +166,7 @@ func TestRewrittenRowsAreNotPublishedAgain(t *testing.T) {
 
 // With inserts, a change publishes nothing by itself. A lost slot does, however much later.
 func TestBackfillLeavesRowsOfFormerSettings(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct{ before, after []string }{
 		"keep":   {before: []string{"AFTER_PUBLISH=keep"}, after: []string{"AFTER_PUBLISH=mark"}},
@@ -199,7 +202,7 @@ func TestBackfillLeavesRowsOfFormerSettings(t *testing.T) {
 }
 
 func TestKeptRowsStopTheFirstSweep(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts", "AFTER_PUBLISH=keep")
 	f.publishAndLeave("a")
 	f.upsert(2, "b")
@@ -230,7 +233,7 @@ func TestCommandsNameAColumnThatIsMissing(t *testing.T) {
 
 // An older release may have had any settings, and its claim shows that.
 func TestClaimOfAnOlderReleaseVoidsTheSettings(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t)
 	f.publishAndLeave("a")
 	f.awaitFreeSlot()
@@ -252,7 +255,8 @@ func (f followed) crashWithUnrecorded(insert string, messages uint64) {
 }
 
 func TestCrashAndThenAnotherMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "inserts")
 	t.Parallel()
 	for name, c := range map[string]struct {
 		variables []string
@@ -277,7 +281,8 @@ func TestCrashAndThenAnotherMessage(t *testing.T) {
 
 // A row that is locked when its event is stored gets its outcome later. A row of a savepoint has another xmin than its transaction.
 func TestOutcomeWaitsAcrossAnotherMessage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "FOLLOW=inserts AFTER_PUBLISH=mark")
 	t.Parallel()
 	for variables, pending := range map[string]string{
 		"FOLLOW=inserts AFTER_PUBLISH=delete": "box",
@@ -314,6 +319,7 @@ func setupCrashAfterAnUnknownStatus(t *testing.T) followed {
 }
 
 func TestNewPendingStatusMarksNoUnsentRow(t *testing.T) {
+	testenv.CI(t)
 	f := setupCrashAfterAnUnknownStatus(t)
 	f.awaitFreeSlot()
 	requireEnd(t, f.start("STATUS_PENDING=new,queued"), 1, "another marker")
@@ -322,7 +328,8 @@ func TestNewPendingStatusMarksNoUnsentRow(t *testing.T) {
 
 // Gone messages are counted off against the events, so both relays must take the same inserts for events.
 func TestCrashAndThenOtherEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "stream end")
 	const change = "STATUS_PENDING=new,queued"
 	t.Parallel()
 	for name, c := range map[string]struct {
@@ -362,7 +369,7 @@ func TestCrashAndThenOtherEvents(t *testing.T) {
 }
 
 func TestCrashAndThenOtherIDs(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupChanging(t, "FOLLOW=inserts")
 	f.crashWithUnrecorded(`insert into {} (id, payload) values (7, 'a')`, 1)
 	requireEnd(t, f.start("COLUMN_ID=other_id"), 1, "another OUTBOX_COLUMN_ID")

@@ -99,7 +99,8 @@ func requireNotLogged(t testing.TB, r *testenv.Relay, texts ...string) {
 }
 
 func TestSetRenames(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -128,7 +129,7 @@ func TestSetRenames(t *testing.T) {
 
 // A clean stop has left an outcome waiting, whose id has the table's old name.
 func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -151,7 +152,7 @@ func TestSetRenameWhileAnOutcomeWaits(t *testing.T) {
 
 // A clean stop has left a batch unfinished, whose ids have the table's old name.
 func TestSetRenameDuringABatch(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.exec(`insert into t_a.ob (id, aggregate_type, event_type, payload, status) values (7, 'order', 'placed', '{}', 'failed');
@@ -168,7 +169,8 @@ func TestSetRenameDuringABatch(t *testing.T) {
 
 // The tables change between a crash and the next start.
 func TestSetChangesAfterCrash(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "several become one")
 	t.Parallel()
 	t.Run("renamed, and its name taken", func(t *testing.T) {
 		b := setupOwnTenants(t)
@@ -199,7 +201,7 @@ func TestSetChangesAfterCrash(t *testing.T) {
 
 // The slot's events are published although their tables have gone, also of one that no relay has ever seen.
 func TestSetLosesTablesWhileDown(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming())
 	b.create("t_c")
@@ -215,7 +217,7 @@ func TestSetLosesTablesWhileDown(t *testing.T) {
 }
 
 func TestSetReportsReplacedFirstTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupOwnTenants(t)
 	requireLeaves(t, b.streaming("TABLE=public.ob"))
 	b.add("ob")
@@ -226,7 +228,8 @@ func TestSetReportsReplacedFirstTable(t *testing.T) {
 
 // A locked table with a retry delays neither the backfill, the outcomes nor the retention of the others, and catches up.
 func TestSetWithLockedTable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "t_a.ob")
 	t.Parallel()
 	for _, locked := range []string{"public.ob", "t_a.ob"} {
 		t.Run(locked, func(t *testing.T) {
@@ -256,7 +259,7 @@ func TestSetWithLockedTable(t *testing.T) {
 
 // Tables with faults and an unrelated one stop no other, also at a start, and no restart is needed after the fix.
 func TestSetWithFaultyTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupOwnTenants(t)
 	testFaultyTables(b)
 }
@@ -278,7 +281,7 @@ func testFaultyTables(b *ownTenants) {
 }
 
 func TestSetStartsWithoutUsage(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
@@ -299,7 +302,7 @@ func TestSetStartsWithoutUsage(t *testing.T) {
 }
 
 func TestSetReportsEventsOfTableThatLeft(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -313,7 +316,7 @@ func TestSetReportsEventsOfTableThatLeft(t *testing.T) {
 }
 
 func TestEmitOfTableTakenOutOfTheVariable(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -327,7 +330,7 @@ func TestEmitOfTableTakenOutOfTheVariable(t *testing.T) {
 
 // Neither an empty secret nor a schema that is being dropped keeps the relay from starting.
 func TestSetStartsWithoutSecretsOfItsTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)

@@ -10,7 +10,7 @@ import (
 
 // The row of a lost message is marked already, so no backfill would find it. The relay must wait for its table, also after a restart.
 func TestForgottenMessageOfUnusableTable(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, follow := range []string{"inserts", "rows"} {
 		t.Run(follow, func(t *testing.T) {
@@ -54,7 +54,7 @@ func (f followed) loseSecondMessage() {
 }
 
 func TestLostMessageOfADeletedRowMayDiffer(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	f := setupFollowed(t, "delete", "CONFIRM_DELAY=1h", noWindow)
 	broker := &forgetful{bundle: f.bundle}
 	r := f.streaming()
@@ -77,6 +77,7 @@ func TestLostMessageOfADeletedRowMayDiffer(t *testing.T) {
 
 // An emitted event has no row, so no backfill would find it either.
 func TestEmittedEventWaitsForItsUnusableTable(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
 	requireLeaves(t, b.streaming())

@@ -99,7 +99,8 @@ func (b *tenants) publish(n int) (names []string) {
 
 // Events of all tables come in the order of their commits, from one slot, also when the relay was killed.
 func TestSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete"} {
 		t.Run(mode, func(t *testing.T) {
@@ -158,7 +159,7 @@ func TestSameIDInTwoTables(t *testing.T) {
 // A relay of one table becomes one of several while events come, and another table joins while it streams. Nothing is lost, and
 // nothing repeated.
 func TestTableJoins(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow, "TABLE=public.events")
@@ -191,6 +192,7 @@ func requireSame(t *testing.T, messages []message, want []string) {
 
 // A table whose rows can't be written holds up no other: its outcomes wait.
 func TestOneTableRefuses(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
 	b.exec(`create function tenant_1.refuse() returns trigger language plpgsql as $$ begin raise 'closed'; end $$`)
@@ -217,7 +219,7 @@ func (b *tenants) requireLeftoversOf(schema string) {
 
 // The commands know all tables.
 func TestCommandsOfSeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
 	r := b.streaming(noWindow)
@@ -240,7 +242,7 @@ func TestCommandsOfSeveralTables(t *testing.T) {
 // docs/streams.md: the relay has OUTBOX_SUBJECT=events.{schema}.…, and to add a tenant, one runs migrate with its table in the
 // list. Everything else of the environment is the relay's.
 func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	subject := "SUBJECT=events.{schema}.{aggregate_type}.{event_type}"
@@ -254,6 +256,7 @@ func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
 
 // A table joins before the relay's role may use it: the others continue, and its own events come once the role may.
 func TestTenantJoinsWithoutGrants(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow)
@@ -278,7 +281,7 @@ func TestTenantJoinsWithoutGrants(t *testing.T) {
 
 // The first events of a table that joins are published, also those without a row, which no table has.
 func TestTenantJoinsAndEmits(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	r := b.streaming(noWindow)
@@ -305,6 +308,7 @@ func TestTenantJoinsAndEmits(t *testing.T) {
 
 // A table that joins while a session starts is one of its tables.
 func TestTenantJoinsDuringStart(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 0)
 	tx, err := b.sql.Begin(t.Context())
@@ -327,6 +331,7 @@ func TestTenantJoinsDuringStart(t *testing.T) {
 
 // The tables of other tenants are published when one of them leaves.
 func TestTenantLeaves(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 3)
 	r := b.streaming(noWindow)
@@ -345,6 +350,7 @@ func TestTenantLeaves(t *testing.T) {
 
 // The outcomes of other tenants are recorded while the relay may not write to one table.
 func TestTenantTakesRightsAway(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 2)
 	r := b.streaming(noWindow)
@@ -364,7 +370,7 @@ func TestTenantTakesRightsAway(t *testing.T) {
 // One tenant's table that the relay may not read or write, or whose rows are hidden from it, stops no other: not at a start either,
 // nor while another table joins. Once the relay may, nothing is missing, and nothing is published twice.
 func TestTenantWithoutRightsOverStarts(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupTenants(t, 3)
 	r := b.streaming(noWindow)
@@ -392,6 +398,7 @@ func TestTenantWithoutRightsOverStarts(t *testing.T) {
 
 // Ids without a table's name are those of the first table for ever, so another one can't take its place.
 func TestFirstTableStaysFirst(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.env["OUTBOX_POSTGRES_URL"], b.env["OUTBOX_TABLE"] = b.url, "public.events,public.audit"

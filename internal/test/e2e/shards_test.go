@@ -16,7 +16,7 @@ import (
 // inserts names the whole. Each event is in one stream, in the order of its
 // aggregate, also in a stream that takes them all together.
 func TestOutboxInShards(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const shards, aggregates, events = 2, 20, 400
 	b := &bundle{TB: t, cluster: testenv.Postgres(t), nats: testenv.NATS(t, testenv.NATSOptions{})}

@@ -25,7 +25,7 @@ func (b *bundle) createSharedStream(retention jetstream.RetentionPolicy) {
 // A neighbour's first message arrives in the middle of a burst. If many events were in flight, it would take the sequence
 // of one, and the next ones would overtake that event.
 func TestNeighbourKeepsTheOrder(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, retention := range []jetstream.RetentionPolicy{jetstream.LimitsPolicy, jetstream.WorkQueuePolicy} {
@@ -55,6 +55,7 @@ func TestNeighbourKeepsTheOrder(t *testing.T) {
 }
 
 func TestExclusiveStream(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -72,7 +73,7 @@ func TestExclusiveStream(t *testing.T) {
 // While the relay is down after a crash, a neighbour publishes for the first time, and its message is consumed. It must not
 // count as the next event.
 func TestConsumedNeighbourIsNoEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

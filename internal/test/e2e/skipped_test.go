@@ -11,7 +11,7 @@ import (
 )
 
 func TestUnverifiedEventsAreKept(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	requireLeaves(t, b.streaming())
 	unverified := b.emitMany(2)
@@ -44,7 +44,7 @@ func TestUnverifiedEventsAreKept(t *testing.T) {
 
 // An event that a later session can't verify keeps its number, or the rows after it would seem to be recorded.
 func TestUnverifiedEventKeepsItsPosition(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	r := b.streaming("ON_REJECT=halt")
 	b.exec(`begin`)
@@ -59,7 +59,7 @@ func TestUnverifiedEventKeepsItsPosition(t *testing.T) {
 }
 
 func TestUnknownStatusIsReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	b.exec(`alter table events drop constraint events_status_check, disable trigger on_events_create`)
 	const insert = `insert into events (id, status, aggregate_type, event_type, payload, created_at) values ($1, $2, 'order', 'placed', '{}', now())`
@@ -81,7 +81,7 @@ func TestUnknownStatusIsReported(t *testing.T) {
 }
 
 func TestWaitChecksTablesAndRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	b.env["OUTBOX_TABLE"] = "public.events,tenant_*.events"
 	b.exec(`create schema tenant_b; create table tenant_b.events as select * from events limit 2`)
@@ -98,7 +98,7 @@ func TestWaitChecksTablesAndRows(t *testing.T) {
 }
 
 func TestReadOnlyDefaultIsDrainedAndReported(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	ids := b.insert(3)
 	b.exec(`alter database ` + postgres.Quote(b.database()) + ` set default_transaction_read_only = on`)
@@ -114,7 +114,7 @@ func TestReadOnlyDefaultIsDrainedAndReported(t *testing.T) {
 }
 
 func TestRefusedRowsAreCountedApart(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupLean(t)
 	b.serveMetrics()
 	b.exec(obstacles["a check constraint"].create)

@@ -14,7 +14,7 @@ import (
 // which one it waits for, leaves at once when told to, and takes the slot up
 // where it was left.
 func TestSlotWaitsForAnOpenTransaction(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	application := b.connect()
@@ -39,7 +39,7 @@ func TestSlotWaitsForAnOpenTransaction(t *testing.T) {
 // While the creation of the slot waits for a transaction, somebody alters the table. Postgres can't detect it if the slot
 // then waits for that, that for a lock of the relay, and every insert for both.
 func TestTableIsAlteredWhileTheSlotIsCreated(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	ids := b.insert(3)
@@ -70,7 +70,7 @@ func TestTableIsAlteredWhileTheSlotIsCreated(t *testing.T) {
 
 // A prepared transaction, which no backend has, is named like any other.
 func TestSlotWaitsForAPreparedTransaction(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, map[string]string{"max_prepared_transactions": "1"}), testenv.NATSOptions{})
 	b.exec(`begin`)
@@ -87,7 +87,7 @@ func TestSlotWaitsForAPreparedTransaction(t *testing.T) {
 // The first start of two relays at once, and a start after kill -9 while the slot
 // is being created, which its old walsender continues: both stand by.
 func TestSlotIsBeingCreatedByAnother(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	application := b.connect()
@@ -118,7 +118,8 @@ func TestSlotIsBeingCreatedByAnother(t *testing.T) {
 // A relay that died in its first start left a slot. The next one reads from it to see which rows it brings, and opens it again.
 // If somebody advances the slot in between, or another relay has it, what was found doesn't count.
 func TestSlotIsUsedBetweenTwoReadings(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "the slot may have missed events")
 	t.Parallel()
 	for says, meanwhile := range map[string]string{
 		"the slot may have missed events":             `select pg_replication_slot_advance(slot, pg_current_wal_lsn()) from outbox_relay_checkpoints`,

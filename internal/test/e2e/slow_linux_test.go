@@ -33,6 +33,7 @@ func distant(t *testing.T, changes ...string) (*bundle, *testenv.Network, *teste
 // A relay at the other end of a slow link publishes large events, too: it loses no connection and sends
 // nothing twice.
 func TestSlowLinkToNATS(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, _, r := distant(t)
@@ -54,6 +55,7 @@ func TestSlowLinkToNATS(t *testing.T) {
 // A stop ends within the grace also while a large event is on its way for minutes. The next start publishes
 // it, once.
 func TestStopOnASlowLink(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, network, r := distant(t, "SHUTDOWN_GRACE=1s")

@@ -12,7 +12,7 @@ import (
 // take as long as NATS is away: vacuum could clean up nothing in the whole database. A
 // crash then loses nothing of it.
 func TestBackfillHoldsNoSnapshot(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.exec(`alter table events set (autovacuum_enabled = off)`)

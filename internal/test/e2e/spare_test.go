@@ -11,7 +11,7 @@ import (
 )
 
 func TestSpareChecksPermissionsWithoutPublishing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	spares := map[string]struct {

@@ -59,7 +59,7 @@ func (b *bundle) requireResumes(r *testenv.Relay) {
 }
 
 func TestSidecarOutlastsDeletedStream(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupSidecar(t)
 	r := b.streaming()
 	b.requireStatus("published", b.insert(1))
@@ -73,7 +73,7 @@ func TestSidecarOutlastsDeletedStream(t *testing.T) {
 }
 
 func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupSidecar(t)
 	r := b.streaming("ON_REJECT=halt")
 	before := b.insert(1)
@@ -91,7 +91,7 @@ func TestSidecarOutlastsHaltAtEvent(t *testing.T) {
 }
 
 func TestSidecarOutlastsFaultsOfFirstStart(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupSidecar(t)
 	file := filepath.Join(t.TempDir(), "password")
 	b.env = b.with("NATS_PASSWORD=", "NATS_PASSWORD_FILE="+file)
@@ -109,7 +109,7 @@ func TestSidecarOutlastsFaultsOfFirstStart(t *testing.T) {
 }
 
 func TestHaltedSidecarObeysSIGTERM(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupSidecar(t)
 	for _, change := range []string{"NATS_PASSWORD=wrong", "SUBJECT=.", "TABLE=a.b.c", "STREAM=a.b", "HTTP_ADDR=x", "SHUTDOWN_GRACE=x", "UNKNOWN=x"} {
 		r := b.start(change)
@@ -121,7 +121,7 @@ func TestHaltedSidecarObeysSIGTERM(t *testing.T) {
 }
 
 func TestSidecarPublishesWhilePortIsInUse(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupSidecar(t)
 	other, err := net.Listen("tcp", b.env["OUTBOX_HTTP_ADDR"])
 	b.must(err)
@@ -136,7 +136,7 @@ func TestSidecarPublishesWhilePortIsInUse(t *testing.T) {
 
 // A relay that has halted checks its facts before it takes the slot again, so the slot is free for the remedy.
 func TestHaltedSidecarsLeaveTheSlotFree(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, _ := setupCluster(t)

@@ -18,7 +18,8 @@ func (b *bundle) emitOne(payload string) (id string) {
 }
 
 func TestParkedEventIsKeptInEveryEncoding(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "LATIN1")
 	t.Parallel()
 	for encoding, letter := range map[string]string{"LATIN1": "é", "SQL_ASCII": "€", "EUC_JIS_2004": "か゚", "UTF8": "€"} {
 		t.Run(encoding, func(t *testing.T) {
@@ -45,7 +46,8 @@ func TestParkedEventIsKeptInEveryEncoding(t *testing.T) {
 
 // Other publishers choose their ids and subjects, which the relay looks up and records.
 func TestForeignTextThatPostgresCannotStore(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "UTF8")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for encoding, text := range map[string]string{"LATIN1": "5€", "EUC_JP": "5😀", "UTF8": "5\xff"} {
@@ -74,7 +76,8 @@ func TestForeignTextThatPostgresCannotStore(t *testing.T) {
 }
 
 func TestTextThatDoesNotConvertCostsNoEmittedEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "EUC_KR")
 	t.Parallel()
 	for encoding, text := range map[string]struct{ bad, good string }{
 		"EUC_JP": {`\xf5\xa1`, "日ｱ丂"}, "EUC_KR": {`\xfe\xfe`, "한국"}, "EUC_CN": {`\xfe\xfe`, "中文"}, "EUC_TW": {`\xfe\xfe`, "中乂"},
@@ -101,7 +104,7 @@ func TestTextThatDoesNotConvertCostsNoEmittedEvent(t *testing.T) {
 
 // An enum's value without a label stands for any value that Postgres can't print.
 func TestUnsendableTransactionCostsNoOtherEvent(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const subject = "SUBJECT=events.{mood}.{event_type}"
 	b := setupFresh(t)

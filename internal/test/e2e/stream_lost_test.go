@@ -12,7 +12,7 @@ import (
 
 // The runbook for a deleted stream keeps the slot, and a mirror gets every event.
 func TestDeletedStreamContinues(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, version := range testenv.NATSVersions() {
@@ -70,7 +70,7 @@ func (b *bundle) awaitMirror(messages uint64) {
 
 // The same runbook, with the relay's own permissions, for a stream that lacks its last messages.
 func TestRestoredStreamContinues(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -114,7 +114,7 @@ func TestEmptiedStreamIsRepaired(t *testing.T) {
 
 // Only an administrator can move the sequence, and the attempt without one leaves nothing in the way.
 func TestDeletedStreamNeedsAdministrator(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)

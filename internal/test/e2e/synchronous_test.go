@@ -75,6 +75,7 @@ func (b *bundle) requireCommitAndConfirm() {
 
 // The slot delivers a transaction that still waits for its standby. An early mark would miss the row, and a backfill would repeat it.
 func TestRowIsMarkedOnceItIsVisible(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b, _ := setupStoppedStandby(t)
@@ -101,7 +102,7 @@ func TestRowIsMarkedOnceItIsVisible(t *testing.T) {
 
 // The relay connects before the standby, so it has the higher rank among equals.
 func TestRelayDoesNotDisplaceSynchronousStandby(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b, standby := setupStoppedStandby(t)
 	r := b.streaming()
@@ -140,7 +141,7 @@ func TestRelayDoesNotDisplaceSynchronousStandby(t *testing.T) {
 
 // Patroni's strict mode sets '*' when the last standby is lost, so that commits wait.
 func TestRelayReleasesNoCommit(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b, standby := setupStoppedStandby(t)
 	testReleasesNoCommit(t, b, standby, `ANY 1 (*)`, `"outbox-relay"`, `*`)

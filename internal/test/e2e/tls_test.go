@@ -50,7 +50,7 @@ func (b *bundle) requireSecure(address string) {
 }
 
 func TestPostgresByTLS(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	a, stranger := testenv.NewAuthority(t), testenv.NewAuthority(t)
@@ -115,7 +115,7 @@ func TestChannelBinding(t *testing.T) {
 
 // A server that is to be the primary, and is not yet, is waited for.
 func TestReadOnlyServerByTLSIsWaitedFor(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.SeasonedPostgres(t, nil), testenv.NATSOptions{})
 	a := testenv.NewAuthority(t)

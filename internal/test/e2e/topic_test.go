@@ -13,6 +13,7 @@ import (
 )
 
 func TestSubjectIsAColumn(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -57,6 +58,7 @@ func TestSubjectIsAColumn(t *testing.T) {
 }
 
 func TestHeadersAsApplicationsWriteThem(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupSerial(t, testenv.Postgres(t))
@@ -78,7 +80,7 @@ func TestHeadersAsApplicationsWriteThem(t *testing.T) {
 
 // Each event follows a parked one, and comes right after the stream has got its subject.
 func TestNoEventIsParkedOnOlderSettings(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `; alter table box add topic text`, "SUBJECT={topic>}")
 	config := jetstream.StreamConfig{Subjects: []string{"orders"}}
 	g.declareStream(config)

@@ -124,6 +124,7 @@ const (
 // One span an event whose row has a traceparent that is sampled: a child of it,
 // from the commit to the ack. The message's own traceparent is the row's.
 func TestTracing(t *testing.T) {
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -184,7 +185,7 @@ func TestTracing(t *testing.T) {
 // A collector that takes spans and never answers holds up neither the events nor
 // the end of the relay.
 func TestTracingNeverBlocks(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)

@@ -14,7 +14,7 @@ import (
 
 // Over a WebSocket, too, events are stored once and in order through a restart of the server and a crash.
 func TestWebSocket(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, scheme := range []string{"ws", "wss"} {

@@ -219,7 +219,8 @@ func TestOneOfManyTablesCanFillASweep(t *testing.T) {
 }
 
 func TestTableFailsAloneInABatch(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "with prepared statements")
 	t.Parallel()
 	for name, events := range map[string]int{"before its first event": 0, "with prepared statements": 5} {
 		t.Run(name, func(t *testing.T) {
@@ -251,7 +252,7 @@ func TestTableFailsAloneInABatch(t *testing.T) {
 
 // The inserts are small, so only reading the rows shows that they don't fit into memory together.
 func TestGrownRowsOfSeveralTablesKeepTheirOrder(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	c := setupCounted(t, plainBoxes, 5, "FOLLOW=rows")

@@ -114,7 +114,7 @@ func failRecorderOnce(b *bundle, codes []string) {
 var passingFailures = map[string]func(*bundle, []string){"walsender": failWalsenderOnce, "lookahead": failLookaheadOnce, "recorder": failRecorderOnce}
 
 func TestOneErrorCostsNoEvent(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for place, fail := range passingFailures {
 		run := func(t *testing.T, codes []string) {
@@ -158,7 +158,7 @@ func TestOneErrorWithOtherSettings(t *testing.T) {
 
 // None of these shows that the transaction can never be read.
 func TestWalsenderFailuresThatSkipNothing(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	unreadableWAL := injectedError("XX001")
 	unreadableWAL.File = "xlogutils.c"
@@ -192,6 +192,7 @@ func TestWalsenderFailuresThatSkipNothing(t *testing.T) {
 // An earlier session has read the transaction, and its messages are consumed. If the lookahead skipped it, they would count for
 // the later events, which would be lost.
 func TestLookaheadSkipsNothingThatWasPublished(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.workQueue()
@@ -207,7 +208,7 @@ func TestLookaheadSkipsNothingThatWasPublished(t *testing.T) {
 
 // Once the lookahead has left a transaction's rows to the backfill, the reader must not publish them, even if it could.
 func TestReaderSkipsWhatTheLookaheadHasSkipped(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	in := b.useInjector()
@@ -223,7 +224,7 @@ func TestReaderSkipsWhatTheLookaheadHasSkipped(t *testing.T) {
 }
 
 func TestLastingErrorEndsTheRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -246,7 +247,8 @@ func TestLastingErrorEndsTheRelay(t *testing.T) {
 
 // These statements decide whether an event is parked or skipped.
 func TestOneFailedReadGivesNothingUp(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "a new secret 42501")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, code := range []string{"XX001", "22000", "42501"} {
@@ -287,7 +289,7 @@ func TestOneFailedReadGivesNothingUp(t *testing.T) {
 
 // A start explains this code with a fault of the table. In a failover, any statement can get it.
 func TestSQLStateAloneEstablishesNoFault(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setupPartitioned(t)
 	in := b.useInjector()
@@ -300,7 +302,7 @@ func TestSQLStateAloneEstablishesNoFault(t *testing.T) {
 
 // Each failing session writes the checkpoint. The reported gap must still begin before the events that are lost.
 func TestStartOverAfterWALIsMissing(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	in := b.useInjector()

@@ -36,6 +36,7 @@ const (
 // A relay takes up what the release before it has left, and leaves what that can
 // take up again; but not in the middle of what that does not know.
 func TestUpgradeAndRollBack(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
 	b.migrate()
@@ -107,7 +108,7 @@ func TestUpgradeAndRollBack(t *testing.T) {
 // Two releases take turns under load, as in a rolling upgrade that is rolled back and done again: by stops, and by crashes.
 // The older one is UPGRADE_FROM, a commit of this repository, or the newest release.
 func TestReleasesByTurns(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	from := cmp.Or(os.Getenv("UPGRADE_FROM"), testenv.Releases[len(testenv.Releases)-1].Commit)
 	releases := []string{testenv.RelayBinary(t), testenv.ReleaseBinary(t, from)} // the newer, the older
@@ -139,7 +140,7 @@ func TestReleasesByTurns(t *testing.T) {
 // A database that a release has used is upgraded, rolled back and upgraded again. Each relay inherits
 // unfinished work, and the stream gets each event once, in order.
 func TestUpgradeFromReleases(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, release := range testenv.ReleasesToBuild() {
 		t.Run(release.Commit+" runs during migrate", func(t *testing.T) {
@@ -166,7 +167,7 @@ func TestUpgradeFromReleases(t *testing.T) {
 
 // The way back from following rows, as the changelog has it.
 func TestRollBackAfterFollowingRows(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	u, old := useRelease(t, testenv.Release{Commit: "003d8c0", Schema: 12}) // the last one that can't follow rows
 	requireLeaves(t, old)

@@ -43,7 +43,7 @@ func setupVerdict(t *testing.T, options testenv.NATSOptions) *bundle {
 }
 
 func TestLostEventsWithoutRowsCanBeAccepted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	b.env = b.with("AFTER_PUBLISH=delete")
 	b.loseStreamAndAdopt()
@@ -54,7 +54,7 @@ func TestLostEventsWithoutRowsCanBeAccepted(t *testing.T) {
 }
 
 func TestLaterBackfillReportsTheRowsLeftOut(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	g := setupTextbook(t, `insert into box default values`, "AFTER_PUBLISH=delete")
 	g.migrate()
 	r := g.streaming("AFTER_PUBLISH=keep", "BACKFILL=false")
@@ -160,7 +160,7 @@ func TestShippedPermissionsAllowAllOfDoctor(t *testing.T) {
 }
 
 func TestStreamLostTwiceIsRepairedWhole(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupVerdict(t, testenv.NATSOptions{})
 	requireLeaves(t, b.loseStreamAndAdopt())
 	b.loseStreamAndAdopt()
@@ -169,7 +169,7 @@ func TestStreamLostTwiceIsRepairedWhole(t *testing.T) {
 }
 
 func TestOnlyStreamOfAnyModeBlocksAll(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupAny(t, jetstream.StreamConfig{Subjects: []string{"events.>"}, MaxMsgs: 1, Discard: jetstream.DiscardNew})
 	b.streaming()
 	b.insert(2)

@@ -28,7 +28,7 @@ func setupStream(t *testing.T, config jetstream.StreamConfig, changes ...string)
 
 // An option of the stream explains a gap only while it is in effect.
 func TestVerifyStreamOptions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	t.Run("ttl", func(t *testing.T) {
 		b := setupStream(t, jetstream.StreamConfig{AllowMsgTTL: true})
@@ -47,7 +47,7 @@ func TestVerifyStreamOptions(t *testing.T) {
 }
 
 func TestGapIsAFindingUntilAccepted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupStream(t, jetstream.StreamConfig{})
 	ids := b.insert(5)
 	b.requireStatus("published", ids)
@@ -68,7 +68,7 @@ func TestGapIsAFindingUntilAccepted(t *testing.T) {
 
 // Rows from before the facts are judged only by the stream's gaps.
 func TestVerifyWithoutFacts(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id serial primary key, payload text, sent bool default false); insert into box (sent) values (true)`, strings.Fields(flagMarker)...)
@@ -89,7 +89,7 @@ func TestVerifyWithoutFacts(t *testing.T) {
 }
 
 func TestRowThatWaitsTooLongIsAFinding(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, follow := range []string{"inserts", "rows"} {
@@ -112,7 +112,7 @@ func TestRowThatWaitsTooLongIsAFinding(t *testing.T) {
 }
 
 func TestReplayKeepsUnreadMessages(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	b := setupStream(t, jetstream.StreamConfig{MaxMsgs: 4})
 	ids := b.insert(6)
 	b.requireStatus("published", ids)
@@ -138,7 +138,7 @@ func TestReplayKeepsUnreadMessages(t *testing.T) {
 }
 
 func TestRepairOfLostWorkQueue(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -199,7 +199,7 @@ func TestVerifyAndShowLargeEvents(t *testing.T) {
 }
 
 func TestVerifyAttachedPartition(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	g := setupGuest(t, `create table box (id int primary key, payload text, sent timestamptz) partition by range (id);
 		create table low partition of box for values from (0) to (10)`, "COLUMN_PUBLISHED_AT=sent")

@@ -100,7 +100,7 @@ func TestVerify(t *testing.T) {
 }
 
 func TestVerifyFindsEachKind(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -110,7 +110,7 @@ func TestVerifyFindsEachKind(t *testing.T) {
 }
 
 func TestVerifyApplicationTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	for name, variables := range map[string][]string{
@@ -137,7 +137,7 @@ func TestVerifyApplicationTables(t *testing.T) {
 
 // A purge explains the rows before it and no others, even within one transaction.
 func TestVerifyAfterPurge(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupPartitioned(t)
@@ -166,7 +166,7 @@ func TestVerifyAfterPurge(t *testing.T) {
 
 // The runbook for a lost slot with keep.
 func TestVerifyRepairsLostSlot(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -185,7 +185,7 @@ func TestVerifyRepairsLostSlot(t *testing.T) {
 }
 
 func TestVerifyConsumesNoWork(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFresh(t)
@@ -200,7 +200,8 @@ func TestVerifyConsumesNoWork(t *testing.T) {
 }
 
 func TestVerifyUnderLoad(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "mark")
 	testenv.OneVersion(t)
 	t.Parallel()
 	for _, mode := range []string{"mark", "delete", "keep"} {
@@ -221,7 +222,7 @@ func TestVerifyUnderLoad(t *testing.T) {
 }
 
 func TestVerifySeveralTables(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupTenants(t, 1)
@@ -244,7 +245,7 @@ func TestVerifySeveralTables(t *testing.T) {
 
 // The permissions of earlier releases allow nothing about consumers.
 func TestWithoutConsumerPermissions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: func(o *server.Options) {

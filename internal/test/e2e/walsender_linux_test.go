@@ -119,7 +119,8 @@ func (h *heard) requireHeld(o *oracle) {
 // receive buffer by what its segments take in the kernel rather than by their bytes,
 // and with a flood.
 func TestWalsenderHearsFromTheRelay(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
+	testenv.OneVariant(t, "trickle")
 	testenv.OneVersion(t)
 	for name, l := range map[string]load{"trickle": trickle, "flood": flood} {
 		t.Run(name, func(t *testing.T) {
@@ -142,7 +143,7 @@ func TestWalsenderHearsFromTheRelay(t *testing.T) {
 // A walsender that ends while nothing is read, since NATS is down, is noticed: the relay
 // says why the session ended, and holds the slot again.
 func TestWalsenderEndsWhileNATSIsDown(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	b := setup(t)
@@ -228,7 +229,7 @@ func socketDir(t *testing.T) string {
 // The slot is held on every way to Postgres, and whatever limits are set there. All
 // relays live through the same outage.
 func TestSlotIsHeldOnEveryPath(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	network := testenv.NewNetwork(t, 1<<20)

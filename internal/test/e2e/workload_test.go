@@ -20,6 +20,7 @@ import (
 // Whatever the application's transactions look like, the stream gets exactly their committed events. The test runs two seeds, or
 // consecutive seeds from WORKLOAD_SEED on for as long as WORKLOAD_TIME says.
 func TestRandomTransactions(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("WORKLOAD_SEED"), "0"), 10, 64)
 	if err != nil {

@@ -152,7 +152,7 @@ func (w *writers) insert(ctx context.Context, tx pgx.Tx, n int) error {
 }
 
 func TestCommitOrderAcrossWriters(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	b.streaming()

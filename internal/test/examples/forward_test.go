@@ -29,7 +29,7 @@ func forward(ctx context.Context, js jetstream.JetStream, msg jetstream.Msg, sub
 // An event as it comes is refused by another stream. The function that docs/consuming.md shows forwards it,
 // also when the consumer gets it twice.
 func TestForwardedEvents(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setupNoStream(t)
 	_, err := s.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "PARTNER", Subjects: []string{"partner.>"}})

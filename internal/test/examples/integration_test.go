@@ -11,7 +11,7 @@ import (
 
 // The parallel tests of examples/integration pass, and leave no slot, database or stream.
 func TestIntegrationExample(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setupOn(t, testenv.OwnPostgres(t, nil).URL("postgres"))
 	programs := t.TempDir()

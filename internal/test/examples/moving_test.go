@@ -84,7 +84,7 @@ func (s *shop) messages(name string, n int) []jetstream.Msg {
 
 // The trigger in docs/producing.md turns each change into an event.
 func TestTriggerForEachChange(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setup(t)
 	sql := producingSQL(t, "An event for each change of a table")
@@ -251,7 +251,7 @@ func (s *shop) initializeSaying(words string, given ...string) map[string]string
 // The steps of docs/switching.md lead from a poller to the relay and back, in the poller's stream and under load. init gets only the two URLs,
 // and a consumer stays connected.
 func TestSwitchingFromAPollerAndBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setupWithoutOutbox(t)
 	s.exec(`create table outbox (id bigint generated always as identity primary key, topic text not null, key text, payload jsonb not null, processed_at timestamptz);

@@ -28,7 +28,7 @@ func (s *shop) requireEffects(consumer string) {
 
 // An event that the stream has twice has one effect.
 func TestEventThatComesTwice(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, service := range []string{"inventory", "email"} {
 		t.Run(service, func(t *testing.T) {
@@ -76,7 +76,7 @@ func (s *shop) hold(table string, publish func()) (release func()) {
 
 // An error that passes lets the event come again later, before those behind it.
 func TestErrorThatPasses(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setup(t)
 	consumer := s.start("inventory", "msg=consuming")
@@ -100,7 +100,7 @@ func (s *shop) requireEffectsInOrder(events ...string) {
 
 // Order, event and reservation are there together or not at all.
 func TestShop(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setup(t)
 	service := s.start("shop", "msg=serving")

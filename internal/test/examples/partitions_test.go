@@ -13,7 +13,7 @@ import (
 // A stream whose subjects are partitioned by aggregate, as docs/consuming.md has
 // it, gives each partition all events of its aggregates, in commit order.
 func TestPartitionsByAggregate(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	const partitions, aggregates, events = 4, 20, 200
 	s := setupNoStream(t)

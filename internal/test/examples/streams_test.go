@@ -49,7 +49,7 @@ func layouts(t *testing.T) map[string]layout {
 
 // The layouts of docs/streams.md work as the page has them, on the oldest and the newest server, with ids that collide.
 func TestStreamLayouts(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	pages := layouts(t)
 	for _, version := range testenv.NATSVersions() {

@@ -196,7 +196,7 @@ func TestSwitchingFromDebeziumWithAPauseAndBack(t *testing.T) {
 }
 
 func TestSwitchingFromDebeziumWithoutAPauseAndBack(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	s := setupRouted(t, jetstream.StreamConfig{Storage: jetstream.MemoryStorage}, false)
 	env := s.prepare(verdictSame, "OUTBOX_STREAM_MODE=any")
 	before := s.count(`select count(*) from written`)

@@ -15,7 +15,7 @@ import (
 // The SQL of docs/switching.md switches a poller that keeps a cursor, and computes subject, body and headers. Its cursor has passed
 // row 4, which committed late.
 func TestRecipesOfSwitching(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setupWithoutOutbox(t)
 	s.exec(`create table outbox (id int primary key, event_type text not null default 'Placed', payload jsonb not null, created_at timestamptz not null)`)

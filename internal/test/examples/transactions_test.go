@@ -12,7 +12,7 @@ import (
 
 // The events of a transaction are handled together, also if its last one was parked, or the consumer was killed in between.
 func TestTransactions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	s := setup(t)
 	number := 0

@@ -18,6 +18,7 @@ const rules = "../../../deploy/prometheus/"
 
 // The rules' own tests say which alerts fire when.
 func TestAlerts(t *testing.T) {
+	testenv.Full(t)
 	for _, args := range [][]string{{"check", "rules", "alerts.yml", "standby.yml"}, {"test", "rules", "alerts_test.yml"}} {
 		cmd := exec.Command(testenv.Program(t, "promtool"), args...)
 		cmd.Dir = rules
@@ -50,6 +51,7 @@ func TestAlertsHaveARunbook(t *testing.T) {
 
 // Each kind that blocks, loses or delays events has exactly one alert, for as long as it lasts.
 func TestEveryGraveProblemHasAnAlert(t *testing.T) {
+	testenv.Full(t)
 	cases := "evaluation_interval: 2m\ntests:\n- interval: 30s\n  input_series:\n"
 	var firing []string
 	for _, k := range problem.Kinds {

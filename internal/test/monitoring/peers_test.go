@@ -93,6 +93,7 @@ func TestOneOutagePagesOnce(t *testing.T) {
 
 // Each relay is streaming at some scrapes, which must not mute the other for good.
 func TestRelaysThatCrashByTurnsPageOnce(t *testing.T) {
+	testenv.Full(t)
 	var history timeline
 	for i := range 40 {
 		states := []scraped{relayIn("streaming", ours), relayIn("standby", ours), nil, relayIn("starting", ours)}
@@ -107,6 +108,7 @@ func TestRelaysThatCrashByTurnsPageOnce(t *testing.T) {
 }
 
 func TestStoppedSpareIsRememberedForHours(t *testing.T) {
+	testenv.Full(t)
 	active := relayIn("streaming", ours)
 	history := timeline{{"a": active, "b": relayIn("standby", ours)}}.hold(3*time.Hour, targets{"a": active, "b": nil})
 	testRules(t, everyScrape+history.describe("hours")+expectPages(history.end()))
@@ -116,6 +118,7 @@ const expectCount = "  - {eval_time: %s, expr: 'count(%s) or vector(0)', exp_sam
 
 // Copies of the rules are evaluated at different times, at which different relays were scraped last.
 func TestSlotSpeakerDoesNotDependOnScrapeTimes(t *testing.T) {
+	testenv.Full(t)
 	const isReserved = `outbox_relay_slot_wal_status{status="reserved"}`
 	active := relayIn("streaming", ours, isReserved)
 	spare := relayIn("standby", ours, isReserved)
@@ -132,6 +135,7 @@ func TestSlotSpeakerDoesNotDependOnScrapeTimes(t *testing.T) {
 }
 
 func TestTargetsHaveTheirOwnLabels(t *testing.T) {
+	testenv.Full(t)
 	onHost := func(host string, metrics scraped) scraped {
 		labelled := scraped{}
 		exported := strings.NewReplacer("server=", "exported_server=", "outbox=", "exported_outbox=")

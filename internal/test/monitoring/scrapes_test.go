@@ -5,6 +5,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // series is a metric of one relay whose value grows by step with each scrape.
@@ -68,6 +70,7 @@ func describeScrapes(pattern string, minutes int, metrics []series, alert string
 const everyScrape = "evaluation_interval: 30s\ntests:\n"
 
 func TestCriticalAlertsOutlastFailedScrapes(t *testing.T) {
+	testenv.Full(t)
 	cases := everyScrape
 	for _, rule := range regexp.MustCompile(`(?s)- alert: OutboxRelay(\w+).*?severity: (\w+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml"), -1) {
 		name := rule[1]
@@ -83,11 +86,13 @@ func TestCriticalAlertsOutlastFailedScrapes(t *testing.T) {
 }
 
 func TestRelayThatIsRarelyUpPages(t *testing.T) {
+	testenv.Full(t)
 	testRules(t, everyScrape+describeScrapes("x", 20, nil, "Down")+describeScrapes("xxx.", 20, []series{streaming}, "Restarting"))
 }
 
 // A scrape that failed an hour ago doesn't make an old count look new.
 func TestFailedScrapesAloneRaiseNoAlert(t *testing.T) {
+	testenv.Full(t)
 	metrics := []series{streaming, {name: "process_start_time_seconds"}, {name: "outbox_relay_events_parked_total", first: 1},
 		{name: "outbox_relay_skipped_total", first: 1}, {name: "outbox_relay_sessions_lost_total", first: 9}}
 	for _, name := range []string{"ForeignMessages", "BrokerForgot", "PhantomEvents"} {

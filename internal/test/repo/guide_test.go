@@ -21,7 +21,7 @@ import (
 // The commands of the getting-started guide, as the page has them, print what
 // it says that they print.
 func TestGettingStarted(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	steps := guideSteps(readFile(t, filepath.Join("docs", "getting-started.md")))
 	if len(steps) == 0 {
 		t.Fatal("the guide has no commands")

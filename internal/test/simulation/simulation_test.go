@@ -15,7 +15,7 @@ import (
 // confirmed too early, no row lies, and no relay is stuck or gives up. SIMULATE_SEED repeats a run, and SIMULATE says
 // how many histories it has.
 func TestHistories(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	seed, each := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE", uint64(20_000))/uint64(len(Mixes))
 	t.Logf("SIMULATE_SEED=%d repeats this run", seed)

@@ -56,7 +56,7 @@ type transaction struct {
 // Whatever Postgres gives out of a slot is what the model allows: the same rows in the same order, after each end of a
 // session. SIMULATE_SEED repeats the operations, and SIMULATE_OPERATIONS says how many there are.
 func TestSlotModel(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	seed, operations := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_OPERATIONS", uint64(60))
 	t.Logf("SIMULATE_SEED=%d repeats these operations", seed)

@@ -65,7 +65,7 @@ var streams = []struct {
 // Whatever nats-server does with random operations is what the model of a stream allows. SIMULATE_SEED repeats the
 // operations, and SIMULATE_OPERATIONS says how many there are.
 func TestStreamModel(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	seed, operations := testenv.Number(t, "SIMULATE_SEED", uint64(1)), testenv.Number(t, "SIMULATE_OPERATIONS", uint64(60))

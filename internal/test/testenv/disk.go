@@ -19,7 +19,7 @@ type Disk struct {
 // NewDisk mounts one at dir, until the test has ended. Only root may do this, and only Linux can.
 func NewDisk(tb testing.TB, dir string) *Disk {
 	tb.Helper()
-	Full(tb)
+	CI(tb)
 	if runtime.GOOS != "linux" || os.Geteuid() != 0 {
 		tb.Fatal("only root can mount a file system: run this test as root, on Linux")
 	}

@@ -280,7 +280,7 @@ func TestRetention(t *testing.T) {
 
 // A lost connection is opened again, and nothing is lost or removed that stays.
 func TestHousekeeperLosesItsConnection(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouse(t, Config{Retention: time.Second})
 	stop := h.start()
@@ -299,7 +299,7 @@ func TestHousekeeperLosesItsConnection(t *testing.T) {
 
 // What does not pass is said once, and tried again.
 func TestHousekeeperIsRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouseOn(t, testenv.SeasonedPostgres(t, nil), Config{Retention: time.Hour, Retries: outbox.Retries{Attempts: 1, Backoff: time.Second}}, "")
 	h.published("2 h", h.insert(1)...)
@@ -391,7 +391,7 @@ func TestOldPartitionsAreDropped(t *testing.T) {
 
 // A table that something else than time partitions loses rows.
 func TestRetentionOfHashPartitions(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouseOn(t, testenv.Postgres(t), Config{Retention: time.Hour},
 		strings.NewReplacer("primary key (id, created_at)", "primary key (id)").Replace(strings.Split(partitioned, " partition by")[0])+` partition by hash (id);
@@ -407,7 +407,7 @@ func TestRetentionOfHashPartitions(t *testing.T) {
 
 // A server that is away is waited for ever longer, and said so once.
 func TestHousekeeperWaitsForPostgres(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouse(t, Config{Retention: time.Hour, Retries: outbox.Retries{Attempts: 1, Backoff: time.Second}})
 	there := h.url
@@ -576,7 +576,7 @@ func TestRetriesBesideALockedRow(t *testing.T) {
 
 // One table whose rows the role may not remove doesn't end the retention of the others.
 func TestRetentionOfOneTableIsRefused(t *testing.T) {
-	testenv.Full(t)
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouseOn(t, testenv.SeasonedPostgres(t, nil), Config{Retention: time.Hour}, "")
 	h.keepAlso("tenant_1", "tenant_2")
