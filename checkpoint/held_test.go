@@ -6,12 +6,14 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint"
+	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox/event"
 )
 
 // While a snapshot is held, by a backup, a prepared transaction or a standby's query, no
 // version of the checkpoint's row goes away. An advance does not look at them all.
 func TestAdvanceWhileASnapshotIsHeld(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	s, conn := b.begun("relay")

@@ -389,6 +389,7 @@ func TestClaimSeesWhatWasRecorded(t *testing.T) {
 // A commit that gave up waiting for its synchronous standby is no checkpoint:
 // it may be gone after a failover.
 func TestCommitThatIsOnlyLocal(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, nil)
 	b := setupOn(t, cluster)

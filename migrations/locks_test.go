@@ -69,7 +69,7 @@ func TestMigrationNamesItsBlocker(t *testing.T) {
 // The table orders has a publication, a checkpoint and a slot. Each case changes that, and then publishes a table while a
 // transaction that has inserted into it is open.
 func TestPublishingWaitsForWritersOnlyIfASlotCouldMissRows(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	const (
 		dropSlot        = `select pg_drop_replication_slot(slot) from relay.outbox_relay_checkpoints`

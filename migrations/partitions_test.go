@@ -185,6 +185,7 @@ func pastPartition(t *testing.T, conn *pgx.Conn, year int) (name string) {
 }
 
 func TestDropPartitions(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		harm string

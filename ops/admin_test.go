@@ -525,6 +525,7 @@ func TestReplayFollowsTheRelay(t *testing.T) {
 
 // Interrupted, a replay says how to continue; continuing asks for the others only.
 func TestReplayInterrupted(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	d.listen()
@@ -732,7 +733,7 @@ func TestCommandsMoveTheRelay(t *testing.T) {
 // A replay ends, too, when rows that it asked for have gone before the relay got
 // to them: the last, or all.
 func TestReplayOfRowsThatGo(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	t.Parallel()
 	for _, gone := range []int{1, 3} {
 		t.Run(fmt.Sprint(gone), func(t *testing.T) {

@@ -24,6 +24,7 @@ func (s *served) tick(config relay.Config) {
 // A recorder that Postgres does not answer is a stall: everything else looks
 // well. With nothing to do nothing is stalled, and when the answer comes it is over.
 func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
@@ -48,6 +49,7 @@ func TestRecorderWithoutAnswerIsAStall(t *testing.T) {
 }
 
 func TestWaitForALockIsNoStall(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	e := newEnds(t)
 	config := e.config()
@@ -133,6 +135,7 @@ func TestEventsThatAwaitTheirCommitAreNoStall(t *testing.T) {
 
 // A standby does its part, and waits for as long as it takes.
 func TestStandbyIsWellAndReady(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	e := newEnds(t)
 	first := serve(t, e.config())

@@ -115,6 +115,7 @@ func TestStatusOfFailedRowsBehindRetriedOnes(t *testing.T) {
 // wait doesn't end because somebody else has made the slot, as Patroni does for permanent slots: the relay has published
 // nothing.
 func TestWaitWhileTheSlotIsMadeAgain(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	d := setup(t)
 	d.ran(1)

@@ -281,6 +281,7 @@ func TestKeepaliveOfAnIdleTable(t *testing.T) {
 // While the handler blocks nothing is read, and status is still sent: the
 // walsender does not take a stalled sink for a dead relay.
 func TestStatusWhileTheHandlerBlocks(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	s := b.started()
@@ -304,6 +305,7 @@ func TestStatusWhileTheHandlerBlocks(t *testing.T) {
 // A walsender that ends while the handler blocks is noticed: the handler is told, and the
 // session ends with what was found.
 func TestWalsenderEndsWhileTheHandlerBlocks(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setup(t)
 	proxy := testenv.NewProxy(t, fmt.Sprintf("%s:%d", b.config.Host, b.config.Port))
@@ -412,6 +414,7 @@ func TestSessionEnds(t *testing.T) {
 // A stop of Postgres is not held up by a session that has confirmed what came:
 // it ends, and the server after it.
 func TestStopOfPostgres(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	cluster := testenv.OwnPostgres(t, nil)
 	b := setupOn(t, cluster)

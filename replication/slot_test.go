@@ -15,6 +15,7 @@ import (
 // A new slot waits for every open transaction. Who gives up waiting leaves no
 // slot behind.
 func TestCreateSlotWaits(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	b := setupOn(t, testenv.OwnPostgres(t, nil))
 	tx, err := b.sql.Begin(t.Context())

@@ -152,6 +152,7 @@ func TestLateCopiesThatAreGone(t *testing.T) {
 // The acks of one server come on one subject, but for events that are sent alone, as
 // the first is; those of several on one for each event.
 func TestSubjectsOfAcks(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	const events = 200
 	binary := testenv.NATSBinary(t, "")

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // polledTable has four published rows of two types.
@@ -75,6 +77,7 @@ func TestInitProposesConstants(t *testing.T) {
 }
 
 func TestInitWarnsOnlyOfDifferences(t *testing.T) {
+	testenv.CI(t)
 	const addTime = `alter table box add created_at timestamptz default '2026-01-02 03:04:05.678901Z'; create index on box (id) where sent_at is null;`
 	const addDueTime = addLongID + `alter table box add available_at timestamptz not null default now()`
 	const sentWithID = `select 'shop.' || event_type, payload::text, json_build_object('Nats-Msg-Id', event_id) from box`
@@ -93,6 +96,7 @@ func TestInitWarnsOnlyOfDifferences(t *testing.T) {
 }
 
 func TestInitComparesWithoutPairs(t *testing.T) {
+	testenv.CI(t)
 	const sentBefore = `select 'shop.' || event_type, '{"n": "hush"}', null::json from box`
 	given := []string{"SUBJECT=shop.{event_type>}"}
 	runPollerCases(t, map[string]pollerCase{
@@ -152,6 +156,7 @@ func TestInitGivesStepsForCursor(t *testing.T) {
 }
 
 func TestPairsOutrankNames(t *testing.T) {
+	testenv.CI(t)
 	const (
 		addBody      = addLongID + `alter table box add wire jsonb; update box set wire = jsonb_build_object('meta', json_build_object('id', id), 'data', payload);`
 		sentWithID   = `, json_build_object('Nats-Msg-Id', event_id) from box`

@@ -99,6 +99,7 @@ func TestLossIsRecordedAfterOthersHaveRefilledTheStream(t *testing.T) {
 
 // The repair must send the rows from the time of the move, and none from before the relay.
 func TestKeptRowsOfAMoveAreRepaired(t *testing.T) {
+	testenv.CI(t)
 	d := publishOnce(t, "dump-other-cluster,keep,no-backfill")
 	d.scenario = parseScenario(t, "dump-other-cluster,keep,no-backfill")
 	d.write()
@@ -107,6 +108,7 @@ func TestKeptRowsOfAMoveAreRepaired(t *testing.T) {
 }
 
 func TestDumpUndoesEvents(t *testing.T) {
+	testenv.CI(t)
 	d := publishOnce(t, "dump-other-cluster,serial")
 	d.scenario = parseScenario(t, "dump-other-cluster,serial")
 	restore := d.backUpPostgres()

@@ -54,6 +54,7 @@ func (b *bundle) insertTooLarge() string {
 }
 
 func TestKilledBetweenParkedEventAndItsRecord(t *testing.T) {
+	testenv.CI(t)
 	testenv.DetectRaces(t)
 	testenv.OneVersion(t)
 	t.Parallel()

@@ -609,6 +609,7 @@ func (b busy) Unlock() {}
 // A partition that can't be dropped, here since a view needs it, holds up no recorder, and the longer it takes to read it, the
 // more rarely that is done.
 func TestPartitionThatStays(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	h := newHouseOn(t, testenv.Postgres(t), Config{Retention: time.Second}, partitioned)
 	h.exec(`alter table events disable trigger on_events_create; create view report as select * from events_2024_01;

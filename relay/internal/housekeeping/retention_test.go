@@ -3,6 +3,8 @@ package housekeeping
 import (
 	"testing"
 	"time"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 const day = 24 * time.Hour
@@ -18,6 +20,7 @@ func (h *house) finishPasses() time.Duration {
 }
 
 func TestPauseAfterAPass(t *testing.T) {
+	testenv.CI(t)
 	t.Parallel()
 	const refuseOneRow = `create table refers (id text references events); insert into refers select min(id) from events`
 	for name, c := range map[string]struct {

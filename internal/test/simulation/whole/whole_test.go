@@ -74,6 +74,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 // In every history of whole relays, too, each event is in the stream once and in order. SIMULATE_WHOLE says how many
 // histories there are. All run in one bubble, since the NATS client library keeps timers for all connections.
 func TestHistories(t *testing.T) {
+	testenv.CI(t)
 	seed := testenv.Number(t, "SIMULATE_SEED", uint64(1))
 	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(240)) // Each result of mixOf comes three times.
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)

@@ -63,6 +63,7 @@ func setting(t *testing.T, c *pgserver.Cluster, name string) string {
 }
 
 func TestSettings(t *testing.T) {
+	testenv.CI(t)
 	c := start(t, pgserver.Options{Settings: map[string]string{
 		"max_connections":  "50",
 		"application_name": `it's a \ test`,
@@ -190,7 +191,7 @@ func TestCloseLeavesNothing(t *testing.T) {
 }
 
 func TestBadSettingShowsTheLog(t *testing.T) {
-	testenv.NotShort(t)
+	testenv.CI(t)
 	c, err := pgserver.Start(t.Context(), pgserver.Options{Settings: map[string]string{"no_such_setting": "1"}})
 	if err == nil {
 		c.Close()
