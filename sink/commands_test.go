@@ -11,7 +11,7 @@ import (
 )
 
 func TestCommandsKeepNamesAsText(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	broker := testenv.NATS(t, testenv.NATSOptions{})
 	for _, name := range []string{"it's$(false);", "-x"} {
 		subjects := []string{name + ".a", name + ".b"}

@@ -254,7 +254,7 @@ func TestStreamModeChangesInARollingUpdate(t *testing.T) {
 }
 
 func TestStreamModeAfterACrash(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	b := setupAny(t)
 	ids := b.crashAfter(b.streaming("STREAM_MODE=own"), 3)
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))

@@ -26,7 +26,6 @@ var cleanupShapes = map[string]struct{ create, variables string }{
 func withParkedRow(t *testing.T, shape string) (guest, *testenv.Relay) {
 	t.Helper()
 	if shape != "keep" {
-		testenv.Full(t)
 		testenv.OneVersion(t)
 	}
 	t.Parallel()
@@ -42,6 +41,7 @@ func withParkedRow(t *testing.T, shape string) (guest, *testenv.Relay) {
 // The application's cleanup deletes a parked row. status reports that until its remedy is run.
 func TestDeletedParkedRowIsReported(t *testing.T) {
 	testenv.CI(t)
+	testenv.OneVariant(t, "keep")
 	t.Parallel()
 	for shape := range cleanupShapes {
 		t.Run(shape, func(t *testing.T) {
@@ -61,6 +61,7 @@ func TestDeletedParkedRowIsReported(t *testing.T) {
 // A new row gets the id of a parked one. It is an event of its own, and the loss of the old one stays reported.
 func TestFailureDoesNotPassToANewRow(t *testing.T) {
 	testenv.CI(t)
+	testenv.OneVariant(t, "keep")
 	t.Parallel()
 	for shape := range cleanupShapes {
 		t.Run(shape, func(t *testing.T) {

@@ -116,7 +116,7 @@ func TestEmittedEventsSurviveTheirTable(t *testing.T) {
 
 // A relay of schema 11 registers no slot, and still gets the events of all its tables.
 func TestEmitToAnOlderRelay(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
 	old := testenv.ReleaseBinary(t, "5f09a50")

@@ -193,7 +193,7 @@ func TestPublishingNeedsNoMeasureOfLateness(t *testing.T) {
 }
 
 func TestForbiddenPluginIsNamed(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	b := setupFreshOn(t, testenv.OwnPostgresSince(t, 18, nil), testenv.NATSOptions{})
 	allow := func(plugins string) {

@@ -233,7 +233,7 @@ func TestCommandsNameAColumnThatIsMissing(t *testing.T) {
 
 // An older release may have had any settings, and its claim shows that.
 func TestClaimOfAnOlderReleaseVoidsTheSettings(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	f := setupChanging(t)
 	f.publishAndLeave("a")
 	f.awaitFreeSlot()

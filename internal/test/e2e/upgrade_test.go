@@ -167,7 +167,7 @@ func TestUpgradeFromReleases(t *testing.T) {
 
 // The way back from following rows, as the changelog has it.
 func TestRollBackAfterFollowingRows(t *testing.T) {
-	testenv.CI(t)
+	testenv.Full(t)
 	t.Parallel()
 	u, old := useRelease(t, testenv.Release{Commit: "003d8c0", Schema: 12}) // the last one that can't follow rows
 	requireLeaves(t, old)

@@ -35,7 +35,7 @@ func NATSCommand(tb testing.TB) string {
 // install returns the folder of a Go program of that version.
 func install(tb testing.TB, name, pkg, version string) string {
 	tb.Helper()
-	Full(tb)
+	CI(tb)
 	dir, err := cache.Folder(tb.Context(), name+"-"+version, func(work, _ string) (string, error) {
 		_, err := machine.RunGo(tb.Context(), "", []string{"CGO_ENABLED=0", "GOFLAGS=-trimpath", "GOBIN=" + work}, "install", pkg+"@"+version)
 		return work, err

@@ -54,7 +54,7 @@ func SeasonedPostgres(tb testing.TB, settings map[string]string) *pgserver.Clust
 // OwnPostgresSince is OwnPostgres of at least that major version.
 func OwnPostgresSince(tb testing.TB, major int, settings map[string]string) *pgserver.Cluster {
 	tb.Helper()
-	Full(tb) // it may download a second version
+	CI(tb) // it may download a second version
 	return owned(tb, func(ctx context.Context) (*pgserver.Cluster, error) {
 		usual, err := pgserver.Find(ctx, pgserver.Options{Logf: logToStderr})
 		if err != nil {
