@@ -2,7 +2,7 @@
 
 GO ?= go
 # `make test` compiles with Go's defaults, so it shares its packages with `go run ./demo` and `go test`. The other tests
-# build releases and images, too. They compile everything as those do, and so only once.
+# build releases and images, too. They use the flags of a release, so that each package is compiled once.
 test-% build: export CGO_ENABLED = 0
 test-% build: export GOFLAGS += -trimpath
 # The checks spend much of their time in compiler and linker. These are faster with more memory, and without DWARF.
@@ -56,7 +56,7 @@ test:
 	$(WITH_RUN_FOLDER) $(TEST) $(E2E) ./...
 
 ## test-ci: the tests of .ci/run, on the oldest Postgres, as root and after .ci/install
-## test-all: every test once, likewise. Two stages run at a time, the longest first
+## test-all: every test once, with the same requirements. Two stages run at a time, the longest first
 test-ci test-all: export POSTGRES_VERSION ?= 15
 test-ci: STAGES = TIER=ci test-e2e test-rest test-race
 test-all: STAGES = test-e2e test-rest test-race test-containers

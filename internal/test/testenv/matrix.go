@@ -12,8 +12,8 @@ import (
 // oneVersionTests has the names of the tests that have called OneVersion.
 var oneVersionTests sync.Map
 
-// OneVersion exempts a test from the costly ways to run it. The runs on additional versions of Postgres skip it.
-// RELAY_RACE doesn't apply to its relays, so it can measure their memory and give them much work.
+// OneVersion skips the test on additional versions of Postgres.
+// It also makes its relays ignore RELAY_RACE, so that it can measure their memory and give them much work.
 func OneVersion(tb testing.TB) {
 	tb.Helper()
 	oneVersionTests.Store(tb.Name(), true)
@@ -27,7 +27,7 @@ var raceTests sync.Map
 
 // DetectRaces gives the test's relays the race detector in the tiers ci and full.
 func DetectRaces(tb testing.TB) {
-	reportUseOfCITier(tb)
+	markForRerunInCI(tb)
 	raceTests.Store(tb.Name(), true)
 }
 

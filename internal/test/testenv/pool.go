@@ -12,7 +12,7 @@ import (
 	"outbox-relay/internal/test/testenv/pgserver"
 )
 
-// clusterPool has the clusters that Postgres returns. Tests reuse them, since a new cluster costs half as much as a typical test.
+// clusterPool has the clusters that the function Postgres lends to tests. A new cluster would add 50% to the cost of a typical test.
 //
 // In the default tier, all tests of a package use one cluster at the same time. In the other tiers, a cluster has one test
 // at a time: each walsender decodes the WAL of its whole cluster, and these tiers have tests that write much.
@@ -33,7 +33,8 @@ type pooledCluster struct {
 
 var clusters = clusterPool{lent: map[string]*pooledCluster{}}
 
-// Postgres returns a cluster that other tests use, too. Later calls in the test and its subtests return the same one.
+// Postgres returns a cluster that other tests reuse, in the default tier even at the same time.
+// Later calls in the test and its subtests return the same one.
 // A test that stops or configures its server takes OwnPostgres or SeasonedPostgres instead.
 func Postgres(tb testing.TB) *pgserver.Cluster {
 	tb.Helper()

@@ -48,6 +48,7 @@ type namedTB struct {
 func (n namedTB) Name() string { return n.name }
 
 func TestSimultaneousTestsShareAClusterOnlyInTheDefaultTier(t *testing.T) {
+	markForRerunInCI(t)
 	first := Postgres(t)
 	second := Postgres(namedTB{t, "TestAnother"})
 	if isShared := first == second; isShared != (runningTier == defaultTier) {

@@ -12,7 +12,7 @@ import (
 )
 
 // runFolderVariable names a folder in which the test binaries of one run share programs and clusters. The Makefile creates
-// that folder for each run, and removes it afterwards. So nothing in it can come from other sources than the tests' own.
+// that folder for each run, and removes it afterwards. So it never holds a build of older code.
 const runFolderVariable = "TEST_RUN_FOLDER"
 
 // privateFolder replaces the run's folder if there is none, as with a plain `go test`. Main removes it.

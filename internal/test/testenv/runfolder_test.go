@@ -43,7 +43,7 @@ func TestCreateOncePerRun(t *testing.T) {
 	}
 }
 
-func TestFailedCreationLeavesNothingBehind(t *testing.T) {
+func TestFailedCreationIsRetried(t *testing.T) {
 	t.Setenv(runFolderVariable, t.TempDir())
 	errInterrupted := errors.New("interrupted")
 	_, err := createOncePerRun("folder", "", func(path string) error { return errors.Join(os.Mkdir(path, 0o700), errInterrupted) })

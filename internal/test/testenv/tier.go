@@ -20,7 +20,7 @@ const (
 
 var runningTier = readTier()
 
-// readTier reads the build tags at run time. If they selected a constant, each tier would compile all tests again.
+// readTier reads the build tags at run time. With a file for each tag, each tier would compile all tests again.
 func readTier() tier {
 	var tags []string
 	if build, isKnown := debug.ReadBuildInfo(); isKnown {
@@ -39,7 +39,7 @@ func readTier() tier {
 	return defaultTier
 }
 
-// NotShort skips the test under -short, which is for tests that need only Go and end at once.
+// NotShort skips the test under -short. That flag runs only the tests that need nothing but Go, and end at once.
 // Every helper that starts a server or a program calls it.
 func NotShort(tb testing.TB) {
 	tb.Helper()
@@ -52,7 +52,7 @@ func NotShort(tb testing.TB) {
 // CI skips the test unless it is built with the tag ci or full.
 func CI(tb testing.TB) {
 	tb.Helper()
-	reportUseOfCITier(tb)
+	markForRerunInCI(tb)
 	if runningTier < ciTier {
 		tb.Skip("belongs to the tier ci: run with -tags ci, after .ci/install")
 	}
@@ -73,9 +73,9 @@ func skipBelowFullTier(tb testing.TB) {
 	}
 }
 
-// reportUseOfCITier tells .ci/run that the test does more in the tier ci than in the default tier.
+// markForRerunInCI tells .ci/run that the test does more in the tier ci than in the default tier.
 // Of the tests that have passed in the default tier, .ci/run repeats only these.
-func reportUseOfCITier(tb testing.TB) {
+func markForRerunInCI(tb testing.TB) {
 	writeAttribute(tb, "tier", "ci")
 }
 

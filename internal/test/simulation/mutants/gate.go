@@ -81,7 +81,7 @@ func (f guardedFault) checkCaught() error {
 }
 
 // runTests runs tests in the tier ci, which includes the default tier.
-// The flag goes into GOFLAGS, so that it also applies to the relays that they build.
+// The parameter flag goes into GOFLAGS, so that it also applies to the relays that they build.
 func runTests(folder string, tests []string, flag string) ([]byte, error) {
 	cmd := exec.Command("go", "test", "-vet=off", "-count=1", "-tags=ci", "-v", "-run", "^("+strings.Join(tests, "|")+")$", "./"+folder)
 	cmd.Env = append(os.Environ(), "GOFLAGS="+os.Getenv("GOFLAGS")+" "+flag)

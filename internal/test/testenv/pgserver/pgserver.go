@@ -78,7 +78,7 @@ func (i Installation) StartSaved(ctx context.Context, o Options, saved string) (
 	return i.start(ctx, o, func(c *Cluster, ctx context.Context) error { return copyData(ctx, saved, c.data()) })
 }
 
-// start runs a new cluster, whose data directory fill creates.
+// start runs a new cluster. It calls fill to create the data directory.
 func (i Installation) start(ctx context.Context, o Options, fill func(*Cluster, context.Context) error) (*Cluster, error) {
 	user, err := serverUser()
 	if err != nil {
