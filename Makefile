@@ -43,8 +43,8 @@ WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && tra
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-page test-monitoring \
-	test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
+.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-ops test-page \
+	test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
@@ -103,6 +103,10 @@ test-kubernetes:
 test-examples:
 	$(FULL) ./internal/test/examples
 
+## test-ops: the operator's commands, the probes and the status page
+test-ops:
+	$(FULL) ./ops/... ./internal/cli/...
+
 ## test-page: the status page, in a browser
 test-page:
 	$(FULL) -run '^TestPage' ./ops
@@ -111,9 +115,10 @@ test-page:
 test-monitoring:
 	$(FULL) ./internal/test/monitoring
 
-## test-costs: the tests that count pages, round trips, allocations or memory
+## test-costs: the packages with queries, and the tests of the relay that count pages, round trips, allocations or memory
 test-costs:
-	$(FULL) -run 'Cost(Follows|IsFlat)|Effort|RoundTrips|Allocations|Memory' $(E2E) ./outbox
+	$(FULL) ./outbox ./migrations ./internal/postgres/... ./internal/store/...
+	$(FULL) -run 'CostFollows|Effort|RoundTrips|Allocations|FlatMemory|MemoryLimit|NotHeld|NotKept|KeepsNoEvent|Look(s|ed)Up|Swept|FewMarks|Analyzed' $(E2E)
 
 ## test-release: the archives and their reproducible build, the static binary, and the docs as a site
 test-release:
@@ -190,6 +195,7 @@ simulate-whole-%:
 	each=$$(((SIMULATE_WHOLE - 1) / $(words $(WHOLE_PARTS)) + 1)); SIMULATE_WHOLE=$$each SIMULATE_SEED=$$((SIMULATE_SEED + $* * each)) \
 		$(GO) test -tags full -count=1 -timeout 0 -v -run '^TestHistories$$' ./internal/test/simulation/whole
 
+## simulate-any: the histories of the mode any alone
 simulate-any:
 	$(GO) test -count=1 -timeout 0 -v -run '^TestHistories$$' ./sink/internal/keyed
 

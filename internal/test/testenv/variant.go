@@ -26,9 +26,10 @@ func OneVariant(t *testing.T, subtest string) {
 	chosen := &variant{name: t.Name() + "/" + strings.ReplaceAll(subtest, " ", "_")}
 	chosenVariants.Store(t.Name(), chosen)
 	t.Cleanup(func() {
+		t.Helper()
 		selectsSubtests := strings.Contains(flag.Lookup("test.run").Value.String(), "/")
 		if !chosen.hasRun.Load() && !t.Skipped() && !t.Failed() && !selectsSubtests {
-			t.Errorf("the subtest %q didn't start a server or a program: pass OneVariant the name of one that does", subtest)
+			t.Errorf("there is no subtest %q, or it starts no server or program: go test -v lists the names for OneVariant", subtest)
 		}
 	})
 }
