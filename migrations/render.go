@@ -40,6 +40,7 @@ func Script(targets []Target, grants func(index int) []string) (string, error) {
 		if err := t.validate(); err != nil {
 			return "", err
 		}
+		t.isAdditional = i > 0
 		parts := []string{t.renderSteps(), t.publicationFix()}
 		for _, statement := range grants(i) {
 			parts = append(parts, "execute "+quoteLiteral(statement)+";")

@@ -37,7 +37,7 @@ func (t Target) steps() []step {
 	}
 	return t.expandSteps(slices.Concat(
 		t.outboxRefusals(), t.triggerRefusals(),
-		t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
+		[]step{t.createSchemaStep()}, t.ownTableSteps(), t.secretSteps(), t.versionSteps(),
 		t.outboxSteps(), t.triggerSteps(), []step{t.idIndexStep(), t.failedIndexStep(), t.readerStep()}, t.functionSteps(),
 	))
 }

@@ -15,11 +15,7 @@ const actsAs = `case when current_setting('server_version_num')::int < 160000 th
 // A role is trusted if it can act as the migrating role or as the schema's owner, if the migrating role can
 // act as it, or if it installed the outbox: it owns the publication and can act as the table's owner.
 func (t Target) ownerRefusals(migrator string) []step {
-	schema := step{
-		drift: "the schema is missing",
-		refusal: `select ` + quoteLiteral("schema "+postgres.Name(t.Schema)+" does not exist") + `, format('create it (CREATE SCHEMA %s) or name another', {'schema'})
-    where to_regnamespace({'schema'}) is null`,
-	}
+	schema := t.missingSchemaRefusal()
 	if t.isAsIs() {
 		schema = schemaOwnerRefusal(migrator)
 	}

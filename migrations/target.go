@@ -38,7 +38,7 @@ var (
 // Target is the outbox that migrating creates or updates. Its names are as the catalogs have them: unquoted
 // and in their own case.
 type Target struct {
-	Schema      string // it must exist
+	Schema      string // created for the built-in table, if the publication has no outbox yet; otherwise it must exist
 	Table       string
 	Publication string   // created if it is missing; other tables in it stay
 	Columns     []string // the columns that messages need in addition to the usual ones; they must exist
@@ -59,6 +59,9 @@ type Target struct {
 	// functions before it calls Grant, and publishes the table in a second transaction afterwards. With
 	// BeforeCommit instead, the migration is all or nothing.
 	Grant func(context.Context) error
+
+	// isAdditional is true for each target of a Script except the first.
+	isAdditional bool
 }
 
 // String is the table's name for people.

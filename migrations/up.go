@@ -277,7 +277,7 @@ func (m *migration) logResult(took time.Duration) {
 
 // hasInstalled reports whether the migration was the first installation, whose objects the log doesn't list.
 func (m *migration) hasInstalled() bool {
-	return slices.Contains(m.fixed, describeMissing("schema", m.target.OwnSchema)) ||
+	return slices.Contains(m.fixed, describeMissing("schema", m.target.home())) ||
 		slices.Contains(m.fixed, describeMissing("table", m.target.versionTable())) && slices.Contains(m.fixed, describeOutdated(RetryFunction(m.target.Table)))
 }
 

@@ -453,7 +453,7 @@ func TestRefusals(t *testing.T) {
 		want   []string
 	}{
 		"missing schema": {
-			target: Target{Schema: "Shop", Table: "events", Publication: "p"},
+			target: Target{Schema: "Shop", Table: "events", Publication: "p", Names: map[string]string{"id": "id"}},
 			want:   []string{`schema "Shop" does not exist`, `CREATE SCHEMA "Shop"`},
 		},
 		"missing column": {

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -90,6 +91,10 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err != nil {
 		return err
 	}
+	wasInstalled, err := isInstalled(ctx, conn, tables[0])
+	if err != nil {
+		return err
+	}
 	logOtherReaders(ctx, cfg, log)
 	var faults []error
 	for i, table := range tables {
@@ -113,11 +118,17 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	}
 	keepDumpsWorking(ctx, conn, tables[0], log)
 	warnOfUnintendedRoles(ctx, conn, tables[0].WithTables(tables[1:]), log)
-	if schema := tables[0].OwnSchema; schema != "" {
-		log.Info("exclude the relay's schema from your schema tool, which may drop it",
-			"remedy", "exclude "+schema+" with MikroORM's ignoreSchema, or Alembic's include_name; see docs/migrating.md")
+	if !wasInstalled {
+		adviseOnSchemaTools(ctx, conn, tables[0], log)
 	}
 	return nil
+}
+
+// isInstalled reports whether the relay's tables exist. It needs no privilege on their schema.
+func isInstalled(ctx context.Context, conn *pgx.Conn, table outbox.Table) (bool, error) {
+	exists, err := postgres.Value[bool](ctx, conn, `select exists (select from pg_catalog.pg_tables where schemaname = $1 and tablename = $2)`,
+		cmp.Or(table.OwnSchema, table.Schema), postgres.CheckpointsTable)
+	return exists, fault.Wrap(err, "look for the relay's tables")
 }
 
 // checkTableIsIntended refuses a first installation of the default table with an empty env file, as a failed init leaves it.
@@ -127,9 +138,8 @@ func checkTableIsIntended(ctx context.Context, conn *pgx.Conn, cfg config.Config
 		return nil
 	}
 	table := cfg.Relay.Table
-	isInstalled, err := postgres.Value[bool](ctx, conn, `select pg_catalog.to_regclass($1) is not null`, table.Kept(postgres.CheckpointsTable))
-	if isInstalled || err != nil {
-		return fault.Wrap(err, "look for the relay's tables")
+	if installed, err := isInstalled(ctx, conn, table); installed || err != nil {
+		return err
 	}
 	return &fault.Error{What: "nothing was installed, since " + cfg.EmptyEnvFiles[0] + " sets no variable",
 		Remedy: initHasFailed + "; for the built-in table, set OUTBOX_TABLE=" + table.Name}

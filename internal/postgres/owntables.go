@@ -96,3 +96,14 @@ func WhereSlot(parameter string, conditions ...string) string {
 	isSlot := "slot between " + parameter + " and " + parameter
 	return " where " + strings.Join(append([]string{isSlot}, conditions...), " and ") + " order by slot desc limit 1"
 }
+
+// PublishedOutboxes returns a query for the tables of a publication whose schemas have the relay's tables. publication is an
+// expression for its name. The column name is quoted for SQL, and schema is not.
+func PublishedOutboxes(publication string) string {
+	return `select pg_catalog.format('%I.%I', nspname, outbox.relname) as name, nspname as schema
+        from pg_catalog.pg_publication as p join pg_catalog.pg_publication_rel as membership on prpubid = p.oid
+        join pg_catalog.pg_class as outbox on outbox.oid = prrelid join pg_catalog.pg_namespace as home on home.oid = outbox.relnamespace
+        where pubname = ` + publication + `
+            and exists (select from pg_catalog.pg_class where relnamespace = home.oid and relname = any ('{` + CheckpointsTable + `, outbox_relay_secret}'))
+        order by membership.oid`
+}

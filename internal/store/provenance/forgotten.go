@@ -11,6 +11,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -24,7 +25,7 @@ import (
 var ErrSameSlot = errors.New("the slot is another outbox's")
 
 // CheckForgottenVariables returns a fault if the configuration has the default outbox, which isn't installed, while a relay has
-// a checkpoint for another one.
+// a checkpoint for another one, or the publication has another one.
 func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table) (found error) {
 	if t.Schema != "public" || t.Name != "events" || t.Columns.AsIs || t.Columns.Names != nil || t.Several() {
 		return nil
@@ -49,7 +50,21 @@ func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table
 			found = f
 		}
 	}
-	return found
+	return cmp.Or(found, checkPublishedOutbox(ctx, conn, t))
+}
+
+// checkPublishedOutbox returns a fault if the table's publication has an outbox in another schema. Until a relay has started, that
+// is the only trace of an installation.
+func checkPublishedOutbox(ctx context.Context, conn *pgx.Conn, t outbox.Table) error {
+	other, _ := postgres.Value[string](ctx, conn, `select name from (`+postgres.PublishedOutboxes("$1")+`) as outboxes where schema <> $2 limit 1`,
+		t.Publication, t.Schema) // the caller's own checks report an error
+	if other == "" {
+		return nil
+	}
+	return &fault.Error{
+		What:   fmt.Sprintf("this command has the default OUTBOX_TABLE, but `outbox-relay migrate` has installed the outbox %s", other),
+		Remedy: "set OUTBOX_TABLE=" + quote.Shell(other) + ", or " + fault.NameEnvFile + "; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION",
+	}
 }
 
 // CheckForgottenMode returns the fault of a start that must not create its stream, or nil. The checkpoint may be nil.

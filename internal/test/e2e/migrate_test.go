@@ -102,6 +102,7 @@ func TestMigrateRepairs(t *testing.T) {
 		"function altered":  {damage: `alter function outbox_relay_ask reset search_path`},
 		"function opened":   {damage: `grant execute on function outbox_relay_ask to public`},
 		"columns dropped":   {damage: `alter table events drop retried_at, drop failed_at; alter table outbox_relay_leftovers drop id`},
+		"identity dropped":  {damage: `truncate events_migrations; alter table events_migrations alter id drop identity`},
 		"second secret":     {damage: `insert into outbox_relay_secret (since) values (now())`},
 	} {
 		t.Run(name, func(t *testing.T) {
