@@ -159,6 +159,9 @@ func (l *attrLines) add(prefix string, attrs []slog.Attr) {
 			l.add(prefix+a.Key+".", a.Value.Group())
 			continue
 		}
+		if _, isPolls := a.Value.Any().(repeat.Polls); isPolls {
+			continue
+		}
 		label := "\n" + prefix + a.Key + ": "
 		value := invocation.AddEnvFilesToAttr(a).Value.String()
 		public := label + quote.HideValues(value)

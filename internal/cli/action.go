@@ -11,6 +11,7 @@ import (
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/ops"
@@ -90,11 +91,18 @@ func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total i
 }
 
 func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
-	options := &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: formatAttr}
 	if cfg.JSON {
-		return slog.New(slog.NewJSONHandler(jsonWriter{w}, options))
+		return slog.New(slog.NewJSONHandler(jsonWriter{w}, &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: formatAttr}))
 	}
-	return slog.New(slog.NewTextHandler(w, options))
+	return slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{Level: cfg.Level, ReplaceAttr: formatAttrForPeople}))
+}
+
+// formatAttrForPeople is formatAttr without the counts that people would mistake for a number of events or faults.
+func formatAttrForPeople(groups []string, a slog.Attr) slog.Attr {
+	if _, isPolls := a.Value.Any().(repeat.Polls); isPolls {
+		return slog.Attr{}
+	}
+	return formatAttr(groups, a)
 }
 
 // formatAttr returns an attribute as the log prints it.

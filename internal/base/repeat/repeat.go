@@ -1,7 +1,8 @@
 // Package repeat logs what lasts or comes back: the first time at once, then
-// once a minute with how often it came and for how long, then its end. A cause
-// that comes back soon after its end is told as lasting until it has stayed away
-// for a minute, so that the end of the log never looks well while it comes and goes.
+// once a minute with how often it came and for how long, then its end.
+//
+// If a cause comes and goes, its first two ends are logged at once. A later end is logged when the cause has stayed away for ten
+// seconds, so that quick failures neither flood the log nor leave it looking well.
 package repeat
 
 import (
@@ -14,9 +15,12 @@ import (
 )
 
 const (
-	// Every is the time between two lines of a cause that lasts, and how long one
-	// that came back has to stay away before its end is told.
+	// Every is the time between two lines of a cause that lasts. A cause that has stayed away for so long counts as a new one.
 	Every = time.Minute
+	// endsAtOnce is how many ends of a cause that comes and goes are logged without a delay.
+	endsAtOnce = 2
+	// endDelay is how long the cause must stay away before a later end is logged. It is longer than the relay's pauses between attempts.
+	endDelay = 10 * time.Second
 	// textsAtOnce is how many different texts of a cause are logged without a pause.
 	// Texts can hold what changes each time, such as an LSN.
 	textsAtOnce = 5
@@ -74,7 +78,7 @@ func (c *Cause) occur(level slog.Level, message string, attrs []any) {
 		return
 	}
 	if c.state.count > 1 {
-		attrs = append(attrs[:len(attrs):len(attrs)], "count", c.state.count, "duration", rounded(now.Sub(c.state.began)))
+		attrs = append(attrs[:len(attrs):len(attrs)], "count", c.countAttr(), "duration", rounded(now.Sub(c.state.began)))
 	}
 	c.log.Log(c.continueEpisode(), level, message, attrs...)
 }
@@ -87,7 +91,7 @@ func (c *Cause) Over(message string, attrs ...any) {
 	case tell:
 		c.tellEnd(message, attrs)
 	case hold:
-		c.hold(message, attrs)
+		c.hold(endDelay, message, attrs)
 	}
 }
 
@@ -98,12 +102,11 @@ func (c *Cause) Lapse(message string, attrs ...any) {
 	defer c.mu.Unlock()
 	if tell, hold := c.state.end(time.Now()); tell || hold {
 		c.state.returning = true
-		c.hold(message, attrs)
+		c.hold(Every, message, attrs)
 	}
 }
 
-// Returning reports whether the cause has come back within Every of its end, and
-// has not stayed away for so long since: what looks well now is not to be trusted.
+// Returning reports whether the cause keeps coming back, so that its end is logged with a delay. Until then, signs of recovery mean little.
 func (c *Cause) Returning() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -119,16 +122,16 @@ func (c *Cause) Forget() {
 	c.state = state{}
 }
 
-// hold logs the end after Every, unless the cause occurs before. c.mu is held.
-func (c *Cause) hold(message string, attrs []any) {
+// hold logs the end after a delay, unless the cause occurs before. c.mu is held.
+func (c *Cause) hold(delay time.Duration, message string, attrs []any) {
 	c.stop()
 	var timer *time.Timer
-	timer = time.AfterFunc(Every, func() {
+	timer = time.AfterFunc(delay, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if c.end == timer {
 			c.tellEnd(message, attrs)
-			c.state, c.end = state{}, nil
+			c.end = nil
 		}
 	})
 	c.end = timer
@@ -136,9 +139,22 @@ func (c *Cause) hold(message string, attrs []any) {
 
 // tellEnd is called with c.mu held.
 func (c *Cause) tellEnd(message string, attrs []any) {
-	attrs = append(attrs[:len(attrs):len(attrs)], "count", c.state.count, "duration", rounded(c.state.ended.Sub(c.state.began)))
+	attrs = append(attrs[:len(attrs):len(attrs)], "count", c.countAttr(), "duration", rounded(c.state.ended.Sub(c.state.began)))
 	c.endEpisode()
+	c.state.noteLoggedEnd()
 	c.log.Info(message, attrs...)
+}
+
+// Polls is the count of a cause from First. Such a cause is one lasting state, so the number only says how often the relay has
+// checked it. JSON has it, and a log for people can leave it out.
+type Polls int
+
+// countAttr returns the value of the attribute count. c.mu is held.
+func (c *Cause) countAttr() any {
+	if c.texts == 1 {
+		return Polls(c.state.count)
+	}
+	return c.state.count
 }
 
 // stop keeps the end from being logged that is held back. c.mu is held.
@@ -163,13 +179,21 @@ type state struct {
 	ended     time.Time       // when it seemed to be over; zero: it lasts
 	told      time.Time       // when its last line was logged
 	texts     map[string]bool // that were logged
-	returning bool            // it has come back after its end: the next one is held back
+	returning bool            // it keeps coming back: its next end is held back
+	// loggedEnds counts the ends in the log, and isEndLogged says that the last line is one of them.
+	loggedEnds  int
+	isEndLogged bool
+}
+
+func (s *state) noteLoggedEnd() {
+	s.loggedEnds++
+	s.isEndLogged = true
+	s.returning = false
 }
 
 // again takes an occurrence, and reports whether it is to be logged; atOnce is how
 // many different texts are without a pause.
 func (s *state) again(now time.Time, text string, atOnce int) bool {
-	lasted := s.ended.IsZero() || s.returning // as far as the log says
 	if !s.ended.IsZero() && now.Sub(s.ended) >= Every {
 		*s = state{}
 	}
@@ -177,8 +201,13 @@ func (s *state) again(now time.Time, text string, atOnce int) bool {
 	if first {
 		*s = state{began: now, texts: map[string]bool{}}
 	}
-	returned := !first && !lasted
-	s.returning = s.returning || returned
+	returned := s.isEndLogged
+	if returned { // the log shows another episode, with a count and a duration of its own
+		s.isEndLogged = false
+		s.returning = s.loggedEnds >= endsAtOnce
+		s.began = now
+		s.count = 0
+	}
 	s.count++
 	s.ended = time.Time{}
 	news := len(s.texts) < atOnce && !s.texts[text]

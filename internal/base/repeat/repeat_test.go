@@ -51,30 +51,37 @@ func TestCauseThatLasts(t *testing.T) {
 		`at=2m10s level=INFO msg=back server=s count=26 duration=2m10s`)
 }
 
-// A cause that comes and goes is told as lasting, until it has stayed away.
+// From its third occurrence on, a cause that comes and goes is told as lasting, until it has stayed away.
 func TestCauseThatComesAndGoes(t *testing.T) {
 	story(t, func(log *slog.Logger) {
 		c := New(log)
-		every(10*time.Second, 15, func() {
+		outage := func() {
 			c.Again("away")
 			time.Sleep(time.Second)
 			c.Over("back")
-		})
+		}
+		every(5*time.Second, 15, outage)
 		if !c.Returning() {
 			t.Error("it is not returning")
 		}
-		time.Sleep(2 * time.Minute)
+		time.Sleep(endDelay)
 		if c.Returning() {
 			t.Error("it is returning")
 		}
-		c.Again("away")
+		outage()
+		time.Sleep(2 * time.Minute)
+		outage()
 	}, `at=0s level=WARN msg=away`,
 		`at=1s level=INFO msg=back count=1 duration=1s`,
-		`at=11s level=WARN msg=away count=2 duration=11s`,
-		`at=1m17s level=WARN msg=away count=8 duration=1m17s`,
-		`at=2m23s level=WARN msg=away count=14 duration=2m23s`,
-		`at=3m35s level=INFO msg=back count=15 duration=2m35s`,
-		`at=4m45s level=WARN msg=away`)
+		`at=6s level=WARN msg=away`,
+		`at=7s level=INFO msg=back count=1 duration=1s`,
+		`at=12s level=WARN msg=away`,
+		`at=1m12s level=WARN msg=away count=11 duration=1m0s`,
+		`at=1m35s level=INFO msg=back count=13 duration=1m13s`,
+		`at=1m40s level=WARN msg=away`,
+		`at=1m51s level=INFO msg=back count=1 duration=1s`,
+		`at=3m41s level=WARN msg=away`,
+		`at=3m42s level=INFO msg=back count=1 duration=1s`)
 }
 
 // One that was away for a minute is another.
@@ -122,7 +129,7 @@ func TestQuiet(t *testing.T) {
 	story(t, func(log *slog.Logger) {
 		c := New(log)
 		quiet := slog.New(Quiet(log.Handler(), c)).With("a", 1)
-		every(time.Second, 3, func() {
+		every(time.Second, 4, func() {
 			c.Again("away")
 			quiet.Info("streaming")
 			c.Over("back")
@@ -131,6 +138,7 @@ func TestQuiet(t *testing.T) {
 		time.Sleep(Every)
 		quiet.Info("well")
 	}, `at=0s level=WARN msg=away`, `at=0s level=INFO msg=streaming a=1`, `at=0s level=INFO msg=back count=1 duration=0s`,
-		`at=1s level=WARN msg=away count=2 duration=1s`, `at=3s level=WARN msg=bad a=1`,
-		`at=1m2s level=INFO msg=back count=3 duration=2s`, `at=1m3s level=INFO msg=well a=1`)
+		`at=1s level=WARN msg=away`, `at=1s level=INFO msg=streaming a=1`, `at=1s level=INFO msg=back count=1 duration=0s`,
+		`at=2s level=WARN msg=away`, `at=4s level=WARN msg=bad a=1`,
+		`at=13s level=INFO msg=back count=2 duration=1s`, `at=1m4s level=INFO msg=well a=1`)
 }
