@@ -41,9 +41,21 @@ func CheckDefault(ctx context.Context, conn postgres.Queryer, t outbox.Table, re
 func (l *layout) matchDefault() string {
 	conditions := []string{"e." + l.key + " is null"}
 	for _, s := range l.listUncovered() {
-		conditions = append(conditions, fmt.Sprintf("e.%s >= %s and e.%s < %s", l.key, postgres.TimeLiteral(s.from), l.key, postgres.TimeLiteral(s.to)))
+		conditions = append(conditions, l.matchSpan(s))
 	}
 	return strings.Join(conditions, " or ")
+}
+
+// matchSpan returns the condition that the row e is in a range. The bounds of allTime limit nothing: rows can have Go's zero time, or an infinity.
+func (l *layout) matchSpan(s span) string {
+	bounds := []string{"e." + l.key + " is not null"}
+	if s.from.After(allTime.from) {
+		bounds = append(bounds, "e."+l.key+" >= "+postgres.TimeLiteral(s.from))
+	}
+	if s.to.Before(allTime.to) {
+		bounds = append(bounds, "e."+l.key+" < "+postgres.TimeLiteral(s.to))
+	}
+	return strings.Join(bounds, " and ")
 }
 
 // formatInterval returns a duration as an SQL constant. It avoids days, whose length depends on the session's time zone.

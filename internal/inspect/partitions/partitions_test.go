@@ -144,3 +144,26 @@ func TestRemedyContinuesThePartitions(t *testing.T) {
 		}
 	}
 }
+
+// Postgres refuses a partition that begins at the end of the last one, once the default partition has rows of that time.
+func TestRemedyWorksWithRowsInTheDefaultPartition(t *testing.T) {
+	conn, table := createTable(t, "timestamptz", `range (created_at);
+		create table old partition of events for values from ('2020-01-01 00:00+1') to ('2020-01-02 00:00+1');
+		create table rest partition of events default;
+		insert into events values ('1', 'published', now(), '2020-01-02 00:30+1')`)
+	if remedy := fault.Of(CheckSupply(t.Context(), conn, table)); !strings.Contains(remedy.SQL, "outbox_relay_add_partitions") {
+		t.Errorf("the remedy is %s", remedy.Remedy)
+	}
+}
+
+func TestExpiredRowsOfExtremeTimesCount(t *testing.T) {
+	conn, table := createTable(t, "timestamptz", `range (created_at);
+		create table recent partition of events for values from ('2020-01-01') to ('2020-02-01');
+		create table rest partition of events default`)
+	for _, created := range []string{"0001-01-01 00:00Z", "-infinity", "9999-12-31 23:59Z", "infinity"} {
+		must(t, postgres.Each(t.Context(), conn, `truncate events; insert into events values ('1', 'published', '2020-01-01', '`+created+`')`))
+		if CheckDefault(t.Context(), conn, table, day) == nil {
+			t.Errorf("an expired row that was created at %s isn't reported", created)
+		}
+	}
+}

@@ -64,8 +64,11 @@ func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) err
 	found := &fault.Error{What: fmt.Sprintf("table %s has no partition for %s: %s", t, rows, harm),
 		Remedy: "add partitions ahead of time, and first on any Postgres subscriber. Adding one blocks inserts while Postgres scans the default partition. "}
 	size := choosePeriod(l.measurePartition())
-	if from.After(allTime.from) && !size.beginsAt(from) {
-		found.Remedy += "Begin the next partition where your last one ends, since outbox_relay_add_partitions would leave a gap"
+	// Postgres refuses a partition for a time of which the default partition has rows. The function skips such periods.
+	mayHaveRows := l.defaultPartition != "" && !from.After(l.now)
+	if from.After(allTime.from) && !size.beginsAt(from) && !mayHaveRows {
+		found.Remedy += "As the table's owner, begin the next partition where your last one ends, at " + from.UTC().Format(time.RFC3339) +
+			", since outbox_relay_add_partitions would leave a gap"
 		return found
 	}
 	function := postgres.Quote(cmp.Or(t.OwnSchema, t.Schema)) + ".outbox_relay_add_partitions"
