@@ -40,7 +40,7 @@ const initHasFailed = "if init was to write this file, it has failed: fix its er
 func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err error) {
 	source := "--" + envFileFlag
 	paths := invocation.EnvFiles()
-	if path := os.Getenv(config.EnvFileVariable); len(paths) == 0 && strings.TrimSpace(path) != "" {
+	if path := findEnvFileOfVariable(); len(paths) == 0 && strings.TrimSpace(path) != "" {
 		source = config.EnvFileVariable
 		paths = []string{path}
 	}
@@ -48,6 +48,7 @@ func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err
 	if err != nil {
 		return nil, exitError{exitUsage, "outbox-relay: " + source + ": " + quote.Line(err.Error())}
 	}
+	config.RemoveRefusedQuotes()
 	log := newLogger(config.Log{JSON: strings.EqualFold(os.Getenv("OUTBOX_LOG_FORMAT"), "json")}, warnings)
 	if len(emptyPaths) > 0 && !mayBeEmpty {
 		log.Warn("an env file sets no variable: only the environment and the defaults apply", "file", strings.Join(emptyPaths, ", "),
@@ -55,13 +56,24 @@ func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err
 	}
 	for _, name := range config.Quoted() {
 		log.Warn("a variable's value includes its quotes", "variable", name,
-			"remedy", "`docker run --env-file` keeps quotes: remove them, or mount the file and pass it to the relay's --env-file")
+			"remedy", "`docker run --env-file` keeps quotes: unless they belong to the value, remove them; or "+config.MountRemedy)
 	}
 	if config.HasNumericSpecVersion() {
 		log.Warn("the payload's specversion is a number, and CloudEvents requires a string", "variable", "OUTBOX_PAYLOAD_COLUMNS",
 			"remedy", "a shell removes single quotes: "+config.QuotingRemedy)
 	}
 	return emptyPaths, nil
+}
+
+// findEnvFileOfVariable returns the path in OUTBOX_ENV_FILE. It removes enclosing quotes, unless a file has them in its name.
+func findEnvFileOfVariable() string {
+	path := os.Getenv(config.EnvFileVariable)
+	inner, isEnclosed := config.Unquote(path)
+	if _, err := os.Stat(path); isEnclosed && err != nil {
+		_ = os.Setenv(config.EnvFileVariable, inner) // the name is valid
+		return inner
+	}
+	return path
 }
 
 // countEnvFileWords returns how many of the first words are one --env-file flag: none, one or two.

@@ -83,6 +83,16 @@ func (f *Fault) Error() string { return quote.Line(f.Variable + " " + f.Problem)
 // wrong; Config is then the zero value. offline: nothing is asked of Postgres, so its URL may be missing, and
 // Config.Relay.Postgres is then nil.
 func Load(offline bool) (Config, error) {
+	var found faults
+	cfg, err := readEnvironment(&found, offline)
+	if err := errors.Join(append(found, err)...); err != nil {
+		return Config{}, err
+	}
+	return cfg, nil
+}
+
+// readEnvironment adds the faults of the variables to found, and returns the configuration as far as it is valid.
+func readEnvironment(found *faults, offline bool) (Config, error) {
 	var env environment
 	if err := envconfig.Process(prefix, &env); err != nil {
 		return Config{}, fmt.Errorf("read the environment: %w", err)
@@ -90,12 +100,8 @@ func Load(offline bool) (Config, error) {
 	variables := env.name()
 	env.PostgresURL.mandatory = !offline
 	env.clearNone()
-	var found faults
-	cfg := env.config(&found)
-	found = append(found, unknown(os.Environ(), variables)...)
-	if len(found) > 0 {
-		return Config{}, errors.Join(found...)
-	}
+	cfg := env.config(found)
+	*found = append(*found, unknown(os.Environ(), variables)...)
 	return cfg, nil
 }
 

@@ -170,21 +170,3 @@ func quoteBareValue(line string) string {
 	}
 	return parts[1] + "'" + strings.ReplaceAll(strings.TrimSpace(parts[2]), "'", `'"'"'`) + "'"
 }
-
-// sqlNames matches the variables in which double quotes are SQL's.
-var sqlNames = regexp.MustCompile(`_TABLE$|_COLUMN|_SCHEMA$`)
-
-// quotedConstants matches a list that has a constant within its first double quotes.
-var quotedConstants = regexp.MustCompile(`^"(?:[^"]|\\")*':`)
-
-// Quoted returns the variables whose values are enclosed in quotes, which `docker run --env-file` leaves there.
-func Quoted() (names []string) {
-	for _, v := range Variables() {
-		value := strings.TrimSpace(os.Getenv(v.Name))
-		isSQLName := sqlNames.MatchString(v.Name) && !quotedConstants.MatchString(value)
-		if len(value) >= 2 && value[0] == value[len(value)-1] && (value[0] == '\'' || value[0] == '"' && !isSQLName) {
-			names = append(names, v.Name)
-		}
-	}
-	return names
-}

@@ -147,6 +147,18 @@ func (s subject) join(column func(sink.Token) string) string {
 // ownStream returns variables that give a relay a stream and subjects that no other has. They have the name of
 // the database or, if the relay uses that already, of the slot as well.
 func ownStream(now sink.StreamConfig, template subject, database string) (stream, variables string) {
+	stream, own := nameAfterDatabase(now, template, database)
+	return stream, fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", stream, quote.Shell(own.String()))
+}
+
+// NameAfterDatabase returns a stream and a subject's template for a relay that can't have the given ones. The template must be valid.
+func NameAfterDatabase(taken sink.StreamConfig, template, database string) (stream, ownTemplate string) {
+	parsed, _ := parseSubject(template)
+	stream, own := nameAfterDatabase(taken, parsed, database)
+	return stream, own.String()
+}
+
+func nameAfterDatabase(now sink.StreamConfig, template subject, database string) (stream string, own subject) {
 	name := identifier(database)
 	if name == "" || strings.EqualFold(name, now.Name) || name == template[0].Literal {
 		name = identifier(database + "_" + now.Slot)
@@ -154,9 +166,7 @@ func ownStream(now sink.StreamConfig, template subject, database string) (stream
 	if !template.isColumn() {
 		template = template[1:]
 	}
-	own := append(subject{{Literal: name}}, template...)
-	stream = strings.ToUpper(name)
-	return stream, fmt.Sprintf("OUTBOX_STREAM=%s and OUTBOX_SUBJECT=%s", stream, quote.Shell(own.String()))
+	return strings.ToUpper(name), append(subject{{Literal: name}}, template...)
 }
 
 // identifier replaces each character that can't be in a literal token.

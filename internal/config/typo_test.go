@@ -17,7 +17,7 @@ func TestDistance(t *testing.T) {
 		a, b string
 		want int
 	}{{"", "", 0}, {"", "abc", 3}, {"abc", "", 3}, {"abc", "abc", 0}, {"kitten", "sitting", 3}, {"flaw", "lawn", 2}} {
-		if got := editDistance(test.a, test.b); got != test.want {
+		if got := countEdits(test.a, test.b); got != test.want {
 			t.Errorf("%s, %s: got %d, want %d", test.a, test.b, got, test.want)
 		}
 	}

@@ -74,14 +74,16 @@ func isServiceLink(name, value string) bool {
 	return serviceLink.MatchString(name) || strings.HasSuffix(name, "_PORT") && strings.Contains(value, "://")
 }
 
-// suggestion names the variable that was probably meant.
+// suggestion names the variable that was probably meant, or says what else to do about an unknown one.
 func suggestion(name string, known []Variable) string {
 	var names []string
 	for _, v := range known {
 		names = append(names, strings.TrimPrefix(v.Name, prefix+"_"))
 	}
-	if nearest := NearestName(strings.TrimPrefix(strings.ToUpper(name), prefix+"_"), names); nearest != "" {
+	// An application with an outbox has variables with our prefix, too, so only a close misspelling counts.
+	typed := strings.TrimPrefix(strings.ToUpper(name), prefix+"_")
+	if nearest := findWithin(typed, names, 1+min(1, len(typed)/8)); nearest != "" {
 		return "a typing error? did you mean " + prefix + "_" + nearest
 	}
-	return "unset it, or see `outbox-relay help variables`"
+	return "if it is your application's, give the relay an env file of its own, without it; otherwise see `outbox-relay help variables`"
 }

@@ -52,6 +52,7 @@ func TestUnknown(t *testing.T) {
 		// Kubernetes, for Services named outbox and outbox-relay
 		"OUTBOX_SERVICE_HOST=10.0.0.1", "OUTBOX_SERVICE_PORT=80", "OUTBOX_PORT=tcp://10.0.0.1:80",
 		"OUTBOX_RELAY_SERVICE_HOST=10.0.0.1", "OUTBOX_RELAY_SERVICE_PORT=80", "OUTBOX_RELAY_SERVICE_PORT_HTTP=80",
+		"OUTBOX_ENABLE=1", "OUTBOX_ENABLED=1",
 		"OUTBOX_RELAY_PORT=tcp://10.0.0.1:80", "OUTBOX_RELAY_PORT_80_TCP=tcp://10.0.0.1:80", "OUTBOX_RELAY_PORT_80_TCP_PROTO=tcp",
 		"OUTBOX_RELAY_PORT_80_TCP_PORT=80", "OUTBOX_RELAY_PORT_80_TCP_ADDR=10.0.0.1",
 	}, Variables())
@@ -59,11 +60,13 @@ func TestUnknown(t *testing.T) {
 	for _, err := range found {
 		got = append(got, err.Error())
 	}
-	const none = " is not known: unset it, or see `outbox-relay help variables`"
+	const none = " is not known: if it is your application's, give the relay an env file of its own, without it; otherwise see `outbox-relay help variables`"
 	const near = " is not known: a typing error? did you mean OUTBOX_"
 	equal(t, "faults", strings.Join(got, "\n"), strings.Join([]string{
 		"OUTBOX_" + none,
-		"OUTBOX_COLUMN_" + near + "COLUMN_ID",
+		"OUTBOX_COLUMN_" + none,
+		"OUTBOX_ENABLE" + none,
+		"OUTBOX_ENABLED" + none,
 		"OUTBOX_FROBNICATE" + none,
 		"OUTBOX_MAX_INFLIGT_BYTES" + near + "MAX_INFLIGHT_BYTES",
 		"OUTBOX_NATS_URLS" + near + "NATS_URL",
