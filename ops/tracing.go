@@ -1,13 +1,12 @@
 package ops
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"go.opentelemetry.io/otel"
@@ -21,6 +20,7 @@ import (
 	"go.opentelemetry.io/otel/trace"
 
 	"outbox-relay/internal/base/repeat"
+	"outbox-relay/ops/internal/otelenv"
 	"outbox-relay/relay"
 )
 
@@ -32,6 +32,10 @@ type Tracing struct {
 	tracer   trace.Tracer
 	name     string // of the spans: the same for all events, so that backends can group them
 	template string // OUTBOX_SUBJECT, an attribute of the spans
+
+	log *slog.Logger
+	// hasWarnedOfParent is set once the log has the warning about a traceparent that is not a trace.
+	hasWarnedOfParent atomic.Bool
 }
 
 // flushing is how long Stop waits for the last spans to be exported.
@@ -40,11 +44,12 @@ const flushing = 2 * time.Second
 // StartTracing starts the exporter that the standard OTEL_ variables ask for; nil: they ask for none. An
 // ErrUsage names the variable that asks for what the relay does not have. template is OUTBOX_SUBJECT.
 func StartTracing(ctx context.Context, version, template string, log *slog.Logger) (*Tracing, error) {
-	if wanted, err := tracingWanted(); err != nil || !wanted {
-		return nil, err
+	isWanted, err := otelenv.Check(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrUsage, err)
 	}
-	if err := checkCollectorFiles(); err != nil {
-		return nil, err
+	if !isWanted {
+		return nil, nil
 	}
 	// The SDK reports failed exports to this global handler only.
 	otel.SetErrorHandler(exportErrors{repeat.New(log), newCollectorRedactor()})
@@ -60,36 +65,21 @@ func StartTracing(ctx context.Context, version, template string, log *slog.Logge
 	}
 	provider := sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter), sdktrace.WithResource(about))
 	log.Info("tracing", "exporter", "otlp")
-	return &Tracing{provider: provider, name: "publish " + template, template: template,
+	return &Tracing{provider: provider, name: "publish " + template, template: template, log: log,
 		tracer: provider.Tracer("outbox-relay", trace.WithInstrumentationVersion(version), trace.WithSchemaURL(semconv.SchemaURL))}, nil
 }
 
-// tracingWanted reads the variables that the SDK leaves to the application. Unlike the specification, it
-// has no exporter by default: one is used only where it, or an endpoint, is named.
-// Source: https://opentelemetry.io/docs/specs/otel/configuration/sdk-environment-variables/
-func tracingWanted() (bool, error) {
-	endpoint := os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") + os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT")
-	exporter := os.Getenv("OTEL_TRACES_EXPORTER")
-	protocol := cmp.Or(os.Getenv("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL"), os.Getenv("OTEL_EXPORTER_OTLP_PROTOCOL"), "http/protobuf")
-	switch {
-	case strings.EqualFold(os.Getenv("OTEL_SDK_DISABLED"), "true"), exporter == "none", exporter == "" && endpoint == "":
-		return false, nil
-	case exporter != "" && exporter != "otlp":
-		return false, fmt.Errorf("%w: OTEL_TRACES_EXPORTER is %q: it must be otlp or none", ErrUsage, exporter)
-	case protocol != "http/protobuf":
-		return false, fmt.Errorf("%w: OTEL_EXPORTER_OTLP_PROTOCOL is %q: it must be http/protobuf, which most collectors accept on port 4318; "+
-			"or unset it, or set OTEL_TRACES_EXPORTER=none", ErrUsage, protocol)
-	}
-	return true, nil
-}
-
 // Done implements relay.Tracer. The span is a child of the one that the application has put into the row's
-// headers as traceparent; without it there is no span.
+// headers as traceparent, in any letter case; without it there is no span.
 func (t *Tracing) Done(done relay.Done) {
-	var headers propagation.MapCarrier
-	_ = json.Unmarshal(done.Event.Headers, &headers) // it skips the members that are no strings
+	headers := readTraceHeaders(done.Event.Headers)
 	ctx := propagation.TraceContext{}.Extract(context.Background(), headers)
 	if !trace.SpanContextFromContext(ctx).IsValid() {
+		if headers["traceparent"] != "" && t.hasWarnedOfParent.CompareAndSwap(false, true) {
+			t.log.Warn("an event gets no span, since its traceparent is not a trace; later such events are not logged", "id", string(done.Event.ID),
+				"remedy", "in the application, write traceparent as one string, such as 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01. "+
+					"Go's http.Header and nats.Header give a list instead")
+		}
 		return
 	}
 	_, span := t.tracer.Start(ctx, t.name, trace.WithSpanKind(trace.SpanKindProducer), trace.WithTimestamp(began(done)))
@@ -97,6 +87,25 @@ func (t *Tracing) Done(done relay.Done) {
 		t.describe(span, done)
 	}
 	span.End(trace.WithTimestamp(done.At))
+}
+
+// readTraceHeaders returns a row's headers under their lower-case names, with the values that its message has. A name that is
+// already in lower case wins over other spellings.
+func readTraceHeaders(object []byte) propagation.MapCarrier {
+	var members map[string]json.RawMessage
+	_ = json.Unmarshal(object, &members) // headers that are no object have no trace
+	headers := propagation.MapCarrier{}
+	for name, value := range members {
+		var text string
+		if json.Unmarshal(value, &text) != nil {
+			text = string(value)
+		}
+		lowerName := strings.ToLower(name)
+		if name == lowerName || members[lowerName] == nil {
+			headers[lowerName] = text
+		}
+	}
+	return headers
 }
 
 // began is when the span starts: at the commit, by Postgres's clock. The commit of a row that is published

@@ -1,29 +1,13 @@
 package ops
 
 import (
-	"fmt"
 	"net/url"
 	"os"
 	"slices"
 	"strings"
 
-	"outbox-relay/internal/base/smallfile"
+	"outbox-relay/ops/internal/otelenv"
 )
-
-// exporterPrefixes begin the names of the exporter's variables.
-var exporterPrefixes = []string{"OTEL_EXPORTER_OTLP_", "OTEL_EXPORTER_OTLP_TRACES_"}
-
-// checkCollectorFiles refuses a certificate or key that is too large. The exporter reads them without a limit.
-func checkCollectorFiles() error {
-	for _, prefix := range exporterPrefixes {
-		for _, name := range []string{"CERTIFICATE", "CLIENT_CERTIFICATE", "CLIENT_KEY"} {
-			if smallfile.IsTooLarge(os.Getenv(prefix + name)) {
-				return fmt.Errorf("%w: %s names a file that cannot be read: %w", ErrUsage, prefix+name, smallfile.ErrTooLarge)
-			}
-		}
-	}
-	return nil
-}
 
 // minSecretLength keeps short values, such as a tenant's number, from being replaced all over a message.
 const minSecretLength = 4
@@ -32,7 +16,7 @@ const minSecretLength = 4
 // the endpoint's path and the collector's answer, which may repeat a header.
 func newCollectorRedactor() *strings.Replacer {
 	var secrets, pairs []string
-	for _, prefix := range exporterPrefixes {
+	for _, prefix := range otelenv.ExporterPrefixes {
 		secrets = slices.Concat(secrets, listEndpointSecrets(os.Getenv(prefix+"ENDPOINT")), listHeaderSecrets(os.Getenv(prefix+"HEADERS")))
 	}
 	slices.SortFunc(secrets, func(a, b string) int { return len(b) - len(a) }) // one may begin with another

@@ -27,8 +27,18 @@ type Done struct {
 	At       time.Time // when it was acknowledged or parked
 }
 
-// traceparent is the name of the header as JSON has it: a cheap search that spares most events a parser.
+// traceparent is the name of the header as JSON has it.
 var traceparent = []byte(`"traceparent"`)
+
+// mentionsTraceparent reports whether JSON has that name, in any letter case. The search spares most events a parser.
+func mentionsTraceparent(headers []byte) bool {
+	for i := 0; i+len(traceparent) <= len(headers); i++ {
+		if headers[i] == '"' && bytes.EqualFold(headers[i:i+len(traceparent)], traceparent) {
+			return true
+		}
+	}
+	return false
+}
 
 // tracing is a tracer with what it needs to know about the messages.
 type tracing struct {
@@ -48,7 +58,7 @@ func (t *tracing) Done(e *event.Event, stream string, sequence uint64, sent, at 
 	if t.tracer == nil {
 		return
 	}
-	if e = header.AsObject(&t.message.Columns, e); bytes.Contains(e.Headers, traceparent) {
+	if e = header.AsObject(&t.message.Columns, e); mentionsTraceparent(e.Headers) {
 		t.tracer.Done(describe(e))
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"outbox-relay/internal/config"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/ops"
 	"outbox-relay/relay"
@@ -83,10 +84,8 @@ func relayEvents(ctx context.Context, cfg config.Config, p process) error {
 	log := slog.New(journal)
 	cfg.Relay.Sink = withinMemory(cfg.Relay.Sink, log)
 	switch tracing, err := ops.StartTracing(ctx, p.build.Version, cfg.Subject, log); {
-	case err != nil && cfg.Relay.StayUp:
-		log.Error("publishing without tracing", "error", err)
 	case err != nil:
-		return err
+		log.Warn("publishing without tracing", "error", fault.Of(err))
 	case tracing != nil:
 		defer tracing.Stop()
 		cfg.Relay.Tracer = tracing

@@ -133,11 +133,10 @@ func TestLargeFilesAreRefusedByName(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	names := strings.Fields(`OUTBOX_NATS_CA OUTBOX_NATS_CERT OUTBOX_NATS_KEY OUTBOX_NATS_CREDS OUTBOX_NATS_NKEY_FILE OUTBOX_NATS_PASSWORD_FILE
-		OUTBOX_NATS_TOKEN_FILE OUTBOX_HTTP_TOKEN_FILE PGSSLROOTCERT PGSSLKEY PGPASSFILE OTEL_EXPORTER_OTLP_CERTIFICATE sslrootcert sslcert`)
+		OUTBOX_NATS_TOKEN_FILE OUTBOX_HTTP_TOKEN_FILE PGSSLROOTCERT PGSSLKEY PGPASSFILE sslrootcert sslcert`)
 	for _, path := range []string{writeTooLargeFile(t), "/dev/zero"} {
 		for _, name := range names {
 			env := listenSilently(t, false)
-			env["OTEL_EXPORTER_OTLP_ENDPOINT"] = strings.Replace(env["OUTBOX_NATS_URL"], "nats", "https", 1)
 			switch name {
 			case "sslrootcert":
 				env["OUTBOX_POSTGRES_URL"] += "&sslrootcert=" + strings.ReplaceAll(path, " ", "%20")

@@ -6,9 +6,11 @@ import (
 	"maps"
 	"net/http"
 	"net/http/httptest"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -211,21 +213,6 @@ func TestTracingVariables(t *testing.T) {
 	t.Parallel()
 	b := setup(t)
 	receiver := newReceiver(t, nil)
-	for name, c := range map[string]struct {
-		env   map[string]string
-		fault string
-	}{
-		"another exporter": {map[string]string{"OTEL_TRACES_EXPORTER": "zipkin"}, `OTEL_TRACES_EXPORTER is "zipkin": it must be otlp or none`},
-		"another protocol": {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": receiver.URL, "OTEL_EXPORTER_OTLP_PROTOCOL": "grpc"}, `OTEL_EXPORTER_OTLP_PROTOCOL is "grpc"`},
-		"resource":         {map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": receiver.URL, "OTEL_RESOURCE_ATTRIBUTES": "novalue"}, "OTEL_RESOURCE_ATTRIBUTES"},
-	} {
-		env := maps.Clone(b.env)
-		maps.Copy(env, c.env)
-		r := testenv.StartRelay(t, env)
-		if code := r.Wait(20 * time.Second); code != 2 || !strings.Contains(r.Logs(), c.fault) {
-			t.Errorf("%s: exit code %d, and not %q:\n%s", name, code, c.fault, r.Logs())
-		}
-	}
 	var ids []string
 	for _, off := range []map[string]string{
 		nil,
@@ -245,5 +232,63 @@ func TestTracingVariables(t *testing.T) {
 	}
 	if n := receiver.asked(); n != 0 {
 		t.Errorf("the collector was asked %d times", n)
+	}
+}
+
+func TestNoTracingVariableStopsEvents(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVariant(t, "grpc")
+	testenv.OneVersion(t)
+	t.Parallel()
+	pipe := filepath.Join(t.TempDir(), "pipe")
+	if err := syscall.Mkfifo(pipe, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for name, c := range map[string]struct{ variable, value string }{
+		"grpc":             {"OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"},
+		"json":             {"OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/json"},
+		"zipkin":           {"OTEL_TRACES_EXPORTER", "zipkin"},
+		"resource":         {"OTEL_RESOURCE_ATTRIBUTES", "novalue"},
+		"endless file":     {"OTEL_EXPORTER_OTLP_CERTIFICATE", "/dev/zero"},
+		"pipe":             {"OTEL_EXPORTER_OTLP_TRACES_CERTIFICATE", pipe},
+		"negative queue":   {"OTEL_BSP_MAX_QUEUE_SIZE", "-1"},
+		"impossible queue": {"OTEL_BSP_MAX_QUEUE_SIZE", "999999999999999"},
+		"negative batch":   {"OTEL_BSP_MAX_EXPORT_BATCH_SIZE", "-1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setupFresh(t)
+			b.env["OTEL_EXPORTER_OTLP_ENDPOINT"] = newReceiver(t, nil).URL
+			b.env[c.variable] = c.value
+			r := b.streaming()
+			b.requireStream([]string{b.traced(sampledParent, "x")})
+			requireWords(t, r.Logs(), `level=WARN msg="publishing without tracing"`, c.variable)
+			requireWords(t, b.runToEnd(0, "doctor"), "warning  tracing", c.variable)
+		})
+	}
+}
+
+func TestTraceparentInAnySpelling(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	receiver := newReceiver(t, nil)
+	maps.Copy(b.env, map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": receiver.URL, "OTEL_TRACES_EXPORTER": "console, OTLP", "OTEL_BSP_SCHEDULE_DELAY": "50"})
+	r := b.streaming()
+	const warning = "traceparent is not a trace"
+	const parent = `"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"`
+	ids := []string{b.traced(`{"traceparent": null}`, "x"), b.traced(`{"traceparent": ""}`, "x"), b.traced(`{"x": "traceparent"}`, "x"),
+		b.traced(`{"Traceparent": `+parent+`, "TraceState": "vendor=1"}`, "x")}
+	if span := receiver.byID(t, 1)[ids[3]]; span.GetTraceState() != "vendor=1" || strings.Contains(r.Logs(), warning) {
+		t.Errorf("the span is %v, and the log:\n%s", span, r.Logs())
+	}
+	ids = append(ids, b.traced(`{"Traceparent": [`+parent+`]}`, "x"), b.traced(`{"traceparent": "none"}`, "x"))
+	b.requireStatus("published", ids)
+	if sent := b.requireStream(ids)[4].Header.Get("Traceparent"); sent != "["+parent+"]" {
+		t.Errorf("the message has %s", sent)
+	}
+	if strings.Count(r.Logs(), warning) != 1 || strings.Contains(b.runToEnd(0, "doctor"), "tracing") {
+		t.Errorf("want one warning, and none of doctor:\n%s", r.Logs())
 	}
 }

@@ -62,7 +62,7 @@ var All = slices.Concat(
 	inGroup(Postgres, serverChecks, replicationChecks, tableChecks, publicationChecks, slotChecks, eventChecks),
 	inGroup(NATS, natsChecks, ownStreamChecks, anyStreamChecks, limitChecks, permissionChecks),
 	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, incidentChecks, outcomeChecks, otherTableChecks, sharingChecks,
-		partitionChecks, consumerChecks),
+		partitionChecks, consumerChecks, tracingChecks),
 )
 
 // inGroup fills in the group, the default name, and the prefixes of needs and causes.

@@ -1,7 +1,6 @@
 package checks
 
 import (
-	"cmp"
 	"slices"
 
 	"outbox-relay/internal/fault"
@@ -15,6 +14,8 @@ func (results Results) ListLines(s facts.Settings) (lines Results) {
 	var ofRelay Results
 	for _, r := range results {
 		switch {
+		case r.Check.Group == Relay && r.State == Warning && r.Check.Scope == DoctorOnly && r.Check.Kind == nil: // advice without a kind
+			lines = append(lines, r)
 		case r.Check.Group == Relay && r.State != OK:
 			ofRelay = append(ofRelay, r)
 		case r.Check.Group != Relay && len(r.Parts) == 0:
@@ -65,8 +66,9 @@ func (r Result) Summarize() *fault.Error {
 	}
 	var faults []*fault.Error
 	for _, p := range r.Findings {
-		if p.Kind != nil && p.Remedy == p.Kind.Remedy {
-			p.Remedy = cmp.Or(p.Kind.RemedyInDoctor, p.Remedy)
+		// A problem can have the remedy of another kind, which is its cause.
+		if i := slices.IndexFunc(problem.Kinds, func(k *problem.Kind) bool { return k.Remedy == p.Remedy && k.RemedyInDoctor != "" }); i >= 0 {
+			p.Remedy = problem.Kinds[i].RemedyInDoctor
 		}
 		faults = append(faults, p.Fault())
 	}
