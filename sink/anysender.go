@@ -166,6 +166,7 @@ func (s *anySender) Publish(ctx context.Context, index uint64, e *event.Event) e
 	if err != nil {
 		return err
 	}
+	s.client.noteEncodedDot(b)
 	if b.unreadable != "" {
 		s.client.reportUnreadable(e.ID, b.unreadable)
 	}

@@ -305,6 +305,7 @@ func (ch *Chain) publish(ctx context.Context, index uint64, e *event.Event, size
 	}
 	c := ch.window.Push(index, e, size, now)
 	ch.mu.Unlock()
+	ch.client.noteEncodedDot(ch.builder)
 	if ch.builder.unreadable != "" {
 		ch.client.reportUnreadable(e.ID, ch.builder.unreadable)
 	}

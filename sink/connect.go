@@ -92,6 +92,8 @@ type Client struct {
 	lastConfig atomic.Pointer[jetstream.StreamConfig] // of the stream, when it was last read; nil: it wasn't
 	denied     atomic.Pointer[string]                 // the last permission that NATS denied; nil: none since publishing last worked
 	seen       seen                                   // ids of messages that were read, for the next chain
+	// hasNotedDot is set once the log has the line about an encoded dot.
+	hasNotedDot atomic.Bool
 	// apiAnsweredOn is the latest connection on which JetStream has answered a request of a View.
 	apiAnsweredOn atomic.Pointer[wireConn]
 	// landing is the time until which copies from ended chains may land, of this process or of one before
@@ -243,11 +245,10 @@ func (c *Client) noteReconnectFailure(err error) {
 
 // adviseUnreached returns the remedy for a failure to connect that waiting may end.
 func adviseUnreached(err error) string {
-	const checkURL = "check that NATS is running and that OUTBOX_NATS_URL is right"
 	if errors.Is(err, errNoGreeting) {
-		return checkURL + "; if TLS ends at a balancer, or the server has handshake_first, set OUTBOX_NATS_TLS_FIRST=true"
+		return fault.CheckNATSRuns + "; if TLS ends at a balancer, or the server has handshake_first, set OUTBOX_NATS_TLS_FIRST=true"
 	}
-	return checkURL
+	return fault.CheckNATSRuns
 }
 
 const grantPermission = "grant the permission to the relay's user: add that subject to the list of deploy/nats/permissions.conf"
@@ -321,7 +322,7 @@ func (c *Client) dial(ctx context.Context) error {
 			return fmt.Errorf("connect to NATS: %w", err)
 		}
 		unreached := &fault.Error{What: "connect to NATS: " + err.Error(), Remedy: adviseUnreached(err)}
-		wait.ReportFailure(ctx, err)
+		wait.ReportFailure(ctx, &fault.Error{What: err.Error(), Remedy: unreached.Remedy, Cause: err})
 		c.causes.away.Again("waiting for NATS", "error", err, "remedy", unreached.Remedy)
 		if unreached.Cause = wait.For(ctx, Backoff(attempt)); unreached.Cause != nil {
 			return unreached
@@ -362,7 +363,7 @@ func remedy(err error) string {
 	switch {
 	case errors.Is(err, nats.ErrAuthorization), errors.Is(err, nats.ErrAuthExpired), errors.Is(err, nats.ErrAuthRevoked),
 		errors.Is(err, nats.ErrAccountAuthExpired), errors.Is(err, nats.ErrNkeysNotSupported):
-		return "check OUTBOX_NATS_CREDS, _NKEY, _USER and _PASSWORD, or _TOKEN"
+		return "correct the relay's login: check OUTBOX_NATS_USER and OUTBOX_NATS_PASSWORD, or OUTBOX_NATS_CREDS, _NKEY or _TOKEN"
 	case errors.As(err, &unverified):
 		return "check OUTBOX_NATS_CA, and the host in OUTBOX_NATS_URL"
 	case errors.As(err, &plain):

@@ -94,6 +94,8 @@ type builder struct {
 
 	declared   declaredType // by the row's headers
 	unreadable string       // one of them that some clients can't read, with the reason; empty: there is none
+	// dotted is the subject's last token whose value has an encoded dot, or nil. Aggregate ids don't count: nobody filters by their parts.
+	dotted *Token
 }
 
 func newBuilder(config MessageConfig) *builder {

@@ -41,6 +41,7 @@ func (b *builder) makeSubject() (err error) {
 
 // joinTokens fills in the template. If a value is too long for a token and is cut, a header has it whole.
 func (b *builder) joinTokens() {
+	b.dotted = nil
 	for i, token := range b.config.Subject {
 		if i > 0 {
 			b.subject = append(b.subject, '.')
@@ -52,6 +53,8 @@ func (b *builder) joinTokens() {
 		write := appendToken
 		if token.Rest {
 			write = appendTokens
+		} else if b.columns[i] != &b.event.AggregateID && bytes.IndexByte(*b.columns[i], '.') >= 0 {
+			b.dotted = &b.config.Subject[i]
 		}
 		var whole bool
 		if b.subject, whole = write(b.subject, *b.columns[i]); !whole {

@@ -79,6 +79,11 @@ const (
 		"so a relay that has published asks again for two minutes, and only then says how to continue without the stream"
 	// NameEnvFile is for a command or a start that seems to lack the relay's variables.
 	NameEnvFile = "name the relay's env file with OUTBOX_ENV_FILE or --env-file"
+	// CheckPostgresRuns and CheckNATSRuns begin the remedy for a server that doesn't answer. A server that refuses the login gets another.
+	CheckPostgresRuns = "check that Postgres is running and that OUTBOX_POSTGRES_URL is right"
+	CheckNATSRuns     = "check that NATS is running and that OUTBOX_NATS_URL is right"
+	// AllowSupportedLogin is for a login method that the relay lacks, such as GSSAPI.
+	AllowSupportedLogin = "in pg_hba.conf, give the role a line with scram-sha-256 or cert, before the line that matches it now"
 	// AvoidPooler is for errors that a session shared with other clients causes.
 	AvoidPooler = "is OUTBOX_POSTGRES_URL that of a connection pooler? The relay needs the server itself"
 	// RestartRepeats ends the remedy for an event that waits for its stream.
@@ -86,7 +91,7 @@ const (
 	// AwaitLockHolder is for a locked table. Ending the transaction could roll back a migration.
 	AwaitLockHolder = "wait for the transaction that holds the lock, or end it if it hangs: pg_locks has its process id"
 	// Replay has the commands that publish rows again. A table without a creation time allows only the first.
-	Replay = "`outbox-relay replay --id ID` or `outbox-relay replay --from TIME --to TIME`"
+	Replay = "`outbox-relay replay --id ID` or `outbox-relay replay --from TIME --to TIME`, as the table's owner"
 	// AcceptGaps is the command that ends the reports of all gaps at once.
 	AcceptGaps = "`outbox-relay verify --accept-gaps`"
 	// RemoveRelay points to drop, which asks nothing, and so is never printed as a command.

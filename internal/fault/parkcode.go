@@ -40,3 +40,6 @@ func (c ParkCode) Matches(reason string) string {
 
 // ParkedLogMessage is the message of the log line about a parked event.
 const ParkedLogMessage = "event parked: it can't be published as it is"
+
+// EncodedDotLogMessage is the message of the log line about the first subject that has an encoded dot.
+const EncodedDotLogMessage = "a dot in a value becomes =2E in the subject"

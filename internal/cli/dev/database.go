@@ -38,7 +38,7 @@ func openDatabase(ctx context.Context, c relay.Config, patience time.Duration) (
 	}
 	conn, err := dial.Postgres(ctx, url, map[string]string{"application_name": "outbox-relay dev", "jit": "off"})
 	switch {
-	case postgres.HasCode(err, pgerrcode.InvalidPassword, pgerrcode.InvalidAuthorizationSpecification):
+	case err != nil && isLoginRefused(err):
 		return nil, err
 	case err != nil:
 		return nil, absentError{err}
@@ -49,6 +49,12 @@ func openDatabase(ctx context.Context, c relay.Config, patience time.Duration) (
 		return nil, err
 	}
 	return db, nil
+}
+
+// isLoginRefused reports whether a failure to connect comes from a running Postgres that doesn't let the role in.
+func isLoginRefused(err error) bool {
+	return fault.Of(err).Remedy == fault.AllowSupportedLogin ||
+		postgres.HasCode(err, pgerrcode.InvalidPassword, pgerrcode.InvalidAuthorizationSpecification, pgerrcode.InsufficientPrivilege)
 }
 
 // lock names the slot and the connection, and takes the lock.

@@ -16,6 +16,7 @@ import (
 
 	"outbox-relay/internal/base/invocation"
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/base/repeat"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/postgres"
@@ -26,7 +27,7 @@ import (
 // line is one line of the output. The names of its JSON are stable.
 type line struct {
 	Time time.Time `json:"time"`
-	Type string    `json:"type"` // ready, event, parked, reset or problem
+	Type string    `json:"type"` // ready, event, parked, reset, note or problem
 
 	Message  string            `json:"message,omitempty"`
 	Details  map[string]string `json:"details,omitempty"`
@@ -55,6 +56,7 @@ type Printer struct {
 	queue    []line
 	early    []line // events before the first line "ready", which programs wait for
 	wasReady bool
+	hasNote  bool   // the line about encoded dots was printed; each new relay would repeat it
 	waiting  string // the reason that was printed last, since dev was last ready
 }
 
@@ -129,11 +131,13 @@ func (p *Printer) print(lines ...line) {
 			p.early = nil
 			p.wasReady = true
 			p.waiting = ""
-		case l.ID != "" && !p.wasReady:
+		case l.Type == "note" && p.hasNote:
+		case (l.ID != "" || l.Type == "note") && !p.wasReady:
 			p.early = append(p.early, l)
 		default:
 			p.queue = append(p.queue, l)
 		}
+		p.hasNote = p.hasNote || l.Type == "note"
 	}
 	p.mu.Unlock()
 	select {
@@ -187,7 +191,7 @@ func (p *Printer) printWaiting(err error) {
 	}
 }
 
-// problemLog is a slog.Handler that turns warnings and errors into lines.
+// problemLog is a slog.Handler that turns warnings, errors and the note about encoded dots into lines.
 type problemLog struct {
 	add   func(...line)
 	debug slog.Handler
@@ -197,18 +201,20 @@ type problemLog struct {
 func (p *Printer) newLog() slog.Handler { return problemLog{add: p.print, debug: p.debug} }
 
 func (h problemLog) Enabled(_ context.Context, level slog.Level) bool {
-	return level >= slog.LevelWarn || h.debug != nil
+	return level >= slog.LevelInfo || h.debug != nil
 }
 
 func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 	r = r.Clone()
 	r.AddAttrs(h.attrs...)
-	if r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage { // a parked event has a line of its own
-		l := line{Time: r.Time, Type: "problem", Message: r.Message, Details: map[string]string{}}
+	if lineType := chooseLineType(r); lineType != "" {
+		l := line{Time: r.Time, Type: lineType, Message: r.Message, Details: map[string]string{}}
 		r.Attrs(func(a slog.Attr) bool {
 			value := quote.Shorten(invocation.AddEnvFilesToAttr(a).Value.Resolve().String())
 			l.Details[a.Key] = value
-			l.text += "; " + a.Key + ": " + value
+			if _, isPolls := a.Value.Any().(repeat.Polls); !isPolls {
+				l.text += "; " + a.Key + ": " + value
+			}
 			return true
 		})
 		h.add(l)
@@ -217,6 +223,17 @@ func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 		return nil
 	}
 	return h.debug.Handle(ctx, r)
+}
+
+// chooseLineType returns an empty string for a record that gets no line.
+func chooseLineType(r slog.Record) string {
+	switch {
+	case r.Message == fault.EncodedDotLogMessage:
+		return "note"
+	case r.Level >= slog.LevelWarn && r.Message != fault.ParkedLogMessage: // a parked event has a line of its own
+		return "problem"
+	}
+	return ""
 }
 
 func (h problemLog) WithAttrs(attrs []slog.Attr) slog.Handler {
