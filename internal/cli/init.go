@@ -72,13 +72,21 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 	}
 	cfg, err := readEnvironment(false)
 	var file, report strings.Builder
+	var misread []string
 	for _, s := range addGivenVariables(proposal.Settings, cfg.Ignored) {
 		value, err := quote.EnvValue(s.Value)
 		if err != nil {
 			return fmt.Errorf("%s: %w", s.Variable, err)
 		}
+		if value != s.Value && config.KeepsQuotes(s.Variable, value) {
+			misread = append(misread, s.Variable)
+		}
 		fmt.Fprintf(&file, "%s=%s\n", s.Variable, value)
 		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
+	}
+	if len(misread) > 0 {
+		proposal.Warnings = append(proposal.Warnings, "`docker run --env-file` and `kubectl --from-env-file` would take the quotes of "+
+			strings.Join(misread, ", ")+" for a part of the value. In a container, "+config.MountRemedy)
 	}
 	if len(cfg.Ignored) > 0 {
 		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))
@@ -111,7 +119,7 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 func previewTable(ctx context.Context, conn *pgx.Conn, cfg config.Config, proposal detect.Proposal, report *strings.Builder) (detect.Comparison, error) {
 	table := cfg.Relay.Table
 	if !proposal.AsIs {
-		return proposal.Compare(nil), warnOfUniqueKeys(ctx, conn, table, report)
+		return detect.Comparison{}, warnOfUniqueKeys(ctx, conn, table, report)
 	}
 	comparison, err := describeFirstRun(ctx, conn, cfg, proposal, report)
 	if err == nil && cfg.Relay.Backfill && !comparison.HasEmptyBody {

@@ -153,7 +153,7 @@ func warnOfMissingIndex(ctx context.Context, conn *pgx.Conn, table outbox.Table,
 	query, err := sweep.Inspect(ctx, conn, table.As(layout))
 	if err == nil && !query.Indexed {
 		fmt.Fprintf(report, "\nWarning: no index finds the rows that are pending and due. In a large table, rows that fall due or are pending again "+
-			"are published late. Create one%s:\n\n    %s;\n", postgres.IndexWarning(layout.Partitioned), quote.Statement(query.CreateIndex()))
+			"are published late. Create one as the table's owner%s:\n\n    %s;\n", postgres.IndexWarning(layout.Partitioned), quote.Statement(query.CreateIndex()))
 	}
 	return err
 }

@@ -8,15 +8,22 @@ import (
 	"outbox-relay/internal/cli/detect"
 )
 
-// installSteps ends the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
-const installSteps = ` these variables saved as outbox.env, and your own name and URL for the role relay (see docs/switching.md):
+// formatInstallSteps returns the end of the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
+func formatInstallSteps(guide string) string {
+	return ` these variables saved as outbox.env, run this as the database's owner.
+Use your own name and URL for the role relay (see ` + guide + `):
 
     export OUTBOX_ENV_FILE="$PWD/outbox.env"
     outbox-relay migrate --grant-relay relay && OUTBOX_POSTGRES_URL=postgres://relay@HOST/DATABASE outbox-relay doctor
 `
+}
 
 // formatVerdict returns the end of init's report: what can spoil the switch, one verdict, and the next step.
 func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
+	if !proposal.AsIs { // the relay's own table has no poller to compare with
+		return "\nNext, with" + formatInstallSteps("docs/deploy.md")
+	}
+	installSteps := formatInstallSteps("docs/switching.md")
 	var text strings.Builder
 	hasHandover := proposal.Handover.What != ""
 	if hasHandover {
@@ -36,7 +43,7 @@ func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
 	if next == "" {
 		return text.String() + "Next, with" + installSteps
 	}
-	return text.String() + "Next: " + quote.Line(next) + ".\nIf these messages will do, go on with" + installSteps
+	return text.String() + "Next: " + quote.Line(next) + ".\nIf these messages will do, and with" + installSteps
 }
 
 // judgeComparison returns the verdict, and the step that comes before migrate; empty if there is none.

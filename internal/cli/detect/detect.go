@@ -87,6 +87,7 @@ type survey struct {
 	relays   []provenance.Relay // that have a checkpoint for this slot
 
 	streams       []*stream
+	takenStreams  []*stream  // belong to other relays, and are not among streams
 	natsErr       error      // why streams or their messages may be missing
 	rows          []row      // the recent ones, if there are streams
 	pairs, copies []*message // see pairUp
@@ -98,7 +99,11 @@ type survey struct {
 func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	s := &survey{conn: conn, user: user, roles: map[*column]string{}, uses: map[*column]Use{}}
 	s.proposal.evidence = s
-	if err := s.chooseTable(ctx); err != nil || s.table == nil {
+	if err := s.chooseTable(ctx); err != nil || s.isOpen(TableVariable) {
+		return s.proposal, err
+	}
+	if s.table == nil {
+		err := s.proposeBuiltIn(ctx)
 		return s.proposal, err
 	}
 	if s.table.isMigrated() {
@@ -116,7 +121,7 @@ func Propose(ctx context.Context, conn *pgx.Conn, user User) (Proposal, error) {
 	}
 	s.reserveGivenColumns()
 	for _, step := range []func(context.Context) error{s.chooseSlot, s.findPairs, s.chooseID, s.chooseMarker, s.chooseZone, s.measureLeads,
-		s.chooseAttributes, s.recognizeDebezium, s.choosePayload, s.chooseSubject, s.chooseAfterPublish, s.chooseHeaders,
+		s.chooseAttributes, s.recognizeDebezium, s.choosePayload, s.chooseSubject, s.avoidTakenStreams, s.chooseAfterPublish, s.chooseHeaders,
 		s.keepStructuredEvents, s.offerEncoding, s.describeBacklog} {
 		if err := step(ctx); err != nil {
 			return Proposal{}, err

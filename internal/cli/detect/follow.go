@@ -86,7 +86,9 @@ func (s *survey) guessAfterPublish(hasMarker bool) (g guess) {
 func (s *survey) chooseFollow(canFollowRows bool) (followsRows bool, err error) {
 	var g guess
 	if canFollowRows {
-		g = guess{value: "rows", reason: "like a poller, the relay publishes a row as it is committed, and again if it is pending again"}
+		g = guess{value: "rows", reason: "like a poller, the relay publishes a row as it is committed, and again if it is pending again. " +
+			"The price: it reads each row back from the table, so it is slower, and a lock on the table delays events. " +
+			"If your application only inserts rows, set " + followVariable + "=inserts; see docs/rows.md"}
 	}
 	followsRows = s.chooseValue(followVariable, g) == "rows"
 	byName := dueNames.best(filter(s.unused(), (*column).mayBeDue), kindTime, kindInteger, kindDate)

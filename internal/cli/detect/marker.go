@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/postgres/pgtime"
 )
 
@@ -257,6 +258,11 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 	if rest := filter(tallies, isLeftAlone); len(rest) > 0 && !s.isOpen(pendingVariable, publishedVariable) {
 		s.warn("the relay doesn't publish the rows whose %s is %s. Let the poller finish them, set them back before the first start, or list values that are no events in %s",
 			status.SQL, describeTallies(rest), ignoredVariable)
+	}
+	unused := filter(tallies, func(t tally) bool { return t.Rows == 0 && !slices.Contains(listed, t.Value) })
+	if len(unused) > 0 && !s.isOpen(pendingVariable, publishedVariable) {
+		s.warn("%s can also be %s, which no row has yet. The relay doesn't publish a row with such a value, and reports it. "+
+			"If the application will write one, add it to %s, %s or %s", status.SQL, quote.Cut(joinValues(unused)), pendingVariable, publishedVariable, ignoredVariable)
 	}
 }
 

@@ -47,10 +47,7 @@ func (s *survey) findPairs(ctx context.Context) (err error) {
 	if s.user.Given(natsVariable) == "" {
 		return nil
 	}
-	owner := sink.StreamConfig{Slot: s.slot}
-	// Some hosts revoke this function. The relay's own stream then looks like another relay's, unless there is a checkpoint.
-	owner.SystemID, _ = postgres.Value[string](ctx, s.conn, `select system_identifier::text from pg_catalog.pg_control_system()`)
-	s.natsErr = s.readStreams(ctx, owner)
+	s.readNATS(ctx)
 	if s.lacksJetStream() {
 		s.warn("NATS has no JetStream for this user, and the relay needs it: enable it on the server, and for the account")
 	} else if s.natsErr != nil {
@@ -65,7 +62,19 @@ func (s *survey) findPairs(ctx context.Context) (err error) {
 	}
 	payloads := slices.Concat(payloadCandidates(s.table.Columns), filter(s.table.Columns, func(c *column) bool { return s.roles[c] == payloadVariable }))
 	s.pairs, s.copies = pairUp(messages, s.rows, s.table.idCandidates(), payloads)
+	s.separateTakenStreams()
 	return err
+}
+
+// readNATS sets s.streams and s.natsErr, if the user has named a NATS server.
+func (s *survey) readNATS(ctx context.Context) {
+	if s.user.Given(natsVariable) == "" {
+		return
+	}
+	owner := sink.StreamConfig{Slot: s.slot}
+	// Some hosts revoke this function. The relay's own stream then looks like another relay's, unless there is a checkpoint.
+	owner.SystemID, _ = postgres.Value[string](ctx, s.conn, `select system_identifier::text from pg_catalog.pg_control_system()`)
+	s.natsErr = s.readStreams(ctx, owner)
 }
 
 // listOriginals returns the messages that can be a poller's.
@@ -102,7 +111,8 @@ func (s *survey) readStreams(ctx context.Context, owner sink.StreamConfig) error
 		s.streams = append(s.streams, st)
 		owner.Name = name
 		reading.Go(func() (err error) {
-			if st.Description, err = client.Describe(ctx, owner); err != nil {
+			st.Description, err = client.Describe(ctx, owner)
+			if err != nil || s.table == nil { // a table that doesn't exist yet has no messages
 				return err
 			}
 			return st.readContent(ctx, view.Named(name), messageBytes/len(names))

@@ -31,9 +31,10 @@ func (s *survey) chooseTable(ctx context.Context) error {
 	if len(findTables(tables, builtIn)) > 0 {
 		builtIn = "public.outbox_events"
 	}
+	isBuiltIn := func(name string) bool { return name == builtIn || name == builtInWithOwnSchema }
 	g := guessTable(candidates, builtIn)
 	g.check = func(answer string) error {
-		if first, _, _ := strings.Cut(answer, ","); answer != builtIn && len(findTables(tables, answer))+len(findTables(tables, first)) == 0 {
+		if first, _, _ := strings.Cut(answer, ","); !isBuiltIn(answer) && len(findTables(tables, answer))+len(findTables(tables, first)) == 0 {
 			return fmt.Errorf("the database has no table %s", first)
 		}
 		return nil
@@ -49,8 +50,8 @@ func (s *survey) chooseTable(ctx context.Context) error {
 		first, others, several = strings.Cut(g.value, ",")
 	}
 	switch found := findTables(tables, strings.TrimSpace(first)); {
-	case len(found) == 0 && g.value == builtIn:
-		s.set(TableVariable, builtIn, g.reason)
+	case len(found) == 0 && isBuiltIn(g.value):
+		s.set(TableVariable, g.value, g.reason)
 		return nil
 	case len(found) == 0:
 		return fmt.Errorf("there is no table %q in this database: check the name and OUTBOX_POSTGRES_URL, or let init search without --table and %s", first, TableVariable)

@@ -127,8 +127,6 @@ func (s *survey) explainLackOfPairs(pairs int) (obstacle, remedy string) {
 	switch {
 	case pairs > 0:
 		return fmt.Sprintf("a constant needs %d pairs of a row and its message", fewestPairs), "let " + s.proposal.PredecessorName() + " send a few more events"
-	case !s.proposal.AsIs:
-		return "the table is the relay's own", ""
 	case s.user.Given(natsVariable) == "":
 		return natsVariable + " isn't set", "if you have consumers, set " + natsVariable + again
 	case s.natsErr != nil && !s.lacksJetStream():

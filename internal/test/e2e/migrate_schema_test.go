@@ -121,7 +121,7 @@ func TestMigrateAdvisesOnSchemaTools(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := setupDatabase(t, testenv.Postgres(t), testenv.Database(t, testenv.Postgres(t)), testenv.NATSOptions{})
+			b := setupEmptyDatabase(t)
 			b.exec(c.before)
 			b.env["OUTBOX_TABLE"] = c.table
 			findAdvice := func() (advice string) {

@@ -83,8 +83,20 @@ func describeTier(tier jetstream.Tier) string {
 // streamJudge judges one stream that could be read.
 type streamJudge func(context.Context, *facts.Set, sink.Description) (Result, error)
 
-// withOwnStream returns a judge of the relay's own stream.
+// withOwnStream returns a judge of the relay's own stream. It skips another relay's stream, which no remedy may edit.
 func withOwnStream(decide streamJudge) judge {
+	return withNamedStream(func(ctx context.Context, f *facts.Set, stream sink.Description) (Result, error) {
+		owner, _ := f.Owner(ctx) // without Postgres, only the slot's name shows whose stream it is
+		_, slot := stream.Owner()
+		if stream.Faults.Owner != nil && (owner.SystemID != "" || slot != f.Settings.Relay.Table.Slot) {
+			return skip("the stream belongs to another relay"), nil
+		}
+		return decide(ctx, f, stream)
+	})
+}
+
+// withNamedStream returns a judge of the stream that OUTBOX_STREAM names, whoever owns it.
+func withNamedStream(decide streamJudge) judge {
 	return func(ctx context.Context, f *facts.Set) (Result, error) {
 		streams, err := f.Streams(ctx)
 		if err != nil {

@@ -28,7 +28,7 @@ var ownStreamChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
 	{Name: "stream_kind", Scope: EachStatus, Kind: problem.StreamRefuses, needs: []string{"stream"}, judge: withOwnStream(judgeStreamKind)},
 	{Name: "stream_subjects", Scope: EachStatus, Kind: problem.StreamRefuses, needs: []string{"stream"}, judge: withOwnStream(judgeStreamSubjects)},
 	{Name: "stream_owner", Scope: IdleStatus, Kind: problem.StartRefused, needs: []string{"stream"}, causes: []string{"postgres.checkpoint"},
-		unread: startUnread, judge: withOwnStream(judgeStreamOwner)},
+		unread: startUnread, judge: withNamedStream(judgeStreamOwner)},
 	{Name: "stream_republish", needs: []string{"stream"}, judge: withOwnStream(judgeRepublish)},
 	{Name: "stream_checkpoint", Scope: EachStatus, Kind: problem.StreamMismatch, causes: []string{"stream_owner"},
 		needs: []string{"stream_kind", "stream_subjects", "postgres.migrations"}, judge: judgeStreamCheckpoint},
@@ -137,7 +137,7 @@ func judgeStreamOwner(ctx context.Context, f *facts.Set, stream sink.Description
 		return pass("as far as its metadata and last messages show, no relay has published there yet"), nil
 	case last == nil:
 		return advise(&fault.Error{What: "neither the stream's metadata nor its last messages name a relay: a second outbox could publish there",
-			Remedy: "if no other relay uses the stream, reserve it: " + owner.OwnCommand(), Shell: owner.OwnCommand()}), nil
+			Remedy: "if no other relay uses the stream, reserve it as a NATS administrator: " + owner.OwnCommand(), Shell: owner.OwnCommand()}), nil
 	case last.Origin == owner.Origin():
 		return pass("its metadata names no relay; its last event is this relay's"), nil
 	case start.Checkpoint == nil || start.Checkpoint.Stream == route.AnyStream:
