@@ -6,6 +6,9 @@ import (
 	"time"
 )
 
+// maxPageContent is how many bytes of a payload the page gets. Its searches use the relay's memory.
+const maxPageContent = 64 << 10
+
 // searchTimeout is below the server's limit for writing an answer.
 const searchTimeout = 25 * time.Second
 
@@ -33,7 +36,7 @@ func (s *Server) search(_ http.ResponseWriter, r *http.Request) (any, error) {
 	defer s.searching.Unlock()
 	ctx, cancel := context.WithTimeout(r.Context(), searchTimeout)
 	defer cancel()
-	result, err := s.Admin.locate(ctx, query)
+	result, err := s.Admin.locate(ctx, query, maxPageContent)
 	if err != nil {
 		return nil, err
 	}

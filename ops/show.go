@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/inspect/locate"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
+	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink"
 )
@@ -28,7 +29,7 @@ type Show struct {
 
 // Show prints where events are. It is an error if it finds neither a row nor a message.
 func (a Admin) Show(ctx context.Context, s Show) error {
-	result, err := a.locate(ctx, s)
+	result, err := a.locate(ctx, s, locate.MaxRowBytes)
 	if err == nil {
 		err = show(a.Out, (*located)(result), s.JSON)
 	}
@@ -38,11 +39,12 @@ func (a Admin) Show(ctx context.Context, s Show) error {
 	return err
 }
 
-// locate needs an answer only from Postgres.
-func (a Admin) locate(ctx context.Context, s Show) (result *locate.Result, err error) {
+// locate needs an answer only from Postgres. maxContent is as in locate.Rows.
+func (a Admin) locate(ctx context.Context, s Show, maxContent int) (result *locate.Result, err error) {
 	err = a.useAndRetry(ctx, locate.Settings(), func(conn *pgx.Conn) (err error) {
 		a.Sink.Message.Columns = a.Table.Columns
-		rows := locate.Rows{Conn: conn, Table: a.Table, Subject: func(e *event.Event) string { return sink.Subject(a.Sink.Message, e) }}
+		rows := locate.Rows{Conn: conn, Table: a.Table, MaxContent: maxContent,
+			Subject: func(e *event.Event) string { return sink.Subject(a.Sink.Message, e) }}
 		if s.ID != "" {
 			result, err = rows.FindByID(ctx, s.ID)
 		} else {
@@ -73,7 +75,7 @@ func (l *located) text() string {
 	for _, e := range l.Events {
 		printLine(&b, "%-*s%s", labelWidth, "event", quote.Shell(e.ID))
 		for _, f := range describeEvent(e) {
-			printLine(&b, "%-*s%s", labelWidth, f.Label, f.Text)
+			printLine(&b, "%-*s%s", labelWidth, f.Label, shortenDetail(f.Text))
 		}
 		b.WriteByte('\n')
 	}
@@ -81,6 +83,14 @@ func (l *located) text() string {
 		hang(&b, "", "", note)
 	}
 	return b.String()
+}
+
+// shortenDetail keeps a large payload or header from flooding the terminal.
+func shortenDetail(text string) string {
+	if len(text) <= quote.MaxReason {
+		return text
+	}
+	return fmt.Sprintf("%s (cut: --json prints all %s)", quote.CutReason(text), figure.Size(int64(len(text))))
 }
 
 // detail is a line about an event, for the terminal and the page.

@@ -26,6 +26,7 @@ type Result struct {
 	readings    []reading // of an id that has no row
 	repeats     bool      // see streamview.Clues
 	aggregateID string    // that has no rows
+	maxContent  int       // see Rows.MaxContent
 }
 
 // Event is one event.
@@ -65,17 +66,16 @@ type Message struct {
 }
 
 const (
-	maxEvents   = 20       // of one aggregate
-	maxShown    = 64 << 10 // bytes of a payload
+	maxEvents   = 20 // of one aggregate
 	searchLimit = 700 * time.Millisecond
 )
 
-// formatContent returns text as it is, and other bytes in hex. It cuts long content.
-func formatContent(content []byte) string {
+// formatContent returns text as it is, and other bytes in hex. It cuts content after maxBytes.
+func formatContent(content []byte, maxBytes int) string {
 	shown := content
 	ellipsis := ""
-	if len(content) > maxShown {
-		shown = content[:maxShown]
+	if len(content) > maxBytes {
+		shown = content[:maxBytes]
 		ellipsis = "…"
 	}
 	if !utf8.Valid(content) {
@@ -90,7 +90,7 @@ func (r *Result) AddMessages(ctx context.Context, stream *streamview.Stream) err
 	if err != nil {
 		return err
 	}
-	stream = stream.Keeping(maxShown)
+	stream = stream.Keeping(r.maxContent)
 	subjects := stream.CountBySubject(ctx, info)
 	consumers, complete, err := stream.Consumers(ctx)
 	if err != nil {
@@ -144,7 +144,8 @@ func (r *Result) setMessage(e *Event, stream string, m *streamview.Message, cons
 	if m == nil {
 		return
 	}
-	e.Message = &Message{Stream: stream, Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC(), Replay: m.Run(), Headers: m.Header, Payload: formatContent(m.Payload)}
+	e.Message = &Message{Stream: stream, Sequence: m.Sequence, Subject: m.Subject, StoredAt: m.Stored.UTC(), Replay: m.Run(), Headers: m.Header,
+		Payload: formatContent(m.Payload, r.maxContent)}
 	for _, c := range consumers {
 		if c.Accepts(m.Subject) {
 			e.Consumers = append(e.Consumers, r.describeDelivery(c, m, subjects))

@@ -24,7 +24,8 @@ import (
 
 const (
 	statementLimit = 3 * time.Second
-	maxRowBytes    = 8 << 20
+	// MaxRowBytes is the size of the largest row that is read.
+	MaxRowBytes = 8 << 20
 )
 
 // Settings returns the settings that the connection of Rows needs.
@@ -36,6 +37,9 @@ func Settings() map[string]string {
 
 // Rows finds events in the tables.
 type Rows struct {
+	// MaxContent is how many bytes of a payload or of a row's headers the result has, at most MaxRowBytes.
+	MaxContent int
+
 	Conn    *pgx.Conn
 	Table   outbox.Table // with all tables of the relay, resolved
 	Subject func(*event.Event) string
@@ -43,7 +47,8 @@ type Rows struct {
 
 // FindByID accepts the id in any form that ResolveIDs does.
 func (f Rows) FindByID(ctx context.Context, given string) (*Result, error) {
-	r := &Result{Events: []*Event{}, Notes: []string{}, readings: listReadings(f.Table, f.Table, given), repeats: f.Table.Columns.FollowsRows}
+	r := &Result{Events: []*Event{}, Notes: []string{}, readings: listReadings(f.Table, f.Table, given), repeats: f.Table.Columns.FollowsRows,
+		maxContent: f.MaxContent}
 	if f.Table.Mapping().Unindexed {
 		r.Notes = append(r.Notes, fmt.Sprintf("No index finds an id, so the table is read for at most %s.", statementLimit))
 	}
@@ -75,7 +80,7 @@ func (r *Result) noteTimeout(err error) error {
 
 // FindByAggregate returns the aggregate's newest events.
 func (f Rows) FindByAggregate(ctx context.Context, aggregateID string) (*Result, error) {
-	r := &Result{Events: []*Event{}, Notes: []string{}, aggregateID: aggregateID}
+	r := &Result{Events: []*Event{}, Notes: []string{}, aggregateID: aggregateID, maxContent: f.MaxContent}
 	began := time.Now()
 	for _, table := range f.Table.All() {
 		if time.Since(began) > statementLimit {
@@ -134,7 +139,7 @@ func (f Rows) addAggregate(ctx context.Context, table outbox.Table, r *Result) e
 
 // readEvent returns nil if no row has the id.
 func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
-	found, err := f.Table.WithMaxBytes(maxRowBytes).Rows(ctx, f.Conn, []string{id})
+	found, err := f.Table.WithMaxBytes(MaxRowBytes).Rows(ctx, f.Conn, []string{id})
 	if err != nil || found[id] == nil {
 		return nil, err
 	}
@@ -151,8 +156,9 @@ func (f Rows) readEvent(ctx context.Context, id string) (*Event, error) {
 		return nil, nil
 	}
 	row := &Row{Table: postgres.Name(part.Table.Schema, part.Table.Name), State: string(e.Status), AggregateType: string(e.AggregateType), AggregateID: string(e.AggregateID),
-		EventType: string(e.EventType), CreatedAt: created.Time.UTC(), PublishedAt: marked.Time.UTC(), Headers: formatContent(header.AsObject(&m.Columns, e).Headers),
-		Payload: cmp.Or(formatContent(e.Payload), found[id].Unprintable)}
+		EventType: string(e.EventType), CreatedAt: created.Time.UTC(), PublishedAt: marked.Time.UTC(),
+		Headers: formatContent(header.AsObject(&m.Columns, e).Headers, f.MaxContent),
+		Payload: cmp.Or(formatContent(e.Payload, f.MaxContent), found[id].Unprintable)}
 	if year := due.Time.UTC().Year(); year >= 1 && year <= 9999 { // JSON has no other times
 		row.DueAt = due.Time.UTC()
 	}

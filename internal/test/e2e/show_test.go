@@ -84,3 +84,18 @@ func TestShowAggregateSearchesTheEndOfALargeTable(t *testing.T) {
 		requireWords(t, g.expect(0, oldest, "show --aggregate-id sought"), newest, "its newest 100000 rows")
 	}
 }
+
+func TestShowCutsALargePayload(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.streaming()
+	payload := strings.Repeat("€", 100_000)
+	id := b.traced(`{"note": "`+strings.Repeat("x", 20_000)+`"}`, payload)
+	b.requireStatus("published", []string{id})
+	if text := b.runToEnd(0, "show", id); len(text) > 8<<10 || !strings.Contains(text, "€... (cut: --json prints all 293.0 KiB)") {
+		t.Errorf("show prints %d bytes: %.9000s", len(text), text)
+	}
+	requireWords(t, b.runToEnd(0, "show", "--json", id), payload)
+}
