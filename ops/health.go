@@ -35,7 +35,11 @@ func (s *Server) healthz(w http.ResponseWriter, _ *http.Request) {
 func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	at := s.Relay.Status()
 	ready := at.State == relay.Streaming || at.State == relay.Backfilling || at.State == relay.Standby
-	answer(w, ready && at.Stalled == "" && at.Trouble.Why == "", described(at))
+	ready = ready && at.Stalled == "" && at.Trouble.Why == ""
+	if !ready && at.State == relay.Streaming { // scripts wait for that word, whatever the status code is
+		at.State = "blocked"
+	}
+	answer(w, ready, described(at))
 	if r.URL.Query().Has("verbose") {
 		for _, p := range s.Relay.Board().List() {
 			printAdvice(w, "%s %s: %s", p.Kind.Effect, p.Kind.Name, p.Fault())

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"outbox-relay/internal/base/quote"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
 	"outbox-relay/relay"
 )
@@ -43,6 +44,10 @@ type pageStatus struct {
 	// Postgres and NATS say whether the relay is connected to them.
 	Postgres bool `json:"postgres"`
 	NATS     bool `json:"nats"`
+	// Unreachable is "postgres" or "nats" if the trouble is that this server doesn't answer. A refused login leaves it empty.
+	Unreachable string `json:"unreachable"`
+	// CanRetry says that a token is configured, and that the relay's role may retry events.
+	CanRetry bool `json:"can_retry"`
 	// Problems has all that are on the relay's board, the gravest first.
 	Problems []Problem `json:"problems"`
 	// HolderProblems are those of the relay that holds the slot; null: this relay is no spare, or hasn't read them yet.
@@ -66,7 +71,7 @@ type about struct {
 	Stream       string `json:"stream"`
 	AfterPublish string `json:"after_publish"` // mark, delete or keep
 	Recordable   int    `json:"recordable"`    // the largest value of unrecorded: then the relay reads no further
-	CanRetry     bool   `json:"can_retry"`     // a token is configured, so the page can offer to retry events
+	HasToken     bool   `json:"has_token"`     // a token is configured, so the page can ask for it
 }
 
 // wal is how far the relay is in WAL, as LSNs in Postgres's notation; empty: no session has streamed yet.
@@ -120,7 +125,7 @@ type events struct {
 func (s Serving) about() about {
 	table := s.Admin.Table
 	return about{Version: s.Version, Started: time.Now().UTC().Format(time.RFC3339Nano), Table: table.Schema + "." + table.Name, Slot: table.Slot,
-		Stream: s.Admin.Sink.Stream.Name, AfterPublish: string(table.Mode), Recordable: relay.MaxUnrecorded, CanRetry: s.Token != nil}
+		Stream: s.Admin.Sink.Stream.Name, AfterPublish: string(table.Mode), Recordable: relay.MaxUnrecorded, HasToken: s.Token != nil}
 }
 
 // status answers with the present state, and with what was added to history and log since the caller's last
@@ -129,6 +134,7 @@ func (s Serving) about() about {
 func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 	hidden := !s.hasToken(r)
 	at := s.Relay.Status()
+	problems := s.Relay.Board().List()
 	status := pageStatus{
 		about: s.about,
 		wal:   wal{Behind: behind(at), slot: slotOf(at)},
@@ -136,11 +142,13 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 			Published: at.Totals.Published, Recorded: at.Totals.Recorded, Parked: at.Totals.Parked, BackfillLeft: at.Backfill.Left, Oldest: oldest(at),
 			Scheduled: s.rows.peekScheduled()},
 		State: string(at.State), Trouble: cmp.Or(at.Stalled, at.Trouble.Why), Reason: string(at.Trouble.Reason), Stalled: at.Stalled != "", Postgres: at.Postgres, NATS: at.NATS,
-		Problems: toProblems(s.Relay.Board().List()),
-		History:  s.history.after(number(r, "history")),
-		Log:      s.Journal.listAfter(number(r, "log"), hidden),
-		LogEnded: s.Journal.listEnded(),
-		Hidden:   hidden,
+		Problems:    toProblems(problems),
+		Unreachable: findUnreachableServer(problems),
+		CanRetry:    s.Token != nil && !s.retryDenied.peek(),
+		History:     s.history.after(number(r, "history")),
+		Log:         s.Journal.listAfter(number(r, "log"), hidden),
+		LogEnded:    s.Journal.listEnded(),
+		Hidden:      hidden,
 	}
 	if !hidden {
 		status.revealValues(s.Relay.Board().ListWithValues())
@@ -157,6 +165,17 @@ func (s *Server) status(w http.ResponseWriter, r *http.Request) {
 		status.End, status.Received, status.Confirmed = at.WAL.End.String(), at.WAL.Received.String(), at.WAL.Confirmed.String()
 	}
 	writeJSON(w, http.StatusOK, status)
+}
+
+// findUnreachableServer goes by the remedy of the problem that stops all events, so that the page's headline can't contradict it.
+func findUnreachableServer(problems []problem.Problem) string {
+	switch blocker, _ := problem.FirstBlocking(problems); {
+	case strings.HasPrefix(blocker.Remedy, fault.CheckPostgresRuns):
+		return "postgres"
+	case strings.HasPrefix(blocker.Remedy, fault.CheckNATSRuns):
+		return "nats"
+	}
+	return ""
 }
 
 // revealValues replaces the problems, and the trouble that repeats one of them, with their whole texts.

@@ -17,6 +17,7 @@ import (
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 	"github.com/jackc/pgx/v5"
+	"github.com/nats-io/nats-server/v2/server"
 
 	"outbox-relay/internal/test/testenv"
 )
@@ -368,4 +369,41 @@ func TestPageIsReadOnlyWithoutToken(t *testing.T) {
 	if n := eval[int](b, `[...document.querySelectorAll("main button:not([type=submit])")].filter((e) => e.checkVisibility()).length`); n != 0 {
 		t.Errorf("%d buttons can be seen", n)
 	}
+}
+
+// The manual gives the relay's role no privilege to retry. The token still reveals values.
+func TestPageOffersNoRetryThatIsDenied(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	e := newEnds(t)
+	testenv.GrantRoles(t, e.postgres)
+	e.postgres = testenv.AsRelay(t, e.postgres)
+	s := serve(t, e.config(), withToken)
+	s.run()
+	s.await("/readyz", 200, "streaming")
+	e.exec(t, `insert into events (aggregate_type, event_type, payload, headers) values ('order', 'cancelled', '{}', '{"ce-id": "x"}'), ('order', 'placed', '{}', null)`)
+	b := newBrowser(t)
+	b.open("http://" + s.addr + "/")
+	b.says("parked-note", `retry as the table's owner. The relay's role may not retry`)
+	b.await("no button for a retry", `!document.querySelector("#parked li button").checkVisibility()`)
+	b.await("the button for payloads", `document.querySelector("#latest-reveal").checkVisibility()`)
+}
+
+func TestPageNamesARefusedLogin(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	e := newEnds(t)
+	nats := testenv.NATS(t, testenv.NATSOptions{})
+	e.nats = nats.URL()
+	s := serve(t, e.config())
+	s.run()
+	s.await("/readyz", 200, "streaming")
+	b := newBrowser(t)
+	b.open("http://" + s.addr + "/")
+	nats.RestartWith(func(o *server.Options) { o.NoAuthUser = "" })
+	b.says("advice", `^Correct the relay's login`)
+	b.says("cause", `can't log in to NATS`)
+	b.says("state", `^Publishing interrupted`)
 }

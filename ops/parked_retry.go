@@ -5,8 +5,11 @@ import (
 	"encoding/json"
 	"errors"
 	"net/http"
+	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"outbox-relay/outbox"
 )
 
 // Limits of a request to retry.
@@ -32,6 +35,19 @@ func (a Admin) retryParked(ctx context.Context, ids []string, all bool) (retried
 		return err
 	})
 	return retried, err
+}
+
+// isRetryDenied reports whether the role lacks a privilege that a retry in the first table needs. It is false if Postgres can't be asked.
+func (a Admin) isRetryDenied(ctx context.Context) (isDenied bool, validFor time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, parkedLimit)
+	defer cancel()
+	conn, err := a.dial(ctx, nil)
+	if err != nil {
+		return false, parkedFresh
+	}
+	defer hangUp(conn)
+	missing, _, _ := a.Table.All()[0].MissingGrants(ctx, conn, outbox.Uses{Retries: true})
+	return len(missing) > 0, parkedFresh
 }
 
 // retryRequest is the body of /api/retry: either ids, or all.

@@ -54,19 +54,20 @@ type Server struct {
 	about   about          // made once: it does not change while the process runs
 	history *recent[point] // one point per second, whether somebody looks or not
 
-	parked    *cache[parkedList]
-	latest    *cache[latest]
-	consumers *consumerWatch
-	rows      *rowsWatch
-	holder    *cache[holderReading]
-	searching sync.Mutex // held during a search
+	parked      *cache[parkedList]
+	retryDenied *cache[bool] // false until it is known
+	latest      *cache[latest]
+	consumers   *consumerWatch
+	rows        *rowsWatch
+	holder      *cache[holderReading]
+	searching   sync.Mutex // held during a search
 }
 
 // NewServer returns a server for the relay. Nothing runs before Run.
 func NewServer(what Serving) *Server {
 	what.Admin.streams = newCache(what.Admin.readRoutes)
 	return &Server{Serving: what, about: what.about(), history: newHistory(),
-		parked: newCache(what.Admin.readParked), latest: newLatestCache(what.Admin),
+		parked: newCache(what.Admin.readParked), retryDenied: newCache(what.Admin.isRetryDenied), latest: newLatestCache(what.Admin),
 		consumers: newConsumerWatch(what.Admin, what.Relay), rows: newRowsWatch(what.Admin), holder: newCache(what.Admin.readHolder)}
 }
 
@@ -96,6 +97,10 @@ func (s *Server) Run(ctx context.Context, listener net.Listener) error {
 	observer.Go(func() { s.consumers.list.run(observing) })
 	observer.Go(func() { s.rows.count.run(observing) })
 	observer.Go(func() { s.holder.run(observing) })
+	if s.Token != nil && s.Admin.Postgres != nil {
+		s.retryDenied.peek() // so that the first visitor gets the answer
+		observer.Go(func() { s.retryDenied.run(observing) })
+	}
 	defer observer.Wait()
 	defer end()
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {

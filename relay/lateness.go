@@ -85,7 +85,7 @@ func (s *session) collectClues() lateness.Clues {
 	}
 	problems := s.report.Board.List()
 	if i := slices.IndexFunc(problems, func(p problem.Problem) bool { return p.Kind.HoldsEvents() }); i >= 0 {
-		clues.Blocker = problems[i].Kind
+		clues.Blocker = &problems[i]
 	}
 	if i := slices.IndexFunc(problems, func(p problem.Problem) bool { return p.Kind == problem.TableLocked }); i >= 0 {
 		clues.Lock = problems[i].What

@@ -63,10 +63,12 @@ func (r *Relay) refreshProblems() {
 	state := r.attemptState()
 	if step, taken := r.starting.Current(); state == Starting && taken > slowAfter {
 		reason := fmt.Sprintf("%s has taken %s so far", step, rough(taken))
+		remedy := problem.SlowStart.Remedy
 		if failure := r.natsFailure.Load(); failure != nil {
-			reason += fmt.Sprintf(" (last attempt to reach NATS: %s)", *failure)
+			reason += fmt.Sprintf(" (last attempt to reach NATS: %s)", fault.Of(*failure).What)
+			remedy = fault.Of(*failure).Remedy
 		}
-		board.Raise(problem.SlowStart, "", "reason", reason)
+		board.Raise(problem.SlowStart, "", "reason", reason, "remedy", remedy)
 	} else {
 		board.Clear(problem.SlowStart, "")
 	}

@@ -296,7 +296,7 @@ func (ch *Chain) reject(ctx context.Context, stream Stream) (late bool, err erro
 				storedAt = m.StoredAt
 			}
 			free := storedAt.Add(stream.duplicateWindow + time.Second).UTC() // the format cuts off a fraction
-			r.Reason += ": `outbox-relay retry ID` works from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
+			r.Reason += ": the table's owner can run `outbox-relay retry ID` from " + free.Format(time.RFC3339) + ", after the stream's duplicate window"
 		}
 		if err := ch.listener.Rejected(ctx, r.Index, r.Event, r.Reason); err != nil {
 			return false, &outcomeError{err}
@@ -529,12 +529,21 @@ func (c *Client) publishes() {
 	c.causes.permission.Over("NATS permission granted")
 }
 
+// explainDisconnect returns the fault of an operation that has failed with err, while attempts to reconnect fail with last.
+func explainDisconnect(err, last error) *fault.Error {
+	both := fmt.Errorf("%w (%w)", err, last)
+	if fix := remedy(last); fix != "" { // NATS is running, so the lost connection is only a consequence
+		return &fault.Error{What: "can't log in to NATS: " + last.Error(), Remedy: fix, Cause: both}
+	}
+	return &fault.Error{What: "can't reach NATS: " + last.Error(), Cause: both,
+		Remedy: adviseUnreached(last) + "; publishing then resumes by itself, and no event is lost"}
+}
+
 // explain adds to an error why no answer came: the permission that NATS denies, or why it refuses the
 // connection. Where the remedy is known, the result is a *fault.Error.
 func (c *Client) explain(err error) error {
-	if last := c.reported.Load(); last != nil && !c.Connected() && !errors.Is(err, *last) {
-		both := fmt.Errorf("%w (%w)", err, *last)
-		return &fault.Error{What: both.Error(), Remedy: remedy(*last), Cause: both}
+	if last := c.reported.Load(); last != nil && !c.Connected() {
+		return explainDisconnect(err, *last)
 	}
 	if remedy := c.adviseOwnRefusal(err); remedy != "" {
 		return &fault.Error{What: err.Error(), Remedy: remedy, Cause: err}

@@ -169,10 +169,10 @@ const troubles = {
 // With OUTBOX_STREAM_MODE=any, the list of consumers names the streams.
 let ourStreams = [];
 
-const noNATS = ["stream", "NATS unreachable", "Check that NATS is running and that the relay can connect to it. Publishing then resumes by itself, and no event is lost."];
-const noPostgres = ["slot", "Postgres unavailable", "Check that Postgres is running and accepts the relay's role. The relay then resumes by itself."];
+// By the server that doesn't answer: its station, and the headline.
+const outages = { nats: ["stream", "NATS unreachable"], postgres: ["slot", "Postgres unavailable"] };
 
-const slotAtRisk = ["slot", "The slot is about to be lost", "Raise max_slot_wal_keep_size, so that Postgres keeps its WAL until the cause is fixed."];
+const slotAtRisk = ["slot", "The slot is about to be lost", "As a superuser, raise max_slot_wal_keep_size, so that Postgres keeps its WAL until the cause is fixed."];
 
 const sentence = (text) => (text ? `${text[0].toUpperCase()}${text.slice(1)}.` : "");
 
@@ -195,8 +195,7 @@ function troubleOf(s) {
   if (blockageOf(s)) return ["", "The active relay can't publish", advice];
   if (s.stalled) return [station, "Stalled", advice];
   if (s.state === "halted") return ["window", "Halted", advice];
-  if (s.reason === "waiting" && !s.postgres) return noPostgres;
-  if ((s.reason === "waiting" || s.reason === "interrupted") && !s.nats) return noNATS;
+  if (s.unreachable) return [...outages[s.unreachable], advice];
   if (name) return [station, name, advice];
   if (!s.trouble && latenessOf(s)) return ["", s.state === "standby" ? "The active relay is late" : "Publishing is late", advice];
   return s.wal_status === "unreserved" ? slotAtRisk : undefined;
@@ -365,7 +364,7 @@ function showLog(entries) {
 
 const rows = new Map(); // id of a parked event to its element
 
-function showParked(list, canRetry) {
+function showParked(list) {
   const ids = new Set(list.rows.map((row) => row.id));
   for (const [id, row] of rows) if (!ids.has(id)) removeParked(id, row);
   list.rows.forEach((row, place) => {
@@ -379,17 +378,19 @@ function showParked(list, canRetry) {
     if (there !== item) $("parked").insertBefore(item, there ?? null);
   });
   $("retry-all").hidden = !canRetry || list.rows.length < 2;
-  noteParked(list, canRetry);
+  noteParked(list);
 }
 
-function noteParked(list, canRetry) {
+const whyNoRetry = () => (hasToken ? "The relay's role may not retry, so this page can't." : "Read-only: without OUTBOX_HTTP_TOKEN, this page changes nothing.");
+
+function noteParked(list) {
   const total = `${list.exact ? "" : "at least "}${count(list.failed)}`;
   $("attention").firstElementChild.textContent = `${total} parked ${list.failed === 1 ? "event needs" : "events need"} a fix`;
   $("attention").hidden = list.failed === 0;
   const parts = [];
   if (list.failed === 0) parts.push("None.");
   else if (list.failed > list.rows.length) parts.push(`${total} in all; the newest ${count(list.rows.length)}:`);
-  if (list.failed > 0 && !canRetry) parts.push("Read-only: set OUTBOX_HTTP_TOKEN to retry from here, or use the retry command.");
+  if (list.failed > 0 && !canRetry) parts.push(`After the fix, run outbox-relay retry as the table's owner. ${whyNoRetry()}`);
   if (!$("retry-all").hidden) parts.unshift("Before you retry all, delete any that must never be sent.");
   $("parked-note").textContent = parts.join(" ");
   $("parked-note").hidden = parts.length === 0;
@@ -499,7 +500,7 @@ function showConsumers(list) {
 
 // tokenHeaders returns the headers of a request that shows more with the token.
 function tokenHeaders() {
-  const token = canRetry && sessionStorage.getItem(tokenKey);
+  const token = hasToken && sessionStorage.getItem(tokenKey);
   return token ? { "Authorization": `Bearer ${token}` } : {};
 }
 
@@ -526,9 +527,9 @@ function showFound({ events, notes, hidden }) {
   const buildFact = (fact) => [build("dt", "", fact.label), build("dd", "", fact.text)];
   $("found").replaceChildren(...events.map((facts) => build("li", "", build("dl", "", ...facts.flatMap(buildFact)))));
   const withheld = hidden && events.length > 0;
-  if (withheld && !canRetry) notes.push("Payloads and headers need OUTBOX_HTTP_TOKEN, or the show command.");
+  if (withheld && !hasToken) notes.push("Payloads and headers need OUTBOX_HTTP_TOKEN, or the show command.");
   $("search-note").textContent = [events.length ? `${events.length} found.` : "Not located.", ...notes].join(" ");
-  $("reveal").hidden = !withheld || !canRetry;
+  $("reveal").hidden = !withheld || !hasToken;
 }
 
 $("search").addEventListener("submit", (event) => {
@@ -562,7 +563,7 @@ let listedLatest = "";
 
 // showLatest holds the list still while the pointer or the keyboard is in it, so that a link can be chosen.
 function showLatest(list) {
-  $("latest-reveal").hidden = !list.hidden || !canRetry || list.events.length === 0;
+  $("latest-reveal").hidden = !list.hidden || !hasToken || list.events.length === 0;
   const none = list.last_sequence === 0 ? "None yet." : "The stream's last messages were consumed, or are no events.";
   show("latest-note", list.events.length === 0 ? none : "");
   const isInUse = $("latest").contains(document.activeElement) || matchMedia("(hover: hover)").matches && $("latest").matches(":hover");
@@ -585,7 +586,7 @@ $("latest-reveal").addEventListener("click", () => askToken(lookLatest, ""));
 // Looking
 
 let endedEntries = "";
-let points = [], logged = 0, canRetry = false, server = "", answered = 0;
+let points = [], logged = 0, hasToken = false, canRetry = false, server = "", answered = 0;
 let hidesValues = true;
 
 async function ask(path, headers = {}) {
@@ -614,6 +615,7 @@ async function look() {
     endedEntries = s.log_ended.join();
     logged = 0;
   }
+  hasToken = s.has_token;
   canRetry = s.can_retry;
   answered = Date.now();
   showState(s, points.at(-1));
@@ -621,7 +623,7 @@ async function look() {
   showProblems(s);
   showPipeline(s);
   showLog(s.log);
-  $("reasons-reveal").hidden = !canRetry || !s.hidden || !document.querySelector("main").textContent.includes('"…"');
+  $("reasons-reveal").hidden = !hasToken || !s.hidden || !document.querySelector("main").textContent.includes('"…"');
   drawAll();
 }
 
@@ -631,7 +633,7 @@ function drawAll() {
 
 async function lookParked() {
   try {
-    showParked(await ask("/api/parked", tokenHeaders()), canRetry);
+    showParked(await ask("/api/parked", tokenHeaders()));
   } catch (error) {
     $("parked-note").textContent = `Postgres can't be asked: ${error.message}`;
     $("parked-note").hidden = false;

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 
 	"github.com/jackc/pgerrcode"
 	"github.com/jackc/pgx/v5"
@@ -98,10 +100,13 @@ func (c Config) SQLConfig(application string, settings map[string]string) (*pgx.
 // ExplainConnect adds the remedy to a failure to connect to Postgres. All commands use it, so the same
 // cause always has the same text.
 func ExplainConnect(err error) error {
-	f := &fault.Error{What: "connect to Postgres: " + fault.Text(err), Cause: err}
+	f := &fault.Error{What: "connect to Postgres: " + describeAttempts(err), Cause: err}
 	var pgErr *pgconn.PgError
 	errors.As(err, &pgErr)
 	switch class := errclass.Of(err); {
+	case class.Is(errclass.LoginUnsupported):
+		f.What = "connect to Postgres: it asks for a login method that the relay doesn't support: " + describeAttempts(err)
+		f.Remedy = fault.AllowSupportedLogin
 	case class.Is(errclass.LoginRefused):
 		f.Remedy = "check user and password in OUTBOX_POSTGRES_URL, and pg_hba.conf"
 	case class.Is(errclass.ServerUntrusted):
@@ -112,8 +117,8 @@ func ExplainConnect(err error) error {
 		f.Remedy = "set ssl on the server, or check sslmode, channel_binding and sslcertmode in OUTBOX_POSTGRES_URL"
 	case errors.Is(err, postgres.ErrSharedSession), pgErr != nil && pgErr.Code == pgerrcode.ProtocolViolation:
 		f.Remedy = fault.AvoidPooler
-	case pgErr == nil:
-		f.Remedy = "check that Postgres is running and that OUTBOX_POSTGRES_URL is right"
+	case pgErr == nil, pgErr.Code == pgerrcode.CannotConnectNow:
+		f.Remedy = fault.CheckPostgresRuns
 	case pgErr.Code == pgerrcode.InvalidCatalogName:
 		f.Remedy = "correct OUTBOX_POSTGRES_URL, or create the database"
 	case postgres.IsCatalogDenied(err):
@@ -124,6 +129,28 @@ func ExplainConnect(err error) error {
 		f.Remedy = "raise max_wal_senders or max_connections and restart Postgres, or close connections that use them"
 	}
 	return f
+}
+
+// describeAttempts returns the text of a failure to connect. The driver lists its attempts in the order in which it made them, and
+// by default the first only finds that the server has no TLS. So if Postgres has refused a login, the text begins with that.
+func describeAttempts(err error) string {
+	connect, isConnectError := errors.AsType[*pgconn.ConnectError](err)
+	if !isConnectError {
+		return fault.Text(err)
+	}
+	refusals, outages := errclass.SortAttempts(connect)
+	if len(refusals) == 0 {
+		return fault.Text(err)
+	}
+	var texts []string
+	for _, attempt := range slices.Concat(refusals, outages) {
+		where, reason, _ := strings.Cut(attempt.Error(), ": ") // an address, or a step after the login
+		if pgErr, isFromPostgres := errors.AsType[*pgconn.PgError](attempt); isFromPostgres {
+			reason = fault.Text(pgErr)
+		}
+		texts = append(texts, reason+", at "+where)
+	}
+	return strings.Join(slices.Compact(texts), "; ")
 }
 
 // connectGrantHint returns how to grant the privilege that the role lacks for a connection: CONNECT on the
@@ -137,9 +164,9 @@ func connectGrantHint(err error, refused *pgconn.PgError) (remedy, sql string) {
 	role := pgx.Identifier{connect.Config.User}.Sanitize()
 	if refused.Routine == "CheckMyDatabase" {
 		sql = "GRANT CONNECT ON DATABASE " + pgx.Identifier{connect.Config.Database}.Sanitize() + " TO " + role
-		return "allow the role to connect: " + sql, sql
+		return "as the database's owner, allow the role to connect: " + sql, sql
 	}
 	sql = "ALTER ROLE " + role + " REPLICATION"
-	return "connect as a role that only the relay uses, since it can then read all changes; give the role the right to replicate: " + sql +
-		" (Amazon RDS: GRANT rds_replication TO " + role + ")", sql
+	return "connect as a role that only the relay uses, since it can then read all changes; " +
+		"as a superuser, give the role the right to replicate: " + sql + " (Amazon RDS: GRANT rds_replication TO " + role + ")", sql
 }

@@ -1,5 +1,5 @@
-// Package errclass classifies errors, so that the relay can decide how to react to them. It looks only at error types, sentinel
-// errors and SQLSTATEs, and never at the wording of a message.
+// Package errclass classifies errors, so that the relay can decide how to react to them. It looks at error types, sentinel
+// errors and SQLSTATEs. Only login.go depends on the wording of a message.
 package errclass
 
 import (
@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
 
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/nats-io/nats.go"
@@ -56,6 +57,8 @@ const (
 
 	// LoginRefused says that Postgres refuses the role or its password.
 	LoginRefused
+	// LoginUnsupported says that Postgres asks for a login method that the driver lacks, such as GSSAPI.
+	LoginUnsupported
 	// ServerUntrusted says that the server's certificate could not be verified.
 	ServerUntrusted
 	// CertificateRefused says that the server refuses the relay's certificate.
@@ -132,13 +135,16 @@ func Of(err error) (class Class) {
 		class |= StreamInDoubt
 	}
 	class |= classifyTLS(err)
+	if connect, isConnectError := errors.AsType[*pgconn.ConnectError](err); isConnectError && slices.ContainsFunc(listAttempts(connect), isLoginUnsupported) {
+		class |= LoginUnsupported
+	}
 	pgErr, answered := errors.AsType[*pgconn.PgError](err)
 	if answered {
 		class |= classifyPostgres(err, pgErr)
 	} else if isUnreachable(err) {
 		class |= Transient
 	}
-	if class.Is(BadConfig|LoginRefused|ServerUntrusted|CertificateRefused|Insecure) || sink.Barred(err) {
+	if class.Is(BadConfig|LoginRefused|LoginUnsupported|ServerUntrusted|CertificateRefused|Insecure) || sink.Barred(err) {
 		class |= Environment
 	}
 	if !answered && has[*pgconn.ConnectError](err) && !class.Is(Environment) {

@@ -36,11 +36,7 @@ func isInsecure(err error) bool {
 	if !errors.As(err, &connect) || allowsPlainText(connect.Config) {
 		return false
 	}
-	attempts := []error{connect.Unwrap()}
-	if several, ok := connect.Unwrap().(interface{ Unwrap() []error }); ok {
-		attempts = several.Unwrap()
-	}
-	return slices.ContainsFunc(attempts, isRefusedByDriver)
+	return slices.ContainsFunc(listAttempts(connect), isRefusedByDriver)
 }
 
 // allowsPlainText reports whether the configuration accepts a connection without TLS.

@@ -19,7 +19,7 @@ const (
 // Clues are the observations that can explain a delay.
 type Clues struct {
 	// Blocker is a problem on the board that holds events up, or nil.
-	Blocker *problem.Kind
+	Blocker *problem.Problem
 	// Lock describes a lock that the relay waits for, or is empty.
 	Lock string
 	// Unacknowledged is the number of events in flight.
@@ -67,7 +67,7 @@ func explain(r Reading, c Clues) (cause, remedy string) {
 	awaitsPostgres := c.IsWaitingForSQL || max(r.Event, r.UnreadWAL) <= Limit
 	switch {
 	case c.Blocker != nil:
-		return c.Blocker.Message, "fix that problem (" + c.Blocker.Name + ") first"
+		return c.Blocker.Kind.Message, c.Blocker.Fault().PrintableRemedy()
 	case c.Queued >= longQueue:
 		return explainQueue(c)
 	case c.IsSessionNew:

@@ -38,7 +38,7 @@ func TestReadings(t *testing.T) {
 			{name: "late ack", probes: behind, progress: Progress{Read: 20, LastAck: Ack{at(199), commit(99)}}, want: "events are 1m40s late"},
 			{name: "spill", probes: []Probe{probe(0, 10, 7), probe(150, 15, 57), probe(160, 20, 107)}, progress: Progress{Read: 15}, want: "spilled 100 MiB"},
 			{name: "old spill", probes: []Probe{probe(0, 10, 7), probe(50, 15, 57), probe(160, 20, 57)}, progress: Progress{Read: 15}, want: "no known reason"},
-			{name: "known cause", probes: behind, clues: Clues{Blocker: problem.Interrupted, Queued: 50}, want: "publishing is interrupted"},
+			{name: "known cause", probes: behind, clues: Clues{Blocker: &problem.Problem{Kind: problem.Interrupted, Remedy: "start NATS"}, Queued: 50}, want: "publishing is interrupted"},
 			{name: "no aggregate id", probes: behind, clues: Clues{Queued: 50, IsTableAsIs: true}, want: "the row's id. Stop all relays cleanly"},
 			{name: "busy aggregate", probes: behind, clues: Clues{Queued: 50, HasAggregateID: true}, want: "the same aggregate id"},
 			{name: "backfill advances", probes: behind, progress: Progress{Bulk: "backfill", BulkAdvancedAt: at(190)}, want: "a backfill is advancing"},
