@@ -143,7 +143,7 @@ func (m *migration) checkServer(ctx context.Context) error {
 	}
 	if !postgres.HasLogicalDecoding(version, walLevel) {
 		m.log.Warn("wal_level isn't logical: set it and restart Postgres before you start the relay",
-			"wal_level", walLevel, "remedy", "ALTER SYSTEM SET wal_level = 'logical'")
+			"wal_level", walLevel, "remedy", "as a superuser, ALTER SYSTEM SET wal_level = 'logical'")
 	}
 	return nil
 }

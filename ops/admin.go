@@ -175,7 +175,8 @@ func (a Admin) explainByCatalog(ctx context.Context, conn *pgx.Conn, err error) 
 	if postgres.IsDenied(err) {
 		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: !a.onlyReads})
 		if asked == nil && len(missing) > 0 {
-			return fmt.Errorf("%w: run this as the table's owner: %s", err, quote.Statement(strings.Join(missing, "; ")))
+			return fmt.Errorf("%w: run this command as the table's owner, with that role in OUTBOX_POSTGRES_URL; or the owner can allow it to this role: %s",
+				err, quote.Statement(strings.Join(missing, "; ")))
 		}
 	}
 	return explain(err)
@@ -189,7 +190,7 @@ func explain(err error) error {
 	case postgres.HasCode(err, pgerrcode.DuplicatePreparedStatement, pgerrcode.InvalidSQLStatementName):
 		return fmt.Errorf("%w: %s", err, fault.AvoidPooler)
 	case postgres.HasCode(err, pgerrcode.UndefinedFunction):
-		return fmt.Errorf("%w: run `outbox-relay migrate` from this release", err)
+		return fmt.Errorf("%w: run `outbox-relay migrate` from this release, as the table's owner", err)
 	}
 	return err
 }

@@ -160,13 +160,18 @@ func unique(ids []string) []string {
 
 const parkedUncounted = "The parked rows were not counted: %s."
 
-// printParkedRows reports the parked rows, if there are any. A user who goes back to a poller would otherwise leave them behind.
+// printParkedRows reports the parked rows, if there are any.
 func (a Admin) printParkedRows(ctx context.Context, f *facts.Set) {
 	switch parked, err := f.Parked(ctx); {
 	case err != nil:
 		printLine(a.Out, parkedUncounted, err)
 	case parked.Count > 0:
 		printLine(a.Out, "Not published: %s%s parked.", figure.AtLeast(parked.IsExact), figure.RowsAre(parked.Count))
-		printAdvice(a.Out, "To hand parked rows to a poller, stop the relay, delete any that must never be sent, and run `outbox-relay retry --all`.")
+		printAdvice(a.Out, "`outbox-relay status` shows the reason and the remedy.")
+		// Only a table that the application has created can have a poller. Going back to that would leave the parked rows behind.
+		if a.Table.Columns.AsIs || a.Table.Columns.Names != nil {
+			printAdvice(a.Out, "If you go back to a poller, stop the relay, delete any parked rows that must never be sent, "+
+				"and run `outbox-relay retry --all` as the table's owner.")
+		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"outbox-relay/internal/inspect/readers"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -21,6 +22,7 @@ func TestSlotIsInvalidated(t *testing.T) {
 	if ask[int](d, `select current_setting('server_version_num')::int`) >= 180000 {
 		setting, other, line = other, setting, `alter system set idle_replication_slot_timeout = '1s'`
 	}
+	d.exec(`select pg_create_logical_replication_slot('old_cdc', 'pgoutput')`)
 	d.exec(line)
 	d.exec(`select pg_reload_conf()`)
 	if limits := d.diagnose(d.doctor())["postgres.slot_limits"]; setting == "idle_replication_slot_timeout" {
@@ -29,7 +31,8 @@ func TestSlotIsInvalidated(t *testing.T) {
 	testenv.Eventually(t, "the slot to be invalidated", func() bool {
 		d.exec(`select pg_logical_emit_message(false, 'filler', repeat('x', 1000000)), pg_switch_wal()`)
 		d.exec(`checkpoint`)
-		return ask[string](d, `select wal_status from pg_replication_slots where slot_name = $1`, d.slot) == "lost"
+		return ask[string](d, `select wal_status from pg_replication_slots where slot_name = $1`, d.slot) == "lost" &&
+			ask[string](d, `select wal_status from pg_replication_slots where slot_name = 'old_cdc'`) == "lost"
 	})
 	lines := d.diagnose(d.doctor())
 	d.requireLine(ailment{check: "postgres.slot", state: "fault", words: []string{"is lost", setting, "start the relay"}}, lines["postgres.slot"])
@@ -38,7 +41,11 @@ func TestSlotIsInvalidated(t *testing.T) {
 	if code != 0 {
 		t.Errorf("exit code %d", code)
 	}
-	d.says(out, "the slot is lost", setting)
+	d.says(out, "the slot is lost", setting, "holds 0 B of WAL")
+	others, err := readers.ListSlots(t.Context(), d.sql, d.slot)
+	if err != nil || len(others) != 1 || others[0].HeldBytes != 0 {
+		t.Errorf("another program's invalidated slot: %+v, %v", others, err)
+	}
 	d.silent(other, out)
 	r = d.relay()
 	d.insert(1, "order", "placed")

@@ -125,9 +125,9 @@ func (s *Status) lagText(r *report) {
 	case s.Rows.LagSeconds == nil:
 		r.line(label, "in time: unknown, because rows carry no publish status in keep mode")
 	case s.Rows.OldestPendingAt == nil:
-		r.line(label, "0 s: no row that was seen is pending")
+		r.line(label, "no pending row was found")
 	default:
-		r.line(label, "%s: the age of the oldest pending row that was seen", seconds(*s.Rows.LagSeconds))
+		r.line(label, "the oldest pending row has waited for %s", seconds(*s.Rows.LagSeconds))
 	}
 }
 
@@ -158,8 +158,8 @@ func (s *Status) streamText(r *report, outage *problem.Group) {
 		case stream.LastSequence == nil:
 			r.line("stream", checks.NoStreamYet)
 		default:
-			r.line("stream", "%s: last sequence %s, %s messages, %s", stream.Name, figure.Grouped(int64(*stream.LastSequence)),
-				figure.Grouped(int64(*stream.Messages)), figure.Size(int64(*stream.Bytes)))
+			r.line("stream", "%s: last sequence %s, %s, %s", stream.Name, figure.Grouped(int64(*stream.LastSequence)),
+				figure.Count(int64(*stream.Messages), "message"), figure.Size(int64(*stream.Bytes)))
 		}
 	}
 }

@@ -121,7 +121,7 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 	printer.Go(func() {
 		for wait.For(running, tellPause) == nil {
 			rowsRead, messages, compared := check.Progress()
-			printLine(a.Err, "read %s and %s messages, compared %d%%", figure.Rows(rowsRead), figure.Grouped(messages), 100*compared/max(rowsRead+messages, 1))
+			printLine(a.Err, "read %s and %s, compared %d%%", figure.Rows(rowsRead), figure.Count(messages, "message"), 100*compared/max(rowsRead+messages, 1))
 		}
 	})
 	result, err := check.Run(ctx)
@@ -135,7 +135,8 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 		result.Report.Notes = append(result.Report.Notes, "No row shows this gap: "+gap.String()+". status reports it until you pass --accept-gaps.")
 	}
 	for _, name := range a.unpublished {
-		result.Report.Notes = append(result.Report.Notes, "Table "+name+" is not in the publication, and was not checked: run `outbox-relay migrate`.")
+		result.Report.Notes = append(result.Report.Notes,
+			"Table "+name+" is not in the publication, and was not checked: run `outbox-relay migrate` as the table's owner.")
 	}
 	for i, note := range result.Report.Notes {
 		result.Report.Notes[i] = invocation.AddEnvFiles(note)

@@ -80,7 +80,8 @@ func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) err
 		report.Notes = append(report.Notes, "The stream has lost messages, and verify can't tell them from those that its limits have removed. "+
 			"status reports that until you pass --repair --all, or --accept-gaps.")
 	case v.Of != "", !v.From.IsZero(), !v.To.IsZero():
-		report.Notes = append(report.Notes, invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair` has checked all rows."))
+		report.Notes = append(report.Notes,
+			invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair`, run as the table's owner, has checked all rows."))
 	default:
 		if err := last.Facts.NoteRepaired(ctx); err != nil {
 			return err

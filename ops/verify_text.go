@@ -22,7 +22,7 @@ func (r *verifyReport) text() string { return r.describeCounts() + r.describeVer
 
 func (r *verifyReport) describeCounts() string {
 	var b strings.Builder
-	printLine(&b, "Compared %s with %s messages of stream %s.", figure.Rows(r.Rows), figure.Grouped(r.Messages), r.Stream)
+	printLine(&b, "Compared %s with %s of stream %s.", figure.Rows(r.Rows), figure.Count(r.Messages, "message"), r.Stream)
 	printLine(&b, "%12s  matched", figure.Grouped(r.Matched))
 	printFinding(&b, "missing", "at", r.Missing)
 	printFinding(&b, "twice", "at", r.Twice)
@@ -67,13 +67,14 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 		hang(b, "", "", fmt.Sprintf("Rows that seem missing: %s. Messages that are gone: %s. Somebody else may have marked these rows, so --repair alone sends nothing.",
 			figure.Grouped(r.Missing.Count), figure.Grouped(r.Gone)))
 		if unjudged == 0 {
-			printLine(b, "If consumers lack them, run `outbox-relay verify --repair --all`, or give a range with --from.")
+			hang(b, "", "", "If consumers lack them, run `outbox-relay verify --repair --all` as the table's owner, or give a range with --from.")
 		} else {
-			hang(b, "", "", "If consumers lack them, send each with `outbox-relay replay --id ID`. With --from TIME or --all, --repair also sends rows that were not judged.")
+			hang(b, "", "", "If consumers lack them, send each with `outbox-relay replay --id ID`, as the table's owner. "+
+				"With --from TIME or --all, --repair also sends rows that were not judged.")
 		}
 		printLine(b, "Otherwise run `outbox-relay verify --accept-gaps`.")
 	case r.Missing.Count > 0:
-		printLine(b, "`outbox-relay verify --repair` replays the missing rows.")
+		hang(b, "", "", "`outbox-relay verify --repair` replays the missing rows. Run it as the table's owner.")
 	case r.Gaps.Count > 0 && unjudged > 0:
 		hang(b, "", "", "The messages that are gone can be those of rows that were not judged: --repair sends these with --from TIME or --all. "+
 			"Otherwise run `outbox-relay verify --accept-gaps`.")

@@ -89,11 +89,11 @@ func (t Table) checkID(c catalog) error {
 	case !c.facts[t.Columns.Name("id")].notNull:
 		sql := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET NOT NULL", t, id)
 		return &fault.Error{What: fmt.Sprintf("the id column %s of table %s allows NULL", id, t),
-			Remedy: "name another in OUTBOX_COLUMN_ID, or (inserts wait while Postgres checks all rows) " + sql, SQL: sql}
+			Remedy: "name another in OUTBOX_COLUMN_ID, or, as the table's owner (inserts wait while Postgres checks all rows), " + sql, SQL: sql}
 	case t.Layout.unindexed && t.Mode != Keep:
 		sql := fmt.Sprintf("%s%s (%s)", postgres.CreateIndex(t.Layout.Partitioned), t, id)
 		return &fault.Error{What: fmt.Sprintf("no index of table %s begins with the id column %s: each event would read the whole table", t, id),
-			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or" +
+			Remedy: "set OUTBOX_AFTER_PUBLISH=keep, name another column in OUTBOX_COLUMN_ID, or, as the table's owner," +
 				postgres.IndexWarning(t.Layout.Partitioned) + " " + sql, SQL: sql}
 	}
 	return nil
@@ -104,7 +104,8 @@ func (t Table) checkOrder(c catalog) error {
 		return nil
 	}
 	sql := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET NOT NULL", t, t.Column("order"))
-	return &fault.Error{What: fmt.Sprintf("the order column %s of table %s allows NULL", t.Column("order"), t), Remedy: "name another in OUTBOX_COLUMN_ORDER, or " + sql, SQL: sql}
+	return &fault.Error{What: fmt.Sprintf("the order column %s of table %s allows NULL", t.Column("order"), t),
+		Remedy: "name another in OUTBOX_COLUMN_ORDER, or, as the table's owner, " + sql, SQL: sql}
 }
 
 func (t Table) checkMarker(c catalog) error {

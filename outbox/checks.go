@@ -67,7 +67,8 @@ func (t Table) CheckRowSecurity(ctx context.Context, conn *pgx.Conn) error {
 		return nil
 	}
 	f := &fault.Error{What: fmt.Sprintf("row level security of %s hides rows from role %s", strings.Join(filtered, ", "), user),
-		Remedy: "connect as a role with BYPASSRLS that only the relay uses, and grant it access with `outbox-relay migrate --grant-relay ROLE`; " +
+		Remedy: "connect as a role with BYPASSRLS that only the relay uses, " +
+			"and grant it access with `outbox-relay migrate --grant-relay ROLE` as the table's owner; " +
 			"never give that attribute to a role of the application, which would then see every tenant's rows"}
 	if !postgres.IsApplicationRole(ctx, conn, t.String(), t.Publication) {
 		f.SQL = "ALTER ROLE " + postgres.Quote(user) + " BYPASSRLS"

@@ -47,9 +47,9 @@ func remedy(c event.Columns, missing []string) string {
 	case c.AsIs:
 		return "correct OUTBOX_PAYLOAD_COLUMNS; " + constantHint
 	case c.Names != nil:
-		return "run `outbox-relay migrate`, which adds it"
+		return "run `outbox-relay migrate` as the table's owner, which adds it"
 	}
-	return "add it, or restore its name; " + initHint
+	return "as the table's owner, add it, or restore its name; " + initHint
 }
 
 // Column is the table's own name of a column, by its usual name, quoted for SQL.

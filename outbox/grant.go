@@ -32,7 +32,8 @@ func (t Table) Grant(ctx context.Context, conn *pgx.Conn, roles Roles, uses Uses
 			if role == roles.Relay {
 				sql += " LOGIN REPLICATION"
 			}
-			return &fault.Error{What: fmt.Sprintf("role %s does not exist", role), Remedy: "as a role that may create roles: " + sql, SQL: sql}
+			return &fault.Error{What: fmt.Sprintf("role %s does not exist", role),
+				Remedy: "as a superuser, or another role that may create roles: " + sql, SQL: sql}
 		}
 	}
 	layout, err := t.ReadLayout(ctx, conn)

@@ -45,7 +45,7 @@ var family = postgres.TableTree("pg_catalog.to_regclass($1)")
 // identity for each table or partition that has none.
 func (t Table) identityFault(ctx context.Context, conn *pgx.Conn, refused *pgconn.PgError) error {
 	f := &fault.Error{What: "no outcome can be recorded, since Postgres refuses it: " + refused.Message, Cause: refused,
-		Remedy: "another publication publishes updates or deletes of the table: give the table a replica identity"}
+		Remedy: "another publication publishes updates or deletes of the table: as the table's owner, give it a replica identity"}
 	// relreplident is f for the whole row, n for nothing, d for the primary key, i for another index; the
 	// last two identify a row only if that index exists.
 	ask := `select array(select format('ALTER TABLE %s REPLICA IDENTITY %s', c.oid::regclass,

@@ -36,7 +36,8 @@ func (t Table) Absent(ctx context.Context, conn *pgx.Conn) error {
 	case t.Columns.AsIs:
 		f.Remedy = "let the application create it, or correct OUTBOX_TABLE"
 	default:
-		f.Remedy, f.Shell = "create it with `outbox-relay migrate`", "outbox-relay migrate"
+		f.Remedy = "create it with `outbox-relay migrate`, as the database's owner"
+		f.Shell = "outbox-relay migrate"
 	}
 	return f
 }
@@ -124,5 +125,5 @@ func (t Table) checkPadding(c catalog) error {
 	}
 	sql := "ALTER TABLE " + t.String() + " ALTER COLUMN " + postgres.Quote(name) + " TYPE text"
 	return &fault.Error{What: fmt.Sprintf("column %s of table %s is of type character, which Postgres pads", postgres.Quote(name), t),
-		Remedy: sql + ", which rewrites the table", SQL: sql}
+		Remedy: "as the table's owner, " + sql + ", which rewrites the table", SQL: sql}
 }

@@ -136,7 +136,7 @@ func publicationFaults(ctx context.Context, conn *pgx.Conn, tables []Table) (fau
 	case err != nil:
 		return nil, fmt.Errorf("read publication %s: %w", tables[0].Publication, err)
 	case len(facts) == 0:
-		return []PublicationFaults{{Table: tables[0].migrateFault("does not exist", "create it with `outbox-relay migrate`")}}, nil
+		return []PublicationFaults{{Table: tables[0].migrateFault("does not exist", "create it with `outbox-relay migrate` as the table's owner")}}, nil
 	}
 	for i, t := range tables {
 		faults = append(faults, t.judgePublication(facts[i]))
@@ -146,7 +146,8 @@ func publicationFaults(ctx context.Context, conn *pgx.Conn, tables []Table) (fau
 
 func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 	if p.all {
-		return PublicationFaults{Table: t.publicationFault("is for all tables or for a schema", "name the table instead: `outbox-relay migrate` with another OUTBOX_PUBLICATION", "")}
+		return PublicationFaults{Table: t.publicationFault("is for all tables or for a schema",
+			"name the table instead: run `outbox-relay migrate` as the table's owner, with another OUTBOX_PUBLICATION", "")}
 	}
 	f := PublicationFaults{Operations: t.operationsFault(p)}
 	if !p.root {
@@ -154,21 +155,21 @@ func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 	}
 	if !p.member {
 		reason := "does not contain table " + t.String()
-		f.Table = t.migrateFault(reason, "run `outbox-relay migrate`")
+		f.Table = t.migrateFault(reason, "run `outbox-relay migrate` as the table's owner")
 		if !t.hasOwnPublication() {
-			f.Table = t.publicationFault(reason, checkPublicationName+"run `outbox-relay migrate`", "")
+			f.Table = t.publicationFault(reason, checkPublicationName+"run `outbox-relay migrate` as the table's owner", "")
 		}
 		return f
 	}
 	if p.filter {
 		sql := fmt.Sprintf("ALTER PUBLICATION %s DROP TABLE %s", t.publication(), t)
 		f.Filter = t.publicationFault("has a row filter on "+t.String(), "events that the filter leaves out would be skipped: check OUTBOX_PUBLICATION; "+
-			"if only the relay uses it, and consumers may see all rows, remove it: run `outbox-relay migrate` after "+quote.Statement(sql), "")
+			"if only the relay uses it, and consumers may see all rows, remove it as the table's owner: run `outbox-relay migrate` after "+quote.Statement(sql), "")
 	}
 	if len(p.unlogged) > 0 {
 		sql := "ALTER TABLE " + strings.Join(p.unlogged, " SET LOGGED; ALTER TABLE ") + " SET LOGGED"
 		f.Logged = &fault.Error{What: "publication " + t.Publication + " covers an unlogged table or partition",
-			Remedy: "an unlogged table writes no WAL, so its events would be skipped: " + sql, SQL: sql, Cause: ErrUnlogged}
+			Remedy: "an unlogged table writes no WAL, so its events would be skipped: as the table's owner, " + sql, SQL: sql, Cause: ErrUnlogged}
 	}
 	f.Columns = t.columnsFault(p)
 	return f
@@ -186,10 +187,10 @@ const checkPublicationName = "check OUTBOX_PUBLICATION; if only the relay uses t
 // only the options of the relay's own publication.
 func (t Table) omissionFault(reason, option string) error {
 	if t.hasOwnPublication() {
-		return t.migrateFault(reason, "run `outbox-relay migrate`")
+		return t.migrateFault(reason, "run `outbox-relay migrate` as the table's owner")
 	}
 	sql := fmt.Sprintf("ALTER PUBLICATION %s SET (%s)", t.publication(), option)
-	return t.publicationFault(reason, "stop the outbox's writers, and run "+sql, sql)
+	return t.publicationFault(reason, "stop the outbox's writers, and as the owner of the publication, run "+sql, sql)
 }
 
 // publicationFault is a fault that SQL fixes; sql is empty where there is no single statement for it.
@@ -235,7 +236,8 @@ func (t Table) operationsFault(p publicationFacts) error {
 	case !p.inserts:
 		return t.omissionFault("does not publish inserts", "publish = 'insert'")
 	case p.more:
-		return t.publicationFault("publishes more than inserts, which costs the walsender every update of a row", sql, sql)
+		return t.publicationFault("publishes more than inserts, which costs the walsender every update of a row",
+			"as the owner of the publication, "+sql, sql)
 	}
 	return nil
 }
@@ -247,14 +249,15 @@ func (t Table) columnsFault(p publicationFacts) error {
 		have.Columns[column] = true
 	}
 	if missing := have.Lacks(t.Columns.Required()); len(missing) > 0 {
-		return t.migrateFault("does not list column "+strings.Join(missing, ", "), "run `outbox-relay migrate`, which extends the list")
+		return t.migrateFault("does not list column "+strings.Join(missing, ", "), "run `outbox-relay migrate` as the table's owner, which extends the list")
 	}
 	// A column that the message can do without may have been renamed: then the list has a name that no
 	// event knows, and not the new one. The message would silently lack its value.
 	strange, unlisted := t.Columns.Unknown(p.listed), have.Lacks(t.Columns.Optional())
 	if p.chosen && len(strange) > 0 && len(unlisted) > 0 {
 		return t.migrateFault(fmt.Sprintf("lists column %s, but not %s, which the message uses", strings.Join(strange, ", "), strings.Join(unlisted, ", ")),
-			fmt.Sprintf("if it was renamed, restore its name; otherwise add %s to the table and run `outbox-relay migrate`", strings.Join(unlisted, ", ")))
+			fmt.Sprintf("if it was renamed, restore its name; otherwise add %s to the table and run `outbox-relay migrate` as the table's owner",
+				strings.Join(unlisted, ", ")))
 	}
 	return nil
 }

@@ -45,7 +45,8 @@ func (t Table) checkLogged(ctx context.Context, conn *pgx.Conn) error {
 	name, err := postgres.Value[*string](ctx, conn, `select min(c.oid::pg_catalog.regclass::text) from `+family+` t, `+class+`
 		where c.relkind <> 'p' and (c.relkind <> 'r' or c.relpersistence <> 'p')`, t.String())
 	if name != nil {
-		return &fault.Error{What: *name + " is unlogged, or is not a table: its inserts are not in WAL", Remedy: "name a table in OUTBOX_TABLE, or ALTER TABLE " + *name + " SET LOGGED"}
+		return &fault.Error{What: *name + " is unlogged, or is not a table: its inserts are not in WAL",
+			Remedy: "name a table in OUTBOX_TABLE, or, as the table's owner, ALTER TABLE " + *name + " SET LOGGED"}
 	}
 	return fault.Wrap(err, "check that %s writes WAL", t)
 }

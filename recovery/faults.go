@@ -16,7 +16,8 @@ func (f Facts) checkCluster() error {
 		return &fault.Error{
 			What: fmt.Sprintf("the checkpoint was written by Postgres cluster %s and this is %s: the database was restored from a dump, upgraded or copied", cp.SystemID, server.SystemID),
 			Remedy: "check OUTBOX_POSTGRES_URL, and keep a test copy away from the original's NATS; " +
-				"if this cluster replaces the other one, run `outbox-relay adopt`", Shell: "outbox-relay adopt",
+				"if this cluster replaces the other one, run `outbox-relay adopt` with the credentials of a NATS administrator",
+			Shell: "outbox-relay adopt",
 		}
 	case cp.Timeline > server.Timeline:
 		return &fault.Error{What: fmt.Sprintf("the checkpoint was written on timeline %d and this server is on %d: it is an old primary", cp.Timeline, server.Timeline),
@@ -79,7 +80,8 @@ func (f Facts) noCheckpoint() error {
 // forgot is the fault of a stream that has lost messages, if there is no older checkpoint to go back to.
 // The operator has to choose.
 func (f Facts) forgot(what string) error {
-	return &fault.Error{What: what, Remedy: fault.MessagesLostRemedy + ". Then `outbox-relay verify --repair` publishes the lost events again. " +
+	return &fault.Error{What: what, Remedy: fault.MessagesLostRemedy +
+		". Then `outbox-relay verify --repair`, run as the table's owner, publishes the lost events again. " +
 		"With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
 }
 

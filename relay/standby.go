@@ -133,7 +133,7 @@ func (e *Examination) checkGrants(ctx context.Context) error {
 		return err
 	}
 	sql := strings.Join(missing, "; ")
-	return &fault.Error{What: "the role lacks rights on the relay's tables", Remedy: sql, SQL: sql}
+	return &fault.Error{What: "the role lacks rights on the relay's tables", Remedy: "as the table's owner, " + sql, SQL: sql}
 }
 
 // checkTakeoverInNATS checks that this relay may publish to the stream and read it, and that the stream has what

@@ -101,8 +101,13 @@ func FindSlot(ctx context.Context, conn *pgx.Conn, name string) (*Slot, error) {
 // Lag returns how many bytes of WAL were written behind the confirmed LSN, for whatever table.
 func (s Slot) Lag() int64 { return s.before(s.Confirmed) }
 
-// Held returns how many bytes of WAL Postgres keeps for the slot.
-func (s Slot) Held() int64 { return s.before(s.Restart) }
+// Held returns how many bytes of WAL Postgres keeps for the slot. It keeps none for a lost slot, although that can still have a restart LSN.
+func (s Slot) Held() int64 {
+	if s.Lost() {
+		return 0
+	}
+	return s.before(s.Restart)
+}
 
 // before returns how many bytes of WAL were written behind an LSN; 0 for LSN 0.
 func (s Slot) before(at pglogrepl.LSN) int64 {

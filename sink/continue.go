@@ -26,7 +26,8 @@ func (c *Client) ContinueStream(ctx context.Context, owner StreamConfig) (Stream
 		shell := quote.StreamCommand("info", owner.Name, "--json") + " | jq -e '.state.last_seq == 0' && " +
 			quote.StreamCommand("purge", owner.Name, fmt.Sprintf("--force --seq=%d", owner.FirstSequence))
 		return s, &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
-			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
+			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of a NATS administrator; " +
+				"or run the following as an administrator, and then this command again: " + shell}
 	}
 	if err != nil {
 		return s, fmt.Errorf("move stream %s to sequence %d: %w", owner.Name, owner.FirstSequence, err)

@@ -20,7 +20,8 @@ func (c *Client) Own(ctx context.Context, owner StreamConfig) error {
 	if errors.As(err, new(*DeniedError)) {
 		shell := owner.OwnCommand()
 		return &fault.Error{What: fmt.Sprintf("the relay's user may not update stream %s", owner.Name), Cause: err, Shell: shell,
-			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of an administrator; or run the following as an administrator, and then this command again: " + shell}
+			Remedy: "run this command with the OUTBOX_NATS_USER or OUTBOX_NATS_CREDS of a NATS administrator; " +
+				"or run the following as an administrator, and then this command again: " + shell}
 	}
 	return err
 }

@@ -224,7 +224,7 @@ func streamFaults(config jetstream.StreamConfig, owner StreamConfig) (f StreamFa
 func adviseUnfit(config jetstream.StreamConfig) string {
 	isFinal := config.Mirror != nil || config.AllowMsgCounter || config.Sealed || config.AllowMsgSchedules ||
 		config.Storage == jetstream.MemoryStorage || config.PersistMode == jetstream.AsyncPersistMode
-	fix := "change it, if nobody depends on that setting"
+	fix := "change it as a NATS administrator, if nobody depends on that setting"
 	if isFinal {
 		fix = "choose another stream and other subjects, since this one can't be changed to fit"
 	}
@@ -241,7 +241,8 @@ func describeMissingSubjects(config jetstream.StreamConfig, missing []string) *f
 		Remedy: "check OUTBOX_STREAM, and set OUTBOX_SUBJECT to the subjects that the consumers expect, which `outbox-relay init` finds; " +
 			"or, if both are right and each row's subject has a stream, " + route.SetAny}
 	if config.Description == ownDescription {
-		f.Remedy = "check OUTBOX_SUBJECT and OUTBOX_STREAM; if they are right, add the missing subject; or, if other streams have it, " + route.SetAny
+		f.Remedy = "check OUTBOX_SUBJECT and OUTBOX_STREAM; if they are right, add the missing subject as a NATS administrator; " +
+			"or, if other streams have it, " + route.SetAny
 		f.Shell = quote.StreamCommand("edit", config.Name, "--force --subjects="+quote.Shell(strings.Join(route.Merge(slices.Concat(config.Subjects, missing)), ",")))
 	}
 	return f
@@ -255,7 +256,8 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 	case system == c.SystemID:
 		return "set " + c.Own + "; or, on both relays, " + route.SetAny
 	}
-	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database: after a restore, run `outbox-relay adopt`; "+
+	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database, "+
+		"these steps need a NATS administrator: after a restore, run `outbox-relay adopt`; "+
 		"if nobody needs the old messages or consumers, as in development, you can delete the stream; "+
 		"otherwise, though pending rows can then repeat, hand it to this relay, with its messages and consumers: %s",
 		c.Own, route.SetAny, c.OwnCommand())

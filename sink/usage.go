@@ -123,7 +123,8 @@ func (c *Client) adviseOwnRefusal(err error) string {
 // so a new leader accepts the message.
 func adviseBlockedID(stream string) string {
 	return "check that the stream's servers reach each other; if the stream is full, raise its limits, or free space. " +
-		"If that doesn't help, elect another leader with `" + quote.StreamCommand("cluster step-down", stream, "") + "`, several times if needed: " +
+		"If that doesn't help, have a NATS administrator elect another leader with `" +
+		quote.StreamCommand("cluster step-down", stream, "") + "`, several times if needed: " +
 		"on nats-server 2.10 and 2.11, a leader can block the id for the whole duplicate window"
 }
 

@@ -54,7 +54,7 @@ func Decide(f Facts, r Request) (Plan, error) {
 	if plan.Has(CreateStream) || plan.Has(ContinueStream) {
 		if f.Stream.Content == Absent && f.Stream.CreateCommand != "" {
 			return Plan{}, &fault.Error{What: fmt.Sprintf("stream %s does not exist, and the relay may not create it", f.Stream.Name),
-				Remedy: "first " + fault.SaveNATSStore + ". Then create it, and run this command again: " + f.Stream.CreateCommand}
+				Remedy: "first " + fault.SaveNATSStore + ". Then create it as a NATS administrator, and run this command again: " + f.Stream.CreateCommand}
 		}
 	}
 	return f.addWarnings(plan), nil

@@ -51,7 +51,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	addGroup(root, "Check", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
 		newHealthcheckCommand(std))
 	addGroup(root, "Repair, move or remove", newRetryCommand(std), newParkCommand(std), newReplayCommand(std), newAdoptCommand(std), newDropCommand(std))
-	addGroup(root, "About this program", newCompletionCommand(std), newVersionCommand(build, std), help)
+	addGroup(root, aboutGroup, newCompletionCommand(std), newVersionCommand(build, std), help)
 	addEnvFileFlag(root)
 	root.SetOut(std.out)
 	root.SetErr(std.err)
@@ -60,6 +60,9 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return newUsageError(cmd, err.Error()) })
 	return root
 }
+
+// aboutGroup has the commands that don't work on an outbox. The overview gives them only one line, so that it fits on a screen.
+const aboutGroup = "About this program"
 
 // addGroup adds commands that help lists under one title.
 func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {

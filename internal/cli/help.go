@@ -44,7 +44,13 @@ const exitCodesHelp = "0 success, 1 failure, 2 invalid configuration or command 
 func formatOverview(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s.\n", root.Name(), root.Short)
+	b.WriteString("Usage: outbox-relay [COMMAND] [--env-file FILE] [FLAGS]\n")
+	b.WriteString("Set OUTBOX_POSTGRES_URL and OUTBOX_NATS_URL, in the environment or in FILE.\n")
 	for _, group := range root.Groups() {
+		if group.ID == aboutGroup {
+			b.WriteString("More: help COMMAND (its flags), help variables, version, completion\n")
+			continue
+		}
 		fmt.Fprintf(&b, "%s:\n", group.Title)
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == group.ID {

@@ -74,5 +74,6 @@ func FindDumpRoles(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*faul
 	exclusion := "--exclude-table='*.outbox_relay_*'"
 	sql := strings.Join(grants, "; ")
 	return []*fault.Error{{What: fmt.Sprintf("pg_dump fails for %s, which can read the application's tables but not the relay's", strings.Join(names, ", ")),
-		Remedy: "if such a role makes backups, pass " + exclusion + "; or, if it may read the secret that signs events, " + quote.Statement(sql)}}, nil
+		Remedy: "if such a role makes backups, pass " + exclusion +
+			"; or, if it may read the secret that signs events, as the table's owner, " + quote.Statement(sql)}}, nil
 }

@@ -28,6 +28,6 @@ func CheckOldRows(ctx context.Context, conn postgres.Queryer, t outbox.Table) er
 		f.Remedy += "correct their status, or OUTBOX_STATUS_PENDING"
 		return f
 	}
-	f.Remedy += quote.Statement("UPDATE " + m.Name + " e SET status = 'published' WHERE " + doubtful)
+	f.Remedy += "run as the table's owner: " + quote.Statement("UPDATE "+m.Name+" e SET status = 'published' WHERE "+doubtful)
 	return f
 }

@@ -29,6 +29,6 @@ func ExplainPinnedPath(err error) string {
 	if function == "" {
 		return ""
 	}
-	return "outbox-relay searches only pg_catalog, so a trigger that leaves out a schema needs its own path. In a session with the application's search_path, run " +
-		"ALTER FUNCTION " + function + " SET search_path FROM CURRENT"
+	return "outbox-relay searches only pg_catalog, so a trigger that leaves out a schema needs its own path. " +
+		"As the owner of that function, and in a session with the application's search_path, run ALTER FUNCTION " + function + " SET search_path FROM CURRENT"
 }

@@ -72,8 +72,8 @@ func (t OpenTransaction) String() string {
 // AdviseEnding says how to end the transaction.
 func (t OpenTransaction) AdviseEnding() string {
 	if t.IsPrepared() {
-		return fmt.Sprintf("let its transaction manager finish it; if that is gone, in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s",
+		return fmt.Sprintf("let its transaction manager finish it; if that is gone, as a superuser in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s",
 			quote.Literal(t.GID))
 	}
-	return fmt.Sprintf("wait for it, or let the application end it; to roll back its work, SELECT pg_terminate_backend(%d)", t.PID)
+	return fmt.Sprintf("wait for it, or let the application end it; to roll back its work, as a superuser or its own role, SELECT pg_terminate_backend(%d)", t.PID)
 }

@@ -105,18 +105,19 @@ var (
 var (
 	StreamGap = declare(Kind{Name: "stream_gap", Effect: Loses,
 		Message: "the stream lacks events, or may lack some, and that is neither repaired nor accepted", Ended: "the stream's gaps are repaired or accepted",
-		Remedy: "publish them again from their rows with `outbox-relay verify --repair`, with --all for a work queue; " +
+		Remedy: "publish them again from their rows with `outbox-relay verify --repair` as the table's owner, with --all for a work queue; " +
 			"accept the loss of the rest with `outbox-relay verify --accept-gaps`"})
 	ConsumerAhead = declare(Kind{Name: "consumer_ahead", Effect: Loses,
 		Message: "a consumer skips events: its position was beyond the stream's end", Ended: "no more consumers that skip events",
 		Remedy: "create it again, starting at the sequence that `outbox-relay status` names; or accept the loss with `outbox-relay verify --accept-gaps`"})
 	RowsPassed = declare(Kind{Name: "rows_passed", Effect: Loses, EndsWait: true,
 		Message: "rows are pending although the relay has passed them", Ended: "no more pending rows that the relay has passed",
-		Remedy: "publish them with `outbox-relay replay --id ID`, or mark them as published"})
+		Remedy: "as the table's owner, publish them with `outbox-relay replay --id ID`, or mark them as published"})
 	RowsDiffer = declare(Kind{Name: "rows_differ", Effect: Loses, Lapses: true,
 		Message: "rows were changed after their insert: consumers got them as they were inserted", Ended: "no more rows that differ from their messages",
 		Remedy: "set OUTBOX_FOLLOW=rows to publish rows as they are committed. The relay compares only a sample, so more rows may differ. " +
-			"`outbox-relay replay --id ID` sends a row as it is now, but an inbox that knows the id drops it. " + acceptWhenCorrected})
+			"The table's owner can send a row as it is now with `outbox-relay replay --id ID`, but an inbox that knows the id drops it. " +
+			acceptWhenCorrected})
 	PhantomEvents = declare(Kind{Name: "phantom_events", Effect: Loses,
 		Message: "the stream has events of transactions that a failover or restore may have lost", Ended: "the events of lost transactions are accepted",
 		Remedy: "undo what consumers did with these events, but only after you have checked that the database lacks their changes. " +
@@ -128,13 +129,16 @@ var (
 		Remedy: "publish these events if you need them, and then delete the record"})
 	SkipsUnrecorded = declare(Kind{Name: "skips_unrecorded", Effect: Loses, Check: "migrations", Lapses: true,
 		Message: "the relay has skipped events that aren't recorded in outbox_relay_skipped", Ended: "no more skipped events that can't be recorded",
-		Remedy: "run `outbox-relay migrate`; find the events in the relay's log, and publish those that you need; then run " + fault.AcceptGaps})
+		Remedy: "run `outbox-relay migrate` as the table's owner; find the events in the relay's log, and publish those that you need; " +
+			"then run " + fault.AcceptGaps})
 	UnknownStatuses = declare(Kind{Name: "unknown_statuses", Effect: Loses, Lapses: true, EndsWait: true, Check: "statuses",
 		Message: "rows with an unknown status are not published", Ended: "no more rows with an unknown status",
-		Remedy: "insert rows as 'pending'; set these to 'failed' and run `outbox-relay retry ID…`, or to 'published' if they were delivered"})
+		Remedy: "insert rows as 'pending'; as the table's owner, set these to 'failed' and run `outbox-relay retry ID…`, " +
+			"or to 'published' if they were delivered"})
 	Parked = declare(Kind{Name: "parked", Effect: Loses, Level: slog.LevelInfo,
 		Message: "the outbox has parked events", Ended: "the outbox has no more parked events",
-		Remedy: "fix the cause, then `outbox-relay retry ID…`; or delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
+		Remedy: "fix the cause, then run `outbox-relay retry ID…` as the table's owner; " +
+			"or delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "there are parked events without a row", Ended: "no more parked events without a row",
 		Remedy: "outbox_relay_leftovers has their only copies: publish them as in docs/incidents.md#events-without-a-row, and delete only those that nobody needs"})
@@ -155,10 +159,10 @@ var (
 			"If it was retired on purpose, run `outbox-relay verify --accept-gaps`"})
 	TableUnpublished = declare(Kind{Name: "table_unpublished", Effect: DelaysTable, EndsWait: true, Check: "other_tables",
 		Message: "table matches OUTBOX_TABLE and isn't published: its events stay pending", Ended: "all tables of OUTBOX_TABLE are published",
-		Remedy: "outbox-relay migrate"})
+		Remedy: "run `outbox-relay migrate` as the table's owner"})
 	TableMissing = declare(Kind{Name: "table_missing", Effect: DelaysTable, Check: "other_tables",
 		Message: "a table of OUTBOX_TABLE is missing: the others continue", Ended: "no table of OUTBOX_TABLE is missing any more",
-		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate`"})
+		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate` as the table's owner"})
 	TableTakenOut = declare(Kind{Name: "table_taken_out", Effect: DelaysTable,
 		Message: "a table was taken out of OUTBOX_TABLE, and has pending rows", Ended: "no more pending rows in tables that were taken out",
 		Remedy: "to publish them, put the table back into OUTBOX_TABLE, and with OUTBOX_BACKFILL=false replay them; " +
@@ -196,13 +200,13 @@ var (
 			"and a restart doesn't help. If nobody expects this lock, look up its holder in pg_stat_activity"})
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
 		Message: "the sweep is slow: rows that fall due or are pending again are published late", Ended: "the sweep is on time again",
-		Remedy: "create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})
+		Remedy: "as the table's owner, create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})
 	RowsGone = declare(Kind{Name: "rows_gone", Effect: Notice, Lapses: true,
 		Message: "rows were deleted before they were read: publishing them as they were inserted", Ended: "no more rows deleted before they were read",
 		Remedy: "let the relay delete the rows; if the application deletes each row in the transaction that inserts it, set OUTBOX_FOLLOW=inserts"})
 	SlotAtRisk = declare(Kind{Name: "slot_at_risk", Effect: Notice, Check: "slot_wal",
 		Message: "the slot is about to be lost: Postgres may remove WAL that it needs", Ended: "the slot is no longer about to be lost",
-		Remedy: "let the relay catch up now; raise max_slot_wal_keep_size"})
+		Remedy: "let the relay catch up now; as a superuser, raise max_slot_wal_keep_size"})
 	StandbyNames = declare(Kind{Name: "standby_names", Effect: Notice, Check: "synchronous",
 		Message: "synchronous_standby_names matches the relay, which is no standby", Ended: "synchronous_standby_names no longer matches the relay",
 		Remedy: postgres.StandbyNamesRemedy})
@@ -237,7 +241,8 @@ var (
 		Remedy: "stop the poller that still reads the table: consumers may get these events twice"})
 	MarksRefused = declare(Kind{Name: "marks_refused", Effect: Notice, Lapses: true, EndsWait: true,
 		Message: "Postgres refuses to write outcomes to rows: they wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
-		Remedy: fixRefusal + ", or grant a missing privilege with `outbox-relay migrate --grant-relay ROLE`: the relay tries again once a minute, and at `outbox-relay wait`"})
+		Remedy: fixRefusal + ", or grant a missing privilege with `outbox-relay migrate --grant-relay ROLE`, " +
+			"as the table's owner: the relay tries again once a minute, and at `outbox-relay wait`"})
 	TableUnavailable = declare(Kind{Name: "table_unavailable", Effect: Notice,
 		Message: "a table is locked or was changed: its outcomes wait in outbox_relay_leftovers", Ended: "Postgres accepts outcomes again",
 		Remedy:         "if the table, or a row that its triggers need, is locked, " + fault.AwaitLockHolder + "; otherwise run `outbox-relay doctor`",
@@ -255,16 +260,16 @@ var (
 		RemedyInDoctor: "the relay keeps trying; " + seeOtherChecks})
 	HousekeepingSkipsTable = declare(Kind{Name: "housekeeping_skips_table", Effect: Notice, Lapses: true,
 		Message: "housekeeping skips a table", Ended: "housekeeping skips no table any more",
-		Remedy: "grant the role its privileges on that table, or " + fault.AwaitLockHolder})
+		Remedy: "as the table's owner, grant the role its privileges on that table, or " + fault.AwaitLockHolder})
 	RemovalRefused = declare(Kind{Name: "removal_refused", Effect: Notice, Lapses: true,
 		Message: "Postgres refuses to remove published rows", Ended: "removing published rows works again",
 		Remedy: fixRefusal + ": the next pass tries again"})
 	PartitionMissing = declare(Kind{Name: "partition_missing", Effect: Notice,
 		Message: "the outbox lacks a partition for new rows, or soon will", Ended: "the outbox has partitions for the time ahead",
-		Remedy: "add partitions with outbox_relay_add_partitions"})
+		Remedy: "as the table's owner, add partitions with outbox_relay_add_partitions"})
 	ExpiredRowsStay = declare(Kind{Name: "expired_rows_stay", Effect: Notice,
 		Message: "the default partition has expired rows, which retention never removes", Ended: "no more expired rows found in the default partition",
-		Remedy: "delete the expired rows, and don't move them to another partition"})
+		Remedy: "as the table's owner, delete the expired rows, and don't move them to another partition"})
 	RetryRefused = declare(Kind{Name: "retry_refused", Effect: Notice, Lapses: true,
 		Message: "Postgres refuses to set failed rows back to pending: trying again later", Ended: "retrying failed rows works again",
 		Remedy: fixRefusal + ": the relay tries again after ten minutes"})

@@ -36,7 +36,7 @@ func (l Limits) AdviseFull() *fault.Error {
 		flags += fmt.Sprintf(" --max-bytes=%d", 2*l.MaxBytes)
 	}
 	command := quote.StreamCommand("edit", l.Stream, flags)
-	return &fault.Error{Remedy: "raise the stream's limits with `" + command + "`, or free space; " + l.AdviseFreeing(), Shell: command}
+	return &fault.Error{Remedy: "as a NATS administrator, raise the stream's limits with `" + command + "`, or free space; " + l.AdviseFreeing(), Shell: command}
 }
 
 // AdviseFreeing says what frees space in a stream with this retention.
@@ -44,7 +44,8 @@ func (l Limits) AdviseFreeing() string {
 	if l.FreesOnAck {
 		return "have the consumers acknowledge their messages, and give each subject a consumer"
 	}
-	advice := "acknowledgements free no space under limits retention: remove the messages that no consumer needs, those before sequence N, with `" +
+	advice := "acknowledgements free no space under limits retention: as a NATS administrator, " +
+		"remove the messages that no consumer needs, those before sequence N, with `" +
 		quote.StreamCommand("purge", l.Stream, "--seq=N") + "`"
 	if l.DeniesPurge {
 		advice = "acknowledgements free no space under limits retention, and the stream denies a purge: lower its max_age, which also deletes unread messages"

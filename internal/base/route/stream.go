@@ -71,7 +71,7 @@ func (s *Stream) Check(subject string) error {
 	switch {
 	case s.NoAck:
 		return &fault.Error{What: fmt.Sprintf("stream %s has no_ack, so the relay would never know what is stored", s.Name),
-			Remedy: "remove that setting: `" + quote.StreamCommand("edit", s.Name, "--force --ack") + "`"}
+			Remedy: "remove that setting as a NATS administrator: `" + quote.StreamCommand("edit", s.Name, "--force --ack") + "`"}
 	case s.IsAway:
 		return &fault.Error{What: fault.Of(s.FiltersErr).What, Remedy: "check that a majority of the stream's servers is running"}
 	case s.Keeps(subject):

@@ -23,7 +23,7 @@ type Slot struct {
 	Plugin string
 	// PID is the process that reads the slot, or 0 if none does.
 	PID int
-	// HeldBytes is how much WAL Postgres keeps for the slot.
+	// HeldBytes is how much WAL Postgres keeps for the slot. That is none once it has invalidated the slot.
 	HeldBytes int64
 	// Application is the reader's application_name. It is empty if there is no reader, or the role can't see it.
 	Application string `db:"-"`
@@ -48,7 +48,8 @@ func Check(ctx context.Context, conn *pgx.Conn, configured outbox.Table) ([]*fau
 // ListSlots returns the logical slots of the database, except ownSlot.
 func ListSlots(ctx context.Context, conn *pgx.Conn, ownSlot string) ([]Slot, error) {
 	rows, _ := conn.Query(ctx, `select slot_name::text, coalesce(plugin::text, ''), coalesce(active_pid, 0),
-			coalesce(case when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end - restart_lsn, 0)::bigint
+			coalesce(case when wal_status = 'lost' then null when pg_is_in_recovery() then pg_last_wal_replay_lsn() else pg_current_wal_lsn() end
+				- restart_lsn, 0)::bigint
 		from pg_replication_slots where database = current_database() and slot_name <> $1 order by 1`, ownSlot)
 	slots, err := pgx.CollectRows(rows, pgx.RowToStructByPos[Slot])
 	if err != nil || len(slots) == 0 {

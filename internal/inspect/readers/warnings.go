@@ -59,7 +59,7 @@ func warnOfPublications(publications []string, tables []outbox.Table) []*fault.E
 	if len(publications) == 0 {
 		return nil
 	}
-	forSubscriber := "run `outbox-relay migrate` with the subscriber's URL and the relay's other variables"
+	forSubscriber := "run `outbox-relay migrate` as the owner of its tables, with the subscriber's URL and the relay's other variables"
 	forDebezium := "a table.include.list without the relay's tables"
 	if tables[0].OwnSchema == "outbox_relay" { // another schema may also have tables that Debezium must capture
 		forDebezium += ", or `debezium.source.schema.exclude.list=outbox_relay`"

@@ -236,7 +236,7 @@ func (r *run) reportJudged(messagesInFlight int64) {
 	for _, table := range r.Table.All() {
 		if !r.messages.duty.tables[provenance.Prefix(table)].hasFacts {
 			report.Notes = append(report.Notes, "Nothing records when the relay took over table "+table.String()+", so a row without a message is missing only if the stream has its gap. "+
-				"Run `outbox-relay migrate` and restart the relay, which records that from then on.")
+				"Run `outbox-relay migrate` as the table's owner, and restart the relay, which records that from then on.")
 			return
 		}
 	}

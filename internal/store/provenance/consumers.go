@@ -78,8 +78,8 @@ func (a ConsumerAhead) Describe(usesAnyStream bool) *fault.Error {
 		if !a.IntactUntil.IsZero() {
 			since = a.IntactUntil.UTC().Format(time.RFC3339)
 		}
-		remedy += ". That ends this report, but the stream can still lack unread events. So also run `outbox-relay replay --from TIME`, " +
-			"with a time well before " + since + ". All consumers get these events again"
+		remedy += ". That ends this report, but the stream can still lack unread events. So also run `outbox-relay replay --from TIME` " +
+			"as the table's owner, with a time well before " + since + ". All consumers get these events again"
 	}
 	return &fault.Error{
 		What: fmt.Sprintf("consumer %s of stream %s skips messages %d to %d: its position was beyond the stream's end at %s UTC",

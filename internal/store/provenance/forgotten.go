@@ -62,7 +62,7 @@ func checkPublishedOutbox(ctx context.Context, conn *pgx.Conn, t outbox.Table) e
 		return nil
 	}
 	return &fault.Error{
-		What:   fmt.Sprintf("this command has the default OUTBOX_TABLE, but `outbox-relay migrate` has installed the outbox %s", other),
+		What:   fmt.Sprintf("this command has the default OUTBOX_TABLE, but the installed outbox is %s", other),
 		Remedy: "set OUTBOX_TABLE=" + quote.Shell(other) + ", or " + fault.NameEnvFile + "; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION",
 	}
 }

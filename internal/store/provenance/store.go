@@ -116,7 +116,8 @@ func (r *Record) NoteLoss(ctx context.Context, after uint64) error {
 // Accept records that an operator accepts all gaps up to a moment.
 func (r *Record) Accept(ctx context.Context, until Moment) error {
 	if !r.CanStore {
-		return &fault.Error{What: "the checkpoint has no place for accepted gaps", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
+		return &fault.Error{What: "the checkpoint has no place for accepted gaps",
+			Remedy: "run `outbox-relay migrate` from this release, as the table's owner", Shell: "outbox-relay migrate"}
 	}
 	return r.store(ctx, Facts{Accepted: until})
 }

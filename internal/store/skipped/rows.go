@@ -46,7 +46,7 @@ func RemedyForStatuses(t outbox.Table) string {
 			"to OUTBOX_STATUS_PENDING if they are to be, or to OUTBOX_STATUS_IGNORED if they are no events; then restart the relay"
 	case t.Columns.AsIs:
 		return "add the value to OUTBOX_STATUS_PUBLISHED if they were delivered, or to OUTBOX_STATUS_IGNORED if they are no events; " +
-			"otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID`"
+			"otherwise add it to OUTBOX_STATUS_PENDING, restart the relay, and run `outbox-relay replay --id ID` as the table's owner"
 	}
 	return problem.UnknownStatuses.Remedy
 }

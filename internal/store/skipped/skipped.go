@@ -73,5 +73,5 @@ func (t Total) Describe(table, slot string) *fault.Error {
 		sql += " AND (id IS NULL OR body IS NULL)"
 	}
 	return &fault.Error{What: fmt.Sprintf("the relay skipped %s: %d, such as %s", explanation.subject, t.Times, quote.Cut(t.Example)),
-		Remedy: explanation.remedy + "; then " + quote.Statement(sql)}
+		Remedy: explanation.remedy + "; then, as the table's owner, " + quote.Statement(sql)}
 }

@@ -115,7 +115,7 @@ func explainFault(err error) (problem, remedy string) {
 	f := fault.Of(err)
 	switch {
 	case postgres.HasCode(err, pgerrcode.InsufficientPrivilege):
-		return f.What, "run `outbox-relay migrate --grant-relay ROLE`; `outbox-relay doctor` lists the missing privileges"
+		return f.What, "run `outbox-relay migrate --grant-relay ROLE` as the table's owner; `outbox-relay doctor` lists the missing privileges"
 	case postgres.HasCode(err, pgerrcode.LockNotAvailable):
 		return "it is locked", fault.AwaitLockHolder
 	case postgres.HasCode(err, pgerrcode.OutOfMemory):

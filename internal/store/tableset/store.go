@@ -131,5 +131,6 @@ func writeRoster(ctx context.Context, conn *pgx.Conn, first outbox.Table, epoch 
 
 // needsMigration returns the fault of a checkpoint that lacks a column.
 func needsMigration(first outbox.Table) error {
-	return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release", Remedy: "run `outbox-relay migrate` from this release", Shell: "outbox-relay migrate"}
+	return &fault.Error{What: "table " + first.Kept("outbox_relay_checkpoints") + " was made by an earlier release",
+		Remedy: "run `outbox-relay migrate` from this release, as the table's owner", Shell: "outbox-relay migrate"}
 }

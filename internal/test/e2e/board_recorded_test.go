@@ -280,6 +280,9 @@ func (c boardCase) judgeRecorded(t stage) {
 	if len(all) > 0 && !regexp.MustCompile(c.says).MatchString(v.Status[0].Fault().Error()) {
 		t.Errorf("status begins with %q, want %q", v.Status[0].Fault(), c.says)
 	}
+	for _, p := range v.Status {
+		requireRoleIsNamed(t, p.Remedy, p.SQL, p.Shell)
+	}
 	if !c.fate.agreesWith(all) {
 		t.Errorf("%v doesn't tell the event's fate", listKindNames(v.Status))
 	}

@@ -231,6 +231,7 @@ func (s scene) requireShownByStatus(all kinds) (listed []ops.Problem) {
 		if p.What == "" || p.Remedy == "" {
 			s.Errorf("status has %+v", p)
 		}
+		requireRoleIsNamed(s, p.Remedy, p.SQL, p.Shell)
 	}
 	if text := s.runToEnd(0, "status"); strings.Contains(text, "Nothing is wrong") || !strings.Contains(text, "\n! ") ||
 		all[0].StopsAllEvents() && !strings.HasPrefix(text, "BLOCKED ") {
@@ -245,6 +246,9 @@ func (s scene) requireShownByDoctor(all kinds) {
 	code := doctor.Wait(2 * time.Minute)
 	var diagnosis ops.Diagnosis
 	s.must(json.NewDecoder(strings.NewReader(doctor.Logs())).Decode(&diagnosis))
+	for _, c := range diagnosis.Checks {
+		requireRoleIsNamed(s, c.Remedy, c.SQL, c.Shell)
+	}
 	for _, k := range all {
 		name := cmp.Or(k.Check, k.Name)
 		if !slices.ContainsFunc(diagnosis.Checks, func(c ops.Check) bool {

@@ -45,8 +45,11 @@ func formatCommandsPage(t *testing.T) string {
 	var index []string
 	var entries strings.Builder
 	var sharedNotes string
+	var names []string
 	for _, row := range overviewRow.FindAllStringSubmatch(readHelp(t), -1) {
-		name := row[1]
+		names = append(names, row[1])
+	}
+	for _, name := range append(names, "completion", "version", "help") { // these share the overview's last line
 		help := commandHelp.FindStringSubmatch(readHelp(t, name))
 		if help == nil {
 			t.Fatalf("the help of %s lacks its usage or its examples", name)

@@ -62,7 +62,7 @@ func describeStuck(c streamview.Consumer, name string) *fault.Error {
 	switch {
 	case c.Stuck.Paused:
 		state = "because it is paused"
-		f.Remedy = "resume it with `nats consumer resume`, or wait until its pause ends"
+		f.Remedy = "resume it with `nats consumer resume` as a NATS administrator, or wait until its pause ends"
 	case c.Stuck.Loops:
 		state = "which it gets again and again"
 	case c.Unacknowledged > 0:
@@ -82,9 +82,10 @@ func addExpiry(f *fault.Error, c streamview.Consumer) {
 	f.What += fmt.Sprintf(". Its unhandled events expire at the stream's age limit of %s, the next one at %s",
 		figure.Span(c.Stuck.MaxAge), figure.Time(c.Stuck.Stored.Add(c.Stuck.MaxAge)))
 	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) +
-		". If that takes too long, raise the age limit first: `" + quote.StreamCommand("edit", c.Stream, "--max-age=DURATION") + "`. " +
-		"If events have expired, run `outbox-relay replay --from TIME` once the consumer works, with a time well before the last event " +
-		"that it handled before it got stuck. Only events that still have a row can be replayed, and all consumers get them again"
+		". If that takes too long, first raise the age limit as a NATS administrator: `" + quote.StreamCommand("edit", c.Stream, "--max-age=DURATION") + "`. " +
+		"If events have expired, run `outbox-relay replay --from TIME` as the table's owner once the consumer works, " +
+		"with a time well before the last event that it handled before it got stuck. " +
+		"Only events that still have a row can be replayed, and all consumers get them again"
 }
 
 func describeMissing(c streamview.Consumer, name string) *fault.Error {

@@ -59,7 +59,7 @@ func doubtTableName(ctx context.Context, f *facts.Set, refusal *fault.Error) *fa
 	for _, r := range relays {
 		if r.Slot == table.Slot && r.Table != "" && r.Table != table.String() {
 			return &fault.Error{What: refusal.What,
-				Remedy: "check OUTBOX_TABLE, since this slot's relay has " + r.Table + "; if it is right, run `outbox-relay migrate`"}
+				Remedy: "check OUTBOX_TABLE, since this slot's relay has " + r.Table + "; if it is right, run `outbox-relay migrate` as the table's owner"}
 		}
 	}
 	return refusal

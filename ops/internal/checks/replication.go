@@ -40,8 +40,9 @@ func judgeReplication(ctx context.Context, f *facts.Set) (Result, error) {
 		return report(withholdGrant(ctx, f, fault.Of(refusal))), nil
 	}
 	room, err := f.Room(ctx)
-	full := &fault.Error{What: fault.Of(refusal).What, Remedy: "raise max_wal_senders, and restart Postgres, or close connections that use them",
-		SQL: fmt.Sprintf("ALTER SYSTEM SET max_wal_senders = %d", room.MaxSenders+5)}
+	full := &fault.Error{What: fault.Of(refusal).What,
+		Remedy: "as a superuser, raise max_wal_senders, and restart Postgres, or close connections that use them",
+		SQL:    fmt.Sprintf("ALTER SYSTEM SET max_wal_senders = %d", room.MaxSenders+5)}
 	if f.HasRunningRelay(ctx) { // it has its walsender
 		return advise(full), err
 	}
@@ -70,7 +71,7 @@ func withholdGrant(ctx context.Context, f *facts.Set, lack *fault.Error) *fault.
 		return lack
 	}
 	return &fault.Error{What: lack.What, Remedy: "this seems to be a role of the application: connect as one with REPLICATION " +
-		"that only the relay uses, and grant it access with `outbox-relay migrate --grant-relay ROLE`"}
+		"that only the relay uses, and grant it access with `outbox-relay migrate --grant-relay ROLE` as the table's owner"}
 }
 
 func describeSenders(room outbox.Room, _ facts.Settings) Result {
@@ -91,7 +92,7 @@ func judgeSlotRoom(ctx context.Context, f *facts.Set) (Result, error) {
 		return pass("%s", inUse), err
 	}
 	return report(&fault.Error{What: inUse + ": none is left for " + f.Settings.Relay.Table.Slot,
-		Remedy: "raise the limit and restart Postgres; a slot without a reader may still be needed",
+		Remedy: "as a superuser, raise the limit and restart Postgres; a slot without a reader may still be needed",
 		SQL:    fmt.Sprintf("ALTER SYSTEM SET max_replication_slots = %d", room.MaxSlots+5)}), nil
 }
 
@@ -114,8 +115,9 @@ func judgeSlotLimits(room outbox.Room, s facts.Settings) Result {
 		return pass("max_slot_wal_keep_size is %s", room.KeepSize)
 	}
 	return advise(&fault.Error{What: "max_slot_wal_keep_size is -1: while no relay runs, its slot holds WAL until the disk is full",
-		Remedy: "watch the disk, or set it below the free disk space and above what any slot holds. A slot that exceeds it is lost: the relay then " +
-			"publishes the missed events from the table, except those without a row (docs/operating.md#wal-and-disk)"})
+		Remedy: "watch the disk, or have a superuser set it below the free disk space and above what any slot holds. " +
+			"A slot that exceeds it is lost: the relay then publishes the missed events from the table, " +
+			"except those without a row (docs/operating.md#wal-and-disk)"})
 }
 
 // preventInvalidation gets a value of pg_replication_slots.invalidation_reason. Before Postgres 17 there is none, and the
@@ -123,9 +125,10 @@ func judgeSlotLimits(room outbox.Room, s facts.Settings) Result {
 func preventInvalidation(reason string) (remedy, sql string) {
 	switch reason {
 	case "idle_timeout":
-		return "raise idle_replication_slot_timeout, or set it to 0", "ALTER SYSTEM SET idle_replication_slot_timeout = 0; SELECT pg_reload_conf()"
+		return "as a superuser, raise idle_replication_slot_timeout, or set it to 0",
+			"ALTER SYSTEM SET idle_replication_slot_timeout = 0; SELECT pg_reload_conf()"
 	case "", "wal_removed":
-		return "raise max_slot_wal_keep_size", ""
+		return "as a superuser, raise max_slot_wal_keep_size", ""
 	}
 	return "see the log of Postgres", ""
 }

@@ -122,7 +122,7 @@ func judgeSlotWAL(ctx context.Context, f *facts.Set, slot *replication.Slot) (Re
 	case !isAtRisk:
 		return report(finding), nil
 	case holder != nil:
-		finding.Remedy = "raise max_slot_wal_keep_size to gain time; " + finding.Remedy
+		finding.Remedy = "as a superuser, raise max_slot_wal_keep_size to gain time; " + finding.Remedy
 	}
 	megabytes := 2*(slot.Held()+max(0, *slot.SafeWALSize))>>20 + 1
 	finding.What = "the slot may be lost soon: " + finding.What

@@ -76,7 +76,8 @@ func judgeMessageSize(ctx context.Context, f *facts.Set, stream sink.Description
 		return pass("%s, the server's max_payload: larger events are parked", figure.Size(server.MaxPayload)), err
 	}
 	return advise(&fault.Error{What: fmt.Sprintf("%s, less than the server's %s: larger events are parked", figure.Size(own), figure.Size(server.MaxPayload)),
-		Remedy: "if events can be larger, remove the stream's own limit", Shell: quote.StreamCommand("edit", stream.Config.Name, "--force --max-msg-size=-1")}), err
+		Remedy: "if events can be larger, remove the stream's own limit as a NATS administrator",
+		Shell:  quote.StreamCommand("edit", stream.Config.Name, "--force --max-msg-size=-1")}), err
 }
 
 // judgeDurability says when an acknowledged message is safe.
@@ -100,6 +101,7 @@ func judgeDurability(ctx context.Context, f *facts.Set, stream sink.Description)
 	server, err := f.NATS(ctx)
 	if server.Cluster != "" {
 		risk.Shell = quote.StreamCommand("edit", stream.Config.Name, "--force --replicas=3")
+		risk.Remedy += ", which a NATS administrator can add"
 	}
 	risk.Remedy += adviseBackupBeforeClustering(server, stream)
 	return advise(risk), err
@@ -111,7 +113,7 @@ func adviseBackupBeforeClustering(server sink.Server, stream sink.Description) s
 		return ""
 	}
 	return ". Replicas need a cluster, and a single server deletes its streams when it joins one: " +
-		"first stop the relay and other publishers, and back up the stream with `" +
+		"first stop the relay and other publishers, and as a NATS administrator, back up the stream with `" +
 		quote.StreamCommand("backup", stream.Config.Name, "") + " DIRECTORY`; restore it afterwards"
 }
 
@@ -162,7 +164,7 @@ func judgeStreamSettings(ctx context.Context, f *facts.Set, stream sink.Descript
 		return pass("it has the replicas and limits of its variables"), nil
 	}
 	return report(&fault.Error{What: "stream " + has.Name + " has " + strings.Join(lacks, ", "),
-		Remedy: "if a client declares the stream, stop that (docs/consuming.md); then restore the settings with `" +
+		Remedy: "if a client declares the stream, stop that (docs/consuming.md); then, as a NATS administrator, restore the settings with `" +
 			quote.StreamCommand("edit", has.Name, strings.Join(flags, " ")) + "`, where a limit deletes the messages beyond it. " +
 			"If the stream is right, change the variables" + caution}), nil
 }

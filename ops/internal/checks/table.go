@@ -110,7 +110,8 @@ func findDrift(ctx context.Context, conn *pgx.Conn, target migrations.Target, t 
 	if more := len(drift) - mostShown; more > 0 {
 		drift = append(drift[:mostShown], fmt.Sprintf("and %d more", more))
 	}
-	return &fault.Error{What: target.String() + ": " + strings.Join(drift, "; "), Remedy: "run migrate from this release", Shell: "outbox-relay migrate"}
+	return &fault.Error{What: target.String() + ": " + strings.Join(drift, "; "),
+		Remedy: "run migrate from this release, as the table's owner", Shell: "outbox-relay migrate"}
 }
 
 func pickTrigger(f *facts.Set) facts.Fact[outbox.Trigger] { return f.Trigger }
@@ -124,14 +125,15 @@ func judgeTrigger(trigger outbox.Trigger, s facts.Settings) Result {
 	case trigger.Unqualified:
 		return advise(&fault.Error{
 			What:   trigger.Function + " calls gen_random_ulid() without its schema: inserts fail in a session whose search_path lacks the schema",
-			Remedy: "write the schema in front of the call, or give the function a search_path, which costs each insert a little:",
+			Remedy: "as the table's owner, write the schema in front of the call, or give the function a search_path, which costs each insert a little:",
 			SQL:    fmt.Sprintf("ALTER FUNCTION %s SET search_path = %s, pg_temp", trigger.Function, postgres.Quote(table.Schema))})
 	case trigger.Enabled:
 		return pass("%s fills the columns of a new row", trigger.Name)
 	case trigger.There:
-		return advise(&fault.Error{What: trigger.Name + " is off" + effect, Remedy: "enable the trigger, unless the application fills them",
-			SQL: fmt.Sprintf("ALTER TABLE %s ENABLE TRIGGER %s", table, postgres.Quote(trigger.Name))})
+		return advise(&fault.Error{What: trigger.Name + " is off" + effect,
+			Remedy: "enable the trigger as the table's owner, unless the application fills them",
+			SQL:    fmt.Sprintf("ALTER TABLE %s ENABLE TRIGGER %s", table, postgres.Quote(trigger.Name))})
 	}
 	return advise(&fault.Error{What: trigger.Name + " does not exist" + effect,
-		Remedy: "create the trigger, or set OUTBOX_COLUMN_ID=id if the application fills them", Shell: "outbox-relay migrate"})
+		Remedy: "create the trigger as the table's owner, or set OUTBOX_COLUMN_ID=id if the application fills them", Shell: "outbox-relay migrate"})
 }

@@ -57,7 +57,7 @@ func judgeOtherMigrations(ctx context.Context, f *facts.Set) (Result, error) {
 	deadline := time.Now().Add(facts.Patience / 3)
 	for i := 0; i < len(others) && err == nil; i++ {
 		if time.Now().After(deadline) {
-			return skip(fmt.Sprintf("there was time for only %d of %d tables; `outbox-relay migrate` checks all", i, len(others))), nil
+			return skip(fmt.Sprintf("there was time for only %d of %d tables; the table's owner can check all with `outbox-relay migrate`", i, len(others))), nil
 		}
 		err = f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
 			return findDrift(ctx, conn, f.Settings.Migrate, others[i])
@@ -77,8 +77,8 @@ func judgeUnpublishedTables(ctx context.Context, f *facts.Set) (Result, error) {
 	if len(names) == 0 {
 		return report(), err
 	}
-	return report(&fault.Error{What: "not published: " + strings.Join(names, ", "), Remedy: "their events stay pending: `outbox-relay migrate`",
-		Shell: "outbox-relay migrate"}), err
+	return report(&fault.Error{What: "not published: " + strings.Join(names, ", "),
+		Remedy: "their events stay pending until you run `outbox-relay migrate` as the table's owner", Shell: "outbox-relay migrate"}), err
 }
 
 func judgeMissingTable(tables facts.Tables, _ facts.Settings) Result {

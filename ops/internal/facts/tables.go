@@ -154,7 +154,7 @@ func explainSlowCount(err error, table outbox.Table) error {
 		return err
 	}
 	return &fault.Error{What: "counting takes longer than " + outbox.CensusSettings()["statement_timeout"],
-		Remedy: quote.Statement("VACUUM (ANALYZE) "+table.String()) + " is due", Cause: err}
+		Remedy: "as the table's owner, run " + quote.Statement("VACUUM (ANALYZE) "+table.String()), Cause: err}
 }
 
 // findLastingLocks looks twice, so that it leaves out the locks of a quick migration.

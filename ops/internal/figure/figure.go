@@ -32,13 +32,16 @@ func Coarse(n int64) int64 {
 	return (n + unit/2) / unit * unit
 }
 
-// Rows writes "1 row", "2 rows".
-func Rows(n int64) string {
+// Count writes a number with its noun, whose plural ends in s: "1 message", "2 messages".
+func Count(n int64, noun string) string {
 	if n == 1 {
-		return "1 row"
+		return "1 " + noun
 	}
-	return Grouped(n) + " rows"
+	return Grouped(n) + " " + noun + "s"
 }
+
+// Rows writes "1 row", "2 rows".
+func Rows(n int64) string { return Count(n, "row") }
 
 // RowsAre writes "1 row is", "2 rows are".
 func RowsAre(n int64) string {

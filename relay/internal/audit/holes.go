@@ -166,7 +166,7 @@ func (a *Auditor) recordHole(ctx context.Context, found provenance.Hole) error {
 		hole, err := facts.NoteHole(ctx, found)
 		if hole != nil && err == nil {
 			a.config.Report.Log.Error("the stream lacks messages that it had stored: the relay doesn't resend them by itself", "reason", hole.String(),
-				"remedy", "unless they were deleted on purpose, run `outbox-relay verify --repair`; `outbox-relay status` has the details")
+				"remedy", "unless they were deleted on purpose, run `outbox-relay verify --repair` as the table's owner; `outbox-relay status` has the details")
 			a.config.Report.Board.AskForSurvey()
 		}
 		return err

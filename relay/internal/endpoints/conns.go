@@ -242,8 +242,9 @@ func (c *Conns) ExplainStream(err error, known bool) error {
 	case known:
 		return &fault.Error{What: err.Error() + ": the checkpoint refers to this stream", Remedy: fault.StreamLostRemedy, Cause: err}
 	}
-	return &fault.Error{What: err.Error(), Remedy: "check OUTBOX_NATS_URL and OUTBOX_STREAM; then create it, or set OUTBOX_STREAM_CREATE=true", Cause: err,
-		Shell: c.Config.Sink(c.System).Stream.Command()}
+	return &fault.Error{What: err.Error(), Cause: err,
+		Remedy: "check OUTBOX_NATS_URL and OUTBOX_STREAM; then create it as a NATS administrator, or set OUTBOX_STREAM_CREATE=true",
+		Shell:  c.Config.Sink(c.System).Stream.Command()}
 }
 
 // ExplainOwner adds a remedy to sink.ErrOwner, which says that the stream belongs to another relay. Other errors are returned unchanged.
@@ -255,8 +256,9 @@ func ExplainOwner(err error) error {
 		return err
 	}
 	return &fault.Error{What: fault.Of(err).What, Cause: err,
-		Remedy: "check both URLs; if this cluster is to take over the stream, stop the other relay and run `outbox-relay adopt` here",
-		Shell:  "outbox-relay adopt"}
+		Remedy: "check both URLs; if this cluster is to take over the stream, stop the other relay " +
+			"and run `outbox-relay adopt` here, with the credentials of a NATS administrator",
+		Shell: "outbox-relay adopt"}
 }
 
 // Outbox returns the part of the configuration that package recovery needs.

@@ -46,7 +46,7 @@ func (c *Conns) ExplainReading(err error, confirmed pglogrepl.LSN) error {
 	switch {
 	case IsPermanent(err, errclass.NoPublication):
 		what = "events that were committed while the publication was missing can't be read from the slot"
-		before = "create it with `outbox-relay migrate`, then"
+		before = "create it with `outbox-relay migrate` as the table's owner, then"
 	case IsPermanent(err, errclass.Unsendable):
 		what = "Postgres can't send a row that was inserted after this LSN, so this row and everything after it can't be read from the slot (dropping it loses its events of outbox_emit)"
 		before = "set the status of delivered rows to 'published', and that of the row for which SELECT fails to 'failed'; then"

@@ -59,7 +59,7 @@ func (s Server) CheckWALLevel() error {
 	}
 	const sql = "ALTER SYSTEM SET wal_level = 'logical'"
 	return &fault.Error{What: fmt.Sprintf("wal_level is %q: the relay needs logical decoding", s.WALLevel),
-		Remedy: sql + ", then restart Postgres", SQL: sql, Cause: errclass.ErrWALLevel}
+		Remedy: "as a superuser, " + sql + ", then restart Postgres", SQL: sql, Cause: errclass.ErrWALLevel}
 }
 
 // ReportReadOnly warns if the relay's sessions override default_transaction_read_only.

@@ -69,7 +69,7 @@ var undoneFixes = []guardedFault{
 	},
 	{
 		fault{"outbox: doctor advises ALTER PUBLICATION, which misses open transactions", "outbox/publication.go",
-			"f.Table = t.migrateFault(reason, \"run `outbox-relay migrate`\")", `f.Table = t.migrateFault(reason, "run ALTER PUBLICATION")`},
+			"f.Table = t.migrateFault(reason, \"run `outbox-relay migrate` as the table's owner\")", `f.Table = t.migrateFault(reason, "run ALTER PUBLICATION")`},
 		endToEnd("TestRepairOfThePublicationMissesNoOpenTransaction"),
 	},
 	{
