@@ -43,8 +43,8 @@ WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && tra
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-ops test-page \
-	test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
+.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-ops \
+	test-page test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
 
@@ -102,6 +102,10 @@ test-kubernetes:
 ## test-examples: the examples in all their languages, and the guides for switching
 test-examples:
 	$(FULL) ./internal/test/examples
+
+## test-frameworks: the code of docs/frameworks.md, with each framework
+test-frameworks:
+	$(FULL) -run '^TestFrameworks' ./internal/test/examples
 
 ## test-ops: the operator's commands, the probes and the status page
 test-ops:

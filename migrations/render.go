@@ -95,7 +95,7 @@ var unsafeInComment = regexp.MustCompile(`[^\pL\pN _'"]`)
 
 // render returns the step as PL/pgSQL. That parses an expression only when it is reached, as step.when needs.
 func (s step) render() string {
-	sql := "\n-- If " + unsafeInComment.ReplaceAllString(s.drift, "?") + ":\n"
+	sql := "\n-- If " + unsafeInComment.ReplaceAllString(s.drift, " ") + ":\n"
 	for _, condition := range s.when {
 		sql += "if (" + condition + ") then\n"
 	}

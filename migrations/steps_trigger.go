@@ -32,8 +32,9 @@ const (
 	// outboxTriggers is a FROM clause with the outbox's triggers and their functions.
 	outboxTriggers = `pg_trigger join pg_proc on pg_proc.oid = tgfoid and tgrelid = {outbox}`
 
-	// qualifiedULID is a regular expression for a call of gen_random_ulid in any schema.
-	qualifiedULID = `(?:(?:U&)?(?:"[^"]*")+|[^[:space:]".()|=,]+)[.]gen_random_ulid[(][)]`
+	// qualifiedULID is an SQL literal with a regular expression for a call of gen_random_ulid in any schema. It has no colon, since
+	// SQLAlchemy takes a colon before a word for a parameter, even within a literal.
+	qualifiedULID = `E'(((U&)?("[^"]*")+|[^\\s".()|=,]+)[.]gen_random_ulid[(][)])'`
 
 	// wasAdopted recognizes a table that was migrated with OUTBOX_COLUMN_ variables. A trigger would
 	// overwrite its application's ids, so it gets none even if the variables are unset now.
@@ -42,7 +43,7 @@ const (
 )
 
 // isShippedTriggerFunction holds for a row of pg_proc that some release has created, in any schema.
-var isShippedTriggerFunction = isOneOf(`regexp_replace(prosrc, '`+qualifiedULID+`', 'gen_random_ulid()')`, plainTriggerBody, partitionedTriggerBody)
+var isShippedTriggerFunction = isOneOf(`regexp_replace(prosrc, `+qualifiedULID+`, 'gen_random_ulid()')`, plainTriggerBody, partitionedTriggerBody)
 
 // isShippedULID is the same for gen_random_ulid. The hashes are those of its two bodies up to schema 11.
 var isShippedULID = "(" + isOneOf("prosrc", ulidBodySince18, ulidBodyBefore18) + " or " + hasHash("prosrc",
@@ -106,7 +107,7 @@ func (t Target) triggerRefusals() []step {
 		drift: "an edited trigger function calls a function that is gone",
 		refusal: `select format('inserts fail: function %s calls %s, which does not exist', tgfoid::regprocedure, called),
         format('the function was edited, so migrate leaves it alone: make it call %s()', {'ulid'})
-    from ` + outboxTriggers + `, substring(regexp_replace(prosrc, '--.*', '', 'gn') from '` + qualifiedULID + `') as called
+    from ` + outboxTriggers + `, substring(regexp_replace(prosrc, '--.*', '', 'gn') from ` + qualifiedULID + `) as called
     where case when called not like 'U&%' and not ` + isShippedTriggerFunction + `
         then to_regprocedure(called) is null and (parse_ident(called, false))[1] <> ` + quoteLiteral(t.Schema) + ` end`,
 	}}

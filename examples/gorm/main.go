@@ -18,13 +18,14 @@ type Order struct {
 	Quantity int    `json:"quantity"`
 }
 
-// Event is a row of the outbox, as far as the application fills it.
+// Event is a row of the outbox, as far as the application fills it. `outbox-relay migrate` manages that table, so don't pass
+// Event to AutoMigrate. In case somebody does, "-:migration" keeps it from changing the columns.
 type Event struct {
-	ID            string `gorm:"default:(-)"` // of the trigger
-	AggregateType string
-	AggregateID   string
-	EventType     string
-	Payload       any `gorm:"serializer:json"`
+	ID            string `gorm:"-:migration;default:(-)"` // of the trigger
+	AggregateType string `gorm:"-:migration"`
+	AggregateID   string `gorm:"-:migration"`
+	EventType     string `gorm:"-:migration"`
+	Payload       any    `gorm:"-:migration;serializer:json"`
 }
 
 // Place writes the order and its event in one transaction, and returns the event.

@@ -12,7 +12,16 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 
 class Base(DeclarativeBase):
-    pass
+    """The application's tables. Base.metadata is Alembic's target_metadata."""
+
+
+class Unmanaged(DeclarativeBase):
+    """Tables that Alembic must not change, such as the outbox, which `outbox-relay migrate` manages."""
+
+
+def include_name(name: str | None, type_: str, parent_names: object) -> bool:
+    """Pass this to context.configure in Alembic's env.py. Otherwise Alembic drops the relay's tables from the schema public."""
+    return not (type_ == "table" and name is not None and (name in ("events", "events_migrations") or name.startswith("outbox_relay_")))
 
 
 class Order(Base):
@@ -23,7 +32,7 @@ class Order(Base):
     quantity: Mapped[int]
 
 
-class Event(Base):
+class Event(Unmanaged):
     """A row of the outbox, as far as the application fills it."""
 
     __tablename__ = "events"

@@ -31,6 +31,8 @@ interface Event {
 
 const events = new EntitySchema<Event>({
   name: 'events',
+  // `outbox-relay migrate` manages this table. Without this line, TypeORM's next migration drops the columns that aren't listed here.
+  synchronize: false,
   columns: {
     id: { type: 'text', primary: true, generated: true, insert: false },
     aggregate_type: { type: 'text' },

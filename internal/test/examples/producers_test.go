@@ -15,7 +15,6 @@ import (
 
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/test/testenv"
-	"outbox-relay/internal/test/testenv/cache"
 )
 
 // patience is the limit of every wait.
@@ -57,9 +56,7 @@ func TestORMs(t *testing.T) {
 // python returns an interpreter with the libraries that the tests use.
 func (s *shop) python() string {
 	s.Helper()
-	prefix, err := cache.CondaPackages(s.Context(), s.Logf, "python=3.13", "sqlalchemy=2", "psycopg=3", "alembic=1")
-	s.must(err)
-	return filepath.Join(prefix, "bin", "python")
+	return filepath.Join(findPython(s), "python")
 }
 
 // asWriter is the URL of a role that may place orders, and write events as outbox_writer.

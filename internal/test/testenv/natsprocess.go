@@ -32,6 +32,12 @@ func NATSCommand(tb testing.TB) string {
 	return install(tb, "nats", "github.com/nats-io/natscli/nats", "v0.5.1")
 }
 
+// SQLCCommand is the folder of the command `sqlc`, installed once into the cache, which takes some minutes.
+func SQLCCommand(tb testing.TB) string {
+	tb.Helper()
+	return install(tb, "sqlc", "github.com/sqlc-dev/sqlc/cmd/sqlc", "v1.31.1")
+}
+
 // install returns the folder of a Go program of that version.
 func install(tb testing.TB, name, pkg, version string) string {
 	tb.Helper()

@@ -1,0 +1,4 @@
+<?php
+require 'bootstrap.php';
+
+Doctrine\ORM\Tools\Console\ConsoleRunner::run(new Doctrine\ORM\Tools\Console\EntityManagerProvider\SingleManagerProvider($entityManager));

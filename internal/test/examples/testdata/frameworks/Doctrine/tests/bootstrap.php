@@ -1,0 +1,3 @@
+<?php
+require 'bootstrap.php';
+

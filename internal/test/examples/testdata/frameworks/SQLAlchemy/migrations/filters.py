@@ -1,0 +1,3 @@
+include_name = None
+
+

@@ -1,0 +1,1 @@
+exports.up = (queryInterface, Sequelize) => queryInterface.createTable('orders', { id: { type: Sequelize.INTEGER, primaryKey: true } })

@@ -1,0 +1,4 @@
+import { sequelize } from '../src/db.js'
+import '../src/events.js'
+
+await sequelize.sync({ force: true })

@@ -1,0 +1,3 @@
+import { dataSource } from '../src/db.js'
+
+await dataSource.setOptions({ dropSchema: true, synchronize: true }).initialize()
