@@ -462,7 +462,7 @@ func TestReplayChooses(t *testing.T) {
 		}
 	}
 	d.must(d.admin.Replay(t.Context(), ops.Replay{Selection: outbox.Selection{IDs: []string{"event_x", failed[0]}}, DryRun: true}))
-	d.says(d.err.take(), "event_x: there is no such row", failed[0]+" is parked: `outbox-relay retry "+failed[0]+"`")
+	d.says(d.err.take(), "event_x: there is no such row", failed[0]+" is parked: to publish it, run `outbox-relay retry "+failed[0]+"`")
 
 	for _, args := range [][]string{{}, {"--dry-run"}, {"--all", "--event-type", "x"}, {"--from", "yesterday"}, {"--run", "a b", "--all"},
 		{"--from", "2020-01-02", "--to", "2020-01-01"}, {"order"}} {

@@ -25,11 +25,13 @@ func TestOneVersionEverywhere(t *testing.T) {
 		"deploy/kubernetes/migrate.yaml":      image,
 		"deploy/kubernetes/sidecar.yaml":      image,
 		"docs/deploy.md":                      image,
-		"CHANGELOG.md":                        "# Changelog\n\n## " + version.Number + "\n",
 	} {
 		if !strings.Contains(readFile(t, file), want) {
 			t.Errorf("%s lacks %q", file, want)
 		}
+	}
+	if newest := regexp.MustCompile(`(?m)^## (\d.*)$`).FindStringSubmatch(readFile(t, "CHANGELOG.md")); newest[1] != version.Number {
+		t.Errorf("the newest version in CHANGELOG.md is %s, but the version is %s", newest[1], version.Number)
 	}
 	for _, root := range []string{"README.md", "docker-compose.yml", "deploy", "docs"} {
 		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
