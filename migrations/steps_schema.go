@@ -10,8 +10,8 @@ func (t Target) createSchemaStep() step {
 	return step{drift: describeMissing("schema", t.home()), when: []string{lacksSchema}, fix: `create schema {schema};`}
 }
 
-// missingSchemaRefusal lets only the publication's first outbox have a new schema, and only the built-in table. In any other
-// case, a missing schema is more likely a typo in OUTBOX_TABLE, which must not build a second outbox.
+// missingSchemaRefusal refuses a missing schema, unless the table is the built-in one and the publication has no outbox yet.
+// In any other case, a missing schema is more likely a typo in OUTBOX_TABLE, which must not build a second outbox.
 func (t Target) missingSchemaRefusal() step {
 	fault := quoteLiteral("schema " + postgres.Name(t.Schema) + " does not exist")
 	refusal := `select ` + fault + `, format('check OUTBOX_TABLE, since the publication already has the outbox %s; '

@@ -175,7 +175,7 @@ func (a Admin) explainByCatalog(ctx context.Context, conn *pgx.Conn, err error) 
 	if postgres.IsDenied(err) {
 		missing, _, asked := a.Table.MissingGrants(ctx, conn, outbox.Uses{Retries: !a.onlyReads})
 		if asked == nil && len(missing) > 0 {
-			return fmt.Errorf("%w: run this command as the table's owner, with that role in OUTBOX_POSTGRES_URL; or the owner can allow it to this role: %s",
+			return fmt.Errorf("%w: run this command as the table's owner, with that role in OUTBOX_POSTGRES_URL; or have the owner grant this role the privileges: %s",
 				err, quote.Statement(strings.Join(missing, "; ")))
 		}
 	}

@@ -36,7 +36,7 @@ func (s *Server) readyz(w http.ResponseWriter, r *http.Request) {
 	at := s.Relay.Status()
 	ready := at.State == relay.Streaming || at.State == relay.Backfilling || at.State == relay.Standby
 	ready = ready && at.Stalled == "" && at.Trouble.Why == ""
-	if !ready && at.State == relay.Streaming { // scripts wait for that word, whatever the status code is
+	if !ready && at.State == relay.Streaming { // scripts look for "streaming" in the body, and ignore the status code
 		at.State = "blocked"
 	}
 	answer(w, ready, described(at))

@@ -404,6 +404,6 @@ func TestPageNamesARefusedLogin(t *testing.T) {
 	b.open("http://" + s.addr + "/")
 	nats.RestartWith(func(o *server.Options) { o.NoAuthUser = "" })
 	b.says("advice", `^Correct the relay's login`)
-	b.says("cause", `can't log in to NATS`)
+	b.says("cause", `can't connect to NATS`)
 	b.says("state", `^Publishing interrupted`)
 }

@@ -34,7 +34,7 @@ type Tracing struct {
 	template string // OUTBOX_SUBJECT, an attribute of the spans
 
 	log *slog.Logger
-	// hasWarnedOfParent is set once the log has the warning about a traceparent that is not a trace.
+	// hasWarnedOfParent is set once the log has the warning about an invalid traceparent.
 	hasWarnedOfParent atomic.Bool
 }
 
@@ -76,7 +76,7 @@ func (t *Tracing) Done(done relay.Done) {
 	ctx := propagation.TraceContext{}.Extract(context.Background(), headers)
 	if !trace.SpanContextFromContext(ctx).IsValid() {
 		if headers["traceparent"] != "" && t.hasWarnedOfParent.CompareAndSwap(false, true) {
-			t.log.Warn("an event gets no span, since its traceparent is not a trace; later such events are not logged", "id", string(done.Event.ID),
+			t.log.Warn("an event gets no span, since its traceparent header is invalid; later such events are not logged", "id", string(done.Event.ID),
 				"remedy", "in the application, write traceparent as one string, such as 00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01. "+
 					"Go's http.Header and nats.Header give a list instead")
 		}

@@ -89,7 +89,7 @@ func (t Table) checkID(c catalog) error {
 	case !c.facts[t.Columns.Name("id")].notNull:
 		sql := fmt.Sprintf("ALTER TABLE %s ALTER COLUMN %s SET NOT NULL", t, id)
 		return &fault.Error{What: fmt.Sprintf("the id column %s of table %s allows NULL", id, t),
-			Remedy: "name another in OUTBOX_COLUMN_ID, or, as the table's owner (inserts wait while Postgres checks all rows), " + sql, SQL: sql}
+			Remedy: "name another in OUTBOX_COLUMN_ID, or, if inserts can wait while Postgres checks all rows, have the table's owner run " + sql, SQL: sql}
 	case t.Layout.unindexed && t.Mode != Keep:
 		sql := fmt.Sprintf("%s%s (%s)", postgres.CreateIndex(t.Layout.Partitioned), t, id)
 		return &fault.Error{What: fmt.Sprintf("no index of table %s begins with the id column %s: each event would read the whole table", t, id),

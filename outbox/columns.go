@@ -47,7 +47,7 @@ func remedy(c event.Columns, missing []string) string {
 	case c.AsIs:
 		return "correct OUTBOX_PAYLOAD_COLUMNS; " + constantHint
 	case c.Names != nil:
-		return "run `outbox-relay migrate` as the table's owner, which adds it"
+		return "as the table's owner, run `outbox-relay migrate`, which adds it"
 	}
 	return "as the table's owner, add it, or restore its name; " + initHint
 }

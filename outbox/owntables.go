@@ -72,7 +72,7 @@ func (t Table) CheckOwnTables(ctx context.Context, conn *pgx.Conn) error {
 		return fmt.Errorf("look for the objects that migrate creates for %s: %w", t, err)
 	case absent != nil:
 		return &fault.Error{What: fmt.Sprintf("table %s does not exist", *absent),
-			Remedy: "run `outbox-relay migrate` as the table's owner", Shell: "outbox-relay migrate"}
+			Remedy: "run `outbox-relay migrate` as the owner of the outbox", Shell: "outbox-relay migrate"}
 	case older != nil:
 		return &fault.Error{What: *older + " was made by an earlier release",
 			Remedy: "run `outbox-relay migrate` from this release, as the table's owner", Shell: "outbox-relay migrate"}

@@ -164,7 +164,8 @@ func (t Table) judgePublication(p publicationFacts) PublicationFaults {
 	if p.filter {
 		sql := fmt.Sprintf("ALTER PUBLICATION %s DROP TABLE %s", t.publication(), t)
 		f.Filter = t.publicationFault("has a row filter on "+t.String(), "events that the filter leaves out would be skipped: check OUTBOX_PUBLICATION; "+
-			"if only the relay uses it, and consumers may see all rows, remove it as the table's owner: run `outbox-relay migrate` after "+quote.Statement(sql), "")
+			"if only the relay uses it, and consumers may see all rows, remove the filter: as the owner of the publication and the table, run "+
+			quote.Statement(sql)+", and then `outbox-relay migrate`", "")
 	}
 	if len(p.unlogged) > 0 {
 		sql := "ALTER TABLE " + strings.Join(p.unlogged, " SET LOGGED; ALTER TABLE ") + " SET LOGGED"
@@ -249,7 +250,7 @@ func (t Table) columnsFault(p publicationFacts) error {
 		have.Columns[column] = true
 	}
 	if missing := have.Lacks(t.Columns.Required()); len(missing) > 0 {
-		return t.migrateFault("does not list column "+strings.Join(missing, ", "), "run `outbox-relay migrate` as the table's owner, which extends the list")
+		return t.migrateFault("does not list column "+strings.Join(missing, ", "), "as the table's owner, run `outbox-relay migrate`, which extends the list")
 	}
 	// A column that the message can do without may have been renamed: then the list has a name that no
 	// event knows, and not the new one. The message would silently lack its value.

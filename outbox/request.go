@@ -17,7 +17,7 @@ func (t Table) ReadProof(ctx context.Context, conn *pgx.Conn) (event.Proof, erro
 	err := postgres.ConfirmFailure(postgres.IsTableOutOfReach, func() error { return readProofs(ctx, conn, []Table{t}, layouts) })
 	if err == nil && layouts[0].Proof.Secret == nil {
 		err = &fault.Error{What: fmt.Sprintf("table %s has no row, so requests can't be verified", t.Own("outbox_relay_secret")),
-			Remedy: "run `outbox-relay migrate` as the table's owner, which creates a secret", Shell: "outbox-relay migrate"}
+			Remedy: "as the table's owner, run `outbox-relay migrate`, which creates a secret", Shell: "outbox-relay migrate"}
 	}
 	return layouts[0].Proof, err
 }

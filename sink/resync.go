@@ -533,7 +533,7 @@ func (c *Client) publishes() {
 func explainDisconnect(err, last error) *fault.Error {
 	both := fmt.Errorf("%w (%w)", err, last)
 	if fix := remedy(last); fix != "" { // NATS is running, so the lost connection is only a consequence
-		return &fault.Error{What: "can't log in to NATS: " + last.Error(), Remedy: fix, Cause: both}
+		return &fault.Error{What: "can't connect to NATS: " + last.Error(), Remedy: fix, Cause: both}
 	}
 	return &fault.Error{What: "can't reach NATS: " + last.Error(), Cause: both,
 		Remedy: adviseUnreached(last) + "; publishing then resumes by itself, and no event is lost"}

@@ -256,8 +256,8 @@ func (c StreamConfig) remedyOwner(system, slot string) string {
 	case system == c.SystemID:
 		return "set " + c.Own + "; or, on both relays, " + route.SetAny
 	}
-	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces its database, "+
-		"these steps need a NATS administrator: after a restore, run `outbox-relay adopt`; "+
+	return fmt.Sprintf("if that relay is in use, set %s; or, on both relays, %s. If this database replaces that relay's, "+
+		"do one of these as a NATS administrator: after a restore, run `outbox-relay adopt`; "+
 		"if nobody needs the old messages or consumers, as in development, you can delete the stream; "+
 		"otherwise, though pending rows can then repeat, hand it to this relay, with its messages and consumers: %s",
 		c.Own, route.SetAny, c.OwnCommand())

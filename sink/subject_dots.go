@@ -20,7 +20,7 @@ func (c *Client) noteEncodedDot(b *builder) {
 func adviseOnDots(template []Token, dotted *Token) string {
 	const guide = "docs/producing.md#subjects-with-dots"
 	if dotted != &template[len(template)-1] {
-		return "let consumers filter by this subject, or write " + dotted.Column + " without dots: only the last value of a subject can keep them; see " + guide
+		return "use this subject in consumers' filters, or write " + dotted.Column + " without dots: only the last value of a subject can keep them; see " + guide
 	}
 	var parts []string
 	for _, token := range template[:len(template)-1] {
@@ -31,6 +31,6 @@ func adviseOnDots(template []Token, dotted *Token) string {
 		}
 	}
 	keepingDots := strings.Join(append(parts, "{"+dotted.Column+">}"), ".")
-	return "let consumers filter by this subject; or keep the dots with OUTBOX_SUBJECT=" + quote.Shell(keepingDots) +
+	return "use this subject in consumers' filters; or keep the dots with OUTBOX_SUBJECT=" + quote.Shell(keepingDots) +
 		", but first prepare the stream and its consumers as in " + guide
 }

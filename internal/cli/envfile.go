@@ -40,7 +40,7 @@ const initHasFailed = "if init was to write this file, it has failed: fix its er
 func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err error) {
 	source := "--" + envFileFlag
 	paths := invocation.EnvFiles()
-	if path := findEnvFileOfVariable(); len(paths) == 0 && strings.TrimSpace(path) != "" {
+	if path := unquoteEnvFileVariable(); len(paths) == 0 && strings.TrimSpace(path) != "" {
 		source = config.EnvFileVariable
 		paths = []string{path}
 	}
@@ -65,8 +65,8 @@ func loadEnvFiles(warnings io.Writer, mayBeEmpty bool) (emptyPaths []string, err
 	return emptyPaths, nil
 }
 
-// findEnvFileOfVariable returns the path in OUTBOX_ENV_FILE. It removes enclosing quotes, unless a file has them in its name.
-func findEnvFileOfVariable() string {
+// unquoteEnvFileVariable removes enclosing quotes from OUTBOX_ENV_FILE, unless a file has them in its name. It returns the path.
+func unquoteEnvFileVariable() string {
 	path := os.Getenv(config.EnvFileVariable)
 	inner, isEnclosed := config.Unquote(path)
 	if _, err := os.Stat(path); isEnclosed && err != nil {

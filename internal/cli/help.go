@@ -48,7 +48,7 @@ func formatOverview(root *cobra.Command) string {
 	b.WriteString("Set OUTBOX_POSTGRES_URL and OUTBOX_NATS_URL, in the environment or in FILE.\n")
 	for _, group := range root.Groups() {
 		if group.ID == aboutGroup {
-			b.WriteString("More: help COMMAND (its flags), help variables, version, completion\n")
+			b.WriteString("Other commands: version, completion, help COMMAND, help variables\n")
 			continue
 		}
 		fmt.Fprintf(&b, "%s:\n", group.Title)

@@ -85,8 +85,8 @@ func proposeConfig(ctx context.Context, user detect.User, std streams) error {
 		fmt.Fprintf(&report, "%s=%s\n    %s\n", s.Variable, value, quote.Line(s.Reason))
 	}
 	if len(misread) > 0 {
-		proposal.Warnings = append(proposal.Warnings, "`docker run --env-file` and `kubectl --from-env-file` would take the quotes of "+
-			strings.Join(misread, ", ")+" for a part of the value. In a container, "+config.MountRemedy)
+		proposal.Warnings = append(proposal.Warnings, "`docker run --env-file` and `kubectl create configmap --from-env-file` would keep the quotes in "+
+			strings.Join(misread, ", ")+" as part of the value. In a container, "+config.MountRemedy)
 	}
 	if len(cfg.Ignored) > 0 {
 		fmt.Fprintf(&report, "\nLeft out, since OUTBOX_STREAM_MODE=any ignores them: %s\n", strings.Join(cfg.Ignored, ", "))

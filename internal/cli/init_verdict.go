@@ -10,8 +10,8 @@ import (
 
 // formatInstallSteps returns the end of the report. Its commands don't carry --env-file: they need the new file, not the one that init has read.
 func formatInstallSteps(guide string) string {
-	return ` these variables saved as outbox.env, run this as the database's owner.
-Use your own name and URL for the role relay (see ` + guide + `):
+	return ` save these variables as outbox.env. Then run this, with the URL of the database's owner for migrate.
+Replace relay, HOST and DATABASE with your relay's role and its database (see ` + guide + `):
 
     export OUTBOX_ENV_FILE="$PWD/outbox.env"
     outbox-relay migrate --grant-relay relay && OUTBOX_POSTGRES_URL=postgres://relay@HOST/DATABASE outbox-relay doctor
@@ -21,7 +21,7 @@ Use your own name and URL for the role relay (see ` + guide + `):
 // formatVerdict returns the end of init's report: what can spoil the switch, one verdict, and the next step.
 func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
 	if !proposal.AsIs { // the relay's own table has no poller to compare with
-		return "\nNext, with" + formatInstallSteps("docs/deploy.md")
+		return "\nNext," + formatInstallSteps("docs/deploy.md")
 	}
 	installSteps := formatInstallSteps("docs/switching.md")
 	var text strings.Builder
@@ -41,9 +41,9 @@ func formatVerdict(proposal detect.Proposal, c detect.Comparison) string {
 		text.WriteString("Don't just stop the poller and start the relay: follow the steps above, for a poller that marks no row.\n")
 	}
 	if next == "" {
-		return text.String() + "Next, with" + installSteps
+		return text.String() + "Next," + installSteps
 	}
-	return text.String() + "Next: " + quote.Line(next) + ".\nIf these messages will do, and with" + installSteps
+	return text.String() + "Next: " + quote.Line(next) + ".\nIf these messages will do," + installSteps
 }
 
 // judgeComparison returns the verdict, and the step that comes before migrate; empty if there is none.

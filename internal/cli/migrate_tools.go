@@ -29,9 +29,9 @@ func adviseOnSchemaTools(ctx context.Context, conn *pgx.Conn, table outbox.Table
 	tool := neighbours.Tool
 	switch {
 	case tool != nil && (neighbours.ShareSchema || tool.ReadsAllSchemas):
-		remedy := "before its next migration, exclude " + excluded
-		if tool.Setting != "" {
-			remedy += " with its setting " + tool.Setting
+		remedy := "before its next migration, exclude " + excluded + " with its setting " + tool.Setting
+		if tool.Setting == "" {
+			remedy = "it has no setting that excludes " + excluded + ", so check which of its commands are safe before you run one"
 		}
 		log.Warn("your schema tool can drop the relay's tables, or fail because of them", "tool", tool.Name, "remedy", remedy+"; see "+guide)
 	case neighbours.ShareSchema || table.OwnSchema != "":

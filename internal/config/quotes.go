@@ -12,11 +12,11 @@ import (
 	"github.com/hashicorp/go-envparse"
 )
 
-// MountRemedy is for a value whose quotes can't be told from its text.
+// MountRemedy is for a value that is valid both with and without its quotes.
 const MountRemedy = "mount the env file, and set " + EnvFileVariable + " to its path"
 
-// RemoveRefusedQuotes removes the enclosing quotes from each variable of the environment that Load refuses with them. A value
-// that is valid with its quotes, such as a password, keeps them.
+// RemoveRefusedQuotes unquotes each variable of the environment that is invalid while it is quoted. A value that is valid
+// with its quotes, such as a password, keeps them.
 func RemoveRefusedQuotes() {
 	enclosed := map[string]string{}
 	for _, v := range Variables() {
@@ -64,12 +64,12 @@ func Unquote(value string) (inner string, isEnclosed bool) {
 	return parsed["VALUE"], err == nil
 }
 
-// KeepsQuotes reports whether a variable of the environment would be misread if it came in this written form: whether
-// RemoveRefusedQuotes would leave its quotes.
-func KeepsQuotes(variable, written string) bool {
+// KeepsQuotes reports whether the quoted value is valid as it is, so that RemoveRefusedQuotes would leave its quotes.
+// The variable must be set in the environment.
+func KeepsQuotes(variable, quoted string) bool {
 	value := os.Getenv(variable)
 	defer func() { _ = os.Setenv(variable, value) }() // the name is valid
-	_ = os.Setenv(variable, written)
+	_ = os.Setenv(variable, quoted)
 	return !slices.Contains(listRefusedVariables(), variable)
 }
 

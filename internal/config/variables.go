@@ -85,5 +85,5 @@ func suggestion(name string, known []Variable) string {
 	if nearest := findWithin(typed, names, 1+min(1, len(typed)/8)); nearest != "" {
 		return "a typing error? did you mean " + prefix + "_" + nearest
 	}
-	return "if it is your application's, give the relay an env file of its own, without it; otherwise see `outbox-relay help variables`"
+	return "if this variable is your application's, give the relay its own env file; otherwise see `outbox-relay help variables`"
 }

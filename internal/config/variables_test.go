@@ -60,7 +60,7 @@ func TestUnknown(t *testing.T) {
 	for _, err := range found {
 		got = append(got, err.Error())
 	}
-	const none = " is not known: if it is your application's, give the relay an env file of its own, without it; otherwise see `outbox-relay help variables`"
+	const none = " is not known: if this variable is your application's, give the relay its own env file; otherwise see `outbox-relay help variables`"
 	const near = " is not known: a typing error? did you mean OUTBOX_"
 	equal(t, "faults", strings.Join(got, "\n"), strings.Join([]string{
 		"OUTBOX_" + none,

@@ -75,5 +75,5 @@ func FindDumpRoles(ctx context.Context, conn *pgx.Conn, t outbox.Table) ([]*faul
 	sql := strings.Join(grants, "; ")
 	return []*fault.Error{{What: fmt.Sprintf("pg_dump fails for %s, which can read the application's tables but not the relay's", strings.Join(names, ", ")),
 		Remedy: "if such a role makes backups, pass " + exclusion +
-			"; or, if it may read the secret that signs events, as the table's owner, " + quote.Statement(sql)}}, nil
+			"; or, if it may read the secret that signs events, have the table's owner run " + quote.Statement(sql)}}, nil
 }

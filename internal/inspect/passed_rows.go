@@ -307,6 +307,7 @@ func describePassedRows(ctx context.Context, conn postgres.Queryer, rows pending
 		dismissal = "delete those that need no event"
 	}
 	return &fault.Error{What: fmt.Sprintf("in table %s, %s pending although the relay has passed %s: %s", t, count, them, cause),
-		Remedy: fmt.Sprintf("%s; %s; %s, also any that consumers have had, run as the table's owner: `outbox-relay replay --yes --id %s`", prevention, dismissal, publish, chosen),
-		Shell:  "outbox-relay replay --id " + chosen}, nil
+		Remedy: fmt.Sprintf("%s; %s; %s, run this as the table's owner (consumers may get some twice): `outbox-relay replay --yes --id %s`",
+			prevention, dismissal, publish, chosen),
+		Shell: "outbox-relay replay --id " + chosen}, nil
 }

@@ -98,7 +98,7 @@ func WhereSlot(parameter string, conditions ...string) string {
 }
 
 // PublishedOutboxes returns a query for the tables of a publication whose schemas have the relay's tables. publication is an
-// expression for its name. The column name is quoted for SQL, and schema is not.
+// expression for its name. The query has two columns: name, which is quoted for SQL, and schema, which is not.
 func PublishedOutboxes(publication string) string {
 	return `select pg_catalog.format('%I.%I', nspname, outbox.relname) as name, nspname as schema
         from pg_catalog.pg_publication as p join pg_catalog.pg_publication_rel as membership on prpubid = p.oid

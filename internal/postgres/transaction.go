@@ -75,5 +75,5 @@ func (t OpenTransaction) AdviseEnding() string {
 		return fmt.Sprintf("let its transaction manager finish it; if that is gone, as a superuser in that database, COMMIT PREPARED %s or ROLLBACK PREPARED %[1]s",
 			quote.Literal(t.GID))
 	}
-	return fmt.Sprintf("wait for it, or let the application end it; to roll back its work, as a superuser or its own role, SELECT pg_terminate_backend(%d)", t.PID)
+	return fmt.Sprintf("wait for it, or let the application end it; to roll back its work, have a superuser run SELECT pg_terminate_backend(%d)", t.PID)
 }

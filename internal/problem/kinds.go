@@ -162,7 +162,7 @@ var (
 		Remedy: "run `outbox-relay migrate` as the table's owner"})
 	TableMissing = declare(Kind{Name: "table_missing", Effect: DelaysTable, Check: "other_tables",
 		Message: "a table of OUTBOX_TABLE is missing: the others continue", Ended: "no table of OUTBOX_TABLE is missing any more",
-		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate` as the table's owner"})
+		Remedy: "take it out of OUTBOX_TABLE, or give it its name back, or create it with `outbox-relay migrate` as the database's owner"})
 	TableTakenOut = declare(Kind{Name: "table_taken_out", Effect: DelaysTable,
 		Message: "a table was taken out of OUTBOX_TABLE, and has pending rows", Ended: "no more pending rows in tables that were taken out",
 		Remedy: "to publish them, put the table back into OUTBOX_TABLE, and with OUTBOX_BACKFILL=false replay them; " +

@@ -381,7 +381,7 @@ function showParked(list) {
   noteParked(list);
 }
 
-const whyNoRetry = () => (hasToken ? "The relay's role may not retry, so this page can't." : "Read-only: without OUTBOX_HTTP_TOKEN, this page changes nothing.");
+const whyNoRetry = () => (hasToken ? "This page can't retry, since the relay's Postgres role lacks the privileges." : "Read-only: without OUTBOX_HTTP_TOKEN, this page changes nothing.");
 
 function noteParked(list) {
   const total = `${list.exact ? "" : "at least "}${count(list.failed)}`;

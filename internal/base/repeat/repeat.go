@@ -145,8 +145,8 @@ func (c *Cause) tellEnd(message string, attrs []any) {
 	c.log.Info(message, attrs...)
 }
 
-// Polls is the count of a cause from First. Such a cause is one lasting state, so the number only says how often the relay has
-// checked it. JSON has it, and a log for people can leave it out.
+// Polls is the count in the log for a Cause that was made with First. Such a cause is one lasting state, so the number only says
+// how often the relay has checked it. JSON has it, and a log for people can leave it out.
 type Polls int
 
 // countAttr returns the value of the attribute count. c.mu is held.

@@ -2,6 +2,7 @@ package detect
 
 import (
 	"context"
+	"strings"
 
 	"outbox-relay/internal/inspect"
 )
@@ -19,7 +20,7 @@ func (s *survey) proposeBuiltIn(ctx context.Context) error {
 	if err := s.avoidTakenStreams(ctx); err != nil || s.valueOf(TableVariable) == builtInWithOwnSchema {
 		return err
 	}
-	neighbours, err := inspect.FindNeighbours(ctx, s.conn, "public", "events")
+	neighbours, err := inspect.FindNeighbours(ctx, s.conn, "public", strings.TrimPrefix(s.valueOf(TableVariable), "public."))
 	if neighbours.ShareSchema {
 		s.warn("the built-in table would share the schema public with your tables, where a schema tool can drop it. "+
 			"If you use one, run init again with --table %s; see docs/frameworks.md", builtInWithOwnSchema)

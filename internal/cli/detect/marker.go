@@ -261,7 +261,7 @@ func (s *survey) chooseStates(status *column, tallies []tally) {
 	}
 	unused := filter(tallies, func(t tally) bool { return t.Rows == 0 && !slices.Contains(listed, t.Value) })
 	if len(unused) > 0 && !s.isOpen(pendingVariable, publishedVariable) {
-		s.warn("%s can also be %s, which no row has yet. The relay doesn't publish a row with such a value, and reports it. "+
+		s.warn("%s can also be %s, which no row has yet. The relay reports such a row instead of publishing it. "+
 			"If the application will write one, add it to %s, %s or %s", status.SQL, quote.Cut(joinValues(unused)), pendingVariable, publishedVariable, ignoredVariable)
 	}
 }

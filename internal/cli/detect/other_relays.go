@@ -15,7 +15,8 @@ import (
 	"outbox-relay/sink"
 )
 
-// findDefaultSubject returns the template that the relay uses without OUTBOX_SUBJECT: it has the types that the table has.
+// findDefaultSubject returns the template that the relay uses without OUTBOX_SUBJECT. It has aggregate_type and event_type
+// only if the table has them.
 func (s *survey) findDefaultSubject() string {
 	template := "events"
 	if s.table == nil || s.columnOf(aggregateTypeVariable) != nil {
@@ -57,7 +58,7 @@ func (s *survey) avoidTakenStreams(context.Context) error {
 			s.replaceUnlessGiven(streamVariable, ownName, taken)
 		}
 		overlaps := slices.ContainsFunc(st.Config.Subjects, func(theirs string) bool { return route.Overlaps(theirs, pattern) })
-		if overlaps && pattern != ">" { // a column's subjects are not known
+		if overlaps && pattern != ">" { // subjects that come from a column can't be predicted
 			s.replaceUnlessGiven(subjectVariable, ownTemplate, taken+", and has the subjects "+strings.Join(st.Config.Subjects, ", "))
 		}
 	}

@@ -64,7 +64,7 @@ func CheckSupply(ctx context.Context, conn postgres.Queryer, t outbox.Table) err
 	found := &fault.Error{What: fmt.Sprintf("table %s has no partition for %s: %s", t, rows, harm),
 		Remedy: "add partitions ahead of time, and first on any Postgres subscriber. Adding one blocks inserts while Postgres scans the default partition. "}
 	size := choosePeriod(l.measurePartition())
-	// Postgres refuses a partition for a time of which the default partition has rows. The function skips such periods.
+	// Postgres refuses a partition for a period that has rows in the default partition. outbox_relay_add_partitions skips such periods.
 	mayHaveRows := l.defaultPartition != "" && !from.After(l.now)
 	if from.After(allTime.from) && !size.beginsAt(from) && !mayHaveRows {
 		found.Remedy += "As the table's owner, begin the next partition where your last one ends, at " + from.UTC().Format(time.RFC3339) +

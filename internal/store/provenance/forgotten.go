@@ -37,7 +37,7 @@ func CheckForgottenVariables(ctx context.Context, conn *pgx.Conn, t outbox.Table
 	}
 	for _, relay := range ListRelays(ctx, conn) {
 		f := &fault.Error{
-			What: fmt.Sprintf("this command has the default OUTBOX_TABLE, but the database has a relay's checkpoint for %s (slot %s)",
+			What: fmt.Sprintf("OUTBOX_TABLE has its default, but the database has a relay's checkpoint for %s (slot %s)",
 				cmp.Or(relay.Table, "another table"), relay.Slot),
 			Remedy: "check OUTBOX_POSTGRES_URL; if you mean that relay, " + fault.NameEnvFile +
 				"; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION"}
@@ -62,7 +62,7 @@ func checkPublishedOutbox(ctx context.Context, conn *pgx.Conn, t outbox.Table) e
 		return nil
 	}
 	return &fault.Error{
-		What:   fmt.Sprintf("this command has the default OUTBOX_TABLE, but the installed outbox is %s", other),
+		What:   fmt.Sprintf("OUTBOX_TABLE has its default, but the installed outbox is %s", other),
 		Remedy: "set OUTBOX_TABLE=" + quote.Shell(other) + ", or " + fault.NameEnvFile + "; for an additional outbox, set OUTBOX_TABLE, OUTBOX_SLOT and OUTBOX_PUBLICATION",
 	}
 }

@@ -107,7 +107,7 @@ func TestInitWarnsOfAValueThatContainersMisread(t *testing.T) {
 	b.exec(`create type state as enum ('to do', 'sent', 'on_hold');
 		create table outbox (id serial primary key, event_type text not null, payload jsonb not null, status state not null default 'to do')`)
 	file, report := b.proposeVariables("OUTBOX_SLOT=" + b.slot())
-	requireWords(t, report, "would take the quotes of OUTBOX_STATUS_PENDING for", "set OUTBOX_ENV_FILE", "can also be on_hold, which no row has yet")
+	requireWords(t, report, "would keep the quotes in OUTBOX_STATUS_PENDING as", "set OUTBOX_ENV_FILE", "can also be on_hold, which no row has yet")
 
 	path := t.TempDir() + "/outbox.env"
 	b.must(os.WriteFile(path, []byte(file), 0o600))

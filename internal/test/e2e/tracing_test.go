@@ -276,7 +276,7 @@ func TestTraceparentInAnySpelling(t *testing.T) {
 	receiver := newReceiver(t, nil)
 	maps.Copy(b.env, map[string]string{"OTEL_EXPORTER_OTLP_ENDPOINT": receiver.URL, "OTEL_TRACES_EXPORTER": "console, OTLP", "OTEL_BSP_SCHEDULE_DELAY": "50"})
 	r := b.streaming()
-	const warning = "traceparent is not a trace"
+	const warning = "traceparent header is invalid"
 	const parent = `"00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"`
 	ids := []string{b.traced(`{"traceparent": null}`, "x"), b.traced(`{"traceparent": ""}`, "x"), b.traced(`{"x": "traceparent"}`, "x"),
 		b.traced(`{"Traceparent": `+parent+`, "TraceState": "vendor=1"}`, "x")}

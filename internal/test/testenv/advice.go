@@ -23,8 +23,8 @@ var restrictedCommands = []struct{ command, runner *regexp.Regexp }{
 	},
 }
 
-// FindUnnamedRole checks advice that has a command which the relay's own variables can't run. It describes the fault if the advice
-// doesn't say who must run that command, and otherwise returns an empty string.
+// FindUnnamedRole checks advice that has a command which is denied to the relay's role or NATS user. It describes the fault if the
+// advice doesn't say who must run that command, and otherwise returns an empty string.
 func FindUnnamedRole(advice string) string {
 	for _, restricted := range restrictedCommands {
 		if command := restricted.command.FindString(advice); command != "" && !restricted.runner.MatchString(advice) {

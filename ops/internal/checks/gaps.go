@@ -40,7 +40,7 @@ func pickRecord(f *facts.Set) facts.Fact[*provenance.Record] { return f.Record }
 func judgeRecordedGaps(record *provenance.Record, s facts.Settings) Result {
 	afterLoss := problem.StreamGap.Remedy
 	afterHole := "publish them again with `outbox-relay verify --repair` as the table's owner"
-	afterMiss := "publish them with `outbox-relay verify --repair --all` as the table's owner, " +
+	afterMiss := "as the table's owner, publish them with `outbox-relay verify --repair --all`, " +
 		"which also repeats events that have left the stream; or " + replayAndAccept
 	if s.UsesAnyStream() { // verify can't compare
 		afterLoss = replayAndAccept

@@ -125,7 +125,7 @@ func judgeTrigger(trigger outbox.Trigger, s facts.Settings) Result {
 	case trigger.Unqualified:
 		return advise(&fault.Error{
 			What:   trigger.Function + " calls gen_random_ulid() without its schema: inserts fail in a session whose search_path lacks the schema",
-			Remedy: "as the table's owner, write the schema in front of the call, or give the function a search_path, which costs each insert a little:",
+			Remedy: "as the owner of the function, write the schema in front of the call, or give the function a search_path, which costs each insert a little:",
 			SQL:    fmt.Sprintf("ALTER FUNCTION %s SET search_path = %s, pg_temp", trigger.Function, postgres.Quote(table.Schema))})
 	case trigger.Enabled:
 		return pass("%s fills the columns of a new row", trigger.Name)

@@ -28,7 +28,7 @@ const orTurnOff = "; if you need no spans from the relay, set OTEL_TRACES_EXPORT
 
 // Check reports whether the variables ask for spans. If the relay can't export them that way, the error is a *fault.Error.
 //
-// Unlike the specification, the relay has no exporter by default. It uses one only if a variable names it, or an endpoint.
+// Unlike the specification, the relay has no exporter by default. It exports only if OTEL_TRACES_EXPORTER or an endpoint is set.
 func Check(ctx context.Context) (isWanted bool, err error) {
 	endpoint := os.Getenv("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT") + os.Getenv("OTEL_EXPORTER_OTLP_ENDPOINT")
 	exporters := strings.Fields(strings.ReplaceAll(readEnum("OTEL_TRACES_EXPORTER"), ",", " "))
@@ -66,7 +66,7 @@ func checkFiles() error {
 				return &fault.Error{What: prefix + name + " names a pipe, which could block the relay", Remedy: "name a regular file" + orTurnOff}
 			}
 			if smallfile.IsTooLarge(path) {
-				return &fault.Error{What: prefix + name + " names a file that cannot be read", Remedy: smallfile.ErrTooLarge.Error() + orTurnOff,
+				return &fault.Error{What: prefix + name + " names a file that is too large for a certificate or key", Remedy: "check the path" + orTurnOff,
 					Cause: smallfile.ErrTooLarge}
 			}
 		}

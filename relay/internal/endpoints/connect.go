@@ -138,7 +138,7 @@ func describeAttempts(err error) string {
 	if !isConnectError {
 		return fault.Text(err)
 	}
-	refusals, outages := errclass.SortAttempts(connect)
+	refusals, outages := errclass.SplitAttempts(connect)
 	if len(refusals) == 0 {
 		return fault.Text(err)
 	}

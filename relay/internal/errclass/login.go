@@ -14,9 +14,9 @@ func listAttempts(connect *pgconn.ConnectError) []error {
 	return []error{connect.Unwrap()}
 }
 
-// SortAttempts returns the attempts that have failed at the login, and those that found no server ready for one. It leaves out
+// SplitAttempts returns the attempts that have failed at the login, and those that found no server ready for one. It leaves out
 // the attempts that the driver has given up by itself, as for lack of TLS.
-func SortAttempts(connect *pgconn.ConnectError) (refusals, outages []error) {
+func SplitAttempts(connect *pgconn.ConnectError) (refusals, outages []error) {
 	for _, attempt := range listAttempts(connect) {
 		switch {
 		case isLoginUnsupported(attempt), has[*pgconn.PgError](attempt) && !Of(attempt).Is(Transient):
