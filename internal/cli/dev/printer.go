@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
+	"fmt"
 	"io"
 	"log/slog"
 	"slices"
@@ -103,7 +104,7 @@ func (p *Printer) format(l line) string {
 	case "parked":
 		text = strings.TrimLeft(l.Subject+"  "+l.ID+": "+l.Message, " ")
 	}
-	return l.Time.Format("15:04:05.000 ") + (l.Type + "   ")[:8] + quote.Line(text) + "\n"
+	return fmt.Sprintf("%s %-7s %s\n", l.Time.Format("15:04:05.000"), l.Type, quote.Line(text))
 }
 
 func (l line) formatJSON() string {

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"fmt"
 	"strings"
 	"testing"
 
@@ -45,18 +46,24 @@ func TestDevNotesAnEncodedDotOnce(t *testing.T) {
 	testenv.Full(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	l := setupEmptyDatabase(t)
-	dev := testenv.StartRelay(t, l.with("NATS_USER=", "NATS_PASSWORD=", "LOG_LEVEL=info", "TABLE=outbox.events"), "dev", "--json")
-	for starts := 1; starts <= 2; starts++ {
-		testenv.Eventually(t, "dev to be ready", func() bool { return strings.Count(dev.Logs(), `"type":"ready"`) >= starts })
-		dev.WaitLog(l.text(strings.Replace(insertDotted, "events", "outbox.events", 1), "order", "order.created"))
-		dev.WaitLog(`"type":"note"`)
-		if starts == 1 {
-			l.exec(`drop schema outbox cascade`)
-		}
-	}
-	requireLeaves(t, dev)
-	if said := dev.Logs(); strings.Count(said, `"type":"note"`) != 1 || !strings.Contains(said, "{event_type>}") || strings.Contains(said, `"type":"problem"`) {
-		t.Errorf("dev says:\n%s", said)
+	for flag, lineOfType := range map[string]string{"--json": `"type":"%s"`, "--json=false": " %-7s "} {
+		t.Run(flag, func(t *testing.T) {
+			t.Parallel()
+			l := setupEmptyDatabase(t)
+			dev := testenv.StartRelay(t, l.with("NATS_USER=", "NATS_PASSWORD=", "LOG_LEVEL=info", "TABLE=outbox.events"), "dev", flag)
+			countLines := func(kind string) int { return strings.Count(dev.Logs(), fmt.Sprintf(lineOfType, kind)) }
+			for starts := 1; starts <= 2; starts++ {
+				testenv.Eventually(t, "dev to be ready", func() bool { return countLines("ready") >= starts })
+				l.text(strings.Replace(insertDotted, "events", "outbox.events", 1), "order", "order.created")
+				testenv.Eventually(t, "the event and the note", func() bool { return countLines("event") >= starts && countLines("note") > 0 })
+				if starts == 1 {
+					l.exec(`drop schema outbox cascade`)
+				}
+			}
+			requireLeaves(t, dev)
+			if countLines("note") != 1 || countLines("problem") != 0 || !strings.Contains(dev.Logs(), "{event_type>}") {
+				t.Errorf("dev says:\n%s", dev.Logs())
+			}
+		})
 	}
 }
