@@ -296,8 +296,8 @@ func explain(err error, t Target, config *pgx.ConnConfig) error {
 	}
 	switch pgErr.Code {
 	case pgerrcode.InsufficientPrivilege:
-		return fmt.Errorf("%w; role %s lacks a privilege: migrate as the owner of %s and of the other objects named outbox_relay, "+
-			"with CREATE on schema %s and CREATE on database %s", err, postgres.Name(config.User), t, postgres.Name(t.home()), postgres.Name(config.Database))
+		return fmt.Errorf("%w; role %s lacks a privilege: migrate as the database's owner. Another role must own %s and the objects named "+
+			"outbox_relay if they exist, and needs CREATE on schema %s and CREATE on database %s", err, postgres.Name(config.User), t, postgres.Name(t.home()), postgres.Name(config.Database))
 	case pgerrcode.ProtocolViolation, pgerrcode.DuplicatePreparedStatement, pgerrcode.InvalidSQLStatementName:
 		return fmt.Errorf("%w; %s", err, fault.AvoidPooler)
 	case pgerrcode.UndefinedColumn:

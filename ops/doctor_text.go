@@ -16,6 +16,9 @@ const (
 	groupWidth = 10
 )
 
+// maxSkippedNames is how many checks with one reason for being skipped are listed by name. A longer list would bury the fault.
+const maxSkippedNames = 6
+
 // groupNames are the headings of the groups.
 var groupNames = map[string]string{"postgres": "Postgres", "nats": "NATS", "relay": "Relay"}
 
@@ -63,7 +66,11 @@ func (d Diagnosis) writeNames(b *strings.Builder, state, group string) {
 	}
 	head := fmt.Sprintf("  %-*s%-*s", stateWidth, strings.Replace(state, stateSkipped, "-", 1), groupWidth, groupNames[group])
 	for _, reason := range reasons {
-		hang(b, head, strings.Repeat(" ", len(head)-2), reason+strings.Join(names[reason], ", "))
+		list := strings.Join(names[reason], ", ")
+		if state == stateSkipped && len(names[reason]) > maxSkippedNames {
+			list = fmt.Sprintf("%d checks", len(names[reason]))
+		}
+		hang(b, head, strings.Repeat(" ", len(head)-2), reason+list)
 	}
 }
 

@@ -385,7 +385,7 @@ func TestPageOffersNoRetryThatIsDenied(t *testing.T) {
 	e.exec(t, `insert into events (aggregate_type, event_type, payload, headers) values ('order', 'cancelled', '{}', '{"ce-id": "x"}'), ('order', 'placed', '{}', null)`)
 	b := newBrowser(t)
 	b.open("http://" + s.addr + "/")
-	b.says("parked-note", `retry as the table's owner. The relay's role may not retry`)
+	b.says("parked-note", `retry as the table's owner. This page can't retry`)
 	b.await("no button for a retry", `!document.querySelector("#parked li button").checkVisibility()`)
 	b.await("the button for payloads", `document.querySelector("#latest-reveal").checkVisibility()`)
 }

@@ -131,7 +131,11 @@ func describeEvent(e *locate.Event) (f details) {
 		f.add("payload", row.Payload)
 	}
 	if m == nil {
-		if row.State != "parked" && row.State != "scheduled" {
+		switch row.State {
+		case "parked", "scheduled":
+		case "pending":
+			f.add("message", "not located: it is probably not published yet; "+invocation.AddEnvFiles("`outbox-relay status` says why events wait"))
+		default:
 			f.add("message", "not located: it may be waiting, in flight, consumed, expired, or outside the searched range; "+
 				invocation.AddEnvFiles("in a stream of the relay's own, `outbox-relay verify` says whether it is missing"))
 		}

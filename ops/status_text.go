@@ -70,9 +70,9 @@ func (s *Status) text() string {
 	r.writeVerdict(outage, s.found)
 	switch {
 	case s.Relay != nil && outage != nil && outage.StopsAllEvents() && isPublishing(relay.State(s.Relay.State)):
-		r.line("relay", "running here, but blocked")
+		r.line("relay", "running on this machine, but blocked")
 	case s.Relay != nil:
-		r.line("relay", "%s, here", s.Relay.State)
+		r.line("relay", "%s, on this machine", s.Relay.State)
 	case s.Slot != nil && s.Slot.Active:
 		r.line("relay", "not asked for its warnings: none answers on OUTBOX_HTTP_ADDR")
 	}
@@ -108,26 +108,24 @@ func (s *Status) slotText(r *report) {
 	r.line("", "restart %s, confirmed %s", s.Slot.RestartLSN, s.Slot.ConfirmedLSN)
 }
 
-// lagText says how far the relay is behind, in bytes of WAL and in time. The bytes count the changes of all
+// lagText says how far the relay is behind, in time and in bytes of WAL. The bytes count the changes of all
 // tables, so a lag in bytes alone need not be one of events.
 func (s *Status) lagText(r *report) {
-	if s.Slot != nil {
-		r.line("lag", "%s of WAL, of all tables, written since the confirmed LSN", figure.Size(s.Slot.LagBytes))
-	}
-	label := "lag"
-	if s.Slot != nil {
-		label = ""
-	}
+	label := ""
 	switch {
 	case s.Rows.Error != nil:
+		label = "lag"
 	case s.Rows.LagSeconds == nil && s.Rows.Pending != nil:
-		r.line(label, "in time: unknown, because the pending rows have no creation time")
+		r.line("lag", "in time: unknown, because the pending rows have no creation time")
 	case s.Rows.LagSeconds == nil:
-		r.line(label, "in time: unknown, because rows carry no publish status in keep mode")
+		r.line("lag", "in time: unknown, because rows carry no publish status in keep mode")
 	case s.Rows.OldestPendingAt == nil:
-		r.line(label, "no pending row was found")
+		r.line("lag", "no pending row was found")
 	default:
-		r.line(label, "the oldest pending row has waited for %s", seconds(*s.Rows.LagSeconds))
+		r.line("lag", "the oldest pending row has waited for %s", seconds(*s.Rows.LagSeconds))
+	}
+	if s.Slot != nil {
+		r.line(label, "the slot is %s of WAL behind, counting changes of all tables", figure.Size(s.Slot.LagBytes))
 	}
 }
 
@@ -137,8 +135,7 @@ func (s *Status) checkpointText(r *report) {
 		r.line("checkpoint", "none")
 		return
 	}
-	r.line("checkpoint", "%s, at %s/%d, %s", c.Phase, c.CommitLSN, c.Ordinal, figure.Place(c.Stream, figure.Grouped(c.StreamSequence)))
-	r.line("", "confirmed %s, format %d, written %s ago", c.ConfirmedLSN, c.Format, seconds(c.AgeSeconds))
+	r.line("checkpoint", "%s, saved %s ago", figure.Place(c.Stream, figure.Grouped(c.StreamSequence)), seconds(c.AgeSeconds))
 	if c.ForeignSeen {
 		r.line("", "messages of other publishers were seen in the stream")
 	}
@@ -221,7 +218,7 @@ func (s *Status) batchText(r *report) {
 		return
 	}
 	// The size of a finished batch would mislead, since a long replay or repair has many batches.
-	r.line("batch", "none running; the last was part of a %s, %s ago", kind, seconds(b.AgeSeconds))
+	r.line("batch", "none is running; the last %s was %s ago", kind, seconds(b.AgeSeconds))
 }
 
 // failuresText lists the newest failed rows, each with its last reason.

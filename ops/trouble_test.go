@@ -53,7 +53,7 @@ func TestSlowRecordIsToldBeforeItIsAStall(t *testing.T) {
 	s.await("/readyz", http.StatusOK, "streaming")
 	release := e.barred(t)
 	e.exec(t, insertOne)
-	s.await("/readyz", http.StatusServiceUnavailable, "streaming: Postgres has not answered the recorder for")
+	s.await("/readyz", http.StatusServiceUnavailable, "blocked: Postgres has not answered the recorder for")
 	s.await("/healthz", http.StatusOK, "ok, since a restart would not help: streaming: Postgres has not answered the recorder for")
 	s.await("/api/status", http.StatusOK, "Postgres has not answered the recorder for")
 	s.await("/metrics", http.StatusOK, `outbox_relay_trouble{reason="slow_record"} 1`)
@@ -84,7 +84,7 @@ func TestLongHousekeepingIsTold(t *testing.T) {
 	config.Housekeeping.Retention = time.Second
 	s := serve(t, config)
 	s.run()
-	s.await("/readyz", http.StatusServiceUnavailable, "streaming: housekeeping (retention) has delayed the recorder for")
+	s.await("/readyz", http.StatusServiceUnavailable, "blocked: housekeeping (retention) has delayed the recorder for")
 	s.await("/metrics", http.StatusOK, `outbox_relay_trouble{reason="housekeeping"} 1`)
 	e.exec(t, `select pg_terminate_backend(pid) from pg_stat_activity where application_name = 'outbox-relay housekeeper' and datname = current_database()`)
 	s.await("/readyz", http.StatusOK, "streaming")

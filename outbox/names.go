@@ -36,7 +36,8 @@ func (t Table) Absent(ctx context.Context, conn *pgx.Conn) error {
 	case t.Columns.AsIs:
 		f.Remedy = "let the application create it, or correct OUTBOX_TABLE"
 	default:
-		f.Remedy = "create it with `outbox-relay migrate`, as the database's owner"
+		f.Remedy = "create it with `outbox-relay migrate`, as the database's owner; " +
+			"add --grant-relay ROLE and --grant-writer ROLE for the roles of the relay and the application"
 		f.Shell = "outbox-relay migrate"
 	}
 	return f

@@ -116,6 +116,9 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 	if err := errors.Join(faults...); err != nil {
 		return err
 	}
+	if roles != (outbox.Roles{}) {
+		log.Info("privileges granted", "relay", roles.Relay, "writer", roles.Writer)
+	}
 	keepDumpsWorking(ctx, conn, tables[0], log)
 	warnOfUnintendedRoles(ctx, conn, tables[0].WithTables(tables[1:]), log)
 	if !wasInstalled {

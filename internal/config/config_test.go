@@ -284,7 +284,7 @@ func TestFaults(t *testing.T) {
 		{"http", vars{"HTTP_ADDR": "8080"}, []string{`OUTBOX_HTTP_ADDR is "8080", a bare port: write 127.0.0.1:8080`}},
 		{"level", vars{"LOG_LEVEL": "trace"}, []string{`OUTBOX_LOG_LEVEL is "trace": it must be debug, info, warn or error`}},
 		{"format", vars{"LOG_FORMAT": "xml"}, []string{"OUTBOX_LOG_FORMAT"}},
-		{"typing error", vars{"STREM": canary}, []string{"OUTBOX_STREM is not known: a typing error? did you mean OUTBOX_STREAM"}},
+		{"typing error", vars{"STREM": canary}, []string{"OUTBOX_STREM is not known: did you mean OUTBOX_STREAM"}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			got := faultsOf(t, with(test.vars))

@@ -79,11 +79,14 @@ var sqlNames = regexp.MustCompile(`_TABLE$|_COLUMN|_SCHEMA$`)
 // quotedConstants matches a list that has a constant within its first double quotes.
 var quotedConstants = regexp.MustCompile(`^"(?:[^"]|\\")*':`)
 
+// quotedQualifiedName matches a schema and a table within one pair of double quotes, which SQL takes for one name with a dot.
+var quotedQualifiedName = regexp.MustCompile(`^"[^"]+\.[^"]+"$`)
+
 // Quoted returns the variables whose values are enclosed in quotes, and were accepted that way.
 func Quoted() (names []string) {
 	for _, v := range Variables() {
 		value := strings.TrimSpace(os.Getenv(v.Name))
-		isSQLName := sqlNames.MatchString(v.Name) && !quotedConstants.MatchString(value)
+		isSQLName := sqlNames.MatchString(v.Name) && !quotedConstants.MatchString(value) && !quotedQualifiedName.MatchString(value)
 		if len(value) >= 2 && value[0] == value[len(value)-1] && (value[0] == '\'' || value[0] == '"' && !isSQLName) {
 			names = append(names, v.Name)
 		}

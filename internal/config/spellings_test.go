@@ -165,3 +165,12 @@ func TestCalendarUnitsAreRefusedWithDays(t *testing.T) {
 		}
 	}
 }
+
+func TestDoubleQuotesAroundSchemaAndTableAreReported(t *testing.T) {
+	for value, isReported := range map[string]bool{`"outbox.events"`: true, `"outbox"."events"`: false, `"Events"`: false} {
+		t.Setenv("OUTBOX_TABLE", value)
+		if got := Quoted(); slices.Contains(got, "OUTBOX_TABLE") != isReported {
+			t.Errorf("for %s, Quoted returns %v", value, got)
+		}
+	}
+}

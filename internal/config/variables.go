@@ -83,7 +83,7 @@ func suggestion(name string, known []Variable) string {
 	// An application with an outbox has variables with our prefix, too, so only a close misspelling counts.
 	typed := strings.TrimPrefix(strings.ToUpper(name), prefix+"_")
 	if nearest := findWithin(typed, names, 1+min(1, len(typed)/8)); nearest != "" {
-		return "a typing error? did you mean " + prefix + "_" + nearest
+		return "did you mean " + prefix + "_" + nearest
 	}
 	return "if this variable is your application's, give the relay its own env file; otherwise see `outbox-relay help variables`"
 }

@@ -61,7 +61,7 @@ func TestUnknown(t *testing.T) {
 		got = append(got, err.Error())
 	}
 	const none = " is not known: if this variable is your application's, give the relay its own env file; otherwise see `outbox-relay help variables`"
-	const near = " is not known: a typing error? did you mean OUTBOX_"
+	const near = " is not known: did you mean OUTBOX_"
 	equal(t, "faults", strings.Join(got, "\n"), strings.Join([]string{
 		"OUTBOX_" + none,
 		"OUTBOX_COLUMN_" + none,

@@ -137,7 +137,7 @@ var (
 			"or to 'published' if they were delivered"})
 	Parked = declare(Kind{Name: "parked", Effect: Loses, Level: slog.LevelInfo,
 		Message: "the outbox has parked events", Ended: "the outbox has no more parked events",
-		Remedy: "fix the cause, then run `outbox-relay retry ID…` as the table's owner; " +
+		Remedy: "fix the cause (docs/errors.md#events-that-cant-be-published); then, as the table's owner, run `outbox-relay retry ID…`, " +
 			"or delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "there are parked events without a row", Ended: "no more parked events without a row",

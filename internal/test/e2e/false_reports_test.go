@@ -103,7 +103,7 @@ func TestStatusNamesAnOutageOnce(t *testing.T) {
 		s.awaitStatusFromAfar(" late")
 		said := s.runToEnd(0, "status")
 		if !strings.HasPrefix(unwrap(said), "BLOCKED stream EVENTS is full") || strings.Count(unwrap(said), "is full") != 1 ||
-			strings.Count(said, "->") != 1 || strings.Contains(said, "streaming, here") {
+			strings.Count(said, "->") != 1 || strings.Contains(said, "streaming, on this machine") {
 			t.Errorf("status says:\n%s", said)
 		}
 		s.limitStream(-1)

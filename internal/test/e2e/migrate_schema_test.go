@@ -101,6 +101,39 @@ func TestForgottenTableIsNoticedBeforeTheFirstStart(t *testing.T) {
 	requireEnd(t, b.startCommand("migrate"), 0, "level=WARN", "installing an additional outbox", "OUTBOX_TABLE=outbox.events")
 }
 
+func TestSecondOutboxOfAForgottenTableIsReported(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	const unread = "no relay publishes the outbox outbox.events"
+	b := setupUnmigrated(t)
+	b.migrate("TABLE=outbox.events")
+	b.migrate()
+	id := b.text(`insert into outbox.events (aggregate_type, event_type, payload) values ('order', 'placed', '{}') returning id`)
+	r := b.streaming()
+	requireWords(t, r.Logs(), "level=WARN", unread)
+	requireWords(t, b.runToEnd(0, "doctor"), "warning  variables", unread)
+
+	// A slot of the same database may be that of the other outbox's relay.
+	other := b.env["OUTBOX_SLOT"] + "_other"
+	b.exec(`select pg_create_logical_replication_slot($1, 'pgoutput')`, other)
+	if said := b.runToEnd(0, "doctor"); strings.Contains(said, unread) {
+		t.Errorf("doctor warns despite another slot:\n%s", said)
+	}
+	b.exec(`select pg_drop_replication_slot($1)`, other)
+
+	// These are the steps of docs/frameworks.md.
+	requireLeaves(t, r)
+	requireEnd(t, b.startCommand("drop", b.env["OUTBOX_SLOT"]), 0)
+	b.migrate("TABLE=outbox.events")
+	r = b.streaming("TABLE=outbox.events")
+	testenv.Eventually(t, "the event to be published", func() bool {
+		return b.text(`select status::text from outbox.events where id = $1`, id) == "published"
+	})
+	if strings.Contains(r.Logs(), "level=WARN") {
+		t.Errorf("the relay still warns:\n%s", r.Logs())
+	}
+}
+
 func TestMigrateAdvisesOnSchemaTools(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()

@@ -32,7 +32,7 @@ func TestStatusAsksTheRelay(t *testing.T) {
 	r.WaitLog("msg=streaming")
 	b.requireStatus("published", b.insert(1))
 	env := b.asRelay(b.with()) // NATS itself is well
-	if said := b.status(env); !strings.Contains(said, "Nothing is wrong.") || !strings.Contains(said, "relay streaming, here") {
+	if said := b.status(env); !strings.Contains(said, "Nothing is wrong.") || !strings.Contains(said, "relay streaming, on this machine") {
 		t.Errorf("status of a relay that is well:\n%s", said)
 	}
 	proxy.Stall(true)

@@ -35,9 +35,14 @@ func describeConnection(p facts.Postgres, _ facts.Settings) Result {
 }
 
 func judgeVariables(ctx context.Context, f *facts.Set) (Result, error) {
+	var warning *fault.Error
 	err := f.Query(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		warning = provenance.WarnOfUnreadOutbox(ctx, conn, f.Settings.Relay.Table)
 		return provenance.CheckForgottenVariables(ctx, conn, f.Settings.Relay.Table)
 	})
+	if err == nil && warning != nil {
+		return advise(warning), nil
+	}
 	return sortError(err, "none seems to be forgotten")
 }
 

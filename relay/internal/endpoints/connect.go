@@ -140,7 +140,8 @@ func describeAttempts(err error) string {
 	}
 	refusals, outages := errclass.SplitAttempts(connect)
 	if len(refusals) == 0 {
-		return fault.Text(err)
+		lines := slices.Compact(strings.Split(fault.Text(err), "\n\t")) // a heading, and then a line for each attempt
+		return strings.TrimSpace(lines[0] + " " + strings.Join(lines[1:], "; "))
 	}
 	var texts []string
 	for _, attempt := range slices.Concat(refusals, outages) {

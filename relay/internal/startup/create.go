@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/replication"
@@ -89,6 +90,9 @@ func createSlotWithBacklog(ctx context.Context, e *endpoints.Conns) (createdSlot
 
 // createSlot creates the slot, and reports the transaction that it waits for.
 func createSlot(ctx context.Context, e *endpoints.Conns) (created replication.Created, err error) {
+	if warning := provenance.WarnOfUnreadOutbox(ctx, e.DB.SQL, e.Config.Table); warning != nil {
+		e.Report.Log.Warn("the relay's variables seem to be missing", "reason", warning.What, "remedy", warning.Remedy)
+	}
 	e.Report.Log.Info("creating the slot: this waits for every transaction that is open in the cluster", "slot", e.DB.Table.Slot)
 	telling, stop := context.WithCancel(ctx)
 	var teller sync.WaitGroup
