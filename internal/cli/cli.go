@@ -47,11 +47,12 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 		SilenceUsage:  true,
 	}
 	help := newHelpCommand(build, std)
-	addGroup(root, "Set up and run", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std))
-	addGroup(root, "Check", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
-		newHealthcheckCommand(std))
+	addGroup(root, "To start", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std),
+		newCompletionCommand(std))
+	addGroup(root, "Check and look up", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
+		newHealthcheckCommand(std),
+		newVersionCommand(build, std), help)
 	addGroup(root, "Repair, move or remove", newRetryCommand(std), newParkCommand(std), newReplayCommand(std), newAdoptCommand(std), newDropCommand(std))
-	addGroup(root, aboutGroup, newCompletionCommand(std), newVersionCommand(build, std), help)
 	addEnvFileFlag(root)
 	root.SetOut(std.out)
 	root.SetErr(std.err)
@@ -60,9 +61,6 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error { return newUsageError(cmd, err.Error()) })
 	return root
 }
-
-// aboutGroup has the commands that don't work on an outbox. The overview gives them only one line, so that it fits on a screen.
-const aboutGroup = "About this program"
 
 // addGroup adds commands that help lists under one title.
 func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {

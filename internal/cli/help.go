@@ -45,12 +45,8 @@ func formatOverview(root *cobra.Command) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s.\n", root.Name(), root.Short)
 	b.WriteString("Usage: outbox-relay [COMMAND] [--env-file FILE] [FLAGS]\n")
-	b.WriteString("Set OUTBOX_POSTGRES_URL and OUTBOX_NATS_URL, in the environment or in FILE.\n")
+	b.WriteString("Set OUTBOX_POSTGRES_URL and OUTBOX_NATS_URL, or put them in FILE. ")
 	for _, group := range root.Groups() {
-		if group.ID == aboutGroup {
-			b.WriteString("Other commands: version, completion, help COMMAND, help variables\n")
-			continue
-		}
 		fmt.Fprintf(&b, "%s:\n", group.Title)
 		for _, cmd := range root.Commands() {
 			if cmd.GroupID == group.ID {

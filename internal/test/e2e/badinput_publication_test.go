@@ -45,7 +45,7 @@ func TestPublicationChangedWhileRunning(t *testing.T) {
 		{"emptied", `create table other (n int); alter publication outbox_relay set table other`,
 			[]string{`publication outbox_relay does not contain table "public"."events"`, "outbox-relay migrate"}, "", false},
 		{"row filter", `alter publication outbox_relay set table events ` + listed + ` where (version > 0)`,
-			[]string{"publication outbox_relay has a row filter", "remove it"}, `alter publication outbox_relay set table events ` + listed, false},
+			[]string{"publication outbox_relay has a row filter", "remove the filter"}, `alter publication outbox_relay set table events ` + listed, false},
 		{"inserts left out", `alter publication outbox_relay set (publish = 'truncate')`,
 			[]string{"publication outbox_relay does not publish inserts", "outbox-relay migrate"}, "", false},
 		{"column dropped", `alter table events drop column event_type cascade`,

@@ -329,7 +329,7 @@ func TestPublicationIsNotUsable(t *testing.T) {
 		{"not via root", `alter publication outbox_relay set (publish_via_partition_root = false)`,
 			[]string{"under their root", "outbox-relay migrate"}, `alter publication outbox_relay set (publish_via_partition_root = true)`},
 		{"row filter", `alter publication outbox_relay set table events ` + columns + ` where (version = 0)`,
-			[]string{"has a row filter", "remove it"}, `alter publication outbox_relay set table events ` + columns},
+			[]string{"has a row filter", "remove the filter"}, `alter publication outbox_relay set table events ` + columns},
 		{"all tables", `drop publication outbox_relay; create publication outbox_relay for all tables with (publish = 'insert', publish_via_partition_root = true)`,
 			[]string{"for all tables", "name the table"}, `drop publication outbox_relay; create publication outbox_relay for table events ` + columns + ` with (publish = 'insert', publish_via_partition_root = true)`},
 	} {

@@ -32,8 +32,8 @@ func requireTold(t *testing.T, log string, from, most int, last string) {
 	}
 }
 
-// A checkpoint that is claimed again and again ends each session: the log says so
-// once, and does not end by how well the next one begins.
+// A checkpoint that is claimed again and again ends each session. The log has the first two ends and recoveries, since those could be
+// separate outages. It then has the third end, and nothing about how well the next sessions begin.
 func TestSessionsThatEndAgainAndAgain(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
@@ -48,8 +48,8 @@ func TestSessionsThatEndAgainAndAgain(t *testing.T) {
 		return b.metric("outbox_relay_sessions_lost_total") >= 7
 	})
 	log := r.Logs()
-	requireTold(t, log, from, 6, "session ended; retrying")
-	if n := len(lines(log, "msg=streaming")); n > 2 {
+	requireTold(t, log, from, 9, "session ended; retrying") // the error has up to three wordings, and each gets a line
+	if n := len(lines(log, "msg=streaming")); n > 3 {
 		t.Errorf("it says %d times that it streams", n)
 	}
 	ids = append(ids, b.insert(1)...)

@@ -207,7 +207,7 @@ func TestDebeziumOutboxMigrateRefuses(t *testing.T) {
 		"column unknown": {fmt.Sprintf(debezium, "jsonb"), []string{"COLUMN_CREATED_AT=at"}, "has no column at (OUTBOX_COLUMN_CREATED_AT)"},
 		"no table":       {`select`, nil, "does not exist"},
 		"padded id": {strings.Replace(fmt.Sprintf(debezium, "jsonb"), "uuid", "character(36)", 1), nil,
-			"column \"id\" of table \"public\".\"outboxevent\" is of type character, which Postgres pads: ALTER TABLE"},
+			"column \"id\" of table \"public\".\"outboxevent\" is of type character, which Postgres pads: as the table's owner, ALTER TABLE"},
 		"own status": {strings.Replace(fmt.Sprintf(debezium, "jsonb"), "payload", "status text not null, payload", 1), nil,
 			"has a column status of its own"},
 	} {

@@ -125,7 +125,7 @@ func TestIDsRecurAfterASnapshotRestore(t *testing.T) {
 			b.awaitNonePending()
 			if c.settings[0] == longWindow {
 				b.requireContents("1=kept", "2=old", "3=last")
-				r.WaitLog("`outbox-relay retry ID` works from")
+				r.WaitLog("can run `outbox-relay retry ID` from")
 				requireLeaves(t, r)
 				b.exec(`update outbox_relay_checkpoints set stream_sequence = 1, message_id = null`) // as if "last" had not followed
 				requireLeaves(t, b.streaming())

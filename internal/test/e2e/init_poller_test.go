@@ -205,7 +205,7 @@ func TestCommandsWithoutVariables(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	g := setupGuest(t, polledTable, "COLUMN_PUBLISHED_AT=sent_at", "STREAM_MODE=any")
-	g.expect(0, "exclude the relay's schema", "migrate --grant-relay "+g.role, g.asOwner())
+	g.expect(0, "exclude the schema outbox_relay", "migrate --grant-relay "+g.role, g.asOwner())
 	g.streaming()
 	g.expect(0, "OUTBOX_STREAM_MODE=any\n    the relay's checkpoint", "init --yes", g.asOwner(), "STREAM_MODE=")
 	for _, change := range []string{`select`, `create table events (id int, venue text)`} {

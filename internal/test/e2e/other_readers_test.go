@@ -62,7 +62,7 @@ func (b *bundle) subscribeElsewhere(tables string) *bundle {
 // followSubscriberCure runs the command and the statement that the warning has for a subscriber.
 func (b *bundle) followSubscriberCure(warning string) {
 	b.Helper()
-	requireWords(b, warning, "publication warehouse", "`outbox-relay migrate` with the subscriber's URL", "signing key")
+	requireWords(b, warning, "publication warehouse", "as the owner of its tables, with the subscriber's URL", "signing key")
 	b.runAsOwner(0, "migrate")
 	if statement := regexp.MustCompile("`(DELETE [^`]+)`").FindStringSubmatch(warning); statement != nil {
 		b.exec(statement[1])

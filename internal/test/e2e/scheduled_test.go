@@ -73,7 +73,7 @@ func TestScheduledRows(t *testing.T) {
 	}
 	g.streaming()
 	g.requireNothingWrong()
-	requireWords(t, g.output("status"), "scheduled 2", "0 s: no row that was seen is pending")
+	requireWords(t, g.output("status"), "scheduled 2", "no pending row was found")
 	testenv.Eventually(t, "the gauge", func() bool { return strings.Contains(g.get("/metrics"), "outbox_relay_rows_scheduled 2\n") })
 	requireWords(t, g.get("/api/status"), `"scheduled":2`)
 	requireWords(t, g.get("/api/show?id=1"), "scheduled, in public.box", "2100-01-01T00:00:00Z")
