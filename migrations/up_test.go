@@ -517,7 +517,7 @@ func TestLackingPrivilege(t *testing.T) {
 	} {
 		execute(t, conn, grant)
 		err := Up(t.Context(), weak, target, quiet())
-		requireError(t, err, role, "owner of mine.events", "CREATE on schema mine", "CREATE on database")
+		requireError(t, err, role, "must own mine.events", "CREATE on schema mine", "CREATE on database")
 		var pgErr *pgconn.PgError
 		if !errors.As(err, &pgErr) || pgErr.Code != pgerrcode.InsufficientPrivilege {
 			t.Errorf("the cause is lost: %v", err)
