@@ -159,7 +159,7 @@ func (l *attrLines) add(prefix string, attrs []slog.Attr) {
 			l.add(prefix+a.Key+".", a.Value.Group())
 			continue
 		}
-		if _, isPolls := a.Value.Any().(repeat.Polls); isPolls {
+		if repeat.IsPollCount(a) {
 			continue
 		}
 		label := "\n" + prefix + a.Key + ": "

@@ -99,7 +99,7 @@ func newLogger(cfg config.Log, w io.Writer) *slog.Logger {
 
 // formatAttrForPeople is formatAttr without the counts that people would mistake for a number of events or faults.
 func formatAttrForPeople(groups []string, a slog.Attr) slog.Attr {
-	if _, isPolls := a.Value.Any().(repeat.Polls); isPolls {
+	if repeat.IsPollCount(a) {
 		return slog.Attr{}
 	}
 	return formatAttr(groups, a)

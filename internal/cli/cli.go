@@ -50,8 +50,7 @@ func newRootCommand(build Build, std streams) *cobra.Command {
 	addGroup(root, "To start", newInitCommand(std), newMigrateCommand(std), newRunCommand(build, std), newDevCommand(build, std),
 		newCompletionCommand(std))
 	addGroup(root, "Check and look up", newStatusCommand(std), newDoctorCommand(std), newWaitCommand(std), newVerifyCommand(std), newShowCommand(std),
-		newHealthcheckCommand(std),
-		newVersionCommand(build, std), help)
+		newHealthcheckCommand(std), newVersionCommand(build, std), help)
 	addGroup(root, "Repair, move or remove", newRetryCommand(std), newParkCommand(std), newReplayCommand(std), newAdoptCommand(std), newDropCommand(std))
 	addEnvFileFlag(root)
 	root.SetOut(std.out)

@@ -145,14 +145,20 @@ func (c *Cause) tellEnd(message string, attrs []any) {
 	c.log.Info(message, attrs...)
 }
 
-// Polls is the count in the log for a Cause that was made with First. Such a cause is one lasting state, so the number only says
-// how often the relay has checked it. JSON has it, and a log for people can leave it out.
-type Polls int
+// polls is the count in the log for a Cause that was made with First.
+type polls int
+
+// IsPollCount reports whether an attribute only says how often the relay has checked a lasting state. JSON has it, and a log for
+// people can leave it out.
+func IsPollCount(a slog.Attr) bool {
+	_, isPolls := a.Value.Any().(polls)
+	return isPolls
+}
 
 // countAttr returns the value of the attribute count. c.mu is held.
 func (c *Cause) countAttr() any {
 	if c.texts == 1 {
-		return Polls(c.state.count)
+		return polls(c.state.count)
 	}
 	return c.state.count
 }

@@ -213,7 +213,7 @@ func (h problemLog) Handle(ctx context.Context, r slog.Record) error {
 		r.Attrs(func(a slog.Attr) bool {
 			value := quote.Shorten(invocation.AddEnvFilesToAttr(a).Value.Resolve().String())
 			l.Details[a.Key] = value
-			if _, isPolls := a.Value.Any().(repeat.Polls); !isPolls {
+			if !repeat.IsPollCount(a) {
 				l.text += "; " + a.Key + ": " + value
 			}
 			return true
