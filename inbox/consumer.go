@@ -1,0 +1,158 @@
+package inbox
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgxpool"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+const defaultTimeout = 4 * time.Second
+
+// Consumer is a durable consumer of JetStream with an inbox. Name, Stream, DB and one of Do and DoBatch are required.
+//
+// Several processes can run the same consumer. One of them handles the events, and another takes over if it stops.
+type Consumer struct {
+	// Name identifies the consumer in the inbox. Under a new name, all events count as new. The consumers of a stream's partitions
+	// should share one.
+	Name string
+
+	// Durable is the name of the durable consumer in NATS.
+	//
+	// Defaults to Name.
+	Durable string
+
+	// Stream is the name of the stream, which must exist.
+	Stream string
+
+	// Subject selects the events, and can have wildcards. If the durable consumer has several filters and this is one of them, it
+	// keeps them all.
+	//
+	// Defaults to all subjects of the stream.
+	Subject string
+
+	// From is the time from which a new durable consumer reads the stream. An existing one keeps its position.
+	//
+	// Defaults to the oldest message.
+	From time.Time
+
+	// DB is the database of the effects. It needs the inbox's SQL: see [Install].
+	DB *pgxpool.Pool
+
+	// Do does the work for an event, in the transaction that records it. It must not commit or roll back that transaction, and must
+	// return when its context ends.
+	Do func(context.Context, pgx.Tx, Event) error
+
+	// Timeout limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a
+	// transaction, all events wait about this long.
+	//
+	// Defaults to 4 seconds.
+	Timeout time.Duration
+
+	// Batch is the most events that share a transaction. The process keeps up to twice as many messages in memory.
+	//
+	// Don't set it while the example inbox of outbox-relay 1.1.0 or older runs on the same durable consumer: that one would handle
+	// events out of order.
+	//
+	// Defaults to 1.
+	Batch int
+
+	// DoBatch takes the place of Do, and gets all new events of a transaction, in order. That lets it write them with one statement.
+	// It gets at least one event, and at most Batch.
+	DoBatch func(context.Context, pgx.Tx, []Event) error
+
+	// Schema is the schema that was passed to [Install].
+	//
+	// Defaults to the search path of DB.
+	Schema string
+
+	// Logger gets the start, failed attempts, dead letters and outages. It gets no line for an event that was handled.
+	//
+	// Defaults to [slog.Default].
+	Logger *slog.Logger
+
+	// OnOutcome is called after each attempt at an event, for metrics. Later events wait until it returns. It isn't called for a batch
+	// that has failed, since the events of that batch are tried again at once.
+	OnOutcome func(Outcome)
+}
+
+// Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the current transaction, and
+// returns nil.
+//
+// Run logs an outage of Postgres or NATS, and waits for its end. It returns an error if waiting won't help: the stream, the durable
+// consumer or the inbox's SQL is missing, or the connection to NATS is closed. It also does that if NATS doesn't answer at the start.
+// Restart the service then.
+func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
+	if err := c.run(ctx, js); err != nil {
+		return fmt.Errorf("consumer %s of stream %s: %w", c.Name, c.Stream, err)
+	}
+	return nil
+}
+
+func (c *Consumer) run(ctx context.Context, js jetstream.JetStream) error {
+	if err := c.validate(); err != nil {
+		return err
+	}
+	durable, err := c.openDurable(ctx, js)
+	if err != nil {
+		return err
+	}
+	return newProcess(c, js.Conn(), durable).run(ctx)
+}
+
+func (c *Consumer) validate() error {
+	switch {
+	case c.DB == nil:
+		return errors.New("set DB")
+	case (c.Do == nil) == (c.DoBatch == nil):
+		return errors.New("set either Do or DoBatch")
+	case c.Batch < 0:
+		return fmt.Errorf("the Batch is %d: set a positive number, or 0 for single events", c.Batch)
+	case c.timeout() < time.Millisecond:
+		return fmt.Errorf("the Timeout is %s: set a duration such as 10*time.Second", c.Timeout)
+	}
+	return nil
+}
+
+// Record writes an event to the inbox, and reports whether it is new. If another transaction is recording the same event, it waits.
+//
+// It is for programs that read the stream themselves, and needs only Name and Schema. The key is the event's Source, ID and Version.
+// Set its Header, too, so that a row which returns to an earlier content counts as new.
+func (c *Consumer) Record(ctx context.Context, tx pgx.Tx, e Event) (isNew bool, err error) {
+	if e.ID == "" { // an error of Postgres would end the caller's transaction
+		return false, fmt.Errorf("%w: it has no id", ErrMalformed)
+	}
+	sql := `select ` + c.qualify("inbox_record") + `($1, $2, $3, $4, swept_at) from ` + c.qualify("inbox_parse") + `($5)`
+	err = tx.QueryRow(ctx, sql, c.Name, e.Source, e.ID, e.Version, formatHeader(e.Header)).Scan(&isNew)
+	return isNew, c.explain(err)
+}
+
+func (c *Consumer) timeout() time.Duration { return cmp.Or(c.Timeout, defaultTimeout) }
+
+func (c *Consumer) logger() *slog.Logger {
+	return cmp.Or(c.Logger, slog.Default()).With("consumer", c.Name)
+}
+
+func (c *Consumer) callHandler(ctx context.Context, tx pgx.Tx, events []Event) error {
+	if c.DoBatch != nil && len(events) > 0 {
+		return c.DoBatch(ctx, tx, events)
+	}
+	for _, e := range events {
+		if err := c.Do(ctx, tx, e); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (c *Consumer) report(outcome Outcome) {
+	if c.OnOutcome != nil {
+		c.OnOutcome(outcome)
+	}
+}

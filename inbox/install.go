@@ -1,0 +1,105 @@
+package inbox
+
+import (
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+	"github.com/jackc/pgx/v5/pgxpool"
+)
+
+//go:embed inbox.sql
+var installSQL string
+
+// sqlVersion is the oldest version of inbox.sql that this package works with.
+const sqlVersion = 1
+
+// Install creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this module. Existing tables keep
+// their rows. A migration tool can run that file instead.
+//
+// With an empty schema, Install uses that of the table inbox if the search path has one, and otherwise the current schema. It creates
+// a schema that is missing.
+//
+// It is safe to call at each start, also from several processes at once. If this version or a newer one is installed, it changes
+// nothing, and works with the consumer's own role.
+func Install(ctx context.Context, db *pgxpool.Pool, schema string) error {
+	// With a stricter isolation, it wouldn't see an installation that it has waited for.
+	err := pgx.BeginTxFunc(ctx, db, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
+		if _, err := tx.Exec(ctx, `select set_config('inbox.schema', $1, true)`, schema); err != nil {
+			return err
+		}
+		_, err := tx.Exec(ctx, installSQL)
+		return err
+	})
+	if hasCode(err, codeInsufficientPrivilege) {
+		return fmt.Errorf("install the inbox: %w: install it once as the database's owner", err)
+	}
+	if err != nil {
+		return fmt.Errorf("install the inbox: %w", err)
+	}
+	return nil
+}
+
+// SQLSTATEs. A package with their names would be one more dependency.
+const (
+	codeUndefinedFunction     = "42883"
+	codeUndefinedTable        = "42P01"
+	codeUndefinedSchema       = "3F000"
+	codeInsufficientPrivilege = "42501"
+	codeCheckViolation        = "23514"
+	codeSequenceExhausted     = "2200H"
+	// codeUnusableID is raised by inbox.sql.
+	codeUnusableID = "22I01"
+)
+
+func hasCode(err error, codes ...string) bool {
+	pgErr, isFromPostgres := errors.AsType[*pgconn.PgError](err)
+	return isFromPostgres && slices.Contains(codes, pgErr.Code)
+}
+
+// checkSQL returns an error if the inbox's SQL is missing or too old. An outage is left to the next statement.
+func (c *Consumer) checkSQL(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, c.timeout())
+	defer cancel()
+	var version int
+	err := c.DB.QueryRow(ctx, `select `+c.qualify("inbox_version")+`()`).Scan(&version)
+	switch {
+	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema):
+		return fmt.Errorf("the inbox's SQL is not installed: %s", c.adviseInstall())
+	case err == nil && version < sqlVersion:
+		return fmt.Errorf("the inbox's SQL has version %d, and this library needs %d: %s", version, sqlVersion, c.adviseInstall())
+	}
+	return nil
+}
+
+// explain adds the remedy to an error from one of the inbox's functions. It returns nil for nil.
+func (c *Consumer) explain(err error) error {
+	switch {
+	case hasCode(err, codeUndefinedFunction, codeUndefinedSchema, codeUndefinedTable):
+		return fmt.Errorf("%w: %s", err, c.adviseInstall())
+	case hasCode(err, codeInsufficientPrivilege):
+		return fmt.Errorf("%w: the role needs USAGE on the inbox's schema; SELECT, INSERT and UPDATE on inbox, inbox_leases and dead_letters; "+
+			"and DELETE on dead_letters", err)
+	}
+	return err
+}
+
+func (c *Consumer) adviseInstall() string {
+	advice := fmt.Sprintf("as the database's owner, call inbox.Install(ctx, db, %q), or run this module's inbox.sql", c.Schema)
+	if c.Schema != "" {
+		advice += " with the setting inbox.schema"
+	}
+	return advice
+}
+
+// qualify returns the name by which SQL calls one of the inbox's functions.
+func (c *Consumer) qualify(function string) string {
+	if c.Schema == "" {
+		return function
+	}
+	return pgx.Identifier{c.Schema}.Sanitize() + "." + function
+}

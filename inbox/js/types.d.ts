@@ -1,0 +1,123 @@
+// The API of this package. The other files are JavaScript with checked types, so that it installs from a checkout without a build.
+import type { NatsConnection } from '@nats-io/transport-node'
+import type { Pool, PoolClient } from 'pg'
+
+/** Says that an event can never be handled. If the handler throws it, the event becomes a dead letter at once. */
+export class Malformed extends Error {}
+
+/**
+ * What a handler gets. T is the type of the payload, which the inbox doesn't check.
+ * source, id and version are the event's key in the inbox. For an effect outside the database, pass them on as an idempotency key.
+ */
+export interface Event<T> {
+  /** Names the outbox, since two that share a stream can have the same ids. */
+  source: string
+  /** The id of the outbox's row. It is the same each time that the event comes, also in a replay. */
+  id: string
+  /** Differs for each content of a row that is published again. It is empty unless the relay has OUTBOX_FOLLOW=rows. */
+  version: string
+  /** The event's type. It is empty if the relay has OUTBOX_HEADERS=minimal. */
+  type: string
+  /** The parsed payload. An event whose payload isn't JSON becomes a dead letter. */
+  data: T
+  /** The header traceparent, or an empty string. */
+  traceparent: string
+  /** All headers of the message. */
+  header: Record<string, string[] | undefined>
+  /** The subject of the message. */
+  subject: string
+}
+
+/** Describes one attempt at an event. */
+export interface Outcome {
+  /**
+   * - handled: the event's effect is committed.
+   * - repeat: the inbox had the event already, so the handler wasn't called.
+   * - failed: the attempt was rolled back, and the event will be tried again.
+   * - dead_letter: the event is in the table dead_letters. It was just saved there, or its retry has failed.
+   */
+  result: 'handled' | 'repeat' | 'failed' | 'dead_letter'
+  /** The event without its payload. If Postgres didn't get to record it, id is only the header ce-id, and source and version are empty. */
+  event: Omit<Event<unknown>, 'data'>
+  /** Why the attempt has failed. */
+  error?: unknown
+  /** How long the transaction took. All events of a batch have the same. */
+  durationMillis: number
+}
+
+/** console and winston have these methods. With pino, swap the two arguments. */
+export interface Logger {
+  info(message: string, fields: Record<string, unknown>): void
+  warn(message: string, fields: Record<string, unknown>): void
+  error(message: string, fields: Record<string, unknown>): void
+}
+
+/**
+ * A durable consumer of JetStream with an inbox. It needs one of handle and handleBatch.
+ * Several processes can run the same. One of them handles the events, and another takes over if it stops.
+ */
+export interface Inbox<T> {
+  /** Identifies the consumer in the inbox. Under a new name, all events count as new. The consumers of a stream's partitions should share one. */
+  name: string
+  /** The name of the durable consumer in NATS. Defaults to name. */
+  durable?: string
+  /** The name of the stream, which must exist. */
+  stream: string
+  /** Selects the events, and can have wildcards. If the durable consumer has several filters and this is one of them, it keeps them all. */
+  subject: string
+  /** The time from which a new durable consumer reads the stream. An existing one keeps its position. Defaults to the oldest message. */
+  from?: Date
+  /** The database of the effects. It needs the inbox's SQL: see install. */
+  db: Pool
+  /**
+   * Does the work for an event, in the transaction that records it. After the timeout, every query on tx fails.
+   * It must not commit or roll back, so don't use an ORM's transaction() on tx.
+   */
+  handle?: (tx: PoolClient, event: Event<T>) => Promise<void>
+  /**
+   * Limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a transaction,
+   * all events wait about this long. Defaults to 10,000.
+   */
+  timeoutMillis?: number
+  /**
+   * The most events that share a transaction. No event waits for a batch to fill. If a batch fails, the handler runs again for its
+   * events. The process keeps up to twice as many messages in memory. Defaults to 1.
+   *
+   * Don't set it while the example inbox of outbox-relay 1.1.0 or older runs on the same durable consumer: that one would handle
+   * events out of order.
+   */
+  batch?: number
+  /** Takes the place of handle, and gets all new events of a transaction, in order: at least one, and at most batch. */
+  handleBatch?: (tx: PoolClient, events: Event<T>[]) => Promise<void>
+  /** The schema that was passed to install. Defaults to the search path of db. */
+  schema?: string
+  /** Gets the start, failed attempts, dead letters and outages. It gets no line for an event that was handled. Defaults to console. */
+  logger?: Logger
+  /** Is called after each attempt at an event, for metrics. It isn't called for a batch that has failed, since its events are tried again at once. */
+  onOutcome?: (outcome: Outcome) => void
+}
+
+/**
+ * Creates or updates the durable consumer, and handles each of its events once, in the stream's order. When the signal comes, it
+ * finishes the current transaction, and resolves.
+ *
+ * If the handler throws, the event is tried again, and later events wait. It becomes a dead letter if the error is Malformed, or if
+ * Postgres has rejected a value five times in a row.
+ *
+ * consume logs an outage of Postgres or NATS, and waits for its end. It rejects if waiting won't help: the stream, the durable consumer
+ * or the inbox's SQL is missing, or the connection to NATS is closed. It also does that if NATS doesn't answer at the start.
+ * Restart the service then.
+ */
+export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSignal): Promise<void>
+
+/**
+ * Creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this package. Existing tables keep their rows.
+ * A migration tool can run that file instead.
+ *
+ * Without a schema, it uses that of the table inbox if the search path has one, and otherwise the current schema. It creates a schema
+ * that is missing.
+ *
+ * It is safe to call at each start, also from several processes at once. If this version or a newer one is installed, it changes
+ * nothing, and works with the consumer's own role.
+ */
+export function install(db: Pool, schema?: string): Promise<void>
