@@ -11,7 +11,10 @@ require (
 	go.opentelemetry.io/otel v1.48.0
 	gorm.io/driver/postgres v1.6.3
 	gorm.io/gorm v1.31.2
+	outbox-relay/inbox v0.0.0
 )
+
+replace outbox-relay/inbox => ../inbox
 
 require (
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect

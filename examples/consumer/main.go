@@ -33,7 +33,7 @@ func main() {
 	consumer, err := js.CreateOrUpdateConsumer(ctx, "EVENTS", config)
 	must(err)
 	consuming, err := consumer.Consume(func(msg jetstream.Msg) {
-		// A message can come again. See ../orders/inbox for handling each event once.
+		// A message can come again. See ../../inbox for handling each event once.
 		log.Printf("%s %s %s", msg.Headers().Get("ce-id"), msg.Subject(), msg.Data())
 		must(msg.Ack())
 	}, jetstream.ConsumeErrHandler(func(_ jetstream.ConsumeContext, err error) {

@@ -1,9 +1,12 @@
 // A consumer that writes an email for each order, once. SIGTERM lets it finish what it has begun.
 //
-//   npm install && npx tsc && DATABASE_URL=postgres://… NATS_URL=nats://… node dist/email.js
+//   npm install && npx tsc && DATABASE_URL=postgres://… NATS_URL=nats://user:password@… node dist/email.js
+//
+// With BATCH=100, up to 100 events share a transaction.
 import { connect } from '@nats-io/transport-node'
+import { consume, install, Malformed } from 'outbox-relay-inbox'
 import pg from 'pg'
-import { consume, Malformed } from './inbox.js'
+import { parseNatsURL } from './nats-url.js'
 
 interface OrderPlaced {
   order: number
@@ -14,7 +17,8 @@ interface OrderPlaced {
 
 const db = new pg.Pool({ connectionString: process.env.DATABASE_URL, connectionTimeoutMillis: 10_000 })
 db.on('error', (err) => console.error(err.message)) // an idle connection was lost: the next query opens another
-const nc = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1 })
+await install(db)
+const nc = await connect({ ...parseNatsURL(process.env.NATS_URL), maxReconnectAttempts: -1 })
 const stop = new AbortController()
 process.once('SIGTERM', () => stop.abort())
 
@@ -23,6 +27,8 @@ await consume<OrderPlaced>(nc, {
   stream: 'EVENTS',
   subject: 'events.order.placed',
   db,
+  batch: Number(process.env.BATCH || 1),
+  onOutcome: ({ result, event }) => console.log(result, event.id),
   handle: async (tx, { data }) => {
     if (!data?.order || !data.customer || !data.product || !(data.quantity > 0)) throw new Malformed('order, customer, product or quantity is missing')
     await tx.query('insert into mails (order_id, recipient, body) values ($1, $2, $3)',

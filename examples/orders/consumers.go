@@ -7,7 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"outbox-relay-examples/orders/inbox"
+	"outbox-relay/inbox"
 )
 
 // placed is what the consumers need of an order.

@@ -6,7 +6,7 @@
 //
 // Before it, create the tables of tables.sql, and run the relay. It reads
 // DATABASE_URL, NATS_URL, and the shop ADDRESS (127.0.0.1:8000). SIGTERM lets each
-// finish what it has begun.
+// finish what it has begun. With BATCH=100, a consumer handles up to 100 events in one transaction.
 package main
 
 import (
@@ -15,14 +15,15 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay-examples/orders/inbox"
 	"outbox-relay-examples/orders/shop"
+	"outbox-relay/inbox"
 )
 
 func main() {
@@ -59,6 +60,15 @@ func run(ctx context.Context, args []string) error {
 }
 
 func consume(ctx context.Context, c *inbox.Consumer) error {
+	batch, err := strconv.Atoi(variable("BATCH", "1"))
+	if err != nil {
+		return fmt.Errorf("BATCH: %w", err)
+	}
+	c.Batch = batch
+	c.OnOutcome = func(o inbox.Outcome) { slog.Info(string(o.Result), "consumer", c.Name, "event", o.Event.ID) }
+	if err := inbox.Install(ctx, c.DB, ""); err != nil {
+		return err
+	}
 	nc, err := nats.Connect(variable("NATS_URL", nats.DefaultURL), nats.MaxReconnects(-1))
 	if err != nil {
 		return fmt.Errorf("NATS_URL: %w", err)

@@ -24,6 +24,13 @@ interface CloudEvent {
   data: unknown
 }
 
+// parseLogin returns the user and password, or the token, in the first of the URLs. Unlike nats.go, nats.js ignores them there.
+function parseLogin(servers: string[]): { user?: string, pass?: string, token?: string } {
+  const { username, password } = new URL(servers[0].includes('://') ? servers[0] : `nats://${servers[0]}`)
+  if (password) return { user: decodeURIComponent(username), pass: decodeURIComponent(password) }
+  return username ? { token: decodeURIComponent(username) } : {}
+}
+
 const contentType = 'application/cloudevents+json'
 
 const config: PollingListenerConfig = {
@@ -40,7 +47,8 @@ const config: PollingListenerConfig = {
 }
 const logger = getDefaultLogger('shop')
 const db = new pg.Pool({ ...config.dbListenerConfig, connectionTimeoutMillis: 20_000, statement_timeout: 20_000, query_timeout: 25_000 })
-const nc = await connect({ servers: process.env.NATS_URL, maxReconnectAttempts: -1 })
+const servers = (process.env.NATS_URL || 'nats://127.0.0.1:4222').split(',')
+const nc = await connect({ servers, ...parseLogin(servers), maxReconnectAttempts: -1 })
 const stopped = once(process, 'SIGTERM')
 
 /** Creates the tables and the stream. It fails in a database that has them, since the library would drop its table. */

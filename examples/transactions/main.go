@@ -1,5 +1,5 @@
 // Transactions handles the events of each transaction together, in one transaction of its own database. Run one process
-// of it. The table inbox is that of ../orders/tables.sql.
+// of it.
 package main
 
 import (
@@ -18,7 +18,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay-examples/orders/inbox"
+	"outbox-relay/inbox"
 )
 
 const (
@@ -30,11 +30,15 @@ const (
 	heartbeat = 2 * time.Second
 )
 
+// recorder writes events to the inbox. It doesn't run, since this program reads the stream itself.
+var recorder = inbox.Consumer{Name: "transactions"}
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
 	db, err := pgxpool.New(ctx, os.Getenv("DATABASE_URL"))
 	must(err)
+	must(inbox.Install(ctx, db, ""))
 	createTable(ctx, db)
 	nc, err := nats.Connect(cmp.Or(os.Getenv("NATS_URL"), nats.DefaultURL), nats.MaxReconnects(-1))
 	must(err)
@@ -184,7 +188,7 @@ func handle(ctx context.Context, db *pgxpool.Pool, group []jetstream.Msg) []jets
 		for _, msg := range group {
 			// The key needs no source, since a stream with groups has only one outbox.
 			event := inbox.Event{ID: inbox.EventID(msg.Headers()), Version: msg.Headers().Get("Outbox-Version"), Header: msg.Headers()}
-			isNew, err := inbox.Record(ctx, tx, "transactions", event)
+			isNew, err := recorder.Record(ctx, tx, event)
 			if err != nil {
 				return err
 			}

@@ -1,14 +1,18 @@
-// Recorder runs the inbox for tests. It inserts each event's payload into the table effects, and ignores a unique violation, as a careless
-// handler might. STREAM and TIMEOUT_MILLIS are optional. recorder.ts does the same with the inbox in TypeScript.
+// Recorder runs the inbox for tests and benchmarks. It inserts each event's payload into the table effects, and ignores a unique
+// violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
+//
+// STREAM, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With QUIET, it prints no outcomes.
 package main
 
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"log"
 	"os"
 	"os/signal"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -18,7 +22,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay-examples/orders/inbox"
+	"outbox-relay/inbox"
 )
 
 func main() {
@@ -30,10 +34,16 @@ func main() {
 	must(err)
 	js, err := jetstream.New(nc)
 	must(err)
-	timeout, err := time.ParseDuration(cmp.Or(os.Getenv("TIMEOUT_MILLIS"), "0") + "ms")
-	must(err)
-	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed",
-		DB: db, Do: insertEffect, Timeout: timeout}
+	consumer := inbox.Consumer{Name: "recorder", Stream: cmp.Or(os.Getenv("STREAM"), "EVENTS"), Subject: "events.order.placed", DB: db,
+		Schema: os.Getenv("SCHEMA"), Batch: readNumber("BATCH"), Timeout: time.Duration(readNumber("TIMEOUT_MILLIS")) * time.Millisecond}
+	if os.Getenv("WHOLE_BATCH") != "" {
+		consumer.DoBatch = insertEffects
+	} else {
+		consumer.Do = insertEffect
+	}
+	if os.Getenv("QUIET") == "" {
+		consumer.OnOutcome = func(o inbox.Outcome) { log.Printf("outcome %s %s", o.Result, o.Event.ID) }
+	}
 	must(consumer.Run(ctx, js))
 }
 
@@ -43,6 +53,21 @@ func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 		return nil
 	}
 	return err
+}
+
+func insertEffects(ctx context.Context, tx pgx.Tx, events []inbox.Event) error {
+	payloads := make([]json.RawMessage, len(events))
+	for i, e := range events {
+		payloads[i] = e.Data
+	}
+	_, err := tx.Exec(ctx, `insert into effects (payload) select unnest($1::jsonb[])`, payloads)
+	return err
+}
+
+func readNumber(variable string) int {
+	number, err := strconv.Atoi(cmp.Or(os.Getenv(variable), "0"))
+	must(err)
+	return number
 }
 
 func must(err error) {

@@ -1,19 +1,34 @@
-// See main.go. The tests compile this file next to examples/node/inbox.ts.
+// See main.go. The tests compile this file in the project examples/node.
 import { connect } from '@nats-io/transport-node'
+import { consume, type Event } from 'outbox-relay-inbox'
 import pg from 'pg'
-import { consume } from './inbox.js'
+import { parseNatsURL } from './nats-url.js'
+
+async function insertEffect(tx: pg.PoolClient, { data }: Event<unknown>): Promise<void> {
+  await tx.query('insert into effects (payload) values ($1)', [data]).catch((err: pg.DatabaseError) => {
+    if (err.code !== '23505') throw err
+  })
+}
+
+async function insertEffects(tx: pg.PoolClient, events: Event<unknown>[]): Promise<void> {
+  await tx.query('insert into effects (payload) select unnest($1::jsonb[])', [events.map(({ data }) => data)])
+}
 
 const db = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 db.on('error', (err) => console.error(err.message))
-await consume<unknown>(await connect({ servers: process.env.NATS_URL }), {
+const nc = await connect({ ...parseNatsURL(process.env.NATS_URL), maxReconnectAttempts: -1, reconnectTimeWait: 100 })
+const stop = new AbortController()
+process.once('SIGTERM', () => stop.abort())
+await consume<unknown>(nc, {
   name: 'recorder',
   stream: process.env.STREAM ?? 'EVENTS',
   subject: 'events.order.placed',
   db,
+  schema: process.env.SCHEMA,
+  batch: Number(process.env.BATCH ?? 0),
   timeoutMillis: Number(process.env.TIMEOUT_MILLIS ?? 0),
-  handle: async (tx, { data }) => {
-    await tx.query('insert into effects (payload) values ($1)', [data]).catch((err: pg.DatabaseError) => {
-      if (err.code !== '23505') throw err
-    })
-  },
-}, new AbortController().signal)
+  ...(process.env.WHOLE_BATCH ? { handleBatch: insertEffects } : { handle: insertEffect }),
+  onOutcome: process.env.QUIET ? undefined : ({ result, event }) => console.log('outcome', result, event.id),
+}, stop.signal)
+await nc.close()
+await db.end()

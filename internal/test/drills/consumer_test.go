@@ -12,12 +12,12 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// durableName is the consumer of examples/testdata/recorder, which runs the examples' inbox in Go.
+// durableName is the consumer of examples/testdata/recorder, which runs the inbox's library in Go.
 const durableName = "recorder"
 
 // createInbox creates the consumer's database, on a server that no disaster touches.
 func (d *drill) createInbox() {
-	tables, err := os.ReadFile("../../../examples/orders/tables.sql")
+	tables, err := os.ReadFile("../../../inbox/inbox.sql")
 	d.must(err)
 	d.inbox, err = pgx.Connect(d.Context(), testenv.Database(d, testenv.Postgres(d)))
 	d.must(err)
@@ -64,7 +64,8 @@ func (d *drill) consume() {
 		}
 	}
 	service := testenv.StartBinary(d, testenv.ExampleBinary(d, "testdata/recorder"),
-		map[string]string{"DATABASE_URL": d.inbox.Config().ConnString(), "NATS_URL": d.nats.URL(), "STREAM": stream.CachedInfo().Config.Name})
+		map[string]string{"DATABASE_URL": d.inbox.Config().ConnString(), "NATS_URL": d.nats.URL(), "STREAM": stream.CachedInfo().Config.Name,
+			"BATCH": "10"})
 	service.WaitLog("consuming")
 	testenv.Eventually(d, "the consumer to catch up", func() bool {
 		info, err := consumer.Info(d.Context())

@@ -20,7 +20,10 @@ import (
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
-const folder = "../../../examples"
+const (
+	folder      = "../../../examples"
+	inboxFolder = "../../../inbox"
+)
 
 // shop is a database with the outbox and the tables of examples/orders, and a
 // stream of its own. There is no relay: a test publishes what it needs.
@@ -46,6 +49,7 @@ func setupNoStream(t testing.TB) *shop {
 	tables, err := os.ReadFile(filepath.Join(folder, "orders", "tables.sql"))
 	s.must(err)
 	s.exec(string(tables))
+	s.installInbox()
 	s.exec(`insert into stock values ('cup', 10)`)
 	s.exec(`insert into shelf values ('cup', 10)`)
 	return s
@@ -66,6 +70,11 @@ func setupOn(t testing.TB, database string) *shop {
 	s.js, err = jetstream.New(nc)
 	s.must(err)
 	return s
+}
+
+func (s *shop) installInbox() {
+	s.Helper()
+	s.exec(s.readExample("../inbox/inbox.sql"))
 }
 
 func (s *shop) must(err error) {

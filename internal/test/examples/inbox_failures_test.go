@@ -177,7 +177,7 @@ func checkCrashes(l *inboxLab) {
 	l.awaitCount(1, `select count(*) from effects`)
 	beforeAck.Kill()
 	l.nats.Restart()
-	l.startProgram(l.recorder, env).WaitLog("handled")
+	l.startProgram(l.recorder, env).WaitLog("outcome")
 	l.awaitIdle("recorder")
 	l.require(1, `select count(*) from effects`)
 }
@@ -199,7 +199,7 @@ func checkRecreatedConsumer(l *inboxLab) {
 	l.requireMails("Ben")
 	info, err := consumer.Info(l.Context())
 	l.must(err)
-	if c := info.Config; c.MaxAckPending != 1 || c.MaxDeliver != -1 || len(c.FilterSubjects) != 2 {
+	if c := info.Config; c.MaxAckPending != 2*l.batch-1 || c.MaxDeliver != -1 || len(c.FilterSubjects) != 2 {
 		l.Errorf("the consumer's settings: %+v", c)
 	}
 

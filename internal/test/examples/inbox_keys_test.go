@@ -2,7 +2,11 @@ package examples
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
+	"testing"
 	"time"
 
 	"github.com/nats-io/nats.go"
@@ -107,12 +111,100 @@ func checkKeysFromBeforeUpgrade(l *inboxLab) {
 	stream, err := l.js.Stream(l.Context(), "EVENTS")
 	l.must(err)
 	l.createConsumerAt("email", stream.CachedInfo().State.LastSeq+1)
-	l.runScript(l.readExample("orders/upgrade.sql"))
+	if l.batch == 1 { // otherwise the program's own installation upgrades the table
+		l.runScript(l.readExample("orders/upgrade.sql"))
+	}
 	for i, h := range upgradedHistories {
 		_, after, _ := strings.Cut(h.messages, "|")
 		l.sendHistory(i+1, after, true)
 	}
 	l.requireHistories(upgradedHistories, l.startEmail())
+}
+
+// restoreReleasedTables replaces the inbox by the tables of version 1.1.0.
+func (l *inboxLab) restoreReleasedTables() {
+	tables, err := os.ReadFile(filepath.Join(testenv.ReleaseSource(l, lastCopiedInbox), "examples", "orders", "tables.sql"))
+	l.must(err)
+	l.exec(`drop schema public cascade; create schema public`)
+	l.exec(string(tables) + `alter table mails add number bigserial`)
+}
+
+// The inbox of 1.1.0 handles the first half of each history. After the library has handled the rest, it reads them all again.
+func checkKeysThatTheCopyWrote(l *inboxLab) {
+	l.restoreReleasedTables()
+	released := l.startProgram(l.buildReleasedEmail(l), nil)
+	histories := slices.Concat(rowHistories, rowHistories)
+	sendHalves := func(half int) {
+		for i, h := range histories {
+			messages := strings.Fields(h.messages)
+			halves := [][]string{messages[:len(messages)/2+1], messages[len(messages)/2+1:]}
+			l.sendHistory(i+1, strings.Join(halves[half], " "), i < len(rowHistories))
+		}
+	}
+	sendHalves(0)
+	odd := []nats.Header{
+		{"ce-id": {"José"}, "ce-source": {"/shop/é"}}, {"ce-id": {`back\slash: "quoted"`}}, {"ce-id": {"real \uFFFD"}},
+		{"Outbox-Id": {"a:sweep-1"}, "Outbox-Origin-Id": {"5d41402a"}}, {"Nats-Msg-Id": {"b:fix"}, "Outbox-Replay": {"fix"}},
+	}
+	for i, header := range odd {
+		l.send(header, formatOrder(len(histories)+i+1, "odd"))
+	}
+	l.send(nats.Header{"ce-id": {"malformed"}}, "{")
+	l.awaitIdle("email")
+	l.stop(released)
+
+	sendHalves(1)
+	for _, header := range odd {
+		histories = append(histories, rowHistory{name: fmt.Sprint(header), effects: "odd"})
+	}
+	l.requireHistories(histories, l.startEmail())
+	l.require(1, `select count(*) from dead_letters`)
+	l.exec(`update dead_letters set retry = true, payload = $1`, []byte(formatOrder(1000, "corrected")))
+	l.awaitCount(1, `select count(*) from mails where order_id = 1000`)
+}
+
+// Clients replace bytes that aren't UTF-8 with U+FFFD, so two such ids can look the same.
+func checkIDsThatAreNotText(l *inboxLab) {
+	l.startEmail()
+	for _, id := range []string{"id \xfe", "id \xff", "id \x00"} {
+		l.send(nats.Header{"ce-id": {id}}, formatOrder(1, "invalid"))
+	}
+	for range 2 {
+		l.send(nats.Header{"ce-id": {"id \uFFFD"}, "Note": {"\xff\x00"}}, formatOrder(1, "Ada"))
+	}
+	l.requireMails("Ada")
+	l.require(3, `select count(distinct header) from dead_letters`)
+
+	// 1.1.0 saved such ids with U+FFFD, in Go as an escape.
+	for _, header := range []string{`{"ce-id": ["old \ufffd"]}`, `{"ce-id": ["old \ufffd"]}`, "{\"ce-id\": [\"old \uFFFD\"]}", `null`} {
+		l.exec(`insert into dead_letters (consumer, source, event_id, version, subject, header, payload, error) values ('email', '', '', '', '', $1, $2, '')`,
+			[]byte(header), []byte(formatOrder(1, "old")))
+	}
+	l.exec(`update dead_letters set retry = true, error = ''`)
+	l.awaitCount(0, `select count(*) from dead_letters where retry`)
+	l.require(7, `select count(*) from dead_letters where error <> ''`)
+	l.requireMails("Ada")
+}
+
+// The drivers differ in how they send text to such a database, and each key must stay as its driver has stored it.
+func TestInboxInLatin1(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	forEachInbox(t, func(t *testing.T, programs inboxPrograms) {
+		l := newInboxLab(setupOn(t, testenv.EncodedDatabase(t, testenv.Postgres(t), "LATIN1")), programs, 10)
+		released := l.startProgram(l.buildReleasedEmail(t), nil)
+		l.send(nats.Header{"ce-id": {"José"}}, formatOrder(1, "Ada"))
+		l.awaitIdle("email")
+		l.send(nats.Header{"ce-id": {"José"}}, formatOrder(1, "Ada"))
+		l.stop(released)
+		l.send(nats.Header{"ce-id": {"price"}, "Price": {"5 €"}}, formatOrder(1, "Ben"))
+		l.send(nats.Header{"ce-id": {"malformed"}, "Price": {"5 €"}}, "€")
+		l.readStreamAgain()
+		l.requireMails("Ada Ben")
+		l.exec(`update dead_letters set retry = true, payload = $1`, []byte(formatOrder(1, "Cy")))
+		l.awaitCount(0, `select count(*) from dead_letters`)
+		l.requireMails("Ada Ben Cy")
+	})
 }
 
 func checkRowsOfRealRelay(l *inboxLab, mode, headers string) {

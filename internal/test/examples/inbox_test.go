@@ -3,6 +3,7 @@ package examples
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"testing"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/test/testenv"
+	"outbox-relay/internal/test/testenv/machine"
 )
 
 // inboxCases run against the inbox in Go and the one in TypeScript.
@@ -26,47 +28,111 @@ var inboxCases = map[string]func(*inboxLab){
 	"commit that rolls back":    checkCommitThatRollsBack,
 	"crashes":                   checkCrashes,
 	"recreated consumer":        checkRecreatedConsumer,
+	"ids that aren't text":      checkIDsThatAreNotText,
+	"keys that 1.1.0 wrote":     checkKeysThatTheCopyWrote,
+	"missing, old and new SQL":  checkVersionsOfSQL,
+	"least privileges":          checkLeastPrivileges,
 }
 
-func TestInboxes(t *testing.T) {
+func TestInboxInGo(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	runInboxCases(t, buildInboxInGo(t))
+}
+
+func TestInboxInTypeScript(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	email := (&shop{TB: t}).node("node", "email", "testdata/recorder/recorder.ts")
-	languages := map[string]inboxLab{
-		"go":   {email: []string{build(t, "orders"), "email"}, recorder: []string{build(t, "testdata/recorder")}},
-		"node": {email: []string{email.Path, email.Args[1]}, recorder: []string{email.Path, filepath.Join(filepath.Dir(email.Args[1]), "recorder.js")}},
-	}
+	runInboxCases(t, buildInboxInTypeScript(t))
+}
+
+func runInboxCases(t *testing.T, programs inboxPrograms) {
 	for name, check := range inboxCases {
-		for language, l := range languages {
-			t.Run(name+"/"+language, func(t *testing.T) {
+		for _, batch := range []int{1, 10} {
+			t.Run(fmt.Sprintf("%s/batch %d", name, batch), func(t *testing.T) {
 				t.Parallel()
-				l.prepare(t)
-				check(&l)
+				check(newInboxLab(setupWithoutOutbox(t), programs, batch))
 			})
 		}
 	}
 }
 
-// This case also runs in `make test`, which doesn't need Node.js.
+// This case also runs in `make test`. It tests the SQL that the library installs, and not the file.
 func TestKeysOfInboxInGo(t *testing.T) {
 	t.Parallel()
-	l := &inboxLab{email: []string{build(t, "orders"), "email"}}
-	l.prepare(t)
+	l := newInboxLab(setupWithoutOutbox(t), inboxPrograms{email: []string{build(t, "orders"), "email"}}, 10)
+	l.exec(`drop function inbox_version, inbox_record`)
 	checkKeys(l)
 }
 
-// inboxLab has the servers of one case, and the command lines of two programs that use the same inbox.
-type inboxLab struct {
-	*shop
-	email    []string
-	recorder []string
+// The module's own tests need no server. `./...` leaves them out, since it is a nested module.
+func TestInboxModule(t *testing.T) {
+	t.Parallel()
+	testenv.NotShort(t)
+	if _, err := machine.RunGo(t.Context(), inboxFolder, []string{"GOWORK=off"}, "test", "-vet=off", "./..."); err != nil {
+		t.Error(err)
+	}
 }
 
-func (l *inboxLab) prepare(t *testing.T) {
-	l.shop = setupWithoutOutbox(t)
-	l.createStream(jetstream.LimitsPolicy)
-	l.exec(l.readExample("orders/tables.sql"))
-	l.exec(`alter table mails add number bigserial; create table effects (payload jsonb)`)
+// inboxPrograms has the command lines of programs that use the library of one language.
+type inboxPrograms struct {
+	email    []string
+	recorder []string
+	// buildReleasedEmail returns the program email of version 1.1.0, which has its own copy of the inbox.
+	buildReleasedEmail func(testing.TB) []string
+}
+
+// lastCopiedInbox is the commit of version 1.1.0.
+const lastCopiedInbox = "462289d5"
+
+func buildInboxInGo(t *testing.T) inboxPrograms {
+	return inboxPrograms{email: []string{build(t, "orders"), "email"}, recorder: []string{build(t, "testdata/recorder")},
+		buildReleasedEmail: func(tb testing.TB) []string {
+			return []string{testenv.ReleasedExampleBinary(tb, lastCopiedInbox, "orders"), "email"}
+		}}
+}
+
+func buildInboxInTypeScript(t *testing.T) inboxPrograms {
+	node := testenv.Program(t, "node")
+	dist := compileTypeScript(t, folder, "node", "testdata/recorder/recorder.ts")
+	return inboxPrograms{email: []string{node, filepath.Join(dist, "email.js")}, recorder: []string{node, filepath.Join(dist, "recorder.js")},
+		buildReleasedEmail: func(tb testing.TB) []string {
+			return []string{node, filepath.Join(compileTypeScript(tb, filepath.Join(testenv.ReleaseSource(tb, lastCopiedInbox), "examples"), "node"), "email.js")}
+		}}
+}
+
+// forEachInbox runs a test with the library of each language.
+func forEachInbox(t *testing.T, test func(*testing.T, inboxPrograms)) {
+	for language, build := range map[string]func(*testing.T) inboxPrograms{"go": buildInboxInGo, "typescript": buildInboxInTypeScript} {
+		t.Run(language, func(t *testing.T) {
+			t.Parallel()
+			test(t, build(t))
+		})
+	}
+}
+
+// inboxLab has the servers and the programs of one case.
+type inboxLab struct {
+	*shop
+	inboxPrograms
+	// batch is the most events in one transaction of each program.
+	batch int
+}
+
+func newInboxLab(s *shop, programs inboxPrograms, batch int) *inboxLab {
+	s.createStream(jetstream.LimitsPolicy)
+	s.installInbox()
+	s.exec(s.readExample("orders/tables.sql"))
+	s.exec(`alter table mails add number bigserial; create table effects (payload jsonb, number bigserial)`)
+	return &inboxLab{shop: s, inboxPrograms: programs, batch: batch}
+}
+
+// startProgram adds the lab's batch to the variables, unless env has another.
+func (l *inboxLab) startProgram(command []string, env map[string]string) *testenv.Process {
+	l.Helper()
+	all := map[string]string{"BATCH": fmt.Sprint(l.batch)}
+	maps.Copy(all, env)
+	return l.shop.startProgram(command, all)
 }
 
 func (s *shop) createStream(retention jetstream.RetentionPolicy) {

@@ -3,10 +3,12 @@ package examples
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"testing"
 
 	"outbox-relay/internal/test/testenv"
@@ -16,20 +18,20 @@ import (
 // node compiles a TypeScript example, and returns the command that runs a file of it.
 func (s *shop) node(example, file string, extraFiles ...string) *exec.Cmd {
 	s.Helper()
-	return exec.Command("node", filepath.Join(compileTypeScript(s, example, extraFiles...), file+".js"))
+	return exec.Command("node", filepath.Join(compileTypeScript(s, folder, example, extraFiles...), file+".js"))
 }
 
 // compileTypeScript checks the types of an example, and returns the folder with its JavaScript.
-// extraFiles are compiled with the example. Their paths are relative to the folder examples.
-func compileTypeScript(tb testing.TB, example string, extraFiles ...string) string {
+// extraFiles are compiled with the example. Their paths are relative to examples, which is the folder of this checkout or of a release.
+func compileTypeScript(tb testing.TB, examples, example string, extraFiles ...string) string {
 	tb.Helper()
 	dir := tb.TempDir()
-	files, err := filepath.Glob(filepath.Join(folder, example, "*.*")) // not the folders that a developer's npm and tsc made
+	files, err := filepath.Glob(filepath.Join(examples, example, "*.*")) // not the folders that a developer's npm and tsc made
 	if err != nil {
 		tb.Fatal(err)
 	}
 	for _, extra := range extraFiles {
-		files = append(files, filepath.Join(folder, extra))
+		files = append(files, filepath.Join(examples, extra))
 	}
 	for _, file := range files {
 		text, err := os.ReadFile(file)
@@ -40,7 +42,14 @@ func compileTypeScript(tb testing.TB, example string, extraFiles ...string) stri
 			tb.Fatal(err)
 		}
 	}
-	if err := os.Symlink(nodeModules(tb, filepath.Join(folder, example)), filepath.Join(dir, "node_modules")); err != nil {
+	checkTypes(tb, dir, nodeModules(tb, filepath.Join(examples, example)))
+	return filepath.Join(dir, "dist")
+}
+
+// checkTypes runs tsc in a temporary copy of a project.
+func checkTypes(tb testing.TB, dir, modules string) {
+	tb.Helper()
+	if err := os.Symlink(modules, filepath.Join(dir, "node_modules")); err != nil {
 		tb.Fatal(err)
 	}
 	compile := exec.CommandContext(tb.Context(), filepath.Join(dir, "node_modules", ".bin", "tsc"))
@@ -48,8 +57,23 @@ func compileTypeScript(tb testing.TB, example string, extraFiles ...string) stri
 	if out, err := compile.CombinedOutput(); err != nil {
 		tb.Fatalf("tsc: %v\n%s", err, out)
 	}
-	return filepath.Join(dir, "dist")
 }
+
+// copyInboxPackage copies the files of the inbox's npm package, without those that a developer's npm has made.
+func copyInboxPackage(tb testing.TB, to string) {
+	tb.Helper()
+	err := os.CopyFS(filepath.Join(to, "js"), os.DirFS(filepath.Join(inboxFolder, "js")))
+	for _, name := range []string{"package.json", "tsconfig.json", "inbox.sql"} {
+		text, readErr := os.ReadFile(filepath.Join(inboxFolder, name))
+		err = errors.Join(err, readErr, os.WriteFile(filepath.Join(to, name), text, 0o600))
+	}
+	if err != nil {
+		tb.Fatal(err)
+	}
+}
+
+// inboxDependency is the line of a package.json that names the inbox of the checkout, which must not go into the cache.
+var inboxDependency = regexp.MustCompile(`(?m)^ *"outbox-relay-inbox": .*\n`)
 
 // nodeModules returns a folder with the dependencies of a project, fetched by npm once.
 func nodeModules(t testing.TB, project string) string {
@@ -59,6 +83,8 @@ func nodeModules(t testing.TB, project string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+	usesInbox := inboxDependency.Match(manifest)
+	manifest = inboxDependency.ReplaceAll(manifest, nil)
 	name := fmt.Sprintf("node-example-%x", sha256.Sum256(manifest))[:32]
 	modules, err := cache.Folder(t.Context(), name, func(work, _ string) (string, error) {
 		return filepath.Join(work, "node_modules"), install(t.Context(), work, manifest, t.Logf)
@@ -70,6 +96,9 @@ func nodeModules(t testing.TB, project string) string {
 	dir := t.TempDir()
 	if err := os.CopyFS(filepath.Join(dir, "node_modules"), os.DirFS(modules)); err != nil {
 		t.Fatal(err)
+	}
+	if usesInbox {
+		copyInboxPackage(t, filepath.Join(dir, "node_modules", "outbox-relay-inbox"))
 	}
 	return filepath.Join(dir, "node_modules")
 }

@@ -36,7 +36,7 @@ func TestEventThatComesTwice(t *testing.T) {
 			consumer := s.start(service, "msg=consuming")
 			s.publish("first", "event_1", order)
 			s.publish("second", "event_1", order)
-			consumer.WaitLog("again=true")
+			consumer.WaitLog("msg=repeat")
 			s.awaitAnswered(service, 2)
 			s.requireEffects(service)
 			if code := consumer.Terminate(); code != 0 {
@@ -54,7 +54,7 @@ func TestMinimalHeadersBesideAnotherExample(t *testing.T) {
 	s.publishMinimal("event_1", order)
 	printer := testenv.StartBinary(t, build(t, "consumer"), map[string]string{"NATS_URL": s.nats.URL()})
 	testenv.Eventually(t, "both messages to be printed", func() bool { return strings.Count(printer.Logs(), order) == 2 })
-	s.start("email", "again=true")
+	s.start("email", "msg=repeat")
 	s.requireEffects("email")
 }
 

@@ -24,8 +24,16 @@ func TestTypesOfExamplesInTypeScript(t *testing.T) {
 	t.Parallel()
 	for _, config := range findExampleFiles(t, "tsconfig.json") {
 		example := filepath.Base(filepath.Dir(config))
-		t.Run(example, func(t *testing.T) { compileTypeScript(t, example) })
+		t.Run(example, func(t *testing.T) { compileTypeScript(t, folder, example) })
 	}
+}
+
+func TestTypesOfInboxInTypeScript(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	dir := t.TempDir()
+	copyInboxPackage(t, dir)
+	checkTypes(t, dir, nodeModules(t, inboxFolder))
 }
 
 func TestTypesOfExamplesInPython(t *testing.T) {

@@ -151,11 +151,3 @@ func TestAnchor(t *testing.T) {
 		}
 	}
 }
-
-// The table that docs/consuming.md shows is that of the examples, word for word.
-func TestConsumingShowsTheExamples(t *testing.T) {
-	block := regexp.MustCompile("(?ms)^```sql\n(.*?)^```$").FindStringSubmatch(readFile(t, filepath.Join("docs", "consuming.md")))
-	if block == nil || !strings.Contains(readFile(t, filepath.Join("examples", "orders", "tables.sql")), block[1]) {
-		t.Errorf("docs/consuming.md shows what is not in examples/orders/tables.sql:\n%s", block)
-	}
-}

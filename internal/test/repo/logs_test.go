@@ -44,7 +44,7 @@ func logLines(t *testing.T) []logLine {
 		switch {
 		case err != nil:
 			return err
-		case entry.IsDir() && (path == "demo" || path == "examples" || strings.HasPrefix(path, "internal/") && path != "internal/cli"):
+		case entry.IsDir() && (path == "demo" || path == "examples" || path == "inbox" || strings.HasPrefix(path, "internal/") && path != "internal/cli"):
 			return filepath.SkipDir // they are not the relay
 		case !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go"):
 			return nil

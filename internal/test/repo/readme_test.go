@@ -20,29 +20,32 @@ func readFile(t *testing.T, name string) string {
 // The Go code in the guides is that of the examples, word for word.
 func TestGuidesShowTheExamples(t *testing.T) {
 	var examples strings.Builder
-	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/orders/inbox", "examples/integration", "internal/test/examples"} {
+	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/integration", "internal/test/examples"} {
 		examples.WriteString(sources(t, filepath.FromSlash(folder)))
 	}
 	for _, page := range []string{"docs/developing.md", "docs/consuming.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, filepath.FromSlash(page)), -1)
 		for _, block := range blocks {
-			if !strings.Contains(examples.String(), block[1]) {
+			isWholeProgram := strings.HasPrefix(block[1], "package main") // TestInboxInstallsByTheManual runs it
+			if !isWholeProgram && !strings.Contains(examples.String(), block[1]) {
 				t.Errorf("%s shows what is not in the examples:\n%s", page, block[1])
 			}
 		}
 	}
 }
 
-// A library that both modules import is of the same version in both. Dependabot leaves indirect requirements alone.
+// A library that several modules import is of the same version in all. Dependabot leaves indirect requirements alone.
 func TestExamplesUseTheSameVersions(t *testing.T) {
 	required := regexp.MustCompile(`(?m)^\s(\S+) (v\S+)$`)
 	versions := map[string]string{}
 	for _, line := range required.FindAllStringSubmatch(readFile(t, "go.mod"), -1) {
 		versions[line[1]] = line[2]
 	}
-	for _, line := range required.FindAllStringSubmatch(readFile(t, filepath.Join("examples", "go.mod")), -1) {
-		if want := versions[line[1]]; want != "" && want != line[2] {
-			t.Errorf("examples/go.mod has %s %s, go.mod %s", line[1], line[2], want)
+	for _, file := range []string{"examples/go.mod", "inbox/go.mod"} {
+		for _, line := range required.FindAllStringSubmatch(readFile(t, file), -1) {
+			if want := versions[line[1]]; want != "" && want != line[2] {
+				t.Errorf("%s has %s %s, go.mod %s", file, line[1], line[2], want)
+			}
 		}
 	}
 }

@@ -24,6 +24,7 @@ func TestOneVersionEverywhere(t *testing.T) {
 		"deploy/kubernetes/deployment.yaml":   image,
 		"deploy/kubernetes/migrate.yaml":      image,
 		"deploy/kubernetes/sidecar.yaml":      image,
+		"inbox/package.json":                  fmt.Sprintf("\n  \"version\": %q,\n", version.Number),
 		"docs/deploy.md":                      image,
 	} {
 		if !strings.Contains(readFile(t, file), want) {

@@ -66,10 +66,21 @@ func ReleaseSource(tb testing.TB, revision string) string {
 // runs. The test is at least in the tier ci.
 func ReleaseBinary(tb testing.TB, revision string) string {
 	tb.Helper()
-	const name = "outbox-relay"
+	return buildFromRelease(tb, revision, "bin", program{pkg: "."}, "outbox-relay")
+}
+
+// ReleasedExampleBinary returns the path of the program in a folder of a release's examples.
+func ReleasedExampleBinary(tb testing.TB, revision, folder string) string {
+	tb.Helper()
+	return buildFromRelease(tb, revision, "example-"+folder, program{module: "examples", pkg: "./" + folder}, folder)
+}
+
+// buildFromRelease builds a program once into the cache. The suffix tells its folder from those of the release's other programs.
+func buildFromRelease(tb testing.TB, revision, suffix string, p program, name string) string {
+	tb.Helper()
 	source := ReleaseSource(tb, revision)
-	folder, err := cache.Folder(tb.Context(), filepath.Base(source)+"-bin", func(work, _ string) (string, error) {
-		_, err := machine.RunGo(tb.Context(), source, nil, "build", "-buildvcs=false", "-o", filepath.Join(work, name), ".")
+	folder, err := cache.Folder(tb.Context(), filepath.Base(source)+"-"+suffix, func(work, _ string) (string, error) {
+		_, err := machine.RunGo(tb.Context(), filepath.Join(source, p.module), nil, "build", "-buildvcs=false", "-o", filepath.Join(work, name), p.pkg)
 		return work, err
 	})
 	if err != nil {

@@ -185,4 +185,14 @@ var brokenSafeguards = []guardedFault{
 			"db.Tables.NoteListed(ctx, unread)", "db.Tables.NoteListed(ctx, nil)"},
 		endToEnd("TestTableThatIsLockedDuringTheListingIsBackfilledLater"),
 	},
+	{
+		fault{"inbox: messages are handled while an older one is with another process", "inbox/order.go",
+			"return !h.hasGap && h.missing == 0", "return !h.hasGap"},
+		guard{"internal/test/examples", "TestInboxKeepsOrderUnderFaults"},
+	},
+	{
+		fault{"inbox: a delivery to another process goes unnoticed", "inbox/order.go",
+			"m.sequence.Consumer != h.nextDelivery", "false"},
+		guard{"internal/test/examples", "TestInboxKeepsOrderUnderFaults"},
+	},
 }

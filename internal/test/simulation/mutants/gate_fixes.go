@@ -3,8 +3,8 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
-		fault{"inbox: content that returns is dropped", "examples/orders/inbox/inbox.go",
-			"returning inbox.version <> latest.version", "returning false"},
+		fault{"inbox: content that returns is dropped", "inbox/inbox.sql",
+			"return found and latest.version <> key_version", "return false"},
 		guard{"internal/test/examples", "TestKeysOfInboxInGo"},
 	},
 	{
