@@ -87,6 +87,10 @@ func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings)
 	if !isOld(oldest.Stored) {
 		return nil, nil
 	}
+	// If a consumer has acknowledged nothing after its oldest message, its last ack was progress, however often it got its messages.
+	if mayLoop && !isOld(since) && s.hasAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
+		return nil, nil
+	}
 	loops := mayLoop && s.loops(ctx, info, c, oldest.Sequence)
 	if loops {
 		since = c.info.Created
@@ -133,10 +137,16 @@ const (
 )
 
 // loops reports whether the consumer is known to get messages again and again. JetStream counts deliveries, so those since the ack floor that
-// exceed its messages since then are redeliveries. Which messages were its own shows only while the stream has them all.
+// exceed its messages since then are redeliveries.
 func (s *Stream) loops(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64) bool {
+	deliveries := int64(c.info.Delivered.Consumer - c.info.AckFloor.Consumer)
+	return s.hasAtMost(ctx, info, c, oldest, deliveries-int64(loopAfter*c.Redelivered))
+}
+
+// hasAtMost reports whether the consumer is known to have got no more messages than allowed, from oldest on. With a filter, they can be
+// counted only while the stream has them all.
+func (s *Stream) hasAtMost(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64, allowed int64) bool {
 	last := c.info.Delivered.Stream
-	allowed := int64(c.info.Delivered.Consumer-c.info.AckFloor.Consumer) - int64(loopAfter*c.Redelivered) // messages, if it loops
 	if allowed >= max(1, int64(last-oldest)+1) {
 		return true
 	}

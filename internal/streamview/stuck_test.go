@@ -95,6 +95,20 @@ func (w *watched) answer(n int, answer string) {
 	}
 }
 
+// giveBackBatch fetches n messages, and then has them all delivered again.
+func (w *watched) giveBackBatch(n int) {
+	batch, err := w.consumer.Fetch(n)
+	w.must(err)
+	var held []jetstream.Msg
+	for m := range batch.Messages() {
+		held = append(held, m)
+	}
+	for _, m := range held {
+		_, err = w.js.Conn().Request(m.Reply(), []byte("-NAK"), time.Minute)
+		w.must(err)
+	}
+}
+
 // requireStuckAt judges the server's info as if it came so much later, just after an ack if the server knows of any. 0: it isn't stuck.
 func (w *watched) requireStuckAt(want uint64, later time.Duration) {
 	w.Helper()
@@ -148,6 +162,14 @@ func TestFindStuck(t *testing.T) {
 			failSecond(jetstream.WorkQueuePolicy, loopAfter) // it has nothing to count
 			w.requireStuckAt(0, 2*time.Minute)
 			w.requireStuckAt(5, time.Hour)
+
+			// A consumer with batches has given them back many times, and now advances.
+			begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{MaxAckPending: 3})
+			for range 2 * loopAfter {
+				w.giveBackBatch(3)
+			}
+			w.answer(1, "+ACK")
+			w.requireStuckAt(0, 2*time.Minute)
 
 			begin(jetstream.LimitsPolicy, jetstream.ConsumerConfig{DeliverPolicy: jetstream.DeliverNewPolicy})
 			w.publish(2)
