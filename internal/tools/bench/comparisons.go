@@ -36,6 +36,7 @@ var comparisons = []comparison{
 	{"builds with rows at a steady rate", buildSteadyColumns, buildComparison{"rows", measureBuildAtSteadyRate}.addRound},
 	{"builds with inserts on a backlog", buildBacklogColumns, buildComparison{"inserts", measureBuildOnBacklog}.addRound},
 	{"builds with inserts at a steady rate", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRate}.addRound},
+	{"inbox", inboxColumns, (*servers).compareInboxes},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }
 

@@ -4,13 +4,14 @@
 // pace that only counts; and publishing without Postgres. What counts is their
 // ratio within a round. It also measures the application's cost per event, a
 // poller as the baseline, the floor of a backlog, the cost at steady rates, wait, pauses at a restart or fault,
-// following rows, servers at a distance, a bulk update of another table, latency, and an idle relay.
+// following rows, servers at a distance, the inbox, a bulk update of another table, latency, and an idle relay.
 // Linux only: it reads CPU times and memory from /proc.
 //
 //	go run ./internal/tools/bench                      about 50 minutes
 //	go run ./internal/tools/bench -quick               some minutes
 //	go run ./internal/tools/bench -only mark -rounds 9
 //	go run ./internal/tools/bench -only ^rows          OUTBOX_FOLLOW=rows
+//	go run ./internal/tools/bench -only inbox          the inbox's libraries, next to the example of 1.1.0
 //	go run ./internal/tools/bench -only distance -relay ./outbox-relay   another build of the relay
 //	go run ./internal/tools/bench -only builds -rounds 5 -against ./outbox-relay   two builds by turns
 //	go run ./internal/tools/bench -network             also over a network, for root

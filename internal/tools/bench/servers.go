@@ -39,6 +39,8 @@ type servers struct {
 	relayProgram string
 	// certificate is the file with the certificate and key for new brokers. If it is empty, they don't use TLS.
 	certificate string
+	// recorders are the consumers with an inbox, once they are built.
+	recorders []recorderPair
 }
 
 // newServers starts Postgres. With a network, it also listens to a host of its own there.
