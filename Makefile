@@ -43,7 +43,7 @@ WITH_RUN_FOLDER = TEST_RUN_FOLDER=$$(mktemp -d) && export TEST_RUN_FOLDER && tra
 # The tests have fixed seeds, so that a failure comes from the change. The long runs explore.
 NEW_SEED := $(shell date +%s)000000
 
-.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-ops \
+.PHONY: test test-ci test-all test-e2e test-race test-rest test-containers test-kubernetes test-examples test-frameworks test-inbox test-ops \
 	test-page test-monitoring test-costs test-release test-upgrade test-versions test-oldest workload drills chaos chaos-nats \
 	simulate simulate-short simulate-core simulate-whole simulate-any simulate-servers counts mutants mutants-gate lint govulncheck \
 	bench bench-quick pauses build release release-check release-publish demo pictures docs
@@ -106,6 +106,10 @@ test-examples:
 ## test-frameworks: the code of docs/frameworks.md, with each framework
 test-frameworks:
 	$(FULL) -run '^TestFrameworks' ./internal/test/examples
+
+## test-inbox: the inbox's SQL and libraries
+test-inbox:
+	$(FULL) -run Inbox ./internal/test/examples
 
 ## test-ops: the operator's commands, the probes and the status page
 test-ops:
@@ -230,6 +234,7 @@ lint:
 	GOOS=linux $(GO) vet ./...
 	GOOS=darwin $(GO) vet -gcflags='all=-N -l -dwarf=false' ./...
 	$(LINTER) run ./... ./ops/testdata/recorded
+	cd inbox && $(GO) vet ./... && $(LINTER) run ./...
 	cd examples && $(GO) vet ./... && $(LINTER) run ./...
 
 ## govulncheck: known vulnerabilities in the code that the relay's binary calls; it asks Go's database. It checks
@@ -267,14 +272,14 @@ pictures:
 docs: SITE ?= dist/docs
 docs:
 	rm -rf $(SITE) && mkdir -p $(SITE)
-	cp -R README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md docs deploy examples site/. $(SITE)
+	cp -R README.md CHANGELOG.md CONTRIBUTING.md SECURITY.md docs deploy examples inbox site/. $(SITE)
 	cd $(SITE) && npm install --no-audit --no-fund --ignore-scripts && npx vitepress build
 
 ## build: the relay as a static binary
 build:
 	$(GO) build -ldflags "-s -w" -o outbox-relay .
 
-## release: the archives, their bills of materials and the chart, in dist. PLATFORMS=linux/amd64 builds only that one.
+## release: the archives, their bills of materials, the chart and the inbox's npm package, in dist. PLATFORMS=linux/amd64 builds only that one.
 ## With TAG, the checkout must be exactly that tag. CHART_IMAGE is the image, without a tag, that the packaged chart names
 RELEASE_TOOL = $(GO) run ./internal/tools/release $(if $(PLATFORMS),-targets "$$PLATFORMS") $(if $(TAG),-tag "$$TAG") \
 	$(if $(CHART_IMAGE),-image "$$CHART_IMAGE")

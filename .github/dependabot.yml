@@ -1,7 +1,7 @@
 version: 2
 updates:
   - package-ecosystem: gomod
-    directories: [/, /examples]
+    directories: [/, /examples, /inbox]
     schedule:
       interval: weekly
     groups:
@@ -22,7 +22,7 @@ updates:
       docker:
         update-types: [minor, patch]
   - package-ecosystem: npm
-    directories: [/site, /examples/node, /examples/typeorm, /examples/pg-transactional-outbox]
+    directories: [/site, /inbox, /examples/node, /examples/typeorm, /examples/pg-transactional-outbox]
     schedule:
       interval: monthly
     groups:

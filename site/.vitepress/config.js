@@ -7,7 +7,7 @@ import { defineConfig } from 'vitepress'
 
 const root = join(dirname(fileURLToPath(import.meta.url)), '..')
 
-// files are those of deploy/ and examples/ that pages link to: they are copied next to the pages.
+// files are those of deploy/, examples/ and inbox/ that pages link to: they are copied next to the pages.
 const files = new Set()
 
 // menu reads the list of pages: a line in bold begins a group, and an item begins with its link.
@@ -28,7 +28,7 @@ function linkFiles(md) {
   md.renderer.rules.link_open = (tokens, i, options, env, self) => {
     const href = tokens[i].attrGet('href')
     const path = posix.join(posix.dirname(env.relativePath), href)
-    if (/^[a-z]+:|^#/.test(href) || !/^(deploy|examples|LICENSE)/.test(path)) return usual(tokens, i, options, env, self)
+    if (/^[a-z]+:|^#/.test(href) || !/^(deploy|examples|inbox|LICENSE)/.test(path)) return usual(tokens, i, options, env, self)
     files.add(path)
     tokens[i].attrSet('href', `/files/${path}`)
     tokens[i].attrSet('target', '_blank')
@@ -39,7 +39,7 @@ function linkFiles(md) {
 export default defineConfig({
   title: 'outbox-relay',
   description: 'Publish events from Postgres to NATS JetStream, exactly once and in commit order',
-  srcExclude: ['{deploy,examples}/**'],
+  srcExclude: ['{deploy,examples,inbox}/**'],
   rewrites: { 'README.md': 'index.md', 'docs/README.md': 'docs/index.md' },
   markdown: { config: linkFiles, languageAlias: { env: 'dotenv' } },
   themeConfig: {

@@ -3,6 +3,8 @@ package compat
 import (
 	"go/types"
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -22,6 +24,7 @@ func TestExportedAPIDoesNotGrow(t *testing.T) {
 	for _, p := range loadExportedAPI(t, "../../..").Packages {
 		names = append(names, listExportedNames(p)...)
 	}
+	names = append(names, listNamesOfInboxInTypeScript(t)...)
 	slices.Sort(names)
 	names = slices.Compact(names)
 	if *record {
@@ -40,6 +43,23 @@ func TestExportedAPIDoesNotGrow(t *testing.T) {
 			t.Errorf("%s is gone: restore it. If no release had it, run this test with -record", name)
 		}
 	}
+}
+
+// typeScriptName matches an exported declaration in a .d.ts file, or a member of the last one.
+var typeScriptName = regexp.MustCompile(`(?m)^export \w+ (\w+)|^  (\w+)[?:(]`)
+
+// listNamesOfInboxInTypeScript returns the exports of the npm package, and the members of its interfaces.
+func listNamesOfInboxInTypeScript(t *testing.T) (names []string) {
+	declarations, err := os.ReadFile("../../../inbox/js/types.d.ts")
+	requireNoError(t, err)
+	var exported string
+	for _, match := range typeScriptName.FindAllStringSubmatch(string(declarations), -1) {
+		if match[1] != "" {
+			exported = "outbox-relay-inbox." + match[1]
+		}
+		names = append(names, strings.TrimSuffix(exported+"."+match[2], "."))
+	}
+	return names
 }
 
 // listExportedNames returns the package's path, its exported names, and the exported members of its types.
@@ -85,8 +105,19 @@ func listMembers(of types.Type) []types.Object {
 	return members
 }
 
-// loadExportedAPI returns the types of the packages in dir that another module can import.
-func loadExportedAPI(t *testing.T, dir string) *apidiff.Module {
+// loadExportedAPI returns the types of the packages in a checkout that another module can import. The inbox is a module of its own,
+// which releases before 1.2.0 lack.
+func loadExportedAPI(t *testing.T, checkout string) *apidiff.Module {
+	t.Helper()
+	module := &apidiff.Module{Path: "outbox-relay", Packages: loadImportablePackages(t, checkout)}
+	inbox := filepath.Join(checkout, "inbox")
+	if _, err := os.Stat(inbox); err == nil {
+		module.Packages = append(module.Packages, loadImportablePackages(t, inbox)...)
+	}
+	return module
+}
+
+func loadImportablePackages(t *testing.T, dir string) (all []*types.Package) {
 	t.Helper()
 	load := func(mode packages.LoadMode, patterns ...string) []*packages.Package {
 		loaded, err := packages.Load(&packages.Config{Context: t.Context(), Dir: dir, Mode: packages.NeedName | mode}, patterns...)
@@ -102,9 +133,8 @@ func loadExportedAPI(t *testing.T, dir string) *apidiff.Module {
 			importable = append(importable, p.PkgPath)
 		}
 	}
-	module := &apidiff.Module{Path: "outbox-relay"}
 	for _, p := range load(packages.NeedTypes, importable...) {
-		module.Packages = append(module.Packages, p.Types)
+		all = append(all, p.Types)
 	}
-	return module
+	return all
 }

@@ -17,6 +17,8 @@ const (
 	systemdUnit = "deploy/systemd/outbox-relay.service"
 	// chartFile is the name that `helm package` would choose.
 	chartFile = "outbox-relay-" + version.Number + ".tgz"
+	// inboxPackageFile is the name that `npm pack` would choose.
+	inboxPackageFile = "outbox-relay-inbox-" + version.Number + ".tgz"
 )
 
 // member is a file of an archive.
@@ -31,6 +33,8 @@ type member struct {
 var (
 	// imageName matches the name of an image that has no tag. Only its registry may have a port.
 	imageName = regexp.MustCompile(`^([a-z0-9.-]+:\d+/)?[a-z0-9][a-z0-9._/-]*$`)
+	// npmFiles matches the files of the inbox's npm package, as its package.json names them.
+	npmFiles = regexp.MustCompile(`^(js/.*|inbox\.sql|package\.json|LICENSE)$`)
 	// imageValue matches the line of image.repository in the chart's values.
 	imageValue = regexp.MustCompile(`(?m)^  repository: .*$`)
 )
@@ -68,6 +72,17 @@ func (r *release) packageChart(path string) error {
 	return r.writeTarball(path, members)
 }
 
+// packageInbox packs the files that `npm pack` would, so a release doesn't need npm.
+func (r *release) packageInbox(path string) error {
+	var members []member
+	for _, name := range r.bundled {
+		if inPackage, found := strings.CutPrefix(name, "inbox/"); found && npmFiles.MatchString(inPackage) {
+			members = append(members, r.newMember(filepath.Join("package", inPackage), name))
+		}
+	}
+	return r.writeTarball(path, members)
+}
+
 func (r *release) replaceImage(values []byte) []byte {
 	return imageValue.ReplaceAllLiteral(values, []byte("  repository: "+r.image))
 }
@@ -92,7 +107,7 @@ func (r *release) writeTarball(path string, members []member) (err error) {
 // listBundledFiles returns the sorted paths of the docs and of the files that they refer to. It asks
 // git, so that untracked files, such as node_modules or local credentials, stay out of a release.
 func (r *release) listBundledFiles(ctx context.Context) ([]string, error) {
-	out, err := r.git(ctx, "ls-files", "-z", "--", "LICENSE", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "deploy", "docs", "examples")
+	out, err := r.git(ctx, "ls-files", "-z", "--", "LICENSE", "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "SECURITY.md", "deploy", "docs", "examples", "inbox")
 	if err != nil {
 		return nil, err
 	}

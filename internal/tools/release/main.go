@@ -87,6 +87,9 @@ func (r *release) run(ctx context.Context, targets []string) (err error) {
 	if err := r.publish(chartFile, r.packageChart); err != nil {
 		return err
 	}
+	if err := r.publish(inboxPackageFile, r.packageInbox); err != nil {
+		return err
+	}
 	return os.WriteFile(filepath.Join(r.out, "SHA256SUMS"), []byte(r.sums.String()), 0o644)
 }
 
