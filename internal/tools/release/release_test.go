@@ -76,10 +76,11 @@ func TestRelease(t *testing.T) {
 	requireMaterials(t, files[name+".cdx.json"])
 	requireArchive(t, files[name+".tar.gz"], name)
 	requireChart(t, files[chartFile])
+	requireInboxPackage(t, files[inboxPackageFile])
 
 	again := released(t, checkout(t, "another/and deeper"))
-	if len(files) != 5 || len(again) != 5 {
-		t.Errorf("%d and %d files, want 5", len(files), len(again))
+	if len(files) != 6 || len(again) != 6 {
+		t.Errorf("%d and %d files, want 6", len(files), len(again))
 	}
 	for name, content := range files {
 		if !slices.Equal(content, again[name]) {
@@ -91,7 +92,7 @@ func TestRelease(t *testing.T) {
 func requireSums(t *testing.T, files map[string][]byte, name string) {
 	t.Helper()
 	want := ""
-	for _, file := range []string{name + ".tar.gz", name + ".cdx.json", chartFile} {
+	for _, file := range []string{name + ".tar.gz", name + ".cdx.json", chartFile, inboxPackageFile} {
 		want += fmt.Sprintf("%x  %s\n", sha256.Sum256(files[file]), file)
 	}
 	if got := string(files["SHA256SUMS"]); got != want {
@@ -128,7 +129,7 @@ func requireArchive(t *testing.T, packed []byte, folder string) {
 	t.Helper()
 	path, names := unpack(t, packed)
 	want := []string{"outbox-relay", "LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md", "deploy/postgres/roles.sql",
-		"deploy/prometheus/alerts.yml", "deploy/helm/outbox-relay/Chart.yaml", "examples/go.mod"}
+		"deploy/prometheus/alerts.yml", "deploy/helm/outbox-relay/Chart.yaml", "examples/go.mod", "inbox/go.mod", "inbox/inbox.sql", "inbox/package.json"}
 	if runtime.GOOS == "linux" {
 		want = append(want, "outbox-relay.service")
 	}
@@ -176,6 +177,26 @@ func requireChart(t *testing.T, packed []byte) {
 	want := render("../../../deploy/helm/outbox-relay", ",image.repository="+pushedImage)
 	if got := render(path, ""); got != want || !strings.Contains(got, pushedImage+":"+version.Number) {
 		t.Errorf("the packaged chart gives:\n%s", got)
+	}
+}
+
+// requireInboxPackage checks that the npm package has the files that `npm pack` chooses.
+func requireInboxPackage(t *testing.T, packed []byte) {
+	t.Helper()
+	dir := t.TempDir()
+	if out, err := exec.Command(testenv.Program(t, "npm"), "pack", "--pack-destination", dir, "../../../inbox").CombinedOutput(); err != nil {
+		t.Fatalf("npm pack: %v\n%s", err, out)
+	}
+	packedByNPM, err := os.ReadFile(filepath.Join(dir, inboxPackageFile))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, got := unpack(t, packed)
+	_, want := unpack(t, packedByNPM)
+	slices.Sort(got)
+	slices.Sort(want)
+	if !slices.Equal(got, want) {
+		t.Errorf("the npm package has %q, want %q", got, want)
 	}
 }
 
