@@ -19,8 +19,8 @@ const defaultTimeout = 4 * time.Second
 //
 // Several processes can run the same consumer. One of them handles the events, and another takes over if it stops.
 type Consumer struct {
-	// Name identifies the consumer in the inbox. Under a new name, all events count as new. The consumers of a stream's partitions
-	// should share one.
+	// Name identifies the consumer in the inbox. Under a new name, all events count as new. If a stream is partitioned, give
+	// the consumers of all partitions the same Name, and each its own Durable.
 	Name string
 
 	// Durable is the name of the durable consumer in NATS.
@@ -31,8 +31,8 @@ type Consumer struct {
 	// Stream is the name of the stream, which must exist.
 	Stream string
 
-	// Subject selects the events, and can have wildcards. If the durable consumer has several filters and this is one of them, it
-	// keeps them all.
+	// Subject selects the events, and can have wildcards. If it is one of an existing durable consumer's filters, all those
+	// filters stay. Otherwise it replaces them.
 	//
 	// Defaults to all subjects of the stream.
 	Subject string
@@ -72,7 +72,7 @@ type Consumer struct {
 	// Defaults to the search path of DB.
 	Schema string
 
-	// Logger gets the start, failed attempts, dead letters and outages. It gets no line for an event that was handled.
+	// Logger logs the start, failed attempts, dead letters and their retries, and outages. Other events aren't logged.
 	//
 	// Defaults to [slog.Default].
 	Logger *slog.Logger
@@ -85,9 +85,9 @@ type Consumer struct {
 // Run creates or updates the durable consumer, and handles its events until ctx ends. It then finishes the current transaction, and
 // returns nil.
 //
-// Run logs an outage of Postgres or NATS, and waits for its end. It returns an error if waiting won't help: the stream, the durable
-// consumer or the inbox's SQL is missing, or the connection to NATS is closed. It also does that if NATS doesn't answer at the start.
-// Restart the service then.
+// Run logs an outage of Postgres or NATS, and waits for its end. It returns an error if NATS doesn't answer at the start, or if
+// waiting won't help: the stream or the durable consumer is missing, somebody has changed that consumer's limits, the inbox's SQL is
+// missing or too old, or the connection to NATS is closed. Fix the cause, and then restart the service.
 func (c *Consumer) Run(ctx context.Context, js jetstream.JetStream) error {
 	if err := c.run(ctx, js); err != nil {
 		return fmt.Errorf("consumer %s of stream %s: %w", c.Name, c.Stream, err)
@@ -123,7 +123,8 @@ func (c *Consumer) validate() error {
 // Record writes an event to the inbox, and reports whether it is new. If another transaction is recording the same event, it waits.
 //
 // It is for programs that read the stream themselves, and needs only Name and Schema. The key is the event's Source, ID and Version.
-// Set its Header, too, so that a row which returns to an earlier content counts as new.
+// Take Source from the header ce-source, ID from [EventID], and Version from Outbox-Version. Also set Header, so that a row that changes
+// from A to B and back to A counts as new.
 func (c *Consumer) Record(ctx context.Context, tx pgx.Tx, e Event) (isNew bool, err error) {
 	if e.ID == "" { // an error of Postgres would end the caller's transaction
 		return false, fmt.Errorf("%w: it has no id", ErrMalformed)

@@ -19,9 +19,9 @@
 // If the handler returns an error, its transaction is rolled back, and the event is tried again. Later events wait. The delay between
 // attempts doubles from 100 ms to a minute, and there is no limit to their number.
 //
-// Two kinds of error show that waiting won't help: one that wraps [ErrMalformed], and one by which Postgres has rejected a value five
-// times in a row. The event then becomes a dead letter: a row in the table dead_letters. Set its column retry to true, and a running
-// consumer tries it again.
+// Two kinds of error show that waiting won't help: one that wraps [ErrMalformed], and Postgres's report of invalid data, a violated
+// constraint or an exceeded limit, five times in a row. The event then becomes a dead letter: a row in the table dead_letters. Set its
+// column retry to true, and a running consumer tries it again.
 //
 // # Batches
 //

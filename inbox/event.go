@@ -22,7 +22,7 @@ type Event struct {
 	Source string
 	// ID is the id of the outbox's row. It is the same each time that the event comes, also in a replay.
 	ID string
-	// Version differs for each content of a row that is published again. It is empty unless the relay has OUTBOX_FOLLOW=rows.
+	// Version changes when a row is published again with different content. It is empty unless the relay has OUTBOX_FOLLOW=rows.
 	Version string
 	// Type is the event's type. It is empty if the relay has OUTBOX_HEADERS=minimal.
 	Type string
@@ -60,7 +60,7 @@ type Outcome struct {
 	Duration time.Duration
 }
 
-// sweepSuffix ends the message id of a row that fell due, or was pending again.
+// sweepSuffix matches what the relay adds to a message's id when its scan for pending rows has found the row.
 var sweepSuffix = regexp.MustCompile(`:sweep-[0-9a-z]{1,11}$`)
 
 // EventID returns the id of a message's event, or an empty string if it has none. It is for programs that read the stream themselves,

@@ -1,7 +1,7 @@
 -- The inbox of outbox-relay, for consumers in any language. See docs/consuming.md.
 --
--- This file is one statement. Run it as a role that may create tables. It keeps the rows of existing tables. It changes nothing, and
--- needs no privilege to change anything, if this version or a newer one is installed.
+-- This file is one statement. Run it as a role that may create tables. It keeps the rows of existing tables. If this version or a newer
+-- one is installed, it changes nothing, and needs no privilege to create objects.
 --
 -- It installs beside the table inbox if the search path has one, and otherwise in the current schema. For another schema, first run
 --
@@ -17,21 +17,21 @@ declare
     -- Raise this with each change. Libraries of earlier versions must keep working, so add functions and don't change their results.
     this_version constant int := 1;
     callers_path constant text := current_setting('search_path');
-    home name;
+    target_schema name;
     installed_version int;
     consumer_role text;
-    namesake regclass;
+    conflicting_table regclass;
 begin
     perform pg_advisory_xact_lock(hashtext('outbox-relay inbox'));
-    home := coalesce(
+    target_schema := coalesce(
         nullif(current_setting('inbox.schema', true), ''),
         (select nspname from pg_class join pg_namespace as n on n.oid = relnamespace where relname = 'inbox' and pg_table_is_visible(pg_class.oid)),
         current_schema());
-    if not exists (select from pg_namespace where nspname = home) then
-        execute 'create schema ' || quote_ident(home);
+    if not exists (select from pg_namespace where nspname = target_schema) then
+        execute 'create schema ' || quote_ident(target_schema);
     end if;
     -- Each function that reads a table keeps this path, so the path of its caller doesn't matter.
-    perform set_config('search_path', quote_ident(home) || ', pg_temp', true);
+    perform set_config('search_path', quote_ident(target_schema) || ', pg_temp', true);
 
     if to_regprocedure('inbox_version()') is not null then
         installed_version := inbox_version();
@@ -46,25 +46,28 @@ begin
         return;
     end if;
 
-    select existing into namesake from unnest(array[to_regclass('inbox'), to_regclass('dead_letters')]) as existing
+    select existing into conflicting_table from unnest(array[to_regclass('inbox'), to_regclass('dead_letters')]) as existing
     where existing is not null
         and (select count(*) from pg_attribute where attrelid = existing and attname in ('consumer', 'source', 'event_id', 'version')) < 4;
     if found then
-        raise using errcode = 'duplicate_table', message = 'the table ' || quote_ident(home) || '.' || namesake || ' has other columns than '
-            || 'the inbox needs: install the inbox in a schema of its own, with the option Schema of the library, or set inbox.schema';
+        raise using errcode = 'duplicate_table', message = 'the table ' || quote_ident(target_schema) || '.' || conflicting_table
+            || ' has other columns than the inbox needs: '
+            || 'install the inbox in a schema of its own, with the option Schema of the library, or set inbox.schema';
     end if;
 
-    -- Tables. The conditions come first, since "if not exists" would lock a table that needs no change.
+    -- Tables. Check the catalog first, since "if not exists" would lock a table that needs no change.
 
     if to_regclass('inbox') is null then
         -- Each event that a consumer has handled, or has saved as a dead letter.
+        -- With OUTBOX_FOLLOW=rows, a sweep is the relay's scan for pending rows, and its messages carry its time. swept_at is the time of
+        -- the latest sweep that was seen for this id when this row was written. It is the Unix epoch if there was none, and null if unknown.
         create table inbox (
             consumer   text not null,
             source     text not null default '', -- the header ce-source, since two outboxes can have the same ids
             event_id   text not null,
             version    text not null default '', -- the header Outbox-Version, if the message has it
             handled_at timestamptz not null default now(),
-            swept_at   timestamptz,              -- the last sweep seen for this id when this row was written. 1970 is none, and null unknown
+            swept_at   timestamptz,
             primary key (consumer, source, event_id, version)
         );
     elsif not exists (select from pg_attribute where attrelid = to_regclass('inbox') and attname = 'swept_at') then
@@ -97,7 +100,7 @@ begin
     end if;
 
     if to_regclass('inbox_leases') is null then
-        -- Which process pulls for a durable consumer. Order doesn't depend on it, so a crash may empty it.
+        -- Which process pulls for a durable consumer. A crash empties this table. That is safe, since the order of events doesn't depend on it.
         create unlogged table inbox_leases (durable text primary key, holder text not null, expires_at timestamptz not null);
         -- The roles that use an existing inbox need this table, too.
         for consumer_role in
@@ -189,8 +192,8 @@ begin
             return found;
         end if;
 
-        -- A row that goes from content A to B and back to A has the first version again. That is a new event if its sweep is no older
-        -- than the latest version's, and wasn't seen before. If swept_at is unknown, handled_at serves as its upper bound.
+        -- If a row changes from A to B and back to A, version A arrives twice. The second is a new event if its sweep is later than
+        -- the one recorded for A, and no earlier than the one recorded for B. If B's is unknown, its handled_at serves as an upper bound.
         select * into latest from inbox
         where (consumer, source, event_id) = (consumer_name, key_source, key_id) and version <> '' order by handled_at desc limit 1;
         update inbox set swept_at = sweep, handled_at = clock_timestamp()

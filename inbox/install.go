@@ -21,13 +21,13 @@ const sqlVersion = 1
 // Install creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this module. Existing tables keep
 // their rows. A migration tool can run that file instead.
 //
-// With an empty schema, Install uses that of the table inbox if the search path has one, and otherwise the current schema. It creates
+// If schema is "", Install uses the schema of an existing table inbox on the search path, or otherwise the current schema. It creates
 // a schema that is missing.
 //
 // It is safe to call at each start, also from several processes at once. If this version or a newer one is installed, it changes
 // nothing, and works with the consumer's own role.
 func Install(ctx context.Context, db *pgxpool.Pool, schema string) error {
-	// With a stricter isolation, it wouldn't see an installation that it has waited for.
+	// Read committed lets this transaction see an installation that another process commits while this one waits for the lock.
 	err := pgx.BeginTxFunc(ctx, db, pgx.TxOptions{IsoLevel: pgx.ReadCommitted}, func(tx pgx.Tx) error {
 		if _, err := tx.Exec(ctx, `select set_config('inbox.schema', $1, true)`, schema); err != nil {
 			return err

@@ -16,9 +16,11 @@ type message struct {
 
 // heldMessages are the messages that a process has received and not acknowledged, with the proof that it may handle them.
 //
-// NATS can deliver a message after later ones, and to any process. So a process reads the consumer's state before it pulls. If it has
-// since received each message that was unacknowledged then, and each delivery, it holds all events that aren't handled yet, up to its
-// newest. That stays true whatever other processes do: if one of them handles such an event first, it is a repeat here.
+// NATS can deliver a message after later ones, and to any process. So a process reads the consumer's state before it pulls. It may handle
+// its messages on two conditions: it has received every message that was unacknowledged in that state, and the numbers of its deliveries
+// have no gap. It then holds every unhandled event up to the newest one that it has received.
+//
+// That stays true whatever other processes do: if one of them handles such an event first, it is a repeat here.
 type heldMessages struct {
 	// sorted is in the stream's order, and has each message once.
 	sorted []message
@@ -55,14 +57,14 @@ func (h *heldMessages) add(m message) {
 	}
 }
 
-// isProven reports whether no event that is still unhandled is older than the newest held one, unless it is held, too.
+// isProven reports whether this process holds every unhandled event up to its newest held message.
 func (h *heldMessages) isProven() bool { return !h.hasGap && h.missing == 0 }
 
-// proveOnlyMessage restores the proof for a single held message, from a state that was read after its arrival. That spares a new start
-// when several processes get single messages by turns.
+// proveOnlyMessage restores the proof for a single held message, from a state that was read after its arrival. That avoids a new pull
+// when several processes receive single messages alternately.
 //
-// The message must be the newest delivery, and at most one may be unacknowledged. If that one is another, somebody has acknowledged
-// ours, and so has handled all before it.
+// The message must be the newest delivery, and at most one may be unacknowledged. If the unacknowledged message isn't ours, another
+// process has acknowledged ours, and so has handled all earlier ones.
 func (h *heldMessages) proveOnlyMessage(state *jetstream.ConsumerInfo) {
 	only := h.sorted[0].sequence
 	if state.NumAckPending <= 1 && state.Delivered.Stream == only.Stream && state.Delivered.Consumer == only.Consumer {

@@ -24,8 +24,9 @@ const (
 
 // process is the state of one call of Run. Only Run's goroutine uses it.
 //
-// Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres prevents that: a
-// process needs it to start pulling, and renews it while it gets messages. An idle process lets it expire, so that it writes nothing.
+// Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres makes that rare.
+// A process needs the lease to start pulling, and renews it while messages arrive. An idle process keeps pulling, but lets the lease
+// expire, so that it writes nothing. Several idle processes can therefore pull at once.
 type process struct {
 	*Consumer
 	log     *slog.Logger
@@ -93,7 +94,8 @@ func (p *process) pause(ctx context.Context, delay time.Duration) error {
 	}
 }
 
-// checkIfDue returns the faults that need a restart, and retries dead letters.
+// checkIfDue checks the durable consumer and the SQL, and retries dead letters, once per checkInterval.
+// It returns an error if a restart is needed.
 func (p *process) checkIfDue(ctx context.Context) error {
 	if time.Now().Before(p.nextCheck) {
 		return nil
@@ -117,7 +119,7 @@ func (p *process) checkIfDue(ctx context.Context) error {
 func (p *process) takeLease(ctx context.Context, duration time.Duration) (hasLease bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, p.timeout())
 	defer cancel()
-	// The time tells durable consumers apart that have the same name in different NATS accounts, and share a database.
+	// The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
 	info := p.durable.CachedInfo()
 	key := fmt.Sprintf("%s/%s/%d", info.Stream, info.Name, info.Created.Unix())
 	err = p.DB.QueryRow(ctx, `select `+p.qualify("inbox_lease")+`($1, $2, $3)`, key, p.id, duration.Milliseconds()).Scan(&hasLease)

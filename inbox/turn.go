@@ -26,7 +26,8 @@ type turn struct {
 	arrivals chan jetstream.Msg
 	// ended is closed when nobody reads arrivals any more.
 	ended chan struct{}
-	// reconnects is the connection's count as of the proof. A restarted server can have forgotten deliveries, and repeat their numbers.
+	// reconnects is the number of reconnects when the proof began. Another one breaks the proof, since a restarted server can reuse
+	// the numbers of deliveries.
 	reconnects uint64
 	// hasReceived is true if a message has arrived since the last tick.
 	hasReceived bool
@@ -138,7 +139,7 @@ func (t *turn) tick(ctx context.Context) (continues bool, err error) {
 	}
 	t.missingAtTick = t.held.missing
 	if t.hasReceived || len(t.held.sorted) > 0 {
-		if hasLease, _ := t.takeLease(ctx, leaseDuration); !hasLease { // the next try logs an error
+		if hasLease, _ := t.takeLease(ctx, leaseDuration); !hasLease { // if Postgres has failed, the next attempt logs that
 			return false, nil
 		}
 	}

@@ -45,6 +45,6 @@ export async function runTransaction(settings, work) {
     await tx.query(`begin; select ${settings.qualify('inbox_limit')}(${settings.timeoutMillis})`)
     await work(tx)
     const end = await tx.query('commit')
-    if (end.command !== 'COMMIT') throw new Error('rolled back: the handler has continued after an error of Postgres')
+    if (end.command !== 'COMMIT') throw new Error('the transaction was rolled back: a query has failed, and the handler has ignored the error')
   })
 }

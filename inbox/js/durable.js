@@ -14,8 +14,9 @@ const nanosPerMilli = 1e6
  */
 export async function openDurable(nc, settings) {
   const { inbox } = settings
+  const subject = inbox.subject ?? ''
   const name = inbox.durable ?? inbox.name
-  const filter = { filter_subject: inbox.subject, filter_subjects: undefined }
+  const filter = { filter_subject: subject, filter_subjects: undefined }
   const limits = {
     ack_policy: AckPolicy.Explicit,
     ack_wait: (settings.timeoutMillis + 1000) * nanosPerMilli,
@@ -31,8 +32,8 @@ export async function openDurable(nc, settings) {
     return consumers.add(inbox.stream, { durable_name: name, ...filter, ...limits, ...start })
   })
   const filters = config.filter_subjects ?? [config.filter_subject ?? '']
-  const keepsFilters = filters.includes(inbox.subject)
-  if (!keepsFilters) settings.log('warn', "replacing the durable consumer's filter", { old: filters.join(), new: inbox.subject })
+  const keepsFilters = filters.includes(subject)
+  if (!keepsFilters) settings.log('warn', "replacing the durable consumer's filter", { old: filters.join(), new: subject })
   await consumers.update(inbox.stream, name, keepsFilters ? limits : { ...filter, ...limits })
   return jetstream(nc).consumers.get(inbox.stream, name)
 }

@@ -55,10 +55,11 @@ export function hasCode(err, ...codes) {
 /**
  * Reports whether the handler or the claim has said that the event can never be handled.
  * @param {unknown} err
+ * @returns {boolean}
  */
 export function isMalformed(err) {
   const unusableID = '22I01' // inbox.sql raises it
-  return err instanceof Malformed || hasCode(err, unusableID)
+  return err instanceof Malformed || hasCode(err, unusableID) || (err instanceof Error && isMalformed(err.cause))
 }
 
 // Matches the SQLSTATEs of invalid data, of violated constraints, and of values that are too large.

@@ -19,7 +19,8 @@ export const install = async (db, schema = '') => {
   try {
     // There is no timeout, since an index of a large table takes a while.
     await useConnection(db, undefined, async (tx) => {
-      await tx.query('begin isolation level read committed') // with a stricter one, it wouldn't see an installation that it has waited for
+      // Read committed lets this transaction see an installation that another process commits while this one waits for the lock.
+      await tx.query('begin isolation level read committed')
       await tx.query("select set_config('inbox.schema', $1, true)", [schema])
       await tx.query(sql)
       await tx.query('commit')

@@ -33,13 +33,13 @@ export class HeldMessages {
     return this.#bySequence.size
   }
 
-  // True if no event that is still unhandled is older than the newest held one, unless it is held, too.
+  // True if this process holds every unhandled event up to its newest held message.
   get isProven() {
     return !this.hasGap && this.missing === 0
   }
 
   /**
-   * Restores the proof if only one message is held, that is the newest delivery, and at most one is unacknowledged.
+   * Restores the proof if exactly one message is held, it is the newest delivery, and at most one message is unacknowledged.
    * @param {ConsumerInfo} state
    */
   proveOnlyMessage({ num_ack_pending: unacknowledged, delivered }) {

@@ -22,8 +22,9 @@ const outagePauseMillis = 1_000
 /**
  * Process is the state of one call of consume.
  *
- * Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres prevents that: a
- * process needs it to start pulling, and renews it while it gets messages. An idle process lets it expire, so that it writes nothing.
+ * Two processes that pull at once break each other's proof of order, and so hold each other up. A lease in Postgres makes that rare.
+ * A process needs the lease to start pulling, and renews it while messages arrive. An idle process keeps pulling, but lets the lease
+ * expire, so that it writes nothing. Several idle processes can therefore pull at once.
  * @template T
  */
 export class Process {
@@ -103,7 +104,7 @@ export class Process {
     }
   }
 
-  // Throws the faults that need a restart, and retries dead letters.
+  // Checks the durable consumer and the SQL, and retries dead letters, once per interval. It throws if a restart is needed.
   async checkIfDue() {
     if (performance.now() < this.#nextCheck) return
     const state = await this.readDurable()
@@ -137,7 +138,7 @@ export class Process {
    * @returns {Promise<boolean>}
    */
   async takeLease(durationMillis = leaseMillis, timeoutMillis = this.settings.timeoutMillis) {
-    // The time tells durable consumers apart that have the same name in different NATS accounts, and share a database.
+    // The creation time distinguishes durable consumers that have the same name in different NATS accounts, and share a database.
     const { stream_name: stream, name, created } = this.#lastState
     const key = `${stream}/${name}/${Math.floor(Date.parse(created) / 1000)}`
     const sql = `select ${this.settings.qualify('inbox_lease')}($1, $2, $3) as has_lease`

@@ -19,7 +19,8 @@ const gapPauseMillis = 100
 export class Turn {
   #process
   #held
-  // The process's count as of the proof. A restarted server can have forgotten deliveries, and repeat their numbers.
+  // The number of disconnects and reconnects when the proof began. Another one breaks the proof, since a restarted server can reuse
+  // the numbers of deliveries.
   #connectionChanges
   // True if a message has arrived since the last tick.
   #hasReceived = false
@@ -128,7 +129,7 @@ export class Turn {
     this.#missingAtTick = missing
     const isBusy = this.#hasReceived || this.#held.size > 0
     this.#hasReceived = false
-    if (isBusy && !await this.#process.takeLease().catch(() => false)) return false // the next try logs an error
+    if (isBusy && !await this.#process.takeLease().catch(() => false)) return false // if Postgres has failed, the next attempt logs that
     for (const msg of this.#held.list()) this.#answer(() => msg.working()) // otherwise it comes again, which only costs traffic
     await this.#process.checkIfDue()
     return true

@@ -2,7 +2,7 @@
 import type { NatsConnection } from '@nats-io/transport-node'
 import type { Pool, PoolClient } from 'pg'
 
-/** Says that an event can never be handled. If the handler throws it, the event becomes a dead letter at once. */
+/** Says that an event can never be handled. If the handler throws it, or an error with it as the cause, the event becomes a dead letter at once. */
 export class Malformed extends Error {}
 
 /**
@@ -14,7 +14,7 @@ export interface Event<T> {
   source: string
   /** The id of the outbox's row. It is the same each time that the event comes, also in a replay. */
   id: string
-  /** Differs for each content of a row that is published again. It is empty unless the relay has OUTBOX_FOLLOW=rows. */
+  /** Changes when a row is published again with different content. It is empty unless the relay has OUTBOX_FOLLOW=rows. */
   version: string
   /** The event's type. It is empty if the relay has OUTBOX_HEADERS=minimal. */
   type: string
@@ -54,24 +54,30 @@ export interface Logger {
 
 /**
  * A durable consumer of JetStream with an inbox. It needs one of handle and handleBatch.
- * Several processes can run the same. One of them handles the events, and another takes over if it stops.
+ * Several processes can run the same consumer. One of them handles the events, and another takes over if it stops.
  */
 export interface Inbox<T> {
-  /** Identifies the consumer in the inbox. Under a new name, all events count as new. The consumers of a stream's partitions should share one. */
+  /**
+   * Identifies the consumer in the inbox. Under a new name, all events count as new. If a stream is partitioned, give the consumers of
+   * all partitions the same name, and each its own durable.
+   */
   name: string
   /** The name of the durable consumer in NATS. Defaults to name. */
   durable?: string
   /** The name of the stream, which must exist. */
   stream: string
-  /** Selects the events, and can have wildcards. If the durable consumer has several filters and this is one of them, it keeps them all. */
-  subject: string
+  /**
+   * Selects the events, and can have wildcards. If it is one of an existing durable consumer's filters, all those filters stay.
+   * Otherwise it replaces them. Defaults to all subjects of the stream.
+   */
+  subject?: string
   /** The time from which a new durable consumer reads the stream. An existing one keeps its position. Defaults to the oldest message. */
   from?: Date
   /** The database of the effects. It needs the inbox's SQL: see install. */
   db: Pool
   /**
-   * Does the work for an event, in the transaction that records it. After the timeout, every query on tx fails.
-   * It must not commit or roll back, so don't use an ORM's transaction() on tx.
+   * Does the work for an event, in the transaction that records it. It must not commit or roll back, so don't use an ORM's
+   * transaction() on tx. After the timeout, every query on tx fails, and the next attempt begins even if this call still runs.
    */
   handle?: (tx: PoolClient, event: Event<T>) => Promise<void>
   /**
@@ -91,7 +97,7 @@ export interface Inbox<T> {
   handleBatch?: (tx: PoolClient, events: Event<T>[]) => Promise<void>
   /** The schema that was passed to install. Defaults to the search path of db. */
   schema?: string
-  /** Gets the start, failed attempts, dead letters and outages. It gets no line for an event that was handled. Defaults to console. */
+  /** Logs the start, failed attempts, dead letters and their retries, and outages. Other events aren't logged. Defaults to console. */
   logger?: Logger
   /** Is called after each attempt at an event, for metrics. It isn't called for a batch that has failed, since its events are tried again at once. */
   onOutcome?: (outcome: Outcome) => void
@@ -102,11 +108,11 @@ export interface Inbox<T> {
  * finishes the current transaction, and resolves.
  *
  * If the handler throws, the event is tried again, and later events wait. It becomes a dead letter if the error is Malformed, or if
- * Postgres has rejected a value five times in a row.
+ * Postgres reports invalid data, a violated constraint or an exceeded limit five times in a row.
  *
- * consume logs an outage of Postgres or NATS, and waits for its end. It rejects if waiting won't help: the stream, the durable consumer
- * or the inbox's SQL is missing, or the connection to NATS is closed. It also does that if NATS doesn't answer at the start.
- * Restart the service then.
+ * consume logs an outage of Postgres or NATS, and waits for its end. It rejects if NATS doesn't answer at the start, or if waiting
+ * won't help: the stream or the durable consumer is missing, somebody has changed that consumer's limits, the inbox's SQL is missing or
+ * too old, or the connection to NATS is closed. Fix the cause, and then restart the service.
  */
 export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSignal): Promise<void>
 
@@ -114,8 +120,8 @@ export function consume<T>(nc: NatsConnection, inbox: Inbox<T>, signal: AbortSig
  * Creates or upgrades the inbox's tables and functions, by running the file inbox.sql of this package. Existing tables keep their rows.
  * A migration tool can run that file instead.
  *
- * Without a schema, it uses that of the table inbox if the search path has one, and otherwise the current schema. It creates a schema
- * that is missing.
+ * If schema is omitted, it uses the schema of an existing table inbox on the search path, or otherwise the current schema. It creates
+ * a schema that is missing.
  *
  * It is safe to call at each start, also from several processes at once. If this version or a newer one is installed, it changes
  * nothing, and works with the consumer's own role.

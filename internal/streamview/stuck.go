@@ -87,8 +87,9 @@ func (s *Stream) FindStuck(ctx context.Context, c Consumer, sightings Sightings)
 	if !isOld(oldest.Stored) {
 		return nil, nil
 	}
-	// If a consumer has acknowledged nothing after its oldest message, its last ack was progress, however often it got its messages.
-	if mayLoop && !isOld(since) && s.hasAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
+	// If the consumer has acknowledged no message with a higher sequence than oldest, its last ack moved the ack floor.
+	// That is progress, even with many redeliveries.
+	if mayLoop && !isOld(since) && s.hasReceivedAtMost(ctx, info, c, oldest.Sequence, int64(c.Unacknowledged)) {
 		return nil, nil
 	}
 	loops := mayLoop && s.loops(ctx, info, c, oldest.Sequence)
@@ -136,28 +137,28 @@ const (
 	maxCountingTime    = 2 * time.Second
 )
 
-// loops reports whether the consumer is known to get messages again and again. JetStream counts deliveries, so those since the ack floor that
-// exceed its messages since then are redeliveries.
+// loops reports whether the consumer is known to get messages again and again. JetStream counts deliveries. The deliveries
+// since the ack floor, minus the distinct messages since then, are redeliveries.
 func (s *Stream) loops(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64) bool {
 	deliveries := int64(c.info.Delivered.Consumer - c.info.AckFloor.Consumer)
-	return s.hasAtMost(ctx, info, c, oldest, deliveries-int64(loopAfter*c.Redelivered))
+	return s.hasReceivedAtMost(ctx, info, c, oldest, deliveries-int64(loopAfter*c.Redelivered))
 }
 
-// hasAtMost reports whether the consumer is known to have got no more messages than allowed, from oldest on. With a filter, they can be
-// counted only while the stream has them all.
-func (s *Stream) hasAtMost(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64, allowed int64) bool {
+// hasReceivedAtMost reports whether the consumer is known to have received at most limit distinct messages, starting at the sequence
+// oldest. With a filter, they can be counted only while the stream has them all.
+func (s *Stream) hasReceivedAtMost(ctx context.Context, info jetstream.StreamInfo, c Consumer, oldest uint64, limit int64) bool {
 	last := c.info.Delivered.Stream
-	if allowed >= max(1, int64(last-oldest)+1) {
+	if limit >= max(1, int64(last-oldest)+1) {
 		return true
 	}
 	hasAll := info.Config.Retention == jetstream.LimitsPolicy && info.State.NumDeleted == 0
-	if !hasAll || allowed > maxCountedMessages || c.Filters()[0] == AnySubject {
+	if !hasAll || limit > maxCountedMessages || c.Filters()[0] == AnySubject {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, maxCountingTime)
 	defer cancel()
 	for _, filter := range c.Filters() {
-		for next := oldest; next <= last && allowed >= 0; allowed-- {
+		for next := oldest; next <= last && limit >= 0; limit-- {
 			m, err := s.Next(ctx, next, filter)
 			if err != nil {
 				return false
@@ -168,5 +169,5 @@ func (s *Stream) hasAtMost(ctx context.Context, info jetstream.StreamInfo, c Con
 			next = m.Sequence + 1
 		}
 	}
-	return allowed >= 0
+	return limit >= 0
 }

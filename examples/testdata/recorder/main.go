@@ -2,6 +2,7 @@
 // violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
 //
 // STREAM, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With QUIET, it prints no outcomes.
+// With ALL_SUBJECTS, it has no filter. It refuses events of the type malformed.
 package main
 
 import (
@@ -9,6 +10,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log"
 	"os"
 	"os/signal"
@@ -41,6 +43,9 @@ func main() {
 	} else {
 		consumer.Do = insertEffect
 	}
+	if os.Getenv("ALL_SUBJECTS") != "" {
+		consumer.Subject = ""
+	}
 	if os.Getenv("QUIET") == "" {
 		consumer.OnOutcome = func(o inbox.Outcome) { log.Printf("outcome %s %s", o.Result, o.Event.ID) }
 	}
@@ -48,6 +53,9 @@ func main() {
 }
 
 func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
+	if e.Type == "malformed" {
+		return fmt.Errorf("check the type: %w", inbox.ErrMalformed)
+	}
 	_, err := tx.Exec(ctx, `insert into effects (payload) values ($1)`, e.Data)
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == "23505" {
 		return nil

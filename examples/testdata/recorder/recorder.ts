@@ -1,10 +1,11 @@
 // See main.go. The tests compile this file in the project examples/node.
 import { connect } from '@nats-io/transport-node'
-import { consume, type Event } from 'outbox-relay-inbox'
+import { consume, type Event, Malformed } from 'outbox-relay-inbox'
 import pg from 'pg'
 import { parseNatsURL } from './nats-url.js'
 
-async function insertEffect(tx: pg.PoolClient, { data }: Event<unknown>): Promise<void> {
+async function insertEffect(tx: pg.PoolClient, { data, type }: Event<unknown>): Promise<void> {
+  if (type === 'malformed') throw new Error('check the type', { cause: new Malformed() })
   await tx.query('insert into effects (payload) values ($1)', [data]).catch((err: pg.DatabaseError) => {
     if (err.code !== '23505') throw err
   })
@@ -22,7 +23,7 @@ process.once('SIGTERM', () => stop.abort())
 await consume<unknown>(nc, {
   name: 'recorder',
   stream: process.env.STREAM ?? 'EVENTS',
-  subject: 'events.order.placed',
+  subject: process.env.ALL_SUBJECTS ? undefined : 'events.order.placed',
   db,
   schema: process.env.SCHEMA,
   batch: Number(process.env.BATCH ?? 0),

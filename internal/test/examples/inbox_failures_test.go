@@ -2,6 +2,7 @@ package examples
 
 import (
 	"crypto/rand"
+	"fmt"
 	"net/url"
 	"strings"
 	"syscall"
@@ -213,4 +214,26 @@ func checkRecreatedConsumer(l *inboxLab) {
 	l.exec(`truncate inbox, mails`)
 	l.readStreamAgain()
 	l.requireMails("Ada Ben")
+}
+
+func checkWrappedMalformed(l *inboxLab) {
+	l.send(nats.Header{"ce-id": {"1"}, "ce-type": {"malformed"}}, `{}`)
+	l.send(nats.Header{"ce-id": {"2"}}, `{}`)
+	l.startProgram(l.recorder, nil)
+	l.awaitCount(1, `select count(*) from effects`)
+	l.require(1, `select count(*) from dead_letters where event_id = '1' and error like '%check the type%'`)
+}
+
+// Without a subject, the second start finds the filter as it wants it.
+func checkAllSubjects(l *inboxLab) {
+	for n := 1; n <= 2; n++ {
+		_, err := l.js.PublishMsg(l.Context(), &nats.Msg{Subject: "events.user.created", Header: nats.Header{"ce-id": {fmt.Sprint(n)}}, Data: []byte(`{}`)})
+		l.must(err)
+		p := l.startProgram(l.recorder, map[string]string{"ALL_SUBJECTS": "1"})
+		l.awaitCount(n, `select count(*) from effects`)
+		l.stop(p)
+		if strings.Contains(p.Logs(), "replacing") {
+			l.Errorf("start %d replaces the filter", n)
+		}
+	}
 }
