@@ -45,8 +45,8 @@ type Consumer struct {
 	// DB is the database of the effects. It needs the inbox's SQL: see [Install].
 	DB *pgxpool.Pool
 
-	// Do does the work for an event, in the transaction that records it. It must not commit or roll back that transaction, and must
-	// return when its context ends.
+	// Do does the work for an event, in the transaction that records it. If it commits or rolls back that transaction, the
+	// attempt fails; savepoints are allowed. It must return when its context ends. A panic is not recovered.
 	Do func(context.Context, pgx.Tx, Event) error
 
 	// Timeout limits each transaction. Postgres enforces it, too, so a frozen process frees its locks. If a process dies during a
@@ -147,6 +147,9 @@ func (c *Consumer) callHandler(ctx context.Context, tx pgx.Tx, events []Event) e
 	for _, e := range events {
 		if err := c.Do(ctx, tx, e); err != nil {
 			return err
+		}
+		if tx.Conn().PgConn().TxStatus() == 'I' { // the next event would be handled outside a transaction
+			return errTransactionEnded
 		}
 	}
 	return nil

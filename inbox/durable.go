@@ -26,8 +26,9 @@ func (c *Consumer) openDurable(ctx context.Context, js jetstream.JetStream) (jet
 		config.OptStartTime = &c.From
 	}
 	if config.FilterSubject != c.Subject && !slices.Contains(config.FilterSubjects, c.Subject) {
-		c.logger().Warn("replacing the durable consumer's filter",
-			"old", cmp.Or(config.FilterSubject, strings.Join(config.FilterSubjects, ",")), "new", c.Subject)
+		c.logger().Warn("replacing the durable consumer's filter: it keeps its position, and skips the events that don't match",
+			"old", cmp.Or(config.FilterSubject, strings.Join(config.FilterSubjects, ",")), "new", c.Subject,
+			"handled_up_to", existing.CachedInfo().AckFloor.Stream)
 		config.FilterSubject = c.Subject
 		config.FilterSubjects = nil
 	}

@@ -124,15 +124,3 @@ func (p *process) handleFailure(ctx context.Context, m message, a attempt) time.
 	p.report(outcome)
 	return delay
 }
-
-// runTransaction commits if work succeeds within the timeout.
-func (p *process) runTransaction(ctx context.Context, work func(context.Context, pgx.Tx) error) error {
-	ctx, cancel := context.WithTimeout(ctx, p.timeout())
-	defer cancel()
-	overdue := time.AfterFunc(p.timeout()+time.Second, func() {
-		p.log.Error("the handler still runs after its timeout, and later events wait: it must return when its context ends")
-	})
-	defer overdue.Stop()
-	options := pgx.TxOptions{BeginQuery: fmt.Sprintf(`begin; select %s(%d)`, p.qualify("inbox_limit"), p.timeout().Milliseconds())}
-	return pgx.BeginTxFunc(ctx, p.DB, options, func(tx pgx.Tx) error { return work(ctx, tx) })
-}

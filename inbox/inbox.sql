@@ -168,6 +168,13 @@ begin
         end loop;
     end $$;
 
+    -- Keeps a handler from committing, which would keep the claims without the rest of the work. A commit runs each open cursor that is
+    -- declared "with hold". So declare one for this function after the begin, and close it just before your own commit.
+    create or replace function inbox_refuse_commit() returns void language plpgsql as $$
+    begin
+        raise 'the handler must not commit: use its transaction as it is, or a savepoint' using errcode = 'invalid_transaction_termination';
+    end $$;
+
     -- Writes a key to the inbox, and reports whether its event is new. If another transaction is writing the same key, it waits.
     create or replace function inbox_record(consumer_name text, key_source text, key_id text, key_version text, sweep timestamptz)
     returns boolean language plpgsql set search_path from current as $$
@@ -326,17 +333,22 @@ begin
     -- Deletes up to max_rows of the oldest keys, and returns their number. Call it until it returns 0, each time in a new transaction.
     -- An event whose key is deleted counts as new if it comes again. The keys of an id that has a dead letter stay.
     create or replace function inbox_prune(older_than interval, max_rows int default 10000) returns int
-    language sql strict set search_path from current as $$
-        with deleted as (
-            delete from inbox where ctid = any (array(
-                select ctid from inbox as i
-                where handled_at < now() - older_than
-                    and not exists (select from dead_letters as d where (d.consumer, d.event_id) = (i.consumer, i.event_id))
-                order by handled_at limit max_rows for update skip locked))
-                and handled_at < now() - older_than -- in a partitioned table, newer rows can have the same ctid
-            returning 1)
-        select count(*)::int from deleted
-    $$;
+    language plpgsql strict set search_path from current as $$
+    declare
+        deleted int;
+    begin
+        if older_than < interval '0' then
+            raise 'the age is negative: pass one such as ''90 days''' using errcode = 'invalid_parameter_value';
+        end if;
+        delete from inbox where ctid = any (array(
+            select ctid from inbox as i
+            where handled_at < now() - older_than
+                and not exists (select from dead_letters as d where (d.consumer, d.event_id) = (i.consumer, i.event_id))
+            order by handled_at limit max_rows for update skip locked))
+            and handled_at < now() - older_than; -- in a partitioned table, newer rows can have the same ctid
+        get diagnostics deleted = row_count;
+        return deleted;
+    end $$;
 
     execute 'create or replace function inbox_version() returns int language sql stable as ' || quote_literal('select ' || this_version);
     perform set_config('search_path', callers_path, true);

@@ -50,6 +50,8 @@ const (
 	codeUndefinedTable        = "42P01"
 	codeUndefinedSchema       = "3F000"
 	codeInsufficientPrivilege = "42501"
+	codeInvalidCursorName     = "34000"
+	codeInFailedTransaction   = "25P02"
 	codeCheckViolation        = "23514"
 	codeSequenceExhausted     = "2200H"
 	// codeUnusableID is raised by inbox.sql.

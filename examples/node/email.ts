@@ -20,7 +20,7 @@ db.on('error', (err) => console.error(err.message)) // an idle connection was lo
 await install(db)
 const nc = await connect({ ...parseNatsURL(process.env.NATS_URL), maxReconnectAttempts: -1 })
 const stop = new AbortController()
-process.once('SIGTERM', () => stop.abort())
+for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => stop.abort())
 
 await consume<OrderPlaced>(nc, {
   name: 'email',

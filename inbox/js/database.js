@@ -1,5 +1,10 @@
 /** @import { Pool, PoolClient } from 'pg' */
 /** @import { Settings } from './settings.js' */
+import { hasCode, transactionEnded } from './failure.js'
+
+// SQLSTATEs
+const invalidCursorName = '34000'
+const inFailedTransaction = '25P02'
 
 /**
  * Runs work on a connection of the pool. After an error or the timeout, it closes that connection. That rolls back, even if Postgres
@@ -18,16 +23,20 @@ export async function useConnection(db, timeoutMillis, work) {
     if (timeoutMillis) timer = setTimeout(() => reject(new Error(`timeout after ${timeoutMillis} ms`)), timeoutMillis)
   })
   const ignore = () => {}
-  const connecting = db.connect()
+  const connecting = db.connect().then((connection) => {
+    const { release } = connection // the pool sets a new one at each use
+    connection.release = ignore // some query builders call it after each query
+    return { connection, release }
+  })
   try {
-    const connection = await Promise.race([connecting, timeout])
+    const { connection, release } = await Promise.race([connecting, timeout])
     connection.on('error', ignore) // without a listener, a lost connection ends the process. The next query fails instead
     const result = await Promise.race([work(connection), timeout])
     connection.off('error', ignore)
-    connection.release()
+    release()
     return result
   } catch (err) {
-    connecting.then((connection) => connection.release(true), ignore)
+    connecting.then(({ release }) => release(true), ignore)
     throw err
   } finally {
     clearTimeout(timer)
@@ -42,9 +51,13 @@ export async function useConnection(db, timeoutMillis, work) {
  */
 export async function runTransaction(settings, work) {
   await useConnection(settings.inbox.db, settings.timeoutMillis, async (tx) => {
-    await tx.query(`begin; select ${settings.qualify('inbox_limit')}(${settings.timeoutMillis})`)
+    // While the cursor is open, a commit fails. After a rollback it is gone, and so closing it fails.
+    await tx.query(`begin; select ${settings.qualify('inbox_limit')}(${settings.timeoutMillis}); ` +
+      `declare inbox_guard cursor with hold for select ${settings.qualify('inbox_refuse_commit')}()`)
     await work(tx)
-    const end = await tx.query('commit')
-    if (end.command !== 'COMMIT') throw new Error('the transaction was rolled back: a query has failed, and the handler has ignored the error')
+    await tx.query('close inbox_guard; commit').catch((/** @type {unknown} */ err) => {
+      if (!hasCode(err, invalidCursorName, inFailedTransaction)) throw err
+      throw new Error(transactionEnded, { cause: err })
+    })
   })
 }

@@ -16,7 +16,7 @@ export async function openDurable(nc, settings) {
   const { inbox } = settings
   const subject = inbox.subject ?? ''
   const name = inbox.durable ?? inbox.name
-  const filter = { filter_subject: subject, filter_subjects: undefined }
+  const filter = { filter_subject: subject || undefined, filter_subjects: undefined }
   const limits = {
     ack_policy: AckPolicy.Explicit,
     ack_wait: (settings.timeoutMillis + 1000) * nanosPerMilli,
@@ -26,14 +26,19 @@ export async function openDurable(nc, settings) {
     max_deliver: -1, // with a limit, an outage would lose events
   }
   const { consumers } = await jetstreamManager(nc, { checkAPI: false }) // the check would need another permission
-  const { config } = await consumers.info(inbox.stream, name).catch((/** @type {unknown} */ err) => {
+  const { config, ack_floor: ackFloor } = await consumers.info(inbox.stream, name).catch((/** @type {unknown} */ err) => {
     if (!isMissing(err)) throw err
     const start = inbox.from && { deliver_policy: DeliverPolicy.StartTime, opt_start_time: inbox.from.toISOString() }
     return consumers.add(inbox.stream, { durable_name: name, ...filter, ...limits, ...start })
+  }).catch((/** @type {unknown} */ err) => {
+    throw new Error(`consumer ${name} of stream ${inbox.stream}: ${String(err)}`, { cause: err })
   })
   const filters = config.filter_subjects ?? [config.filter_subject ?? '']
   const keepsFilters = filters.includes(subject)
-  if (!keepsFilters) settings.log('warn', "replacing the durable consumer's filter", { old: filters.join(), new: subject })
+  if (!keepsFilters) {
+    settings.log('warn', "replacing the durable consumer's filter: it keeps its position, and skips the events that don't match",
+      { old: filters.join(), new: subject, handledUpTo: ackFloor.stream_seq })
+  }
   await consumers.update(inbox.stream, name, keepsFilters ? limits : { ...filter, ...limits })
   return jetstream(nc).consumers.get(inbox.stream, name)
 }

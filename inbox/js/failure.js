@@ -4,6 +4,8 @@ const maxRejections = 5
 const firstDelayMillis = 100
 const maxDelayMillis = 60_000
 
+export const transactionEnded = 'the handler must not end its transaction, or ignore the error of a query'
+
 export class Malformed extends Error {}
 
 // FailureStreak counts the consecutive failures of one message that were of the same kind: rejections, or other errors.

@@ -1,5 +1,6 @@
 /** @import { PoolClient } from 'pg' */
 /** @import { Event, Inbox, Logger } from './types.js' */
+import { transactionEnded } from './failure.js'
 
 const defaultTimeoutMillis = 10_000
 
@@ -15,7 +16,7 @@ export class Settings {
     this.batch = inbox.batch || 1
     if (!inbox.db) throw new TypeError('set db')
     if (!inbox.handle === !inbox.handleBatch) throw new TypeError('set either handle or handleBatch')
-    if (!Number.isInteger(this.batch) || this.batch < 1) throw new RangeError(`batch is ${inbox.batch}: set a positive whole number`)
+    if (!Number.isInteger(this.batch) || this.batch < 1) throw new RangeError(`batch is ${JSON.stringify(inbox.batch)}: set a positive whole number`)
     if (!(this.timeoutMillis > 0 && this.timeoutMillis < 2 ** 31)) throw new RangeError(`timeoutMillis is ${inbox.timeoutMillis}: set a number such as 10_000`)
   }
 
@@ -43,6 +44,10 @@ export class Settings {
    */
   async callHandler(tx, events) {
     if (this.inbox.handleBatch && events.length > 0) return this.inbox.handleBatch(tx, events)
-    for (const event of events) await this.inbox.handle?.(tx, event)
+    for (const event of events) {
+      await this.inbox.handle?.(tx, event)
+      // The next event would be handled outside a transaction.
+      if (tx.getTransactionStatus() === 'I') throw new Error(transactionEnded)
+    }
   }
 }

@@ -76,8 +76,9 @@ export interface Inbox<T> {
   /** The database of the effects. It needs the inbox's SQL: see install. */
   db: Pool
   /**
-   * Does the work for an event, in the transaction that records it. It must not commit or roll back, so don't use an ORM's
-   * transaction() on tx. After the timeout, every query on tx fails, and the next attempt begins even if this call still runs.
+   * Does the work for an event, in the transaction that records it. If it commits or rolls back, as an ORM's transaction()
+   * does, the attempt fails; savepoints are allowed. After the timeout, every query on tx fails, and the next attempt begins
+   * even if this call still runs.
    */
   handle?: (tx: PoolClient, event: Event<T>) => Promise<void>
   /**

@@ -2,7 +2,7 @@
 // violation, as a careless handler might. It installs nothing. recorder.ts does the same in TypeScript.
 //
 // STREAM, SCHEMA, TIMEOUT_MILLIS and BATCH are optional. With WHOLE_BATCH, it inserts a batch with one statement. With QUIET, it prints no outcomes.
-// With ALL_SUBJECTS, it has no filter. It refuses events of the type malformed.
+// With ALL_SUBJECTS, it has no filter. It refuses events of the type malformed, and misuses its transaction for some other types.
 package main
 
 import (
@@ -59,6 +59,15 @@ func insertEffect(ctx context.Context, tx pgx.Tx, e inbox.Event) error {
 	_, err := tx.Exec(ctx, `insert into effects (payload) values ($1)`, e.Data)
 	if pgErr, ok := errors.AsType[*pgconn.PgError](err); ok && pgErr.Code == "23505" {
 		return nil
+	}
+	if err != nil {
+		return err
+	}
+	switch e.Type {
+	case "commit", "rollback":
+		_, err = tx.Exec(ctx, e.Type)
+	case "Commit":
+		err = tx.Commit(ctx)
 	}
 	return err
 }

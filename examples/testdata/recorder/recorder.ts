@@ -9,6 +9,8 @@ async function insertEffect(tx: pg.PoolClient, { data, type }: Event<unknown>): 
   await tx.query('insert into effects (payload) values ($1)', [data]).catch((err: pg.DatabaseError) => {
     if (err.code !== '23505') throw err
   })
+  if (type === 'released') tx.release()
+  if (['commit', 'Commit', 'rollback'].includes(type)) await tx.query(type)
 }
 
 async function insertEffects(tx: pg.PoolClient, events: Event<unknown>[]): Promise<void> {

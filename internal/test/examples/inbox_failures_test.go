@@ -237,3 +237,31 @@ func checkAllSubjects(l *inboxLab) {
 		}
 	}
 }
+
+// An ORM's transaction() commits or rolls back. A commit would keep the claims of a whole batch, and a rollback would undo its effects.
+func checkHandlerCannotEndTheTransaction(l *inboxLab) {
+	for _, statement := range []string{"commit", "Commit", "rollback"} {
+		l.exec(`truncate effects, inbox`)
+		l.must(l.js.DeleteStream(l.Context(), "EVENTS"))
+		l.createStream(jetstream.LimitsPolicy)
+		l.sendNumbered(1, 8, 0)
+		l.send(nats.Header{"ce-id": {"9"}, "ce-type": {statement}}, `{"n": 9}`)
+		l.sendNumbered(10, 20, 0)
+		p := l.startProgram(l.recorder, nil)
+		p.WaitLog("not handled yet")
+		l.stop(p)
+		l.require(8, `select count(*) from inbox`)
+		l.require(8, `select count(*) from effects`)
+		if !strings.Contains(p.Logs(), "the handler must not") {
+			l.Errorf("the log doesn't explain the %s", statement)
+		}
+	}
+}
+
+// Kysely releases the connection after each query. In Go, a transaction has no such method.
+func checkHandlerMayReleaseItsConnection(l *inboxLab) {
+	l.send(nats.Header{"ce-id": {"1"}, "ce-type": {"released"}}, `{"n": 1}`)
+	l.sendNumbered(2, 3, 0)
+	l.startProgram(l.recorder, nil)
+	l.requireNumberedEffects(3)
+}

@@ -130,6 +130,9 @@ func TestInboxSQLPrunesInBoundedSteps(t *testing.T) {
 	s.exec(`select inbox_dead_letter('email', '', 'ce-id: dead', '', 'error'); update inbox set handled_at = now() - interval '1 year';
 		insert into inbox (consumer, event_id, handled_at) select 'email', n, now() - n * interval '1 minute' + interval '30 s' from generate_series(1, 50000) as n;
 		analyze inbox`)
+	if _, err := s.sql.Exec(t.Context(), `select inbox_prune('-1 days')`); err == nil {
+		t.Error("a negative age is accepted")
+	}
 	s.exec(`begin`)
 	const countReads = `select seq_tup_read + idx_tup_fetch from pg_stat_xact_user_tables where relname = 'inbox'`
 	before := s.count(countReads)

@@ -31,6 +31,8 @@ var inboxCases = map[string]func(*inboxLab){
 	"ids that aren't text":      checkIDsThatAreNotText,
 	"keys that 1.1.0 wrote":     checkKeysThatTheCopyWrote,
 	"missing, old and new SQL":  checkVersionsOfSQL,
+	"handler that ends its tx":  checkHandlerCannotEndTheTransaction,
+	"handler that releases":     checkHandlerMayReleaseItsConnection,
 	"wrapped error":             checkWrappedMalformed,
 	"no subject":                checkAllSubjects,
 	"least privileges":          checkLeastPrivileges,
