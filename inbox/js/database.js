@@ -1,10 +1,4 @@
 /** @import { Pool, PoolClient } from 'pg' */
-/** @import { Settings } from './settings.js' */
-import { hasCode, transactionEnded } from './failure.js'
-
-// SQLSTATEs
-const invalidCursorName = '34000'
-const inFailedTransaction = '25P02'
 
 /**
  * Runs work on a connection of the pool. After an error or the timeout, it closes that connection. That rolls back, even if Postgres
@@ -41,23 +35,4 @@ export async function useConnection(db, timeoutMillis, work) {
   } finally {
     clearTimeout(timer)
   }
-}
-
-/**
- * Commits if work succeeds within the timeout.
- * @template T
- * @param {Settings<T>} settings
- * @param {(tx: PoolClient) => Promise<unknown>} work
- */
-export async function runTransaction(settings, work) {
-  await useConnection(settings.inbox.db, settings.timeoutMillis, async (tx) => {
-    // While the cursor is open, a commit fails. After a rollback it is gone, and so closing it fails.
-    await tx.query(`begin; select ${settings.qualify('inbox_limit')}(${settings.timeoutMillis}); ` +
-      `declare inbox_guard cursor with hold for select ${settings.qualify('inbox_refuse_commit')}()`)
-    await work(tx)
-    await tx.query('close inbox_guard; commit').catch((/** @type {unknown} */ err) => {
-      if (!hasCode(err, invalidCursorName, inFailedTransaction)) throw err
-      throw new Error(transactionEnded, { cause: err })
-    })
-  })
 }

@@ -3,15 +3,22 @@
 /** @import { Message } from './message.js' */
 /** @import { Settings } from './settings.js' */
 /** @import { Event, Outcome } from './types.js' */
-import { runTransaction } from './database.js'
+import pg from 'pg'
 import { describeError, FailureStreak, isMalformed } from './failure.js'
-import { explain } from './install.js'
 import { formatHeaders, newMessage, parseEvent } from './message.js'
+import { query, runTransaction } from './transaction.js'
 
 /**
  * One transaction for one or more messages. isNew says for each whether the handler got it.
  * @typedef {{ messages: Message[], isNew: boolean[], durationMillis: number, hasFailed: boolean, error?: unknown }} Attempt
  */
+
+/**
+ * The row that inbox_claim_all or inbox_claim_retry returns for a message.
+ * @typedef {{ is_new: boolean, source: string, event_id: string, version: string }} Claim
+ */
+
+const selectClaims = 'select is_new, source, event_id, version from '
 
 /**
  * Handler runs the transactions: for messages from the stream, and for dead letters.
@@ -34,10 +41,10 @@ export class Handler {
    * @returns {Promise<{ isDone: boolean, delayMillis: number }>}
    */
   async handleBatch(batch) {
-    const attempt = await this.#attempt(async (tx, attempt) => {
-      const claim = `${this.#settings.qualify('inbox_claim_all')}($1, $2)`
-      await this.#claimAndHandle(tx, attempt, claim, [this.#settings.inbox.name, batch.map(formatHeaders)])
-    }, batch.map((msg) => newMessage(msg.subject, Object.fromEntries(msg.headers ?? []), msg.data)))
+    const messages = batch.map((msg) => newMessage(msg.subject, Object.fromEntries(msg.headers ?? []), msg.data))
+    const headers = `{${batch.map((msg) => `\\\\x${formatHeaders(msg).toString('hex')}`).join()}}` // a bytea[] as text
+    const claim = `${this.#settings.qualify('inbox_claim_all')}(${pg.escapeLiteral(this.#settings.inbox.name)}, ${pg.escapeLiteral(headers)})`
+    const attempt = await this.#attempt((tx, attempt, claims) => this.#handleClaimed(tx, attempt, claims), messages, selectClaims + claim)
     this.batchSize = this.#chooseBatchSize(attempt)
     if (!attempt.hasFailed) {
       this.#reportSuccess(attempt)
@@ -76,26 +83,27 @@ export class Handler {
     let letter = ''
     const attempt = await this.#attempt(async (tx, attempt) => {
       /** @type {{ letter: string, subject: string, header: Buffer, payload: Buffer }[]} */
-      const [saved] = await this.#query(tx, `select letter, subject, header, payload from ${this.#settings.qualify('inbox_next_retry')}($1)`,
+      const [saved] = await query(this.#settings, tx, `select letter, subject, header, payload from ${this.#settings.qualify('inbox_next_retry')}($1)`,
         [this.#settings.inbox.name])
       if (!saved) return
       letter = saved.letter
       attempt.messages = [newMessage(saved.subject, JSON.parse(saved.header.toString()) ?? {}, saved.payload)]
-      await this.#claimAndHandle(tx, attempt, `${this.#settings.qualify('inbox_claim_retry')}($1)`, [letter])
+      await this.#handleClaimed(tx, attempt, await query(this.#settings, tx, `${selectClaims}${this.#settings.qualify('inbox_claim_retry')}($1)`, [letter]))
     }, [])
     return { letter, attempt }
   }
 
   /**
-   * @param {(tx: PoolClient, attempt: Attempt) => Promise<void>} work
+   * @param {(tx: PoolClient, attempt: Attempt, claims: Claim[]) => Promise<void>} work
    * @param {Message[]} messages
+   * @param {string} [claimSQL] is sent with the begin, and returns the claims for work
    */
-  async #attempt(work, messages) {
+  async #attempt(work, messages, claimSQL) {
     /** @type {Attempt} */
     const attempt = { messages, isNew: [], durationMillis: 0, hasFailed: false }
     const began = performance.now()
     try {
-      await runTransaction(this.#settings, (tx) => work(tx, attempt))
+      await runTransaction(this.#settings, (tx, /** @type {Claim[]} */ claims) => work(tx, attempt, claims), claimSQL)
     } catch (err) {
       attempt.hasFailed = true
       attempt.error = err
@@ -108,12 +116,9 @@ export class Handler {
    * Sets the keys of the attempt's messages, and calls the handler for the new ones.
    * @param {PoolClient} tx
    * @param {Attempt} attempt
-   * @param {string} claim the call of an SQL function that returns a row for each message
-   * @param {unknown[]} values
+   * @param {Claim[]} claims
    */
-  async #claimAndHandle(tx, attempt, claim, values) {
-    /** @type {{ is_new: boolean, source: string, event_id: string, version: string }[]} */
-    const claims = await this.#query(tx, `select is_new, source, event_id, version from ${claim}`, values)
+  async #handleClaimed(tx, attempt, claims) {
     /** @type {Event<T>[]} */
     const newEvents = []
     for (const [i, { is_new: isNew, source, event_id: id, version }] of claims.entries()) {
@@ -184,22 +189,6 @@ export class Handler {
    */
   async #callFunction(name, values) {
     const sql = `select ${this.#settings.qualify(name)}(${values.map((_, i) => `$${i + 1}`).join(', ')})`
-    return (await this.#attempt(async (tx) => void await this.#query(tx, sql, values), [])).error
-  }
-
-  /**
-   * Runs one of the inbox's own statements.
-   * @template R
-   * @param {PoolClient} tx
-   * @param {string} sql
-   * @param {unknown[]} values
-   * @returns {Promise<R[]>}
-   */
-  async #query(tx, sql, values) {
-    try {
-      return (await tx.query(sql, values)).rows
-    } catch (err) {
-      throw explain(err, this.#settings.inbox.schema)
-    }
+    return (await this.#attempt(async (tx) => void await query(this.#settings, tx, sql, values), [])).error
   }
 }
