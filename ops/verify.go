@@ -16,6 +16,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/streamview"
 	"outbox-relay/ops/internal/figure"
 	"outbox-relay/outbox"
@@ -131,8 +132,8 @@ func (a Admin) compare(ctx context.Context, conn *pgx.Conn, stream *streamview.S
 	case err != nil:
 		return nil, err
 	}
-	if gap := result.Facts.OpenSlotGap(); gap != nil {
-		result.Report.Notes = append(result.Report.Notes, "No row shows this gap: "+gap.String()+". status reports it until you pass --accept-gaps.")
+	for _, gap := range result.Facts.OpenGaps().Of(provenance.UnreadWAL) {
+		result.Report.Notes = append(result.Report.Notes, "No row shows this gap: "+gap.SlotGap.String()+". status reports it until you pass --accept-gaps.")
 	}
 	for _, name := range a.unpublished {
 		result.Report.Notes = append(result.Report.Notes,

@@ -55,7 +55,7 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 	}
 	// Consumers remove the replays, so that nothing would show the repair.
 	if isConsumed && v.Of == "" && (v.All || !v.From.IsZero()) && result.Facts.CanStore {
-		if err := result.Facts.Accept(ctx, result.Began); err != nil {
+		if err := result.Facts.CloseGaps(ctx, provenance.FullReplay, result.Began); err != nil {
 			return err
 		}
 	}
@@ -72,9 +72,10 @@ func (a Admin) repair(ctx context.Context, conn *pgx.Conn, stream *streamview.St
 
 // endRepair prints the last check. If that has covered all rows and misses no event, the stream's losses are no problem any more.
 func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) error {
+	open := last.Facts.OpenGaps()
 	switch report := &last.Report; {
-	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, len(last.Facts.OpenLosses())+len(last.Facts.OpenHoles()) == 0 && !last.Facts.HasMissedRows():
-	case last.Facts.HasMissedRows() && !v.All:
+	case v.DryRun, report.Missing.Count+report.Gaps.Count > 0, !slices.ContainsFunc(open, isRepairable):
+	case open.Has(provenance.MissedRows) && !v.All:
 		report.Notes = append(report.Notes, "The slot has missed rows, which can't be judged. status reports that until you pass --repair --all, or --accept-gaps.")
 	case last.HasUnjudgedHole && !v.All:
 		report.Notes = append(report.Notes, "The stream has lost messages, and verify can't tell them from those that its limits have removed. "+
@@ -83,12 +84,14 @@ func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) err
 		report.Notes = append(report.Notes,
 			invocation.AddEnvFiles("status reports the stream's loss until `outbox-relay verify --repair`, run as the table's owner, has checked all rows."))
 	default:
-		if err := last.Facts.NoteRepaired(ctx); err != nil {
+		if err := last.Facts.CloseGaps(ctx, provenance.Repair, last.Facts.Now); err != nil {
 			return err
 		}
 	}
 	return a.printReport(&last.Report, v.JSON)
 }
+
+func isRepairable(g provenance.Gap) bool { return g.ClosedBy == provenance.Repair }
 
 // visitRepairs visits the subjects of the rows to replay.
 func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result, visit func(rowread.SubjectSample) error) error {
@@ -114,7 +117,7 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 	}
 	f := a.newFacts(conn)
 	defer f.Close()
-	a.listToAccept(ctx, f)
+	a.printGapsToAccept(ctx, f)
 	routes, _ := f.Routes(ctx) // without NATS, no subject is retired
 	for _, orphan := range routes.ListOrphans() {
 		printLine(a.Err, "To accept: stream %s takes no more events on %s.", orphan.Stream, orphan.Pattern)
@@ -127,20 +130,18 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 			return err
 		}
 	}
-	if err := cmp.Or(record.AcceptAll(ctx, record.Now), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
+	if err := cmp.Or(record.CloseGaps(ctx, provenance.Acceptance, record.Now), record.NoteSubjects(ctx, routes.Subjects)); err != nil {
 		return err
 	}
 	printLine(a.Err, gapsAccepted)
 	return nil
 }
 
-// listToAccept prints the recorded gaps and incidents, and returns their number.
-func (a Admin) listToAccept(ctx context.Context, f *facts.Set) int {
-	found := checks.Run(ctx, f, checks.ForGaps).ListProblems()
-	for _, gap := range found {
+// printGapsToAccept prints the open gaps as status describes them.
+func (a Admin) printGapsToAccept(ctx context.Context, f *facts.Set) {
+	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
 		printLine(a.Err, "To accept: %s.", gap.What)
 	}
-	return len(found)
 }
 
 // acceptGaps shows what is gone, records that this is no finding any more, and then reports a second check.
@@ -153,9 +154,10 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 	report := &result.Report
 	f := a.newFacts(conn)
 	defer f.Close()
-	recorded := a.listToAccept(ctx, f)
+	a.printGapsToAccept(ctx, f)
+	open := result.Facts.OpenGaps()
 	// If nothing is missing any more, the stream's losses are repaired, and need no acceptance.
-	if report.Missing.Count+report.Gaps.Count == 0 && recorded == len(result.Facts.OpenLosses()) && !result.Facts.WantsKeptRows() {
+	if report.Missing.Count+report.Gaps.Count == 0 && len(open) == len(open.Of(provenance.LostMessages)) {
 		return a.endRepair(ctx, result, v)
 	}
 	if v.DryRun || !v.Yes || report.Findings() > 0 { // otherwise the last check prints the same
@@ -173,7 +175,7 @@ func (a Admin) acceptGaps(ctx context.Context, conn *pgx.Conn, stream *streamvie
 			return err
 		}
 	}
-	if err := result.Facts.AcceptAll(ctx, result.Began); err != nil {
+	if err := result.Facts.CloseGaps(ctx, provenance.Acceptance, result.Began); err != nil {
 		return err
 	}
 	printLine(a.Err, gapsAccepted)

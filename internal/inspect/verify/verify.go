@@ -185,7 +185,8 @@ func (r *run) compare(ctx context.Context) error {
 	allHoles := r.messages.gaps.countHoles()
 	gaps.usesTTL = gaps.usesTTL || r.rows.sawTTL
 	gaps.settle(r.after, r.result.Facts, r.messages.tookOver)
-	r.result.HasUnjudgedHole = slices.ContainsFunc(r.result.Facts.OpenHoles(), func(h provenance.Hole) bool { return h.First < gaps.intactFrom })
+	r.result.HasUnjudgedHole = slices.ContainsFunc(r.result.Facts.OpenGaps().Of(provenance.MissingMessages),
+		func(h provenance.Gap) bool { return h.First < gaps.intactFrom })
 	horizon, err := findHorizon(ctx, r.Stream, gaps)
 	if err != nil {
 		return err

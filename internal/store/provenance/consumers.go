@@ -9,7 +9,6 @@ import (
 	"github.com/nats-io/nats.go/jetstream"
 
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/streamview"
 )
 
@@ -87,41 +86,42 @@ func (a ConsumerAhead) Describe(usesAnyStream bool) *fault.Error {
 		Remedy: remedy + ". If it doesn't need these messages, run `outbox-relay verify --accept-gaps`"}
 }
 
-// OpenConsumersAhead returns the records that no operator has accepted. Their consumers may have been replaced since.
-func (f *Facts) OpenConsumersAhead() []ConsumerAhead {
-	return slices.DeleteFunc(slices.Clone(f.ConsumersAhead), func(a ConsumerAhead) bool { return !a.At.After(f.ConsumersAccepted) })
+// NoteConsumersAhead adds records, and returns those that are new.
+func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead) (added []ConsumerAhead, _ error) {
+	err := r.changeGaps(ctx, func(present *Record, at time.Time) (*Facts, error) {
+		all := present.addConsumersAhead(found, at)
+		added = all[len(present.ConsumersAhead):]
+		return &Facts{ConsumersAhead: all[max(0, len(all)-maxConsumersAhead):]}, nil
+	})
+	return added, err
 }
 
-// NoteConsumersAhead adds records. All open records of one consumer get the lowest RestartAt, so that any of their remedies suffices.
-func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead) (added []ConsumerAhead, _ error) {
-	all := slices.Clone(r.ConsumersAhead)
+// addConsumersAhead returns all records, with the new ones last. All open records of one consumer get the lowest RestartAt, so that
+// any of their remedies suffices.
+func (f *Facts) addConsumersAhead(found []ConsumerAhead, at time.Time) []ConsumerAhead {
+	all := slices.Clone(f.ConsumersAhead)
 	for _, next := range found {
 		if slices.ContainsFunc(all, next.repeats) { // two inspections can overlap
 			continue
 		}
-		next.At = r.Now.At
+		next.At = at
 		for i, earlier := range all {
-			if next.hasConsumerOf(earlier) && earlier.At.After(r.ConsumersAccepted) {
+			if next.hasConsumerOf(earlier) && earlier.At.After(f.ConsumersAccepted) {
 				next.RestartAt = min(next.RestartAt, earlier.RestartAt)
 				all[i].RestartAt = next.RestartAt
 			}
 		}
 		all = append(all, next)
-		added = append(added, next)
 	}
-	if !r.CanStore {
-		return added, nil
-	}
-	return added, r.store(ctx, Facts{ConsumersAhead: all[max(0, len(all)-maxConsumersAhead):]})
+	return all
 }
 
-// ForgetConsumersAhead removes these records. It does nothing if the relay has added one since the facts were read.
+// ForgetConsumersAhead removes the records of consumers that were deleted or recreated.
 func (r *Record) ForgetConsumersAhead(ctx context.Context, ended []ConsumerAhead) error {
 	if len(ended) == 0 {
 		return nil
 	}
-	rest := slices.DeleteFunc(slices.Clone(r.ConsumersAhead), func(a ConsumerAhead) bool { return slices.Contains(ended, a) })
-	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = facts || $2 where slot = $1 and facts -> 'consumers_ahead' = $3`,
-		r.tables.Slot, Facts{ConsumersAhead: rest}, r.ConsumersAhead)
-	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
+	return r.changeGaps(ctx, func(present *Record, _ time.Time) (*Facts, error) {
+		return &Facts{ConsumersAhead: slices.DeleteFunc(present.ConsumersAhead, func(a ConsumerAhead) bool { return slices.Contains(ended, a) })}, nil
+	})
 }

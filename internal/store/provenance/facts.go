@@ -2,12 +2,11 @@
 // under which names, and for the stream which messages were lost. verify reads the facts, so that it needn't infer them.
 //
 // facts.go has the values, store.go keeps them in the checkpoint's row, and rows.go places a row among them.
-// leftout.go records which pending rows the relay has left out on purpose.
+// gaps.go lists the findings that are open, and gaps_write.go records and closes them. leftout.go records which pending rows the relay has left out on purpose.
 package provenance
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
@@ -32,8 +31,8 @@ type Facts struct {
 	// ConsumersAccepted is when an operator last accepted ConsumersAhead. Unlike Accepted, no repair sets it.
 	ConsumersAccepted time.Time `json:"consumers_accepted,omitzero"`
 	// Incidents has the latest incident of each kind. An operator has accepted those up to IncidentsAccepted, which no repair sets.
-	Incidents         map[IncidentKind]Incident `json:"incidents,omitempty"`
-	IncidentsAccepted time.Time                 `json:"incidents_accepted,omitzero"`
+	Incidents         map[GapKind]Incident `json:"incidents,omitempty"`
+	IncidentsAccepted time.Time            `json:"incidents_accepted,omitzero"`
 	// UnreadInserts is keyed by the tables' OIDs.
 	UnreadInserts map[uint32]UnreadInserts `json:"unread_inserts,omitzero"`
 	// IsLossAnnounced says that `adopt --stream-lost` has begun and not ended: see AnnounceLoss.
@@ -48,6 +47,8 @@ type Facts struct {
 	Standstill Standstill `json:"standstill,omitzero"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
+	// LastReplay is the zero value unless a repair has set Accepted.
+	LastReplay LastReplay `json:"last_replay,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
 	Missed time.Time `json:"missed,omitzero"`
 	// Returns says by name when a table last came back with pending rows, for which OUTBOX_BACKFILL=false made no backfill.
@@ -294,46 +295,7 @@ func (n Namer) Name(id string, sequence uint64) string {
 	return owner.prefix + own
 }
 
-// AcceptedSequence returns up to which sequence gaps are accepted. A restored stream gives some sequences again.
-func (f *Facts) AcceptedSequence() uint64 {
-	last := f.Accepted.Sequence
-	for _, loss := range f.Losses {
-		if loss.Reused && loss.At.After(f.Accepted.At) {
-			last = min(last, loss.First-1)
-		}
-	}
-	return last
-}
-
-// OpenLosses returns the losses that are neither repaired nor accepted.
-func (f *Facts) OpenLosses() []Loss {
-	return slices.DeleteFunc(slices.Clone(f.Losses), func(l Loss) bool { return !f.isOpen(l.At) })
-}
-
-// HasMissedRows reports whether the rows of Missed are neither repaired nor accepted.
-func (f *Facts) HasMissedRows() bool { return f.isOpen(f.Missed) }
-
-// ListOpenReturns returns the names of the Returns since an operator last accepted all gaps.
-func (f *Facts) ListOpenReturns() []string {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.Returns)), func(name string) bool { return !f.Returns[name].After(f.Accepted.At) })
-}
-
-// ListTakenOut returns the tables that were taken out of OUTBOX_TABLE since an operator last accepted all gaps. It leaves out
-// those whose published rows stay pending.
-func (f *Facts) ListTakenOut() []Table {
-	return slices.DeleteFunc(slices.Clone(f.Tables), func(t Table) bool { return !t.TakenOut.After(f.Accepted.At) || t.Keeps })
-}
-
 // KeepsRows reports whether the last relay had OUTBOX_AFTER_PUBLISH=keep.
 func (f *Facts) KeepsRows() bool {
 	return slices.ContainsFunc(f.listLastTables(), func(t Table) bool { return t.Keeps })
 }
-
-// WantsKeptRows reports whether the last start wanted the rows that the first has left out, in a table that can't show what became of them.
-func (f *Facts) WantsKeptRows() bool {
-	return slices.ContainsFunc(f.Tables, func(t Table) bool {
-		return !t.Away && t.Keeps && t.LeftOut && t.Backfills && t.Since.At.After(f.Accepted.At)
-	})
-}
-
-func (f *Facts) isOpen(gap time.Time) bool { return gap.After(f.Accepted.At) && gap.After(f.Repaired) }

@@ -29,33 +29,39 @@ func (h Hole) String() string {
 	return fmt.Sprintf("the stream had acknowledged messages %d to %d, which are now lost or deleted", h.First, h.Last)
 }
 
-// OpenHoles returns the holes that are neither repaired nor accepted.
-func (f *Facts) OpenHoles() []Hole {
-	return slices.DeleteFunc(slices.Clone(f.Holes), func(h Hole) bool { return !f.isOpen(h.At) })
-}
-
 // NoteHole records the missing sequences, without those that are accepted or in an open hole. It returns nil if none is left.
 // If the hole was recorded earlier without its beginning, that record is replaced.
-func (r *Record) NoteHole(ctx context.Context, hole Hole) (*Hole, error) {
-	hole.First = max(hole.First, r.AcceptedSequence()+1)
-	hole.At = r.Now.At
-	holes := slices.DeleteFunc(r.OpenHoles(), func(known Hole) bool {
-		return known.MayBeginEarlier && !hole.MayBeginEarlier && known.Last == hole.Last
+func (r *Record) NoteHole(ctx context.Context, found Hole) (added *Hole, _ error) {
+	err := r.changeGaps(ctx, func(present *Record, at time.Time) (*Facts, error) {
+		found.At = at
+		holes := present.addHole(found)
+		if holes == nil {
+			added = nil
+			return nil, nil
+		}
+		added = &holes[len(holes)-1]
+		return &Facts{Holes: holes}, nil
 	})
-	for _, known := range holes {
+	return added, err
+}
+
+// addHole returns the open holes, with the new part of this one at their end. It returns nil if no part is new.
+func (f *Facts) addHole(hole Hole) (holes []Hole) {
+	hole.First = max(hole.First, f.AcceptedSequence()+1)
+	for _, known := range f.OpenGaps().Of(MissingMessages) {
+		if known.Hole.MayBeginEarlier && !hole.MayBeginEarlier && known.Last == hole.Last {
+			continue
+		}
 		if known.First <= hole.First && hole.First <= known.Last {
 			hole.First = known.Last + 1
 		}
+		holes = append(holes, known.Hole)
 	}
 	if hole.First > hole.Last {
-		return nil, nil
-	}
-	if !r.CanStore {
-		return &hole, nil
+		return nil
 	}
 	// Keep only the newest maxHoles. That is safe, since a repair or an acceptance covers all holes.
-	holes = append(holes[max(0, len(holes)+1-maxHoles):], hole)
-	return &hole, r.store(ctx, Facts{Holes: holes})
+	return append(holes[max(0, len(holes)+1-maxHoles):], hole)
 }
 
 // SetUnchecked adds a sequence to Facts.UncheckedMessages, or removes it. The list keeps the newest maxHoles.

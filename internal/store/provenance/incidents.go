@@ -2,6 +2,7 @@ package provenance
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -9,22 +10,20 @@ import (
 	"outbox-relay/internal/base/quote"
 )
 
-// IncidentKind names a harm that only the relay sees, and only at the moment when it happens. The values are stored.
-type IncidentKind string
-
+// These are the kinds of incidents: harms that only the relay sees, and only at the moment when they happen. The values are stored.
 const (
 	// ChangedRows is for rows that differ from their messages. Its examples are ids.
-	ChangedRows IncidentKind = "changed_rows"
+	ChangedRows GapKind = "changed_rows"
 	// PhantomEvents is for messages whose transactions a failover or restore has lost. Its examples are ids.
-	PhantomEvents IncidentKind = "phantom_events"
+	PhantomEvents GapKind = "phantom_events"
 	// UnrecordedSkips is for skipped events that outbox_relay_skipped has refused. Its examples are the reasons for skipping.
-	UnrecordedSkips IncidentKind = "unrecorded_skips"
+	UnrecordedSkips GapKind = "unrecorded_skips"
 	// UnknownStatuses is for rows that a backfill has skipped, and that `outbox-relay status` doesn't find by itself. Its examples are tables.
-	UnknownStatuses IncidentKind = "unknown_statuses"
+	UnknownStatuses GapKind = "unknown_statuses"
 	// VanishedRows is for UnreadInserts whose rows were gone when their table could be read again. Its examples are ids.
-	VanishedRows IncidentKind = "vanished_rows"
+	VanishedRows GapKind = "vanished_rows"
 	// UntrackedRows is for UnreadInserts whose ids were too many to keep. Its examples are tables.
-	UntrackedRows IncidentKind = "untracked_rows"
+	UntrackedRows GapKind = "untracked_rows"
 )
 
 // maxExamples bounds an Incident, which is part of the checkpoint's row.
@@ -52,50 +51,32 @@ func (i Incident) ListExamples() string {
 	return strings.Join(words, ", ")
 }
 
-// OpenIncident returns the incident of a kind, unless there is none or an operator has accepted it.
-func (f *Facts) OpenIncident(kind IncidentKind) (_ Incident, isOpen bool) {
-	incident := f.Incidents[kind]
-	return incident, incident.Last.After(f.IncidentsAccepted)
+// NoteIncident begins or extends the incident of a kind, and reports whether it has begun one. It can be repeated.
+func (r *Record) NoteIncident(ctx context.Context, kind GapKind, examples ...string) (isNew bool, _ error) {
+	err := r.changeGaps(ctx, func(present *Record, at time.Time) (*Facts, error) {
+		isNew = !present.OpenGaps().Has(kind)
+		incident := present.Incidents[kind]
+		if isNew {
+			incident = Incident{First: at}
+		}
+		incident.Last = at
+		incident.addExamples(examples)
+		incidents := map[GapKind]Incident{}
+		maps.Copy(incidents, present.Incidents)
+		incidents[kind] = incident
+		return &Facts{Incidents: incidents}, nil
+	})
+	return isNew && r.CanStore, err
 }
 
-// NoteIncident begins or extends the incident of a kind. It can be repeated. Only the relay that has claimed the checkpoint calls it.
-func (r *Record) NoteIncident(ctx context.Context, kind IncidentKind, examples ...string) error {
-	if !r.CanStore {
-		return nil
-	}
-	incident, isOpen := r.OpenIncident(kind)
-	if !isOpen {
-		incident = Incident{First: r.Now.At}
-	}
-	// If the clock has gone back, the incident must still come after the last acceptance.
-	incident.Last = slices.MaxFunc([]time.Time{r.Now.At, r.IncidentsAccepted.Add(time.Microsecond)}, time.Time.Compare)
+func (i *Incident) addExamples(examples []string) {
 	for _, text := range examples {
 		switch example := EscapedText(quote.Cut(text)); {
-		case example == "", slices.Contains(incident.Examples, example):
-		case len(incident.Examples) < maxExamples:
-			incident.Examples = append(incident.Examples, example)
+		case example == "", slices.Contains(i.Examples, example):
+		case len(i.Examples) < maxExamples:
+			i.Examples = append(i.Examples, example)
 		default:
-			incident.HasMore = true
+			i.HasMore = true
 		}
 	}
-	if r.Incidents == nil {
-		r.Incidents = map[IncidentKind]Incident{}
-	}
-	r.Incidents[kind] = incident
-	return r.store(ctx, Facts{Incidents: r.Incidents})
-}
-
-// AcceptAll records that an operator accepts the gaps up to a moment, and all other findings in these facts. An incident that the
-// relay has extended since they were read stays open.
-func (r *Record) AcceptAll(ctx context.Context, until Moment) error {
-	if err := r.Accept(ctx, until); err != nil {
-		return err
-	}
-	accepted := Facts{ConsumersAccepted: r.Now.At}
-	for _, incident := range r.Incidents {
-		if incident.Last.After(accepted.IncidentsAccepted) {
-			accepted.IncidentsAccepted = incident.Last
-		}
-	}
-	return r.store(ctx, accepted)
 }

@@ -31,9 +31,6 @@ func (r *Record) NoteBlockage(ctx context.Context, b Blockage) error {
 
 // NoteFailedStart replaces Facts.FailedStart.
 func (r *Record) NoteFailedStart(ctx context.Context, b Blockage) error {
-	if !r.CanStore {
-		return nil
-	}
 	return r.store(ctx, Facts{FailedStart: &b})
 }
 

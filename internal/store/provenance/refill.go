@@ -36,8 +36,5 @@ func (s Sending) MayBeOriginalSequence(sequence uint64, at event.Position) bool 
 
 // NoteRefill replaces Facts.Refill. The zero value ends it.
 func (r *Record) NoteRefill(ctx context.Context, refill Refill) error {
-	if !r.CanStore {
-		return nil
-	}
 	return r.store(ctx, Facts{Refill: &refill})
 }

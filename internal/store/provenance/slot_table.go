@@ -71,12 +71,12 @@ func judgeTableOfSlot(slot string, table catalogTable, catalog []catalogTable, r
 	return &fault.Error{What: what, Remedy: fault.NameEnvFile + ", or set both OUTBOX_SLOT and OUTBOX_TABLE; the environment overrides a file"}
 }
 
-// FindTakenOut returns the tables of ListTakenOut that still exist under their names, and that no other slot has taken over. Of
+// FindTakenOut returns the tables of the open gaps TakenOutTable that still exist under their names, and that no other slot has taken over. Of
 // each, only Schema and Name are set.
 func (r *Record) FindTakenOut(ctx context.Context) (found []outbox.Table, err error) {
 	var names []string
-	for _, t := range r.ListTakenOut() {
-		names = append(names, t.Name)
+	for _, t := range r.OpenGaps().Of(TakenOutTable) {
+		names = append(names, t.Table)
 	}
 	if names == nil {
 		return nil, nil

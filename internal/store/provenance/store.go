@@ -29,6 +29,8 @@ type Record struct {
 
 	// leftOutXID is the record of NoteLeftOut, or 0 if there is none.
 	leftOutXID int64
+	// gapState is the value of gapStateSQL.
+	gapState string
 
 	conn   *pgx.Conn
 	tables outbox.Table
@@ -39,12 +41,14 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	r := &Record{conn: conn, tables: tables}
 	var database string
 	var started pgtype.Timestamptz
-	err := conn.QueryRow(ctx, `select coalesce(whole -> 'facts', '{}') as facts, whole -> 'facts' is not null, `+postgres.CheckpointDatabase+`,
+	err := conn.QueryRow(ctx, `select stored.facts, (select `+gapStateSQL+` from (select stored.facts) as only_facts), whole -> 'facts' is not null,
+			`+postgres.CheckpointDatabase+`,
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz,
 			coalesce((whole ->> 'left_out_xid')::bigint, 0)
-		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole`+postgres.WhereSlot("$1"), tables.Slot).
-		Scan(&r.Facts, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started, &r.leftOutXID)
+		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole,
+			lateral (select coalesce(whole -> 'facts', '{}') as facts) as stored`+postgres.WhereSlot("$1"), tables.Slot).
+		Scan(&r.Facts, &r.gapState, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started, &r.leftOutXID)
 	if err != nil {
 		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
 	}
@@ -59,7 +63,11 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 }
 
 // store replaces the members that these facts have, and no others: the relay and an operator's command can write at the same time.
+// It does nothing before migrate has added the column.
 func (r *Record) store(ctx context.Context, changed Facts) error {
+	if !r.CanStore {
+		return nil
+	}
 	_, err := r.conn.Exec(ctx, `update `+r.tables.Kept(postgres.CheckpointsTable)+` set facts = facts || $2 where slot = $1`, r.tables.Slot, changed)
 	return fault.Wrap(err, "record the facts of slot %s", r.tables.Slot)
 }
@@ -72,7 +80,7 @@ func (r *Record) NoteStart(ctx context.Context, s Start) error {
 	before, err := json.Marshal(r.Tables)
 	r.noteStart(s)
 	after, unencoded := json.Marshal(r.Tables)
-	if err = errors.Join(err, unencoded); err != nil || slices.Equal(before, after) || !r.CanStore {
+	if err = errors.Join(err, unencoded); err != nil || slices.Equal(before, after) {
 		return err
 	}
 	return r.store(ctx, Facts{Database: r.Database, Tables: r.Tables, Accepted: r.Accepted})
@@ -97,44 +105,6 @@ func (r *Record) StoreOutOfLine(ctx context.Context) error {
 	return fault.Wrap(r.conn.SendBatch(ctx, &batch).Close(), "record the facts of slot %s", r.tables.Slot)
 }
 
-// NoteLoss records that the stream has lost the messages after a sequence, up to the checkpoint. With 0, it has lost them all, and
-// continues after the checkpoint. It can be repeated.
-func (r *Record) NoteLoss(ctx context.Context, after uint64) error {
-	loss := Loss{First: after + 1, Last: r.Now.Sequence, At: r.Now.At, Reused: after > 0}
-	for _, earlier := range r.Losses {
-		if !earlier.Reused && earlier.Last <= loss.Last {
-			loss.First = max(loss.First, earlier.Last+1)
-		}
-	}
-	isRepeated := slices.ContainsFunc(r.OpenLosses(), func(l Loss) bool { return l.First == loss.First && l.Last == loss.Last })
-	if loss.First > loss.Last || isRepeated || !r.CanStore {
-		return nil
-	}
-	return r.store(ctx, Facts{Losses: append(r.Losses, loss)})
-}
-
-// Accept records that an operator accepts all gaps up to a moment.
-func (r *Record) Accept(ctx context.Context, until Moment) error {
-	if !r.CanStore {
-		return &fault.Error{What: "the checkpoint has no place for accepted gaps",
-			Remedy: "run `outbox-relay migrate` from this release, as the table's owner", Shell: "outbox-relay migrate"}
-	}
-	return r.store(ctx, Facts{Accepted: until})
-}
-
-// NoteMissed records that the relay continues without rows that its slot has missed. To verify, the tables join again at the next start.
-func (r *Record) NoteMissed(ctx context.Context) error {
-	if err := r.NoteOtherStreams(ctx); err != nil || !r.CanStore {
-		return err
-	}
-	return r.store(ctx, Facts{Missed: r.Now.At})
-}
-
-// NoteRepaired records that a check of all rows, which began when the facts were read, has found no event missing.
-func (r *Record) NoteRepaired(ctx context.Context) error {
-	return r.store(ctx, Facts{Repaired: r.Now.At})
-}
-
 // These bound Facts.Streams and Facts.Mappings, which are part of the checkpoint's row.
 const (
 	maxStreams  = 100
@@ -155,7 +125,7 @@ func (r *Record) NoteStreams(ctx context.Context, names []string, mappings []rou
 			r.Mappings = append(r.Mappings, m)
 		}
 	}
-	if len(r.Streams)+len(r.Mappings) == known || !r.CanStore {
+	if len(r.Streams)+len(r.Mappings) == known {
 		return nil
 	}
 	return r.store(ctx, Facts{
@@ -168,9 +138,6 @@ func (r *Record) NoteStreams(ctx context.Context, names []string, mappings []rou
 func (r *Record) NoteOtherStreams(ctx context.Context) error {
 	for i := range r.Tables {
 		r.Tables[i].Away = true
-	}
-	if !r.CanStore {
-		return nil
 	}
 	return r.store(ctx, Facts{Tables: r.Tables})
 }

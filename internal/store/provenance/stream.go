@@ -15,9 +15,6 @@ func NeedsStream(cp *record.Checkpoint) bool {
 
 // NoteTakeover sets Facts.Takeover.
 func (r *Record) NoteTakeover(ctx context.Context, systemID string) error {
-	if !r.CanStore {
-		return nil
-	}
 	return r.store(ctx, Facts{Takeover: &systemID})
 }
 

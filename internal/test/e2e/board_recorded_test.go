@@ -51,7 +51,7 @@ func lockOutbox(w *world) {
 	w.Locks = []inspect.Lock{{Schema: "public", Table: "events", Mode: "ShareLock", IsGranted: true, PID: 7}}
 }
 func recordPhantom(w *world) {
-	w.Record.Incidents = map[provenance.IncidentKind]provenance.Incident{
+	w.Record.Incidents = map[provenance.GapKind]provenance.Incident{
 		provenance.PhantomEvents: {First: w.Progress.At, Last: w.Progress.At, Examples: []provenance.EscapedText{"a b"}}}
 }
 func loseMessages(w *world) {

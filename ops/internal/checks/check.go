@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/ops/internal/facts"
 )
 
@@ -49,6 +50,8 @@ type Check struct {
 	causes []string
 	// applies is nil if the check applies under all settings.
 	applies func(facts.Settings) bool
+	// gaps are the kinds of recorded gaps that the check reports, if any.
+	gaps []provenance.GapKind
 	// unread begins the problem in status if the check can't be made. Its default names the check.
 	unread string
 	judge  judge
@@ -61,8 +64,8 @@ type judge func(context.Context, *facts.Set) (Result, error)
 var All = slices.Concat(
 	inGroup(Postgres, serverChecks, replicationChecks, tableChecks, publicationChecks, slotChecks, eventChecks),
 	inGroup(NATS, natsChecks, ownStreamChecks, anyStreamChecks, limitChecks, permissionChecks),
-	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, incidentChecks, outcomeChecks, otherTableChecks, sharingChecks,
-		partitionChecks, consumerChecks, tracingChecks),
+	inGroup(Relay, relayChecks, latenessChecks, headroomChecks, gapChecks, passedRowChecks, incidentChecks, outcomeChecks,
+		otherTableChecks, sharingChecks, partitionChecks, consumerChecks, tracingChecks),
 )
 
 // inGroup fills in the group, the default name, and the prefixes of needs and causes.
@@ -149,6 +152,4 @@ func ForWaiting(ctx context.Context, f *facts.Set) Selection {
 }
 
 // ForGaps selects the checks of the recorded gaps, which an operator can accept.
-func ForGaps(c *Check) bool {
-	return c.Name == problem.StreamGap.Name || c.Kind == problem.TableTakenOut || c.Kind == problem.ConsumerAhead || slices.Contains(incidentChecks, c)
-}
+func ForGaps(c *Check) bool { return len(c.gaps) > 0 }

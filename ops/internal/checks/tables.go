@@ -12,6 +12,7 @@ import (
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/outbox"
@@ -21,7 +22,8 @@ import (
 var otherTableChecks = []*Check{
 	{Kind: problem.TableUnpublished, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: judgeUnpublishedTables},
 	{Kind: problem.TableMissing, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeMissingTable)},
-	{Kind: problem.TableTakenOut, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: judgeTakenOutTables},
+	{Kind: problem.TableTakenOut, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: judgeTakenOutTables,
+		gaps: []provenance.GapKind{provenance.TakenOutTable}},
 	{Kind: problem.TableFailing, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: withFact(pickTables, judgeFailingTables)},
 	{Kind: problem.EventsDeferred, Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: searchTables(FindDeferred, "")},
 }
@@ -90,7 +92,7 @@ func judgeMissingTable(tables facts.Tables, _ facts.Settings) Result {
 
 func judgeTakenOutTables(ctx context.Context, f *facts.Set) (Result, error) {
 	record, err := f.Record(ctx)
-	if err != nil || len(record.ListTakenOut()) == 0 {
+	if err != nil || !record.OpenGaps().Has(provenance.TakenOutTable) {
 		return report(), err
 	}
 	found, err := facts.AskTables(ctx, f, func(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (found []*fault.Error, _ error) {

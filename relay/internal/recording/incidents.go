@@ -21,15 +21,15 @@ const (
 type incidentLog struct {
 	board *problem.Board
 	// unwritten has the examples of each kind.
-	unwritten map[provenance.IncidentKind][]string
-	writtenAt map[provenance.IncidentKind]time.Time
+	unwritten map[provenance.GapKind][]string
+	writtenAt map[provenance.GapKind]time.Time
 }
 
 func newIncidentLog(board *problem.Board) *incidentLog {
-	return &incidentLog{board: board, unwritten: map[provenance.IncidentKind][]string{}, writtenAt: map[provenance.IncidentKind]time.Time{}}
+	return &incidentLog{board: board, unwritten: map[provenance.GapKind][]string{}, writtenAt: map[provenance.GapKind]time.Time{}}
 }
 
-func (l *incidentLog) add(kind provenance.IncidentKind, example string) {
+func (l *incidentLog) add(kind provenance.GapKind, example string) {
 	if len(l.unwritten[kind]) < maxUnwrittenExamples {
 		l.unwritten[kind] = append(l.unwritten[kind], example)
 	}
@@ -54,16 +54,14 @@ func (l *incidentLog) write(ctx context.Context, db *endpoints.Database) error {
 }
 
 // store writes an incident at once, without the queue.
-func (l *incidentLog) store(ctx context.Context, db *endpoints.Database, kind provenance.IncidentKind, examples []string) error {
+func (l *incidentLog) store(ctx context.Context, db *endpoints.Database, kind provenance.GapKind, examples []string) error {
 	facts, err := readFacts(ctx, db)
 	if err != nil {
 		return err
 	}
-	if err := facts.NoteIncident(ctx, kind, examples...); err != nil {
-		return err
-	}
-	if incident, _ := facts.OpenIncident(kind); incident.First.Equal(facts.Now.At) {
+	isNew, err := facts.NoteIncident(ctx, kind, examples...)
+	if isNew && err == nil {
 		l.board.AskForSurvey()
 	}
-	return nil
+	return err
 }

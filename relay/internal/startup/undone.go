@@ -119,7 +119,8 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 	if err != nil {
 		return err
 	}
-	return facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+	_, err = facts.NoteIncident(ctx, provenance.PhantomEvents, ids...)
+	return err
 }
 
 // listLeftOver returns the messages that match no event. One entry stands for all that are gone, since other publishers can
