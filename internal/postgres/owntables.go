@@ -107,3 +107,7 @@ func PublishedOutboxes(publication string) string {
             and exists (select from pg_catalog.pg_class where relnamespace = home.oid and relname = any ('{` + CheckpointsTable + `, outbox_relay_secret}'))
         order by membership.oid`
 }
+
+// AddedColumns has the usual names of the columns that migrate adds to an outbox that lacks them, unless that outbox is used as it is.
+var AddedColumns = []string{"version", "status", "published_at", "failed_at", "failed_reasons", "failed_attempts", "retried_at", "retried_attempts",
+	"created_at", "aggregate_id", "headers"}

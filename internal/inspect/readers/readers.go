@@ -90,24 +90,31 @@ func (s Slot) belongsToRelay(relays []provenance.Relay, assumeRelay bool) bool {
 	return assumeRelay
 }
 
-// listAffectedPublications returns the publications that include the relay's tables without listing them, and those that will get the
-// columns which migrate has yet to add to an outbox. The view pg_publication_tables isn't used, since it can lock each table.
+// listAffectedPublications returns the publications that include the relay's tables without listing them. It also returns those that
+// include an outbox or one of its partitions, if migrate has yet to add a column to that outbox. The view pg_publication_tables isn't used,
+// since it can lock each table.
 func listAffectedPublications(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) ([]string, error) {
-	var schemas, managed []string
+	var schemas, managed, columns []string
 	for _, t := range tables {
 		schemas = append(schemas, cmp.Or(t.OwnSchema, t.Schema))
 		if !t.Columns.AsIs {
 			managed = append(managed, postgres.Quote(t.Schema, t.Name))
 		}
 	}
-	names, err := postgres.Value[[]string](ctx, conn, `select array(select quote_ident(pubname) from pg_publication p
+	for _, usual := range postgres.AddedColumns {
+		columns = append(columns, tables[0].Columns.Name(usual))
+	}
+	names, err := postgres.Value[[]string](ctx, conn, `with extended as (
+			select part.oid, part.relnamespace
+			from pg_class c join pg_namespace n on n.oid = c.relnamespace
+			cross join lateral `+postgres.TableTree("c.oid")+` as parts join pg_class part on part.oid = parts.relid
+			where array[nspname::text, c.relname::text] in (select parse_ident(name) from unnest($3::text[]) as name)
+				and not $4::text[] <@ array(select attname::text from pg_attribute where attrelid = c.oid))
+		select array(select quote_ident(pubname) from pg_publication p
 		where pubname <> $1 and (puballtables
 			or exists (select from pg_publication_namespace join pg_namespace n on n.oid = pnnspid
-				where pnpubid = p.oid and nspname = any ($2::text[]))
-			or exists (select from pg_publication_rel join pg_class c on c.oid = prrelid join pg_namespace n on n.oid = relnamespace
-				where prpubid = p.oid and prattrs is null
-					and array[nspname::text, relname::text] in (select parse_ident(name) from unnest($3::text[]) as name)
-					and not exists (select from pg_attribute where attrelid = c.oid and attname = 'failed_at')))
-		order by 1)`, tables[0].Publication, schemas, managed)
+				where pnpubid = p.oid and (nspname = any ($2::text[]) or n.oid in (select relnamespace from extended)))
+			or exists (select from pg_publication_rel where prpubid = p.oid and prattrs is null and prrelid in (select oid from extended)))
+		order by 1)`, tables[0].Publication, schemas, managed, columns)
 	return names, fault.Wrap(err, "list the publications")
 }

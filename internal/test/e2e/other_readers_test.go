@@ -148,11 +148,23 @@ func TestOtherReadersAreNamed(t *testing.T) {
 func TestPublicationOfAnExtendedTableIsNamed(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	b := setupBare(t, testenv.Postgres(t), debeziumColumns...)
-	b.exec(strings.Replace(debezium, "%s", "jsonb", 1) + `; create publication warehouse for table outboxevent`)
-	requireWords(t, b.runAsOwner(0, "migrate"), "publication warehouse")
-	if said := b.runAsOwner(0, "migrate"); strings.Contains(said, "warehouse") {
-		t.Errorf("migrate adds nothing, and warns:\n%s", said)
+	const columns = `id bigint, aggregate_type text, event_type text, payload jsonb, created_at timestamptz not null default now()`
+	const partitioned = `create schema parts; create table ob (` + columns + `) partition by range (created_at);
+		create table parts.ob_all partition of ob default;`
+	for name, create := range map[string]string{
+		"the table":                    `create table ob (` + columns + `); create publication warehouse for table ob`,
+		"a table with some columns":    `create table ob (` + columns + `, failed_at timestamptz); create publication warehouse for table ob`,
+		"a partition":                  partitioned + `create publication warehouse for table parts.ob_all`,
+		"the schema of its partitions": partitioned + `create publication warehouse for tables in schema parts`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := setupBare(t, testenv.Postgres(t), "TABLE=ob", "COLUMN_ID=id")
+			b.exec(create + `; create table users (id int); create publication unrelated for table users`)
+			requireWords(t, b.runAsOwner(0, "migrate"), "publication warehouse.")
+			if said := b.runAsOwner(0, "migrate"); strings.Contains(said, "warehouse") {
+				t.Errorf("migrate adds nothing, and warns:\n%s", said)
+			}
+		})
 	}
 }
 
