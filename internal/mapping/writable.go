@@ -38,6 +38,12 @@ func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLoc
 // TakeWriteLock returns PL/pgSQL statements that wait for the lock which a write takes on the table, whose name is quoted for SQL.
 //
 // Preparing a DELETE locks none of the table's partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
+// If the lock's timeout fires just after the lock was granted, the prepared statement stays, since no rollback removes one.
+// So the next call removes it first.
 func TakeWriteLock(table string) string {
-	return `prepare outbox_relay_awaits_lock as delete from ` + table + ` where false; deallocate outbox_relay_awaits_lock`
+	return `if exists (select from pg_catalog.pg_prepared_statements where name = 'outbox_relay_awaits_lock') then
+			deallocate outbox_relay_awaits_lock;
+		end if;
+		prepare outbox_relay_awaits_lock as delete from ` + table + ` where false;
+		deallocate outbox_relay_awaits_lock`
 }
