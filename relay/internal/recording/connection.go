@@ -140,7 +140,7 @@ func (r *Recorder) Maintain(ctx context.Context, job string, step func(context.C
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
 		case errors.Is(err, tableset.ErrChanged):
-			r.stop(err)
+			r.rounds.stop(err)
 		case r.mustEnd(err):
 			return db.ExplainSchema(ctx, err)
 		default:

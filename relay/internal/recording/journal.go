@@ -24,14 +24,14 @@ func (r *Recorder) Skip(s skipped.Skip) { r.skips.add(s) }
 // makes the recorder advance the checkpoint to the given LSN at once, and retry any row updates that Postgres has refused.
 func (r *Recorder) AnswerMark(end pglogrepl.LSN) {
 	r.rows.retryAsked.Store(true)
-	r.mark.Store(uint64(end))
+	r.rounds.mark.Store(uint64(end))
 	r.Hurry()
 }
 
 // BeginBatch records in Postgres which rows are about to be published from the table, so that the batch can resume after a crash.
 func (r *Recorder) BeginBatch(ctx context.Context, b record.TableBatch) error {
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
-		r.batch = b
+		r.rounds.batch = b
 		return db.Store.Announce(ctx, b)
 	})
 }
@@ -39,14 +39,14 @@ func (r *Recorder) BeginBatch(ctx context.Context, b record.TableBatch) error {
 // ResumeBatch makes b the current batch of rows from the table. It writes nothing, since an earlier session has recorded the batch.
 func (r *Recorder) ResumeBatch(ctx context.Context, b record.TableBatch) error {
 	return r.Do(ctx, func(context.Context, *endpoints.Database) error {
-		r.batch = b
+		r.rounds.batch = b
 		return nil
 	})
 }
 
 // NoteForeign sets a flag in the checkpoint which says that the stream contains another publisher's messages.
 func (r *Recorder) NoteForeign(ctx context.Context) error {
-	r.foreignUntil.Store(0)
+	r.rounds.foreignUntil.Store(0)
 	return r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error { return db.Store.NoteForeign(ctx) })
 }
 
@@ -65,7 +65,7 @@ func (r *Recorder) NotePublisher(ctx context.Context, after uint64) (hasReturned
 
 // ForgetForeignAt schedules the removal of the flag that NoteForeign sets. The flag is removed when the checkpoint reaches the
 // given stream sequence.
-func (r *Recorder) ForgetForeignAt(sequence uint64) { r.foreignUntil.Store(sequence) }
+func (r *Recorder) ForgetForeignAt(sequence uint64) { r.rounds.foreignUntil.Store(sequence) }
 
 // NoteOthers records in the checkpoint a subject on which other clients publish to the stream.
 func (r *Recorder) NoteOthers(ctx context.Context, subject string) error {

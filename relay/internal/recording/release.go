@@ -1,15 +1,6 @@
 package recording
 
-import (
-	"context"
-	"time"
-
-	"github.com/jackc/pglogrepl"
-
-	"outbox-relay/outbox"
-	"outbox-relay/relay/internal/endpoints"
-	"outbox-relay/replication"
-)
+import "time"
 
 const (
 	// heldWAL is how many bytes the slot's restart_lsn may lag behind its confirmed LSN on an idle database. If the lag is
@@ -28,28 +19,28 @@ const (
 // running-transactions record in WAL. An idle database writes such a record only after a commit. Each extra write supplies both
 // a commit and a confirmation. Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
 type walRelease struct {
-	tries  int
-	looked time.Time
+	// tries counts the extra writes in a row.
+	tries int
+	// checked is when the slot was last read.
+	checked time.Time
 	// oldest is the id of the oldest transaction that was open when the relay stopped trying to release WAL. The relay tries
 	// again only after that transaction has ended. The field is 0 while the relay is trying.
 	oldest uint64
 }
 
-// isDue reports whether to write an extra checkpoint now, so that the slot releases old WAL. Such writes don't help while an
-// open transaction holds that WAL. So isDue gives up after a few tries, and resumes when the oldest open transaction has ended.
-func (w *walRelease) isDue(ctx context.Context, db *endpoints.Database, state outbox.State, at recordedAt) (bool, error) {
-	oldest := state.Snapshot.Oldest()
-	if time.Since(at.written) < releasePause || time.Since(w.looked) < releasePause || oldest == w.oldest {
-		return false, nil
+// isCheckDue reports whether to read how much WAL the slot holds. written is the time of the checkpoint's last write, and oldestOpen is
+// the id of the oldest open transaction.
+func (w *walRelease) isCheckDue(written time.Time, oldestOpen uint64, now time.Time) bool {
+	return now.Sub(written) >= releasePause && now.Sub(w.checked) >= releasePause && oldestOpen != w.oldest
+}
+
+// decideToWrite reports whether to write an extra checkpoint now, so that the slot releases old WAL. Such writes don't help while an
+// open transaction holds that WAL. So it gives up after a few tries, until the oldest open transaction has ended.
+func (w *walRelease) decideToWrite(heldBytes int64, oldestOpen uint64, now time.Time) bool {
+	if heldBytes <= heldWAL || w.tries == releaseTries {
+		*w = walRelease{checked: now, oldest: oldestOpen}
+		return false
 	}
-	slot, err := replication.ReadSlot(ctx, db.SQL, db.Table.Slot)
-	if err != nil {
-		return false, err
-	}
-	if slot.Confirmed <= slot.Restart+pglogrepl.LSN(heldWAL) || w.tries == releaseTries {
-		*w = walRelease{looked: time.Now(), oldest: oldest}
-		return false, nil
-	}
-	*w = walRelease{looked: time.Now(), tries: w.tries + 1}
-	return true, nil
+	*w = walRelease{checked: now, tries: w.tries + 1}
+	return true
 }

@@ -21,7 +21,7 @@ func (r *Recorder) watchTables(ctx context.Context) error {
 		err = tables.CheckMembers(ctx)
 	}
 	if errors.Is(err, tableset.ErrChanged) {
-		r.stop(err)
+		r.rounds.stop(err)
 		return nil
 	}
 	return err

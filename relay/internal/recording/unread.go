@@ -107,7 +107,7 @@ func (r *Recorder) CheckUnread(ctx context.Context) (time.Duration, error) {
 	}
 	return unreadCheckPause, r.Maintain(ctx, "unread inserts", func(ctx context.Context, db *endpoints.Database) error {
 		// A missing row proves nothing while its event may be in flight, or may still come from the slot.
-		if len(r.batch.Left()) > 0 || r.tracker.Safe() < r.unread.earlierEnd || db.Tables.Interim {
+		if len(r.rounds.batch.Left()) > 0 || r.tracker.Safe() < r.unread.earlierEnd || db.Tables.Interim {
 			return nil
 		}
 		existing := slices.DeleteFunc(slices.Clone(db.Table.All()), func(t outbox.Table) bool { return r.unread.set.tables[t.Layout.OID] == nil })

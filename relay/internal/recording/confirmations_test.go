@@ -83,3 +83,15 @@ func TestTakeConfirmable(t *testing.T) {
 		}
 	}
 }
+
+// Under a steady flow, each new LSN takes the place of the last one. That must end, or no LSN would ever reach its time.
+func TestSteadyFlowDoesNotPostponeConfirmations(t *testing.T) {
+	c := confirmations{delay: heldParts * time.Second}
+	began := time.Now()
+	for n := range 5 {
+		c.add(pglogrepl.LSN(100+n), began.Add(time.Duration(n)*400*time.Millisecond))
+	}
+	if got, err := c.takeConfirmable(began.Add(c.delay+time.Second), outbox.State{WALEnd: 200, Standbys: outbox.NoStandbys}); got != 102 || err != nil {
+		t.Errorf("%d is confirmed, with the error %v", got, err)
+	}
+}

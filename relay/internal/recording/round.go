@@ -1,0 +1,181 @@
+package recording
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pglogrepl"
+
+	"outbox-relay/checkpoint"
+	"outbox-relay/checkpoint/record"
+	"outbox-relay/checkpoint/tracker"
+	"outbox-relay/decoder"
+	"outbox-relay/outbox"
+	"outbox-relay/outbox/event"
+	"outbox-relay/recovery"
+)
+
+// rounds moves the checkpoint and the slot forward. One round confirms earlier LSNs to the slot, and then records the next finished
+// events. This file has the order of these steps, round_decisions.go their conditions, and ports.go their effects. The stories in
+// testdata run them without a server.
+//
+// Only the recorder's goroutine may use it, except for the tracker and the atomic fields.
+type rounds struct {
+	reader   stateReader
+	writer   checkpointWriter
+	observer roundObserver
+	slot     Slot
+	// stop makes the pipeline stop reading from the slot, so that a new session starts. Recorder.Run sets it.
+	stop context.CancelCauseFunc
+	// outbox has the settings that decide whether events that the slot has missed can be published from the table.
+	outbox recovery.Outbox
+	// tracker holds each event until its outcome is written to Postgres. It also computes which LSN is safe to confirm.
+	tracker *checkpoint.Tracker
+	// shared holds the values that other goroutines read through Recorder.State.
+	shared *sharedState
+
+	// at is the position of the checkpoint in Postgres.
+	at recordedAt
+	// earlierEnd is non-zero if an earlier session's messages could still be on their way to the stream. All of their events
+	// committed before this LSN.
+	earlierEnd pglogrepl.LSN
+	// batch is the latest batch of rows that are published from the table instead of the slot, as in a backfill. batch.Done is
+	// how many of them are recorded in Postgres.
+	batch record.TableBatch
+	// confirms is the queue of LSNs that are in the checkpoint, but not yet confirmed to the slot.
+	confirms    confirmations
+	publication publication
+	release     walRelease
+	pacing      pacing
+
+	// foreignUntil is the stream sequence that was passed to ForgetForeignAt, or 0. When the checkpoint reaches this sequence,
+	// a round clears the flag "the stream contains another publisher's messages".
+	foreignUntil atomic.Uint64
+	// awaitedEvents makes the pauses between rounds shorter until this many of the session's events are recorded.
+	awaitedEvents atomic.Uint64
+	// mark is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The checkpoint advances to this LSN
+	// without the usual pauses.
+	mark atomic.Uint64
+}
+
+// recordedAt describes the checkpoint that was last written to Postgres.
+type recordedAt struct {
+	// position is the position up to which every event is recorded.
+	position event.Position
+	// confirm is the checkpoint's LSN. The slot is never confirmed beyond it.
+	confirm pglogrepl.LSN
+	// ownEnd is the end of WAL just after the relay's last checkpoint write, or 0 if that isn't known yet. An idle relay
+	// ignores WAL up to here. Otherwise the WAL from each checkpoint write would trigger another write.
+	ownEnd pglogrepl.LSN
+	// written is when this session last wrote the checkpoint, or zero if it hasn't.
+	written time.Time
+}
+
+// runRound first confirms to the slot the LSNs that earlier rounds have written to the checkpoint. Then it records the next
+// finished events. If hasMore is true, the next round should follow at once.
+//
+// Confirming waits for a later round because of a safety check. If somebody alters the publication, Postgres can silently omit
+// inserts, and advancing the slot would lose those events. So the relay must first check that the publication is unchanged, in
+// a snapshot taken after the checkpoint's commit.
+func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
+	began := r.at.position
+	state, err := r.confirmRecorded(ctx)
+	if err != nil {
+		return false, err
+	}
+	r.observer.noteState(state)
+	if r.at.ownEnd == 0 {
+		r.at.ownEnd = state.WALEnd
+	}
+	batch, hasMore := r.nextBatch(state)
+	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
+		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
+	}
+	// This must come after nextBatch. Otherwise the batch could pass a newer skipped event that isn't recorded yet.
+	if err := r.writer.writeNotes(ctx, batch.Items, r.batch.Run); err != nil {
+		return false, err
+	}
+	isDue, err := r.isCheckpointDue(ctx, batch, state)
+	if err != nil {
+		return false, err
+	}
+	if isDue {
+		isWritten, err := r.recordBatch(ctx, batch, state)
+		if err != nil {
+			return false, err
+		}
+		hasMore = hasMore || !isWritten
+	}
+	r.slot.ReportHandled(r.tracker.Safe())
+	r.shared.outcomesInvisible.Store(len(batch.Items) == 0 && r.tracker.Ended())
+	return hasMore, r.observer.finishRound(ctx, began, state)
+}
+
+// isCheckpointDue reports whether this round writes the checkpoint. If nothing else calls for that, it asks whether the slot holds old WAL.
+func (r *rounds) isCheckpointDue(ctx context.Context, batch tracker.Batch, state outbox.State) (bool, error) {
+	now := time.Now()
+	oldestOpen := state.Snapshot.Oldest()
+	switch {
+	case r.mustRecord(batch, now):
+		return true, nil
+	case batch.Safe <= r.at.confirm, !r.release.isCheckDue(r.at.written, oldestOpen, now):
+		return false, nil
+	}
+	held, err := r.reader.measureHeldWAL(ctx)
+	return err == nil && r.release.decideToWrite(held, oldestOpen, time.Now()), err
+}
+
+// recordBatch writes the batch's outcomes and the new checkpoint to Postgres. If Postgres refuses to change one of the rows, it may
+// return false without an error. Nothing was written then, and the next batch is smaller.
+func (r *rounds) recordBatch(ctx context.Context, batch tracker.Batch, state outbox.State) (isWritten bool, _ error) {
+	advance, items := r.planAdvance(batch)
+	if isWritten, err := r.writer.writeOutcomes(ctx, advance, items); err != nil || !isWritten {
+		return false, err
+	}
+	now := time.Now()
+	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, batch.Safe), written: now}
+	// Under steady load, use the last known end of WAL. Leaving ownEnd at 0 would cause an extra round to find the exact value.
+	if r.pacing.nextSpare().After(now) {
+		r.at.ownEnd = state.WALEnd
+	}
+	r.batch.Done += advance.Batch.Rows
+	r.tracker.Recorded(batch)
+	r.confirms.add(batch.Safe, now)
+	if len(batch.Items) > 0 {
+		r.shared.recorded.Store(true)
+	}
+	return true, r.forgetForeign(ctx, batch.Sequence)
+}
+
+// forgetForeign clears the checkpoint's flag "the stream contains another publisher's messages". It does so only once the
+// checkpoint has reached the sequence that was passed to ForgetForeignAt.
+func (r *rounds) forgetForeign(ctx context.Context, sequence uint64) error {
+	until := r.foreignUntil.Load()
+	if until == 0 || sequence < until {
+		return nil
+	}
+	err := r.writer.clearForeignFlag(ctx)
+	if err == nil {
+		r.foreignUntil.CompareAndSwap(until, 0)
+	}
+	return err
+}
+
+// runLastRound runs a round for a session that is stopping, and reports whether nothing is left to record or confirm. It then also
+// records a clean stop, if no message can still reach the stream. isDrained says that this session has no event in flight.
+func (r *rounds) runLastRound(ctx context.Context, isDrained bool) (isFlushed bool, _ error) {
+	if !r.publication.changed {
+		// Compare the publication now, instead of waiting until the next comparison is due.
+		r.publication.compared = time.Time{}
+	}
+	if _, err := r.runRound(ctx); err != nil {
+		return false, err
+	}
+	isFlushed, isClean := r.judgeStop(isDrained)
+	if isClean {
+		return true, r.writer.markCleanStop(ctx)
+	}
+	return isFlushed, nil
+}
