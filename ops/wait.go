@@ -131,6 +131,10 @@ func (w *waiter) tellWhy(ctx context.Context) error {
 			w.tellOnce("waiting: " + p.Fault().Error())
 		}
 	}
+	if slices.ContainsFunc(found, func(p problem.Problem) bool { return p.Kind.HoldsEvents() }) {
+		// The cause is printed above, so this time doesn't count as an unexplained standstill.
+		w.relay.Moved = time.Now()
+	}
 	w.tellOnce(w.admin.explainWaiting(w.relay))
 	return nil
 }

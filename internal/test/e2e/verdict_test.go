@@ -109,6 +109,9 @@ func TestPauseShowsOnAnyMachine(t *testing.T) {
 			cause(f)
 			f.start()
 			requireWords(t, f.awaitStatusFromAfar("ends by itself at about"), "BLOCKED", "earlier session")
+			if said := f.runToEnd(0, "wait"); !strings.Contains(said, "ends by itself") || strings.Contains(said, "got nowhere") {
+				t.Errorf("wait doesn't explain the pause:\n%s", said)
+			}
 		})
 	}
 }
