@@ -20,9 +20,9 @@ import (
 // ownDescription marks a stream that a relay has created.
 const ownDescription = "events of a Postgres outbox, published by outbox-relay"
 
-// stream returns the configuration with which the relay creates its stream. A stream with a limit of bytes
-// refuses what is too much, for which the relay waits: the other choice is to drop the oldest events,
-// whether they were consumed or not.
+// stream returns the configuration with which the relay creates its stream. A full stream refuses new messages, and the relay
+// waits. The other choice is to drop the oldest events, whether they were consumed or not. That is set even without a size limit,
+// since an operator may add one later.
 func (c StreamConfig) stream() jetstream.StreamConfig {
 	config := jetstream.StreamConfig{
 		Name:        c.Name,
@@ -33,6 +33,7 @@ func (c StreamConfig) stream() jetstream.StreamConfig {
 		Replicas:    c.Replicas,
 		MaxAge:      c.MaxAge,
 		MaxBytes:    c.MaxBytes,
+		Discard:     jetstream.DiscardNew,
 		Duplicates:  c.DuplicateWindow,
 		AllowDirect: true,
 		Metadata:    map[string]string{metaSystem: c.SystemID, metaSlot: c.Slot},
@@ -40,17 +41,14 @@ func (c StreamConfig) stream() jetstream.StreamConfig {
 	if c.FirstSequence > 0 {
 		config.Metadata[streamview.FirstSequenceKey] = strconv.FormatUint(c.FirstSequence, 10)
 	}
-	if c.MaxBytes > 0 {
-		config.Discard = jetstream.DiscardNew
-	}
 	return config
 }
 
 // Command returns the command that creates the stream as the relay would.
 func (c StreamConfig) Command() string {
-	limit := "--discard=old"
+	limit := "--discard=new"
 	if c.MaxBytes > 0 {
-		limit = fmt.Sprintf("--discard=new --max-bytes=%d", c.MaxBytes)
+		limit += fmt.Sprintf(" --max-bytes=%d", c.MaxBytes)
 	}
 	flags := fmt.Sprintf("--subjects=%s --storage=file --retention=limits %s --replicas=%d --max-age=%s --dupe-window=%s --allow-direct --defaults",
 		quote.Shell(cmp.Or(strings.Join(c.patterns(), ","), "SUBJECTS")), limit, c.Replicas, c.MaxAge, c.DuplicateWindow)

@@ -121,7 +121,7 @@ var (
 	PhantomEvents = declare(Kind{Name: "phantom_events", Effect: Loses,
 		Message: "the stream has events of transactions that a failover or restore may have lost", Ended: "the events of lost transactions are accepted",
 		Remedy: "undo what consumers did with these events, but only after you have checked that the database lacks their changes. " +
-			"Then delete their ids from the inboxes: the relay's log or the output of adopt has the ids. " +
+			"The relay's log or the output of adopt has the ids, and docs/restoring.md#undone-events has the steps. " +
 			"After a restore, also raise the sequence of serial ids: see docs/restoring.md#ids. " +
 			"For failovers, set synchronized_standby_slots. " + acceptWhenCorrected})
 	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
@@ -198,6 +198,11 @@ var (
 		Message: "a table that the relay uses is locked", Ended: "the relay no longer waits for a lock",
 		Remedy: "if that is maintenance, such as an index build or a migration, let it finish: the relay then continues by itself, " +
 			"and a restart doesn't help. If nobody expects this lock, look up its holder in pg_stat_activity"})
+	RestoreUnchecked = declare(Kind{Name: "restore_unchecked", Effect: Notice,
+		Message: "Postgres was restarted, promoted or moved, and some events couldn't be checked", Ended: "the unchecked events are accepted",
+		Remedy: "nothing is wrong if Postgres was only restarted, or switched over in order. If it was restored from a backup, or a standby that " +
+			"was behind took over, compare the consumers' last events with the database: see docs/restoring.md#what-couldnt-be-checked. " +
+			"In both cases, then run " + fault.AcceptGaps})
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
 		Message: "the sweep is slow: rows that fall due or are pending again are published late", Ended: "the sweep is on time again",
 		Remedy: "as the table's owner, create the index that `outbox-relay doctor` prints; if it exists, end old transactions and vacuum the table"})
@@ -279,6 +284,9 @@ var (
 	ConsumerStuck = declare(Kind{Name: "consumer_stuck", Effect: Notice,
 		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
 		Remedy: "start its service; if that fails at this message, fix it, or have it save the message as a dead letter"})
+	ConsumerOverrun = declare(Kind{Name: "consumer_overrun", Effect: Notice,
+		Message: "a limit of the stream is removing messages, and a consumer still needs the oldest", Ended: "no more consumers that lose messages to a limit",
+		Remedy: "start its service, or let it catch up"})
 	ConsumerMissing = declare(Kind{Name: "consumer_missing", Effect: Notice,
 		Message: "NATS lists a consumer as missing", Ended: "NATS lists no more consumers as missing",
 		Remedy: "start the NATS servers that have its replicas"})

@@ -17,6 +17,7 @@ import (
 
 var consumerChecks = []*Check{
 	{Kind: problem.ConsumerStuck, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeStuck)},
+	{Kind: problem.ConsumerOverrun, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeOverrun)},
 	{Kind: problem.ConsumerMissing, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, judge: withEachConsumer(describeMissing)},
 	{Kind: problem.ConsumerUnmatched, Scope: EachSurvey, needs: []string{"nats.stream", "postgres.migrations"}, applies: facts.Settings.UsesOwnStream,
 		judge: withEachConsumer(describeUnmatched)},
@@ -76,16 +77,38 @@ func describeStuck(c streamview.Consumer, name string) *fault.Error {
 	return f
 }
 
-// addExpiry says that the stream's age limit will remove a stuck consumer's events. Earlier ones may have expired already, so the time
-// of its oldest message is no safe start for a replay.
+// addExpiry says when the stream's age limit will remove a stuck consumer's events.
 func addExpiry(f *fault.Error, c streamview.Consumer) {
 	f.What += fmt.Sprintf(". Its unhandled events expire at the stream's age limit of %s, the next one at %s",
 		figure.Span(c.Stuck.MaxAge), figure.Time(c.Stuck.Stored.Add(c.Stuck.MaxAge)))
-	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) +
-		". If that takes too long, first raise the age limit as a NATS administrator: `" + quote.StreamCommand("edit", c.Stream, "--max-age=DURATION") + "`. " +
-		"If events have expired, run `outbox-relay replay --from TIME` as the table's owner once the consumer works, " +
-		"with a time well before the last event that it handled before it got stuck. " +
-		"Only events that still have a row can be replayed, and all consumers get them again"
+	f.Remedy = cmp.Or(f.Remedy, problem.ConsumerStuck.Remedy) + ". " + adviseOnLimit(c.Stream, streamview.AgeLimit)
+}
+
+// limitWords has the name of each limit, and the flag of the NATS CLI that raises it.
+var limitWords = map[streamview.Limit]struct{ name, flag string }{
+	streamview.AgeLimit:     {"age limit", "--max-age=DURATION"},
+	streamview.SizeLimit:    {"size limit", "--max-bytes=BYTES"},
+	streamview.CountLimit:   {"limit of messages", "--max-msgs=COUNT"},
+	streamview.SubjectLimit: {"limit per subject", "--max-msgs-per-subject=COUNT"},
+}
+
+// adviseOnLimit says how to save a consumer's events from a limit. Earlier ones may have been removed already, so the time of its oldest
+// message is no safe start for a replay.
+func adviseOnLimit(stream string, limit streamview.Limit) string {
+	words := limitWords[limit]
+	return "If that takes too long, first raise the " + words.name + " as a NATS administrator: `" + quote.StreamCommand("edit", stream, words.flag) + "`. " +
+		"If events were removed, run `outbox-relay replay --from TIME` as the table's owner once the consumer works, " +
+		"with a time well before it fell behind. Only events that still have a row can be replayed, and all consumers get them again"
+}
+
+func describeOverrun(c streamview.Consumer, name string) *fault.Error {
+	if c.Overrun == nil || c.Stuck != nil && c.Overrun.Limit == streamview.AgeLimit { // describeStuck names the age limit itself
+		return nil
+	}
+	return &fault.Error{
+		What: fmt.Sprintf("consumer %s may lose events: the stream's %s removes old messages, and the consumer still needs message %d; its backlog is %s",
+			name, limitWords[c.Overrun.Limit].name, c.Overrun.Sequence, figure.Grouped(int64(c.Pending)+int64(c.Unacknowledged))),
+		Remedy: problem.ConsumerOverrun.Remedy + ". " + adviseOnLimit(c.Stream, c.Overrun.Limit)}
 }
 
 func describeMissing(c streamview.Consumer, name string) *fault.Error {

@@ -40,8 +40,10 @@ func (r *reader) readConsumers(ctx context.Context, client *sink.Client) (Consum
 	if err != nil {
 		return Consumers{}, err
 	}
+	states, _ := r.set.States(ctx) // other checks report a stream that can't be read
 	sightings := &streamview.Sightings{Earlier: record.Sightings, Present: map[string]time.Time{}}
 	consumers, err := routes.ListConsumers(ctx, client.View(), sightings)
+	err = cmp.Or(err, routes.findOverruns(ctx, client.View(), states, consumers.Listed))
 	consumers.Sightings = sightings.Present
 	consumers.Replaced = findReplaced(ctx, client.View(), record.ConsumersAhead)
 	return consumers, err
@@ -151,6 +153,21 @@ func (r Routes) findStuck(ctx context.Context, stream *streamview.Stream, consum
 		}
 		if stuck != nil && (stuck.IsSought || r.wantsOurSubjects(c)) {
 			consumers[i].Stuck = stuck
+		}
+	}
+	return nil
+}
+
+// findOverruns fills in Overrun. The states of the streams must have been read before the consumers.
+func (r Routes) findOverruns(ctx context.Context, view *streamview.Stream, states []jetstream.StreamInfo, consumers []streamview.Consumer) (err error) {
+	for _, state := range states {
+		for i, c := range consumers {
+			if c.Stream != state.Config.Name || !r.wantsOurSubjects(c) {
+				continue
+			}
+			if consumers[i].Overrun, err = view.Named(c.Stream).FindOverrun(ctx, state, c); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
