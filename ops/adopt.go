@@ -3,6 +3,7 @@ package ops
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"strings"
@@ -41,14 +42,16 @@ func (a Adopt) Run(ctx context.Context) error {
 	if a.StreamLost {
 		a.Override = "stream-lost"
 	}
-	run := a.runPlan
+	var err error
 	if a.Override == adoption.PublishAgain {
-		run = a.runPublishAgain
+		err = a.runPublishAgain(ctx)
+	} else {
+		err = relay.Override(port.WithCommand(ctx, a.runPlan), a.Config, a.Log, a.Override, nil)
 	}
-	return Admin{Postgres: a.Config.Postgres, Table: a.Config.Table}.explainLockConflict(ctx, run(ctx))
+	return Admin{Postgres: a.Config.Postgres, Table: a.Config.Table}.explainLockConflict(ctx, err)
 }
 
-func (a Adopt) runPlan(ctx context.Context) error {
+func (a Adopt) runPlan(ctx context.Context, work port.Adoption) error {
 	flags, err := adoption.ParseFlags(strings.Fields(a.Override))
 	if err != nil {
 		return err
@@ -56,8 +59,6 @@ func (a Adopt) runPlan(ctx context.Context) error {
 	if a.IDsKept {
 		flags |= adoption.IDsKept
 	}
-	work := port.NewAdoption(a.Config, a.Log)
-	defer work.Close()
 	plan, err := work.Prepare(ctx, adoption.Request{Flags: flags, Silence: a.Wait})
 	if err != nil {
 		return err
@@ -127,10 +128,16 @@ func (a Adopt) printProgress(step string) {
 
 func (a Adopt) printNothingToDo(plan adoption.Plan, f adoption.Facts) {
 	text := "No such fault stops the relay: nothing to do."
-	switch a.Override {
-	case "":
+	switch {
+	case f.Stream.Undone > 0:
+		text = fmt.Sprintf("The database may have lost the events of up to %d published messages. This command has nothing to change. "+
+			"Start the relay: it logs their ids, and `outbox-relay status` says what to do.", f.Stream.Undone)
+	case f.IsResentByStart():
+		text = "The stream has lost messages, and the slot still has their events. This command has nothing to change. " +
+			"Start the relay: it sends them again."
+	case a.Override == "":
 		text = "Outbox and stream already belong together: nothing to do."
-	case "stream-lost":
+	case a.Override == "stream-lost":
 		text = "The stream reaches the checkpoint: nothing to do."
 	}
 	if len(plan.Warnings) > 0 {

@@ -52,10 +52,6 @@ func newAdoption(config Config, log *slog.Logger) *startup.Adoption {
 	return startup.NewAdoption(endpoints.New(config.endpoints(), report), config.Housekeeping.Retention)
 }
 
-func init() {
-	port.NewAdoption = func(config any, log *slog.Logger) port.Adoption { return newAdoption(config.(Config), log) }
-}
-
 // withPresentFields returns the adoption with the fields that the caller may have changed.
 func (a *Adoption) withPresentFields() *startup.Adoption {
 	a.adoption.Move = a.Move
@@ -99,6 +95,9 @@ func AdoptLostStream(ctx context.Context, config Config, log *slog.Logger, appro
 func Override(ctx context.Context, config Config, log *slog.Logger, name string, approve func(steps []string) (bool, error)) error {
 	a := newAdoption(config, log)
 	defer a.Close()
+	if command := port.FindCommand(ctx); command != nil {
+		return command(ctx, a)
+	}
 	if name == adoption.PublishAgain {
 		return a.PublishAgain(ctx, approve)
 	}

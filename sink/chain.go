@@ -84,7 +84,9 @@ type Chain struct {
 	outage  outage         // since when nothing is stored, and why
 	// sharedSubject is Stream.SharedSubject as it was last read.
 	sharedSubject string
-	isClustered   bool
+	// expectsForeign is true from a message of another publisher on the relay's subjects, until the window no longer expects more.
+	expectsForeign bool
+	isClustered    bool
 
 	broken chan struct{} // receives after the window broke; has room for one
 	back   chan struct{} // receives when the connection is back, so that a resync needn't wait any longer; has room for one
@@ -121,11 +123,12 @@ func (c *Client) NewChain(from Origin, listener Listener) *Chain {
 	from.Message.origin, from.Message.inbox = c.config.Stream.Origin(), c.config.InboxPrefix
 	ch := &Chain{
 		client: c, log: c.log, listener: listener, inspector: inspectorOf(listener),
-		message: from.Message,
-		inbox:   c.config.InboxPrefix + "." + nuid.Next() + ".",
-		every:   from.LookEvery,
-		sending: make(chan struct{}, 1),
-		builder: newBuilder(from.Message),
+		message:        from.Message,
+		inbox:          c.config.InboxPrefix + "." + nuid.Next() + ".",
+		every:          from.LookEvery,
+		sending:        make(chan struct{}, 1),
+		expectsForeign: from.Foreign,
+		builder:        newBuilder(from.Message),
 		window: window.New(window.Origin{Stream: from.Stream.window(), Foreign: from.Foreign, Others: from.Others, Trial: from.Trial, InTransit: from.InTransit, Shifted: from.Shifted,
 			Outbox: from.Message.origin, Newcomer: from.Newcomer, Limits: window.Limits{Messages: c.config.MaxInflight, Bytes: c.config.MaxBytes}}),
 		broken: make(chan struct{}, 1),
@@ -235,6 +238,9 @@ func (ch *Chain) carryOut() {
 		// Otherwise the answer is to something that was sent before the outage, and doesn't end it.
 		if state != window.Broken {
 			ch.endOutage()
+		}
+		if s.EndsForeign {
+			ch.expectsForeign = false
 		}
 		ch.inspector.NoteStored(s)
 		ch.listener.Stored(s)

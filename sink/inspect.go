@@ -53,10 +53,12 @@ func (ch *Chain) describeStream() sinkport.OwnStream {
 	defer ch.mu.Unlock()
 	accounted, unanswered := ch.window.Unaccounted()
 	stream := sinkport.OwnStream{IsClustered: ch.isClustered, Acknowledged: ch.window.Acknowledged(), ResendsUntil: accounted}
+	hasOthers := ch.window.Others(time.Now()) != ""
+	stream.HasOtherPublishers = hasOthers || ch.expectsForeign || ch.sharedSubject != ""
 	if stream.Acknowledged == accounted { // the inspector knows the last event, and later messages are other publishers'
 		stream.Acknowledged = 0
 	}
-	if ch.window.Others(time.Now()) == "" { // otherwise, other publishers may have had the next sequences
+	if !hasOthers { // otherwise, other publishers may have had the next sequences
 		stream.ResendsUntil += uint64(unanswered)
 	}
 	return stream

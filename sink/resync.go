@@ -245,10 +245,12 @@ func (ch *Chain) match(ctx context.Context, stream Stream, acknowledged uint64, 
 	ch.mu.Lock()
 	if l, knows := ch.listener.(senderListener); knows && l.HasRegularPublisher() {
 		ch.window.ExpectForeign()
+		ch.expectsForeign = true
 	}
 	_, before := ch.window.State()
 	v, err := ch.window.Match(stream.window(), tail)
 	_, why := ch.window.State()
+	ch.expectsForeign = ch.expectsForeign || v.Foreign
 	ch.mu.Unlock()
 	if why != before { // now it is known
 		ch.report(why)

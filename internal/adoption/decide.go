@@ -76,8 +76,8 @@ func CheckStart(f Facts) error {
 		return f.refuseWithoutCheckpoint()
 	case f.Checkpoint == nil, f.Slot.State == SlotMisconfigured:
 		return f.Slot.Fault
-	case !f.hasMoved() && (f.Stream.Content == Refillable || f.changesMode()):
-		// The start refills or creates the stream by itself.
+	case f.IsResentByStart(), !f.hasMoved() && f.changesMode():
+		// The start sends the lost messages again, or creates the stream.
 		f.Stream.Content = Whole
 	}
 	if f.hasMoved() || len(f.listMoveObstacles())+len(f.listSlotObstacles()) > 0 {
@@ -98,6 +98,8 @@ func (f Facts) checkFlags(flags Flags) error {
 		return f.refuse(flags)
 	case consents == SkipMissed && !f.Move.Rows && !f.Move.Stream:
 		// This changes only the checkpoint's place in the slot, so the stream doesn't matter.
+		return nil
+	case consents == 0 && f.IsResentByStart():
 		return nil
 	case f.changesMode() && (consents.HasAny(StreamLost|StartOver) || f.Stream.Content == Absent && (consents == 0 || f.Move.Rows)):
 		return f.refuseChangeOfMode()

@@ -285,7 +285,8 @@ func TestAdviceOnIDs(t *testing.T) {
 		"any stream":            {state{isMoved: true, wasAny: true, isAny: true}, "20, HIGHEST_ID"},
 	} {
 		f := c.state.facts()
-		f.Database.Counters = []Counter{{Sequence: `public."it's"`, HighestID: 20}, {Table: "theirs"}}
+		f.Database.Counters = []Counter{{Table: "theirs"},
+			{HasIntegerIDs: true, Sequence: Sequence{Name: `public."it's"`, Increment: 1, Max: 1000}, HighestID: 20}}
 		if plan, _ := Decide(f, Request{}); len(plan.Warnings)+len(plan.Statements) > 0 {
 			t.Errorf("%s: without a restore, the plan is %+v", name, plan)
 		}

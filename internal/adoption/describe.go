@@ -36,8 +36,7 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 	case RecordConsumers:
 		return "record that " + strings.Join(f.ConsumersAhead, "; and that ")
 	case RecordUndone:
-		return fmt.Sprintf("record that this database may have lost the events of %d published messages, and log the ids that remain: "+
-			"status reports that until you accept it", s.Undone)
+		return f.describeUndone()
 	case RecordMissed:
 		return "record that rows may stay unpublished: status reports that until you repair or accept it"
 	case MarkRows:
@@ -73,11 +72,25 @@ func (f Facts) describe(action Action, silence time.Duration) string {
 	return ""
 }
 
+func (f Facts) describeUndone() string {
+	var findings []string
+	if count := f.Stream.Undone; count > 0 {
+		findings = append(findings, fmt.Sprintf("this database may have lost the events of %d published messages", count))
+	}
+	if count := f.Stream.Unchecked; count > 0 {
+		findings = append(findings, fmt.Sprintf("%d published messages couldn't be checked against this database", count))
+	}
+	return "record that " + strings.Join(findings, ", and that ") + ", and log the ids that remain: status reports that until you accept it"
+}
+
 func (f Facts) describeLoss() string {
 	text := fmt.Sprintf("give up the messages that the stream has lost, up to sequence %d: only those that still have rows can be repaired",
 		f.Checkpoint.Sequence)
-	if f.Stream.Content == Absent {
+	switch {
+	case f.Stream.Content == Absent:
 		return text + ". BEFORE YOU AGREE, " + fault.SaveNATSStore
+	case f.IsResentByStart():
+		return text + ". THIS ISN'T NEEDED: " + startInstead
 	}
 	return text
 }

@@ -47,13 +47,24 @@ type Database struct {
 	Counters  []Counter
 }
 
-// Counter describes a table whose ids are integers.
+// Counter describes a table whose ids come from a sequence, or seem to come from a counter of the application.
 type Counter struct {
-	Table string
-	// Sequence is the name of the sequence that gives the ids. It is empty if the application gives them.
-	Sequence string
+	Table         string
+	HasIntegerIDs bool
+	// Sequence is the zero value if the application gives the ids.
+	Sequence Sequence
 	// HighestID is the table's highest id among the stream's last messages, or 0.
 	HighestID int64
+}
+
+// Sequence has the fields of inspect.IDSequence.
+type Sequence struct {
+	Name           string
+	IsInExpression bool
+	Increment      int64
+	Max            int64
+	Cache          int64
+	Cycles         bool
 }
 
 // Slot describes the replication slot.
@@ -98,8 +109,12 @@ type Stream struct {
 	LastOrigin  Origin
 	// FirstGone is the first sequence after the checkpoint whose message was consumed, expired or purged, or 0.
 	FirstGone uint64
-	// Undone counts the messages after the checkpoint whose events the database may have lost, including the gone ones.
+	// Undone counts the messages after the checkpoint whose events the database seems to have lost, including consumed and expired ones.
 	Undone int
+	// Unchecked counts the messages after the checkpoint for which nothing shows whether the database has their events.
+	Unchecked int
+	// HasUnreadMessages is true if an earlier adopt command has moved the checkpoint past messages that it couldn't read.
+	HasUnreadMessages bool
 	// HandOverCommand is the shell command with which an administrator of NATS gives the stream to this relay.
 	HandOverCommand string
 	// CreateCommand is the shell command that creates the stream. It is empty if the relay may create the stream itself.
@@ -161,6 +176,9 @@ func (f Facts) hasMoved() bool { return f.Move != Move{} }
 func (f Facts) hasLostMessages() bool {
 	return f.Stream.Content == Refillable || f.Stream.Content == Damaged || f.Stream.Content == Absent
 }
+
+// IsResentByStart reports whether the stream has lost messages that a plain start of the relay sends again from the slot.
+func (f Facts) IsResentByStart() bool { return f.Stream.Content == Refillable && !f.hasMoved() }
 
 // countLaterMessages returns how many sequences the stream has after the checkpoint.
 func (f Facts) countLaterMessages() uint64 {

@@ -51,6 +51,8 @@ func (f Facts) listMoveObstacles() []obstacle {
 
 const checkNATS = "check OUTBOX_NATS_URL, OUTBOX_NATS_DOMAIN and OUTBOX_STREAM, and that all NATS servers are up"
 
+const startInstead = "just start the relay, which sends all lost messages again from the slot"
+
 // listStreamObstacles judges the messages up to the checkpoint.
 func (f Facts) listStreamObstacles() []obstacle {
 	s := f.Stream
@@ -66,6 +68,8 @@ func (f Facts) listStreamObstacles() []obstacle {
 		return []obstacle{{flag: StreamLost, alternatives: StreamEnd, caution: checkNATS,
 			what: fmt.Sprintf("stream %s is no complete copy of stream %s: it ends at sequence %d, and lacks the checkpoint's message %d",
 				s.Name, cp.Stream, s.Last, cp.Sequence)}}
+	case f.IsResentByStart():
+		return []obstacle{{flag: StreamLost, what: s.Loss, caution: startInstead}}
 	case f.hasLostMessages():
 		return []obstacle{{flag: StreamLost, what: s.Loss, caution: checkNATS}}
 	case s.Content == Unproven && f.Move.Stream && cp.Phase != record.Creating:

@@ -56,6 +56,7 @@ var stateEdits = map[string]func(*state){
 	"renamed":          func(s *state) { s.isRenamed = true },
 	"unproven":         func(s *state) { s.content = JudgeContent("", false) },
 	"shorter":          func(s *state) { s.content = JudgeContent("a loss", false) },
+	"still-in-slot":    func(s *state) { s.content = Refillable },
 	"absent":           func(s *state) { s.content = Absent },
 	"later-messages":   func(s *state) { s.hasLater = true },
 	"consumed":         func(s *state) { s.hasGone = true },
@@ -66,6 +67,8 @@ var stateEdits = map[string]func(*state){
 // factEdits set the facts that the type state lacks.
 var factEdits = map[string]func(*Facts){
 	"set-back":       func(f *Facts) { f.Database.MayBeSetBack = true },
+	"undone":         func(f *Facts) { f.Stream.Undone = 3 },
+	"unchecked":      func(f *Facts) { f.Stream.Unchecked = 4 },
 	"rows":           func(f *Facts) { f.Database.FollowsRows = true },
 	"empty":          func(f *Facts) { f.Stream.Last = 0 },
 	"in-use":         func(f *Facts) { f.Stream.InUse = errors.New("another outbox publishes") },

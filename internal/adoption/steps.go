@@ -84,7 +84,7 @@ func (f Facts) chooseActions(flags Flags) [actionCount]bool {
 		CreateStream:    leaves && f.Stream.Content == Absent,
 		ContinueStream:  acceptsLoss && f.Stream.Last == 0,
 		AwaitSilence:    f.usesOwnStream() && (move.Owner || move.Rows || isResumed),
-		RecordUndone:    passesMessages && f.Stream.Undone > 0,
+		RecordUndone:    passesMessages && f.Stream.Undone+f.Stream.Unchecked > 0,
 		RecordMissed:    skipsRows || move.Rows && f.hasUntraceableRows() || startsOver && (db.KeepsRows || !db.Backfills),
 		MarkRows:        move.Rows && f.comparesMessages() && !f.hasLostMessages() && !db.KeepsRows,
 		DropSlot:        startsOver && f.Slot.Exists,

@@ -2,14 +2,14 @@ package inspect
 
 import (
 	"context"
+	"errors"
 	"slices"
-	"time"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgtype"
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
-	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -20,50 +20,70 @@ func HasIntegerIDs(t outbox.Table) bool {
 	return slices.Contains(mapping.IntegerTypes, t.Mapping().Types[t.Columns.Name("id")])
 }
 
-// FindIDSequence returns the qualified name of the sequence in the id column's default or identity. It is empty if there is none.
-func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (string, error) {
-	name, err := postgres.Value[string](ctx, conn, `select coalesce((select pg_catalog.format('%s.%I', s.relnamespace::regnamespace, s.relname)
-			from pg_catalog.pg_attribute a
-			join pg_catalog.pg_attrdef def on def.adrelid = a.attrelid and def.adnum = a.attnum
-			join pg_catalog.pg_depend d on d.classid = 'pg_catalog.pg_attrdef'::regclass and d.objid = def.oid
-			join pg_catalog.pg_class s on d.refclassid = 'pg_catalog.pg_class'::regclass and s.oid = d.refobjid and s.relkind = 'S'
-			where a.attrelid = $1::text::regclass and a.attname = $2::text limit 1),
-		pg_catalog.pg_get_serial_sequence($1, $2), '')`, t.String(), t.Columns.Name("id"))
-	return name, fault.Wrap(err, "find the sequence of %s", t)
+// IDSequence describes the sequence that gives a table's ids.
+type IDSequence struct {
+	// Name is qualified, and quoted for SQL.
+	Name string
+	// IsInExpression is true if the column's default does more than call nextval.
+	IsInExpression bool
+	Increment      int64
+	Max            int64
+	Cache          int64
+	Cycles         bool
 }
 
-// HasPendingSince reports whether a pending row may have been inserted after a time. If the row has no creation time, it counts
-// unless it is older than all rows with the published ids.
-func HasPendingSince(ctx context.Context, conn *pgx.Conn, t outbox.Table, since time.Time, published []string) (bool, error) {
-	return hasPendingRow(ctx, conn, t, `coalesce(`+isCreatedSince(t)+`, `+isNewerThan(t, "min")+`, true)`, since, published)
+// FindIDSequence returns the sequence in the id column's default, or else the one that the column owns. It returns nil if there is none.
+// It reads only the catalog, so it needs no privilege on the table.
+func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (*IDSequence, error) {
+	rows, _ := conn.Query(ctx, `select pg_catalog.format('%s.%I', s.relnamespace::regnamespace, s.relname),
+			coalesce(pg_catalog.pg_get_expr(def.adbin, def.adrelid) <> pg_catalog.format('nextval(%L::regclass)', s.oid::regclass), false),
+			seqincrement, seqmax, seqcache, seqcycle
+		from pg_catalog.pg_attribute a
+		left join pg_catalog.pg_attrdef def on def.adrelid = a.attrelid and def.adnum = a.attnum
+		cross join lateral (
+			select refobjid, 1 from pg_catalog.pg_depend
+			where classid = 'pg_catalog.pg_attrdef'::regclass and objid = def.oid and refclassid = 'pg_catalog.pg_class'::regclass
+			union all
+			select objid, 2 from pg_catalog.pg_depend
+			where classid = 'pg_catalog.pg_class'::regclass and refclassid = classid and refobjid = a.attrelid and refobjsubid = a.attnum
+		) as candidate(oid, rank)
+		join pg_catalog.pg_class s on s.oid = candidate.oid
+		join pg_catalog.pg_sequence on seqrelid = s.oid
+		where a.attrelid = $1 and a.attname = $2::text order by rank limit 1`, t.Layout.OID, t.Columns.Name("id"))
+	sequence, err := pgx.CollectOneRow(rows, pgx.RowToAddrOfStructByPos[IDSequence])
+	if errors.Is(err, pgx.ErrNoRows) {
+		return nil, nil
+	}
+	return sequence, fault.Wrap(err, "find the sequence of %s", t)
 }
 
-// HasKeptRowsSince is for a table whose published rows stay pending. It reports whether a row was created after a time, or is
-// newer than all rows with the published ids. A false result doesn't prove that all rows were published.
-func HasKeptRowsSince(ctx context.Context, conn *pgx.Conn, t outbox.Table, since time.Time, published []string) (bool, error) {
-	hasOtherID := `(` + t.Mapping().IsAmong("$2") + `) is not true`
-	return hasPendingRow(ctx, conn, t, `(`+isCreatedSince(t)+` or `+isNewerThan(t, "max")+`) and `+hasOtherID, since, published)
+// PendingSummary describes the pending rows of a table.
+type PendingSummary struct {
+	Exist bool
+	// Newest is the latest creation time of the rows that have one.
+	Newest pgtype.Timestamptz
+	// HasUndated is true if a row has no creation time.
+	HasUndated bool
+	// HasRowAfterPublished is null if there is nothing to compare.
+	HasRowAfterPublished pgtype.Bool
 }
 
-// hasPendingRow takes a condition on the row e, in which $1 is the time and $2 has the ids.
-func hasPendingRow(ctx context.Context, conn *pgx.Conn, t outbox.Table, condition string, since time.Time, ids []string) (bool, error) {
+// SummarizePending reads the table's pending rows, except those with the published ids. It compares them with the rows of these ids:
+// with the newest of them if afterAll is true, and otherwise with the oldest. It compares integer ids, or else creation times.
+func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, published []string, afterAll bool) (PendingSummary, error) {
 	m := t.Mapping()
-	found, err := postgres.Value[bool](ctx, conn, `select exists (select from `+m.Name+` e where `+m.State()+` = 'pending' and `+condition+`)`,
-		since, m.Argument(ids...))
-	return found, fault.Wrap(err, "look for unpublished rows of %s", t)
-}
-
-func isCreatedSince(t outbox.Table) string {
-	return t.Mapping().Time("created_at") + `::timestamptz >= $1`
-}
-
-// isNewerThan returns SQL that compares the row e with the min or max of the rows whose ids are in $2. It compares integer ids, or
-// else creation times. Its value is null if there is nothing to compare.
-func isNewerThan(t outbox.Table, aggregate string) string {
-	m := t.Mapping()
-	order := m.Time("created_at") + "::timestamptz"
+	created := `case when ` + mapping.IsTimeSet(m.Time("created_at"), false) + ` then ` + m.Time("created_at") + `::timestamptz end`
+	order := created
 	if HasIntegerIDs(t) {
 		order = m.Key()
 	}
-	return order + ` > (select ` + aggregate + `(` + order + `) from ` + m.Name + ` e where ` + m.IsAmong("$2") + `)`
+	aggregate := "min"
+	if afterAll {
+		aggregate = "max"
+	}
+	rows, _ := conn.Query(ctx, `select count(*) > 0, max(`+created+`), count(`+created+`) < count(*),
+			bool_or(`+order+` > (select `+aggregate+`(`+order+`) from `+m.Name+` e where `+m.IsAmong("$1")+`))
+		from `+m.Name+` e where `+m.State()+` = 'pending' and (`+m.IsAmong("$1")+`) is not true`, m.Argument(published...))
+	summary, err := pgx.CollectOneRow(rows, pgx.RowToStructByPos[PendingSummary])
+	return summary, fault.Wrap(err, "look for unpublished rows of %s", t)
 }

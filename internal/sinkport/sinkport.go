@@ -31,6 +31,8 @@ type Inspector interface {
 // OwnStream is the sender's knowledge of its stream with OUTBOX_STREAM_MODE=own.
 type OwnStream struct {
 	IsClustered bool
+	// HasOtherPublishers is true if other clients have published to the stream lately, or have a subject there.
+	HasOtherPublishers bool
 	// Acknowledged is the highest sequence in an ack that Inspector.NoteStored hasn't got yet, or 0.
 	Acknowledged uint64
 	// ResendsUntil is the highest sequence that the sender is about to fill again with the same event.

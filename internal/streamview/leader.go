@@ -29,9 +29,11 @@ func IsLeaderless(err error) bool {
 	return errors.Is(err, ErrNoLeader) || isRefused && refusal.ErrorCode == codeClusterUnavailable
 }
 
-// IsClustered reports whether a stream is in a cluster, even if it has only one replica.
+// IsClustered reports whether a stream is in a cluster, even if it has only one replica. A lone leaf server isn't, although it
+// reports a cluster, to which it gives its own name.
 func IsClustered(info *jetstream.StreamInfo) bool {
-	return info.Cluster != nil && info.Cluster.Name != ""
+	cluster := info.Cluster
+	return cluster != nil && cluster.Name != "" && (cluster.Name != cluster.Leader || len(cluster.Replicas) > 0)
 }
 
 // IsUnanswered reports whether a request has ended without any answer: its time was over, or its connection broke.

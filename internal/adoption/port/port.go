@@ -1,9 +1,9 @@
-// Package port lets package ops run an adoption. The work is done inside package relay, whose exported API must not grow.
+// Package port lets package ops run the adopt command. The work is done inside package relay, whose exported API must not grow.
+// So ops calls relay.Override, and passes its Command in the context.
 package port
 
 import (
 	"context"
-	"log/slog"
 
 	"outbox-relay/internal/adoption"
 )
@@ -14,8 +14,20 @@ type Adoption interface {
 	Apply(ctx context.Context, begin func(step string)) error
 	Reread(context.Context) error
 	Findings() adoption.Facts
-	Close()
 }
 
-// NewAdoption returns an Adoption, which the caller must close. The config must be a relay.Config. Package relay sets this variable.
-var NewAdoption func(config any, log *slog.Logger) Adoption
+// Command takes an Adoption through its steps, and talks to the operator. The Adoption is closed when the Command returns.
+type Command func(context.Context, Adoption) error
+
+type commandKey struct{}
+
+// WithCommand returns a context that makes relay.Override call the command, instead of taking the steps itself.
+func WithCommand(ctx context.Context, command Command) context.Context {
+	return context.WithValue(ctx, commandKey{}, command)
+}
+
+// FindCommand returns the command that WithCommand has put into the context, or nil.
+func FindCommand(ctx context.Context) Command {
+	command, _ := ctx.Value(commandKey{}).(Command)
+	return command
+}

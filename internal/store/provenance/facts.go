@@ -19,9 +19,11 @@ import (
 // Facts are those of one slot.
 type Facts struct {
 	// Database identifies the database in which the OIDs and transaction ids hold. A restored dump has other ones.
-	Database string  `json:"database,omitempty"`
-	Tables   []Table `json:"tables,omitempty"`
-	Losses   []Loss  `json:"losses,omitempty"`
+	Database string `json:"database,omitempty"`
+	// DatabaseOID is the database's OID at the last start. CREATE DATABASE with a TEMPLATE changes it, and keeps the OIDs of the tables.
+	DatabaseOID uint32  `json:"database_oid,omitempty"`
+	Tables      []Table `json:"tables,omitempty"`
+	Losses      []Loss  `json:"losses,omitempty"`
 	// Holes, ConsumersAhead and Refill are the findings of package audit. Each has its own key, which an older release leaves alone.
 	Holes          []Hole          `json:"holes,omitempty"`
 	ConsumersAhead []ConsumerAhead `json:"consumers_ahead,omitzero"`
@@ -60,6 +62,11 @@ type Facts struct {
 	IsBackfillOrdered *bool `json:"backfill_ordered,omitempty"`
 	// Takeover is the id of the Postgres cluster for which adopt has begun to take the stream over. It is empty once adopt has finished.
 	Takeover *string `json:"takeover,omitempty"`
+	// Adopted is set by the adopt command, and cleared by the relay's next start.
+	Adopted *Adopted `json:"adopted,omitempty"`
+	// RestoreExplains is the stream's last sequence at the time when undone or unchecked events were last recorded. Such messages
+	// set the checkpoint's flag Foreign, although no other publisher has sent them.
+	RestoreExplains uint64 `json:"restore_explains,omitempty"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.

@@ -16,6 +16,10 @@ const (
 	ChangedRows GapKind = "changed_rows"
 	// PhantomEvents is for messages whose transactions a failover or restore has lost. Its examples are ids.
 	PhantomEvents GapKind = "phantom_events"
+	// UncheckedEvents is for published events that a failover or restore may have undone, where nothing shows whether it has. Its examples are ids.
+	UncheckedEvents GapKind = "unchecked_events"
+	// UncheckedRows is for tables in which a move may have left rows unpublished, where nothing shows whether it has. Its examples are tables.
+	UncheckedRows GapKind = "unchecked_rows"
 	// UnrecordedSkips is for skipped events that outbox_relay_skipped has refused. Its examples are the reasons for skipping.
 	UnrecordedSkips GapKind = "unrecorded_skips"
 	// UnknownStatuses is for rows that a backfill has skipped, and that `outbox-relay status` doesn't find by itself. Its examples are tables.

@@ -68,23 +68,37 @@ func (c Clock) CompareWrite(r Row, m Moment) Order {
 // IsOldRewrittenRow reports whether the row was created before the moment, and its xmin can't show that because of a rewrite or a move.
 func (c Clock) IsOldRewrittenRow(r Row, m Moment) bool {
 	isXminVoid := m.XID == 0 || slices.Contains(c.evidentRewrites, r.Xmin)
-	return isXminVoid && r.Created != 0 && r.Created+c.skew < m.At.UnixMicro()
+	return isXminVoid && c.CompareTime(r.Created, m) == Before
+}
+
+// CompareTime places one of a row's times. The result is Unknown if the row lacks that time, or if a wrong time zone could change the order.
+func (c Clock) CompareTime(micros int64, m Moment) Order {
+	at := m.At.UnixMicro()
+	earliest := micros - c.skew
+	if micros%1e6 == 0 { // the column may round to seconds
+		earliest -= 1e6
+	}
+	switch {
+	case micros == 0, m.At.IsZero():
+		return Unknown
+	case micros+c.skew < at:
+		return Before
+	case earliest >= at:
+		return After
+	}
+	return Unknown
 }
 
 // Compare places the time at which the row was finished, or else inserted.
 func (c Clock) Compare(r Row, m Moment) Order {
 	at := m.At.UnixMicro()
 	written := c.CompareWrite(r, m)
-	latest := max(r.Created, r.Finished)
 	switch {
 	case written == Before, r.Finished != 0 && r.Finished < at:
 		return Before
 	case written == After && (r.Finished != 0 || r.Created == 0 || r.Created >= at):
 		return After
-	case latest%1e6 == 0: // the column may round to seconds
-		latest -= 1e6
-	}
-	if !m.At.IsZero() && latest-c.skew >= at {
+	case c.CompareTime(max(r.Created, r.Finished), m) == After:
 		return After
 	}
 	return Unknown

@@ -24,13 +24,16 @@ type Record struct {
 	CanStore     bool      // migrate has added the column
 	HasPublished bool      // the relay has, by its checkpoint
 	StartedAt    time.Time // the relay's first run; zero if that is not recorded
-	// IsCopied is true if the last start had another checkpoint table in the same cluster. That is so after the restore of a dump.
+	// IsCopied is true if the last start had another database or checkpoint table in the same cluster. That is so after the restore of
+	// a dump, or in a copy of a template.
 	IsCopied bool
 
 	// leftOutXID is the record of NoteLeftOut, or 0 if there is none.
 	leftOutXID int64
 	// gapState is the value of gapStateSQL.
 	gapState string
+	// presentOID is the OID of the database that was read.
+	presentOID uint32
 
 	conn   *pgx.Conn
 	tables outbox.Table
@@ -42,20 +45,21 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	var database string
 	var started pgtype.Timestamptz
 	err := conn.QueryRow(ctx, `select stored.facts, (select `+gapStateSQL+` from (select stored.facts) as only_facts), whole -> 'facts' is not null,
-			`+postgres.CheckpointDatabase+`,
+			`+postgres.CheckpointDatabase+`, (select oid from pg_catalog.pg_database where datname = pg_catalog.current_database()),
 			pg_catalog.clock_timestamp(), pg_catalog.pg_snapshot_xmax(pg_catalog.pg_current_snapshot())::text::bigint, stream_sequence,
 			message_id is not null or ordinal > 0 or (whole ->> 'backfilled')::bigint > 0 is true, (whole ->> 'started_at')::timestamptz,
 			coalesce((whole ->> 'left_out_xid')::bigint, 0)
 		from `+tables.Kept(postgres.CheckpointsTable)+` c, pg_catalog.to_jsonb(c) as whole,
 			lateral (select coalesce(whole -> 'facts', '{}') as facts) as stored`+postgres.WhereSlot("$1"), tables.Slot).
-		Scan(&r.Facts, &r.gapState, &r.CanStore, &database, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started, &r.leftOutXID)
+		Scan(&r.Facts, &r.gapState, &r.CanStore, &database, &r.presentOID, &r.Now.At, &r.Now.XID, &r.Now.Sequence, &r.HasPublished, &started, &r.leftOutXID)
 	if err != nil {
 		return nil, fault.Wrap(err, "read the facts of slot %s", tables.Slot)
 	}
 	r.StartedAt = started.Time
+	cluster, _, _ := strings.Cut(database, " ")
+	hasOtherOID := r.DatabaseOID != 0 && r.DatabaseOID != r.presentOID
+	r.IsCopied = strings.HasPrefix(r.Database, cluster+" ") && (r.Database != database || hasOtherOID)
 	if r.Database != database {
-		cluster, _, _ := strings.Cut(database, " ")
-		r.IsCopied = strings.HasPrefix(r.Database, cluster+" ")
 		r.forgetDatabase()
 		r.Database = database
 	}
@@ -80,10 +84,10 @@ func (r *Record) NoteStart(ctx context.Context, s Start) error {
 	before, err := json.Marshal(r.Tables)
 	r.noteStart(s)
 	after, unencoded := json.Marshal(r.Tables)
-	if err = errors.Join(err, unencoded); err != nil || slices.Equal(before, after) {
+	if err = errors.Join(err, unencoded); err != nil || slices.Equal(before, after) && r.DatabaseOID == r.presentOID {
 		return err
 	}
-	return r.store(ctx, Facts{Database: r.Database, Tables: r.Tables, Accepted: r.Accepted})
+	return r.store(ctx, Facts{Database: r.Database, DatabaseOID: r.presentOID, Tables: r.Tables, Accepted: r.Accepted})
 }
 
 // StoreOutOfLine moves the facts and the other large values of the checkpoint to its TOAST table, so that no later update

@@ -50,9 +50,22 @@ func fillStream(w *world) {
 func lockOutbox(w *world) {
 	w.Locks = []inspect.Lock{{Schema: "public", Table: "events", Mode: "ShareLock", IsGranted: true, PID: 7}}
 }
-func recordPhantom(w *world) {
-	w.Record.Incidents = map[provenance.GapKind]provenance.Incident{
-		provenance.PhantomEvents: {First: w.Progress.At, Last: w.Progress.At, Examples: []provenance.EscapedText{"a b"}}}
+func recordPhantom(w *world) { recordIncident(provenance.PhantomEvents)(w) }
+func recordIncident(kind provenance.GapKind) func(*world) {
+	return func(w *world) {
+		w.Record.Incidents = map[provenance.GapKind]provenance.Incident{
+			kind: {First: w.Progress.At, Last: w.Progress.At, Examples: []provenance.EscapedText{"a b"}}}
+	}
+}
+
+// explainForeignMessages sets the checkpoint's flag, and records undone events so many sequences earlier.
+func explainForeignMessages(eventsAgo uint64) func(*world) {
+	return func(w *world) {
+		w.Progress.Checkpoint.Foreign = true
+		w.Progress.Checkpoint.Sequence = 10 + eventsAgo
+		w.Stream.Stream.Last = 10 + eventsAgo
+		w.Record.RestoreExplains = 10
+	}
 }
 func loseMessages(w *world) {
 	w.Record.Losses = []provenance.Loss{{First: 1, Last: 3, At: w.Progress.At}}
@@ -220,6 +233,12 @@ var recordedCases = []boardCase{
 	{name: "lock next to a silent relay", fate: blocked, found: kinds{problem.NotAdvancing, problem.TableLocked},
 		edits: edits{idleForDays, letRowsWait, lockOutbox, func(w *world) { w.IsOnTime = false }}},
 	{name: "phantoms after a repair", kinds: kinds{problem.PhantomEvents}, says: `ids 'a b'\): undo`, edits: edits{recordPhantom, repairGaps, acceptGaps}},
+	{name: "unchecked events", kinds: kinds{problem.RestoreUnchecked}, says: "couldn't be checked.*nothing is wrong if.*--accept-gaps",
+		edits: edits{recordIncident(provenance.UncheckedEvents)}},
+	{name: "unchecked rows", kinds: kinds{problem.RestoreUnchecked}, says: "before the move couldn't be checked.*replay --from",
+		edits: edits{recordIncident(provenance.UncheckedRows)}},
+	{name: "undone events are no other publisher's", edits: edits{explainForeignMessages(32)}},
+	{name: "a stray message after a restore", only: guardsStream, kinds: kinds{problem.ForeignMessages}, edits: edits{explainForeignMessages(33)}},
 	{name: "accepted phantoms", edits: edits{recordPhantom, func(w *world) { w.Record.IncidentsAccepted = w.Progress.At }}},
 	{name: "two gaps", kinds: kinds{problem.StreamGap, problem.PhantomEvents}, says: `: --accept-gaps also accepts .*failover.*For this one, publish`,
 		edits: edits{recordPhantom, loseMessages}},
@@ -242,6 +261,8 @@ var recordedCases = []boardCase{
 	{name: "paused consumer whose events expire", kinds: kinds{problem.ConsumerStuck},
 		says:  "expire .* the next one at 2026-01-01 01:00:00 UTC.*nats consumer resume.*--max-age.*replay --from",
 		edits: edits{addConsumer(streamview.Consumer{Stuck: &streamview.Stuck{Paused: true, MaxAge: time.Hour, Stored: time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)}})}},
+	{name: "consumer behind a size limit", kinds: kinds{problem.ConsumerOverrun}, says: "size limit removes.*needs message 7.*--max-bytes.*replay --from",
+		edits: edits{addConsumer(streamview.Consumer{Overrun: &streamview.Overrun{Limit: streamview.SizeLimit, Sequence: 7}})}},
 	{name: "missing consumer without settings", kinds: kinds{problem.ConsumerMissing}, says: "it isn't known whether it is durable",
 		edits: edits{addConsumer(streamview.Consumer{Missing: true})}},
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/streamview"
 	"outbox-relay/internal/test/testenv"
 )
 
@@ -219,4 +220,67 @@ func TestUnreadableLastMessageBehindALeafNode(t *testing.T) {
 	b.requireStatus("published", ids)
 	r.WaitLog("without checking the stream's last")
 	b.requireNoProblem("stream_gap", "parked")
+}
+
+// The list of consumers never arrives. The log says whether the start has waited for it.
+func TestStartWaitsForConsumersOnlyIfTheyCouldSkip(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	stop := func(b *bundle) { requireLeaves(b, b.streaming()) }
+	for name, c := range map[string]struct {
+		before  func(*bundle)
+		isBrief bool
+	}{
+		"after a stop":    {before: stop, isBrief: true},
+		"after a crash":   {before: func(b *bundle) { b.streaming().Kill() }, isBrief: true},
+		"the first start": {before: func(*bundle) {}},
+		"after a crash with rows": {before: func(b *bundle) {
+			b.env = b.with("FOLLOW=rows")
+			b.streaming().Kill()
+		}},
+		"after another publisher": {before: func(b *bundle) {
+			stop(b)
+			b.publish(nats.Header{})
+		}},
+		"after adopt": {before: func(b *bundle) {
+			stop(b)
+			b.runToEnd(0, "adopt", "--start-over", "--yes")
+		}},
+		"with any": {before: func(b *bundle) {
+			b.env = b.with("STREAM_MODE=any")
+			stop(b)
+		}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setupFresh(t)
+			b.makeStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}})
+			b.declareWorker("EVENTS", "")
+			c.before(b)
+			b.editNATSRequests().divert(t, diagnosticRequests["consumers"], "hangs")
+			_, err := b.nc.SubscribeSync("hangs.>")
+			b.must(err)
+			r := b.streaming()
+			b.requireStatus("published", b.insert(1))
+			r.WaitLog(diagnosticRequests["consumers"].logs)
+			if strings.Contains(r.Logs(), "the relay doesn't wait") != c.isBrief {
+				t.Errorf("the search should be brief: %t\n%s", c.isBrief, r.Logs())
+			}
+		})
+	}
+}
+
+func TestLoneLeafServerIsNoCluster(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	configure := newConfigurator(t)
+	hub := testenv.NATS(t, testenv.NATSOptions{Edit: configure("hub", hubConfig)})
+	b := setupOn(t, testenv.Postgres(t), testenv.NATSOptions{Edit: configure("leaf", "jetstream { domain: leaf }\n"+leafConfig)})
+	testenv.Eventually(t, "the leaf node", func() bool { return hub.Server().NumLeafNodes() == 1 })
+	stream, err := b.js.CreateStream(t.Context(), jetstream.StreamConfig{Name: "LOCAL"})
+	b.must(err)
+	if info := stream.CachedInfo(); streamview.IsClustered(info) {
+		t.Errorf("the stream counts as clustered: %+v", info.Cluster)
+	}
 }

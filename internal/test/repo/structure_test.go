@@ -16,7 +16,7 @@ import (
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
 var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion",
-	"internal/base/route", "sink/internal/keyed", "internal/adoption"}
+	"internal/base/route", "sink/internal/keyed", "internal/adoption", "relay/internal/restore"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
 // The layers decide about internal packages.
@@ -43,7 +43,8 @@ var partsMayImport = map[string][]string{
 	"lateness":     {},
 	"telemetry":    {"errclass"},
 	"endpoints":    {"errclass", "telemetry"},
-	"startup":      {"errclass", "telemetry", "endpoints", "decoding", "audit"},
+	"startup":      {"errclass", "telemetry", "endpoints", "decoding", "audit", "restore"},
+	"restore":      {},
 	"audit":        {"telemetry"},
 	"pipeline":     {"errclass", "telemetry", "decoding", "lateness"},
 	"recording":    {"errclass", "telemetry", "endpoints"},

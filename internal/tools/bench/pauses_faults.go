@@ -25,6 +25,8 @@ type pauseFault struct {
 	name            string
 	nodes, replicas int
 	settings        []string
+	// isFirstNodeLeader says whether the first node must lead the replicated streams, or must not.
+	isFirstNodeLeader bool
 	// strike causes the fault, and returns the pause.
 	strike func(*faultTrial, context.Context) (time.Duration, error)
 }
@@ -33,7 +35,8 @@ var pauseFaults = []pauseFault{
 	{name: "Postgres restarts", nodes: 1, replicas: 1, strike: (*faultTrial).restartPostgres},
 	{name: "NATS restarts", nodes: 1, replicas: 1, strike: (*faultTrial).restartEachNode},
 	{name: "three servers restart in turn", nodes: 3, replicas: 3, strike: (*faultTrial).restartEachNode},
-	{name: "one server of three dies", nodes: 3, replicas: 3, strike: (*faultTrial).killFirstNode},
+	{name: "a follower of three dies", nodes: 3, replicas: 3, strike: (*faultTrial).killFirstNode},
+	{name: "the leader of three dies", nodes: 3, replicas: 3, strike: (*faultTrial).killFirstNode, isFirstNodeLeader: true},
 	{name: "a start with one server dead", nodes: 3, replicas: 3, strike: (*faultTrial).startWithDeadNode},
 	{name: "a reconnect without a meta leader", nodes: 3, replicas: 1, strike: (*faultTrial).reconnectWithoutMetaLeader},
 	{name: "a short lock", nodes: 1, replicas: 1, strike: (*faultTrial).lockBriefly,

@@ -56,6 +56,11 @@ func (s *servers) runFaultTrial(ctx context.Context, f pauseFault, mode string) 
 	if err := errors.Join(t.createStreams(ctx, mode, f.replicas), t.migrate(ctx)); err != nil {
 		return 0, err
 	}
+	if f.replicas > 1 {
+		if err := t.chooseLeaders(ctx, f.isFirstNodeLeader); err != nil {
+			return 0, err
+		}
+	}
 	if err := t.startRelay(); err != nil {
 		return 0, err
 	}
@@ -86,6 +91,20 @@ func (t *faultTrial) createStreams(ctx context.Context, mode string, replicas in
 		t.streams = append(t.streams, name)
 	}
 	return nil
+}
+
+// chooseLeaders asks the leaders of the streams to step down until the first node leads all streams, or none.
+func (t *faultTrial) chooseLeaders(ctx context.Context, wantsFirstNode bool) error {
+	return t.awaitStreams(ctx, func(info *jetstream.StreamInfo) bool {
+		if !hasCurrentReplicas(info) {
+			return false
+		}
+		if (info.Cluster.Leader == nodeTag(0)) == wantsFirstNode {
+			return true
+		}
+		_, _ = t.broker.nc.Request("$JS.API.STREAM.LEADER.STEPDOWN."+info.Config.Name, nil, trialTimeout) // the next reading shows the result
+		return false
+	})
 }
 
 func (t *faultTrial) migrate(ctx context.Context) error {

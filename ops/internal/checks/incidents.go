@@ -11,6 +11,10 @@ import (
 var incidentChecks = []*Check{
 	reportGaps(Check{Kind: problem.RowsDiffer}, gapDescribers{provenance.ChangedRows: describeChangedRows}),
 	reportGaps(Check{Kind: problem.PhantomEvents}, gapDescribers{provenance.PhantomEvents: describeUndoneEvents}),
+	reportGaps(Check{Kind: problem.RestoreUnchecked}, gapDescribers{
+		provenance.UncheckedEvents: describeUncheckedEvents,
+		provenance.UncheckedRows:   describeUncheckedRows,
+	}),
 	reportGaps(Check{Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnrecordedSkips: describeUnrecordedSkips}),
 	reportGaps(Check{Name: "old_statuses", Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnknownStatuses: describeSkippedStatuses}),
 }
@@ -25,6 +29,17 @@ func describeChangedRows(gap provenance.Gap, s facts.Settings) *fault.Error {
 
 func describeUndoneEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
 	return &fault.Error{What: problem.PhantomEvents.Message + describeIncident(gap, "ids")}
+}
+
+func describeUncheckedEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
+	return &fault.Error{What: "Postgres was restarted, promoted or restored, and whether it still has the last published events couldn't be checked" +
+		describeIncident(gap, "ids")}
+}
+
+func describeUncheckedRows(gap provenance.Gap, _ facts.Settings) *fault.Error {
+	return &fault.Error{What: "whether the old relay had published all rows before the move couldn't be checked" + describeIncident(gap, "tables"),
+		Remedy: "nothing is wrong if the application wrote no row after `outbox-relay wait` had last succeeded. Otherwise publish the rows " +
+			"since then with " + fault.Replay + ". In both cases, then " + acceptGaps}
 }
 
 func describeUnrecordedSkips(gap provenance.Gap, _ facts.Settings) *fault.Error {

@@ -14,18 +14,30 @@ import (
 
 // sharingChecks find other publishers in the relay's own stream.
 var sharingChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
-	{Kind: problem.ForeignMessages, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeForeignMessages)},
+	{Kind: problem.ForeignMessages, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: judgeForeignMessages},
 	{Kind: problem.OtherPublishers, Scope: EachSurvey, needs: []string{"postgres.migrations"}, judge: withFact(pickProgress, judgeOtherPublishers)},
 	{Kind: problem.StreamShared, Scope: EachStatus, needs: []string{"nats.stream_subjects"}, judge: withOwnStream(judgeSharedSubject)},
 })
 
-func judgeForeignMessages(p checkpoint.Progress, _ facts.Settings) Result {
-	if p.Checkpoint == nil || !p.Checkpoint.Foreign {
-		return report()
+// foreignFlagEvents is after how many events the relay clears the checkpoint's flag Foreign. See trustRun in package window.
+const foreignFlagEvents = 32
+
+func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
+	progress, err := f.Progress(ctx)
+	if err != nil || progress.Checkpoint == nil || !progress.Checkpoint.Foreign {
+		return report(), err
+	}
+	record, err := f.Record(ctx)
+	if err != nil {
+		return report(), err
+	}
+	isFromRestore := record.RestoreExplains != 0 && progress.Checkpoint.Sequence <= record.RestoreExplains+foreignFlagEvents
+	if isFromRestore && !record.HasRegularPublisher() {
+		return report(), nil
 	}
 	return report(&fault.Error{What: "other clients have published on the relay's subjects, or a restore has lost events that the stream has",
 		Remedy: "allow only the relay's user to publish there; or " + route.SetAny + ". After one stray message, this ends after 32 events; " +
-			"a publisher that came back is remembered until you stop it, and run `outbox-relay adopt --forget-publishers`"})
+			"a publisher that came back is remembered until you stop it, and run `outbox-relay adopt --forget-publishers`"}), nil
 }
 
 func judgeOtherPublishers(p checkpoint.Progress, _ facts.Settings) Result {

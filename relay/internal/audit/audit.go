@@ -35,6 +35,8 @@ type Config struct {
 	Resending Resending
 	// Handled returns the LSN up to which every event has its outcome. It may be nil if Resending is zero.
 	Handled func() pglogrepl.LSN
+	// MayHaveLostSequences is true if the start can't rule out that the stream gives used sequences to other events.
+	MayHaveLostSequences bool
 	// Waited is how long the start has waited for inspections. That counts towards the first budget.
 	Waited time.Duration
 }
@@ -46,8 +48,10 @@ type Auditor struct {
 	// inspections carries work to Run.
 	inspections chan inspection
 	// waited is the time already spent on inspections. The next InspectOwnStream subtracts it from its budget.
-	waited     time.Duration
-	unanswered unansweredRequests
+	waited time.Duration
+	// hasInspected is true once InspectOwnStream has run to its end.
+	hasInspected bool
+	unanswered   unansweredRequests
 	// verdictDue has a buffer of one.
 	verdictDue chan struct{}
 	// storingRefill is held from a change of refill until that is stored. It is taken before mu.

@@ -36,8 +36,18 @@ func (a *Auditor) Run(ctx context.Context) error {
 func (a *Auditor) InspectOwnStream(ctx context.Context, stream sinkport.OwnStream) error {
 	deadline := time.Now().Add(sinkport.InspectionBudget(stream.IsClustered) - a.waited)
 	a.waited = 0
-	return a.awaitInspections(ctx, deadline, a.newEndInspection(stream.Acknowledged, deadline),
-		a.newConsumerInspection(ctx, a.config.Client.View().Name, stream.ResendsUntil, deadline))
+	search := consumerSearch{stream: a.config.Client.View().Name, resendsUntil: stream.ResendsUntil, isBrief: !a.canConsumersSkip(stream)}
+	err := a.awaitInspections(ctx, deadline, a.newEndInspection(stream.Acknowledged, deadline), a.newConsumerInspection(ctx, search, deadline))
+	a.hasInspected = a.hasInspected || err == nil && ctx.Err() == nil
+	return err
+}
+
+// canConsumersSkip reports whether a consumer could be beyond the end of the relay's own stream, at sequences that other events
+// will get. Otherwise it would skip only events that it already has, so a consumer that doesn't answer isn't worth waiting for.
+func (a *Auditor) canConsumersSkip(stream sinkport.OwnStream) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return stream.HasOtherPublishers || a.refill.Until > 0 || a.config.MayHaveLostSequences && !a.hasInspected
 }
 
 // InspectEnd is the first half of InspectOwnStream, for a sender that is about to move past the last acknowledged message. All calls
@@ -52,7 +62,7 @@ func (a *Auditor) InspectEnd(ctx context.Context, stream sinkport.OwnStream) err
 // InspectConsumers records the consumers of any stream that would skip events.
 func (a *Auditor) InspectConsumers(ctx context.Context, stream string, budget time.Duration) {
 	deadline := time.Now().Add(budget)
-	_ = a.awaitInspections(ctx, deadline, a.newConsumerInspection(ctx, stream, 0, deadline)) // Run returns any error
+	_ = a.awaitInspections(ctx, deadline, a.newConsumerInspection(ctx, consumerSearch{stream: stream}, deadline)) // Run returns any error
 }
 
 // awaitInspections runs inspections side by side, and waits for them until the deadline.
@@ -100,6 +110,8 @@ var errPaused = errors.New("the last such request got no answer, and may have br
 type requestKind struct {
 	stream         string
 	listsConsumers bool
+	// isBrief keeps a request that had only briefSearchTime from pausing one that would wait longer.
+	isBrief bool
 }
 
 // unansweredRequests says when each kind of request was sent, unless it has had an answer since. Safe for concurrent use.

@@ -13,18 +13,33 @@ import (
 	"outbox-relay/internal/streamview"
 )
 
+// briefSearchTime is how long a brief search waits for the consumers.
+const briefSearchTime = time.Second
+
+// consumerSearch describes a search for the consumers that are beyond the end of a stream.
+type consumerSearch struct {
+	stream string
+	// resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
+	resendsUntil uint64
+	// isBrief is true if no consumer is expected to skip events. Such a search may compare no consumer at all, since NATS holds back
+	// the whole list while one consumer is silent.
+	isBrief bool
+}
+
 // newConsumerInspection returns the inspection that records the consumers of a stream that would skip events. It reads the consumers
 // only while the sender waits, with the sender's waitCtx: new messages make the stream's end meaningless.
-//
-// resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
-func (a *Auditor) newConsumerInspection(waitCtx context.Context, stream string, resendsUntil uint64, deadline time.Time) inspection {
+func (a *Auditor) newConsumerInspection(waitCtx context.Context, search consumerSearch, deadline time.Time) inspection {
 	margin := marginBefore(deadline) // once for confirming, and once for recording
+	searchDeadline := deadline.Add(-2 * margin)
+	if search.isBrief && time.Until(searchDeadline) > briefSearchTime {
+		searchDeadline = time.Now().Add(briefSearchTime)
+	}
 	return func(session context.Context) error {
-		found := slices.DeleteFunc(a.compareConsumers(waitCtx, stream, deadline.Add(-2*margin)), func(ahead streamview.ConsumerAhead) bool {
+		found := slices.DeleteFunc(a.compareConsumers(waitCtx, search, searchDeadline), func(ahead streamview.ConsumerAhead) bool {
 			_, last := ahead.Skipped()
-			return last <= resendsUntil
+			return last <= search.resendsUntil
 		})
-		records, err := a.judgeConsumers(session, stream, found, deadline.Add(-margin))
+		records, err := a.judgeConsumers(session, search.stream, found, deadline.Add(-margin))
 		if err != nil || len(records) == 0 {
 			return err
 		}
@@ -37,15 +52,16 @@ func (a *Auditor) newConsumerInspection(waitCtx context.Context, stream string, 
 func (a *Auditor) FindConsumersAhead(ctx context.Context, stream string) ([]provenance.ConsumerAhead, error) {
 	const listingTime = 15 * time.Second
 	const confirmingTime = 10 * time.Second
-	found := a.compareConsumers(ctx, stream, time.Now().Add(listingTime))
+	found := a.compareConsumers(ctx, consumerSearch{stream: stream}, time.Now().Add(listingTime))
 	return a.judgeConsumers(ctx, stream, found, time.Now().Add(confirmingTime))
 }
 
 // compareConsumers returns the consumers that are ahead. It stops searching at the deadline, and logs why any weren't compared.
-func (a *Auditor) compareConsumers(ctx context.Context, stream string, deadline time.Time) (found []streamview.ConsumerAhead) {
+func (a *Auditor) compareConsumers(ctx context.Context, search consumerSearch, deadline time.Time) (found []streamview.ConsumerAhead) {
+	stream := search.stream
 	limited, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	request := requestKind{stream: stream, listsConsumers: true}
+	request := requestKind{stream: stream, listsConsumers: true, isBrief: search.isBrief}
 	err := a.unanswered.begin(request)
 	if err == nil {
 		found, err = a.config.Client.View().Named(stream).FindConsumersAhead(limited)
@@ -55,7 +71,11 @@ func (a *Auditor) compareConsumers(ctx context.Context, stream string, deadline 
 	}
 	isInterrupted := ctx.Err() != nil && time.Now().Before(deadline)
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) && !isInterrupted {
-		a.config.Report.Log.Info("continuing without comparing the consumers with the stream's end", "stream", stream, "error", err)
+		reason := "events must not wait any longer"
+		if search.isBrief {
+			reason = "the relay doesn't wait, since the stream has lost nothing that a consumer could skip"
+		}
+		a.config.Report.Log.Info("continuing without comparing the consumers with the stream's end", "stream", stream, "error", err, "reason", reason)
 	}
 	return found
 }

@@ -35,6 +35,8 @@ type Adoption struct {
 	// found has the facts that the exported fields lack. Findings combines both.
 	found   adoption.Facts
 	lineage lineage
+	// earlier is what adopt commands have recorded since the relay's last start.
+	earlier provenance.Adopted
 	// hasClaimed is true once Apply has claimed the checkpoint. A second call then accepts the writes of the first.
 	hasClaimed bool
 	// isLossAnnounced is true from the action AnnounceLoss, of this command or an interrupted one, until the loss is recorded.
@@ -146,6 +148,9 @@ func (a *Adoption) planAfterSilence(ctx context.Context) ([]adoption.Step, error
 	if err := a.Reread(ctx); err != nil {
 		return nil, err
 	}
+	if err := a.noteAdopted(ctx); err != nil {
+		return nil, err
+	}
 	a.found.IsInterrupted = true
 	plan, err := a.Plan()
 	return slices.DeleteFunc(plan.Steps, func(s adoption.Step) bool { return s.Action <= adoption.AwaitSilence }), err
@@ -168,6 +173,9 @@ func (a *Adoption) claimUnchanged(ctx context.Context, plan adoption.Plan) error
 	}
 	a.hasClaimed = true
 	if err := a.note(ctx, func(r *provenance.Record, ctx context.Context) error { return r.NoteStandstill(ctx, claimed) }); err != nil {
+		return err
+	}
+	if err := a.noteAdopted(ctx); err != nil {
 		return err
 	}
 	if plan.Has(adoption.TakeStream) || plan.Has(adoption.RenewCheckpoint) {

@@ -9,7 +9,6 @@ import (
 	"outbox-relay/internal/adoption"
 	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/fault"
-	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/internal/transit"
 	"outbox-relay/sink/window"
@@ -167,64 +166,4 @@ func (a *Adoption) createSlot(ctx context.Context) error {
 	}
 	_, err = createSlot(ctx, a.conns)
 	return err
-}
-
-// recordLeftOutRows looks for rows that neither the old slot nor the new one delivers. Unless rows are kept, the next start decides
-// whether they are missed, since it may have another OUTBOX_BACKFILL than this command.
-func (a *Adoption) recordLeftOutRows(ctx context.Context) error {
-	return a.note(ctx, func(r *provenance.Record, ctx context.Context) error {
-		found, err := a.hasLeftOutRows(ctx, r)
-		switch {
-		case err != nil:
-			return err
-		case found && a.Facts.Outbox.Keep:
-			return r.NoteMissed(ctx)
-		}
-		return r.NoteBackfillOrdered(ctx, found)
-	})
-}
-
-func (a *Adoption) hasLeftOutRows(ctx context.Context, recorded *provenance.Record) (found bool, _ error) {
-	db := a.conns.DB
-	published, err := a.listLastPublished(ctx)
-	if err != nil {
-		return false, err
-	}
-	for _, table := range db.Tables.Usable().All() {
-		ids := published[table.String()]
-		switch known := recorded.Find(table); {
-		case a.Facts.Outbox.Keep:
-			found, err = inspect.HasKeptRowsSince(ctx, db.SQL, table, a.Facts.Checkpoint.UpdatedAt, ids)
-		case known != nil && known.LeftOut:
-			found, err = inspect.HasPendingSince(ctx, db.SQL, table, known.Since.At, ids)
-		default:
-			found, err = inspect.HasPendingSince(ctx, db.SQL, table, time.Time{}, nil)
-		}
-		if found || err != nil {
-			return found, err
-		}
-	}
-	return false, nil
-}
-
-// listLastPublished returns the ids of the last messages up to the checkpoint, by table. It stops at a message that is gone.
-func (a *Adoption) listLastPublished(ctx context.Context) (map[string][]string, error) {
-	if a.found.Stream.Content != adoption.Whole {
-		return nil, nil
-	}
-	recent, err := a.readRecentMessages(ctx)
-	var ids []string
-	for _, m := range slices.Backward(recent) {
-		if m.Gone {
-			break
-		}
-		if a.lineage.hasOurOrigin(m) && a.conns.DB.CanBeID(m.ID) {
-			ids = append(ids, m.ID)
-		}
-	}
-	byTable := map[string][]string{}
-	for _, part := range a.conns.DB.Table.Parts(ids) {
-		byTable[part.Table.String()] = append(byTable[part.Table.String()], part.IDs...)
-	}
-	return byTable, err
 }

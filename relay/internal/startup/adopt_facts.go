@@ -12,6 +12,7 @@ import (
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/relay/internal/errclass"
+	"outbox-relay/relay/internal/restore"
 	"outbox-relay/replication"
 	"outbox-relay/sink"
 )
@@ -57,6 +58,7 @@ func (a *Adoption) readDatabase(ctx context.Context) (err error) {
 	}
 	// The last relay's OUTBOX_AFTER_PUBLISH=keep counts even if the operator has forgotten that variable for this command.
 	a.Facts.Outbox.Keep = a.Facts.Outbox.Keep || recorded.KeepsRows()
+	a.earlier = recorded.FindAdopted()
 	a.found.IsInterrupted = recorded.IsTakingOver(e.System.ID)
 	a.isLossAnnounced = a.isLossAnnounced && !recorded.CanStore || recorded.HasAnnouncedLoss()
 	a.Move.Rows = cp.SystemID != e.System.ID
@@ -94,10 +96,10 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 	if f.Checkpoint != nil {
 		plan.Left = f.Server.Left
 		a.lineage, err = readLineage(ctx, e, *f.Checkpoint, plan)
-		found.PredatesRestore = a.lineage.isCopied
-		// With this flag, the operator says that a start has failed to match the messages with the slot.
-		if a.Request.Flags.HasAny(adoption.StreamEnd) {
-			a.lineage = a.lineage.afterMatching(e)
+		found.PredatesRestore = a.lineage.IsCopy
+		// With these flags, the checkpoint passes the messages, so no start will compare them with the slot.
+		if a.Request.Flags.HasAny(adoption.StreamEnd | adoption.StartOver | adoption.StreamLost) {
+			a.lineage.Slot = restore.NotComparable
 		}
 	}
 	return err

@@ -3,11 +3,9 @@ package startup
 import (
 	"context"
 	"slices"
-	"strconv"
 	"time"
 
 	"outbox-relay/internal/adoption"
-	"outbox-relay/internal/inspect"
 	"outbox-relay/outbox"
 	"outbox-relay/sink/window"
 )
@@ -24,16 +22,18 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 	}
 	e := a.conns
 	found := &a.found
-	highest := highestIDs{}
-	found.Database.MayBeSetBack = a.lineage.mayBeRestored() || a.lineage.hasEvidenceOfRestore(nil) || a.Move.Owner
+	var usedIDs idUsage
+	found.Database.MayBeSetBack = a.earlier.MayBeSetBack || a.lineage.mayBeRestored() || a.lineage.MayHaveGoneBack(nil) || a.Move.Owner
+	found.Stream.HasUnreadMessages = a.earlier.HasUnreadMessages
 	err := a.visitLaterMessages(ctx, func(messages []window.Message) error {
 		if i := slices.IndexFunc(messages, isGone); i >= 0 && found.Stream.FirstGone == 0 {
 			found.Stream.FirstGone = messages[i].Sequence
 		}
-		found.Database.MayBeSetBack = found.Database.MayBeSetBack || a.lineage.hasEvidenceOfRestore(messages)
-		highest.add(e.DB.Table, listRowIDs(e, messages))
-		undone, err := a.lineage.findUndone(ctx, e, messages)
-		found.Stream.Undone += len(undone)
+		found.Database.MayBeSetBack = found.Database.MayBeSetBack || a.lineage.HasGoneBack(messages)
+		usedIDs.add(e.DB.Table, listRowIDs(e, messages))
+		verdicts, err := a.lineage.findUndone(ctx, e, messages)
+		found.Stream.Undone += countMessages(verdicts.Undone)
+		found.Stream.Unchecked += countMessages(verdicts.Unchecked)
 		return err
 	})
 	if err != nil || !found.Database.MayBeSetBack && !a.Move.Stream {
@@ -44,11 +44,11 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 		return err
 	}
 	ids := listRowIDs(e, recent)
-	highest.add(e.DB.Table, ids)
-	if found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids); err != nil {
+	usedIDs.add(e.DB.Table, ids)
+	if found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids); err != nil && !skipUnreadableTable(e, e.DB.Table.String(), err) {
 		return err
 	}
-	if found.Database.Counters, err = a.readCounters(ctx, highest); err != nil {
+	if found.Database.Counters, err = a.readCounters(ctx, usedIDs); err != nil {
 		return err
 	}
 	return a.readLastOrigin(ctx)
@@ -65,7 +65,7 @@ func (a *Adoption) visitLaterMessages(ctx context.Context, visit func([]window.M
 			return err
 		}
 		if a.lineage.hasFailedOver() {
-			if err := markUndone(messages, e.System, a.lineage.origin); err != nil {
+			if err := markUndone(messages, e.System, a.lineage.Origin); err != nil {
 				return err
 			}
 		}
@@ -97,7 +97,7 @@ func (a *Adoption) readLastOrigin(ctx context.Context) error {
 	last, err := a.conns.Client.LastWithOrigin(ctx, a.conns.Stream)
 	switch {
 	case last == nil:
-	case last.Origin == a.lineage.origin, last.Origin == a.configured.Stream.Origin():
+	case last.Origin == a.lineage.Origin, last.Origin == a.configured.Stream.Origin():
 		a.found.Stream.LastOrigin = adoption.OurOrigin
 	default:
 		a.found.Stream.LastOrigin = adoption.ForeignOrigin
@@ -120,34 +120,6 @@ func (a *Adoption) suspectsNewIDs(ctx context.Context, ids []string) (bool, erro
 		return false, err
 	}
 	return db.Table.HasPending(ctx, db.SQL)
-}
-
-// highestIDs has the highest integer id of each table, by the table's name.
-type highestIDs map[string]int64
-
-func (h highestIDs) add(tables outbox.Table, ids []string) {
-	for _, part := range tables.Parts(ids) {
-		name := part.Table.String()
-		for _, id := range part.IDs {
-			if n, err := strconv.ParseInt(id, 10, 64); err == nil {
-				h[name] = max(h[name], n)
-			}
-		}
-	}
-}
-
-func (a *Adoption) readCounters(ctx context.Context, highest highestIDs) (counters []adoption.Counter, _ error) {
-	for _, table := range a.conns.DB.Table.All() {
-		if !inspect.HasIntegerIDs(table) {
-			continue
-		}
-		sequence, err := inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
-		if err != nil {
-			return nil, err
-		}
-		counters = append(counters, adoption.Counter{Table: table.String(), Sequence: sequence, HighestID: highest[table.String()]})
-	}
-	return counters, nil
 }
 
 // findLastSurvivor returns the sequence after which a damaged stream has lost our messages, or 0 if it has lost them all. That

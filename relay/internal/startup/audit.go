@@ -8,6 +8,7 @@ import (
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/sinkport"
 	"outbox-relay/internal/store/provenance"
+	"outbox-relay/internal/transit"
 	"outbox-relay/relay/internal/audit"
 	"outbox-relay/relay/internal/endpoints"
 )
@@ -56,4 +57,15 @@ func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit
 	}
 	return audit.Resending{MaxSequence: cp.Sequence + uint64(a.earlier.Events),
 		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: a.earlier.End}}
+}
+
+// mayHaveLostSequences reports whether a consumer may have passed sequences that the session gives to other events. That takes a
+// stream that has lost messages. The start can't see such a loss if the messages were after the checkpoint, or were another publisher's.
+func mayHaveLostSequences(e *endpoints.Conns, a acquisition, m matching) bool {
+	// With OUTBOX_FOLLOW=rows, a row that was edited since the crash makes another message, or none.
+	resendsExactly := m.resending != (audit.Resending{}) && !e.DB.Table.Columns.FollowsRows
+	hasUnrecordedEvents := !transit.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
+	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.FindAdopted().HasRun
+	hasOthers := m.checkpoint.Foreign || m.checkpoint.Others != "" || m.found.Shifted()
+	return a.plan.Forgotten != "" || isFirstStart || hasOthers || hasUnrecordedEvents && !resendsExactly
 }

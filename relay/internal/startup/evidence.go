@@ -29,23 +29,36 @@ const evidenceBytes = 16 << 20
 // ids without a row.
 func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, origin string) (map[string]window.Evidence, error) {
 	evidence := make(map[string]window.Evidence, len(ids))
-	err := visitRows(ctx, d, ids, func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) })
+	err := visitRows(ctx, d, ids, collectEvidence(evidence, origin))
 	return evidence, err
+}
+
+// collectEvidence returns a visitor of rows that adds the evidence of each row to a map.
+func collectEvidence(evidence map[string]window.Evidence, origin string) func(id string, row *outbox.Row) {
+	return func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) }
 }
 
 // visitRows reads the rows with these ids, and calls the visit function for each.
 func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit func(id string, row *outbox.Row)) error {
 	for _, part := range d.Table.Parts(ids) {
-		for left := part.IDs; len(left) > 0; {
-			rows, n, err := part.Table.WithMaxBytes(event.MaxKept).FirstRows(ctx, d.SQL, left, evidenceBytes)
-			if err != nil {
-				return err
-			}
-			for id, row := range rows {
-				visit(part.Known(id), row)
-			}
-			left = left[n:]
+		if err := visitRowsOfPart(ctx, d, part, visit); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// visitRowsOfPart is visitRows for the ids of one table.
+func visitRowsOfPart(ctx context.Context, d *endpoints.Database, part outbox.Part, visit func(id string, row *outbox.Row)) error {
+	for left := part.IDs; len(left) > 0; {
+		rows, n, err := part.Table.WithMaxBytes(event.MaxKept).FirstRows(ctx, d.SQL, left, evidenceBytes)
+		if err != nil {
+			return err
+		}
+		for id, row := range rows {
+			visit(part.Known(id), row)
+		}
+		left = left[n:]
 	}
 	return nil
 }

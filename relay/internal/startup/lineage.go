@@ -8,37 +8,28 @@ import (
 	"github.com/jackc/pglogrepl"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/postgres/pgtime"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/recovery"
 	"outbox-relay/relay/internal/endpoints"
+	"outbox-relay/relay/internal/restore"
 	"outbox-relay/sink/window"
 )
 
 // lineage says how this database relates to the one that wrote the checkpoint. It decides where a message may come from that
 // belongs to none of our events.
 type lineage struct {
-	// origin identifies this outbox in its messages.
-	origin string
-	// claimed is the checkpoint as this start has found it.
-	claimed record.Checkpoint
-	// timeline is the server's present one.
-	timeline int32
+	// Database has the checkpoint as this start has found it.
+	restore.Database
 	// left is where the server has left the checkpoint's timeline, or 0.
 	left pglogrepl.LSN
-	// walEnd is where WAL ended after the checkpoint was read.
-	walEnd pglogrepl.LSN
-	// isCopied is true if the checkpoint was written in another cluster or table. That is so after the restore of a dump.
-	isCopied bool
-	// restartedAt is Postgres's start time if that is later than the checkpoint's last update, and otherwise zero. A restart can
-	// be the only sign that the database was restored from a disk snapshot, since such a restore keeps the timeline.
+	// restartedAt is Postgres's start time if HasRestarted is true, and otherwise zero.
 	restartedAt time.Time
-	// lacksEventsInSlot is true if the slot has vanished, or if it should have had the events of the messages in question and didn't.
-	lacksEventsInSlot bool
-	// expectsOthers is true if other publishers were seen in the stream, or have a subject there.
-	expectsOthers bool
 	// hasMissed is true if events may have bypassed the slot.
 	hasMissed bool
+	// hasEmitted is true if the outbox has had events without a row.
+	hasEmitted bool
 }
 
 func readLineage(ctx context.Context, e *endpoints.Conns, claimed record.Checkpoint, plan recovery.Plan) (lineage, error) {
@@ -56,12 +47,25 @@ func readLineageAt(ctx context.Context, e *endpoints.Conns, claimed record.Check
 		return lineage{}, err
 	}
 	server := e.System
-	l := lineage{origin: originOf(e, claimed), claimed: claimed, timeline: server.Timeline, left: plan.Left, walEnd: walEnd,
-		isCopied: recorded.IsCopied || claimed.SystemID != server.ID, hasMissed: plan.Missed != "",
-		lacksEventsInSlot: plan.Action == recovery.Recreate && !plan.DropSlot,
-		expectsOthers:     claimed.Others != "" || e.Stream.SharedSubject != "" || recorded.HasRegularPublisher()}
+	l := lineage{left: plan.Left, hasMissed: plan.Missed != "", hasEmitted: recorded.HasEmitted, Database: restore.Database{
+		Origin:            originOf(e, claimed),
+		Checkpoint:        claimed,
+		IsCopy:            recorded.IsCopied || claimed.SystemID != server.ID,
+		IsRestoreRecorded: recorded.Incidents[provenance.PhantomEvents].Last.After(claimed.UpdatedAt),
+		Timeline:          server.Timeline,
+		Forks:             listForks(server),
+		WALEnd:            walEnd,
+		ExpectsOthers:     claimed.Others != "" || e.Stream.SharedSubject != "" || recorded.HasRegularPublisher(),
+	}}
+	if l.hasMissed {
+		l.Slot = restore.NotComparable
+	}
 	if started, err := pgtime.Parse(server.Started); err == nil && !claimed.UpdatedAt.After(started) {
 		l.restartedAt = started
+		l.HasRestarted = true
+	}
+	if l.HasRestarted && e.Stream.Last > claimed.Sequence {
+		l.WALEndAtRestart = postgres.FindWALEndAtStart(ctx, e.DB.SQL)
 	}
 	return l, nil
 }
@@ -71,13 +75,13 @@ func (l lineage) hasFailedOver() bool { return l.left != 0 }
 
 // mayBeRestored reports whether the database may have lost transactions since the checkpoint, and given their ids to other rows.
 func (l lineage) mayBeRestored() bool {
-	return l.hasFailedOver() || l.isCopied || !l.restartedAt.IsZero()
+	return l.hasFailedOver() || l.IsCopy || l.HasRestarted
 }
 
 // mayBeCopy reports whether this database could be a fresh clone: the server was started or promoted since the checkpoint was
 // written, or the slot is new.
 func (l lineage) mayBeCopy() bool {
-	return l.claimed.Timeline != l.timeline || l.claimed.Phase == record.Creating || !l.restartedAt.IsZero()
+	return l.Checkpoint.Timeline != l.Timeline || l.Checkpoint.Phase == record.Creating || l.HasRestarted
 }
 
 // isFromOtherOutbox reports whether a message comes from another outbox.
@@ -86,18 +90,18 @@ func (l lineage) mayBeCopy() bool {
 // outbox: the event came from a slot, but not from ours. The LSN is ignored if there could be another explanation, such as a
 // cloned database or missed events.
 func (l lineage) isFromOtherOutbox(m window.Message) bool {
-	return m.Origin != "" && m.Origin != l.origin || m.Commit != 0 && !l.mayBeCopy() && !l.hasMissed && !l.claimed.Foreign
+	return m.Origin != "" && m.Origin != l.Origin || m.Commit != 0 && !l.mayBeCopy() && !l.hasMissed && !l.Checkpoint.Foreign
 }
 
 // isFromTwin reports whether the message may come from another copy of this database (a "twin"). Examples are the database from
 // which ours was cloned, and the old primary after a failover.
 func (l lineage) isFromTwin(m window.Message) bool {
-	return m.Timeline != 0 && m.Timeline <= l.timeline && (m.Origin == "" || m.Origin == l.origin)
+	return m.Timeline != 0 && m.Timeline <= l.Timeline && (m.Origin == "" || m.Origin == l.Origin)
 }
 
 // hasFoundPublisher reports whether matching has found messages that no failover or restore of this outbox explains. Those on
 // other subjects count only in a work queue, where nothing but a sequence remains of them.
 func (l lineage) hasFoundPublisher(found window.Found, removesConsumed bool) bool {
-	return found.Lost > 0 && !l.hasEvidenceOfRestore(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
+	return found.Lost > 0 && !l.MayHaveGoneBack(found.Unmatched) || found.Others.Messages > 0 && removesConsumed ||
 		slices.ContainsFunc(found.Unmatched, func(m window.Message) bool { return !l.isFromTwin(m) })
 }

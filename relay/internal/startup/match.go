@@ -84,7 +84,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 		return matching{}, recordRefusal(ctx, e, refusal)
 	}
 	p.reusedIDs.warnOnce(e.Report, m.found.Namesakes)
-	if err := a.lineage.afterMatching(e).recordUndone(ctx, e, listLeftOver(m.found)); err != nil {
+	if err := a.lineage.recordLeftOver(ctx, e, m.found, err); err != nil {
 		return matching{}, err
 	}
 	if err == nil {
@@ -150,13 +150,13 @@ func listCandidates(ctx context.Context, e *endpoints.Conns, a acquisition, tail
 	cp := a.checkpoint
 	e.Report.Log.Info("matching the stream with the slot", "messages", e.Stream.Last-cp.Sequence)
 	lineage := a.lineage
-	if err := markUndone(tail, e.System, lineage.origin); err != nil {
+	if err := markUndone(tail, e.System, lineage.Origin); err != nil {
 		return events, err
 	}
 	if len(a.batch.Left()) > 0 {
-		events, err = readBatchEvents(ctx, e.DB, a.batch, lineage.origin)
+		events, err = readBatchEvents(ctx, e.DB, a.batch, lineage.Origin)
 	} else {
-		c := &collector{after: cp.Position, left: a.plan.Left, since: lineage.restartedAt, origin: lineage.origin, columns: e.DB.Table.Columns,
+		c := &collector{after: cp.Position, left: a.plan.Left, since: lineage.restartedAt, origin: lineage.Origin, columns: e.DB.Table.Columns,
 			limit: max(bound, len(tail)), enough: window.AllFound(tail)}
 		lacksEvents := func() bool { return len(c.events.IDs) < min(bound, countSlotMessages(tail)) }
 		err = a.slot.readAhead(ctx, cp, &lookahead{end: a.walEnd, visit: c.addEvent, lacksEvents: lacksEvents})

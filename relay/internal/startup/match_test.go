@@ -5,13 +5,13 @@ import (
 	"reflect"
 	"slices"
 	"testing"
-	"time"
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/outbox/event"
 	"outbox-relay/recovery"
+	"outbox-relay/relay/internal/restore"
 	"outbox-relay/sink"
 	"outbox-relay/sink/window"
 )
@@ -93,19 +93,19 @@ func TestJudgeUnmatched(t *testing.T) {
 }
 
 func TestLineage(t *testing.T) {
-	same := lineage{origin: ours, timeline: 2, claimed: record.Checkpoint{Timeline: 2, Phase: record.Streaming}}
+	same := lineage{Database: restore.Database{Origin: ours, Timeline: 2, Checkpoint: record.Checkpoint{Timeline: 2, Phase: record.Streaming}}}
 	for name, c := range map[string]struct {
 		change                       func(*lineage)
 		message                      window.Message
 		isOther, isTwin, isPublisher bool
 	}{
 		"a commit that our slot lacks": {func(*lineage) {}, fromSlot, true, true, false},
-		"after a restart":              {func(l *lineage) { l.restartedAt = time.Unix(1, 0) }, fromSlot, false, true, false},
-		"after a failover":             {func(l *lineage) { l.timeline = 3 }, fromSlot, false, true, false},
-		"with a new slot":              {func(l *lineage) { l.claimed.Phase = record.Creating }, fromSlot, false, true, false},
+		"after a restart":              {func(l *lineage) { l.HasRestarted = true }, fromSlot, false, true, false},
+		"after a failover":             {func(l *lineage) { l.Timeline = 3 }, fromSlot, false, true, false},
+		"with a new slot":              {func(l *lineage) { l.Checkpoint.Phase = record.Creating }, fromSlot, false, true, false},
 		"with missed events":           {func(l *lineage) { l.hasMissed = true }, fromSlot, false, true, false},
-		"another origin":               {func(l *lineage) { l.origin = "new" }, fromTable, true, false, true},
-		"a later timeline":             {func(l *lineage) { l.timeline = 1 }, fromTable, false, false, true},
+		"another origin":               {func(l *lineage) { l.Origin = "new" }, fromTable, true, false, true},
+		"a later timeline":             {func(l *lineage) { l.Timeline = 1 }, fromTable, false, false, true},
 		"a stray message":              {func(*lineage) {}, stray, false, false, true},
 	} {
 		l := same

@@ -2,6 +2,7 @@ package startup
 
 import (
 	"context"
+	"fmt"
 	"slices"
 
 	"outbox-relay/checkpoint"
@@ -118,7 +119,7 @@ func (r rowRecorder) compareWithRows(ctx context.Context, messages []window.Mess
 	}
 	rows, err := readRowEvidence(ctx, r.conns.DB, ids, r.origin)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("find out which pending rows are in the stream: %w", err)
 	}
 	verdicts := judgeByRows(messages, rows, r.origin)
 	for i, verdict := range verdicts {

@@ -102,6 +102,9 @@ func recordFacts(ctx context.Context, e *endpoints.Conns) error {
 	if err := facts.NoteStart(ctx, start); err != nil {
 		return err
 	}
+	if err := facts.NoteAdopted(ctx, provenance.Adopted{}); err != nil {
+		return err
+	}
 	if start.LeftOut {
 		if err := facts.MeasureLeftOutRows(ctx, start.Usable); err != nil {
 			return err

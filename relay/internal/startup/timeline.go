@@ -31,6 +31,20 @@ func findSwitchPoint(server replication.System, timeline int32) (pglogrepl.LSN, 
 			"and run `outbox-relay adopt --stream-end`, which loses no event and can repeat the last ones", server.Timeline)}
 }
 
+// listForks returns the LSN at which the server has left each timeline of its history. It returns nil if the server withholds the history.
+func listForks(server replication.System) map[int32]pglogrepl.LSN {
+	forks := map[int32]pglogrepl.LSN{}
+	for timeline := int32(1); timeline < server.Timeline; timeline++ {
+		fork, err := server.Left(timeline)
+		if err == nil {
+			forks[timeline] = fork
+		} else if !errors.Is(err, replication.ErrNotAncestor) {
+			return nil
+		}
+	}
+	return forks
+}
+
 // markUndone marks the messages whose transactions a failover has undone: they committed on an earlier timeline, after
 // the place where this server has left it. A sequence gives their ids again, so these ids say nothing about rows.
 func markUndone(tail []window.Message, server replication.System, origin string) error {

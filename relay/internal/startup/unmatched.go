@@ -70,7 +70,7 @@ func judgeUnmatched(found window.Found, f unmatchedFacts) ([]window.Message, unm
 // reportUnmatched reports the messages that belong to no event, except those that recordUndone has reported. It returns whether
 // they count as foreign, so that gone messages can't be attributed to events any more.
 func (l lineage) reportUnmatched(e *endpoints.Conns, found window.Found, isFromTable bool) (isForeign bool) {
-	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), hasEvidenceOfRestore: l.hasEvidenceOfRestore(found.Unmatched),
+	messages, cause := judgeUnmatched(found, unmatchedFacts{hasFailedOver: l.hasFailedOver(), hasEvidenceOfRestore: l.MayHaveGoneBack(found.Unmatched),
 		isFromTable: isFromTable, deletesRows: e.DB.Table.Mode == outbox.Delete})
 	n := len(messages) + found.Lost
 	switch cause {
@@ -80,7 +80,7 @@ func (l lineage) reportUnmatched(e *endpoints.Conns, found window.Found, isFromT
 	case otherPublisher:
 		e.Report.ForeignMessages(n)
 	case lostTransactions:
-		if others := slices.DeleteFunc(slices.Clone(messages), l.hasOurOrigin); len(others) > 0 {
+		if others := slices.DeleteFunc(slices.Clone(messages), l.HasSent); len(others) > 0 {
 			e.Report.ForeignMessages(len(others))
 		}
 	}

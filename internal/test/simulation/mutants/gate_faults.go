@@ -18,8 +18,9 @@ const (
 )
 
 var (
-	wholeHistories = guard{"internal/test/simulation/whole", "TestHistories"}
-	stories        = guard{"relay/internal/pipeline", "TestStories"}
+	wholeHistories  = guard{"internal/test/simulation/whole", "TestHistories"}
+	stories         = guard{"relay/internal/pipeline", "TestStories"}
+	recorderStories = guard{"relay/internal/recording", "TestStories"}
 )
 
 func endToEnd(test string) guard { return guard{"internal/test/e2e", test} }
@@ -106,29 +107,41 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestNewMarkerPublishesNoRowAgain"),
 	},
 	{
-		fault{"recording: the slot is confirmed beyond the checkpoint", recording + "confirm.go", "r.wal.Confirm(safe)", "r.wal.Confirm(state.WALEnd)"},
-		wholeHistories,
+		fault{"recording: the slot is confirmed beyond the checkpoint", recording + "confirm.go", "r.slot.Confirm(safe)", "r.slot.Confirm(state.WALEnd)"},
+		recorderStories,
+	},
+	{
+		fault{"recording: the slot is confirmed after a change of the publication", recording + "confirm.go", "if r.publication.changed {", "if false {"},
+		recorderStories,
+	},
+	{
+		fault{"recording: a steady flow postpones confirmations for ever", recording + "confirmations.go", "next.began = c.pending[last].began", ""},
+		recorderStories,
+	},
+	{
+		fault{"adopt: a move continues in a stream that another outbox uses", "internal/adoption/decide.go", "\treturn f.Stream.InUse\n}", "\treturn nil\n}"},
+		guard{"internal/adoption", "TestPlans"},
 	},
 	{
 		fault{"recording: a changed publication goes unnoticed", recording + "confirm.go", "if state.Publication == r.publication.fingerprint {", "if true {"},
-		endToEnd("TestPublicationMadeAgainWhileRunning"),
+		recorderStories,
 	},
 	{
-		fault{"recording: the checkpoint's sequence stays behind its events", recording + "recorder.go", "Sequence: b.Sequence, ", ""},
-		endToEnd("TestWorkQueueConsumedThenKilled"),
+		fault{"recording: the checkpoint's sequence stays behind its events", recording + "round_decisions.go", "Sequence: b.Sequence, ", ""},
+		recorderStories,
 	},
 	{
-		fault{"recording: a stop is clean while a crashed relay's copies can land", recording + "recorder.go", " && r.tracker.Safe() >= r.earlierEnd", ""},
-		endToEnd("TestStopBeforeEarlierEventsIsNotClean"),
+		fault{"recording: a stop is clean while a crashed relay's copies can land", recording + "round_decisions.go", " && r.tracker.Safe() >= r.earlierEnd", ""},
+		recorderStories,
 	},
 	{
-		fault{"recording: outcomes are written before their rows are visible", recording + "recorder.go",
+		fault{"recording: outcomes are written before their rows are visible", recording + "round_decisions.go",
 			"r.tracker.Batch(limit, state.Snapshot.Visible)", "r.tracker.Batch(limit, func(uint32) bool { return true })"},
-		endToEnd("TestRowIsMarkedOnceItIsVisible"),
+		recorderStories,
 	},
 	{
-		fault{"recording: OUTBOX_CONFIRM_DELAY is ignored", recording + "confirm.go", "due: now.Add(c.delay)", "due: now"},
-		endToEnd("TestRowIsPendingAgainWhileBrokerForgets"),
+		fault{"recording: OUTBOX_CONFIRM_DELAY is ignored", recording + "confirmations.go", "due: now.Add(c.delay)", "due: now"},
+		recorderStories,
 	},
 	{
 		fault{"startup: with any, a backfill's ids change after a crash", startup + "mode.go",

@@ -8,14 +8,14 @@ var undoneFixes = []guardedFault{
 		guard{"internal/test/examples", "TestKeysOfInboxInGo"},
 	},
 	{
-		fault{"adopt: rows from the time of a move are left out silently", "relay/internal/startup/adopt_actions.go",
-			"case found && a.Facts.Outbox.Keep:", "case false:"},
+		fault{"adopt: rows from the time of a move are left out silently", "relay/internal/startup/adopt_left_out.go",
+			"case worst == restore.Lost && a.Facts.Outbox.Keep:", "case false:"},
 		guard{"internal/test/drills", "TestKeptRowsOfAMoveAreRepaired"},
 	},
 	{
-		fault{"startup: a restored dump is no evidence of undone events", "relay/internal/startup/undone.go",
-			"if !l.hasEvidenceOfRestore(messages) {", "if !l.hasFailedOver() {"},
-		guard{"internal/test/drills", "TestDumpUndoesEvents"},
+		fault{"restore: a restored dump is no evidence of undone events", "relay/internal/restore/evidence.go",
+			"return db.IsCopy || db.IsRestoreRecorded ||", "return db.IsRestoreRecorded ||"},
+		guard{"relay/internal/restore", "TestFindUndone"},
 	},
 	{
 		fault{"verify: after a move, a repair sends the rows from before the relay", "internal/store/provenance/rows.go",

@@ -1,0 +1,84 @@
+package adoption
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"outbox-relay/internal/base/quote"
+)
+
+// This file says how to keep new events from getting the ids of undone ones, since inboxes would drop those new events.
+
+// unknownID stands for a number that only the operator can find out. Postgres rejects a statement that still has it.
+const unknownID = "HIGHEST_ID"
+
+// MayLackHighestID reports whether consumers may have seen higher ids than the messages that the command could read.
+func (f Facts) MayLackHighestID() bool {
+	return f.hidesLaterMessages() || f.Stream.FirstGone != 0 || f.Stream.HasUnreadMessages
+}
+
+// addIDAdvice adds a statement for each sequence that one can raise safely, and a warning for each other counter.
+func (f Facts) addIDAdvice(plan Plan) Plan {
+	for _, counter := range f.Database.Counters {
+		switch reason := counter.explainMissingStatement(); {
+		case counter.Sequence.Name == "":
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The application gives the ids of table %s. If its counter was restored, too, "+
+				"raise that above all ids that consumers have seen BEFORE THE APPLICATION STARTS.", counter.Table))
+		case reason != "":
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The ids of table %s come from sequence %s. No setval is printed for it, because %s. "+
+				"If this database is from a backup, move that sequence past all ids that consumers have seen BEFORE THE APPLICATION STARTS.",
+				counter.Table, counter.Sequence.Name, reason))
+		default:
+			plan.Statements = append(plan.Statements, counter.formatSetval(f.MayLackHighestID()))
+		}
+	}
+	if len(plan.Statements) == 0 {
+		return plan
+	}
+	advice := "If NATS was restored, too, replace the number by the highest id that a consumer has seen, plus a margin."
+	if f.MayLackHighestID() {
+		advice = "Some messages are gone or weren't read, so replace " + unknownID + " by the highest id that a consumer has seen, plus a margin: " +
+			"docs/restoring.md#ids has the query."
+	}
+	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences give used ids again, "+
+		"and inboxes drop such events. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS. "+
+		"While nobody inserts, it can't lower a sequence. "+advice)
+	return plan
+}
+
+// explainMissingStatement returns why no safe statement can be computed for the counter's sequence. It is empty if one can.
+func (c Counter) explainMissingStatement() string {
+	switch s := c.Sequence; {
+	case !c.HasIntegerIDs, s.IsInExpression:
+		return "the ids are computed from its values"
+	case s.Increment < 0:
+		return "it counts down"
+	case s.Cycles:
+		return "it starts again when it reaches its maximum"
+	case s.Max < s.Increment || c.HighestID > s.Max-s.Increment:
+		return "the ids have reached its maximum"
+	}
+	return ""
+}
+
+// formatSetval returns a statement for the table's owner, which raises the sequence to at least the highest id, and never lowers it.
+func (c Counter) formatSetval(asksForID bool) string {
+	s := c.Sequence
+	var floors []string
+	if s.Cache > 1 {
+		// nextval may return a value that this session has reserved long ago, while other sessions have used higher ones.
+		floors = append(floors, "(SELECT last_value FROM "+s.Name+")")
+	}
+	floors = append(floors, strconv.FormatInt(c.HighestID, 10))
+	if asksForID {
+		floors = append(floors, unknownID)
+	}
+	name := quote.Literal(s.Name)
+	if s.Increment == 1 {
+		return fmt.Sprintf("SELECT setval(%[1]s, greatest(nextval(%[1]s), %[2]s));", name, strings.Join(floors, ", "))
+	}
+	// The sequence moves by whole steps, since the values between its steps may belong to another server.
+	return fmt.Sprintf("SELECT setval(%[1]s, n + (greatest(n, %[2]s) - n + %[3]d) / %[4]d * %[4]d) FROM nextval(%[1]s) AS n;",
+		name, strings.Join(floors, ", "), s.Increment-1, s.Increment)
+}

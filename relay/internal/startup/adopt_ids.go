@@ -1,0 +1,70 @@
+package startup
+
+import (
+	"context"
+	"regexp"
+	"strconv"
+
+	"outbox-relay/internal/adoption"
+	"outbox-relay/internal/inspect"
+	"outbox-relay/internal/store/provenance"
+	"outbox-relay/outbox"
+)
+
+// This file finds the tables whose ids come from a counter. After a restore, such a counter gives ids again that consumers have seen.
+
+// countedID matches an id that seems to come from a counter, such as 42 or evt_42. It matches no UUID or ULID.
+var countedID = regexp.MustCompile(`^\D*\d{1,19}$`)
+
+// idUsage describes the ids of some messages. Its maps are keyed by the table's name. The zero value is ready to use.
+type idUsage struct {
+	// highest has the highest id that is an integer.
+	highest map[string]int64
+	// isCounted is true if an id matches countedID.
+	isCounted map[string]bool
+}
+
+func (u *idUsage) add(tables outbox.Table, ids []string) {
+	if u.highest == nil {
+		u.highest = map[string]int64{}
+		u.isCounted = map[string]bool{}
+	}
+	for _, part := range tables.Parts(ids) {
+		name := part.Table.String()
+		for _, id := range part.IDs {
+			u.isCounted[name] = u.isCounted[name] || countedID.MatchString(id)
+			if n, err := strconv.ParseInt(id, 10, 64); err == nil {
+				u.highest[name] = max(u.highest[name], n)
+			}
+		}
+	}
+}
+
+func (a *Adoption) readCounters(ctx context.Context, used idUsage) (counters []adoption.Counter, _ error) {
+	for _, table := range a.conns.DB.Table.All() {
+		name := table.String()
+		sequence, err := inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
+		if err != nil && !skipUnreadableTable(a.conns, name, err) {
+			return nil, err
+		}
+		counter := adoption.Counter{Table: name, HasIntegerIDs: inspect.HasIntegerIDs(table), HighestID: max(used.highest[name], a.earlier.HighestIDs[name])}
+		if sequence != nil {
+			counter.Sequence = adoption.Sequence(*sequence)
+		}
+		if sequence != nil || counter.HasIntegerIDs || used.isCounted[name] {
+			counters = append(counters, counter)
+		}
+	}
+	return counters, nil
+}
+
+// noteAdopted records the facts for the advice on ids. The checkpoint is about to pass the messages that they come from.
+func (a *Adoption) noteAdopted(ctx context.Context) error {
+	f := a.Findings()
+	adopted := provenance.Adopted{HasRun: true, MayBeSetBack: f.Database.MayBeSetBack, HasUnreadMessages: f.MayLackHighestID(),
+		HighestIDs: map[string]int64{}}
+	for _, counter := range f.Database.Counters {
+		adopted.HighestIDs[counter.Table] = counter.HighestID
+	}
+	return a.note(ctx, func(r *provenance.Record, ctx context.Context) error { return r.NoteAdopted(ctx, adopted) })
+}
