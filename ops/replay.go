@@ -154,6 +154,10 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 		label += ", created before " + r.To.UTC().Format(time.RFC3339Nano)
 	}
 	fmt.Fprintf(a.Out, "%12s  %s\n", figure.Grouped(total), label)
+	if !r.To.IsZero() && a.Table.Mapping().Skew() > 0 {
+		printAdvice(a.Err, "The rows' times have no zone, and were read as UTC. If they are local times, this has chosen the wrong rows: "+
+			"set OUTBOX_TIME_ZONE for this command.")
+	}
 	if total == 0 {
 		return 0, nil
 	}

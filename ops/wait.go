@@ -13,6 +13,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/wait"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
@@ -131,8 +132,8 @@ func (w *waiter) tellWhy(ctx context.Context) error {
 			w.tellOnce("waiting: " + p.Fault().Error())
 		}
 	}
-	if slices.ContainsFunc(found, func(p problem.Problem) bool { return p.Kind.HoldsEvents() }) {
-		// The cause is printed above, so this time doesn't count as an unexplained standstill.
+	if slices.ContainsFunc(found, func(p problem.Problem) bool { return fault.IsAwaitPause(p.Remedy) }) {
+		// The relay pauses on purpose, so this time doesn't count as a standstill.
 		w.relay.Moved = time.Now()
 	}
 	w.tellOnce(w.admin.explainWaiting(w.relay))

@@ -100,5 +100,10 @@ const (
 
 // AwaitPause returns the remedy for a pause that ends at that time.
 func AwaitPause(end time.Time) string {
-	return "wait: this pause keeps events from repeating, and ends by itself at about " + end.UTC().Format(time.TimeOnly) + " UTC; a restart prolongs it"
+	return awaitPause + end.UTC().Format(time.TimeOnly) + " UTC; a restart prolongs it"
 }
+
+const awaitPause = "wait: this pause keeps events from repeating, and ends by itself at about "
+
+// IsAwaitPause reports whether a remedy comes from AwaitPause. Only its text is left once a problem has passed from the relay to a command.
+func IsAwaitPause(remedy string) bool { return strings.HasPrefix(remedy, awaitPause) }

@@ -6,6 +6,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"github.com/jackc/pgx/v5"
+
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/internal/test/testenv/pgserver"
 )
@@ -32,7 +34,11 @@ func (d *drill) liveUntilDisaster() {
 	if d.tossCoin() {
 		d.consume()
 	}
-	d.stopRelay()
+	if d.has("sudden") && d.has("restart", "restart-without-slot", "switchover") {
+		d.killRelayBeforeItsCheckpoint()
+	} else {
+		d.stopRelay()
+	}
 	restoreNATS()
 	if d.has("planned") {
 		restorePostgres = d.backUpPostgres()
@@ -43,10 +49,39 @@ func (d *drill) liveUntilDisaster() {
 	d.transcript.Reset()
 }
 
+// killRelayBeforeItsCheckpoint leaves messages after the checkpoint, as a relay does that is interrupted under load.
+func (d *drill) killRelayBeforeItsCheckpoint() {
+	holder, err := pgx.Connect(d.Context(), d.cluster.URL("postgres"))
+	d.must(err)
+	defer holder.Close(d.Context())
+	_, err = holder.Exec(d.Context(), `begin; select from outbox_relay_checkpoints for update`)
+	d.must(err)
+	last := d.readLastSequence()
+	last += uint64(len(d.write()))
+	testenv.Eventually(d, "the last message", func() bool { return d.readLastSequence() >= last })
+	d.awaitMirror()
+	if d.tossCoin() {
+		d.consume()
+	}
+	d.relay.Kill()
+	d.exec(`select pg_terminate_backend(pid, 5000) from pg_stat_activity where application_name like 'outbox-relay%'`)
+	d.awaitFreeSlot()
+}
+
+func (d *drill) readLastSequence() uint64 {
+	stream, err := d.js.Stream(d.Context(), "EVENTS")
+	d.must(err)
+	return stream.CachedInfo().State.LastSeq
+}
+
 // publish writes events, and waits until the stream and a mirror that still follows it have them.
 func (d *drill) publish() {
 	d.write()
 	d.require("wait")
+	d.awaitMirror()
+}
+
+func (d *drill) awaitMirror() {
 	testenv.Eventually(d, "the mirror to catch up", func() bool {
 		if !d.has("mirror", "lagging-mirror") {
 			return true
@@ -105,6 +140,10 @@ func (d *drill) backUpPostgres() (restore func()) {
 		return func() {}
 	case d.has("pg_upgrade"):
 		return d.upgrade
+	case d.has("restart", "restart-without-slot"):
+		return d.restartPostgres
+	case d.has("switchover"):
+		return d.switchOver
 	case d.has("point-in-time", "before-failover"):
 		load = d.copyFiles()
 	case d.has("disk-snapshot"):
@@ -124,6 +163,28 @@ func (d *drill) backUpPostgres() (restore func()) {
 func (d *drill) stopPostgres() { d.must(d.cluster.Stop(d.Context(), pgserver.Fast)) }
 
 func (d *drill) dropSlot() { d.exec(`select pg_drop_replication_slot('outbox_relay')`) }
+
+func (d *drill) restartPostgres() {
+	if d.has("sudden") && d.tossCoin() {
+		d.must(d.cluster.Kill())
+	} else {
+		d.stopPostgres()
+	}
+	d.usePostgres(d.cluster)
+	if d.has("restart-without-slot") {
+		d.dropSlot()
+	}
+}
+
+// switchOver promotes a standby that has all WAL. Half of the standbys lack the slot.
+func (d *drill) switchOver() {
+	d.stopPostgres()
+	d.usePostgres(testenv.CopyPostgres(d, d.cluster, "standby.signal", nil))
+	d.exec(`select pg_promote()`)
+	if d.tossCoin() {
+		d.dropSlot()
+	}
+}
 
 func (d *drill) upgrade() {
 	testenv.PostgresProgram(d, d.cluster, "pg_upgrade")

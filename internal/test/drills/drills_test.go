@@ -16,7 +16,8 @@ func TestMain(m *testing.M) { testenv.Main(m) }
 
 // usualDrills run in CI.
 const usualDrills = `disk-snapshot,serial,work-queue dump-other-cluster,nats-empty,keep,killed-adopt dump-same-cluster,serial
-	pg_upgrade,lagging-mirror,no-backfill before-failover,emit dump-other-cluster,keep,no-backfill,planned`
+	pg_upgrade,lagging-mirror,no-backfill before-failover,emit dump-other-cluster,keep,no-backfill,planned,local-time
+	switchover,work-queue,emit restart-without-slot,emit point-in-time,unreadable-table`
 
 // DRILLS is "pairs" for all pairs of values, or a list like usualDrills. DRILLS_SEED chooses these scenarios and their details.
 // DRILLS_RELEASE names a commit whose relay is to be drilled.

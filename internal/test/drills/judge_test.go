@@ -36,6 +36,10 @@ const (
 	lossReport   = "the stream has lost messages"
 	missedReport = "the stream can lack rows"
 	emitReport   = "no relay has read the calls of outbox_emit"
+
+	uncheckedEventsReport = "the last published events couldn't be checked"
+	uncheckedRowsReport   = "before the move couldn't be checked"
+	foreignReport         = "other clients have published"
 )
 
 func (d *drill) hasReported(words string) bool { return strings.Contains(d.reports, words) }
@@ -53,13 +57,7 @@ func (d *drill) judge(outcomes *tally) {
 	if len(faults) > 0 {
 		d.Errorf("events: %v", faults)
 	}
-	if d.hasReported(lossReport) && !d.hasLostMessages() || d.hasReported(undoneReport) && d.has("planned", "postgres-intact") {
-		d.Error("status reports a harm that hasn't happened")
-	}
-	isCleanMove := d.has("planned") && d.has("postgres-intact", "dump-other-cluster", "pg_upgrade") && !d.hasLostMessages()
-	if isCleanMove && (d.hasReported(missedReport) || !d.hasReported(allIsWell) && !d.hasReported(emitReport)) {
-		d.Error("status reports something after a clean move")
-	}
+	d.judgeReports(outcomes)
 	// The notice of other publishers ends after 32 events.
 	for judged := len(d.events); len(d.events) < judged+32; {
 		d.write()
@@ -73,11 +71,72 @@ func (d *drill) judge(outcomes *tally) {
 	}
 }
 
+// judgeReports is the opposite of judgeEvent: it fails the drill if status reports a harm that hasn't happened.
+func (d *drill) judgeReports(outcomes *tally) {
+	hasKeptTransactions := d.has("planned", "postgres-intact", "pg_upgrade", "restart", "restart-without-slot", "switchover")
+	// A relay that was killed just after its start or its last event can't show that it had stopped in order.
+	mayHaveMissedRows := d.has("sudden") || d.has("point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "restart-without-slot", "switchover")
+	for report, isFalse := range map[string]bool{
+		lossReport:    !d.hasLostMessages(),
+		undoneReport:  hasKeptTransactions,
+		missedReport:  !mayHaveMissedRows && !d.hasLostMessages() || d.has("restart", "postgres-intact"),
+		foreignReport: d.hasReported(undoneReport),
+	} {
+		if isFalse && d.hasReported(report) {
+			d.Errorf("status wrongly says %q", report)
+		}
+	}
+	for report, excuse := range map[string]string{uncheckedEventsReport: d.excuseUncheckedEvents(), uncheckedRowsReport: d.excuseUncheckedRows()} {
+		switch {
+		case !d.hasReported(report):
+		case excuse == "":
+			d.Errorf("status says %q, and limits.md doesn't name this case", report)
+		default:
+			outcomes.add("drills with the notice \"couldn't be checked\", " + excuse + ": limits.md#a-restore-or-move-cant-be-checked")
+		}
+	}
+	isClean := d.has("planned") && d.has("postgres-intact", "restart", "dump-other-cluster", "pg_upgrade") && !d.hasLostMessages()
+	if isClean && !d.hasReported(allIsWell) && !d.hasReported(emitReport) && !d.hasReported(uncheckedRowsReport) {
+		d.Error("status reports something after a clean restart or move")
+	}
+}
+
+// excuseUncheckedEvents returns the case of limits.md that applies, or "".
+func (d *drill) excuseUncheckedEvents() string {
+	switch {
+	case d.has("planned", "any", "postgres-intact", "restart"):
+		return ""
+	case d.has("unreadable-table"):
+		return "since a table couldn't be read"
+	case d.has("work-queue"):
+		return "since the messages are consumed"
+	case d.has("emit", "delete", "rows") && d.has("restart-without-slot", "disk-snapshot"):
+		return "since an event needn't have a row"
+	}
+	return ""
+}
+
+// excuseUncheckedRows returns the case of limits.md that applies, or "".
+func (d *drill) excuseUncheckedRows() string {
+	hasNothingToCompare := d.has("any", "work-queue", "delete") || d.hasLostMessages()
+	switch {
+	case !d.has("dump-other-cluster", "pg_upgrade") || !d.has("keep", "no-backfill"):
+		return ""
+	case d.has("unreadable-table"):
+		return "since a table couldn't be read"
+	case d.has("local-time") && hasNothingToCompare:
+		return "since the rows' times have no zone"
+	}
+	return ""
+}
+
 func (d *drill) judgeEvent(e *event) (outcome string, isFine bool) {
 	isDelivered := e.id != ""
 	switch {
 	case isDelivered && slices.ContainsFunc(d.events, func(other *event) bool { return other != e && other.id == e.id }):
 		return "SHARES ITS ID with another event", false
+	case e.predatesRelay && isDelivered && d.has("local-time") && strings.Contains(d.transcript.String(), "$ verify --repair --all"):
+		return "older than the relay, and sent by verify --repair --all: limits.md#a-restore-or-move-cant-be-checked", true
 	case e.predatesRelay && isDelivered:
 		return "SENT, though it is older than the relay", false
 	case e.predatesRelay, e.isUndone && !isDelivered:
@@ -105,6 +164,8 @@ func (d *drill) judgeUndone(e *event) (outcome string, isFine bool) {
 		return "undone, and reported with its id", true
 	case d.hasReported(undoneReport) && d.has("work-queue"):
 		return "undone, and reported without its id, since its message is consumed", true
+	case d.hasReported(uncheckedEventsReport) && d.has("work-queue", "unreadable-table"):
+		return "undone, and reported as unchecked: limits.md#a-restore-or-move-cant-be-checked", true
 	}
 	return "UNDONE and unreported", false
 }

@@ -27,8 +27,18 @@ func (d *drill) followManual() {
 		d.env["OUTBOX_STREAM"] = "COPY"
 	}
 	d.require("migrate")
+	if d.has("unreadable-table") {
+		d.revokeTable()
+	}
 	d.followAdopt()
-	for _, statement := range setval.FindAllString(d.transcript.String(), -1) {
+	// The operator has lost the first output, so a second adopt must print the statements again.
+	first := setval.FindAllString(d.transcript.String(), -1)
+	output, _ := d.run("adopt", "--dry-run")
+	statements := setval.FindAllString(output, -1)
+	if len(first) > 0 && len(statements) == 0 {
+		d.Error("a second adopt prints no setval")
+	}
+	for _, statement := range statements {
 		d.raiseSequence(statement)
 	}
 	if d.has("nats-empty", "nats-backup") {
@@ -48,10 +58,17 @@ func (d *drill) followManual() {
 
 // startOrFollowRefusal allows the one refusal that the manual announces. Only a start can compare consumed messages with the slot.
 func (d *drill) startOrFollowRefusal() {
-	d.relay = testenv.StartBinary(d, d.binary, d.env)
+	d.relay = testenv.StartBinary(d, d.binary, d.chooseRole("run"))
 	testenv.Eventually(d, "the relay to stream or stop", func() bool { return strings.Contains(d.relay.Logs(), "msg=streaming") || !d.relay.Running() })
 	if d.relay.Running() {
+		d.grantTable()
 		d.require("wait")
+		return
+	}
+	if d.grantTableIfNeeded(d.relay.Logs()) {
+		d.transcript.WriteString(d.relay.Logs())
+		d.awaitFreeSlot()
+		d.startOrFollowRefusal()
 		return
 	}
 	if !d.has("work-queue") || !strings.Contains(d.relay.Logs(), "`outbox-relay adopt --stream-end`") {
@@ -75,6 +92,9 @@ func (d *drill) followAdopt(flags ...string) {
 			}
 		}
 		output, succeeded := d.run(args...)
+		if !succeeded && d.grantTableIfNeeded(output) {
+			continue
+		}
 		if succeeded != wouldSucceed {
 			d.Errorf("--dry-run has given another verdict than %s", args)
 		}
@@ -97,7 +117,7 @@ func (d *drill) followAdopt(flags ...string) {
 // killAtStep runs adopt, and kills it as soon as it announces that step. It returns false if the command has fewer steps.
 func (d *drill) killAtStep(step int, args []string) bool {
 	command := exec.CommandContext(d.Context(), d.binary, args...)
-	for name, value := range d.env {
+	for name, value := range d.chooseRole("adopt") {
 		command.Env = append(command.Env, name+"="+value)
 	}
 	output, err := command.StdoutPipe()
@@ -139,7 +159,7 @@ func (d *drill) readStatus() string {
 func (d *drill) repair() {
 	if d.has("any") && (d.hasLostMessages() || strings.Contains(d.reports, "outbox-relay replay")) {
 		for _, table := range d.tables {
-			d.run("replay", "--yes", "--table", table, "--from", d.installedAt.UTC().Format(time.RFC3339Nano))
+			d.replaySinceInstallation(table)
 		}
 	}
 	for _, command := range repairCommand.FindAllStringSubmatch(d.reports, -1) {
@@ -148,4 +168,15 @@ func (d *drill) repair() {
 	if repairCommand.MatchString(d.readStatus()) {
 		d.run("verify", "--repair", "--all", "--yes")
 	}
+}
+
+// replaySinceInstallation names the zone of the rows' times only if the command asks for it.
+func (d *drill) replaySinceInstallation(table string) {
+	args := []string{"replay", "--yes", "--table", table, "--from", d.installedAt.UTC().Format(time.RFC3339Nano)}
+	preview, _ := d.run(append(args, "--dry-run")...)
+	if strings.Contains(preview, "set OUTBOX_TIME_ZONE") {
+		d.env["OUTBOX_TIME_ZONE"] = d.zone
+		defer delete(d.env, "OUTBOX_TIME_ZONE")
+	}
+	d.run(args...)
 }

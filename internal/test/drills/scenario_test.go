@@ -11,25 +11,28 @@ import (
 
 // factors has the values that the drills cross. The first value of each factor is its default.
 var factors = [][]string{
-	{"postgres-intact", "point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "dump-other-cluster", "pg_upgrade"},
+	{"postgres-intact", "point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "dump-other-cluster", "pg_upgrade",
+		"restart", "restart-without-slot", "switchover"},
 	{"nats-intact", "nats-empty", "nats-backup", "mirror", "lagging-mirror"},
 	{"own", "any"},
 	{"inserts", "rows"},
 	{"mark", "keep", "delete"},
 	{"backfill", "no-backfill"},
 	{"limits", "work-queue"},
-	{"one-table", "several-tables"},
+	{"one-table", "several-tables", "unreadable-table"},
 	{"ulid", "serial"},
 	{"no-emit", "emit"},
 	{"uninterrupted", "killed-adopt"},
 	// In a planned drill, the application and the relay have stopped in order before Postgres is copied.
 	{"sudden", "planned"},
+	// With local-time, created_at is a timestamp without a zone, and some hours ahead of UTC or behind it.
+	{"timestamptz", "local-time"},
 }
 
 type pair [2]string
 
 // refusedPairs are the settings that the relay doesn't accept together.
-var refusedPairs = []pair{{"rows", "keep"}, {"keep", "several-tables"}}
+var refusedPairs = []pair{{"rows", "keep"}, {"keep", "several-tables"}, {"keep", "unreadable-table"}}
 
 // scenario has one value of each factor, in their order.
 type scenario []string

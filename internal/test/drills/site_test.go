@@ -26,6 +26,8 @@ type drill struct {
 	binary string
 	env    map[string]string
 	tables []string
+	// zone is that of the rows' times with local-time. The relay isn't told.
+	zone string
 
 	cluster *pgserver.Cluster
 	sql     *pgx.Conn
@@ -39,6 +41,9 @@ type drill struct {
 	installedAt time.Time
 	// inbox is connected to the consumer's database.
 	inbox *pgx.Conn
+	// hasOwnRole is true once the relay and adopt use the role "relay". isTableRevoked is true while that role can't read the last table.
+	hasOwnRole     bool
+	isTableRevoked bool
 	// transcript has the output of all commands and relays since the disaster.
 	transcript strings.Builder
 	// reports is what status has said before the operator repaired or accepted anything.
@@ -121,19 +126,28 @@ func (d *drill) install() {
 // createTables begins with the built-in table even for serial ids, since only that comes with outbox_emit.
 func (d *drill) createTables() {
 	d.tables = []string{"events"}
-	if d.has("several-tables") {
+	if d.has("several-tables", "unreadable-table") {
 		d.exec(`create schema tenant`)
 		d.tables = append(d.tables, "tenant.events")
 	}
 	d.env["OUTBOX_TABLE"] = strings.Join(d.tables, ",")
 	d.require("migrate")
-	if d.has("ulid") {
+	if d.has("ulid") && d.has("timestamptz") {
 		return
 	}
 	d.exec(`drop publication outbox_relay`)
+	id := "uuid primary key default gen_random_uuid()"
+	if d.has("serial") {
+		id = "bigserial primary key"
+	}
+	created := "set default now()"
+	if d.has("local-time") {
+		d.zone = []string{"Asia/Tokyo", "America/Denver"}[d.random.IntN(2)]
+		created = "type timestamp, alter created_at set default (now() at time zone '" + d.zone + "')"
+	}
 	for _, table := range d.tables {
-		d.exec(`drop trigger on_events_create on ` + table + `; alter table ` + table + ` drop id, add id bigserial primary key,
-			alter created_at set default now(), alter status set default 'pending'`)
+		d.exec(`drop trigger on_events_create on ` + table + `; alter table ` + table + ` drop id, add id ` + id + `,
+			alter created_at ` + created + `, alter status set default 'pending'`)
 	}
 	d.env["OUTBOX_COLUMN_ID"] = "id"
 	d.require("migrate")
@@ -160,7 +174,7 @@ func (d *drill) declareStream() {
 
 // run returns a command's output, and whether it has succeeded.
 func (d *drill) run(args ...string) (output string, succeeded bool) {
-	command := testenv.StartBinary(d, d.binary, d.env, args...)
+	command := testenv.StartBinary(d, d.binary, d.chooseRole(args[0]), args...)
 	code := command.Wait(patience)
 	fmt.Fprintf(&d.transcript, "$ %s\n%s", strings.Join(args, " "), command.Logs())
 	return command.Logs(), code == 0
@@ -174,8 +188,9 @@ func (d *drill) require(args ...string) {
 }
 
 func (d *drill) startRelay() {
-	d.relay = testenv.StartBinary(d, d.binary, d.env)
+	d.relay = testenv.StartBinary(d, d.binary, d.chooseRole("run"))
 	d.relay.WaitLog("msg=streaming")
+	d.grantTable()
 	d.require("wait")
 }
 
