@@ -155,7 +155,7 @@ func (a Admin) tellChosen(ctx context.Context, conn *pgx.Conn, r Replay) (total 
 	}
 	fmt.Fprintf(a.Out, "%12s  %s\n", figure.Grouped(total), label)
 	if !r.To.IsZero() && a.Table.Mapping().Skew() > 0 {
-		printAdvice(a.Err, "The rows' times have no zone, and were read as UTC. If they are local times, this has chosen the wrong rows: "+
+		printAdvice(a.Err, "The rows' times have no zone, and were read as UTC. If they are local times, the wrong rows are selected: "+
 			"set OUTBOX_TIME_ZONE for this command.")
 	}
 	if total == 0 {

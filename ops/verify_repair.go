@@ -91,7 +91,7 @@ func (a Admin) endRepair(ctx context.Context, last *verify.Result, v Verify) err
 	return a.printReport(&last.Report, v.JSON)
 }
 
-func isRepairable(g provenance.Gap) bool { return g.ClosedBy == provenance.Repair }
+func isRepairable(g provenance.Gap) bool { return g.Needs == provenance.Repair }
 
 // visitRepairs visits the subjects of the rows to replay.
 func (a Admin) visitRepairs(ctx context.Context, conn *pgx.Conn, result *verify.Result, visit func(rowread.SubjectSample) error) error {

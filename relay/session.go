@@ -181,7 +181,7 @@ var _ sinkport.Inspector = auditingListener{}
 func (s *session) newAuditor(from startup.Point, stream sink.StreamConfig, listener pipeline.Listener) *audit.Auditor {
 	config := audit.Config{Client: s.conns.Client, Report: s.report, UseFacts: s.recorder.UseFacts, Patterns: strings.Fields(stream.Subjects),
 		Facts: from.Facts, Checkpoint: from.Checkpoint, Found: from.Found, Resending: from.Resending, Handled: s.tracker.Safe,
-		MayHaveLostSequences: from.MayHaveLostSequences, Waited: from.InspectionTime}
+		MayReuseSequences: from.MayReuseSequences, Waited: from.InspectionTime}
 	if stream.Name == route.AnyStream {
 		config.RecentSubjects = listener.RecentSubjects
 	}

@@ -84,7 +84,7 @@ type Chain struct {
 	outage  outage         // since when nothing is stored, and why
 	// sharedSubject is Stream.SharedSubject as it was last read.
 	sharedSubject string
-	// expectsForeign is true from a message of another publisher on the relay's subjects, until the window no longer expects more.
+	// expectsForeign is set when another client publishes on the relay's subjects. It is cleared after 32 of our events in a row.
 	expectsForeign bool
 	isClustered    bool
 

@@ -20,9 +20,8 @@ import (
 // ownDescription marks a stream that a relay has created.
 const ownDescription = "events of a Postgres outbox, published by outbox-relay"
 
-// stream returns the configuration with which the relay creates its stream. A full stream refuses new messages, and the relay
-// waits. The other choice is to drop the oldest events, whether they were consumed or not. That is set even without a size limit,
-// since an operator may add one later.
+// stream returns the configuration with which the relay creates its stream. The discard policy is always "new": a full stream refuses
+// messages, and the relay waits. The policy "old" would drop unread events as soon as an operator adds a size limit.
 func (c StreamConfig) stream() jetstream.StreamConfig {
 	config := jetstream.StreamConfig{
 		Name:        c.Name,

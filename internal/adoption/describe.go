@@ -80,7 +80,7 @@ func (f Facts) describeUndone() string {
 	if count := f.Stream.Unchecked; count > 0 {
 		findings = append(findings, fmt.Sprintf("%d published messages couldn't be checked against this database", count))
 	}
-	return "record that " + strings.Join(findings, ", and that ") + ", and log the ids that remain: status reports that until you accept it"
+	return "record that " + strings.Join(findings, ", and that ") + ", and log their ids where those are known: status then reports this until you run verify --accept-gaps"
 }
 
 func (f Facts) describeLoss() string {

@@ -57,7 +57,8 @@ type Counter struct {
 	HighestID int64
 }
 
-// Sequence has the fields of inspect.IDSequence.
+// Sequence describes the Postgres sequence that generates a table's ids. It is converted from inspect.IDSequence, so the fields must
+// match.
 type Sequence struct {
 	Name           string
 	IsInExpression bool
@@ -111,10 +112,10 @@ type Stream struct {
 	FirstGone uint64
 	// Undone counts the messages after the checkpoint whose events the database seems to have lost, including consumed and expired ones.
 	Undone int
-	// Unchecked counts the messages after the checkpoint for which nothing shows whether the database has their events.
+	// Unchecked counts the messages after the checkpoint whose events couldn't be checked against the database.
 	Unchecked int
-	// HasUnreadMessages is true if an earlier adopt command has moved the checkpoint past messages that it couldn't read.
-	HasUnreadMessages bool
+	// HasUnknownIDs is true if an earlier adopt command has skipped messages that it couldn't read, so that their ids are unknown.
+	HasUnknownIDs bool
 	// HandOverCommand is the shell command with which an administrator of NATS gives the stream to this relay.
 	HandOverCommand string
 	// CreateCommand is the shell command that creates the stream. It is empty if the relay may create the stream itself.

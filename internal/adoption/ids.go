@@ -13,18 +13,19 @@ import (
 // unknownID stands for a number that only the operator can find out. Postgres rejects a statement that still has it.
 const unknownID = "HIGHEST_ID"
 
-// MayLackHighestID reports whether consumers may have seen higher ids than the messages that the command could read.
+// MayLackHighestID reports whether some published messages couldn't be read. Consumers may then have seen higher ids than adopt has found.
 func (f Facts) MayLackHighestID() bool {
-	return f.hidesLaterMessages() || f.Stream.FirstGone != 0 || f.Stream.HasUnreadMessages
+	return f.hidesLaterMessages() || f.Stream.FirstGone != 0 || f.Stream.HasUnknownIDs
 }
 
-// addIDAdvice adds a statement for each sequence that one can raise safely, and a warning for each other counter.
+// addIDAdvice adds advice for each table whose ids come from a counter. The advice is a setval statement where that is safe, and a warning
+// otherwise.
 func (f Facts) addIDAdvice(plan Plan) Plan {
 	for _, counter := range f.Database.Counters {
 		switch reason := counter.explainMissingStatement(); {
 		case counter.Sequence.Name == "":
-			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The application gives the ids of table %s. If its counter was restored, too, "+
-				"raise that above all ids that consumers have seen BEFORE THE APPLICATION STARTS.", counter.Table))
+			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The application generates the ids of table %s. If its counter was restored, too, "+
+				"raise that counter above all ids that consumers have seen BEFORE THE APPLICATION STARTS.", counter.Table))
 		case reason != "":
 			plan.Warnings = append(plan.Warnings, fmt.Sprintf("The ids of table %s come from sequence %s. No setval is printed for it, because %s. "+
 				"If this database is from a backup, move that sequence past all ids that consumers have seen BEFORE THE APPLICATION STARTS.",
@@ -36,14 +37,14 @@ func (f Facts) addIDAdvice(plan Plan) Plan {
 	if len(plan.Statements) == 0 {
 		return plan
 	}
-	advice := "If NATS was restored, too, replace the number by the highest id that a consumer has seen, plus a margin."
+	advice := "If NATS was restored, too, replace the highest id in the statement by the highest id that a consumer has seen, plus a margin."
 	if f.MayLackHighestID() {
 		advice = "Some messages are gone or weren't read, so replace " + unknownID + " by the highest id that a consumer has seen, plus a margin: " +
 			"docs/restoring.md#ids has the query."
 	}
-	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences give used ids again, "+
-		"and inboxes drop such events. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS. "+
-		"While nobody inserts, it can't lower a sequence. "+advice)
+	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences will reuse ids, "+
+		"and inboxes drop the new events with those ids. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS. "+
+		"It is safe as long as nobody inserts meanwhile. "+advice)
 	return plan
 }
 
@@ -62,7 +63,8 @@ func (c Counter) explainMissingStatement() string {
 	return ""
 }
 
-// formatSetval returns a statement for the table's owner, which raises the sequence to at least the highest id, and never lowers it.
+// formatSetval returns SQL that raises the sequence to at least the highest id, and never lowers it. If asksForID is true, the SQL has a
+// placeholder that the operator must fill in.
 func (c Counter) formatSetval(asksForID bool) string {
 	s := c.Sequence
 	var floors []string

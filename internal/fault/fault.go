@@ -105,5 +105,5 @@ func AwaitPause(end time.Time) string {
 
 const awaitPause = "wait: this pause keeps events from repeating, and ends by itself at about "
 
-// IsAwaitPause reports whether a remedy comes from AwaitPause. Only its text is left once a problem has passed from the relay to a command.
+// IsAwaitPause reports whether a remedy was made by AwaitPause. It compares the text, because commands get the relay's problems as JSON.
 func IsAwaitPause(remedy string) bool { return strings.HasPrefix(remedy, awaitPause) }

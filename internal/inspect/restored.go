@@ -64,12 +64,16 @@ type PendingSummary struct {
 	Newest pgtype.Timestamptz
 	// HasUndated is true if a row has no creation time.
 	HasUndated bool
-	// HasRowAfterPublished is null if there is nothing to compare.
+	// HasRowAfterPublished is true if a pending row is newer than the published row that it is compared with. It is null if there is no
+	// such published row.
 	HasRowAfterPublished pgtype.Bool
 }
 
-// SummarizePending reads the table's pending rows, except those with the published ids. It compares them with the rows of these ids:
-// with the newest of them if afterAll is true, and otherwise with the oldest. It compares integer ids, or else creation times.
+// SummarizePending reads the table's pending rows. The argument "published" lists the ids of recently published rows, which don't count as
+// pending.
+//
+// The summary says whether a pending row is newer than the oldest published one. If afterAll is true, it must be newer than the newest.
+// Rows are compared by their ids if those are integers, and otherwise by their creation times.
 func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, published []string, afterAll bool) (PendingSummary, error) {
 	m := t.Mapping()
 	created := `case when ` + mapping.IsTimeSet(m.Time("created_at"), false) + ` then ` + m.Time("created_at") + `::timestamptz end`

@@ -35,11 +35,10 @@ func AwaitWritable(ctx context.Context, conn *pgx.Conn, tables ...string) (isLoc
 	return false, nil
 }
 
-// TakeWriteLock returns PL/pgSQL statements that wait for the lock which a write takes on the table, whose name is quoted for SQL.
+// TakeWriteLock returns PL/pgSQL that waits for the lock that a write to the table needs. The table's name must be quoted for SQL.
 //
-// Preparing a DELETE locks none of the table's partitions or indexes. Unlike LOCK TABLE, it needs no privilege.
-// If the lock's timeout fires just after the lock was granted, the prepared statement stays, since no rollback removes one.
-// So the next call removes it first.
+// The code gets that lock by preparing a DELETE. Unlike LOCK TABLE, that needs no privilege, and it locks no partition or index. A lock
+// timeout can leave the prepared statement behind, so the code first deallocates any old one.
 func TakeWriteLock(table string) string {
 	return `if exists (select from pg_catalog.pg_prepared_statements where name = 'outbox_relay_awaits_lock') then
 			deallocate outbox_relay_awaits_lock;

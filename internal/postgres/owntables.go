@@ -108,6 +108,7 @@ func PublishedOutboxes(publication string) string {
         order by membership.oid`
 }
 
-// AddedColumns has the usual names of the columns that migrate adds to an outbox that lacks them, unless that outbox is used as it is.
+// AddedColumns lists the columns that migrate adds to an outbox table, by their default names. With OUTBOX_TABLE_LAYOUT=as-is, it adds
+// none.
 var AddedColumns = []string{"version", "status", "published_at", "failed_at", "failed_reasons", "failed_attempts", "retried_at", "retried_attempts",
 	"created_at", "aggregate_id", "headers"}

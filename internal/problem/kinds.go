@@ -199,8 +199,8 @@ var (
 		Remedy: "if that is maintenance, such as an index build or a migration, let it finish: the relay then continues by itself, " +
 			"and a restart doesn't help. If nobody expects this lock, look up its holder in pg_stat_activity"})
 	RestoreUnchecked = declare(Kind{Name: "restore_unchecked", Effect: Notice,
-		Message: "Postgres was restarted, promoted or moved, and some events couldn't be checked", Ended: "the unchecked events are accepted",
-		Remedy: "nothing is wrong if Postgres was only restarted, or switched over in order. If it was restored from a backup, or a standby that " +
+		Message: "it couldn't be checked whether a restart, failover or move of Postgres has lost events", Ended: "the unchecked events are accepted",
+		Remedy: "nothing is wrong if Postgres was only restarted, or had a planned switchover. If it was restored from a backup, or a standby that " +
 			"was behind took over, compare the consumers' last events with the database: see docs/restoring.md#what-couldnt-be-checked. " +
 			"In both cases, then run " + fault.AcceptGaps})
 	SweepLate = declare(Kind{Name: "sweep_late", Effect: Notice,
@@ -285,7 +285,7 @@ var (
 		Message: "a consumer makes no progress while messages wait", Ended: "no more consumers without progress",
 		Remedy: "start its service; if that fails at this message, fix it, or have it save the message as a dead letter"})
 	ConsumerOverrun = declare(Kind{Name: "consumer_overrun", Effect: Notice,
-		Message: "a limit of the stream is removing messages, and a consumer still needs the oldest", Ended: "no more consumers that lose messages to a limit",
+		Message: "a limit of the stream is removing messages, and a consumer still needs the oldest", Ended: "no consumer is losing messages to a limit any more",
 		Remedy: "start its service, or let it catch up"})
 	ConsumerMissing = declare(Kind{Name: "consumer_missing", Effect: Notice,
 		Message: "NATS lists a consumer as missing", Ended: "NATS lists no more consumers as missing",

@@ -30,7 +30,8 @@ type Consumer struct {
 	// Missing says that the server lists the consumer without its state, because its servers are down. It has no figures.
 	Missing bool   `json:"missing"`
 	Stuck   *Stuck `json:"stuck"` // null if it isn't, or if nobody has asked: see Stream.FindStuck
-	// Overrun is nil unless the caller of Consumers has set it: see Stream.FindOverrun.
+	// Overrun is set if a limit of the stream is removing messages that the consumer needs. The caller of Consumers fills it in, with
+	// Stream.FindOverrun.
 	Overrun *Overrun `json:"-"`
 	// IsUnmatched says that its filters match none of the outbox's subjects. The caller of Consumers sets it.
 	IsUnmatched bool `json:"-"`

@@ -10,7 +10,7 @@ import (
 // Limit names a setting by which a stream removes messages, whether or not consumers have handled them.
 type Limit int
 
-// These are the limits. NoLimit is for a stream that removes nothing at present.
+// NoLimit means that no limit is removing messages at present. The others stand for max_age, max_bytes, max_msgs and max_msgs_per_subject.
 const (
 	NoLimit Limit = iota
 	AgeLimit
@@ -26,11 +26,12 @@ type Overrun struct {
 	Sequence uint64
 }
 
-// recentTime is how young a message and a consumer's last activity must be to show that the consumer keeps up.
+// recentTime is a limit for two ages: that of a consumer's oldest waiting message, and that of its last activity. If both are lower, the
+// consumer keeps up.
 const recentTime = 5 * time.Second
 
-// FindOverrun returns nil unless the consumer is about to lose messages to a limit, or has lost some. info must have been read before
-// the consumer. It asks NATS only if their figures suggest an overrun.
+// FindOverrun reports whether a limit of the stream is removing messages that the consumer needs. It returns nil if not. Read info before
+// the consumer's state. The function sends requests to NATS only if those two suggest a problem.
 func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c Consumer) (*Overrun, error) {
 	limit := findRemovingLimit(info)
 	if limit == NoLimit || c.Missing || c.backlog() == 0 {
@@ -71,7 +72,7 @@ func findRemovingLimit(info jetstream.StreamInfo) Limit {
 		if config.Discard == jetstream.DiscardOld {
 			return limit > 0 && used >= uint64(limit-limit/10)
 		}
-		// Such a stream removes messages only when somebody lowers its limit, and is full afterwards.
+		// A stream with the discard policy "new" removes messages only if somebody lowers its limit. It is full afterwards.
 		return limit > 0 && hasRemoved && used+2*perMessage > uint64(limit)
 	}
 	switch {
@@ -98,8 +99,8 @@ func isAmongOldest(sequence uint64, state jetstream.StreamState) bool {
 	return sequence <= state.FirstSeq+(state.LastSeq-state.FirstSeq)/10
 }
 
-// hasLostUndelivered reports whether more sequences follow the consumer's position than messages wait for it. With a filter, that
-// proves nothing, so it is false.
+// hasLostUndelivered reports whether the stream has removed messages that the consumer never got. That shows as fewer pending messages
+// than there are sequences after the consumer's position. A filter has the same effect, so the result is false for a consumer with one.
 func (c Consumer) hasLostUndelivered(info jetstream.StreamInfo) bool {
 	return c.Filters()[0] == AnySubject && info.State.LastSeq > c.info.Delivered.Stream+c.Pending
 }

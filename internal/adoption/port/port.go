@@ -1,5 +1,8 @@
-// Package port lets package ops run the adopt command. The work is done inside package relay, whose exported API must not grow.
-// So ops calls relay.Override, and passes its Command in the context.
+// Package port connects the adopt command in package ops with its implementation in package relay, without adding to the exported API of
+// relay.
+//
+// relay.Override is an exported function that already creates an Adoption. Package ops calls that function with a callback in the context,
+// and the callback receives the Adoption.
 package port
 
 import (

@@ -90,9 +90,10 @@ func (s Slot) belongsToRelay(relays []provenance.Relay, assumeRelay bool) bool {
 	return assumeRelay
 }
 
-// listAffectedPublications returns the publications that include the relay's tables without listing them. It also returns those that
-// include an outbox or one of its partitions, if migrate has yet to add a column to that outbox. The view pg_publication_tables isn't used,
-// since it can lock each table.
+// listAffectedPublications returns the other publications whose subscribers migrate can break. There are two kinds. Those for all tables
+// or a whole schema get the relay's new tables. Those with an outbox or one of its partitions get any column that migrate adds.
+//
+// The view pg_publication_tables isn't used, since it can lock each table.
 func listAffectedPublications(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) ([]string, error) {
 	var schemas, managed, columns []string
 	for _, t := range tables {

@@ -86,7 +86,8 @@ func (a ConsumerAhead) Describe(usesAnyStream bool) *fault.Error {
 		Remedy: remedy + ". If it doesn't need these messages, run `outbox-relay verify --accept-gaps`"}
 }
 
-// NoteConsumersAhead adds records, and returns those that are new.
+// NoteConsumersAhead stores these consumers, whose positions are beyond the end of their streams. It returns the ones that weren't stored
+// yet.
 func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead) (added []ConsumerAhead, _ error) {
 	err := r.changeGaps(ctx, func(present *Record, at time.Time) (*Facts, error) {
 		all := present.addConsumersAhead(found, at)
@@ -96,8 +97,8 @@ func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead)
 	return added, err
 }
 
-// addConsumersAhead returns all records, with the new ones last. All open records of one consumer get the lowest RestartAt, so that
-// any of their remedies suffices.
+// addConsumersAhead returns the stored findings, followed by the new ones. If a consumer has several open findings, they all advise the
+// same, earliest sequence to restart from.
 func (f *Facts) addConsumersAhead(found []ConsumerAhead, at time.Time) []ConsumerAhead {
 	all := slices.Clone(f.ConsumersAhead)
 	for _, next := range found {

@@ -1,8 +1,9 @@
-// Package provenance records what the relay was responsible for, when that is known: for each table when the relay took it over and
-// under which names, and for the stream which messages were lost. verify reads the facts, so that it needn't infer them.
+// Package provenance stores the relay's history in the checkpoint: since when it has published each table, under which names, and which
+// messages were lost. The command verify reads this history instead of guessing it.
 //
-// facts.go has the values, store.go keeps them in the checkpoint's row, and rows.go places a row among them.
-// gaps.go lists the findings that are open, and gaps_write.go records and closes them. leftout.go records which pending rows the relay has left out on purpose.
+// facts.go defines the values, and store.go reads and writes them. rows.go decides whether a row is older or newer than a recorded moment.
+// gaps.go lists the open gaps, and gaps_write.go records and closes them. leftout.go records which pending rows the relay has skipped on
+// purpose.
 package provenance
 
 import (
@@ -49,7 +50,7 @@ type Facts struct {
 	Standstill Standstill `json:"standstill,omitzero"`
 	// Accepted is when an operator last accepted all gaps in the stream; zero: none has.
 	Accepted Moment `json:"accepted,omitzero"`
-	// LastReplay is the zero value unless a repair has set Accepted.
+	// LastReplay is set by `verify --repair --all` on a work queue or interest stream. Otherwise it is zero.
 	LastReplay LastReplay `json:"last_replay,omitzero"`
 	// Missed is when an operator last let the relay continue without rows that its slot has missed; zero: none has.
 	Missed time.Time `json:"missed,omitzero"`
@@ -64,9 +65,9 @@ type Facts struct {
 	Takeover *string `json:"takeover,omitempty"`
 	// Adopted is set by the adopt command, and cleared by the relay's next start.
 	Adopted *Adopted `json:"adopted,omitempty"`
-	// RestoreExplains is the stream's last sequence at the time when undone or unchecked events were last recorded. Such messages
-	// set the checkpoint's flag Foreign, although no other publisher has sent them.
-	RestoreExplains uint64 `json:"restore_explains,omitempty"`
+	// UndoneUntil is the stream's last sequence at the time when undone or unchecked events were last found. Their messages look like
+	// another publisher's, so status uses this value to suppress that warning.
+	UndoneUntil uint64 `json:"undone_until,omitempty"`
 	// Repaired is when a repair last left no event missing; zero: none has.
 	Repaired time.Time `json:"repaired,omitzero"`
 	// Streams have acknowledged events with OUTBOX_STREAM_MODE=any, the latest last.

@@ -11,49 +11,51 @@ import (
 // GapKind says what has happened to the events of a gap.
 type GapKind string
 
-// These kinds each have a key of their own in the facts. incidents.go has the others.
+// Each of these kinds is stored under its own JSON key. The kinds in incidents.go share the key "incidents".
 const (
-	// LostMessages is for messages that an operator has given up with `adopt --stream-lost`.
+	// LostMessages means that the stream has lost messages, and that an operator has confirmed this with `adopt --stream-lost`.
 	LostMessages GapKind = "lost_messages"
-	// MissingMessages is for a Hole.
+	// MissingMessages means that the relay has found acknowledged messages missing from the stream, as after a power cut.
 	MissingMessages GapKind = "missing_messages"
-	// MissedRows is for rows that the slot has missed, and that no start has published from the table.
+	// MissedRows means that the slot didn't deliver some rows, and that no backfill has published them.
 	MissedRows GapKind = "missed_rows"
-	// ReturnedTable is for the pending rows of a table that has come back, and got no backfill.
+	// ReturnedTable means that a table was added to OUTBOX_TABLE again, or became usable again, and its pending rows weren't published.
 	ReturnedTable GapKind = "returned_table"
-	// OldKeptRows is for rows that a start with OUTBOX_AFTER_PUBLISH=keep has left out, and that a later start has asked for.
+	// OldKeptRows means that OUTBOX_BACKFILL was turned on too late. With OUTBOX_AFTER_PUBLISH=keep, the relay can't find the rows that it
+	// skipped earlier.
 	OldKeptRows GapKind = "old_kept_rows"
-	// UnreadWAL is for a SlotGap.
+	// UnreadWAL means that the slot was replaced or advanced, so that events of outbox_emit in the skipped WAL are lost.
 	UnreadWAL GapKind = "unread_wal"
-	// TakenOutTable is for a table that OUTBOX_TABLE no longer names.
+	// TakenOutTable means that a table was removed from OUTBOX_TABLE, so that its pending rows aren't published.
 	TakenOutTable GapKind = "taken_out_table"
-	// SkippingConsumer is for a ConsumerAhead.
+	// SkippingConsumer means that a consumer's position is beyond the end of its stream, so it will skip new events.
 	SkippingConsumer GapKind = "skipping_consumer"
 )
 
-// Closer is an operator's action that ends the report of gaps. Each one also closes the gaps of those before it.
-type Closer int
+// Resolution is a way in which an operator closes gaps. The values are in order of strength: each also closes the gaps that the weaker
+// ones close.
+type Resolution int
 
 const (
-	// Repair is a `verify --repair` that has checked all rows, and has found no event missing.
-	Repair Closer = iota
-	// FullReplay is a `verify --repair` that has also sent the rows that it couldn't judge, to a stream that removes consumed messages.
+	// Repair is a run of `verify --repair` that has checked all rows, and has left no event missing.
+	Repair Resolution = iota
+	// FullReplay is a run of `verify --repair --all` on a work queue or interest stream. It sends every row again that may be missing.
 	FullReplay
-	// Acceptance is `verify --accept-gaps`.
+	// Acceptance is a run of `verify --accept-gaps`, with which the operator accepts the loss.
 	Acceptance
 )
 
 // Gap is a recorded finding that consumers may lack events, or may have wrong ones.
 type Gap struct {
 	Kind GapKind
-	// ClosedBy is the least that closes the gap.
-	ClosedBy Closer
-	// First and Last are the sequences of its messages. They are 0 if the gap has none.
+	// Needs is the weakest resolution that closes the gap.
+	Needs Resolution
+	// First and Last are the stream sequences of the affected messages. They are 0 if the gap isn't about particular messages.
 	First, Last uint64
 	// At is when the gap was recorded or last extended, by Postgres's clock.
 	At time.Time
 
-	// The kind decides which of these has the evidence. Table is quoted for SQL.
+	// The following fields have the details. Only the one that fits the kind is set. Table is quoted for SQL.
 	Table    string
 	Hole     Hole
 	SlotGap  SlotGap
@@ -61,7 +63,7 @@ type Gap struct {
 	Incident Incident
 }
 
-// Gaps is a list of gaps.
+// Gaps is a list of gaps that can be filtered by kind.
 type Gaps []Gap
 
 // Of returns the gaps of these kinds.
@@ -79,45 +81,45 @@ func (f *Facts) OpenGaps() Gaps {
 
 func (f *Facts) listGaps() (gaps Gaps) {
 	for _, loss := range f.Losses {
-		gaps = append(gaps, Gap{Kind: LostMessages, ClosedBy: Repair, First: loss.First, Last: loss.Last, At: loss.At})
+		gaps = append(gaps, Gap{Kind: LostMessages, Needs: Repair, First: loss.First, Last: loss.Last, At: loss.At})
 	}
 	for _, hole := range f.Holes {
-		gaps = append(gaps, Gap{Kind: MissingMessages, ClosedBy: Repair, First: hole.First, Last: hole.Last, At: hole.At, Hole: hole})
+		gaps = append(gaps, Gap{Kind: MissingMessages, Needs: Repair, First: hole.First, Last: hole.Last, At: hole.At, Hole: hole})
 	}
-	gaps = append(gaps, Gap{Kind: MissedRows, ClosedBy: Repair, At: f.Missed})
+	gaps = append(gaps, Gap{Kind: MissedRows, Needs: Repair, At: f.Missed})
 	for _, name := range slices.Sorted(maps.Keys(f.Returns)) {
-		gaps = append(gaps, Gap{Kind: ReturnedTable, ClosedBy: FullReplay, At: f.Returns[name], Table: name})
+		gaps = append(gaps, Gap{Kind: ReturnedTable, Needs: FullReplay, At: f.Returns[name], Table: name})
 	}
 	if f.SlotGap != nil {
-		gaps = append(gaps, Gap{Kind: UnreadWAL, ClosedBy: Acceptance, At: f.SlotGap.To, SlotGap: *f.SlotGap})
+		gaps = append(gaps, Gap{Kind: UnreadWAL, Needs: Acceptance, At: f.SlotGap.To, SlotGap: *f.SlotGap})
 	}
 	for _, t := range f.Tables {
 		switch {
 		case !t.Keeps: // with keep, a pending row is no sign of an unpublished event
-			gaps = append(gaps, Gap{Kind: TakenOutTable, ClosedBy: Acceptance, At: t.TakenOut, Table: t.Name})
+			gaps = append(gaps, Gap{Kind: TakenOutTable, Needs: Acceptance, At: t.TakenOut, Table: t.Name})
 		case !t.Away && t.LeftOut && t.Backfills:
-			gaps = append(gaps, Gap{Kind: OldKeptRows, ClosedBy: FullReplay, At: t.Since.At, Table: t.Name})
+			gaps = append(gaps, Gap{Kind: OldKeptRows, Needs: FullReplay, At: t.Since.At, Table: t.Name})
 		}
 	}
 	for _, c := range f.ConsumersAhead {
-		gaps = append(gaps, Gap{Kind: SkippingConsumer, ClosedBy: Acceptance, First: c.First, Last: c.Last, At: c.At, Consumer: c})
+		gaps = append(gaps, Gap{Kind: SkippingConsumer, Needs: Acceptance, First: c.First, Last: c.Last, At: c.At, Consumer: c})
 	}
 	for _, kind := range slices.Sorted(maps.Keys(f.Incidents)) {
-		gaps = append(gaps, Gap{Kind: kind, ClosedBy: Acceptance, At: f.Incidents[kind].Last, Incident: f.Incidents[kind]})
+		gaps = append(gaps, Gap{Kind: kind, Needs: Acceptance, At: f.Incidents[kind].Last, Incident: f.Incidents[kind]})
 	}
 	return gaps
 }
 
-// findClosingTime returns the time up to which gaps like this one are closed.
+// findClosingTime returns when an operator last closed gaps of this kind. Only newer gaps are open.
 func (f *Facts) findClosingTime(g Gap) time.Time {
 	switch {
 	case g.isIncident():
 		return f.IncidentsAccepted
 	case g.Kind == SkippingConsumer:
 		return f.ConsumersAccepted
-	case g.ClosedBy == Repair:
+	case g.Needs == Repair:
 		return latest(f.Accepted.At, f.Repaired)
-	case g.ClosedBy == FullReplay:
+	case g.Needs == FullReplay:
 		return f.Accepted.At
 	}
 	return f.findLastAcceptance()
@@ -125,9 +127,9 @@ func (f *Facts) findClosingTime(g Gap) time.Time {
 
 func (g Gap) isIncident() bool { return !g.Incident.Last.IsZero() }
 
-// LastReplay records that a FullReplay has set Facts.Accepted, and not an Acceptance.
+// LastReplay tells a FullReplay from an Acceptance. Both write the same field, Facts.Accepted.
 type LastReplay struct {
-	// At is the time that it has put there, and AcceptedAt is that of the last Acceptance before it.
+	// At is the time that the FullReplay wrote to Facts.Accepted. AcceptedAt is the time of the last Acceptance before that.
 	At         time.Time `json:"at"`
 	AcceptedAt time.Time `json:"accepted_at,omitzero"`
 }
@@ -139,11 +141,11 @@ func (f *Facts) findLastAcceptance() time.Time {
 	return f.Accepted.At
 }
 
-// planClosing returns the facts to store, so that the action closes the gaps of f up to a moment. An Acceptance closes an incident only as
-// far as f has it, so one that the relay extends stays open.
-func (f *Facts) planClosing(action Closer, until Moment) Facts {
+// planClosing returns the facts that must be stored to close the gaps up to the given moment. An incident is closed only up to its last
+// known occurrence. If it happens again, it is open again.
+func (f *Facts) planClosing(action Resolution, until Moment) Facts {
 	for _, g := range f.OpenGaps() {
-		if g.ClosedBy <= action {
+		if g.Needs <= action {
 			until.At = latest(until.At, g.At) // the clock may have gone back
 		}
 	}
@@ -160,7 +162,7 @@ func (f *Facts) planClosing(action Closer, until Moment) Facts {
 	return changed
 }
 
-// hasUnseenGap reports whether closing the gaps up to a time would close one that the operator hasn't seen.
+// hasUnseenGap reports whether a gap is missing from seen, although it is old enough to be closed along with the others.
 func (f *Facts) hasUnseenGap(seen Gaps, until time.Time) bool {
 	return slices.ContainsFunc(f.OpenGaps(), func(g Gap) bool {
 		isSeen := slices.ContainsFunc(seen, func(s Gap) bool { return s.Kind == g.Kind && s.At.Equal(g.At) })
@@ -168,8 +170,9 @@ func (f *Facts) hasUnseenGap(seen Gaps, until time.Time) bool {
 	})
 }
 
-// dateNewGap returns the time under which to record a gap now. That is after each closing, even if the clock has gone back.
-func (f *Facts) dateNewGap(now time.Time) time.Time {
+// chooseGapTime returns the timestamp for a new gap. A gap counts as closed if it is older than the last repair or acceptance. So the
+// result is later than those, even if the server's clock was set back.
+func (f *Facts) chooseGapTime(now time.Time) time.Time {
 	return latest(now, latest(f.Accepted.At, f.Repaired, f.ConsumersAccepted, f.IncidentsAccepted).Add(time.Microsecond))
 }
 

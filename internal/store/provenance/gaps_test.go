@@ -35,7 +35,7 @@ func parseReleasedFacts(t *testing.T) *Facts {
 }
 
 // closeOn merges a closing into the facts, as the write does.
-func closeOn(t *testing.T, f *Facts, action Closer, at time.Time) {
+func closeOn(t *testing.T, f *Facts, action Resolution, at time.Time) {
 	changed, err := json.Marshal(f.planClosing(action, Moment{At: at}))
 	if err == nil {
 		err = json.Unmarshal(changed, f)
@@ -58,16 +58,16 @@ func TestOpenGaps(t *testing.T) {
 	const afterRepair = "returned_table unread_wal taken_out_table old_kept_rows skipping_consumer phantom_events"
 	const all = "lost_messages missing_messages missed_rows " + afterRepair
 	for name, c := range map[string]struct {
-		actions []Closer
+		actions []Resolution
 		want    string
 	}{
 		"nothing was done":             {want: all},
-		"a repair":                     {[]Closer{Repair}, afterRepair},
-		"a replay":                     {[]Closer{FullReplay}, afterReplay},
-		"two replays":                  {[]Closer{FullReplay, FullReplay}, afterReplay},
-		"an acceptance":                {[]Closer{Acceptance}, ""},
-		"an acceptance after a replay": {[]Closer{FullReplay, Acceptance}, ""},
-		"a replay after an acceptance": {[]Closer{Acceptance, FullReplay}, ""},
+		"a repair":                     {[]Resolution{Repair}, afterRepair},
+		"a replay":                     {[]Resolution{FullReplay}, afterReplay},
+		"two replays":                  {[]Resolution{FullReplay, FullReplay}, afterReplay},
+		"an acceptance":                {[]Resolution{Acceptance}, ""},
+		"an acceptance after a replay": {[]Resolution{FullReplay, Acceptance}, ""},
+		"a replay after an acceptance": {[]Resolution{Acceptance, FullReplay}, ""},
 	} {
 		f := parseReleasedFacts(t)
 		for i, action := range c.actions {
@@ -94,7 +94,7 @@ func TestAcceptanceOfAnOlderReleaseClosesGaps(t *testing.T) {
 func TestNewGapIsOpenAlthoughTheClockHasGoneBack(t *testing.T) {
 	f := parseReleasedFacts(t)
 	closeOn(t, f, Acceptance, day(9))
-	f.Missed = f.dateNewGap(day(3))
+	f.Missed = f.chooseGapTime(day(3))
 	if got := listKinds(f.OpenGaps()); got != "missed_rows" {
 		t.Errorf("these are open: %s", got)
 	}

@@ -9,22 +9,22 @@ import (
 	"outbox-relay/internal/postgres"
 )
 
-// gapStateSQL has the members of the facts that decide which gaps are open. It is valid wherever "facts" is a jsonb value.
+// gapStateSQL is an SQL expression that collects all JSON keys about gaps into one text. It needs a jsonb column named "facts".
 const gapStateSQL = `pg_catalog.jsonb_build_array(facts -> 'losses', facts -> 'holes', facts -> 'missed', facts -> 'returns', facts -> 'slot_gap',
 	facts -> 'consumers_ahead', facts -> 'incidents', facts -> 'accepted', facts -> 'repaired', facts -> 'incidents_accepted')::text`
 
-// changeGaps is the write that records or closes gaps. It reads the facts again, and stores the members that plan returns for them,
-// unless that is nil. plan also gets the time for a new gap.
+// changeGaps is the only function that records or closes gaps. It reads the facts, and calls plan with them and with the timestamp for a
+// new gap. plan returns the fields to update, or nil.
 //
-// The relay and an operator's command can do this at the same time. So the write takes effect only if no gap has changed since that
-// reading. Otherwise plan is called again.
+// The relay and an operator's command can call this at the same time. So the update takes effect only if nobody has changed the gaps in
+// between. Otherwise changeGaps starts again.
 func (r *Record) changeGaps(ctx context.Context, plan func(present *Record, at time.Time) (*Facts, error)) error {
 	for {
 		present, err := Read(ctx, r.conn, r.tables)
 		if err != nil {
 			return err
 		}
-		changed, err := plan(present, present.dateNewGap(present.Now.At))
+		changed, err := plan(present, present.chooseGapTime(present.Now.At))
 		if err != nil || changed == nil || !present.CanStore {
 			return err
 		}
@@ -39,7 +39,8 @@ func (r *Record) changeGaps(ctx context.Context, plan func(present *Record, at t
 	}
 }
 
-// checkWritable returns an error if an update has changed no row, although the gaps are still as in present.
+// checkWritable is called after an update of the checkpoint has changed no row. It returns nil if a concurrent write explains that.
+// Otherwise a trigger or policy has blocked the update, and it returns an error.
 func (r *Record) checkWritable(ctx context.Context, present *Record) error {
 	again, err := Read(ctx, r.conn, r.tables)
 	if err != nil || again.gapState != present.gapState {
@@ -48,8 +49,9 @@ func (r *Record) checkWritable(ctx context.Context, present *Record) error {
 	return &fault.Error{What: "an update of the checkpoint has changed no row", Remedy: "remove the trigger or policy on " + postgres.CheckpointsTable + " that prevents it"}
 }
 
-// CloseGaps records an operator's action, which has covered the stream and the tables up to a moment. It closes no gap that r lacks.
-func (r *Record) CloseGaps(ctx context.Context, action Closer, until Moment) error {
+// CloseGaps records that an operator has repaired or accepted the gaps up to a moment. It never closes a gap that was recorded after r was
+// read.
+func (r *Record) CloseGaps(ctx context.Context, action Resolution, until Moment) error {
 	if !r.CanStore {
 		return &fault.Error{What: "the checkpoint has no place for accepted gaps",
 			Remedy: "run `outbox-relay migrate` from this release, as the table's owner", Shell: "outbox-relay migrate"}

@@ -45,7 +45,8 @@ func (r *Record) NoteHole(ctx context.Context, found Hole) (added *Hole, _ error
 	return added, err
 }
 
-// addHole returns the open holes, with the new part of this one at their end. It returns nil if no part is new.
+// addHole adds a range of missing messages to the open ranges, and returns them all. It adds only the part that isn't recorded yet, and
+// returns nil if there is no such part.
 func (f *Facts) addHole(hole Hole) (holes []Hole) {
 	hole.First = max(hole.First, f.AcceptedSequence()+1)
 	for _, known := range f.OpenGaps().Of(MissingMessages) {

@@ -10,15 +10,17 @@ import (
 	"outbox-relay/internal/base/quote"
 )
 
-// These are the kinds of incidents: harms that only the relay sees, and only at the moment when they happen. The values are stored.
+// These are the kinds of incidents. An incident is a gap that only the running relay can see, at the moment when it happens. The strings
+// are stored in the checkpoint, so don't change them.
 const (
 	// ChangedRows is for rows that differ from their messages. Its examples are ids.
 	ChangedRows GapKind = "changed_rows"
 	// PhantomEvents is for messages whose transactions a failover or restore has lost. Its examples are ids.
 	PhantomEvents GapKind = "phantom_events"
-	// UncheckedEvents is for published events that a failover or restore may have undone, where nothing shows whether it has. Its examples are ids.
+	// UncheckedEvents means that the relay couldn't check whether the database still has some published events. The examples are event
+	// ids.
 	UncheckedEvents GapKind = "unchecked_events"
-	// UncheckedRows is for tables in which a move may have left rows unpublished, where nothing shows whether it has. Its examples are tables.
+	// UncheckedRows means that adopt couldn't check whether the old relay had published all rows. The examples are table names.
 	UncheckedRows GapKind = "unchecked_rows"
 	// UnrecordedSkips is for skipped events that outbox_relay_skipped has refused. Its examples are the reasons for skipping.
 	UnrecordedSkips GapKind = "unrecorded_skips"
@@ -55,7 +57,8 @@ func (i Incident) ListExamples() string {
 	return strings.Join(words, ", ")
 }
 
-// NoteIncident begins or extends the incident of a kind, and reports whether it has begun one. It can be repeated.
+// NoteIncident records that an incident of this kind has happened, with some examples. If one is open already, it adds the examples to
+// that one, and returns false. Calling it twice does no harm.
 func (r *Record) NoteIncident(ctx context.Context, kind GapKind, examples ...string) (isNew bool, _ error) {
 	err := r.changeGaps(ctx, func(present *Record, at time.Time) (*Facts, error) {
 		isNew = !present.OpenGaps().Has(kind)

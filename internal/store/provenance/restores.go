@@ -4,18 +4,18 @@ import "context"
 
 // Adopted keeps what the adopt command has found before it replaced the checkpoint, so that a second adopt gives the same advice.
 type Adopted struct {
-	// HasRun is false once a relay has started.
-	HasRun bool `json:"run,omitempty"`
-	// MayBeSetBack is true if the database may have lacked published events.
+	// AwaitsStart is true if adopt has run, and no relay has started since.
+	AwaitsStart bool `json:"awaits_start,omitempty"`
+	// MayBeSetBack is true if adopt has seen signs that the database was restored from a backup.
 	MayBeSetBack bool `json:"set_back,omitempty"`
 	// HighestIDs has the highest integer id among the messages, by the table's name.
 	HighestIDs map[string]int64 `json:"highest_ids,omitempty"`
-	// HasUnreadMessages is true if consumers may have seen higher ids, in messages that adopt couldn't read.
-	HasUnreadMessages bool `json:"unread,omitempty"`
+	// HasUnknownIDs is true if adopt couldn't read some messages. Those may have had higher ids than HighestIDs shows.
+	HasUnknownIDs bool `json:"unknown_ids,omitempty"`
 }
 
-// FindAdopted returns Facts.Adopted, or the zero value.
-func (f *Facts) FindAdopted() Adopted {
+// LastAdoption returns what adopt has stored since the relay's last start. That is the zero value if adopt hasn't run.
+func (f *Facts) LastAdoption() Adopted {
 	if f.Adopted == nil {
 		return Adopted{}
 	}
@@ -24,13 +24,13 @@ func (f *Facts) FindAdopted() Adopted {
 
 // NoteAdopted replaces Facts.Adopted. The zero value clears it.
 func (r *Record) NoteAdopted(ctx context.Context, adopted Adopted) error {
-	if !adopted.HasRun && !r.FindAdopted().HasRun {
+	if !adopted.AwaitsStart && !r.LastAdoption().AwaitsStart {
 		return nil
 	}
 	return r.store(ctx, Facts{Adopted: &adopted})
 }
 
-// NoteRestoreExplains sets Facts.RestoreExplains.
-func (r *Record) NoteRestoreExplains(ctx context.Context, lastSequence uint64) error {
-	return r.store(ctx, Facts{RestoreExplains: lastSequence})
+// NoteUndoneUntil stores the stream's last sequence at a time when undone or unchecked events were found.
+func (r *Record) NoteUndoneUntil(ctx context.Context, lastSequence uint64) error {
+	return r.store(ctx, Facts{UndoneUntil: lastSequence})
 }

@@ -71,7 +71,8 @@ func (c Clock) IsOldRewrittenRow(r Row, m Moment) bool {
 	return isXminVoid && c.CompareTime(r.Created, m) == Before
 }
 
-// CompareTime places one of a row's times. The result is Unknown if the row lacks that time, or if a wrong time zone could change the order.
+// CompareTime reports whether a row's timestamp is before or after the moment. The result is Unknown if the timestamp is 0, or if an
+// unknown time zone could change the answer.
 func (c Clock) CompareTime(micros int64, m Moment) Order {
 	at := m.At.UnixMicro()
 	earliest := micros - c.skew

@@ -24,13 +24,13 @@ type Record struct {
 	CanStore     bool      // migrate has added the column
 	HasPublished bool      // the relay has, by its checkpoint
 	StartedAt    time.Time // the relay's first run; zero if that is not recorded
-	// IsCopied is true if the last start had another database or checkpoint table in the same cluster. That is so after the restore of
-	// a dump, or in a copy of a template.
+	// IsCopied is true if the relay last ran in the same cluster, but with a different database or checkpoint table. That happens after a
+	// dump is restored, or a database is created from a template.
 	IsCopied bool
 
 	// leftOutXID is the record of NoteLeftOut, or 0 if there is none.
 	leftOutXID int64
-	// gapState is the value of gapStateSQL.
+	// gapState is the result of gapStateSQL when the facts were read. changeGaps uses it to detect a concurrent write.
 	gapState string
 	// presentOID is the OID of the database that was read.
 	presentOID uint32
@@ -66,8 +66,8 @@ func Read(ctx context.Context, conn *pgx.Conn, tables outbox.Table) (*Record, er
 	return r, nil
 }
 
-// store replaces the members that these facts have, and no others: the relay and an operator's command can write at the same time.
-// It does nothing before migrate has added the column.
+// store updates only the JSON keys whose fields are set in changed, because the relay and an operator's command can write at the same
+// time. It does nothing if migrate hasn't added the column "facts" yet.
 func (r *Record) store(ctx context.Context, changed Facts) error {
 	if !r.CanStore {
 		return nil

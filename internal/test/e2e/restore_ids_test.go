@@ -30,7 +30,7 @@ func TestPrintedSetvalIsSafeForEverySequence(t *testing.T) {
 		"used up":           {options: "maxvalue 3", column: plain, warning: "its maximum"},
 		"in an expression":  {column: "bigint default nextval('ids') * 1000 + 1", warning: "computed from its values"},
 		"text":              {column: "text default 'evt_' || nextval('ids')", warning: "computed from its values"},
-		"behind a function": {column: "text default next_id()", warning: "The application gives the ids"},
+		"behind a function": {column: "text default next_id()", warning: "The application generates the ids"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

@@ -16,7 +16,7 @@ import (
 
 // gapChecks and incidentChecks report the recorded gaps, until an operator closes them.
 var gapChecks = []*Check{
-	reportGaps(Check{Kind: problem.StreamGap}, gapDescribers{
+	newGapCheck(Check{Kind: problem.StreamGap}, gapDescribers{
 		provenance.LostMessages:    describeLostMessages,
 		provenance.MissingMessages: describeHole,
 		provenance.MissedRows:      describeMissedRows,
@@ -37,11 +37,11 @@ const (
 	writeAndAccept  = "write these events again if you need them, and then " + acceptGaps
 )
 
-// gapDescribers has the function that makes a finding from a gap of each kind.
+// gapDescribers maps each kind of gap to the function that describes it for status.
 type gapDescribers map[provenance.GapKind]func(provenance.Gap, facts.Settings) *fault.Error
 
-// reportGaps completes a check that needs nothing but the list of gaps.
-func reportGaps(c Check, describers gapDescribers) *Check {
+// newGapCheck returns a check that reports the open gaps of the kinds in describers. c supplies its name and its kind of problem.
+func newGapCheck(c Check, describers gapDescribers) *Check {
 	c.Scope = EachSurvey
 	c.needs = []string{"postgres.migrations"}
 	c.gaps = slices.Sorted(maps.Keys(describers))
@@ -60,7 +60,8 @@ func reportGaps(c Check, describers gapDescribers) *Check {
 
 func pickRecord(f *facts.Set) facts.Fact[*provenance.Record] { return f.Record }
 
-// adviseRepair returns the remedy for lost messages: one of the two arguments, or a replay where verify can't compare.
+// adviseRepair chooses the remedy for lost messages. It returns withoutRows if the relay deletes published rows. With
+// OUTBOX_STREAM_MODE=any it advises a replay, since verify doesn't work there. Otherwise it returns withRows.
 func adviseRepair(s facts.Settings, withRows, withoutRows string) string {
 	switch {
 	case s.Relay.Table.Mode == outbox.Delete:

@@ -9,14 +9,14 @@ import (
 )
 
 var incidentChecks = []*Check{
-	reportGaps(Check{Kind: problem.RowsDiffer}, gapDescribers{provenance.ChangedRows: describeChangedRows}),
-	reportGaps(Check{Kind: problem.PhantomEvents}, gapDescribers{provenance.PhantomEvents: describeUndoneEvents}),
-	reportGaps(Check{Kind: problem.RestoreUnchecked}, gapDescribers{
+	newGapCheck(Check{Kind: problem.RowsDiffer}, gapDescribers{provenance.ChangedRows: describeChangedRows}),
+	newGapCheck(Check{Kind: problem.PhantomEvents}, gapDescribers{provenance.PhantomEvents: describeUndoneEvents}),
+	newGapCheck(Check{Kind: problem.RestoreUnchecked}, gapDescribers{
 		provenance.UncheckedEvents: describeUncheckedEvents,
 		provenance.UncheckedRows:   describeUncheckedRows,
 	}),
-	reportGaps(Check{Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnrecordedSkips: describeUnrecordedSkips}),
-	reportGaps(Check{Name: "old_statuses", Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnknownStatuses: describeSkippedStatuses}),
+	newGapCheck(Check{Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnrecordedSkips: describeUnrecordedSkips}),
+	newGapCheck(Check{Name: "old_statuses", Kind: problem.SkipsUnrecorded}, gapDescribers{provenance.UnknownStatuses: describeSkippedStatuses}),
 }
 
 func describeChangedRows(gap provenance.Gap, s facts.Settings) *fault.Error {
@@ -32,12 +32,12 @@ func describeUndoneEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
 }
 
 func describeUncheckedEvents(gap provenance.Gap, _ facts.Settings) *fault.Error {
-	return &fault.Error{What: "Postgres was restarted, promoted or restored, and whether it still has the last published events couldn't be checked" +
+	return &fault.Error{What: "the last published events couldn't be checked against the database, after Postgres was restarted, promoted or restored" +
 		describeIncident(gap, "ids")}
 }
 
 func describeUncheckedRows(gap provenance.Gap, _ facts.Settings) *fault.Error {
-	return &fault.Error{What: "whether the old relay had published all rows before the move couldn't be checked" + describeIncident(gap, "tables"),
+	return &fault.Error{What: "the rows from before the move couldn't be checked: the old relay may not have published them all" + describeIncident(gap, "tables"),
 		Remedy: "nothing is wrong if the application wrote no row after `outbox-relay wait` had last succeeded. Otherwise publish the rows " +
 			"since then with " + fault.Replay + ". In both cases, then " + acceptGaps}
 }

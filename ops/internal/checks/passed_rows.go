@@ -13,7 +13,7 @@ import (
 	"outbox-relay/outbox"
 )
 
-// passedRowChecks find rows that the relay has passed without publishing them.
+// passedRowChecks find pending rows that are older than the checkpoint. The relay won't publish those by itself.
 var passedRowChecks = []*Check{
 	// The search waits for the relay to pass a mark.
 	{Kind: problem.RowsPassed, Scope: EachSurvey, needs: []string{"parked"}, judge: judgePassedRows,

@@ -19,7 +19,8 @@ var sharingChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
 	{Kind: problem.StreamShared, Scope: EachStatus, needs: []string{"nats.stream_subjects"}, judge: withOwnStream(judgeSharedSubject)},
 })
 
-// foreignFlagEvents is after how many events the relay clears the checkpoint's flag Foreign. See trustRun in package window.
+// foreignFlagEvents is the number of events after which the relay clears the checkpoint's flag Foreign. It equals trustRun in package
+// window.
 const foreignFlagEvents = 32
 
 func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
@@ -31,13 +32,13 @@ func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
 	if err != nil {
 		return report(), err
 	}
-	isFromRestore := record.RestoreExplains != 0 && progress.Checkpoint.Sequence <= record.RestoreExplains+foreignFlagEvents
+	isFromRestore := record.UndoneUntil != 0 && progress.Checkpoint.Sequence <= record.UndoneUntil+foreignFlagEvents
 	if isFromRestore && !record.HasRegularPublisher() {
 		return report(), nil
 	}
 	return report(&fault.Error{What: "other clients have published on the relay's subjects, or a restore has lost events that the stream has",
 		Remedy: "allow only the relay's user to publish there; or " + route.SetAny + ". After one stray message, this ends after 32 events; " +
-			"a publisher that came back is remembered until you stop it, and run `outbox-relay adopt --forget-publishers`"}), nil
+			"if the other client has published repeatedly, stop it, and then run `outbox-relay adopt --forget-publishers`"}), nil
 }
 
 func judgeOtherPublishers(p checkpoint.Progress, _ facts.Settings) Result {

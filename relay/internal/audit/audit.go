@@ -35,8 +35,9 @@ type Config struct {
 	Resending Resending
 	// Handled returns the LSN up to which every event has its outcome. It may be nil if Resending is zero.
 	Handled func() pglogrepl.LSN
-	// MayHaveLostSequences is true if the start can't rule out that the stream gives used sequences to other events.
-	MayHaveLostSequences bool
+	// MayReuseSequences is true if the stream may have lost its last messages, so that new events could get sequences that consumers have
+	// seen.
+	MayReuseSequences bool
 	// Waited is how long the start has waited for inspections. That counts towards the first budget.
 	Waited time.Duration
 }

@@ -42,12 +42,12 @@ func (a *Auditor) InspectOwnStream(ctx context.Context, stream sinkport.OwnStrea
 	return err
 }
 
-// canConsumersSkip reports whether a consumer could be beyond the end of the relay's own stream, at sequences that other events
-// will get. Otherwise it would skip only events that it already has, so a consumer that doesn't answer isn't worth waiting for.
+// canConsumersSkip reports whether new events might get sequences that a consumer has already seen, so that the consumer would miss them.
+// Only then is it worth waiting for a consumer that doesn't answer.
 func (a *Auditor) canConsumersSkip(stream sinkport.OwnStream) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return stream.HasOtherPublishers || a.refill.Until > 0 || a.config.MayHaveLostSequences && !a.hasInspected
+	return stream.HasOtherPublishers || a.refill.Until > 0 || a.config.MayReuseSequences && !a.hasInspected
 }
 
 // InspectEnd is the first half of InspectOwnStream, for a sender that is about to move past the last acknowledged message. All calls
@@ -110,7 +110,7 @@ var errPaused = errors.New("the last such request got no answer, and may have br
 type requestKind struct {
 	stream         string
 	listsConsumers bool
-	// isBrief keeps a request that had only briefSearchTime from pausing one that would wait longer.
+	// isBrief separates short searches from full ones. A short search that times out must not block a full one for silencePause.
 	isBrief bool
 }
 

@@ -21,8 +21,8 @@ type consumerSearch struct {
 	stream string
 	// resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
 	resendsUntil uint64
-	// isBrief is true if no consumer is expected to skip events. Such a search may compare no consumer at all, since NATS holds back
-	// the whole list while one consumer is silent.
+	// isBrief limits the search to briefSearchTime. If even one consumer doesn't answer in that time, the search checks none, because NATS
+	// sends the list of consumers only as a whole.
 	isBrief bool
 }
 
@@ -73,7 +73,7 @@ func (a *Auditor) compareConsumers(ctx context.Context, search consumerSearch, d
 	if err != nil && !errors.Is(err, jetstream.ErrStreamNotFound) && !isInterrupted {
 		reason := "events must not wait any longer"
 		if search.isBrief {
-			reason = "the relay doesn't wait, since the stream has lost nothing that a consumer could skip"
+			reason = "the relay doesn't wait, since there is no sign that a consumer could miss events"
 		}
 		a.config.Report.Log.Info("continuing without comparing the consumers with the stream's end", "stream", stream, "error", err, "reason", reason)
 	}

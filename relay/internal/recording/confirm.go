@@ -15,10 +15,10 @@ import (
 
 // publication is the state of the comparisons of the publication's fingerprint.
 type publication struct {
-	// fingerprint is the one that the session reads under. If the publication gets another, inserts may have been missed.
+	// fingerprint is the publication's fingerprint at the start of the session. If it changes, the slot may have skipped inserts.
 	fingerprint string
-	// compared is the time from which the pause until the next comparison counts.
-	compared time.Time
+	// pauseFrom is when the pause before the next comparison begins. The zero value makes a comparison due at once.
+	pauseFrom time.Time
 	// changed is true if the last comparison has found a difference.
 	changed bool
 	// comparedUpTo is the LSN that the checkpoint had at the last comparison.
@@ -28,13 +28,14 @@ type publication struct {
 // comparePause is the pause between two comparisons. It is below restPause, so that a comparison needs no round of its own.
 const comparePause = restPause - 2*gatherPause
 
-// isComparisonDue reports whether the next round compares the publication's fingerprint. That costs more than the rest of a round,
-// especially with many tables, so rounds in quick succession skip it. Only a round that compares confirms LSNs.
+// isComparisonDue reports whether the next round checks the publication's fingerprint. That check is expensive, especially with many
+// tables, so rounds in quick succession skip it. A round that skips it confirms no LSN.
 func (r *rounds) isComparisonDue(now time.Time) bool {
-	return now.Sub(r.publication.compared) >= comparePause || r.awaitsComparison(now)
+	return now.Sub(r.publication.pauseFrom) >= comparePause || r.awaitsComparison(now)
 }
 
-// awaitsComparison reports whether the checkpoint has reached a command's mark, and only a comparison is missing to confirm it.
+// awaitsComparison reports whether a command waits for an LSN that is recorded, but not yet confirmed. Only a comparison of the
+// publication is missing then.
 func (r *rounds) awaitsComparison(now time.Time) bool {
 	mark := pglogrepl.LSN(r.mark.Load())
 	return r.publication.comparedUpTo < mark && mark <= r.at.confirm && r.confirms.isDue(now)
@@ -49,14 +50,14 @@ func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	}
 	state, err := r.reader.readFullState(ctx)
 	if err == nil {
-		r.publication.changed, err = r.publicationChanged(ctx, state)
+		r.publication.changed, err = r.handlePublicationChange(ctx, state)
 	}
 	if err != nil {
 		return state, err
 	}
 	now := time.Now()
 	// A slow comparison, as with an unusable table, delays the next one, so that comparisons take at most a tenth of the time.
-	r.publication.compared = now.Add(9 * now.Sub(began))
+	r.publication.pauseFrom = now.Add(9 * now.Sub(began))
 	r.publication.comparedUpTo = r.at.confirm
 	if r.publication.changed { // outcomes are still recorded
 		return state, nil
@@ -68,14 +69,14 @@ func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	return state, err
 }
 
-// publicationChanged reports whether inserts may have been skipped, because the publication isn't the one that the session began
-// with. It then stops the session, since the next one publishes the skipped rows from the table. If no session could do that,
-// it returns an error instead.
-func (r *rounds) publicationChanged(ctx context.Context, state outbox.State) (bool, error) {
+// handlePublicationChange reports whether somebody has altered the publication, so that the slot may have skipped inserts. If so, it ends
+// the session, and the next session publishes the skipped rows from the table. If the settings don't allow that, it returns an error.
+func (r *rounds) handlePublicationChange(ctx context.Context, state outbox.State) (bool, error) {
 	if state.Publication == r.publication.fingerprint {
 		return false, nil
 	}
-	// migrate can add columns to the publication, which skips no insert. It stores the new fingerprint in the same transaction.
+	// migrate can add columns to the publication, which loses no insert. In that case, it has stored the new fingerprint in the
+	// checkpoint.
 	stored, err := r.reader.readStoredFingerprint(ctx)
 	if err != nil {
 		return false, err

@@ -32,15 +32,17 @@ type stateReader interface {
 	measureHeldWAL(context.Context) (int64, error)
 }
 
-// checkpointWriter writes a round's results. In its methods, run is the suffix of the events' ids, as in a replay, or empty.
+// checkpointWriter writes a round's results to Postgres. The parameter "run" identifies the current replay or sweep, and is empty if there
+// is none. The ids of its events end with it.
 type checkpointWriter interface {
 	// getBatchLimit returns how many outcomes the next statement may write.
 	getBatchLimit() int
-	// countNearbyRows returns how many of the first events one statement can write without touching too many partitions.
-	countNearbyRows(items []tracker.Item, run string) int
-	// writeNotes stores what must be in Postgres before the checkpoint passes these events, such as the records of skipped ones.
+	// limitByPartitions returns how many of the events, from the first on, one statement can write without touching too many partitions.
+	limitByPartitions(items []tracker.Item, run string) int
+	// writeNotes stores the records that must be in Postgres before the checkpoint covers these events. An example is the list of skipped
+	// events.
 	writeNotes(ctx context.Context, items []tracker.Item, run string) error
-	// writeOutcomes is documented at rowWriter.recordOutcomes.
+	// writeOutcomes advances the checkpoint, and marks the rows. It returns false if Postgres has refused a row, and nothing was written.
 	writeOutcomes(context.Context, checkpoint.Advance, []tracker.Item) (isWritten bool, err error)
 	clearForeignFlag(context.Context) error
 	markCleanStop(context.Context) error
@@ -48,13 +50,13 @@ type checkpointWriter interface {
 
 // roundObserver keeps the metrics and warnings up to date.
 type roundObserver interface {
-	// noteState gets the state that a round has read, before that round writes anything.
+	// noteState receives the database's state at the start of each round, before anything is written.
 	noteState(outbox.State)
-	// finishRound is called at the end of a round that hasn't failed. began is the checkpoint's position before that round.
-	finishRound(ctx context.Context, began event.Position, state outbox.State) error
+	// finishRound is called at the end of a successful round. The argument "from" is the checkpoint's position before that round.
+	finishRound(ctx context.Context, from event.Position, state outbox.State) error
 }
 
-// roundPorts implements these interfaces. Only the recorder's goroutine may use it.
+// roundPorts implements stateReader, checkpointWriter and roundObserver. Only the recorder's goroutine may use it.
 type roundPorts struct{ recorder *Recorder }
 
 func (p roundPorts) readState(ctx context.Context) (outbox.State, error) {
@@ -93,7 +95,7 @@ func (p roundPorts) measureHeldWAL(ctx context.Context) (int64, error) {
 
 func (p roundPorts) getBatchLimit() int { return cmp.Or(p.recorder.rows.refusals.limit, recordLimit) }
 
-func (p roundPorts) countNearbyRows(items []tracker.Item, run string) int {
+func (p roundPorts) limitByPartitions(items []tracker.Item, run string) int {
 	table := p.recorder.conn.db.Table
 	if !table.ByTime && !table.Several() {
 		return len(items)
@@ -146,10 +148,10 @@ func (p roundPorts) noteState(state outbox.State) {
 	r.watchStandbySlots(state)
 }
 
-func (p roundPorts) finishRound(ctx context.Context, began event.Position, state outbox.State) error {
+func (p roundPorts) finishRound(ctx context.Context, from event.Position, state outbox.State) error {
 	r := p.recorder
 	r.shared.walAge.Store(int64(r.slotStats.WALAge(state.WALEnd, r.tracker.Safe())))
-	r.marks.countNew(r.conn.db, began)
+	r.marks.countNew(r.conn.db, from)
 	r.reportChangedRows()
 	return r.incidents.write(ctx, r.conn.db)
 }

@@ -207,7 +207,7 @@ func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 // Hurry wakes the recorder, and shortens its pauses until all events that were read so far are recorded. Hurry doesn't wait for
 // that. Safe for concurrent use.
 func (r *Recorder) Hurry() {
-	r.rounds.awaitAllEvents()
+	r.rounds.hurry()
 	r.wake()
 }
 

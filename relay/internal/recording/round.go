@@ -18,10 +18,10 @@ import (
 )
 
 // rounds moves the checkpoint and the slot forward. One round confirms earlier LSNs to the slot, and then records the next finished
-// events. This file has the order of these steps, round_decisions.go their conditions, and ports.go their effects. The stories in
-// testdata run them without a server.
+// events. This file has the order of these steps. round_decisions.go decides when they are due, and ports.go runs their SQL. The tests in
+// testdata run rounds without a server.
 //
-// Only the recorder's goroutine may use it, except for the tracker and the atomic fields.
+// Only the recorder's goroutine may use this type, except for the tracker and the atomic fields.
 type rounds struct {
 	reader   stateReader
 	writer   checkpointWriter
@@ -53,7 +53,7 @@ type rounds struct {
 	// foreignUntil is the stream sequence that was passed to ForgetForeignAt, or 0. When the checkpoint reaches this sequence,
 	// a round clears the flag "the stream contains another publisher's messages".
 	foreignUntil atomic.Uint64
-	// awaitedEvents makes the pauses between rounds shorter until this many of the session's events are recorded.
+	// awaitedEvents is the number of events that somebody is waiting for. Rounds follow each other quickly until that many are recorded.
 	awaitedEvents atomic.Uint64
 	// mark is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The checkpoint advances to this LSN
 	// without the usual pauses.
@@ -80,7 +80,7 @@ type recordedAt struct {
 // inserts, and advancing the slot would lose those events. So the relay must first check that the publication is unchanged, in
 // a snapshot taken after the checkpoint's commit.
 func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
-	began := r.at.position
+	from := r.at.position
 	state, err := r.confirmRecorded(ctx)
 	if err != nil {
 		return false, err
@@ -93,7 +93,8 @@ func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// This must come after nextBatch. Otherwise the batch could pass a newer skipped event that isn't recorded yet.
+	// writeNotes records the events that the relay had to skip. Call it after nextBatch, so that it covers every skip that the batch's
+	// checkpoint will cover.
 	if err := r.writer.writeNotes(ctx, batch.Items, r.batch.Run); err != nil {
 		return false, err
 	}
@@ -110,10 +111,11 @@ func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
 	}
 	r.slot.ReportHandled(r.tracker.Safe())
 	r.shared.outcomesInvisible.Store(len(batch.Items) == 0 && r.tracker.Ended())
-	return hasMore, r.observer.finishRound(ctx, began, state)
+	return hasMore, r.observer.finishRound(ctx, from, state)
 }
 
-// isCheckpointDue reports whether this round writes the checkpoint. If nothing else calls for that, it asks whether the slot holds old WAL.
+// isCheckpointDue reports whether this round writes the checkpoint. It does if there is something to record. On an idle database it also
+// does if the slot holds much old WAL, since a write helps to release that WAL.
 func (r *rounds) isCheckpointDue(ctx context.Context, batch tracker.Batch, state outbox.State) (bool, error) {
 	now := time.Now()
 	oldestOpen := state.Snapshot.Oldest()
@@ -136,7 +138,7 @@ func (r *rounds) recordBatch(ctx context.Context, batch tracker.Batch, state out
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, batch.Safe), written: now}
-	// Under steady load, use the last known end of WAL. Leaving ownEnd at 0 would cause an extra round to find the exact value.
+	// Under steady load, don't spend an extra round on reading where this write's WAL ends. Use the end of WAL from before the write.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = state.WALEnd
 	}
@@ -168,7 +170,7 @@ func (r *rounds) forgetForeign(ctx context.Context, sequence uint64) error {
 func (r *rounds) runLastRound(ctx context.Context, isDrained bool) (isFlushed bool, _ error) {
 	if !r.publication.changed {
 		// Compare the publication now, instead of waiting until the next comparison is due.
-		r.publication.compared = time.Time{}
+		r.publication.pauseFrom = time.Time{}
 	}
 	if _, err := r.runRound(ctx); err != nil {
 		return false, err

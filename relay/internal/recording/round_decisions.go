@@ -42,16 +42,17 @@ func (r *rounds) findWork(now time.Time) work {
 	return noWork
 }
 
-// awaitAllEvents shortens the pauses between rounds until all events that were read so far are recorded. Safe for concurrent use.
-func (r *rounds) awaitAllEvents() {
+// hurry shortens the pauses between rounds, until all events that were read so far are recorded. It doesn't wait for that. Safe for
+// concurrent use.
+func (r *rounds) hurry() {
 	added, _ := r.tracker.Progress()
 	for awaited := r.awaitedEvents.Load(); awaited < added && !r.awaitedEvents.CompareAndSwap(awaited, added); {
 		awaited = r.awaitedEvents.Load()
 	}
 }
 
-// isMarkUnrecorded reports whether a command such as `outbox-relay wait` waits for the checkpoint, and the checkpoint can come closer
-// to that command's mark. The argument is the highest LSN that the checkpoint can advance to now.
+// isMarkUnrecorded reports whether to write the checkpoint for the sake of a waiting command, such as `outbox-relay wait`. That is true if
+// the checkpoint is still below the command's mark, and can advance. safe is the highest LSN that it can advance to.
 func (r *rounds) isMarkUnrecorded(safe pglogrepl.LSN) bool {
 	return r.at.confirm < pglogrepl.LSN(r.mark.Load()) && r.at.confirm < safe
 }
@@ -61,7 +62,7 @@ func (r *rounds) isMarkUnrecorded(safe pglogrepl.LSN) bool {
 func (r *rounds) nextBatch(state outbox.State) (batch tracker.Batch, hasMore bool) {
 	limit := r.writer.getBatchLimit()
 	batch = r.tracker.Batch(limit, state.Snapshot.Visible)
-	if near := r.writer.countNearbyRows(batch.Items, r.batch.Run); near < len(batch.Items) {
+	if near := r.writer.limitByPartitions(batch.Items, r.batch.Run); near < len(batch.Items) {
 		return r.tracker.Batch(near, state.Snapshot.Visible), true
 	}
 	return batch, len(batch.Items) >= limit
@@ -70,7 +71,7 @@ func (r *rounds) nextBatch(state outbox.State) (batch tracker.Batch, hasMore boo
 // mustRecord reports whether the batch calls for a write of the checkpoint.
 func (r *rounds) mustRecord(batch tracker.Batch, now time.Time) bool {
 	hasNewSequence := batch.Last != nil
-	// Without events, the checkpoint advances only now and then, so that the slot can release the WAL of other tables.
+	// Without events, advance the checkpoint only now and then. That lets the slot release the WAL of other tables.
 	hasOthersWAL := batch.Safe > r.at.confirm && batch.Safe > r.at.ownEnd+ownNoise
 	return len(batch.Items) > 0 || hasNewSequence || r.isMarkUnrecorded(batch.Safe) || hasOthersWAL && now.Sub(r.at.written) >= idleInterval
 }

@@ -91,7 +91,7 @@ func (db *fakeDatabase) measureHeldWAL(context.Context) (int64, error) {
 
 func (db *fakeDatabase) getBatchLimit() int { return db.limit }
 
-func (db *fakeDatabase) countNearbyRows(items []tracker.Item, _ string) int {
+func (db *fakeDatabase) limitByPartitions(items []tracker.Item, _ string) int {
 	return min(len(items), db.nearby)
 }
 

@@ -167,9 +167,9 @@ func (s *story) changeEvents(verb, argument string) (isKnown bool) {
 	case "mark":
 		s.readWAL(s.parseNumber(argument))
 		r.mark.Store(s.parseNumber(argument))
-		r.awaitAllEvents()
+		r.hurry()
 	case "hurry":
-		r.awaitAllEvents()
+		r.hurry()
 	case "forget-foreign-at":
 		r.foreignUntil.Store(s.parseNumber(argument))
 	default:

@@ -1,9 +1,9 @@
-// Package restore decides what a failover, a restore or a move of the database has cost. It is pure: package startup reads the facts,
-// and records the verdicts.
+// Package restore decides which events were lost in a failover, a restore or a move of the database. It does no I/O: package startup reads
+// the facts, and records the results.
 //
-// An event is undone if it was published, and the database has then lost its transaction. People cancel real orders for such a report,
-// so it needs evidence that the database has gone back (evidence.go). undone.go judges the messages after the checkpoint, and
-// left_out.go the rows that a move has left unpublished. Where the facts don't decide, the verdict is Unchecked.
+// Operators cancel real orders when an event is reported as undone. So that report needs evidence that the database has lost transactions
+// (evidence.go). undone.go judges the messages after the checkpoint. left_out.go judges the rows that a move has left unpublished. If the
+// facts allow no conclusion, the verdict is Unchecked.
 package restore
 
 import (
@@ -16,14 +16,14 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// Database describes how the database relates to its checkpoint, and so to the messages after that checkpoint.
+// Database has the facts that show whether the database may have lost transactions since its checkpoint was written.
 type Database struct {
 	// Origin identifies this outbox in its messages.
 	Origin     string
 	Checkpoint record.Checkpoint
 	// IsCopy is true if the checkpoint was written in another cluster, database or table, as after the restore of a dump.
 	IsCopy bool
-	// IsRestoreRecorded is true if undone events were recorded after the checkpoint's last update.
+	// IsRestoreRecorded is true if an earlier attempt to start has already found undone events, and the checkpoint hasn't advanced since.
 	IsRestoreRecorded bool
 
 	// Timeline is the server's present timeline.
@@ -46,7 +46,7 @@ type Database struct {
 	HasRowForEachEvent bool
 }
 
-// SlotComparison says what the replication slot has shown about the messages that are judged.
+// SlotComparison says whether the messages were compared with the events in the replication slot, and with what result.
 type SlotComparison int
 
 const (
@@ -64,23 +64,26 @@ func (db Database) HasSent(m window.Message) bool {
 	return !m.Gone && m.Other == "" && (m.Origin == db.Origin || m.Origin == "" && m.Stranger == "")
 }
 
-// HasGoneBack reports whether there is evidence that the database was restored, or has lost transactions in a failover. A restart or
-// a new timeline alone is none. Pass the messages after the checkpoint, without those whose events the slot has.
+// HasGoneBack reports whether there is evidence that the database has lost transactions, in a restore or a failover. A restart or a new
+// timeline doesn't count as evidence.
+//
+// Pass the messages after the checkpoint. Leave out the ones that matching has found in the slot.
 func (db Database) HasGoneBack(messages []window.Message) bool {
 	return db.IsCopy || db.IsRestoreRecorded || slices.ContainsFunc(messages, db.isEvidence)
 }
 
-// MayHaveGoneBack is like HasGoneBack, but a new timeline is enough.
+// MayHaveGoneBack is a weaker form of HasGoneBack, which is also true after any change of the timeline.
 func (db Database) MayHaveGoneBack(messages []window.Message) bool {
 	return db.hasNewTimeline() || db.HasGoneBack(messages)
 }
 
 func (db Database) hasNewTimeline() bool { return db.Timeline != db.Checkpoint.Timeline }
 
-// isEvidence reports whether the message can only be explained by a database that has gone back.
+// isEvidence reports whether the message proves that the database has lost transactions.
 func (db Database) isEvidence(m window.Message) bool {
 	wasInterrupted := db.HasRestarted || db.hasNewTimeline()
-	// A relay records its start before it sends anything. So if the checkpoint shows a clean stop, the database has lost that record.
+	// A relay clears the record of a clean stop before it sends anything. So a message after a clean stop shows that the database has lost
+	// a later update of the checkpoint.
 	followsCleanStop := transit.StoppedCleanly(db.Checkpoint)
 	switch {
 	case m.Gone:
@@ -88,7 +91,7 @@ func (db Database) isEvidence(m window.Message) bool {
 	case !db.HasSent(m), m.Sequence <= db.Checkpoint.Sequence:
 		return false
 	case !wasInterrupted && db.Slot != NotComparable:
-		// This database has run without a break, so the message is from a clone of it.
+		// This database has run without interruption, so it can't have lost anything. The message must come from a clone.
 		return false
 	case followsCleanStop, db.isFromLostTimeline(m), db.isBeyondWAL(m):
 		return true
@@ -109,13 +112,14 @@ func (db Database) isBeyondWAL(m window.Message) bool {
 	if fork, isAncestor := db.Forks[m.Timeline]; isAncestor {
 		return m.Commit >= fork
 	}
-	// No relay has published since the restart, or it would have updated the checkpoint.
+	// The checkpoint is older than the restart, so the message was sent before the restart. Its commit should lie within the WAL of that
+	// time.
 	isAfterRestart := db.HasRestarted && db.WALEndAtRestart != 0 && m.Commit > db.WALEndAtRestart
 	return m.Commit > db.WALEnd || isAfterRestart
 }
 
-// hasCommittedBeforeFork reports whether the message's position proves that this server has its transaction. It proves nothing on
-// today's timeline, since a restored snapshot writes other transactions to the same positions.
+// hasCommittedBeforeFork reports whether the message's transaction committed on an earlier timeline, before the server left that timeline.
+// The server then has the transaction. A position on the current timeline proves nothing, since a restored snapshot reuses positions.
 func (db Database) hasCommittedBeforeFork(m window.Message) bool {
 	return !db.IsCopy && m.Commit != 0 && m.Commit < db.Forks[m.Timeline]
 }

@@ -1,9 +1,9 @@
 package restore
 
-// Answer is the answer to a question that the data may leave open.
+// Answer is yes, no, or unknown.
 type Answer int
 
-// These are the answers.
+// Unknown is the zero value. It means that the rows don't have the data to answer the question.
 const (
 	Unknown Answer = iota
 	No
@@ -14,15 +14,15 @@ const (
 type PendingRows struct {
 	IsUnreadable bool
 	Exist        bool
-	// KeepsPublished is true for OUTBOX_AFTER_PUBLISH=keep, where a published row stays pending.
-	KeepsPublished bool
-	// HasOldRows is true if the old relay has skipped the rows from before its first start, as with OUTBOX_BACKFILL=false.
-	HasOldRows bool
-	// HasNewRow says whether a row was created after the old relay's first start. With KeepsPublished, the question is whether a row
+	// StaysPending is true if a row stays pending after it is published, as with OUTBOX_AFTER_PUBLISH=keep.
+	StaysPending bool
+	// SkipsBackfill is true if the old relay didn't publish the rows from before its first start, as with OUTBOX_BACKFILL=false.
+	SkipsBackfill bool
+	// HasNewRow says whether a row was created after the old relay's first start. With StaysPending, the question is whether a row
 	// was created after the old relay's stop.
 	HasNewRow Answer
-	// HasRowAfterPublished says whether a row is newer than the oldest of the recently published rows. With KeepsPublished, it must be
-	// newer than all of them.
+	// HasRowAfterPublished says whether a pending row is newer than a recently published row, which suggests that the relay has missed it.
+	// If StaysPending is true, the pending row must be newer than all recently published rows.
 	HasRowAfterPublished Answer
 }
 
@@ -33,10 +33,11 @@ func (p PendingRows) Judge() Verdict {
 		return Unchecked
 	case !p.Exist:
 		return Intact
-	case !p.KeepsPublished && !p.HasOldRows, p.HasNewRow == Yes:
+	case !p.StaysPending && !p.SkipsBackfill, p.HasNewRow == Yes:
 		return Lost
-	case p.HasNewRow == No && !p.KeepsPublished:
-		// With keep, an older row can still be unpublished, since its transaction may have committed after the relay's stop.
+	case p.HasNewRow == No && !p.StaysPending:
+		// All pending rows are older than the relay. This shortcut isn't valid with keep: a row created before the relay's stop may have
+		// committed after it.
 		return Intact
 	case p.HasRowAfterPublished == Yes:
 		return Lost

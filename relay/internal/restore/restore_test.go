@@ -140,17 +140,17 @@ func judge(db Database, descriptions []string) string {
 
 func TestJudgePendingRows(t *testing.T) {
 	old := func(isNew, isAfterPublished Answer) PendingRows {
-		return PendingRows{Exist: true, HasOldRows: true, HasNewRow: isNew, HasRowAfterPublished: isAfterPublished}
+		return PendingRows{Exist: true, SkipsBackfill: true, HasNewRow: isNew, HasRowAfterPublished: isAfterPublished}
 	}
 	kept := func(isNew, isAfterPublished Answer) PendingRows {
-		return PendingRows{Exist: true, KeepsPublished: true, HasNewRow: isNew, HasRowAfterPublished: isAfterPublished}
+		return PendingRows{Exist: true, StaysPending: true, HasNewRow: isNew, HasRowAfterPublished: isAfterPublished}
 	}
 	for name, c := range map[string]struct {
 		rows PendingRows
 		want Verdict
 	}{
 		"an unreadable table":                   {PendingRows{IsUnreadable: true}, Unchecked},
-		"no pending row":                        {PendingRows{HasOldRows: true}, Intact},
+		"no pending row":                        {PendingRows{SkipsBackfill: true}, Intact},
 		"a relay that publishes all rows":       {PendingRows{Exist: true, HasNewRow: No}, Lost},
 		"a new row":                             {old(Yes, No), Lost},
 		"old rows with high ids":                {old(No, Yes), Intact},

@@ -27,14 +27,14 @@ type Rows struct {
 	Unreadable map[string]bool
 }
 
-// Findings sorts messages by their verdict. Intact ones are left out.
+// Findings lists the messages whose events are undone, and those that couldn't be checked.
 type Findings struct {
 	Undone    []window.Message
 	Unchecked []window.Message
 }
 
-// ListSuspects returns the messages whose events the database may have lost, before their rows are considered.
-// Pass the messages after the checkpoint, without those whose events the slot has.
+// ListSuspects returns the messages whose events the database may have lost. It doesn't look at rows yet. Pass the messages after the
+// checkpoint, except the ones that matching has found in the slot.
 func (db Database) ListSuspects(messages []window.Message) []window.Message {
 	mayBeSnapshot := db.HasRestarted && db.Slot == NotComparable
 	if !mayBeSnapshot && !db.MayHaveGoneBack(messages) {
@@ -45,7 +45,8 @@ func (db Database) ListSuspects(messages []window.Message) []window.Message {
 	})
 }
 
-// FindUndone judges the same messages as ListSuspects. rows must cover the ids that ListRowIDs returns for the suspects.
+// FindUndone sorts out which of the messages have undone events. Pass the same messages as to ListSuspects. rows must have the result of
+// looking up the suspects' ids.
 func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findings) {
 	hasGoneBack := db.HasGoneBack(messages)
 	var intactUpTo uint64
@@ -67,8 +68,8 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 	return found
 }
 
-// findLastProvenMessage returns the sequence of the last message from the slot whose transaction the database has, or 0. Such messages are
-// in commit order, so the database has the transactions of all earlier messages, too.
+// findLastProvenMessage returns the sequence of the newest message whose transaction is known to be in the database, or 0. It considers
+// only events that came from the slot. Those are published in commit order, so all earlier transactions are in the database, too.
 func (db Database) findLastProvenMessage(messages []window.Message, rows Rows) uint64 {
 	for _, m := range slices.Backward(messages) {
 		hasItsRow := m.Created != "" && rows.Found[m.ID].Created == m.Created
@@ -82,12 +83,14 @@ func (db Database) findLastProvenMessage(messages []window.Message, rows Rows) u
 func (db Database) judgeSuspect(m window.Message, rows Rows, hasGoneBack bool) Verdict {
 	ids := ListRowIDs(m)
 	if m.Undone && len(ids) > 0 {
-		// The transaction is lost, so a row with this id is another event. But the row that a replay has sent again can still exist.
+		// The message's transaction is lost, so a row with the same id belongs to a newer event. Ignore that row. If the message is a
+		// replay, keep the second id, since the replayed row may still exist.
 		ids = ids[1:]
 	}
 	for _, id := range ids {
 		row, exists := rows.Found[id]
-		// Without evidence of a restore, a row with the same creation time and another payload was edited by the application.
+		// Without evidence of a restore, assume that a row with the same creation time is the same event, even if the application has
+		// edited its payload.
 		isEdited := !hasGoneBack && m.Created != "" && row.Created == m.Created
 		switch {
 		case exists && (m.Agrees(row) || isEdited):

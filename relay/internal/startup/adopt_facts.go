@@ -58,7 +58,7 @@ func (a *Adoption) readDatabase(ctx context.Context) (err error) {
 	}
 	// The last relay's OUTBOX_AFTER_PUBLISH=keep counts even if the operator has forgotten that variable for this command.
 	a.Facts.Outbox.Keep = a.Facts.Outbox.Keep || recorded.KeepsRows()
-	a.earlier = recorded.FindAdopted()
+	a.earlier = recorded.LastAdoption()
 	a.found.IsInterrupted = recorded.IsTakingOver(e.System.ID)
 	a.isLossAnnounced = a.isLossAnnounced && !recorded.CanStore || recorded.HasAnnouncedLoss()
 	a.Move.Rows = cp.SystemID != e.System.ID
@@ -97,7 +97,7 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 		plan.Left = f.Server.Left
 		a.lineage, err = readLineage(ctx, e, *f.Checkpoint, plan)
 		found.PredatesRestore = a.lineage.IsCopy
-		// With these flags, the checkpoint passes the messages, so no start will compare them with the slot.
+		// With these flags, adopt moves the checkpoint past the messages. So the relay will never compare them with the slot.
 		if a.Request.Flags.HasAny(adoption.StreamEnd | adoption.StartOver | adoption.StreamLost) {
 			a.lineage.Slot = restore.NotComparable
 		}

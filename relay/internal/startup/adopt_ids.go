@@ -11,28 +11,29 @@ import (
 	"outbox-relay/outbox"
 )
 
-// This file finds the tables whose ids come from a counter. After a restore, such a counter gives ids again that consumers have seen.
+// This file finds the tables whose ids come from a counter. After a restore, such a counter generates ids that consumers have already
+// seen.
 
 // countedID matches an id that seems to come from a counter, such as 42 or evt_42. It matches no UUID or ULID.
 var countedID = regexp.MustCompile(`^\D*\d{1,19}$`)
 
 // idUsage describes the ids of some messages. Its maps are keyed by the table's name. The zero value is ready to use.
 type idUsage struct {
-	// highest has the highest id that is an integer.
+	// highest is the highest of the ids that are integers.
 	highest map[string]int64
-	// isCounted is true if an id matches countedID.
-	isCounted map[string]bool
+	// looksGenerated is true if an id seems to come from a counter: see countedID.
+	looksGenerated map[string]bool
 }
 
 func (u *idUsage) add(tables outbox.Table, ids []string) {
 	if u.highest == nil {
 		u.highest = map[string]int64{}
-		u.isCounted = map[string]bool{}
+		u.looksGenerated = map[string]bool{}
 	}
 	for _, part := range tables.Parts(ids) {
 		name := part.Table.String()
 		for _, id := range part.IDs {
-			u.isCounted[name] = u.isCounted[name] || countedID.MatchString(id)
+			u.looksGenerated[name] = u.looksGenerated[name] || countedID.MatchString(id)
 			if n, err := strconv.ParseInt(id, 10, 64); err == nil {
 				u.highest[name] = max(u.highest[name], n)
 			}
@@ -44,24 +45,25 @@ func (a *Adoption) readCounters(ctx context.Context, used idUsage) (counters []a
 	for _, table := range a.conns.DB.Table.All() {
 		name := table.String()
 		sequence, err := inspect.FindIDSequence(ctx, a.conns.DB.SQL, table)
-		if err != nil && !skipUnreadableTable(a.conns, name, err) {
+		if err != nil && !tolerateQueryError(a.conns, name, err) {
 			return nil, err
 		}
 		counter := adoption.Counter{Table: name, HasIntegerIDs: inspect.HasIntegerIDs(table), HighestID: max(used.highest[name], a.earlier.HighestIDs[name])}
 		if sequence != nil {
 			counter.Sequence = adoption.Sequence(*sequence)
 		}
-		if sequence != nil || counter.HasIntegerIDs || used.isCounted[name] {
+		if sequence != nil || counter.HasIntegerIDs || used.looksGenerated[name] {
 			counters = append(counters, counter)
 		}
 	}
 	return counters, nil
 }
 
-// noteAdopted records the facts for the advice on ids. The checkpoint is about to pass the messages that they come from.
+// noteAdopted saves the highest ids that the messages have shown. A second adopt can't find them again, since the checkpoint will have
+// moved past those messages.
 func (a *Adoption) noteAdopted(ctx context.Context) error {
 	f := a.Findings()
-	adopted := provenance.Adopted{HasRun: true, MayBeSetBack: f.Database.MayBeSetBack, HasUnreadMessages: f.MayLackHighestID(),
+	adopted := provenance.Adopted{AwaitsStart: true, MayBeSetBack: f.Database.MayBeSetBack, HasUnknownIDs: f.MayLackHighestID(),
 		HighestIDs: map[string]int64{}}
 	for _, counter := range f.Database.Counters {
 		adopted.HighestIDs[counter.Table] = counter.HighestID

@@ -15,8 +15,8 @@ import (
 
 // This file looks for the rows that a move leaves unpublished, because neither the old slot nor the new one delivers them.
 
-// recordLeftOutRows records such rows as missed if published rows stay pending. Otherwise it leaves that to the next start, which may
-// have another OUTBOX_BACKFILL than this command, and may publish them.
+// recordLeftOutRows looks for rows that the old relay hasn't published. With OUTBOX_AFTER_PUBLISH=keep, it records them as a gap.
+// Otherwise it only notes that a backfill is needed, and the relay's next start either does that or records the gap.
 func (a *Adoption) recordLeftOutRows(ctx context.Context) error {
 	recorded, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 	if err != nil {
@@ -35,7 +35,7 @@ func (a *Adoption) recordLeftOutRows(ctx context.Context) error {
 		}
 		verdict := rows.Judge()
 		worst = max(worst, verdict)
-		willBackfill := a.Facts.Outbox.Backfill && !rows.KeepsPublished && !rows.HasOldRows
+		willBackfill := a.Facts.Outbox.Backfill && !rows.StaysPending && !rows.SkipsBackfill
 		if verdict == restore.Unchecked && !willBackfill {
 			unchecked = append(unchecked, table.String())
 		}
@@ -51,24 +51,25 @@ func (a *Adoption) recordLeftOutRows(ctx context.Context) error {
 	return err
 }
 
-// readPendingRows describes the pending rows of one table. published has the ids of its last messages.
+// readPendingRows describes the pending rows of one table. The argument "published" lists the ids that were last published from that
+// table.
 func (a *Adoption) readPendingRows(ctx context.Context, recorded *provenance.Record, table outbox.Table, published []string) (restore.PendingRows, error) {
 	conn := a.conns.DB.SQL
-	rows := restore.PendingRows{KeepsPublished: a.Facts.Outbox.Keep}
+	rows := restore.PendingRows{StaysPending: a.Facts.Outbox.Keep}
 	since := provenance.Moment{At: a.Facts.Checkpoint.UpdatedAt}
-	if known := recorded.Find(table); known != nil && known.LeftOut && !rows.KeepsPublished {
-		rows.HasOldRows = true
+	if known := recorded.Find(table); known != nil && known.LeftOut && !rows.StaysPending {
+		rows.SkipsBackfill = true
 		since = known.Since
 	}
-	if !rows.KeepsPublished && !rows.HasOldRows {
+	if !rows.StaysPending && !rows.SkipsBackfill {
 		published = nil // every pending row counts, even one that was published before and is pending again
 	}
 	var summary inspect.PendingSummary
 	clock, err := provenance.ReadClock(ctx, conn, table, recorded.Now)
 	if err == nil {
-		summary, err = inspect.SummarizePending(ctx, conn, table, published, rows.KeepsPublished)
+		summary, err = inspect.SummarizePending(ctx, conn, table, published, rows.StaysPending)
 	}
-	if skipUnreadableTable(a.conns, table.String(), err) {
+	if tolerateQueryError(a.conns, table.String(), err) {
 		rows.IsUnreadable = true
 		return rows, nil
 	}

@@ -24,7 +24,7 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 	found := &a.found
 	var usedIDs idUsage
 	found.Database.MayBeSetBack = a.earlier.MayBeSetBack || a.lineage.mayBeRestored() || a.lineage.MayHaveGoneBack(nil) || a.Move.Owner
-	found.Stream.HasUnreadMessages = a.earlier.HasUnreadMessages
+	found.Stream.HasUnknownIDs = a.earlier.HasUnknownIDs
 	err := a.visitLaterMessages(ctx, func(messages []window.Message) error {
 		if i := slices.IndexFunc(messages, isGone); i >= 0 && found.Stream.FirstGone == 0 {
 			found.Stream.FirstGone = messages[i].Sequence
@@ -45,7 +45,7 @@ func (a *Adoption) readMessages(ctx context.Context) error {
 	}
 	ids := listRowIDs(e, recent)
 	usedIDs.add(e.DB.Table, ids)
-	if found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids); err != nil && !skipUnreadableTable(e, e.DB.Table.String(), err) {
+	if found.Database.HasNewIDs, err = a.suspectsNewIDs(ctx, ids); err != nil && !tolerateQueryError(e, e.DB.Table.String(), err) {
 		return err
 	}
 	if found.Database.Counters, err = a.readCounters(ctx, usedIDs); err != nil {

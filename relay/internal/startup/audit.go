@@ -59,13 +59,14 @@ func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit
 		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: a.earlier.End}}
 }
 
-// mayHaveLostSequences reports whether a consumer may have passed sequences that the session gives to other events. That takes a
-// stream that has lost messages. The start can't see such a loss if the messages were after the checkpoint, or were another publisher's.
-func mayHaveLostSequences(e *endpoints.Conns, a acquisition, m matching) bool {
-	// With OUTBOX_FOLLOW=rows, a row that was edited since the crash makes another message, or none.
+// mayReuseSequences reports whether new events might get sequences that a consumer has already seen. That happens only if the stream has
+// lost its last messages. The relay notices such a loss only up to its checkpoint. So the result is also true if there may have been later
+// messages, unless the session sends exactly the same ones again.
+func mayReuseSequences(e *endpoints.Conns, a acquisition, m matching) bool {
+	// With OUTBOX_FOLLOW=rows, the application may have edited a row since the crash. The relay then doesn't send the same message again.
 	resendsExactly := m.resending != (audit.Resending{}) && !e.DB.Table.Columns.FollowsRows
 	hasUnrecordedEvents := !transit.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
-	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.FindAdopted().HasRun
+	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.LastAdoption().AwaitsStart
 	hasOthers := m.checkpoint.Foreign || m.checkpoint.Others != "" || m.found.Shifted()
 	return a.plan.Forgotten != "" || isFirstStart || hasOthers || hasUnrecordedEvents && !resendsExactly
 }

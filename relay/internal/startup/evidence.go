@@ -48,7 +48,7 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 	return nil
 }
 
-// visitRowsOfPart is visitRows for the ids of one table.
+// visitRowsOfPart reads the rows of one table, and calls visit for each.
 func visitRowsOfPart(ctx context.Context, d *endpoints.Database, part outbox.Part, visit func(id string, row *outbox.Row)) error {
 	for left := part.IDs; len(left) > 0; {
 		rows, n, err := part.Table.WithMaxBytes(event.MaxKept).FirstRows(ctx, d.SQL, left, evidenceBytes)

@@ -39,10 +39,10 @@ type Point struct {
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
 	Changes        rowread.Changes // that earlier sessions have stored; nil: the relay follows inserts
 	Trial          window.Trial    // how the first event of the last session fared when it was sent alone
-	// Resending, MayHaveLostSequences and Facts are for the session's auditor and recorder.
-	Resending            audit.Resending
-	MayHaveLostSequences bool
-	Facts                provenance.Facts
+	// Resending, MayReuseSequences and Facts are passed on to the session's auditor and recorder.
+	Resending         audit.Resending
+	MayReuseSequences bool
+	Facts             provenance.Facts
 	// InspectionTime is how long the start has waited for inspections of the stream.
 	InspectionTime time.Duration
 	// The rows that the slot doesn't deliver, if they are still to be listed; nil: the list exists, or there

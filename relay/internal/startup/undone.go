@@ -17,7 +17,8 @@ import (
 // This file finds and records undone events: those that were published, and that a failover or restore has taken from the database.
 // Package restore decides which those are.
 
-// findUndone judges messages after the checkpoint. Call it before marking rows, which may delete them.
+// findUndone finds the undone and the unchecked events among messages after the checkpoint. Call it before marking rows as published,
+// since that may delete the rows.
 func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) (restore.Findings, error) {
 	suspects := l.ListSuspects(messages)
 	if len(suspects) == 0 {
@@ -28,7 +29,7 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	if err != nil {
 		return restore.Findings{}, err
 	}
-	// If even the checkpoint's event has lost its row, the application or the relay deletes rows.
+	// Use the last recorded event as a sample. If its row is missing, rows get deleted routinely, and a missing row proves nothing.
 	_, hasRow := rows.Found[checkpointMessage.ID]
 	l.HasRowForEachEvent = hasRow && !l.hasEmitted && !e.DB.Table.Columns.FollowsRows && !e.DB.Tables.Change().Messages
 	return l.FindUndone(messages, rows), nil
@@ -42,7 +43,7 @@ func lookUpRows(ctx context.Context, e *endpoints.Conns, ids []string, origin st
 		if err == nil {
 			continue
 		}
-		if !skipUnreadableTable(e, part.Table.String(), err) {
+		if !tolerateQueryError(e, part.Table.String(), err) {
 			return rows, err
 		}
 		for _, id := range part.IDs {
@@ -52,13 +53,14 @@ func lookUpRows(ctx context.Context, e *endpoints.Conns, ids []string, origin st
 	return rows, nil
 }
 
-// skipUnreadableTable reports whether a query that only diagnoses has failed without breaking the connection. It logs such a failure.
-func skipUnreadableTable(e *endpoints.Conns, table string, err error) bool {
+// tolerateQueryError is for queries that only diagnose. It returns true, and logs a warning, if Postgres has refused the query and the
+// connection still works. The caller then continues without that table.
+func tolerateQueryError(e *endpoints.Conns, table string, err error) bool {
 	var refusal *pgconn.PgError
 	if !errors.As(err, &refusal) || e.DB.SQL.IsClosed() {
 		return false
 	}
-	e.Report.Log.Warn("can't read a table: continuing without checking what a restore or move has cost it", "table", table, "error", refusal.Message,
+	e.Report.Log.Warn("can't read a table: continuing without checking it for lost events", "table", table, "error", refusal.Message,
 		"remedy", "run `outbox-relay doctor`, and see docs/restoring.md#what-couldnt-be-checked")
 	return true
 }
@@ -102,7 +104,7 @@ func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages 
 			return err
 		}
 	}
-	return facts.NoteRestoreExplains(ctx, e.Stream.Last)
+	return facts.NoteUndoneUntil(ctx, e.Stream.Last)
 }
 
 const idsPerLogLine = 100
@@ -126,7 +128,8 @@ func countMessages(messages []window.Message) (count int) {
 	return count
 }
 
-// recordLeftOver is recordUndone for the messages that matching has found no event for. matchErr is the error of that matching, or nil.
+// recordLeftOver looks for undone events among the messages that match no event of the slot, and records them. matchErr is the error of
+// that matching, or nil.
 func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found window.Found, matchErr error) error {
 	if change := e.DB.Tables.Change(); l.hasMissed || change.Events || change.Messages {
 		l.Slot = restore.NotComparable
@@ -134,13 +137,14 @@ func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found w
 		l.Slot = restore.NotInSlot
 	}
 	consumed := found.Lost
-	// Unless another publisher explains it, matching fails because the slot has fewer events than the stream has had messages.
+	// Matching has failed, because more messages were consumed than the slot has events. No other publisher is known, so the database may
+	// have lost those events.
 	if ambiguous, ok := errors.AsType[*window.AmbiguousError](matchErr); ok && l.Slot == restore.NotInSlot && !l.Checkpoint.Foreign {
 		consumed += int(ambiguous.Last-ambiguous.First) + 1
 	}
 	messages := found.Unmatched
 	if consumed > 0 {
-		// One entry stands for them all, since other publishers can have sent millions through a work queue.
+		// Add one placeholder for all consumed messages. There can be millions, if other publishers use a work queue.
 		messages = append(slices.Clip(messages), window.Message{Gone: true, Before: consumed - 1})
 	}
 	return l.recordUndone(ctx, e, messages)
