@@ -200,7 +200,9 @@ func (w *waiter) printVerdict(ctx context.Context) error {
 		return w.fail(found)
 	}
 	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
-		printLine(a.Out, "A known gap is left out: %s.", gap.What)
+		if gap.Kind.Effect != problem.Notice {
+			printLine(a.Out, "A known gap is left out: %s.", gap.What)
+		}
 	}
 	a.printParkedRows(ctx, f)
 	if kept := w.relay.Progress.Kept; kept > 0 {

@@ -10,6 +10,7 @@ import (
 
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
+	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox"
 )
 
@@ -55,6 +56,13 @@ func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (*IDSeq
 		return nil, nil
 	}
 	return sequence, fault.Wrap(err, "find the sequence of %s", t)
+}
+
+// CountPending returns the number of the table's pending rows, but at most the limit.
+func CountPending(ctx context.Context, conn *pgx.Conn, t outbox.Table, limit int) (int, error) {
+	m := t.Mapping()
+	count, err := postgres.Value[int](ctx, conn, `select count(*) from (select from `+m.Name+` e where `+m.State()+` = 'pending' limit $1) as pending`, limit)
+	return count, fault.Wrap(err, "count the pending rows of %s", t)
 }
 
 // PendingSummary describes the pending rows of a table.

@@ -199,7 +199,7 @@ var (
 		Remedy: "if that is maintenance, such as an index build or a migration, let it finish: the relay then continues by itself, " +
 			"and a restart doesn't help. If nobody expects this lock, look up its holder in pg_stat_activity"})
 	RestoreUnchecked = declare(Kind{Name: "restore_unchecked", Effect: Notice,
-		Message: "it couldn't be checked whether a restart, failover or move of Postgres has lost events", Ended: "the unchecked events are accepted",
+		Message: "it couldn't be checked whether a restart, failover, restore or move of Postgres has lost events", Ended: "the unchecked events are accepted",
 		Remedy: "nothing is wrong if Postgres was only restarted, or had a planned switchover. If it was restored from a backup, or a standby that " +
 			"was behind took over, compare the consumers' last events with the database: see docs/restoring.md#what-couldnt-be-checked. " +
 			"In both cases, then run " + fault.AcceptGaps})

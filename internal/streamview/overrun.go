@@ -37,6 +37,10 @@ func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c C
 	if limit == NoLimit || c.Missing || c.backlog() == 0 {
 		return nil, nil
 	}
+	// A limit per subject removes an unread message only if that many newer ones wait on the same subject.
+	if limit == SubjectLimit && c.backlog() < uint64(info.Config.MaxMsgsPerSubject) {
+		return nil, nil
+	}
 	// A limit per subject also removes messages from the middle of the stream.
 	hasLostMessages := c.hasLostUndelivered(info) && limit == SubjectLimit
 	firstNeeded := c.info.Delivered.Stream + 1

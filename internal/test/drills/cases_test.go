@@ -117,6 +117,20 @@ func TestDumpUndoesEvents(t *testing.T) {
 	d.requireRecovery(undoneReport)
 }
 
+// The backup shows no clean stop, and the messages are consumed. Only the missing rows show the loss.
+func TestPointInTimeUndoesConsumedEvents(t *testing.T) {
+	testenv.CI(t)
+	d := publishOnce(t, "point-in-time,work-queue")
+	d.scenario = parseScenario(t, "point-in-time,work-queue")
+	d.startRelay()
+	d.relay.Kill()
+	restore := d.backUpPostgres()
+	d.publishAgain()
+	d.consume()
+	restore()
+	d.requireRecovery(undoneReport)
+}
+
 // The checkpoint is behind the stream, and the emitted events there have no rows. That is no sign of a restore.
 func TestCrashUndoesNothing(t *testing.T) {
 	testenv.CI(t)

@@ -1,6 +1,7 @@
 package e2e
 
 import (
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,10 +54,13 @@ func TestConsumerBehindALimitGetsANotice(t *testing.T) {
 			b.env = b.with("STREAM_MODE=" + c.mode)
 			b.makeStream(jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, Discard: jetstream.DiscardNew})
 			b.createConsumer(jetstream.ConsumerConfig{Durable: "behind"})
+			if name == "per subject" { // it needs the stream's oldest message, but its subject is far from the limit
+				b.createConsumer(jetstream.ConsumerConfig{Durable: "quiet", FilterSubject: "events.quiet.*"})
+			}
 			b.createConsumer(jetstream.ConsumerConfig{Durable: "other", FilterSubject: "events.invoice.*"})
 			current := b.createConsumer(jetstream.ConsumerConfig{Durable: "current"})
 			b.streaming()
-			b.requireStatus("published", append(b.insert(50), b.insertOf("invoice")...))
+			b.requireStatus("published", slices.Concat(b.insertOf("quiet"), b.insert(49), b.insertOf("invoice")))
 			batch, err := current.Fetch(50) // it is always busy with the last message
 			b.must(err)
 			for m := range batch.Messages() {

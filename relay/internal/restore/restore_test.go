@@ -12,7 +12,8 @@ import (
 	"outbox-relay/sink/window"
 )
 
-// facts change a database on timeline 2, whose relay has crashed. Its checkpoint is at sequence 10 and LSN 100, and its WAL ends at 900.
+// facts change a database on timeline 2, whose relay has crashed. Its checkpoint is at sequence 10 and LSN 100, its WAL ends at 900,
+// and it has one pending row.
 var facts = map[string]func(*Database){
 	"restart":      func(db *Database) { db.HasRestarted = true },
 	"clean-stop":   func(db *Database) { db.Checkpoint.Bound = 0 },
@@ -99,6 +100,10 @@ func TestFindUndone(t *testing.T) {
 		{"switchover no-slot clean-stop", "consumed", "undone"},
 		{"failover no-slot", "flagged+row flagged+unreadable consumed", "undone undone undone"},
 		{"failover no-slot", "flagged+row+replay", "intact"},
+		{"switchover no-slot rows-stay", "consumed", "unchecked"},
+		{"switchover no-slot rows-stay", "consumed consumed", "undone undone"},
+		{"switchover no-slot rows-stay others", "consumed consumed", "unchecked unchecked"},
+		{"switchover no-slot", "consumed consumed", "unchecked unchecked"},
 		{"second-try no-slot", "rowless timeline-3 timeline-3+row", "intact undone intact"},
 	} {
 		db := Database{Origin: "ours", Timeline: 2, Forks: map[int32]pglogrepl.LSN{1: 50}, WALEnd: 900,
@@ -114,7 +119,7 @@ func TestFindUndone(t *testing.T) {
 }
 
 func judge(db Database, descriptions []string) string {
-	rows := Rows{Found: map[string]window.Evidence{}, Unreadable: map[string]bool{}}
+	rows := Rows{Found: map[string]window.Evidence{}, Unreadable: map[string]bool{}, Pending: new(1)}
 	var tail []window.Message
 	for i, description := range descriptions {
 		m := window.Message{Sequence: uint64(11 + i), ID: fmt.Sprint(i), Origin: "ours", Timeline: 2, Commit: 200, Created: "then", Payload: window.Digest{1}}

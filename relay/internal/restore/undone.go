@@ -25,6 +25,8 @@ type Rows struct {
 	Found map[string]window.Evidence
 	// Unreadable has the ids whose table couldn't be read.
 	Unreadable map[string]bool
+	// Pending is the number of pending rows in all tables, or nil if it is unknown. Counting may stop at the number of consumed messages.
+	Pending *int
 }
 
 // Findings lists the messages whose events are undone, and those that couldn't be checked.
@@ -53,10 +55,13 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 	if !hasGoneBack {
 		intactUpTo = db.findLastProvenMessage(messages, rows)
 	}
-	for _, m := range db.ListSuspects(messages) {
-		if m.Sequence != 0 && m.Sequence <= intactUpTo {
-			continue
-		}
+	suspects := slices.DeleteFunc(db.ListSuspects(messages), func(m window.Message) bool { return m.Sequence != 0 && m.Sequence <= intactUpTo })
+	// A row stays pending until the checkpoint covers its event. So with too few pending rows, some of the consumed events have lost theirs.
+	mayBeOthers := db.ExpectsOthers || db.Checkpoint.Foreign
+	if db.HasRowForEachEvent && !mayBeOthers && rows.Pending != nil && *rows.Pending < CountGone(suspects) {
+		hasGoneBack = true
+	}
+	for _, m := range suspects {
 		switch db.judgeSuspect(m, rows, hasGoneBack) {
 		case Lost:
 			found.Undone = append(found.Undone, m)
@@ -66,6 +71,16 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 		}
 	}
 	return found
+}
+
+// CountGone returns how many of the messages are consumed or expired.
+func CountGone(messages []window.Message) (count int) {
+	for _, m := range messages {
+		if m.Gone {
+			count += 1 + m.Before
+		}
+	}
+	return count
 }
 
 // findLastProvenMessage returns the sequence of the newest message whose transaction is known to be in the database, or 0. It considers

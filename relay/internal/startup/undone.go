@@ -7,6 +7,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"outbox-relay/internal/inspect"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/relay/internal/endpoints"
@@ -32,7 +33,31 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	// Use the last recorded event as a sample. If its row is missing, rows get deleted routinely, and a missing row proves nothing.
 	_, hasRow := rows.Found[checkpointMessage.ID]
 	l.HasRowForEachEvent = hasRow && !l.hasEmitted && !e.DB.Table.Columns.FollowsRows && !e.DB.Tables.Change().Messages
-	return l.FindUndone(messages, rows), nil
+	if consumed := restore.CountGone(suspects); consumed > 0 && l.HasRowForEachEvent {
+		rows.Pending, err = countPending(ctx, e, consumed)
+	}
+	return l.FindUndone(messages, rows), err
+}
+
+// countPending counts the pending rows of all tables, up to a limit. It returns nil if a table can't be read. It also does so during
+// a replay or retry, whose messages belong to rows that aren't pending.
+func countPending(ctx context.Context, e *endpoints.Conns, limit int) (*int, error) {
+	batch, err := e.DB.Store.Batch(ctx)
+	if err != nil || len(batch.Left()) > 0 {
+		return nil, err
+	}
+	total := 0
+	for _, table := range e.DB.Table.All() {
+		count, err := inspect.CountPending(ctx, e.DB.SQL, table, limit)
+		if tolerateQueryError(e, table.String(), err) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		total += count
+	}
+	return &total, nil
 }
 
 // lookUpRows reads the rows with these ids. If Postgres refuses to read a table, it goes on with the other tables.
