@@ -77,8 +77,8 @@ func CheckStart(f Facts) error {
 	case f.Checkpoint == nil, f.Slot.State == SlotMisconfigured:
 		return f.Slot.Fault
 	case f.IsResentByStart(), !f.hasMoved() && f.changesMode():
-		// A starting relay repairs this by itself: it sends the lost messages again, or creates the stream. So treat the stream as
-		// complete.
+		// A starting relay sends lost messages again from the slot, and creates a stream after a change of mode. So these cases need
+		// nothing from adopt.
 		f.Stream.Content = Whole
 	}
 	if f.hasMoved() || len(f.listMoveObstacles())+len(f.listSlotObstacles()) > 0 {

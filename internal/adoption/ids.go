@@ -48,7 +48,7 @@ func (f Facts) addIDAdvice(plan Plan) Plan {
 	return plan
 }
 
-// explainMissingStatement returns why no safe statement can be computed for the counter's sequence. It is empty if one can.
+// explainMissingStatement returns the reason why no setval can be advised for this sequence. It is empty if a setval is safe.
 func (c Counter) explainMissingStatement() string {
 	switch s := c.Sequence; {
 	case !c.HasIntegerIDs, s.IsInExpression:
@@ -69,7 +69,7 @@ func (c Counter) formatSetval(asksForID bool) string {
 	s := c.Sequence
 	var floors []string
 	if s.Cache > 1 {
-		// nextval may return a value that this session has reserved long ago, while other sessions have used higher ones.
+		// With CACHE, nextval can return an old value that this connection has cached. So the statement must also stay above last_value.
 		floors = append(floors, "(SELECT last_value FROM "+s.Name+")")
 	}
 	floors = append(floors, strconv.FormatInt(c.HighestID, 10))
@@ -80,7 +80,7 @@ func (c Counter) formatSetval(asksForID bool) string {
 	if s.Increment == 1 {
 		return fmt.Sprintf("SELECT setval(%[1]s, greatest(nextval(%[1]s), %[2]s));", name, strings.Join(floors, ", "))
 	}
-	// The sequence moves by whole steps, since the values between its steps may belong to another server.
+	// Advance the sequence by a multiple of its increment. Another server may use the values in between.
 	return fmt.Sprintf("SELECT setval(%[1]s, n + (greatest(n, %[2]s) - n + %[3]d) / %[4]d * %[4]d) FROM nextval(%[1]s) AS n;",
 		name, strings.Join(floors, ", "), s.Increment-1, s.Increment)
 }

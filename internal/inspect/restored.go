@@ -77,10 +77,9 @@ type PendingSummary struct {
 	HasRowAfterPublished pgtype.Bool
 }
 
-// SummarizePending reads the table's pending rows. The argument "published" lists the ids of recently published rows, which don't count as
-// pending.
+// SummarizePending reads the table's pending rows, and compares them with one recently published row. The argument "published" lists the
+// ids of such rows. The newest of them is used if afterAll is true, and otherwise the oldest.
 //
-// The summary says whether a pending row is newer than the oldest published one. If afterAll is true, it must be newer than the newest.
 // Rows are compared by their ids if those are integers, and otherwise by their creation times.
 func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, published []string, afterAll bool) (PendingSummary, error) {
 	m := t.Mapping()

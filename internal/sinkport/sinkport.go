@@ -31,7 +31,8 @@ type Inspector interface {
 // OwnStream is the sender's knowledge of its stream with OUTBOX_STREAM_MODE=own.
 type OwnStream struct {
 	IsClustered bool
-	// HasOtherPublishers is true if other clients have published to the stream lately, or have a subject there.
+	// HasOtherPublishers is true if other clients have published to the stream lately, or if the stream has a subject that the relay never
+	// uses.
 	HasOtherPublishers bool
 	// Acknowledged is the highest sequence in an ack that Inspector.NoteStored hasn't got yet, or 0.
 	Acknowledged uint64

@@ -26,8 +26,8 @@ type Overrun struct {
 	Sequence uint64
 }
 
-// recentTime is a limit for two ages: that of a consumer's oldest waiting message, and that of its last activity. If both are lower, the
-// consumer keeps up.
+// recentTime decides whether a consumer keeps up. It does if it was active within this time, and its oldest waiting message is younger
+// than this.
 const recentTime = 5 * time.Second
 
 // FindOverrun reports whether a limit of the stream is removing messages that the consumer needs. It returns nil if not. Read info before
@@ -70,13 +70,14 @@ func findRemovingLimit(info jetstream.StreamInfo) Limit {
 	if state.Msgs == 0 {
 		return NoLimit
 	}
-	// With work queue or interest retention, acks remove messages, too.
+	// Missing messages point to a limit only with limits retention. In other streams, consumers remove messages by acknowledging them.
 	hasRemoved := config.Retention == jetstream.LimitsPolicy && state.LastSeq-FirstSequence(config) >= state.Msgs
 	isAtLimit := func(used uint64, limit int64, perMessage uint64) bool {
 		if config.Discard == jetstream.DiscardOld {
 			return limit > 0 && used >= uint64(limit-limit/10)
 		}
-		// A stream with the discard policy "new" removes messages only if somebody lowers its limit. It is full afterwards.
+		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. That shows as a stream that has
+		// lost messages, and has no room for two more.
 		return limit > 0 && hasRemoved && used+2*perMessage > uint64(limit)
 	}
 	switch {

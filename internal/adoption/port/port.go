@@ -24,7 +24,8 @@ type Command func(context.Context, Adoption) error
 
 type commandKey struct{}
 
-// WithCommand returns a context that makes relay.Override call the command, instead of taking the steps itself.
+// WithCommand returns a context that carries the command. When relay.Override gets that context, it only creates the Adoption, and passes
+// it to the command.
 func WithCommand(ctx context.Context, command Command) context.Context {
 	return context.WithValue(ctx, commandKey{}, command)
 }

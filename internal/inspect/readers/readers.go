@@ -90,8 +90,9 @@ func (s Slot) belongsToRelay(relays []provenance.Relay, assumeRelay bool) bool {
 	return assumeRelay
 }
 
-// listAffectedPublications returns the other publications whose subscribers migrate can break. There are two kinds. Those for all tables
-// or a whole schema get the relay's new tables. Those with an outbox or one of its partitions get any column that migrate adds.
+// listAffectedPublications returns the other publications that will include tables or columns which migrate creates. A subscriber that
+// lacks them stops. That applies to publications for all tables or for a whole schema, and to those that list an outbox table or one of
+// its partitions.
 //
 // The view pg_publication_tables isn't used, since it can lock each table.
 func listAffectedPublications(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) ([]string, error) {

@@ -21,10 +21,11 @@ const (
 	MissedRows GapKind = "missed_rows"
 	// ReturnedTable means that a table was added to OUTBOX_TABLE again, or became usable again, and its pending rows weren't published.
 	ReturnedTable GapKind = "returned_table"
-	// OldKeptRows means that OUTBOX_BACKFILL was turned on too late. With OUTBOX_AFTER_PUBLISH=keep, the relay can't find the rows that it
-	// skipped earlier.
+	// OldKeptRows means that the relay has first run with OUTBOX_BACKFILL=false, and now has true, but can't do the backfill. With
+	// OUTBOX_AFTER_PUBLISH=keep, the skipped rows look the same as published ones.
 	OldKeptRows GapKind = "old_kept_rows"
-	// UnreadWAL means that the slot was replaced or advanced, so that events of outbox_emit in the skipped WAL are lost.
+	// UnreadWAL means that the slot was replaced or advanced, so that some WAL was never read. Events that had no row, and existed only in
+	// that WAL, are lost.
 	UnreadWAL GapKind = "unread_wal"
 	// TakenOutTable means that a table was removed from OUTBOX_TABLE, so that its pending rows aren't published.
 	TakenOutTable GapKind = "taken_out_table"
@@ -127,9 +128,10 @@ func (f *Facts) findClosingTime(g Gap) time.Time {
 
 func (g Gap) isIncident() bool { return !g.Incident.Last.IsZero() }
 
-// LastReplay tells a FullReplay from an Acceptance. Both write the same field, Facts.Accepted.
+// LastReplay records that the last write to Facts.Accepted came from a FullReplay. Without it, that write would look like an Acceptance.
 type LastReplay struct {
-	// At is the time that the FullReplay wrote to Facts.Accepted. AcceptedAt is the time of the last Acceptance before that.
+	// At is the value that the FullReplay has stored in Facts.Accepted. AcceptedAt is the value that a real Acceptance had stored there
+	// before.
 	At         time.Time `json:"at"`
 	AcceptedAt time.Time `json:"accepted_at,omitzero"`
 }
@@ -162,7 +164,8 @@ func (f *Facts) planClosing(action Resolution, until Moment) Facts {
 	return changed
 }
 
-// hasUnseenGap reports whether a gap is missing from seen, although it is old enough to be closed along with the others.
+// hasUnseenGap reports whether closing all gaps up to the given time would close a gap that the operator has never seen. The argument
+// "seen" lists the gaps that were shown to the operator.
 func (f *Facts) hasUnseenGap(seen Gaps, until time.Time) bool {
 	return slices.ContainsFunc(f.OpenGaps(), func(g Gap) bool {
 		isSeen := slices.ContainsFunc(seen, func(s Gap) bool { return s.Kind == g.Kind && s.At.Equal(g.At) })

@@ -71,8 +71,8 @@ func judgeTableOfSlot(slot string, table catalogTable, catalog []catalogTable, r
 	return &fault.Error{What: what, Remedy: fault.NameEnvFile + ", or set both OUTBOX_SLOT and OUTBOX_TABLE; the environment overrides a file"}
 }
 
-// FindTakenOut returns the tables that were removed from OUTBOX_TABLE, until an operator accepts that. It omits tables that were dropped
-// or renamed, or that another relay publishes now. Only Schema and Name are set in the results.
+// FindTakenOut returns the tables that were removed from OUTBOX_TABLE, if no operator has accepted that gap yet. It omits tables that were
+// dropped or renamed, or that another relay publishes now. Only Schema and Name are set in the results.
 func (r *Record) FindTakenOut(ctx context.Context) (found []outbox.Table, err error) {
 	var names []string
 	for _, t := range r.OpenGaps().Of(TakenOutTable) {

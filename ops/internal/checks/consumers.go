@@ -92,8 +92,8 @@ var limitWords = map[streamview.Limit]struct{ name, flag string }{
 	streamview.SubjectLimit: {"limit per subject", "--max-msgs-per-subject=COUNT"},
 }
 
-// adviseOnLimit returns the remedy for a consumer that is losing events to a limit of the stream. The remedy gives no exact time for the
-// replay, since nothing shows how many messages were already removed.
+// adviseOnLimit returns the remedy for a consumer that is losing events to a limit of the stream: raise the limit, and replay the lost
+// events. It can't name the time to replay from, since nothing shows how many messages were already removed.
 func adviseOnLimit(stream string, limit streamview.Limit) string {
 	words := limitWords[limit]
 	return "If that takes too long, first raise the " + words.name + " as a NATS administrator: `" + quote.StreamCommand("edit", stream, words.flag) + "`. " +

@@ -40,7 +40,7 @@ const (
 // gapDescribers maps each kind of gap to the function that describes it for status.
 type gapDescribers map[provenance.GapKind]func(provenance.Gap, facts.Settings) *fault.Error
 
-// newGapCheck returns a check that reports the open gaps of the kinds in describers. c supplies its name and its kind of problem.
+// newGapCheck fills in the check c, so that it reports open gaps. It reports the kinds of gaps that have an entry in describers.
 func newGapCheck(c Check, describers gapDescribers) *Check {
 	c.Scope = EachSurvey
 	c.needs = []string{"postgres.migrations"}

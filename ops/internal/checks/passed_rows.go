@@ -13,7 +13,8 @@ import (
 	"outbox-relay/outbox"
 )
 
-// passedRowChecks find pending rows that are older than the checkpoint. The relay won't publish those by itself.
+// passedRowChecks find rows that are still pending, although the relay has already published newer ones. The relay won't publish them by
+// itself.
 var passedRowChecks = []*Check{
 	// The search waits for the relay to pass a mark.
 	{Kind: problem.RowsPassed, Scope: EachSurvey, needs: []string{"parked"}, judge: judgePassedRows,

@@ -110,7 +110,7 @@ var errPaused = errors.New("the last such request got no answer, and may have br
 type requestKind struct {
 	stream         string
 	listsConsumers bool
-	// isBrief separates short searches from full ones. A short search that times out must not block a full one for silencePause.
+	// isBrief keeps short and full searches apart. So if a short search times out, a full one may still be made at once.
 	isBrief bool
 }
 

@@ -34,8 +34,8 @@ func (r *rounds) isComparisonDue(now time.Time) bool {
 	return now.Sub(r.publication.pauseFrom) >= comparePause || r.awaitsComparison(now)
 }
 
-// awaitsComparison reports whether a command waits for an LSN that is recorded, but not yet confirmed. Only a comparison of the
-// publication is missing then.
+// awaitsComparison reports whether a command waits for an LSN that is recorded, but not yet confirmed. The next round should then check
+// the publication's fingerprint at once, so that it can confirm the LSN.
 func (r *rounds) awaitsComparison(now time.Time) bool {
 	mark := pglogrepl.LSN(r.mark.Load())
 	return r.publication.comparedUpTo < mark && mark <= r.at.confirm && r.confirms.isDue(now)
@@ -56,7 +56,7 @@ func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 		return state, err
 	}
 	now := time.Now()
-	// A slow comparison, as with an unusable table, delays the next one, so that comparisons take at most a tenth of the time.
+	// Lengthen the pause by nine times the duration of this comparison. So even slow comparisons take at most a tenth of the time.
 	r.publication.pauseFrom = now.Add(9 * now.Sub(began))
 	r.publication.comparedUpTo = r.at.confirm
 	if r.publication.changed { // outcomes are still recorded
@@ -69,8 +69,8 @@ func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	return state, err
 }
 
-// handlePublicationChange reports whether somebody has altered the publication, so that the slot may have skipped inserts. If so, it ends
-// the session, and the next session publishes the skipped rows from the table. If the settings don't allow that, it returns an error.
+// handlePublicationChange checks whether somebody has altered the publication, and returns true if so. The slot may then have skipped
+// inserts. So it ends the session, and the next session does a backfill. If the settings rule out a backfill, it returns an error instead.
 func (r *rounds) handlePublicationChange(ctx context.Context, state outbox.State) (bool, error) {
 	if state.Publication == r.publication.fingerprint {
 		return false, nil

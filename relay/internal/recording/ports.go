@@ -32,8 +32,8 @@ type stateReader interface {
 	measureHeldWAL(context.Context) (int64, error)
 }
 
-// checkpointWriter writes a round's results to Postgres. The parameter "run" identifies the current replay or sweep, and is empty if there
-// is none. The ids of its events end with it.
+// checkpointWriter writes a round's results to Postgres. Some methods take the id of the current replay or sweep, as "run". Events of that
+// replay or sweep have it as a suffix of their ids.
 type checkpointWriter interface {
 	// getBatchLimit returns how many outcomes the next statement may write.
 	getBatchLimit() int

@@ -19,7 +19,7 @@ const (
 // running-transactions record in WAL. An idle database writes such a record only after a commit. Each extra write supplies both
 // a commit and a confirmation. Source: LogicalIncreaseRestartDecodingForSlot in src/backend/replication/logical/logical.c.
 type walRelease struct {
-	// tries counts the extra writes in a row.
+	// tries counts the consecutive checkpoint writes that were made only to release WAL.
 	tries int
 	// checked is when the slot was last read.
 	checked time.Time

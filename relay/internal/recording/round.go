@@ -29,7 +29,7 @@ type rounds struct {
 	slot     Slot
 	// stop makes the pipeline stop reading from the slot, so that a new session starts. Recorder.Run sets it.
 	stop context.CancelCauseFunc
-	// outbox has the settings that decide whether events that the slot has missed can be published from the table.
+	// outbox has the settings that say whether a backfill is possible.
 	outbox recovery.Outbox
 	// tracker holds each event until its outcome is written to Postgres. It also computes which LSN is safe to confirm.
 	tracker *checkpoint.Tracker
@@ -93,8 +93,8 @@ func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// writeNotes records the events that the relay had to skip. Call it after nextBatch, so that it covers every skip that the batch's
-	// checkpoint will cover.
+	// writeNotes records the skipped events, which must happen before the checkpoint moves past them. Call it after nextBatch, or the
+	// batch could include a skip that it hasn't recorded.
 	if err := r.writer.writeNotes(ctx, batch.Items, r.batch.Run); err != nil {
 		return false, err
 	}
@@ -138,7 +138,8 @@ func (r *rounds) recordBatch(ctx context.Context, batch tracker.Batch, state out
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, batch.Safe), written: now}
-	// Under steady load, don't spend an extra round on reading where this write's WAL ends. Use the end of WAL from before the write.
+	// ownEnd lets an idle relay ignore the WAL of its own checkpoint write. Finding its exact value takes another round. A busy relay
+	// saves that round, and uses the end of WAL from before the write.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = state.WALEnd
 	}
@@ -165,8 +166,8 @@ func (r *rounds) forgetForeign(ctx context.Context, sequence uint64) error {
 	return err
 }
 
-// runLastRound runs a round for a session that is stopping, and reports whether nothing is left to record or confirm. It then also
-// records a clean stop, if no message can still reach the stream. isDrained says that this session has no event in flight.
+// runLastRound runs a round for a session that is stopping. It returns true if nothing is left to record or confirm. If in addition no
+// message is still on its way to the stream, it records a clean stop. isDrained is true if this session has no event in flight.
 func (r *rounds) runLastRound(ctx context.Context, isDrained bool) (isFlushed bool, _ error) {
 	if !r.publication.changed {
 		// Compare the publication now, instead of waiting until the next comparison is due.

@@ -71,7 +71,8 @@ func (r *rounds) nextBatch(state outbox.State) (batch tracker.Batch, hasMore boo
 // mustRecord reports whether the batch calls for a write of the checkpoint.
 func (r *rounds) mustRecord(batch tracker.Batch, now time.Time) bool {
 	hasNewSequence := batch.Last != nil
-	// Without events, advance the checkpoint only now and then. That lets the slot release the WAL of other tables.
+	// Even without events, the checkpoint must advance, so that the slot releases the WAL of other tables. To save writes, it does so only
+	// now and then.
 	hasOthersWAL := batch.Safe > r.at.confirm && batch.Safe > r.at.ownEnd+ownNoise
 	return len(batch.Items) > 0 || hasNewSequence || r.isMarkUnrecorded(batch.Safe) || hasOthersWAL && now.Sub(r.at.written) >= idleInterval
 }

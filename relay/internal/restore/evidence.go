@@ -39,8 +39,8 @@ type Database struct {
 	WALEndAtRestart pglogrepl.LSN
 
 	Slot SlotComparison
-	// ExpectsOthers is true if other publishers were seen in the stream, or have a subject there. A message that was consumed or has expired
-	// may then have been theirs.
+	// ExpectsOthers is true if other publishers were seen in the stream, or if the stream has a subject that the relay never uses. A
+	// consumed or expired message may then have been somebody else's.
 	ExpectsOthers bool
 	// HasRowForEachEvent is true if, as far as the relay knows, each event has a row that stays in the table and keeps its creation time.
 	HasRowForEachEvent bool
@@ -58,8 +58,8 @@ const (
 	NotInSlot
 )
 
-// HasSent reports whether a relay of this outbox has sent the message. Old releases and OUTBOX_HEADERS=minimal name no origin, so a
-// message without one counts, unless its other headers show another sender.
+// HasSent reports whether a relay of this outbox has sent the message. Messages of old releases, and those with OUTBOX_HEADERS=minimal,
+// have no origin header. They are assumed to be ours, unless other headers show a different sender.
 func (db Database) HasSent(m window.Message) bool {
 	return !m.Gone && m.Other == "" && (m.Origin == db.Origin || m.Origin == "" && m.Stranger == "")
 }
@@ -72,7 +72,7 @@ func (db Database) HasGoneBack(messages []window.Message) bool {
 	return db.IsCopy || db.IsRestoreRecorded || slices.ContainsFunc(messages, db.isEvidence)
 }
 
-// MayHaveGoneBack is a weaker form of HasGoneBack, which is also true after any change of the timeline.
+// MayHaveGoneBack returns true if HasGoneBack does, or if the timeline has changed.
 func (db Database) MayHaveGoneBack(messages []window.Message) bool {
 	return db.hasNewTimeline() || db.HasGoneBack(messages)
 }
@@ -91,7 +91,8 @@ func (db Database) isEvidence(m window.Message) bool {
 	case !db.HasSent(m), m.Sequence <= db.Checkpoint.Sequence:
 		return false
 	case !wasInterrupted && db.Slot != NotComparable:
-		// This database has run without interruption, so it can't have lost anything. The message must come from a clone.
+		// This database has run without interruption, so it can't have lost anything. A relay on a copy of this database must have sent
+		// the message.
 		return false
 	case followsCleanStop, db.isFromLostTimeline(m), db.isBeyondWAL(m):
 		return true
@@ -99,8 +100,8 @@ func (db Database) isEvidence(m window.Message) bool {
 	return wasInterrupted && db.Slot == NotInSlot && m.Commit > db.Checkpoint.Position.Commit && !db.hasCommittedBeforeFork(m)
 }
 
-// isFromLostTimeline reports whether the message's sender was on a timeline that the checkpoint doesn't know. A relay writes its
-// timeline into the checkpoint before it sends anything.
+// isFromLostTimeline reports whether the message was sent on a newer timeline than the checkpoint's, or on one that this server was never
+// on. A relay writes its timeline into the checkpoint before it sends anything, so the database must have lost that write.
 func (db Database) isFromLostTimeline(m window.Message) bool {
 	_, isAncestor := db.Forks[m.Timeline]
 	isKnownStranger := db.Forks != nil && !isAncestor && m.Timeline != db.Timeline
@@ -112,8 +113,8 @@ func (db Database) isBeyondWAL(m window.Message) bool {
 	if fork, isAncestor := db.Forks[m.Timeline]; isAncestor {
 		return m.Commit >= fork
 	}
-	// The checkpoint is older than the restart, so the message was sent before the restart. Its commit should lie within the WAL of that
-	// time.
+	// No relay has run since the restart, or the checkpoint would be newer. So a commit beyond the end of WAL at the restart shows that
+	// WAL was lost.
 	isAfterRestart := db.HasRestarted && db.WALEndAtRestart != 0 && m.Commit > db.WALEndAtRestart
 	return m.Commit > db.WALEnd || isAfterRestart
 }

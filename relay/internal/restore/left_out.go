@@ -18,11 +18,11 @@ type PendingRows struct {
 	StaysPending bool
 	// SkipsBackfill is true if the old relay didn't publish the rows from before its first start, as with OUTBOX_BACKFILL=false.
 	SkipsBackfill bool
-	// HasNewRow says whether a row was created after the old relay's first start. With StaysPending, the question is whether a row
-	// was created after the old relay's stop.
+	// HasNewRow says whether a pending row was created after a cutoff time. The cutoff is the old relay's stop if StaysPending is true,
+	// and otherwise its first start.
 	HasNewRow Answer
-	// HasRowAfterPublished says whether a pending row is newer than a recently published row, which suggests that the relay has missed it.
-	// If StaysPending is true, the pending row must be newer than all recently published rows.
+	// HasRowAfterPublished says whether a pending row is newer than the rows that were published recently, which suggests that the relay
+	// has missed it. See inspect.SummarizePending for the exact comparison.
 	HasRowAfterPublished Answer
 }
 
@@ -36,8 +36,8 @@ func (p PendingRows) Judge() Verdict {
 	case !p.StaysPending && !p.SkipsBackfill, p.HasNewRow == Yes:
 		return Lost
 	case p.HasNewRow == No && !p.StaysPending:
-		// All pending rows are older than the relay. This shortcut isn't valid with keep: a row created before the relay's stop may have
-		// committed after it.
+		// All pending rows were created before the relay's first start, so the relay never had to publish them. With StaysPending,
+		// creation times prove less: a row can be created before the relay stops, and commit afterwards.
 		return Intact
 	case p.HasRowAfterPublished == Yes:
 		return Lost

@@ -15,7 +15,8 @@ const (
 	Intact Verdict = iota
 	// Unchecked means that something may be lost, and that the relay can't find out.
 	Unchecked
-	// Lost means that an event seems to be undone, or that a row seems to be left unpublished.
+	// Lost means that there is evidence of a loss. For a message, its event is probably undone. For a row, it was probably never
+	// published.
 	Lost
 )
 
@@ -98,8 +99,8 @@ func (db Database) findLastProvenMessage(messages []window.Message, rows Rows) u
 func (db Database) judgeSuspect(m window.Message, rows Rows, hasGoneBack bool) Verdict {
 	ids := ListRowIDs(m)
 	if m.Undone && len(ids) > 0 {
-		// The message's transaction is lost, so a row with the same id belongs to a newer event. Ignore that row. If the message is a
-		// replay, keep the second id, since the replayed row may still exist.
+		// The message's transaction is lost, so a row with the message's own id belongs to a newer event. Look only for the id without the
+		// suffix of a replay, since a replayed row may still exist.
 		ids = ids[1:]
 	}
 	for _, id := range ids {

@@ -17,7 +17,8 @@ import (
 // countedID matches an id that seems to come from a counter, such as 42 or evt_42. It matches no UUID or ULID.
 var countedID = regexp.MustCompile(`^\D*\d{1,19}$`)
 
-// idUsage describes the ids of some messages. Its maps are keyed by the table's name. The zero value is ready to use.
+// idUsage collects which ids each table has used, according to the stream's last messages. Its maps are keyed by the table's name. The
+// zero value is ready to use.
 type idUsage struct {
 	// highest is the highest of the ids that are integers.
 	highest map[string]int64

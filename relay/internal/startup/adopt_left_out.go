@@ -15,8 +15,8 @@ import (
 
 // This file looks for the rows that a move leaves unpublished, because neither the old slot nor the new one delivers them.
 
-// recordLeftOutRows looks for rows that the old relay hasn't published. With OUTBOX_AFTER_PUBLISH=keep, it records them as a gap.
-// Otherwise it only notes that a backfill is needed, and the relay's next start either does that or records the gap.
+// recordLeftOutRows looks for rows that the old relay hasn't published. If it finds some, it asks the relay's next start for a backfill.
+// With OUTBOX_AFTER_PUBLISH=keep no backfill is possible, so it records a gap instead.
 func (a *Adoption) recordLeftOutRows(ctx context.Context) error {
 	recorded, err := provenance.Read(ctx, a.conns.DB.SQL, a.conns.DB.Table)
 	if err != nil {

@@ -59,11 +59,14 @@ func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit
 		Earlier: provenance.Sending{RecordedSequence: plan.Checkpoint.Sequence, RecordedPosition: plan.Checkpoint.Position, End: a.earlier.End}}
 }
 
-// mayReuseSequences reports whether new events might get sequences that a consumer has already seen. That happens only if the stream has
-// lost its last messages. The relay notices such a loss only up to its checkpoint. So the result is also true if there may have been later
-// messages, unless the session sends exactly the same ones again.
+// mayReuseSequences reports whether new events might get sequences that a consumer has already seen. That can happen if the stream has
+// lost its last messages.
+//
+// The result is true if the relay has noticed such a loss. It is also true if a loss could have gone unnoticed, because the stream may
+// have had messages after the checkpoint.
 func mayReuseSequences(e *endpoints.Conns, a acquisition, m matching) bool {
-	// With OUTBOX_FOLLOW=rows, the application may have edited a row since the crash. The relay then doesn't send the same message again.
+	// With OUTBOX_FOLLOW=rows, the application may have edited a row since the crash. The message that is sent again then has different
+	// content.
 	resendsExactly := m.resending != (audit.Resending{}) && !e.DB.Table.Columns.FollowsRows
 	hasUnrecordedEvents := !transit.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
 	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.LastAdoption().AwaitsStart

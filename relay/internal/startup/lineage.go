@@ -28,7 +28,7 @@ type lineage struct {
 	restartedAt time.Time
 	// hasMissed is true if events may have bypassed the slot.
 	hasMissed bool
-	// hasEmitted is true if the outbox has had events without a row.
+	// hasEmitted is true if the application has used outbox_emit, which writes an event to WAL without a row.
 	hasEmitted bool
 }
 

@@ -39,7 +39,7 @@ type Point struct {
 	TakesOver      bool            // the session makes the first backfill into a stream that others have published to
 	Changes        rowread.Changes // that earlier sessions have stored; nil: the relay follows inserts
 	Trial          window.Trial    // how the first event of the last session fared when it was sent alone
-	// Resending, MayReuseSequences and Facts are passed on to the session's auditor and recorder.
+	// These three fields are for the session's auditor and recorder, and are documented in audit.Config.
 	Resending         audit.Resending
 	MayReuseSequences bool
 	Facts             provenance.Facts

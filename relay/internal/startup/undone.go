@@ -18,8 +18,8 @@ import (
 // This file finds and records undone events: those that were published, and that a failover or restore has taken from the database.
 // Package restore decides which those are.
 
-// findUndone finds the undone and the unchecked events among messages after the checkpoint. Call it before marking rows as published,
-// since that may delete the rows.
+// findUndone looks up the rows of these messages, and returns the events that are undone or that can't be verified. Call it before marking
+// rows as published, since marking may delete the rows.
 func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) (restore.Findings, error) {
 	suspects := l.ListSuspects(messages)
 	if len(suspects) == 0 {
@@ -30,7 +30,8 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	if err != nil {
 		return restore.Findings{}, err
 	}
-	// Use the last recorded event as a sample. If its row is missing, rows get deleted routinely, and a missing row proves nothing.
+	// Use the last recorded event as a sample. If even that event has no row, then something deletes rows regularly, and a missing row is
+	// no sign of a loss.
 	_, hasRow := rows.Found[checkpointMessage.ID]
 	l.HasRowForEachEvent = hasRow && !l.hasEmitted && !e.DB.Table.Columns.FollowsRows && !e.DB.Tables.Change().Messages
 	if consumed := restore.CountGone(suspects); consumed > 0 && l.HasRowForEachEvent {
@@ -100,7 +101,8 @@ func listRowIDs(e *endpoints.Conns, messages []window.Message) (ids []string) {
 	return ids
 }
 
-// recordUndone logs the ids of the undone and the unchecked events among the messages, and records some of them for status.
+// recordUndone finds the undone events among the messages, and those that can't be verified. It logs all their ids, and stores the first
+// few in the checkpoint for the status command.
 func (l lineage) recordUndone(ctx context.Context, e *endpoints.Conns, messages []window.Message) error {
 	found, err := l.findUndone(ctx, e, messages)
 	if err != nil || len(found.Undone)+len(found.Unchecked) == 0 {
@@ -162,8 +164,8 @@ func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found w
 		l.Slot = restore.NotInSlot
 	}
 	consumed := found.Lost
-	// Matching has failed, because more messages were consumed than the slot has events. No other publisher is known, so the database may
-	// have lost those events.
+	// The stream has had more messages than the slot has events, and no other publisher is known. So the database may have lost the extra
+	// events.
 	if ambiguous, ok := errors.AsType[*window.AmbiguousError](matchErr); ok && l.Slot == restore.NotInSlot && !l.Checkpoint.Foreign {
 		consumed += int(ambiguous.Last-ambiguous.First) + 1
 	}
