@@ -137,7 +137,7 @@ func (a Admin) acceptLosses(ctx context.Context, conn *pgx.Conn, v Verify) error
 	return nil
 }
 
-// printGapsToAccept prints the open gaps as status describes them.
+// printGapsToAccept prints the open gaps, in the same words as the status command.
 func (a Admin) printGapsToAccept(ctx context.Context, f *facts.Set) {
 	for _, gap := range checks.Run(ctx, f, checks.ForGaps).ListProblems() {
 		printLine(a.Err, "To accept: %s.", gap.What)

@@ -77,8 +77,8 @@ func CheckStart(f Facts) error {
 	case f.Checkpoint == nil, f.Slot.State == SlotMisconfigured:
 		return f.Slot.Fault
 	case f.IsResentByStart(), !f.hasMoved() && f.changesMode():
-		// A starting relay sends lost messages again from the slot, and creates a stream after a change of mode. So these cases need
-		// nothing from adopt.
+		// The relay handles these cases at its next start. It resends lost messages from the slot, and it creates the stream after a
+		// change of OUTBOX_STREAM_MODE.
 		f.Stream.Content = Whole
 	}
 	if f.hasMoved() || len(f.listMoveObstacles())+len(f.listSlotObstacles()) > 0 {

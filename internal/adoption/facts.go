@@ -51,7 +51,7 @@ type Database struct {
 type Counter struct {
 	Table         string
 	HasIntegerIDs bool
-	// Sequence is the zero value if the application gives the ids.
+	// Sequence is the zero value if the application generates the ids itself.
 	Sequence Sequence
 	// HighestID is the table's highest id among the stream's last messages, or 0.
 	HighestID int64

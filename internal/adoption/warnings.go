@@ -27,5 +27,6 @@ func (f Facts) addWarnings(plan Plan) Plan {
 	return f.addIDAdvice(plan)
 }
 
-// hidesLaterMessages reports whether the stream can't show what was published after the checkpoint.
+// hidesLaterMessages reports whether adopt can't read what was published after the checkpoint, because of the stream's mode or a loss of
+// messages.
 func (f Facts) hidesLaterMessages() bool { return !f.comparesMessages() || f.hasLostMessages() }

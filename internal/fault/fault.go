@@ -105,5 +105,6 @@ func AwaitPause(end time.Time) string {
 
 const awaitPause = "wait: this pause keeps events from repeating, and ends by itself at about "
 
-// IsAwaitPause reports whether a remedy was made by AwaitPause. It compares the text, because commands get the relay's problems as JSON.
+// IsAwaitPause reports whether a remedy is the advice to wait for the end of a planned pause. It compares the text, because commands get
+// the relay's problems as JSON.
 func IsAwaitPause(remedy string) bool { return strings.HasPrefix(remedy, awaitPause) }

@@ -72,13 +72,14 @@ type PendingSummary struct {
 	Newest pgtype.Timestamptz
 	// HasUndated is true if a row has no creation time.
 	HasUndated bool
-	// HasRowAfterPublished is true if a pending row is newer than the published row that it is compared with. It is null if there is no
-	// such published row.
+	// HasRowAfterPublished is true if a pending row is newer than a recently published row. It is null if no recently published row is
+	// left.
 	HasRowAfterPublished pgtype.Bool
 }
 
-// SummarizePending reads the table's pending rows, and compares them with one recently published row. The argument "published" lists the
-// ids of such rows. The newest of them is used if afterAll is true, and otherwise the oldest.
+// SummarizePending reads the table's pending rows, and checks whether one of them is newer than the recently published rows. The argument
+// "published" has the ids of those rows. If afterAll is true, a pending row must be newer than all of them to count, and otherwise newer
+// than any one.
 //
 // Rows are compared by their ids if those are integers, and otherwise by their creation times.
 func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, published []string, afterAll bool) (PendingSummary, error) {

@@ -29,8 +29,8 @@ func IsLeaderless(err error) bool {
 	return errors.Is(err, ErrNoLeader) || isRefused && refusal.ErrorCode == codeClusterUnavailable
 }
 
-// IsClustered reports whether a stream is in a cluster, even if it has only one replica. A single leaf server reports a cluster with the
-// server's own name, which doesn't count.
+// IsClustered reports whether a stream is in a cluster, even if it has only one replica. A standalone leaf node reports a cluster that is
+// named after itself, which is no real cluster.
 func IsClustered(info *jetstream.StreamInfo) bool {
 	cluster := info.Cluster
 	return cluster != nil && cluster.Name != "" && (cluster.Name != cluster.Leader || len(cluster.Replicas) > 0)

@@ -30,14 +30,14 @@ type Overrun struct {
 // than this.
 const recentTime = 5 * time.Second
 
-// FindOverrun reports whether a limit of the stream is removing messages that the consumer needs. It returns nil if not. Read info before
-// the consumer's state. The function sends requests to NATS only if those two suggest a problem.
+// FindOverrun returns an Overrun if a limit of the stream is removing messages that the consumer needs, and otherwise nil. The caller must
+// have fetched info before the consumer's state. For a consumer that is clearly safe, it sends no request to NATS.
 func (s *Stream) FindOverrun(ctx context.Context, info jetstream.StreamInfo, c Consumer) (*Overrun, error) {
 	limit := findRemovingLimit(info)
 	if limit == NoLimit || c.Missing || c.backlog() == 0 {
 		return nil, nil
 	}
-	// A limit per subject removes an unread message only if that many newer ones wait on the same subject.
+	// With a limit of n per subject, a consumer can lose a message only if at least n messages are waiting for it.
 	if limit == SubjectLimit && c.backlog() < uint64(info.Config.MaxMsgsPerSubject) {
 		return nil, nil
 	}
@@ -70,14 +70,14 @@ func findRemovingLimit(info jetstream.StreamInfo) Limit {
 	if state.Msgs == 0 {
 		return NoLimit
 	}
-	// Missing messages point to a limit only with limits retention. In other streams, consumers remove messages by acknowledging them.
+	// Only with LimitsPolicy do missing messages mean that a limit has removed them. In other streams, an ack removes a message.
 	hasRemoved := config.Retention == jetstream.LimitsPolicy && state.LastSeq-FirstSequence(config) >= state.Msgs
 	isAtLimit := func(used uint64, limit int64, perMessage uint64) bool {
 		if config.Discard == jetstream.DiscardOld {
 			return limit > 0 && used >= uint64(limit-limit/10)
 		}
-		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. That shows as a stream that has
-		// lost messages, and has no room for two more.
+		// A stream with the discard policy "new" removes messages only when somebody lowers its limit. Afterwards it is full, and its
+		// oldest messages are missing. Messages differ in size, so it counts as full if two average ones wouldn't fit.
 		return limit > 0 && hasRemoved && used+2*perMessage > uint64(limit)
 	}
 	switch {

@@ -24,8 +24,8 @@ type Command func(context.Context, Adoption) error
 
 type commandKey struct{}
 
-// WithCommand returns a context that carries the command. When relay.Override gets that context, it only creates the Adoption, and passes
-// it to the command.
+// WithCommand returns a context that carries the command. With that context, relay.Override skips its usual work, and passes a new
+// Adoption to the command.
 func WithCommand(ctx context.Context, command Command) context.Context {
 	return context.WithValue(ctx, commandKey{}, command)
 }

@@ -90,9 +90,8 @@ func (s Slot) belongsToRelay(relays []provenance.Relay, assumeRelay bool) bool {
 	return assumeRelay
 }
 
-// listAffectedPublications returns the other publications that will include tables or columns which migrate creates. A subscriber that
-// lacks them stops. That applies to publications for all tables or for a whole schema, and to those that list an outbox table or one of
-// its partitions.
+// listAffectedPublications returns the other publications that will pick up tables or columns which migrate creates. These are
+// publications for all tables or for a whole schema, and those that list an outbox table or one of its partitions.
 //
 // The view pg_publication_tables isn't used, since it can lock each table.
 func listAffectedPublications(ctx context.Context, conn *pgx.Conn, tables []outbox.Table) ([]string, error) {

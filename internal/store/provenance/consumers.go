@@ -97,8 +97,8 @@ func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead)
 	return added, err
 }
 
-// addConsumersAhead returns the stored findings, followed by the new ones. Each finding names the sequence from which its consumer should
-// restart. If a consumer has several findings, this function sets them all to the lowest such sequence.
+// addConsumersAhead merges newly found consumers into the stored list. If a consumer is in the list several times, all its entries get the
+// same RestartAt, namely the lowest.
 func (f *Facts) addConsumersAhead(found []ConsumerAhead, at time.Time) []ConsumerAhead {
 	all := slices.Clone(f.ConsumersAhead)
 	for _, next := range found {

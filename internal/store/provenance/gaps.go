@@ -21,8 +21,8 @@ const (
 	MissedRows GapKind = "missed_rows"
 	// ReturnedTable means that a table was added to OUTBOX_TABLE again, or became usable again, and its pending rows weren't published.
 	ReturnedTable GapKind = "returned_table"
-	// OldKeptRows means that the relay has first run with OUTBOX_BACKFILL=false, and now has true, but can't do the backfill. With
-	// OUTBOX_AFTER_PUBLISH=keep, the skipped rows look the same as published ones.
+	// OldKeptRows means that OUTBOX_BACKFILL was changed from false to true, but that no backfill is possible. With
+	// OUTBOX_AFTER_PUBLISH=keep, the relay can't tell the skipped rows from published ones.
 	OldKeptRows GapKind = "old_kept_rows"
 	// UnreadWAL means that the slot was replaced or advanced, so that some WAL was never read. Events that had no row, and existed only in
 	// that WAL, are lost.
@@ -40,7 +40,8 @@ type Resolution int
 const (
 	// Repair is a run of `verify --repair` that has checked all rows, and has left no event missing.
 	Repair Resolution = iota
-	// FullReplay is a run of `verify --repair --all` on a work queue or interest stream. It sends every row again that may be missing.
+	// FullReplay is a run of `verify --repair --all` on a work queue or interest stream. Consumed messages can't be checked there, so it
+	// resends all rows that it is unsure about.
 	FullReplay
 	// Acceptance is a run of `verify --accept-gaps`, with which the operator accepts the loss.
 	Acceptance
@@ -49,14 +50,14 @@ const (
 // Gap is a recorded finding that consumers may lack events, or may have wrong ones.
 type Gap struct {
 	Kind GapKind
-	// Needs is the weakest resolution that closes the gap.
+	// Needs says what an operator must at least do to close this gap.
 	Needs Resolution
 	// First and Last are the stream sequences of the affected messages. They are 0 if the gap isn't about particular messages.
 	First, Last uint64
 	// At is when the gap was recorded or last extended, by Postgres's clock.
 	At time.Time
 
-	// The following fields have the details. Only the one that fits the kind is set. Table is quoted for SQL.
+	// Each kind of gap uses at most one of the following fields for its details. A table's name is quoted for SQL.
 	Table    string
 	Hole     Hole
 	SlotGap  SlotGap
@@ -128,10 +129,10 @@ func (f *Facts) findClosingTime(g Gap) time.Time {
 
 func (g Gap) isIncident() bool { return !g.Incident.Last.IsZero() }
 
-// LastReplay records that the last write to Facts.Accepted came from a FullReplay. Without it, that write would look like an Acceptance.
+// LastReplay is written by `verify --repair --all`. That command and `verify --accept-gaps` both set Facts.Accepted, and this record shows
+// which of them did so last.
 type LastReplay struct {
-	// At is the value that the FullReplay has stored in Facts.Accepted. AcceptedAt is the value that a real Acceptance had stored there
-	// before.
+	// At is when the replay ran. AcceptedAt is when `verify --accept-gaps` had last run before that.
 	At         time.Time `json:"at"`
 	AcceptedAt time.Time `json:"accepted_at,omitzero"`
 }

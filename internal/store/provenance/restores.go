@@ -30,7 +30,7 @@ func (r *Record) NoteAdopted(ctx context.Context, adopted Adopted) error {
 	return r.store(ctx, Facts{Adopted: &adopted})
 }
 
-// NoteUndoneUntil stores the stream's last sequence at a time when undone or unchecked events were found.
+// NoteUndoneUntil stores the stream's last sequence. Call it after finding undone or unchecked events.
 func (r *Record) NoteUndoneUntil(ctx context.Context, lastSequence uint64) error {
 	return r.store(ctx, Facts{UndoneUntil: lastSequence})
 }

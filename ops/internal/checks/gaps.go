@@ -60,8 +60,8 @@ func newGapCheck(c Check, describers gapDescribers) *Check {
 
 func pickRecord(f *facts.Set) facts.Fact[*provenance.Record] { return f.Record }
 
-// adviseRepair chooses the remedy for lost messages. It returns withoutRows if the relay deletes published rows. With
-// OUTBOX_STREAM_MODE=any it advises a replay, since verify doesn't work there. Otherwise it returns withRows.
+// adviseRepair chooses the remedy for lost messages. The two strings are the remedies for a relay that keeps its published rows, and for
+// one that deletes them. With OUTBOX_STREAM_MODE=any it advises a replay, since verify doesn't work there.
 func adviseRepair(s facts.Settings, withRows, withoutRows string) string {
 	switch {
 	case s.Relay.Table.Mode == outbox.Delete:

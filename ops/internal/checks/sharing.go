@@ -19,8 +19,8 @@ var sharingChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
 	{Kind: problem.StreamShared, Scope: EachStatus, needs: []string{"nats.stream_subjects"}, judge: withOwnStream(judgeSharedSubject)},
 })
 
-// foreignFlagEvents is the number of events after which the relay clears the checkpoint's flag Foreign. It equals trustRun in package
-// window.
+// foreignFlagEvents is how many events the relay must publish, without a foreign message between them, before it clears the checkpoint's
+// flag Foreign. Package window has the same constant.
 const foreignFlagEvents = 32
 
 func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {

@@ -158,7 +158,7 @@ func (r Routes) findStuck(ctx context.Context, stream *streamview.Stream, consum
 	return nil
 }
 
-// findOverruns sets the field Overrun of each consumer. Read the streams' states before the consumers.
+// findOverruns sets the field Overrun of each consumer. The caller must have fetched the states before the consumers.
 func (r Routes) findOverruns(ctx context.Context, view *streamview.Stream, states []jetstream.StreamInfo, consumers []streamview.Consumer) (err error) {
 	for _, state := range states {
 		for i, c := range consumers {

@@ -110,7 +110,8 @@ var errPaused = errors.New("the last such request got no answer, and may have br
 type requestKind struct {
 	stream         string
 	listsConsumers bool
-	// isBrief keeps short and full searches apart. So if a short search times out, a full one may still be made at once.
+	// isBrief is true for a request with the short timeout, briefSearchTime. If such a request gets no answer, one with the long timeout
+	// is still allowed.
 	isBrief bool
 }
 

@@ -13,7 +13,7 @@ import (
 	"outbox-relay/internal/streamview"
 )
 
-// briefSearchTime is how long a brief search waits for the consumers.
+// briefSearchTime is how long the relay waits for the list of consumers, if it has no reason to think that one will miss events.
 const briefSearchTime = time.Second
 
 // consumerSearch describes a search for the consumers that are beyond the end of a stream.
@@ -21,8 +21,8 @@ type consumerSearch struct {
 	stream string
 	// resendsUntil is the highest sequence that the sender is about to fill again with the same event, or 0.
 	resendsUntil uint64
-	// isBrief limits the search to briefSearchTime. If even one consumer doesn't answer in that time, the search checks none, because NATS
-	// sends the list of consumers only as a whole.
+	// isBrief limits the search to briefSearchTime. One consumer that doesn't answer then makes the whole listing time out, so that no
+	// consumer is checked.
 	isBrief bool
 }
 

@@ -21,7 +21,7 @@ type publication struct {
 	pauseFrom time.Time
 	// changed is true if the last comparison has found a difference.
 	changed bool
-	// comparedUpTo is the LSN that the checkpoint had at the last comparison.
+	// comparedUpTo is the checkpoint's LSN at the time when the fingerprint was last checked.
 	comparedUpTo pglogrepl.LSN
 }
 
@@ -69,14 +69,14 @@ func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	return state, err
 }
 
-// handlePublicationChange checks whether somebody has altered the publication, and returns true if so. The slot may then have skipped
-// inserts. So it ends the session, and the next session does a backfill. If the settings rule out a backfill, it returns an error instead.
+// handlePublicationChange returns true if somebody has altered the publication, since the slot may then have skipped inserts. In that case
+// the function restarts the session, which does a backfill. If the settings rule out a backfill, the function returns an error.
 func (r *rounds) handlePublicationChange(ctx context.Context, state outbox.State) (bool, error) {
 	if state.Publication == r.publication.fingerprint {
 		return false, nil
 	}
-	// migrate can add columns to the publication, which loses no insert. In that case, it has stored the new fingerprint in the
-	// checkpoint.
+	// A change by migrate is harmless, since it only adds columns. We recognize it because migrate also writes the new fingerprint into
+	// the checkpoint.
 	stored, err := r.reader.readStoredFingerprint(ctx)
 	if err != nil {
 		return false, err

@@ -171,7 +171,8 @@ func (r *Recorder) Run(ctx context.Context, stopReading context.CancelCauseFunc)
 	}
 }
 
-// awaitRound waits until the next round is due, and returns the reason. Meanwhile it runs other goroutines' functions on the connection.
+// awaitRound waits until the next round is due, and returns the reason. While it waits, it runs the SQL that other goroutines have
+// submitted through Do and Probe.
 func (r *Recorder) awaitRound(ctx context.Context) (work, error) {
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -28,14 +28,14 @@ type walRelease struct {
 	oldest uint64
 }
 
-// isCheckDue reports whether to read how much WAL the slot holds. written is the time of the checkpoint's last write, and oldestOpen is
-// the id of the oldest open transaction.
+// isCheckDue reports whether it is time to measure the WAL that the slot holds. The argument "written" is the time of the checkpoint's
+// last write, and oldestOpen is the id of the oldest open transaction.
 func (w *walRelease) isCheckDue(written time.Time, oldestOpen uint64, now time.Time) bool {
 	return now.Sub(written) >= releasePause && now.Sub(w.checked) >= releasePause && oldestOpen != w.oldest
 }
 
-// decideToWrite reports whether to write an extra checkpoint now, so that the slot releases old WAL. Such writes don't help while an
-// open transaction holds that WAL. So it gives up after a few tries, until the oldest open transaction has ended.
+// decideToWrite reports whether to write an extra checkpoint now, so that the slot releases old WAL. Such writes don't help while an open
+// transaction holds that WAL. So after a few tries, it suspends the writes until the oldest open transaction has ended.
 func (w *walRelease) decideToWrite(heldBytes int64, oldestOpen uint64, now time.Time) bool {
 	if heldBytes <= heldWAL || w.tries == releaseTries {
 		*w = walRelease{checked: now, oldest: oldestOpen}

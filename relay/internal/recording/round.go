@@ -93,8 +93,8 @@ func (r *rounds) runRound(ctx context.Context) (hasMore bool, err error) {
 	if len(batch.Items) > 0 && batch.Position.Commit >= state.WALEnd {
 		return false, fmt.Errorf("%w: a visible transaction commits at %s, but WAL ends at %s", decoder.ErrMalformed, batch.Position.Commit, state.WALEnd)
 	}
-	// writeNotes records the skipped events, which must happen before the checkpoint moves past them. Call it after nextBatch, or the
-	// batch could include a skip that it hasn't recorded.
+	// Record the skipped events before the checkpoint moves past them. This must come after nextBatch, or a newer skip could get into the
+	// batch unrecorded.
 	if err := r.writer.writeNotes(ctx, batch.Items, r.batch.Run); err != nil {
 		return false, err
 	}
@@ -138,8 +138,8 @@ func (r *rounds) recordBatch(ctx context.Context, batch tracker.Batch, state out
 	}
 	now := time.Now()
 	r.at = recordedAt{position: advance.Position, confirm: max(r.at.confirm, batch.Safe), written: now}
-	// ownEnd lets an idle relay ignore the WAL of its own checkpoint write. Finding its exact value takes another round. A busy relay
-	// saves that round, and uses the end of WAL from before the write.
+	// An idle relay runs one more round, to learn where the WAL of its own write ends. A busy relay avoids that round, and uses the end of
+	// WAL from before the write.
 	if r.pacing.nextSpare().After(now) {
 		r.at.ownEnd = state.WALEnd
 	}
@@ -166,8 +166,10 @@ func (r *rounds) forgetForeign(ctx context.Context, sequence uint64) error {
 	return err
 }
 
-// runLastRound runs a round for a session that is stopping. It returns true if nothing is left to record or confirm. If in addition no
-// message is still on its way to the stream, it records a clean stop. isDrained is true if this session has no event in flight.
+// runLastRound runs a round for a session that is stopping. It returns true if nothing is left to record or confirm.
+//
+// It also records a clean stop, unless a message may still reach the stream. Such a message can be from an earlier session, or from this
+// one if isDrained is false.
 func (r *rounds) runLastRound(ctx context.Context, isDrained bool) (isFlushed bool, _ error) {
 	if !r.publication.changed {
 		// Compare the publication now, instead of waiting until the next comparison is due.

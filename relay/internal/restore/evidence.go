@@ -23,7 +23,7 @@ type Database struct {
 	Checkpoint record.Checkpoint
 	// IsCopy is true if the checkpoint was written in another cluster, database or table, as after the restore of a dump.
 	IsCopy bool
-	// IsRestoreRecorded is true if an earlier attempt to start has already found undone events, and the checkpoint hasn't advanced since.
+	// IsRestoreRecorded is true if the relay has already reported this restore, in a start that then failed.
 	IsRestoreRecorded bool
 
 	// Timeline is the server's present timeline.
@@ -42,7 +42,8 @@ type Database struct {
 	// ExpectsOthers is true if other publishers were seen in the stream, or if the stream has a subject that the relay never uses. A
 	// consumed or expired message may then have been somebody else's.
 	ExpectsOthers bool
-	// HasRowForEachEvent is true if, as far as the relay knows, each event has a row that stays in the table and keeps its creation time.
+	// HasRowForEachEvent is true if, as far as the relay knows, every event comes from a row, and nothing deletes rows or changes their
+	// creation times.
 	HasRowForEachEvent bool
 }
 
@@ -50,7 +51,7 @@ type Database struct {
 type SlotComparison int
 
 const (
-	// NotYetCompared means that the slot is intact, and that the relay's next start will compare it with the messages.
+	// NotYetCompared means that the slot is intact, and that the relay's next start will match the slot's events with the messages.
 	NotYetCompared SlotComparison = iota
 	// NotComparable means that the slot is lost or has missed events, or that the operator has chosen to skip the comparison.
 	NotComparable
@@ -72,7 +73,7 @@ func (db Database) HasGoneBack(messages []window.Message) bool {
 	return db.IsCopy || db.IsRestoreRecorded || slices.ContainsFunc(messages, db.isEvidence)
 }
 
-// MayHaveGoneBack returns true if HasGoneBack does, or if the timeline has changed.
+// MayHaveGoneBack returns true if there is evidence of a restore, or if the timeline has changed.
 func (db Database) MayHaveGoneBack(messages []window.Message) bool {
 	return db.hasNewTimeline() || db.HasGoneBack(messages)
 }
@@ -100,27 +101,28 @@ func (db Database) isEvidence(m window.Message) bool {
 	return wasInterrupted && db.Slot == NotInSlot && m.Commit > db.Checkpoint.Position.Commit && !db.hasCommittedBeforeFork(m)
 }
 
-// isFromLostTimeline reports whether the message was sent on a newer timeline than the checkpoint's, or on one that this server was never
-// on. A relay writes its timeline into the checkpoint before it sends anything, so the database must have lost that write.
+// isFromLostTimeline reports whether the message was sent on a timeline that the database has lost. That is a newer timeline than the
+// checkpoint's, or one that this server was never on. A relay always writes its timeline into the checkpoint before it sends a message.
 func (db Database) isFromLostTimeline(m window.Message) bool {
 	_, isAncestor := db.Forks[m.Timeline]
 	isKnownStranger := db.Forks != nil && !isAncestor && m.Timeline != db.Timeline
 	return m.Timeline != 0 && (m.Timeline > db.Checkpoint.Timeline || isKnownStranger)
 }
 
-// isBeyondWAL reports whether the message's transaction has committed at a position that this server's WAL didn't reach.
+// isBeyondWAL reports whether the message's commit LSN lies past the end of this server's WAL, on the message's timeline.
 func (db Database) isBeyondWAL(m window.Message) bool {
 	if fork, isAncestor := db.Forks[m.Timeline]; isAncestor {
 		return m.Commit >= fork
 	}
-	// No relay has run since the restart, or the checkpoint would be newer. So a commit beyond the end of WAL at the restart shows that
-	// WAL was lost.
+	// The message was sent before the restart, since the checkpoint hasn't changed since then. If its commit LSN is past the point where
+	// recovery ended, WAL was lost.
 	isAfterRestart := db.HasRestarted && db.WALEndAtRestart != 0 && m.Commit > db.WALEndAtRestart
 	return m.Commit > db.WALEnd || isAfterRestart
 }
 
 // hasCommittedBeforeFork reports whether the message's transaction committed on an earlier timeline, before the server left that timeline.
-// The server then has the transaction. A position on the current timeline proves nothing, since a restored snapshot reuses positions.
+// The server then has the transaction. On the current timeline, an LSN proves nothing: after the restore of a disk snapshot, other
+// transactions get the same LSNs.
 func (db Database) hasCommittedBeforeFork(m window.Message) bool {
 	return !db.IsCopy && m.Commit != 0 && m.Commit < db.Forks[m.Timeline]
 }

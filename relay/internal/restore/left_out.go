@@ -36,8 +36,7 @@ func (p PendingRows) Judge() Verdict {
 	case !p.StaysPending && !p.SkipsBackfill, p.HasNewRow == Yes:
 		return Lost
 	case p.HasNewRow == No && !p.StaysPending:
-		// All pending rows were created before the relay's first start, so the relay never had to publish them. With StaysPending,
-		// creation times prove less: a row can be created before the relay stops, and commit afterwards.
+		// All pending rows were created before the relay's first start, so the relay never had to publish them.
 		return Intact
 	case p.HasRowAfterPublished == Yes:
 		return Lost

@@ -48,8 +48,8 @@ func (db Database) ListSuspects(messages []window.Message) []window.Message {
 	})
 }
 
-// FindUndone sorts out which of the messages have undone events. Pass the same messages as to ListSuspects. rows must have the result of
-// looking up the suspects' ids.
+// FindUndone returns the messages whose events are undone, and those that can't be verified. Pass the same messages as to ListSuspects,
+// and the rows that were found for the suspects.
 func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findings) {
 	hasGoneBack := db.HasGoneBack(messages)
 	var intactUpTo uint64
@@ -57,7 +57,8 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 		intactUpTo = db.findLastProvenMessage(messages, rows)
 	}
 	suspects := slices.DeleteFunc(db.ListSuspects(messages), func(m window.Message) bool { return m.Sequence != 0 && m.Sequence <= intactUpTo })
-	// A row stays pending until the checkpoint covers its event. So with too few pending rows, some of the consumed events have lost theirs.
+	// Each message after the checkpoint should have a pending row. If there are fewer such rows than consumed messages, the database has
+	// lost rows. This doesn't hold if other clients may have published some of the messages.
 	mayBeOthers := db.ExpectsOthers || db.Checkpoint.Foreign
 	if db.HasRowForEachEvent && !mayBeOthers && rows.Pending != nil && *rows.Pending < CountGone(suspects) {
 		hasGoneBack = true
@@ -99,8 +100,8 @@ func (db Database) findLastProvenMessage(messages []window.Message, rows Rows) u
 func (db Database) judgeSuspect(m window.Message, rows Rows, hasGoneBack bool) Verdict {
 	ids := ListRowIDs(m)
 	if m.Undone && len(ids) > 0 {
-		// The message's transaction is lost, so a row with the message's own id belongs to a newer event. Look only for the id without the
-		// suffix of a replay, since a replayed row may still exist.
+		// The message's transaction is lost, so its id may have been given to a new row. Don't look at that row. If the message is a
+		// replay, look only for the original row, which has the id without the suffix.
 		ids = ids[1:]
 	}
 	for _, id := range ids {

@@ -97,7 +97,7 @@ func (a *Adoption) readSlot(ctx context.Context) error {
 		plan.Left = f.Server.Left
 		a.lineage, err = readLineage(ctx, e, *f.Checkpoint, plan)
 		found.PredatesRestore = a.lineage.IsCopy
-		// With these flags, adopt moves the checkpoint past the messages. So the relay will never compare them with the slot.
+		// These flags make adopt skip the messages after the checkpoint, so the relay will never match those messages with the slot.
 		if a.Request.Flags.HasAny(adoption.StreamEnd | adoption.StartOver | adoption.StreamLost) {
 			a.lineage.Slot = restore.NotComparable
 		}

@@ -20,7 +20,7 @@ var countedID = regexp.MustCompile(`^\D*\d{1,19}$`)
 // idUsage collects which ids each table has used, according to the stream's last messages. Its maps are keyed by the table's name. The
 // zero value is ready to use.
 type idUsage struct {
-	// highest is the highest of the ids that are integers.
+	// highest maps each table to its highest integer id.
 	highest map[string]int64
 	// looksGenerated is true if an id seems to come from a counter: see countedID.
 	looksGenerated map[string]bool

@@ -62,11 +62,11 @@ func describeResending(a acquisition, m matching, hasEventSetChanged bool) audit
 // mayReuseSequences reports whether new events might get sequences that a consumer has already seen. That can happen if the stream has
 // lost its last messages.
 //
-// The result is true if the relay has noticed such a loss. It is also true if a loss could have gone unnoticed, because the stream may
-// have had messages after the checkpoint.
+// The relay notices a loss only up to its checkpoint. So the result is also true if unrecorded messages may have existed after it, and the
+// session won't resend exactly those.
 func mayReuseSequences(e *endpoints.Conns, a acquisition, m matching) bool {
-	// With OUTBOX_FOLLOW=rows, the application may have edited a row since the crash. The message that is sent again then has different
-	// content.
+	// OUTBOX_FOLLOW=rows publishes a row's current content, which may have changed since the crash. So a resent message need not be the
+	// same as before.
 	resendsExactly := m.resending != (audit.Resending{}) && !e.DB.Table.Columns.FollowsRows
 	hasUnrecordedEvents := !transit.StoppedCleanly(a.checkpoint) || a.plan.AwaitCopies
 	isFirstStart := a.lineage.Checkpoint.Phase == record.Creating || m.facts.LastAdoption().AwaitsStart

@@ -33,7 +33,7 @@ func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, o
 	return evidence, err
 }
 
-// collectEvidence returns a visitor of rows that adds the evidence of each row to a map.
+// collectEvidence returns a callback for visitRows. For each row, it stores the values by which the row's message can be recognized.
 func collectEvidence(evidence map[string]window.Evidence, origin string) func(id string, row *outbox.Row) {
 	return func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) }
 }

@@ -20,7 +20,7 @@ import (
 // lineage says how this database relates to the one that wrote the checkpoint. It decides where a message may come from that
 // belongs to none of our events.
 type lineage struct {
-	// Database has the facts for package restore. Its checkpoint is the one that this session read at startup.
+	// This embedded struct has the inputs for package restore. They describe the state at the start of the session.
 	restore.Database
 	// left is where the server has left the checkpoint's timeline, or 0.
 	left pglogrepl.LSN

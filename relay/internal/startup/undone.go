@@ -40,8 +40,8 @@ func (l lineage) findUndone(ctx context.Context, e *endpoints.Conns, messages []
 	return l.FindUndone(messages, rows), err
 }
 
-// countPending counts the pending rows of all tables, up to a limit. It returns nil if a table can't be read. It also does so during
-// a replay or retry, whose messages belong to rows that aren't pending.
+// countPending counts the pending rows of all tables, up to a limit. The result is nil if a table can't be read. It is also nil during a
+// replay or retry, whose messages belong to rows that aren't pending.
 func countPending(ctx context.Context, e *endpoints.Conns, limit int) (*int, error) {
 	batch, err := e.DB.Store.Batch(ctx)
 	if err != nil || len(batch.Left()) > 0 {
@@ -171,7 +171,7 @@ func (l lineage) recordLeftOver(ctx context.Context, e *endpoints.Conns, found w
 	}
 	messages := found.Unmatched
 	if consumed > 0 {
-		// Add one placeholder for all consumed messages. There can be millions, if other publishers use a work queue.
+		// Add one placeholder for all consumed messages, since there can be millions of them.
 		messages = append(slices.Clip(messages), window.Message{Gone: true, Before: consumed - 1})
 	}
 	return l.recordUndone(ctx, e, messages)
