@@ -77,8 +77,8 @@ func CheckStart(f Facts) error {
 	case f.Checkpoint == nil, f.Slot.State == SlotMisconfigured:
 		return f.Slot.Fault
 	case f.IsResentByStart(), !f.hasMoved() && f.changesMode():
-		// The relay handles these cases at its next start. It resends lost messages from the slot, and it creates the stream after a
-		// change of OUTBOX_STREAM_MODE.
+		// Treat the stream as complete, since the relay's next start repairs it. That start resends lost messages from the slot, or
+		// creates the stream if the relay is switching to OUTBOX_STREAM_MODE=own.
 		f.Stream.Content = Whole
 	}
 	if f.hasMoved() || len(f.listMoveObstacles())+len(f.listSlotObstacles()) > 0 {

@@ -8,7 +8,8 @@ import (
 	"outbox-relay/internal/base/quote"
 )
 
-// This file says how to keep new events from getting the ids of undone ones, since inboxes would drop those new events.
+// This file builds the advice on ids that adopt prints. After a restore, new events can get the ids of undone ones, and inboxes would then
+// drop the new events.
 
 // unknownID stands for a number that only the operator can find out. Postgres rejects a statement that still has it.
 const unknownID = "HIGHEST_ID"

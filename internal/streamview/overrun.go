@@ -26,7 +26,7 @@ type Overrun struct {
 	Sequence uint64
 }
 
-// recentTime decides whether a consumer keeps up. It does if it was active within this time, and its oldest waiting message is younger
+// recentTime is the threshold for a consumer that keeps up. Such a consumer was active within this time, and has no waiting message older
 // than this.
 const recentTime = 5 * time.Second
 

@@ -97,8 +97,8 @@ func (r *Record) NoteConsumersAhead(ctx context.Context, found ...ConsumerAhead)
 	return added, err
 }
 
-// addConsumersAhead merges newly found consumers into the stored list. If a consumer is in the list several times, all its entries get the
-// same RestartAt, namely the lowest.
+// addConsumersAhead adds entries to the list of consumers that were beyond the end of their stream. A consumer has one entry for each time
+// that this happened. All its entries get the earliest sequence to restart from, so that one restart repairs them all.
 func (f *Facts) addConsumersAhead(found []ConsumerAhead, at time.Time) []ConsumerAhead {
 	all := slices.Clone(f.ConsumersAhead)
 	for _, next := range found {

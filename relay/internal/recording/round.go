@@ -53,7 +53,8 @@ type rounds struct {
 	// foreignUntil is the stream sequence that was passed to ForgetForeignAt, or 0. When the checkpoint reaches this sequence,
 	// a round clears the flag "the stream contains another publisher's messages".
 	foreignUntil atomic.Uint64
-	// awaitedEvents is the number of events that somebody is waiting for. Rounds follow each other quickly until that many are recorded.
+	// awaitedEvents is a target for the session's total of recorded events. Rounds follow each other quickly until the total is reached.
+	// The method hurry sets it.
 	awaitedEvents atomic.Uint64
 	// mark is the LSN that a command such as `outbox-relay wait` has asked the relay to reach. The checkpoint advances to this LSN
 	// without the usual pauses.

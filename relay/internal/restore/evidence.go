@@ -53,7 +53,8 @@ type SlotComparison int
 const (
 	// NotYetCompared means that the slot is intact, and that the relay's next start will match the slot's events with the messages.
 	NotYetCompared SlotComparison = iota
-	// NotComparable means that the slot is lost or has missed events, or that the operator has chosen to skip the comparison.
+	// NotComparable means that the messages won't be matched with the slot's events. Either the slot is lost or incomplete, or the
+	// operator has told adopt to skip the messages.
 	NotComparable
 	// NotInSlot means that the slot is intact, and doesn't have the events of these messages.
 	NotInSlot

@@ -15,8 +15,8 @@ const (
 	Intact Verdict = iota
 	// Unchecked means that something may be lost, and that the relay can't find out.
 	Unchecked
-	// Lost means that there is evidence of a loss. For a message, its event is probably undone. For a row, it was probably never
-	// published.
+	// Lost means that something has probably gone missing: either a published event is no longer in the database, or a row never reached
+	// the stream.
 	Lost
 )
 
@@ -57,8 +57,8 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 		intactUpTo = db.findLastProvenMessage(messages, rows)
 	}
 	suspects := slices.DeleteFunc(db.ListSuspects(messages), func(m window.Message) bool { return m.Sequence != 0 && m.Sequence <= intactUpTo })
-	// Each message after the checkpoint should have a pending row. If there are fewer such rows than consumed messages, the database has
-	// lost rows. This doesn't hold if other clients may have published some of the messages.
+	// Each consumed message after the checkpoint should still have a pending row. If there are too few pending rows, the database has lost
+	// some. This reasoning fails if other clients may have published some of the messages.
 	mayBeOthers := db.ExpectsOthers || db.Checkpoint.Foreign
 	if db.HasRowForEachEvent && !mayBeOthers && rows.Pending != nil && *rows.Pending < CountGone(suspects) {
 		hasGoneBack = true
