@@ -78,8 +78,8 @@ type PendingSummary struct {
 }
 
 // SummarizePending reads the table's pending rows, and checks whether one of them is newer than the recently published rows. The argument
-// "published" has the ids of those rows. If afterAll is true, a pending row must be newer than all of them to count, and otherwise newer
-// than any one.
+// "published" has the ids of those rows. If afterAll is true, a pending row must be newer than all of them. Otherwise it need only be
+// newer than the oldest.
 //
 // Rows are compared by their ids if those are integers, and otherwise by their creation times.
 func SummarizePending(ctx context.Context, conn *pgx.Conn, t outbox.Table, published []string, afterAll bool) (PendingSummary, error) {

@@ -1,8 +1,8 @@
 // Package port connects the adopt command in package ops with its implementation in package relay, without adding to the exported API of
 // relay.
 //
-// relay.Override is an exported function that already creates an Adoption. Package ops calls that function with a callback in the context,
-// and the callback receives the Adoption.
+// Package ops calls the exported function relay.Override, with a callback in the context. The callback then receives the implementation,
+// as an Adoption.
 package port
 
 import (

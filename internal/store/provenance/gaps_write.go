@@ -13,7 +13,7 @@ import (
 const gapStateSQL = `pg_catalog.jsonb_build_array(facts -> 'losses', facts -> 'holes', facts -> 'missed', facts -> 'returns', facts -> 'slot_gap',
 	facts -> 'consumers_ahead', facts -> 'incidents', facts -> 'accepted', facts -> 'repaired', facts -> 'incidents_accepted')::text`
 
-// changeGaps is the only function that records or closes gaps. It reads the facts, and calls plan with them and with the timestamp for a
+// changeGaps is the guarded write that records or closes gaps. It reads the facts, and calls plan with them and with the timestamp for a
 // new gap. plan returns the fields to update, or nil.
 //
 // The relay and an operator's command can call this at the same time. So the update takes effect only if nobody has changed the gaps in

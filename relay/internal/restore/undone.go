@@ -57,8 +57,9 @@ func (db Database) FindUndone(messages []window.Message, rows Rows) (found Findi
 		intactUpTo = db.findLastProvenMessage(messages, rows)
 	}
 	suspects := slices.DeleteFunc(db.ListSuspects(messages), func(m window.Message) bool { return m.Sequence != 0 && m.Sequence <= intactUpTo })
-	// Each consumed message after the checkpoint should still have a pending row. If there are too few pending rows, the database has lost
-	// some. This reasoning fails if other clients may have published some of the messages.
+	// The relay marks a row as published only together with the checkpoint. So each message after the checkpoint has a pending row, and
+	// too few pending rows show that the database has lost some. This reasoning fails if other clients may have published some of the
+	// messages.
 	mayBeOthers := db.ExpectsOthers || db.Checkpoint.Foreign
 	if db.HasRowForEachEvent && !mayBeOthers && rows.Pending != nil && *rows.Pending < CountGone(suspects) {
 		hasGoneBack = true

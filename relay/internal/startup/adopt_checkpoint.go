@@ -151,6 +151,12 @@ func (a *Adoption) createCheckpoint(ctx context.Context, cp record.Checkpoint) e
 	if _, err := store.Claim(ctx); err != nil {
 		return err
 	}
+	err := a.note(ctx, func(r *provenance.Record, ctx context.Context) error {
+		return r.NoteAdopted(ctx, provenance.Adopted{AwaitsStart: true})
+	})
+	if err != nil {
+		return err
+	}
 	return a.recordMissed(ctx)
 }
 

@@ -22,7 +22,7 @@ var countedID = regexp.MustCompile(`^\D*\d{1,19}$`)
 type idUsage struct {
 	// highest maps each table to its highest integer id.
 	highest map[string]int64
-	// looksGenerated is true if an id seems to come from a counter: see countedID.
+	// looksGenerated is true for each table that has an id like 42 or evt_42.
 	looksGenerated map[string]bool
 }
 
