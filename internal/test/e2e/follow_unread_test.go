@@ -76,6 +76,9 @@ func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()
 	const deleteOne = `delete from box2 where id = 2`
+	// The checkpoint lists a random part of the ids. The loss of a listed row would get a second report, with its id.
+	const deleteUnlisted = `delete from box2 where id = (select id from box2, outbox_relay.outbox_relay_checkpoints
+		where strpos(facts ->> 'unread_inserts', '"' || id || '"') = 0 limit 1)`
 	for name, c := range map[string]struct {
 		variables, migration                string
 		rows, published                     int
@@ -89,7 +92,7 @@ func TestUnreadInsertsAreReportedOnlyIfTheyAreLost(t *testing.T) {
 		"crash and a loss":        {variables: "STREAM_MODE=any", rows: 3, published: 2, migration: deleteOne, isKilled: true, isReported: true},
 		"many":                    {variables: "STREAM_MODE=any AFTER_PUBLISH=delete", rows: 9000, published: 9000},
 		"many and a loss":         {variables: "AFTER_PUBLISH=delete", rows: 9000, published: 8999, migration: deleteOne, isReported: true},
-		"many, crash and a loss":  {rows: 9000, published: 8999, migration: `delete from box2 where id = 9000`, isKilled: true, isReported: true},
+		"many, crash and a loss":  {rows: 9000, published: 8999, migration: deleteUnlisted, isKilled: true, isReported: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := setupFollowed(t, "second table", strings.Fields(c.variables)...)
