@@ -20,7 +20,7 @@ import (
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
 var statements = slices.Concat(rowStatements, tableStatements, []model{
-	{" as facts, ", (*statementCall).readFacts},
+	{"select stored.facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
 	{"pg_try_advisory_lock_shared", none},
@@ -219,7 +219,7 @@ func (s *statementCall) read() [][]any {
 
 // readFacts answers as a checkpoint without a place for them, unless the history needs the record of holes.
 func (s *statementCall) readFacts() [][]any {
-	return [][]any{{maps.Clone(s.facts), s.w.mix.LosesEnd, "", time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
+	return [][]any{{maps.Clone(s.facts), "", s.w.mix.LosesEnd, "", uint32(1), time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
 }
 
 func (s *statementCall) claim() [][]any {
