@@ -155,6 +155,7 @@ func (d *drill) judgeEvent(e *event) (outcome string, isFine bool) {
 
 func (d *drill) judgeUndone(e *event) (outcome string, isFine bool) {
 	isLogged := regexp.MustCompile(`transactions lost.* ids=.*\b` + e.rowID() + `\b`).MatchString(d.transcript.String())
+	isShownByPendingRows := !d.has("emit", "delete", "keep", "rows", "no-backfill")
 	switch {
 	case d.has("any"):
 		return "undone and unreported with any: limits.md#a-failover-or-restore-undoes-transactions", true
@@ -164,7 +165,7 @@ func (d *drill) judgeUndone(e *event) (outcome string, isFine bool) {
 		return "undone, and reported with its id", true
 	case d.hasReported(undoneReport) && d.has("work-queue"):
 		return "undone, and reported without its id, since its message is consumed", true
-	case d.hasReported(uncheckedEventsReport) && d.has("work-queue", "unreadable-table"):
+	case d.hasReported(uncheckedEventsReport) && (d.has("unreadable-table") || d.has("work-queue") && !isShownByPendingRows):
 		return "undone, and reported as unchecked: limits.md#a-restore-or-move-cant-be-checked", true
 	}
 	return "UNDONE and unreported", false

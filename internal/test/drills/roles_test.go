@@ -3,6 +3,8 @@ package drills
 import (
 	"maps"
 	"strings"
+
+	"outbox-relay/internal/test/testenv"
 )
 
 // revokeTable gives the relay a role of its own, which can't read the last table. A restore can lose grants in that way.
@@ -16,10 +18,14 @@ func (d *drill) revokeTable() {
 
 // grantTable undoes that, if necessary.
 func (d *drill) grantTable() {
-	if d.isTableRevoked {
-		d.require("migrate", "--grant-relay", "relay")
-		d.isTableRevoked = false
+	if !d.isTableRevoked {
+		return
 	}
+	d.require("migrate", "--grant-relay", "relay")
+	d.isTableRevoked = false
+	testenv.Eventually(d, "a running relay to begin a session with the table", func() bool {
+		return !d.relay.Running() || !strings.Contains(d.readStatus(), "can't be used")
+	})
 }
 
 // grantTableIfNeeded reports whether a command has failed for lack of that grant, and then gives it. Only the marking of rows may fail
