@@ -57,10 +57,11 @@ type Counter struct {
 	HighestID int64
 }
 
-// Sequence describes the Postgres sequence that generates a table's ids. It is converted from inspect.IDSequence, so the fields must
-// match.
+// Sequence describes the Postgres sequence that generates a table's ids.
 type Sequence struct {
-	Name           string
+	// Name is qualified, and quoted for SQL.
+	Name string
+	// IsInExpression is true if the column's default does more than call nextval.
 	IsInExpression bool
 	Increment      int64
 	Max            int64

@@ -8,6 +8,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
+	"outbox-relay/internal/adoption"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
@@ -21,22 +22,10 @@ func HasIntegerIDs(t outbox.Table) bool {
 	return slices.Contains(mapping.IntegerTypes, t.Mapping().Types[t.Columns.Name("id")])
 }
 
-// IDSequence describes the sequence that gives a table's ids.
-type IDSequence struct {
-	// Name is qualified, and quoted for SQL.
-	Name string
-	// IsInExpression is true if the column's default does more than call nextval.
-	IsInExpression bool
-	Increment      int64
-	Max            int64
-	Cache          int64
-	Cycles         bool
-}
-
-// FindIDSequence returns the sequence in the id column's default, or else the one that the column owns. It returns nil if there is none.
-// It reads only the catalog, so it needs no privilege on the table.
-func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (*IDSequence, error) {
-	rows, _ := conn.Query(ctx, `select pg_catalog.format('%s.%I', s.relnamespace::regnamespace, s.relname),
+// FindIDSequence returns the sequence in the id column's default, or else the one that the column owns. It returns the zero value if
+// there is none. It reads only the catalog, so it needs no privilege on the table.
+func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (adoption.Sequence, error) {
+	row := conn.QueryRow(ctx, `select pg_catalog.format('%s.%I', s.relnamespace::regnamespace, s.relname),
 			coalesce(pg_catalog.pg_get_expr(def.adbin, def.adrelid) <> pg_catalog.format('nextval(%L::regclass)', s.oid::regclass), false),
 			seqincrement, seqmax, seqcache, seqcycle
 		from pg_catalog.pg_attribute a
@@ -51,11 +40,12 @@ func FindIDSequence(ctx context.Context, conn *pgx.Conn, t outbox.Table) (*IDSeq
 		join pg_catalog.pg_class s on s.oid = candidate.oid
 		join pg_catalog.pg_sequence on seqrelid = s.oid
 		where a.attrelid = $1 and a.attname = $2::text order by rank limit 1`, t.Layout.OID, t.Columns.Name("id"))
-	sequence, err := pgx.CollectOneRow(rows, pgx.RowToAddrOfStructByPos[IDSequence])
+	var s adoption.Sequence
+	err := row.Scan(&s.Name, &s.IsInExpression, &s.Increment, &s.Max, &s.Cache, &s.Cycles)
 	if errors.Is(err, pgx.ErrNoRows) {
-		return nil, nil
+		return adoption.Sequence{}, nil
 	}
-	return sequence, fault.Wrap(err, "find the sequence of %s", t)
+	return s, fault.Wrap(err, "find the sequence of %s", t)
 }
 
 // CountPending returns the number of the table's pending rows, but at most the limit.

@@ -49,11 +49,9 @@ func (a *Adoption) readCounters(ctx context.Context, used idUsage) (counters []a
 		if err != nil && !tolerateQueryError(a.conns, name, err) {
 			return nil, err
 		}
-		counter := adoption.Counter{Table: name, HasIntegerIDs: inspect.HasIntegerIDs(table), HighestID: max(used.highest[name], a.earlier.HighestIDs[name])}
-		if sequence != nil {
-			counter.Sequence = adoption.Sequence(*sequence)
-		}
-		if sequence != nil || counter.HasIntegerIDs || used.looksGenerated[name] {
+		counter := adoption.Counter{Table: name, HasIntegerIDs: inspect.HasIntegerIDs(table), Sequence: sequence,
+			HighestID: max(used.highest[name], a.earlier.HighestIDs[name])}
+		if sequence.Name != "" || counter.HasIntegerIDs || used.looksGenerated[name] {
 			counters = append(counters, counter)
 		}
 	}
