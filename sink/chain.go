@@ -84,8 +84,8 @@ type Chain struct {
 	outage  outage         // since when nothing is stored, and why
 	// sharedSubject is Stream.SharedSubject as it was last read.
 	sharedSubject string
-	// expectsForeign is set when another client publishes on the relay's subjects. It is cleared once the stream has stored 32 of our
-	// events without another such message.
+	// expectsForeign is set when another client publishes on the relay's subjects. It is cleared once the stream has stored
+	// route.TrustRun of our events without another such message.
 	expectsForeign bool
 	isClustered    bool
 

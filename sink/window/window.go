@@ -42,6 +42,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/internal/base/route"
 	"outbox-relay/outbox/event"
 )
 
@@ -74,9 +75,6 @@ const (
 	// othersWait is how long after the last message of others, on a subject of their own, events are still
 	// sent one at a time.
 	othersWait = time.Minute
-	// trustRun is how many events the stream must acknowledge in a row, with no other message between them,
-	// before a foreign message lapses: gone messages then count as events again.
-	trustRun = 32
 )
 
 // Stream is what a window has to know of its stream, as the leader reported it.
@@ -112,7 +110,7 @@ type Limits struct{ Messages, Bytes int }
 type Origin struct {
 	Stream    Stream // the first event follows its last message
 	Outbox    string // the origin that the events' messages carry: see Evidence
-	Foreign   bool   // a message of others was seen in it, and has not lapsed: see trustRun
+	Foreign   bool   // a message of others was seen in it, and has not lapsed: see route.TrustRun
 	Others    string // subject on which others published lately; empty: they didn't
 	Newcomer  bool   // the outbox has published nothing yet, and the stream isn't reserved for it
 	Trial     Trial  // of the session before
@@ -348,7 +346,7 @@ func (w *Window) Stored(yield func(Stored) bool) {
 			return
 		}
 		w.accounted = max(w.accounted, en.sequence)
-		endsForeign := w.origin.Foreign && en.sequence >= w.runBegin+trustRun
+		endsForeign := w.origin.Foreign && en.sequence >= w.runBegin+route.TrustRun
 		w.origin.Foreign = w.origin.Foreign && !endsForeign
 		more := yield(Stored{en.index, en.sequence, !en.overtook, &en.event, en.sent, w.heard, endsForeign, en.inferred})
 		w.drop()

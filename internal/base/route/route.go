@@ -15,6 +15,10 @@ const AnyStream = "*"
 // SetAny is the remedy for a stream that the relay can't have to itself.
 const SetAny = "set OUTBOX_STREAM_MODE=any, which works with shared streams and keeps the order of each aggregate (see docs/streams.md)"
 
+// TrustRun is how many of the relay's events its own stream must store in a row, with no other message between them, before the relay stops
+// expecting another publisher. Consumed and expired messages then count as the relay's events again.
+const TrustRun = 32
+
 // AdviseAggregateID returns the remedy for events that wait for each other with OUTBOX_STREAM_MODE=any, because they have no aggregate id.
 func AdviseAggregateID(isTableAsIs bool) string {
 	if !isTableAsIs {

@@ -19,10 +19,6 @@ var sharingChecks = onlyWith(facts.Settings.UsesOwnStream, []*Check{
 	{Kind: problem.StreamShared, Scope: EachStatus, needs: []string{"nats.stream_subjects"}, judge: withOwnStream(judgeSharedSubject)},
 })
 
-// foreignFlagEvents is how many events the relay must publish, without a foreign message between them, before it clears the checkpoint's
-// flag Foreign. Package window has the same constant.
-const foreignFlagEvents = 32
-
 func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
 	progress, err := f.Progress(ctx)
 	if err != nil || progress.Checkpoint == nil || !progress.Checkpoint.Foreign {
@@ -32,7 +28,7 @@ func judgeForeignMessages(ctx context.Context, f *facts.Set) (Result, error) {
 	if err != nil {
 		return report(), err
 	}
-	isFromRestore := record.UndoneUntil != 0 && progress.Checkpoint.Sequence <= record.UndoneUntil+foreignFlagEvents
+	isFromRestore := record.UndoneUntil != 0 && progress.Checkpoint.Sequence <= record.UndoneUntil+route.TrustRun
 	if isFromRestore && !record.HasRegularPublisher() {
 		return report(), nil
 	}
