@@ -90,7 +90,7 @@ drills: export DRILLS ?= pairs
 drills:
 	$(FULL) -v -parallel 8 ./internal/test/drills
 
-## test-containers: the Docker image and docker-compose.yml as docs/deploy.md has them, and under faults, on a Docker
+## test-containers: the Docker image and docker-compose.yml as docs/docker.md has them, and under faults, on a Docker
 ## engine of its own, which root must start
 test-containers:
 	$(FULL) ./internal/test/containers

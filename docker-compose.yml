@@ -1,9 +1,9 @@
 # Postgres, NATS, the migration and the relay: `docker compose up --build --wait`.
-# Then insert a row and read the stream: see docs/deploy.md.
+# Then insert a row and read the stream: see docs/docker.md.
 # For development, Postgres, NATS and `outbox-relay dev` instead: `docker compose up dev`.
 #
 # POSTGRES_PORT, NATS_PORT and HTTP_PORT are the ports on this machine; an empty one lets Docker choose.
-# A second relay as a standby: HTTP_PORT= docker compose up --wait --scale relay=2
+# A second relay as a spare: HTTP_PORT= docker compose up --wait --scale relay=2
 name: outbox-relay
 
 services:

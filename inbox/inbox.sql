@@ -1,4 +1,4 @@
--- The inbox of outbox-relay, for consumers in any language. See docs/consuming.md.
+-- The inbox of outbox-relay, for consumers in any language. See docs/inbox.md.
 --
 -- This file is one statement. Run it as a role that may create tables. It keeps the rows of existing tables. If this version or a newer
 -- one is installed, it changes nothing, and needs no privilege to create objects.

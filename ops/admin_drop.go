@@ -110,7 +110,7 @@ func (a Admin) mayDrop(s *replication.Slot, database string, there checkpoint.Re
 		return fmt.Errorf("outbox_relay_leftovers holds %d parked events of slot %s whose rows are gone: save what you need, then pass --force", there.Kept, slot)
 	case there.Unverified > 0:
 		return fmt.Errorf("outbox_relay_skipped holds the only copy of %d events of slot %s whose signatures can't be checked: "+
-			"review them as in docs/incidents.md#skipped-events, or pass --force", there.Unverified, slot)
+			"review them as in docs/rare-faults.md#skipped-events, or pass --force", there.Unverified, slot)
 	case there.Waiting > 0:
 		return fmt.Errorf("outbox_relay_leftovers holds the outcomes of %d rows of slot %s that are locked, or that Postgres refuses to change: run the relay until they are written, or pass --force and leave these rows pending", there.Waiting, slot)
 	}

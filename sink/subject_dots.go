@@ -18,7 +18,7 @@ func (c *Client) noteEncodedDot(b *builder) {
 
 // adviseOnDots says how to get a subject without encoded dots. dotted points to the token of the template whose value has some.
 func adviseOnDots(template []Token, dotted *Token) string {
-	const guide = "docs/producing.md#subjects-with-dots"
+	const guide = "docs/message.md#keeping-the-dots"
 	if dotted != &template[len(template)-1] {
 		return "use this subject in consumers' filters, or write " + dotted.Column + " without dots: only the last value of a subject can keep them; see " + guide
 	}

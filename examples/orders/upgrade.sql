@@ -1,5 +1,5 @@
 -- Upgrades an inbox that was copied from version 1.0.0 or older. The old code continues to work afterwards.
--- Run it with `psql -v ON_ERROR_STOP=1`, outside a transaction, and give the consumers' role the privileges that docs/consuming.md names.
+-- Run it with `psql -v ON_ERROR_STOP=1`, outside a transaction, and give the consumers' role the privileges that docs/privileges.md names.
 
 set lock_timeout = '5s'; -- consumers would wait behind this statement. If it times out, run the file again
 alter table inbox add column swept_at timestamptz;

@@ -41,7 +41,7 @@ func (f Facts) addIDAdvice(plan Plan) Plan {
 	advice := "If NATS was restored, too, replace the highest id in the statement by the highest id that a consumer has seen, plus a margin."
 	if f.MayLackHighestID() {
 		advice = "Some messages are gone or weren't read, so replace " + unknownID + " by the highest id that a consumer has seen, plus a margin: " +
-			"docs/restoring.md#ids has the query."
+			"docs/tables.md#serial-ids-after-a-restore has the query."
 	}
 	plan.Warnings = append(plan.Warnings, "If this database is from a backup or lacks published events, its sequences will reuse ids, "+
 		"and inboxes drop the new events with those ids. In that case, run this SQL as the table's owner BEFORE THE APPLICATION STARTS. "+

@@ -74,5 +74,5 @@ func (f Facts) refuseWithoutCheckpoint() error {
 	return &fault.Error{
 		What: fmt.Sprintf("this database is new, or the copy has no checkpoint for slot %s: it isn't known which pending rows were published", f.Slot.Name),
 		Remedy: "check OUTBOX_SLOT, and restore the tables outbox_relay_* together with the outbox if you can. Otherwise the relay begins as a " +
-			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/restoring.md#ids). To begin that way, " + advice}
+			"new installation: pending rows can REPEAT, and undone events aren't reported (see docs/tables.md#serial-ids-after-a-restore). To begin that way, " + advice}
 }

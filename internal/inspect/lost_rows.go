@@ -51,7 +51,7 @@ func describeLostRows(table outbox.Table, ids []string) *fault.Error {
 	return &fault.Error{
 		What: fmt.Sprintf("parked rows of %s were deleted or marked as published, but their events were never published: %d, such as id %s",
 			table, len(ids), quote.Cut(ids[0])),
-		Remedy: "write these events again if you need them, and keep the cleanup away from parked rows (docs/operating.md#parked-rows-and-your-cleanup); " +
+		Remedy: "write these events again if you need them, and keep the cleanup away from parked rows (docs/tables.md#parked-rows-and-your-cleanup); " +
 			"as the table's owner, run this to list them and end this report: " + quote.Statement(sql)}
 }
 

@@ -91,7 +91,7 @@ func FindUnintendedRoles(ctx context.Context, conn *pgx.Conn, tables outbox.Tabl
 	}
 	return []*fault.Error{{What: strings.Join(descriptions, "; "),
 		Remedy: "do this as the table's owner: if the application or the relay uses such a role, name it with `outbox-relay migrate --grant-writer ROLE` or --grant-relay; " +
-			"for the other roles, see docs/security.md#an-http-api-on-public, and " + quote.Statement(strings.Join(statements, "; "))}}, nil
+			"for the other roles, see docs/privileges.md#an-http-api-on-public, and " + quote.Statement(strings.Join(statements, "; "))}}, nil
 }
 
 func (r unintendedRole) describe() string {

@@ -122,7 +122,7 @@ var (
 		Message: "the stream has events of transactions that a failover or restore may have lost", Ended: "the events of lost transactions are accepted",
 		Remedy: "undo what consumers did with these events, but only after you have checked that the database lacks their changes. " +
 			"The relay's log or the output of adopt has the ids, and docs/restoring.md#undone-events has the steps. " +
-			"After a restore, also raise the sequence of serial ids: see docs/restoring.md#ids. " +
+			"After a restore, also raise the sequence of serial ids: see docs/tables.md#serial-ids-after-a-restore. " +
 			"For failovers, set synchronized_standby_slots. " + acceptWhenCorrected})
 	Skipped = declare(Kind{Name: "skipped", Effect: Loses, EndsWait: true, Check: "skipped", Level: slog.LevelInfo,
 		Message: "outbox_relay_skipped has events that the relay has skipped", Ended: "outbox_relay_skipped is empty again",
@@ -141,7 +141,7 @@ var (
 			"or delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "there are parked events without a row", Ended: "no more parked events without a row",
-		Remedy: "outbox_relay_leftovers has their only copies: publish them as in docs/incidents.md#events-without-a-row, and delete only those that nobody needs"})
+		Remedy: "outbox_relay_leftovers has their only copies: publish them as in docs/rare-faults.md#a-parked-event-has-no-row, and delete only those that nobody needs"})
 	ParkedRowsLost = declare(Kind{Name: "parked_rows_lost", Effect: Loses,
 		Message: "rows of parked events were deleted or marked as published", Ended: "no more lost rows of parked events",
 		Remedy: "write these events again if you need them, and delete their records from outbox_relay_failures"})

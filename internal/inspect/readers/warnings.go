@@ -11,7 +11,7 @@ import (
 )
 
 // Page is the manual's section on other readers.
-const Page = "docs/deploy.md#other-readers-of-wal"
+const Page = "docs/other-readers.md"
 
 // DebeziumSetting makes Debezium Server ignore all logical messages of the relay and its functions. A shorter pattern such as outbox.*
 // would also drop the events of an application that writes its own messages with the prefix "outbox".

@@ -34,12 +34,12 @@ const (
 var Reasons = []Reason{Status, Signature, Request, Unsendable, Table, Partition}
 
 var explanations = map[Reason]struct{ subject, remedy string }{
-	Status: {"rows that were inserted with an unknown status", "insert rows as 'pending' (or as in OUTBOX_STATUS_PENDING), and publish these as in docs/incidents.md#skipped-events"},
+	Status: {"rows that were inserted with an unknown status", "insert rows as 'pending' (or as in OUTBOX_STATUS_PENDING), and publish these as in docs/rare-faults.md#skipped-events"},
 	Signature: {"events of outbox_emit whose signature can't be checked",
-		"publish or delete each one that has an id and a body as in docs/incidents.md#skipped-events"},
-	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/incidents.md#skipped-events"},
+		"publish or delete each one that has an id and a body as in docs/rare-faults.md#skipped-events"},
+	Request:    {"retries or replays that can't be verified or carried out", "see the relay's log, and repeat them as in docs/rare-faults.md#skipped-events"},
 	Table:      {"runs of events whose table was replaced or has left", "see the relay's log, and write these events again if you need them"},
-	Partition:  {"partitions that were attached with pending rows", "see docs/operating.md#attaching-a-partition"},
+	Partition:  {"partitions that were attached with pending rows", "see docs/partitions.md#attaching-a-partition"},
 	Unsendable: {"ends of transactions that Postgres can't send", "emit their events of outbox_emit again, if they had any"},
 }
 

@@ -60,7 +60,7 @@ func (st *seat) drawHeader() map[string]string {
 // changeSetting ends the relays, and starts them with another setting.
 //
 // The version of a row that was edited before it was sent can't be compared after a change, and the row may then repeat: see
-// docs/configuration.md. So with rows, the writers pause until all earlier rows are marked.
+// docs/changing-settings.md. So with rows, the writers pause until all earlier rows are marked.
 func (s *season) changeSetting(end func()) injury {
 	s.Helper()
 	change := s.drawSetting()

@@ -2,6 +2,7 @@ package containers
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -47,7 +48,7 @@ type fault struct {
 	steps []string
 }
 
-// TestContainers runs what docs/deploy.md says of containers, word for word, and then the faults.
+// TestContainers runs the commands of docs/docker.md, word for word, and then the faults.
 func TestContainers(t *testing.T) {
 	testenv.Full(t)
 	if os.Getenv(variable) == "" {
@@ -55,8 +56,9 @@ func TestContainers(t *testing.T) {
 		return
 	}
 	awaitEngine(t)
-	steps := testenv.Commands(t, "deploy.md", "A container") // build, run, an event, a standby
-	run(t, steps[0])
+	build := testenv.Commands(t, "docker.md", "Build the image")[0]
+	steps := testenv.Commands(t, "docker.md", "Try it with Compose") // the start, an event, a spare
+	run(t, build)
 	const image = "outbox-relay:" + version.Number
 	wantVersion := version.Development(strings.TrimSpace(run(t, "git rev-parse HEAD")))
 	if got := run(t, "docker run --rm "+image+" version"); !strings.HasPrefix(got, "outbox-relay "+wantVersion+"\n") {
@@ -66,7 +68,7 @@ func TestContainers(t *testing.T) {
 	first := run(t, layers)
 	// An empty TARGETOS means the same system. It repeats the steps that write the image's files, and unlike --no-cache
 	// it keeps the compiled packages.
-	run(t, strings.Replace(steps[0], "docker build", "docker build --build-arg TARGETOS=", 1))
+	run(t, strings.Replace(build, "docker build", "docker build --build-arg TARGETOS=", 1))
 	if again := run(t, layers); again != first {
 		t.Errorf("the same commit gives an image of %s, and then of %s", first, again)
 	}
@@ -76,13 +78,14 @@ func TestContainers(t *testing.T) {
 		}
 		run(t, "docker compose --profile dev down --volumes")
 	})
-	if seen := run(t, steps[1]); strings.Contains(seen, "Pulling") {
+	if seen := run(t, steps[0]); strings.Contains(seen, "Pulling") {
 		t.Errorf("an image is asked of a registry:\n%s", seen)
 	}
-	if seen := run(t, "sed '/events.order.placed {}/q' <(exec 2>&1\n"+steps[2]+")"); !strings.Contains(seen, "events.order.placed {}") {
+	if seen := run(t, "sed '/events.order.placed {}/q' <(exec 2>&1\n"+steps[1]+")"); !strings.Contains(seen, "events.order.placed {}") {
 		t.Fatalf("no event is read:\n%s", seen)
 	}
-	run(t, steps[3])
+	runAsInProduction(t)
+	run(t, steps[2])
 	s := connect(t)
 	for _, fault := range faults {
 		t.Run(fault.name, func(t *testing.T) { s.strike(t, fault) })
@@ -95,6 +98,22 @@ func TestContainers(t *testing.T) {
 	awaitDevLine(t, "ready")
 	run(t, `docker compose exec -T postgres psql --username=app --command="INSERT INTO events (aggregate_type, event_type, payload) VALUES ('order', 'placed', '{}')"`)
 	awaitDevLine(t, "events.order.placed  {}")
+}
+
+// runAsInProduction replaces Compose's relay with a plain container on the same network, and removes that again.
+func runAsInProduction(t *testing.T) {
+	settings := filepath.Join(t.TempDir(), "outbox.env")
+	variables := "# a comment\nOUTBOX_POSTGRES_URL=postgres://relay:relay@postgres/app\nOUTBOX_NATS_URL=nats://nats:4222\n"
+	if err := os.WriteFile(settings, []byte(variables), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run(t, "docker compose stop relay")
+	defer run(t, "docker stop outbox-relay && docker rm --volumes outbox-relay")
+	commands := testenv.Commands(t, "docker.md", "Run it in production")[0]
+	seen := run(t, strings.Replace(commands, "outbox.env", settings+" --network outbox-relay_default", 1))
+	if !strings.Contains(seen, "Nothing is wrong.") {
+		t.Errorf("status says:\n%s", seen)
+	}
 }
 
 func awaitDevLine(t *testing.T, text string) {

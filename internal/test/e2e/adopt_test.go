@@ -377,7 +377,7 @@ func TestAdoptAMirror(t *testing.T) {
 }
 
 // A stream that is restored from a backup under its own name needs no adoption, although it says that it was
-// made later. What an older backup lacks is published again as docs/incidents.md says.
+// made later. What an older backup lacks is published again as docs/restoring.md says.
 func TestRestoredStream(t *testing.T) {
 	testenv.OneVersion(t)
 	t.Parallel()

@@ -63,7 +63,7 @@ func TestOutputInTheManual(t *testing.T) {
 	g.exec(insertEvents, 12)
 	relay.WaitLog("publishing is interrupted")
 	relay.WaitLog("acknowledgements free no space")
-	g.requireOutputInPage("incidents.md", "status", g.expect(0, "BLOCKED", "status"))
+	g.requireOutputInPage("troubleshooting.md", "status", g.expect(0, "BLOCKED", "status"))
 }
 
 // requireOutputInPage compares a command's output with the block that begins with that command.

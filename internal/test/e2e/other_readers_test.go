@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	otherReadersPage = "docs/deploy.md#other-readers-of-wal"
+	otherReadersPage = "docs/other-readers.md"
 	boxTable         = `create table box (id int primary key, event_type text not null default 'placed', payload jsonb not null default '{}')`
 )
 

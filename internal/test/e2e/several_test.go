@@ -239,7 +239,7 @@ func TestCommandsOfSeveralTables(t *testing.T) {
 	requireLeaves(b.bundle, r)
 }
 
-// docs/streams.md: the relay has OUTBOX_SUBJECT=events.{schema}.…, and to add a tenant, one runs migrate with its table in the
+// docs/several-tables.md: the relay has OUTBOX_SUBJECT=events.{schema}.…, and to add a tenant, one runs migrate with its table in the
 // list. Everything else of the environment is the relay's.
 func TestTenantJoinsByTheRelaysEnvironment(t *testing.T) {
 	testenv.CI(t)

@@ -24,7 +24,7 @@ func TestUnverifiedEventsAreKept(t *testing.T) {
 	requireEnd(t, b.startCommand("status"), 0, unverified[0])
 	requireEnd(t, b.startCommand("doctor"), 0, unverified[0])
 
-	page, err := os.ReadFile("../../../docs/incidents.md")
+	page, err := os.ReadFile("../../../docs/rare-faults.md")
 	b.must(err)
 	_, section, _ := strings.Cut(string(page), "\n## Skipped events\n")
 	remedy := strings.TrimPrefix(strings.Split(section, "```")[1], "sql")

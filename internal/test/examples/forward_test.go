@@ -26,7 +26,7 @@ func forward(ctx context.Context, js jetstream.JetStream, msg jetstream.Msg, sub
 	return err
 }
 
-// An event as it comes is refused by another stream. The function that docs/consuming.md shows forwards it,
+// An event as it comes is refused by another stream. The function that docs/consumer-recipes.md shows forwards it,
 // also when the consumer gets it twice.
 func TestForwardedEvents(t *testing.T) {
 	testenv.CI(t)
@@ -38,7 +38,7 @@ func TestForwardedEvents(t *testing.T) {
 	s.insert(3)
 	for _, msg := range s.messages("EVENTS", 3)[1:] {
 		if _, err := s.js.PublishMsg(t.Context(), &nats.Msg{Subject: "partner.order", Header: msg.Headers(), Data: msg.Data()}); err == nil {
-			t.Error("with all its headers it was stored: docs/consuming.md is out of date")
+			t.Error("with all its headers it was stored: docs/consumer-recipes.md is out of date")
 		}
 		s.must(forward(t.Context(), s.js, msg, "partner.order"))
 		s.must(forward(t.Context(), s.js, msg, "partner.order"))

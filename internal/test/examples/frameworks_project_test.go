@@ -63,17 +63,19 @@ func (p *project) must(err error) {
 	}
 }
 
-// readSection returns the text below a heading of docs/frameworks.md.
+// readSection returns the text below a heading of docs/frameworks.md or docs/tables.md.
 func (p *project) readSection(heading string) string {
 	p.Helper()
-	page, err := os.ReadFile(filepath.Join(folder, "..", "docs", "frameworks.md"))
-	p.must(err)
-	_, section, found := strings.Cut(string(page), "\n## "+heading+"\n")
-	if !found {
-		p.Fatalf("docs/frameworks.md has no section %q", heading)
+	for _, name := range []string{"frameworks.md", "tables.md"} {
+		page, err := os.ReadFile(filepath.Join(folder, "..", "docs", name))
+		p.must(err)
+		if _, section, found := strings.Cut(string(page), "\n## "+heading+"\n"); found {
+			section, _, _ = strings.Cut(section, "\n## ")
+			return section
+		}
 	}
-	section, _, _ = strings.Cut(section, "\n## ")
-	return section
+	p.Fatalf("the manual has no section %q", heading)
+	return ""
 }
 
 // fileBlock matches a block of code whose first line is a comment with its file's path.

@@ -171,7 +171,7 @@ func TestFrameworksWithTheirOwnTable(t *testing.T) {
 	p.run(s, "owner", `psql -c "create table outbox (id serial primary key, aggregate_type text not null, aggregate_id text, event_type text not null,
 		payload jsonb not null, created_at timestamptz not null default now(), published_at timestamptz); create index on outbox (published_at);
 		revoke all on outbox from shop"`)
-	p.run(s, "owner", p.readCommands("Your own table"))
+	p.run(s, "owner", p.readCommands("With a framework"))
 	const insert = `psql -c "insert into outbox (aggregate_type, event_type, payload) values ('order', 'placed', '{}') returning `
 	if output, err := p.try(s, "shop", insert+`*"`); err == nil {
 		t.Errorf("the application may read all columns without the page's grant: %s", output)

@@ -171,17 +171,17 @@ func checkVersionsOfSQL(l *inboxLab) {
 	l.awaitCount(2, `select count(*) from effects`)
 }
 
-// The role and the NATS user have only what docs/consuming.md lists, and the inbox has a schema of its own.
+// The role and the NATS user have only what docs/privileges.md lists, and the inbox has a schema of its own.
 func checkLeastPrivileges(l *inboxLab) {
 	role := pgx.Identifier{l.sql.Config().Database + "_consumer"}.Sanitize()
 	l.exec(`drop table inbox, dead_letters, inbox_leases; set inbox.schema = consumers`)
 	l.installInbox()
 	l.exec(`create role ` + role + ` login; grant insert on effects to ` + role + `; grant usage on effects_number_seq to ` + role)
 	defer func() { l.exec(`drop owned by ` + role + `; drop role ` + role) }()
-	grants := manualSQL(l, "consuming.md", "### Privileges")[0]
+	grants := manualSQL(l, "privileges.md", "## A consumer")[0]
 	l.exec(strings.NewReplacer("SCHEMA public", "SCHEMA consumers", "TO email", "TO "+role).Replace(`set search_path = consumers, public;` + grants))
 
-	page := l.readExample("../docs/consuming.md")
+	page := l.readExample("../docs/privileges.md")
 	permissions := regexp.MustCompile("(?s)```text\n(publish:.*?)```").FindStringSubmatch(page)[1]
 	config := filepath.Join(l.TempDir(), "nats.conf")
 	l.writeFile(config, `authorization { users: [{user: test}, {user: consumer, password: "s/cret", permissions: {`+"\n"+strings.ReplaceAll(permissions, "email", "recorder")+`}}] }`)

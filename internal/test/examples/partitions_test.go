@@ -10,7 +10,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// A stream whose subjects are partitioned by aggregate, as docs/consuming.md has
+// A stream whose subjects are partitioned by aggregate, as docs/consumer-recipes.md has
 // it, gives each partition all events of its aggregates, in commit order.
 func TestPartitionsByAggregate(t *testing.T) {
 	testenv.CI(t)

@@ -1,6 +1,6 @@
 package examples
 
-// This file runs the recipes of docs/producing.md against repeats and encoded dots.
+// This file runs the manual's recipes against repeats and encoded dots.
 
 import (
 	"slices"
@@ -52,7 +52,7 @@ func TestRowsThatAreLoadedBackAreNotPublished(t *testing.T) {
 			if mode == "keep" {
 				s.exec(`update saved_events set status = 'published' where status = 'pending'`)
 			}
-			s.exec(producingSQL(t, "Loading rows back")[0])
+			s.exec(manualSQL(t, "operating.md", "## Loading rows back")[0])
 			relay.WaitLog("ignored an inserted row whose status isn't pending")
 			s.exec(insertPlaced, 1)
 			s.command(env, "wait")

@@ -14,7 +14,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// layout is a section of docs/streams.md: the variables of its relays, and its commands.
+// layout is a section of docs/streams.md or docs/services.md: the variables of its relays, and its commands.
 type layout struct {
 	relays   []map[string]string
 	commands []string
@@ -22,12 +22,16 @@ type layout struct {
 
 func layouts(t *testing.T) map[string]layout {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/streams.md")
-	if err != nil {
-		t.Fatal(err)
+	var pages []byte
+	for _, name := range []string{"streams.md", "services.md"} {
+		page, err := os.ReadFile("../../../docs/" + name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pages = append(pages, page...)
 	}
 	sections := map[string]layout{}
-	for _, section := range strings.Split(string(page), "\n## ")[1:] {
+	for _, section := range strings.Split(string(pages), "\n## ")[1:] {
 		title, text, _ := strings.Cut(section, "\n")
 		var l layout
 		for _, block := range regexp.MustCompile("(?ms)^```(env|sh)\n(.*?)^```$").FindAllStringSubmatch(text, -1) {
@@ -47,7 +51,7 @@ func layouts(t *testing.T) map[string]layout {
 	return sections
 }
 
-// The layouts of docs/streams.md work as the page has them, on the oldest and the newest server, with ids that collide.
+// The layouts work as the manual has them, on the oldest and the newest server, with ids that collide.
 func TestStreamLayouts(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()

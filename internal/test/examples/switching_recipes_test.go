@@ -36,8 +36,8 @@ func TestRecipesOfSwitching(t *testing.T) {
 		s.must(err)
 	}
 
-	cursor := manualSQL(t, "switching.md", "### A poller with a cursor")
-	for _, script := range append(manualSQL(t, "switching.md", "### Everything else is SQL"), cursor[0]) {
+	cursor := manualSQL(t, "switching.md", "## A poller with a cursor")
+	for _, script := range append(manualSQL(t, "switching.md", "## Everything else is SQL"), cursor[0]) {
 		s.runScript(script)
 	}
 	env := s.install()

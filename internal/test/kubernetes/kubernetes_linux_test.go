@@ -19,7 +19,7 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-// TestKubernetes does what docs/deploy.md says, first with Helm, then without.
+// TestKubernetes does what docs/kubernetes.md says, first with Helm, then without.
 func TestKubernetes(t *testing.T) {
 	testenv.Full(t)
 	testenv.Program(t, "psql")
@@ -30,14 +30,14 @@ func TestKubernetes(t *testing.T) {
 	b := c.backends()
 	t.Run("first production deployment", func(t *testing.T) {
 		c := c.within(t)
-		steps := testenv.Commands(c, "deploy.md", "Your first production deployment")
+		steps := testenv.Commands(c, "kubernetes.md", "With Helm")
 		for _, step := range steps[:len(steps)-1] {
 			t.Log(c.sh(b.places.Replace(step)))
 			if !strings.Contains(step, "--replicas=0") {
 				b.publishes(c)
 			}
 		}
-		c.sh(strings.Join(testenv.Commands(c, "operating.md", "Commands"), "\n"))
+		c.sh(strings.Join(testenv.Commands(c, "kubernetes.md", "Commands in Kubernetes"), "\n"))
 		c.sh("kubectl wait --for=condition=complete --timeout=3m job/doctor job/retry")
 		c.sh(`kubectl wait --for=jsonpath='{.status.expectedPods}'=2 --timeout=3m pdb/shop-outbox-relay`)
 		t.Log(c.sh(b.places.Replace(steps[len(steps)-1]))) // removes the relay
@@ -49,8 +49,8 @@ func TestKubernetes(t *testing.T) {
 		c := c.within(t)
 		c.sh("kubectl delete secret --all")
 		role := regexp.MustCompile(`(?m)^psql .*\n`)
-		c.sh(b.places.Replace(strings.ReplaceAll(role.ReplaceAllString(testenv.Commands(c, "deploy.md", "Your first production deployment")[0], ""), "/files/", "/")))
-		for _, step := range testenv.Commands(c, "deploy.md", "Kubernetes without Helm") {
+		c.sh(b.places.Replace(strings.ReplaceAll(role.ReplaceAllString(testenv.Commands(c, "kubernetes.md", "With Helm")[0], ""), "/files/", "/")))
+		for _, step := range testenv.Commands(c, "kubernetes.md", "Without Helm") {
 			t.Log(c.sh(b.places.Replace(step)))
 		}
 		b.publishes(c)

@@ -28,6 +28,21 @@ func TestAlerts(t *testing.T) {
 	}
 }
 
+func TestPrometheusAcceptsTheManualsConfiguration(t *testing.T) {
+	testenv.Full(t)
+	folder := t.TempDir()
+	config := regexp.MustCompile("(?s)```yaml\n(.*?)```").FindStringSubmatch(read(t, "../../../docs/monitoring.md"))[1]
+	err := errors.Join(os.CopyFS(folder, os.DirFS(rules)), os.WriteFile(filepath.Join(folder, "prometheus.yml"), []byte(config), 0o600))
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.CommandContext(t.Context(), testenv.Program(t, "promtool"), "check", "config", "prometheus.yml")
+	cmd.Dir = folder
+	if out, err := cmd.CombinedOutput(); err != nil || !strings.Contains(string(out), "2 rule files found") {
+		t.Errorf("promtool: %v\n%s", err, out)
+	}
+}
+
 // Each alert is tested, and leads to what an operator does about it.
 func TestAlertsHaveARunbook(t *testing.T) {
 	alerts := regexp.MustCompile(`(?s)- alert: (\w+).*?runbook_url: (\S+)`).FindAllStringSubmatch(read(t, rules+"alerts.yml")+read(t, rules+"standby.yml"), -1)
@@ -40,8 +55,8 @@ func TestAlertsHaveARunbook(t *testing.T) {
 		if want := "docs/incidents.md#" + strings.ToLower(name); match[2] != want {
 			t.Errorf("%s leads to %s, want %s", name, match[2], want)
 		}
-		if !strings.Contains(runbook, `<a id="`+strings.ToLower(name)+`"></a>`+name+" |") {
-			t.Errorf("docs/incidents.md has no row for %s", name)
+		if !strings.Contains(runbook, "\n### "+name+"\n") {
+			t.Errorf("docs/incidents.md has no heading for %s", name)
 		}
 		if !strings.Contains(tested, `alertname="`+name+`"`) {
 			t.Errorf("no test has %s fire", name)

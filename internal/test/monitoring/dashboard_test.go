@@ -127,7 +127,7 @@ func requireKnownNames(t *testing.T, scrape string) {
 	names := func(text string) []string {
 		return regexp.MustCompile(`\boutbox_relay_\w+`).FindAllString(text, -1)
 	}
-	known, shown, page := names(scrape), names(read(t, dashboard)), read(t, "../../../docs/monitoring.md")
+	known, shown, page := names(scrape), names(read(t, dashboard)), read(t, "../../../docs/metrics.md")
 	for _, path := range []string{dashboard, "../../../deploy/prometheus/alerts.yml", "../../../deploy/prometheus/standby.yml", "../../../deploy/prometheus/alerts_test.yml"} {
 		for _, name := range names(read(t, path)) {
 			if !slices.Contains(known, name) {
@@ -140,7 +140,7 @@ func requireKnownNames(t *testing.T, scrape string) {
 			t.Errorf("the dashboard does not show %s", match[1])
 		}
 		if !strings.Contains(page, "| `"+strings.TrimPrefix(match[1], "outbox_relay_")+"` |") {
-			t.Errorf("docs/monitoring.md does not describe %s", match[1])
+			t.Errorf("docs/metrics.md does not describe %s", match[1])
 		}
 	}
 }

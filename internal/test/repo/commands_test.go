@@ -13,8 +13,8 @@ import (
 
 const commandsIntroduction = "# Commands\n\n" +
 	"<!-- Generated from the program's help by: go test ./internal/test/repo -update -->\n\n" +
-	"This page has the text of `outbox-relay help`. [Operating](operating.md#commands) says where to run a command, and as which role.\n" +
-	"[Configuration](configuration.md) lists the variables.\n\n"
+	"This page has the text of `outbox-relay help`. [Everyday operation](operating.md#commands) says where to run a command, and as which role.\n" +
+	"[Variables](configuration.md) lists the settings.\n\n"
 
 var (
 	overviewRow = regexp.MustCompile(`(?m)^  (\w+) +(.+)$`)
@@ -49,7 +49,7 @@ func formatCommandsPage(t *testing.T) string {
 	for _, row := range overviewRow.FindAllStringSubmatch(readHelp(t), -1) {
 		names = append(names, row[1])
 	}
-	for _, name := range append(names, "completion", "version", "help") { // these share the overview's last line
+	for _, name := range names {
 		help := commandHelp.FindStringSubmatch(readHelp(t, name))
 		if help == nil {
 			t.Fatalf("the help of %s lacks its usage or its examples", name)

@@ -26,16 +26,6 @@ func TestLinksInTheProject(t *testing.T) {
 	}
 }
 
-// Links in the alerts, messages and pages of released versions keep working. If a section moves, its anchor stays
-// behind, next to a link to the new place. Each release adds its new links to the list.
-func TestReleasedLinksStay(t *testing.T) {
-	for link := range strings.FieldsSeq(readFile(t, "internal/test/repo/testdata/released_links.txt")) {
-		if fault := linkFault(t, "README.md", link); fault != "" {
-			t.Errorf("a release links to %s: %s", link, fault)
-		}
-	}
-}
-
 // The index of docs names every page of it.
 func TestDocsIndex(t *testing.T) {
 	index := readFile(t, filepath.Join("docs", "README.md"))

@@ -26,9 +26,10 @@ func TestGettingStarted(t *testing.T) {
 	if len(steps) == 0 {
 		t.Fatal("the guide has no commands")
 	}
-	shell := startShell(t)
-	for i, step := range steps {
-		shell.run(i, step)
+	prepareBuilds(t)
+	shell := startShell(t, ".", guideBuild...)
+	for _, step := range steps {
+		shell.run(step)
 	}
 	shell.end()
 }
@@ -68,7 +69,8 @@ const guidePatience = 5 * time.Minute
 // guideBuild makes the guide's commands compile as all other tests do. Otherwise they would compile everything again.
 var guideBuild = []string{"CGO_ENABLED=" + os.Getenv("CGO_ENABLED"), "GOFLAGS=" + os.Getenv("GOFLAGS") + " -buildvcs=false", "GOWORK=off"}
 
-func startShell(t *testing.T) *guideShell {
+// prepareBuilds compiles the demo in advance, and removes the programs that the guide builds when the test ends.
+func prepareBuilds(t *testing.T) {
 	t.Helper()
 	if _, err := machine.RunGo(t.Context(), ".", guideBuild, "build", "-o", os.DevNull, "./demo"); err != nil { // however long that takes
 		t.Fatal(err)
@@ -79,6 +81,11 @@ func startShell(t *testing.T) *guideShell {
 			t.Cleanup(func() { _ = os.Remove(path) })
 		}
 	}
+}
+
+// startShell starts bash in a folder, with additional variables.
+func startShell(t *testing.T, folder string, variables ...string) *guideShell {
+	t.Helper()
 	stdin, typed, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -91,7 +98,8 @@ func startShell(t *testing.T) *guideShell {
 	cmd := exec.Command("bash")
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = stdin, &s.out, &s.out
 	cmd.Env = append(os.Environ(), "SHELLOPTS=errexit", fmt.Sprintf("OUTBOX_HTTP_ADDR=127.0.0.1:%d", port))
-	cmd.Env = append(cmd.Env, guideBuild...)
+	cmd.Env = append(cmd.Env, variables...)
+	cmd.Dir = folder
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -107,15 +115,15 @@ func startShell(t *testing.T) *guideShell {
 }
 
 // run types the commands, and waits until they are done and all lines are there.
-func (s *guideShell) run(number int, step guideStep) {
+func (s *guideShell) run(step guideStep) {
 	s.t.Helper()
 	from := s.out.len()
-	if _, err := fmt.Fprintf(s.typed, "%secho done-%d\n", step.commands, number); err != nil {
+	if _, err := fmt.Fprintf(s.typed, "%secho done-%d\n", step.commands, from); err != nil {
 		s.t.Fatal(err)
 	}
 	want := step.prints
 	if !strings.HasPrefix(step.commands, "go run ./demo") { // a shell of its own, which answers later
-		want = append([]string{fmt.Sprintf("done-%d", number)}, want...)
+		want = append([]string{fmt.Sprintf("done-%d", from)}, want...)
 	}
 	for deadline := time.Now().Add(guidePatience); ; {
 		missing := missingLine(s.out.from(from), want)

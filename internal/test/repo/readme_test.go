@@ -23,7 +23,7 @@ func TestGuidesShowTheExamples(t *testing.T) {
 	for _, folder := range []string{"examples/consumer", "examples/gorm", "examples/orders/shop", "examples/integration", "internal/test/examples"} {
 		examples.WriteString(sources(t, filepath.FromSlash(folder)))
 	}
-	for _, page := range []string{"docs/developing.md", "docs/consuming.md"} {
+	for _, page := range []string{"docs/consuming.md", "docs/consumer-recipes.md"} {
 		blocks := regexp.MustCompile("(?s)```go\n(.*?)```").FindAllStringSubmatch(readFile(t, filepath.FromSlash(page)), -1)
 		for _, block := range blocks {
 			isWholeProgram := strings.HasPrefix(block[1], "package main") // TestInboxInstallsByTheManual runs it

@@ -38,6 +38,35 @@ func TestSystemdUnit(t *testing.T) {
 	}
 }
 
+// The test runs the first step of docs/systemd.md in a folder. systemd then loads the unit with its drop-in.
+func TestSystemdGuideInstallsTheUnit(t *testing.T) {
+	testenv.Full(t)
+	analyze := testenv.Program(t, "systemd-analyze")
+	root := t.TempDir()
+	install := testenv.Commands(t, "systemd.md", "1. Install the files")[0]
+	inRoot := strings.NewReplacer(" /usr/", " $ROOT/usr/", " /etc/", " $ROOT/etc/", " deploy/", " $CLONE/deploy/")
+	script := `CLONE=$PWD; cd "$ROOT"; mkdir -p usr/local/bin etc/systemd/system; touch outbox-relay outbox.env` + "\n" + inRoot.Replace(install)
+	shell := exec.CommandContext(t.Context(), "sh", "-e", "-c", script)
+	shell.Env = append(os.Environ(), "ROOT="+root)
+	if out, err := shell.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+
+	verify := exec.CommandContext(t.Context(), analyze, "verify", "--man=no", "--recursive-errors=no", "--root="+root, "outbox-relay.service")
+	verify.Env = append(os.Environ(), "SYSTEMD_LOG_LEVEL=debug") // prints the loaded unit
+	out, _ := verify.CombinedOutput()
+	for _, want := range []string{"Environment: OUTBOX_ENV_FILE=", "UnsetEnvironment: OUTBOX_POSTGRES_URL_FILE"} {
+		if !strings.Contains(string(out), want) {
+			t.Errorf("the loaded unit lacks %q:\n%s", want, out)
+		}
+	}
+	dropIn := readFile(t, filepath.Join(root, "etc/systemd/system/outbox-relay.service.d/env-file.conf"))
+	settings := regexp.MustCompile(`(?m)^LoadCredential=\S+:(\S+)$`).FindStringSubmatch(dropIn)[1]
+	if _, err := os.Stat(filepath.Join(root, settings)); err != nil {
+		t.Errorf("the guide doesn't install the file that the drop-in loads: %v", err)
+	}
+}
+
 // What the service could do besides its work stays little: 1.2 of 10 by systemd 252,
 // where 9.6 is a unit without any restriction.
 func TestSystemdUnitIsHardened(t *testing.T) {

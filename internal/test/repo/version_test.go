@@ -25,7 +25,7 @@ func TestOneVersionEverywhere(t *testing.T) {
 		"deploy/kubernetes/migrate.yaml":      image,
 		"deploy/kubernetes/sidecar.yaml":      image,
 		"inbox/package.json":                  fmt.Sprintf("\n  \"version\": %q,\n", version.Number),
-		"docs/deploy.md":                      image,
+		"docs/docker.md":                      image,
 	} {
 		if !strings.Contains(readFile(t, file), want) {
 			t.Errorf("%s lacks %q", file, want)

@@ -48,7 +48,7 @@ func describeUnrecordedSkips(gap provenance.Gap, _ facts.Settings) *fault.Error 
 
 func describeSkippedStatuses(gap provenance.Gap, _ facts.Settings) *fault.Error {
 	return &fault.Error{What: "a backfill has skipped rows with an unknown status" + describeIncident(gap, "tables"),
-		Remedy: "count the rows by their status to find them, and see docs/incidents.md#skipped-events; then " + acceptGaps}
+		Remedy: "count the rows by their status to find them, and see docs/rare-faults.md#skipped-events; then " + acceptGaps}
 }
 
 // describeIncident returns the times and examples of an incident, in parentheses after a space. label says what the examples are.

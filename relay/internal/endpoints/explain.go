@@ -85,5 +85,5 @@ func (s Server) ExplainWalsender(err error) error {
 	if bugs := postgres.FindDecodingBugs(s.Version); bugs != nil {
 		remedy = bugs.Remedy + ", since " + bugs.What
 	}
-	return &fault.Error{What: fault.Text(err), Cause: err, Remedy: remedy + ". Keep the slot, which has the events: see docs/incidents.md#an-unreadable-slot"}
+	return &fault.Error{What: fault.Text(err), Cause: err, Remedy: remedy + ". Keep the slot, which has the events: see docs/rare-faults.md#an-unreadable-slot"}
 }
