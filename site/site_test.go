@@ -2,6 +2,7 @@
 package site
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -13,9 +14,13 @@ import (
 	"outbox-relay/internal/test/testenv"
 )
 
-var link = regexp.MustCompile(`(?:href|src)="/([^"#?]*)`)
+var (
+	link = regexp.MustCompile(`(?:href|src)="/([^"#?]*)`)
+	// linkToSection captures the page, which is empty for the same one, and the anchor.
+	linkToSection = regexp.MustCompile(`href="(?:\./([a-z-]+\.html))?#([^"]+)"`)
+)
 
-// Every page becomes one of the site, with the search's index, and each link leads to a page or a file.
+// Every page becomes one of the site, with the search's index, and each link leads to a page, a section or a file.
 func TestSite(t *testing.T) {
 	testenv.Full(t)
 	to := t.TempDir()
@@ -48,6 +53,12 @@ func TestSite(t *testing.T) {
 		for _, to := range link.FindAllStringSubmatch(string(text), -1) {
 			if !there(to[1]) {
 				t.Errorf("%s links to /%s, which doesn't exist", name, to[1])
+			}
+		}
+		for _, to := range linkToSection.FindAllStringSubmatch(string(text), -1) {
+			target, _ := fs.ReadFile(built, "docs/"+cmp.Or(to[1], name+".html"))
+			if !strings.Contains(string(target), `id="`+to[2]+`"`) {
+				t.Errorf("%s links to %s#%s, which doesn't exist", name, to[1], to[2])
 			}
 		}
 	}

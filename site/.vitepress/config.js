@@ -36,12 +36,19 @@ function linkFiles(md) {
   }
 }
 
+// slugify names a heading's anchor as GitHub does, so that one link works in both places.
+function slugify(heading) {
+  return heading.toLowerCase().replace(/[^\p{L}\p{N} _-]/gu, '').replaceAll(' ', '-')
+}
+
 export default defineConfig({
   title: 'outbox-relay',
   description: 'Publish events from Postgres to NATS JetStream, exactly once and in commit order',
   srcExclude: ['{deploy,examples,inbox}/**'],
   rewrites: { 'README.md': 'index.md', 'docs/README.md': 'docs/index.md' },
-  markdown: { config: linkFiles, languageAlias: { env: 'dotenv' } },
+  // Long commands wrap, since their end would otherwise be out of sight. Output keeps its columns.
+  head: [['style', {}, '.vp-doc .language-sh code, .vp-doc .language-sql code { white-space: pre-wrap !important }']],
+  markdown: { anchor: { slugify }, config: linkFiles, languageAlias: { env: 'dotenv' } },
   themeConfig: {
     nav: [{ text: 'Documentation', link: '/docs/' }, { text: 'Changes', link: '/CHANGELOG' }],
     outline: [2, 3],
