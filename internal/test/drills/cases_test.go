@@ -117,6 +117,21 @@ func TestDumpUndoesEvents(t *testing.T) {
 	d.requireRecovery(undoneReport)
 }
 
+// The copy is in the same cluster, and its tables have the original's OIDs. The relay crashed, so no message follows a clean stop.
+func TestRollbackToATemplateCopyUndoesEvents(t *testing.T) {
+	testenv.CI(t)
+	d := publishOnce(t, "own")
+	d.startRelay()
+	d.relay.Kill()
+	d.exec(`create database before_release template postgres`)
+	d.publishAgain()
+	d.dropSlot()
+	d.env["OUTBOX_POSTGRES_URL"] = d.cluster.URL("before_release")
+	if output, _ := d.run("adopt", "--yes", "--wait", "1s"); !strings.Contains(output, "may have lost the events of up to 3 published messages") {
+		t.Error(output)
+	}
+}
+
 // The backup shows no clean stop, and the messages are consumed. Only the missing rows show the loss.
 func TestPointInTimeUndoesConsumedEvents(t *testing.T) {
 	testenv.CI(t)

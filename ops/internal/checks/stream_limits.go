@@ -164,7 +164,7 @@ func judgeStreamSettings(ctx context.Context, f *facts.Set, stream sink.Descript
 		return pass("it has the replicas and limits of its variables"), nil
 	}
 	return report(&fault.Error{What: "stream " + has.Name + " has " + strings.Join(lacks, ", "),
-		Remedy: "if a client declares the stream, stop that (docs/consumer-recipes.md#without-the-inboxs-libraries); then, as a NATS administrator, restore the settings with `" +
+		Remedy: "if a client declares the stream, stop that (docs/consumer-recipes.md#leave-the-stream-to-the-relay); then, as a NATS administrator, restore the settings with `" +
 			quote.StreamCommand("edit", has.Name, strings.Join(flags, " ")) + "`, where a limit deletes the messages beyond it. " +
 			"If the stream is right, change the variables" + caution}), nil
 }

@@ -3,6 +3,31 @@ package main
 // undoneFixes take back the fixes of code in the table "Check first" of CHANGELOG.md.
 var undoneFixes = []guardedFault{
 	{
+		fault{"inbox: a handler can commit", "inbox/transaction.go",
+			"cursor with hold for", "cursor for"},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+	{
+		fault{"inbox: ids that aren't text become one", "inbox/inbox.sql",
+			"convert_from(value, pg_client_encoding())", `regexp_replace(encode(value, 'escape'), '\\[0-7]{3}', '?', 'g')`},
+		guard{"internal/test/examples", "TestInboxInGo"},
+	},
+	{
+		fault{"restore: a message of a lost timeline is no evidence", "relay/internal/restore/evidence.go",
+			"case followsCleanStop, db.isFromLostTimeline(m),", "case followsCleanStop,"},
+		guard{"relay/internal/restore", "TestFindUndone"},
+	},
+	{
+		fault{"restore: a copy from a template counts as the original", "internal/store/provenance/store.go",
+			"hasOtherOID := r.DatabaseOID != 0 && r.DatabaseOID != r.presentOID", "hasOtherOID := false"},
+		guard{"internal/test/drills", "TestRollbackToATemplateCopyUndoesEvents"},
+	},
+	{
+		fault{"adopt: events that the slot still has are given up", "internal/adoption/facts.go",
+			"return f.Stream.Content == Refillable && !f.hasMoved()", "return false"},
+		guard{"internal/adoption", "TestPlans"},
+	},
+	{
 		fault{"inbox: content that returns is dropped", "inbox/inbox.sql",
 			"return found and latest.version <> key_version", "return false"},
 		guard{"internal/test/examples", "TestKeysOfInboxInGo"},
