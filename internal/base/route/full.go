@@ -51,7 +51,16 @@ func (l Limits) AdviseFreeing() string {
 		advice = "acknowledgements free no space under limits retention, and the stream denies a purge: lower its max_age, which also deletes unread messages"
 	}
 	if l.MaxAge > 0 {
-		advice += fmt.Sprintf(", or wait until they are %s old", l.MaxAge)
+		advice += ", or wait until they are " + formatAge(l.MaxAge) + " old"
 	}
 	return advice
+}
+
+// formatAge writes a limit of several whole days as "30 days" instead of "720h0m0s".
+func formatAge(age time.Duration) string {
+	const day = 24 * time.Hour
+	if age > day && age%day == 0 {
+		return fmt.Sprintf("%d days", age/day)
+	}
+	return age.String()
 }
