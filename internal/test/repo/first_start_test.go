@@ -68,7 +68,7 @@ func setupNewcomer(t *testing.T) *newcomer {
 		"@nats:4222", fmt.Sprintf("@localhost:%d", n.natsPort),
 		"/var/lib/nats", filepath.Join(n.folder, "store"),
 		"/etc/ssl/ca.pem", n.authority.Path("ca.pem"))
-	n.shell = startShell(t, n.folder, fmt.Sprintf("PATH=%s:%s:%s", n.folder, filepath.Dir(psql), os.Getenv("PATH")))
+	n.shell = startShell(t, n.folder, "PATH="+strings.Join([]string{n.folder, filepath.Dir(psql), testenv.NATSCommand(t), os.Getenv("PATH")}, ":"))
 	return n
 }
 
