@@ -40,9 +40,7 @@ const (
 func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 	err := suspects.drain(func(row entry) error {
 		if row.has(isReplay) {
-			doubt := j.explainAbsence(row)
-			j.replayed[doubt]++
-			j.addToHoles(row, doubt, "")
+			j.countReplay(row)
 		}
 		if row.kind == publishedRow || j.Table.Mode == outbox.Keep && !j.result.CaughtUp {
 			return j.judgeRow(row)
@@ -60,6 +58,18 @@ func (j *judge) judgeAll(ctx context.Context, suspects *sorter) error {
 		j.addUp()
 	}
 	return err
+}
+
+// countReplay takes a row of which the stream has only a replay. Next to a purge, its time can't show whether the original message was
+// purged or deleted. The holes then decide, in addUp.
+func (j *judge) countReplay(row entry) {
+	explanation := j.explainAbsence(row)
+	j.replayed[explanation]++
+	var doubt Doubt
+	if explanation == Removed {
+		doubt = Removed
+	}
+	j.addToHoles(row, explanation, doubt)
 }
 
 // recheckPending judges rows that were pending by their present state: the relay may have marked or parked them since.
@@ -178,6 +188,11 @@ func (j *judge) addUp() {
 	report := &j.result.Report
 	gone := j.gaps.countGone()
 	for _, d := range j.holes.findDeleted() {
+		if d.row.has(isReplay) { // a repair has filled this hole, so no other row may claim it
+			j.replayed[d.doubt]--
+			j.replayed[""]++
+			continue
+		}
 		report.NotJudged[d.doubt]--
 		report.Missing.add(d.row)
 		result.promoted[d.row.id] = true

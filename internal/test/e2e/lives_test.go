@@ -190,7 +190,7 @@ func (l *life) requireRepair(number string, args ...string) message {
 // names restores exactly that event. LIVES says how many lives there are, and LIVES_SEED which is the first.
 func TestVerifyLives(t *testing.T) {
 	testenv.CI(t)
-	testenv.OneVariant(t, "3") // no purge: within a second of one, the verdict of verify depends on timing
+	testenv.OneVariant(t, "1") // this life repairs a hole next to a purge
 	testenv.OneVersion(t)
 	t.Parallel()
 	first := testenv.Number[uint64](t, "LIVES_SEED", 1)
