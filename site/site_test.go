@@ -16,11 +16,11 @@ import (
 
 var (
 	link = regexp.MustCompile(`(?:href|src)="/([^"#?]*)`)
-	// linkToSection captures the page, which is empty for the same one, and the anchor.
+	// linkToSection captures the target page and the anchor. The page is empty for a link within a page.
 	linkToSection = regexp.MustCompile(`href="(?:\./([a-z-]+\.html))?#([^"]+)"`)
 )
 
-// Every page becomes one of the site, with the search's index, and each link leads to a page, a section or a file.
+// The site has every page and a search index, and each link leads to a page, a section or a file.
 func TestSite(t *testing.T) {
 	testenv.Full(t)
 	to := t.TempDir()

@@ -9,7 +9,7 @@ import (
 // Flags is a set of the command's flags. With each one, the operator consents to one kind of harm.
 type Flags uint8
 
-// These are the single flags. docs/rare-faults.md has the price of each.
+// Each of these flags accepts one risk, which docs/rare-faults.md describes.
 const (
 	StreamLost Flags = 1 << iota
 	StreamEnd

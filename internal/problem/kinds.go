@@ -138,7 +138,7 @@ var (
 	Parked = declare(Kind{Name: "parked", Effect: Loses, Level: slog.LevelInfo,
 		Message: "the outbox has parked events", Ended: "the outbox has no more parked events",
 		Remedy: "fix the cause (docs/errors.md#events-that-cant-be-published); then, as the table's owner, run `outbox-relay retry ID…`; " +
-			"or first delete any parked rows that must never be sent, and then run `outbox-relay retry --all`"})
+			"to retry all, delete any parked rows that must never be sent, and run `outbox-relay retry --all`"})
 	ParkedWithoutRow = declare(Kind{Name: "parked_without_row", Effect: Loses, Level: slog.LevelInfo,
 		Message: "there are parked events without a row", Ended: "no more parked events without a row",
 		Remedy: "outbox_relay_leftovers has their only copies: publish them as in docs/rare-faults.md#a-parked-event-has-no-row, and delete only those that nobody needs"})

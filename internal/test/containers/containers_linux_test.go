@@ -48,7 +48,7 @@ type fault struct {
 	steps []string
 }
 
-// TestContainers runs the commands of docs/docker.md, word for word, and then the faults.
+// TestContainers runs the commands of docs/docker.md, word for word, and then injects faults.
 func TestContainers(t *testing.T) {
 	testenv.Full(t)
 	if os.Getenv(variable) == "" {
@@ -57,7 +57,7 @@ func TestContainers(t *testing.T) {
 	}
 	awaitEngine(t)
 	build := testenv.Commands(t, "docker.md", "Build the image")[0]
-	steps := testenv.Commands(t, "docker.md", "Try it with Compose") // the start, an event, a spare
+	steps := testenv.Commands(t, "docker.md", "Try it with Compose") // start the servers, insert an event, add a spare
 	run(t, build)
 	const image = "outbox-relay:" + version.Number
 	wantVersion := version.Development(strings.TrimSpace(run(t, "git rev-parse HEAD")))

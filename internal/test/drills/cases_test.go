@@ -117,8 +117,9 @@ func TestDumpUndoesEvents(t *testing.T) {
 	d.requireRecovery(undoneReport)
 }
 
-// The copy is in the same cluster, and its tables have the original's OIDs. The relay crashed, so no message follows a clean stop.
-func TestRollbackToATemplateCopyUndoesEvents(t *testing.T) {
+// The copy is in the same cluster, and its tables have the original's OIDs. The relay is killed before the copy, since a clean stop
+// in the copy's checkpoint would be evidence by itself. So only the database's OID reveals the rollback.
+func TestAdoptNoticesARollbackToATemplateCopy(t *testing.T) {
 	testenv.CI(t)
 	d := publishOnce(t, "own")
 	d.startRelay()
@@ -128,7 +129,7 @@ func TestRollbackToATemplateCopyUndoesEvents(t *testing.T) {
 	d.dropSlot()
 	d.env["OUTBOX_POSTGRES_URL"] = d.cluster.URL("before_release")
 	if output, _ := d.run("adopt", "--yes", "--wait", "1s"); !strings.Contains(output, "may have lost the events of up to 3 published messages") {
-		t.Error(output)
+		t.Errorf("adopt doesn't warn of the undone events:\n%s", output)
 	}
 }
 

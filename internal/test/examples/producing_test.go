@@ -1,6 +1,6 @@
 package examples
 
-// This file runs the manual's recipes against repeats and encoded dots.
+// This file tests the manual's recipes that avoid repeated events, and encoded dots in subjects.
 
 import (
 	"slices"

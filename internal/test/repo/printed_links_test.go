@@ -12,7 +12,7 @@ import (
 // releasedLinks lists each link to the manual that a release prints, or has in its alert rules, dashboard or chart.
 const releasedLinks = "internal/test/repo/testdata/released_links.txt"
 
-// If such a link's section moves, its anchor stays behind, next to a link to the new place.
+// Released links must keep working. If you move a section, leave its old anchor, and a link to the new place.
 func TestReleasedLinksStay(t *testing.T) {
 	for link := range strings.FieldsSeq(readFile(t, releasedLinks)) {
 		if fault := linkFault(t, "README.md", link); fault != "" {

@@ -8,19 +8,19 @@ var undoneFixes = []guardedFault{
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
-		fault{"inbox: ids that aren't text become one", "inbox/inbox.sql",
+		fault{"inbox: different ids with invalid bytes get the same key", "inbox/inbox.sql",
 			"convert_from(value, pg_client_encoding())", `regexp_replace(encode(value, 'escape'), '\\[0-7]{3}', '?', 'g')`},
 		guard{"internal/test/examples", "TestInboxInGo"},
 	},
 	{
-		fault{"restore: a message of a lost timeline is no evidence", "relay/internal/restore/evidence.go",
+		fault{"restore: a message from a lost timeline is ignored as evidence", "relay/internal/restore/evidence.go",
 			"case followsCleanStop, db.isFromLostTimeline(m),", "case followsCleanStop,"},
 		guard{"relay/internal/restore", "TestFindUndone"},
 	},
 	{
 		fault{"restore: a copy from a template counts as the original", "internal/store/provenance/store.go",
 			"hasOtherOID := r.DatabaseOID != 0 && r.DatabaseOID != r.presentOID", "hasOtherOID := false"},
-		guard{"internal/test/drills", "TestRollbackToATemplateCopyUndoesEvents"},
+		guard{"internal/test/drills", "TestAdoptNoticesARollbackToATemplateCopy"},
 	},
 	{
 		fault{"adopt: events that the slot still has are given up", "internal/adoption/facts.go",
