@@ -177,7 +177,7 @@ func TestFrameworksWithTheirOwnTable(t *testing.T) {
 		t.Errorf("the application may read all columns without the page's grant: %s", output)
 	}
 	p.run(s, "shop", insert+`id"`)
-	grant := regexp.MustCompile("`(GRANT SELECT .*?)`").FindStringSubmatch(p.readSection("Your own table"))[1]
+	grant := regexp.MustCompile("`(GRANT SELECT .*?)`").FindStringSubmatch(p.readSection("With a framework"))[1]
 	p.run(s, "owner", `psql -c "`+grant+`"`)
 	p.run(s, "shop", insert+`*"`)
 	variables := map[string]string{"OUTBOX_POSTGRES_URL": s.urlOf("relay"), "OUTBOX_ENV_FILE": filepath.Join(p.dir, "outbox.env")}
