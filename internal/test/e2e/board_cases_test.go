@@ -351,7 +351,7 @@ var liveCases = []boardCase{
 		b.reject(1)
 		return scene{b, r, func(remedy string) {
 			b.fix()
-			b.pasteCommand(remedy[strings.Index(remedy, " or "):], "retry")
+			b.pasteCommand(remedy[strings.Index(remedy, "to retry all"):], "retry")
 		}}
 	}},
 	{kinds: kinds{problem.ParkedWithoutRow}, cause: func(t stage) scene {
