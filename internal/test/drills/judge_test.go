@@ -104,7 +104,7 @@ func (d *drill) judgeReports(outcomes *tally) {
 // excuseUncheckedEvents returns the case of limits.md that applies, or "".
 func (d *drill) excuseUncheckedEvents() string {
 	switch {
-	case d.has("planned", "any", "postgres-intact", "restart"):
+	case d.has("planned", "any", "postgres-intact"), d.has("restart") && !d.hasSkippedMessages:
 		return ""
 	case d.has("unreadable-table"):
 		return "since a table couldn't be read"

@@ -95,6 +95,9 @@ func (d *drill) followAdopt(flags ...string) {
 		if !succeeded && d.grantTableIfNeeded(output) {
 			continue
 		}
+		if succeeded && slices.Contains(flags, "--stream-end") {
+			d.hasSkippedMessages = true
+		}
 		if succeeded != wouldSucceed {
 			d.Errorf("--dry-run has given another verdict than %s", args)
 		}

@@ -44,6 +44,8 @@ type drill struct {
 	// hasOwnRole is true once the relay and adopt use the role "relay". isTableRevoked is true while that role can't read the last table.
 	hasOwnRole     bool
 	isTableRevoked bool
+	// hasSkippedMessages is true once adopt --stream-end has run. The last messages are then never compared with the slot.
+	hasSkippedMessages bool
 	// transcript has the output of all commands and relays since the disaster.
 	transcript strings.Builder
 	// reports is what status has said before the operator repaired or accepted anything.
