@@ -17,11 +17,10 @@ import (
 	"outbox-relay/internal/test/testenv/machine"
 )
 
-// listManualBlocks returns the blocks of one language in a section of docs/consuming.md or docs/inbox.md.
+// listManualBlocks returns the blocks of one language in a section of docs/consuming.md.
 func (s *shop) listManualBlocks(heading, language string) (blocks []string) {
 	s.Helper()
-	pages := s.readExample("../docs/consuming.md") + s.readExample("../docs/inbox.md")
-	_, section, _ := strings.Cut(pages, "\n## "+heading+"\n")
+	_, section, _ := strings.Cut(s.readExample("../docs/consuming.md"), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
 	for _, block := range regexp.MustCompile("(?ms)^```"+language+"\n(.*?)^```$").FindAllStringSubmatch(section, -1) {
 		blocks = append(blocks, block[1])
@@ -94,7 +93,7 @@ func TestInboxInstallsByTheManual(t *testing.T) {
 		s.must(err)
 		modules, proxy, _ := strings.Cut(settings, "\n")
 		project := newGoProject(s)
-		s.runShell(project, s.listManualBlocks("Installing from a git server", "sh")[0]+"go build", "VERSION=v1.99.0",
+		s.runShell(project, testenv.Commands(t, "inbox.md", "Installing from a git server")[0]+"go build", "VERSION=v1.99.0",
 			"GOMODCACHE="+t.TempDir(), "GOFLAGS=-modcacherw -trimpath", "GOPROXY=file://"+modules+"/cache/download,"+proxy, "GONOSUMDB=*",
 			"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=url.file://"+repository+".insteadOf", "GIT_CONFIG_VALUE_0=https://git.example.com/team/outbox-relay",
 			"GIT_ALLOW_PROTOCOL=file:https")
