@@ -29,6 +29,7 @@ var Releases = []Release{
 	{Version: "0.7", Commit: "046f42a7", Schema: 15},
 	{Version: "1.0.0", Commit: "051021b3", Schema: 16},
 	{Version: "1.1.0", Commit: "462289d5", Schema: 16},
+	{Version: "1.2.0", Commit: "0f45e2fc", Schema: 16},
 }
 
 // ReleaseSource returns a folder with the files of a commit or tag of this repository. The folder is
