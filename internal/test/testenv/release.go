@@ -11,7 +11,7 @@ import (
 	"outbox-relay/internal/test/testenv/machine"
 )
 
-// Release is an earlier release that this checkout must stay compatible with.
+// Release is an earlier release whose stored data this checkout must open.
 type Release struct {
 	Version string
 	Commit  string
