@@ -69,7 +69,7 @@ type environment struct {
 	StreamCreate          text `split_words:"true" default:"true" desc:"create the stream if it is missing"`
 	StreamSubjects        text `split_words:"true" desc:"comma-separated subjects of the stream, if the subject is a column; unset: those of the existing stream"`
 	StreamExclusive       text `split_words:"true" default:"false" desc:"only the relay publishes to the stream: send at full speed even if it has other subjects"`
-	StreamReplicas        text `split_words:"true" default:"1" desc:"replicas, 1 to 5, normally 3 on a NATS cluster; used at creation only"`
+	StreamReplicas        text `split_words:"true" desc:"replicas, 1 to 5; unset: 3, or 1 if NATS can't keep 3, as on a single server; used at creation only"`
 	StreamMaxAge          text `split_words:"true" default:"0" desc:"age limit of messages, such as 30d; 0: none; used at creation only"`
 	StreamMaxBytes        text `split_words:"true" default:"0" desc:"size limit, such as 10GiB; the relay waits while the stream is full; 0: none; used at creation only"`
 	StreamDuplicateWindow text `split_words:"true" default:"2m" desc:"duplicate window; used at creation only"`

@@ -49,7 +49,7 @@ func judgeAccount(ctx context.Context, f *facts.Set) (Result, error) {
 	if err != nil {
 		return skip("the account's limits can't be read: " + err.Error()), nil
 	}
-	replicas := f.Settings.Sink().Stream.Replicas
+	replicas := f.Settings.Sink().Stream.ExpectedReplicas(account)
 	streams, _ := f.Streams(ctx) // the check of the stream reports a failure
 	if len(streams) > 0 && streams[0].Err == nil {
 		replicas = streams[0].Description.Config.Replicas

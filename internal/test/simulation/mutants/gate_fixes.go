@@ -147,4 +147,14 @@ var undoneFixes = []guardedFault{
 			"plan.AwaitCopies = replaced || ", "plan.AwaitCopies = replaced && false || "},
 		guard{"recovery", "TestDecide"},
 	},
+	{
+		fault{"sink: a cluster gets a stream with one replica by default", "sink/replicas.go",
+			"preferredReplicas = 3", "preferredReplicas = 1"},
+		guard{"sink", "TestClusterGetsThreeReplicas"},
+	},
+	{
+		fault{"sink: a server that is down counts as a definite refusal of three replicas", "sink/replicas.go",
+			"return !slices.Contains(lastingPlacementReasons, reason)", "return false"},
+		guard{"sink", "TestCreationWaitsForAServerThatIsDown"},
+	},
 }
