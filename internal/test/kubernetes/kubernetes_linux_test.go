@@ -102,7 +102,7 @@ func (c *cluster) backends() *backends {
 	}
 	c.must(os.Symlink(authority.Path("ca.pem"), c.path("ca.crt")))
 	b.places = strings.NewReplacer("postgres://admin@db/app", admin.String(), "@db/app", "@localhost:"+admin.Port()+"/app",
-		"tls://nats:4222", b.nats, "STREAM_REPLICAS: 3", "STREAM_REPLICAS: 1",
+		"tls://nats:4222", b.nats,
 		"--from-file=", "--from-file="+c.dir+"/", "values.yaml", c.path("values.yaml"), "deploy/kubernetes", c.dir)
 	return b
 }
