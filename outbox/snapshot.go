@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
+
+	"github.com/jackc/pgx/v5/pgtype"
 )
 
 // Snapshot is a pg_snapshot: which transactions were visible when it was taken. The relay needs it because
@@ -38,6 +40,12 @@ func ParseSnapshot(text string) (Snapshot, error) {
 		s.running[xid] = true
 	}
 	return s, nil
+}
+
+// ScanText implements pgtype.TextScanner.
+func (s *Snapshot) ScanText(text pgtype.Text) (err error) {
+	*s, err = ParseSnapshot(text.String)
+	return err
 }
 
 // Oldest returns the oldest transaction that had not ended, or else the next one.

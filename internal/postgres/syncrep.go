@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/internal/fault"
 )
@@ -56,3 +57,7 @@ func (n StandbyNames) Fault() *fault.Error {
 	return &fault.Error{What: fmt.Sprintf("synchronous_standby_names is '%s', which matches the relay: it is no standby, and commits wait for a real one", n),
 		Remedy: StandbyNamesRemedy}
 }
+
+// IsCancelledStandbyWait recognizes the warning that a commit "might not have been replicated to the standby". Only the routine's
+// name identifies it reliably: triggers can use the same SQLSTATE, and the text may be translated. Source: syncrep.c.
+func IsCancelledStandbyWait(notice *pgconn.Notice) bool { return notice.Routine == "SyncRepWaitForLSN" }

@@ -69,7 +69,7 @@ var (
 		Message: "all events wait for rows of a locked table", Ended: "no more events wait for their table",
 		Remedy: fault.AwaitLockHolder})
 	Invisible = declare(Kind{Name: "invisible", Effect: BlocksAll, Reason: "invisible",
-		Message: "a committed transaction with events isn't visible yet: is a synchronous standby missing?", Ended: "committed transactions are visible again",
+		Message: "events wait until their commits are visible and on the synchronous standbys: is a standby missing?", Ended: "events no longer wait for their commits",
 		Remedy: "start the missing standby of Postgres; if you remove it from synchronous_standby_names instead, a failover can lose commits"})
 	StandbySlotBehind = declare(Kind{Name: "standby_slot_behind", Effect: BlocksAll, Reason: "standby_slots",
 		Message: "a slot in synchronized_standby_slots doesn't advance: Postgres sends no event until it does", Ended: "the slots in synchronized_standby_slots advance again",

@@ -24,7 +24,9 @@ type Page struct {
 	// Snapshot was taken before the rows were read. So they show all that it sees, and a missing row is gone if it sees the insert.
 	// It is allocated by itself, so that keeping it doesn't keep the rows.
 	Snapshot *outbox.Snapshot
-	Now      time.Time // by Postgres's clock
+	// Commits has the same snapshot, for the gate.
+	Commits outbox.CommitView
+	Now     time.Time // by Postgres's clock
 	// Unreadable says that this one of several tables can't be read at present. Only Answered is set then.
 	Unreadable bool
 
@@ -91,7 +93,8 @@ func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
 	m := table.Mapping()
 	waiting := table.Kept("outbox_relay_leftovers") + " where slot = $1 and waiting"
 	r := &Reader{table: table, mapping: m, scanner: mapping.NewRowScanner(m), plans: plans, step: firstStep,
-		facts:     `select pg_catalog.pg_current_snapshot()::text as before_rows, pg_catalog.clock_timestamp(), exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
+		facts: `select ` + outbox.CommitViewColumns + `, pg_catalog.clock_timestamp() as before_rows,
+			exists (select from ` + waiting + `) or ` + m.HasHiddenFailures(),
 		leftovers: `select id, coalesce(version, '') from ` + waiting + ` and id = any ($2::text[])`}
 	if !table.ByTime {
 		r.rows = selectRows(table, m)
@@ -206,11 +209,11 @@ func (r *Reader) searchRows(ctx context.Context, conn *pgx.Conn, q *Request, ids
 
 // queueFacts queues the statements that come before the rows. An outcome that leaves the leftovers meanwhile shows in its row.
 func (r *Reader) queueFacts(batch *pgx.Batch, ids []string, page *Page) {
-	batch.Queue(r.facts, r.table.Slot).QueryRow(func(row pgx.Row) (err error) {
-		var snapshot string
-		if err = row.Scan(&snapshot, &page.Now, &page.hasRecords); err == nil {
+	batch.Queue(r.facts, r.table.Slot).QueryRow(func(row pgx.Row) error {
+		err := row.Scan(append(page.Commits.ScanTargets(), &page.Now, &page.hasRecords)...)
+		if err == nil {
 			r.hasRecords = page.hasRecords
-			*page.Snapshot, err = outbox.ParseSnapshot(snapshot)
+			*page.Snapshot = page.Commits.Snapshot
 		}
 		return err
 	})

@@ -14,7 +14,7 @@ const editedUnmarked = "rows edited between send and mark"
 var rowFaults = []fault{
 	{name: editedUnmarked, on: everything, weight: 2, fits: followsRows, strike: editUnmarkedRows},
 	{name: "reader of rows or sweep terminated", on: postgres, fits: followsRows, strike: func(s *season) injury {
-		return s.terminateBackend([]string{"outbox-relay rows", "outbox-relay sweep"}[s.random.IntN(2)])
+		return s.terminateBackend([]string{"outbox-relay commits", "outbox-relay sweep"}[s.random.IntN(2)])
 	}},
 }
 

@@ -178,7 +178,7 @@ func TestLatenessOfFollowedRows(t *testing.T) {
 		}
 	}
 	runSideBySide(t, map[string]func(*testing.T){
-		"rows":  hang("outbox-relay rows", "null", "late: the relay waits for Postgres"),
+		"rows":  hang("outbox-relay commits", "null", "late: the relay waits for Postgres"),
 		"sweep": hang("outbox-relay sweep", "now() + '2 s'", "rows that are due may be late"),
 	})
 }

@@ -99,7 +99,7 @@ func TestProxyLosesTheServer(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVariant(t, "spare")
 	t.Parallel()
-	for name, application := range map[string]string{"walsender": postgres.WalsenderName, "recorder": recorderName, "rows": "outbox-relay rows", "all": ""} {
+	for name, application := range map[string]string{"walsender": postgres.WalsenderName, "recorder": recorderName, "rows": "outbox-relay commits", "all": ""} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := setup(t)

@@ -55,7 +55,7 @@ func setupCounted(t *testing.T, create string, tables int, variables ...string) 
 }
 
 func (c *counted) countTrips(link *testenv.WireLink) {
-	counters := map[string]*atomic.Int64{"outbox-relay rows": &c.trips, "outbox-relay recorder": &c.trips, "outbox-relay sweep": &c.sweepTrips}
+	counters := map[string]*atomic.Int64{"outbox-relay commits": &c.trips, "outbox-relay recorder": &c.trips, "outbox-relay sweep": &c.sweepTrips}
 	counter := counters[link.Parameters["application_name"]]
 	link.ToClient = func(m testenv.WireMessage) []testenv.WireMessage {
 		const readyForQuery, copyData = 'Z', 'd'

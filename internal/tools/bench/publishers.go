@@ -102,7 +102,7 @@ func (p publisher) backends(ctx context.Context) ([]int, error) {
 }
 
 // rowReader is the application_name of the connection on which the relay or the floor reads rows.
-const rowReader = "outbox-relay rows"
+const rowReader = "outbox-relay commits"
 
 // sumBackendCPU returns the CPU time of those of the publisher's sessions that meet a condition on pg_stat_activity. It leaves out
 // a survey's session, which can end at any moment.

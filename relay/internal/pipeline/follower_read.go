@@ -59,15 +59,17 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	// Wait only for the first insert's transaction to become visible. Waiting for later transactions would delay rows that can
 	// be sent already.
 	var awaited uint32
-	if !inserts[0].event.Emitted {
-		awaited = inserts[0].event.XID
+	if first := &inserts[0].event; !first.Emitted {
+		awaited = first.XID
+	} else if err := f.publisher.awaitCommit(first); err != nil {
+		return nil, err
 	}
 	groups := f.groupByTable(inserts)
 	pages, err := f.readPages(groups, awaited)
 	if err != nil {
 		return nil, err
 	}
-	readings := groups.pairWithPages(inserts, pages)
+	readings := groups.pairWithPages(inserts, pages, f.publisher.gate)
 	f.readLimit = min(2*f.readLimit, pageInserts)
 	if len(pages) > 1 && rowread.CountBytes(pages) >= pageRowBytes {
 		f.readLimit = len(readings)
@@ -75,12 +77,16 @@ func (f *follower) readRows(inserts []insert) ([]reading, error) {
 	return readings, nil
 }
 
-// pairWithPages returns a reading for each insert, up to the first one that its table's page doesn't answer.
-func (g tableGroups) pairWithPages(inserts []insert, pages []*rowread.Page) []reading {
+// pairWithPages returns a reading for each insert, up to the first one that its table's page doesn't answer. An event
+// without a row needs no page, but the gate must admit it.
+func (g tableGroups) pairWithPages(inserts []insert, pages []*rowread.Page, gate CommitGate) []reading {
 	readings := make([]reading, 0, len(inserts))
 	taken := make([]int, len(pages))
 	for i := range inserts {
 		in := &inserts[i]
+		if in.event.Emitted && !gate.Admits(in.event.XID, in.event.Position.Commit) {
+			break
+		}
 		if in.event.Emitted {
 			readings = append(readings, reading{insert: in})
 			continue

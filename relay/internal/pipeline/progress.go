@@ -60,12 +60,12 @@ func (r *reader) endPassingOn() {
 	r.noteUnsent()
 }
 
-// noteUnsent must follow each change of the events that the reader and the follower hold.
+// noteUnsent must follow each change of the events that the reader and the queue hold.
 func (r *reader) noteUnsent() {
 	var commit time.Time
 	switch {
-	case r.follower != nil && len(r.follower.page) > 0:
-		commit = r.follower.page[0].event.Commit
+	case len(r.queue.inserts) > 0:
+		commit = r.queue.inserts[0].event.Commit
 	case r.held.full:
 		commit = r.held.event.Commit
 	}

@@ -15,7 +15,7 @@ var _ frame.LargeHandler = (*reader)(nil)
 
 // LargeData handles a replication message that is too large to buffer. It works like r.Data, but reads the message in parts.
 func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
-	if err := cmp.Or(r.failed, r.checkPlace()); err != nil {
+	if err := cmp.Or(r.takeTurn(), r.checkPlace()); err != nil {
 		return err
 	}
 	head, err := r.prepareForLarge(message)
@@ -23,6 +23,10 @@ func (r *reader) LargeData(start pglogrepl.LSN, message *frame.Reader) error {
 		return fmt.Errorf("read the message at %s: %w", start, err)
 	}
 	kind, err := r.decoder.DecodeLarge(message, r.publisher.sender.LargestEvent())
+	// Reading the message's parts has called Idle, which gives up the turn.
+	if failed := r.takeTurn(); failed != nil {
+		return failed
+	}
 	if err == nil {
 		err = r.handleUndecoded(kind, head)
 	}
@@ -45,6 +49,7 @@ func (r *reader) prepareForLarge(message *frame.Reader) (logicalMessage, error) 
 	}
 	decoding.CollectGarbageFor(message.Len())
 	first, err := message.Peek(min(message.Len(), 4<<10))
+	err = cmp.Or(r.takeTurn(), err)
 	head := parseLogicalMessage(bytes.Clone(first), true)
 	if err == nil && head.prefix != nil && r.decoder.InTransaction() {
 		err = r.refreshSecrets()

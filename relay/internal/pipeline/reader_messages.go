@@ -86,8 +86,10 @@ func (r *reader) handleNotice(n notice) error {
 
 // markDeferred tells the recorder that the current transaction has put events for the table into outbox_relay_deferred.
 func (r *reader) markDeferred(table outbox.Table) error {
-	r.publisher.sender.Flush()
-	return r.catalog.MarkDeferred(r.publisher.ctx, r.decoder.Event.XID, table)
+	if err := r.prepareLookup(); err != nil {
+		return err
+	}
+	return r.catalog.MarkDeferred(r.publisher.ctx, table)
 }
 
 // signature matches the beginning of a message that looks signed.

@@ -52,8 +52,10 @@ func (r *reader) refreshSecrets() error {
 	if read := r.secrets.readAfter; read != nil && read.Visible(xid) {
 		return nil
 	}
-	r.publisher.sender.Flush()
-	proofs, before, err := r.catalog.Secrets(r.publisher.ctx, xid, r.secrets.tables)
+	if err := r.prepareLookup(); err != nil {
+		return err
+	}
+	proofs, before, err := r.catalog.Secrets(r.publisher.ctx, r.secrets.tables)
 	if err != nil {
 		return err
 	}

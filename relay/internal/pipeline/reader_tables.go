@@ -30,13 +30,15 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 	if seen, ok := r.ignored[other]; ok && (seen == nil || seen.Visible(e.XID)) {
 		return nil
 	}
-	if err := r.flushPage(); err != nil {
+	if err := r.flushQueue(); err != nil {
 		return err
 	}
 	r.beginPassingOn()
 	defer r.endPassingOn()
-	r.publisher.sender.Flush()
-	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.XID, e.Position.Commit, other, inWAL)
+	if err := r.prepareLookup(); err != nil {
+		return err
+	}
+	decision, before, err := r.catalog.Decide(r.publisher.ctx, e.Position.Commit, other, inWAL)
 	if err != nil {
 		return err
 	}
@@ -62,6 +64,17 @@ func (r *reader) handleUnknownTable(other decoder.OtherTable) error {
 		r.ignored[other] = before
 	}
 	return nil
+}
+
+// prepareLookup must come before each call of the catalog. It waits until queries see the transaction that is being decoded, and
+// sends buffered messages, so that they don't wait for the query.
+func (r *reader) prepareLookup() error {
+	if err := r.queue.flushAdmitted(); err != nil {
+		return err
+	}
+	r.publisher.sender.Flush()
+	e := &r.decoder.Event
+	return r.publisher.gate.Await(r.publisher.ctx, e.XID, e.Position.Commit)
 }
 
 // awaitTable blocks publishing because the next event's table is unusable, and reports that problem. It returns only when the

@@ -62,7 +62,7 @@ func (r row) listValues() map[string]string {
 		"due_at": textIf(r.due == "later", "infinity")}
 }
 
-// database implements Rows and Catalog.
+// database implements CommitGate, Rows and Catalog.
 type database struct {
 	story   *story
 	columns event.Columns
@@ -111,9 +111,13 @@ func (d *database) runCommand(c command) bool {
 	case "pages":
 		d.pageSize = c.number("of")
 	case "invisible":
+		d.mu.Lock()
+		defer d.mu.Unlock()
 		d.invisible = d.story.slot.transaction
 		d.visible = make(chan struct{})
 	case "visible":
+		d.mu.Lock()
+		defer d.mu.Unlock()
 		d.invisible = 0
 		close(d.visible)
 	case "rotate":
@@ -182,15 +186,31 @@ func (d *database) takeSnapshot() *outbox.Snapshot {
 	return &snapshot
 }
 
-func (d *database) AwaitVisible(ctx context.Context, xid uint32) error {
-	if xid != 0 && xid == d.invisible {
-		d.story.out.add("wait until %d is visible", xid)
-		if err := awaitClosed(ctx, d.visible); err != nil {
-			return err
-		}
-	}
-	return d.story.countCall("AwaitVisible")
+func (d *database) Admits(xid uint32, _ pglogrepl.LSN) bool {
+	invisible, _ := d.findInvisible()
+	return xid == 0 || xid != invisible
 }
+
+func (d *database) findInvisible() (xid uint32, visible <-chan struct{}) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.invisible, d.visible
+}
+
+func (d *database) Await(ctx context.Context, xid uint32, _ pglogrepl.LSN) error {
+	invisible, visible := d.findInvisible()
+	if xid == 0 || xid != invisible {
+		return d.story.countCall("Await")
+	}
+	// The background flush begins to wait while the reader still handles the step's WAL. The output needs one order.
+	time.Sleep(awaitDelay)
+	if err := d.story.logCall("wait until %d is visible", xid); err != nil {
+		return err
+	}
+	return awaitClosed(ctx, visible)
+}
+
+const awaitDelay = time.Nanosecond
 
 func awaitClosed(ctx context.Context, c <-chan struct{}) error {
 	select {
@@ -262,11 +282,11 @@ func (d *database) SampleSubjects(context.Context, sink.MessageConfig) ([]rowrea
 
 func (d *database) FailsAlone(err error) bool { return errors.Is(err, errDenied) }
 
-func (d *database) Decide(_ context.Context, xid uint32, _ pglogrepl.LSN, _ decoder.OtherTable, _ tableset.Name) (tableset.Decision, *outbox.Snapshot, error) {
-	return d.decision, d.takeSnapshot(), d.story.logCall("ask the catalog about a table of %d", xid)
+func (d *database) Decide(_ context.Context, commit pglogrepl.LSN, _ decoder.OtherTable, _ tableset.Name) (tableset.Decision, *outbox.Snapshot, error) {
+	return d.decision, d.takeSnapshot(), d.story.logCall("ask the catalog about a table of %d", uint64(commit))
 }
 
-func (d *database) Secrets(_ context.Context, _ uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
+func (d *database) Secrets(_ context.Context, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
 	proofs := map[uint32]event.Proof{}
 	for _, table := range tables {
 		proofs[table.Layout.OID] = event.Proof{Secret: []byte(d.key)}
@@ -274,7 +294,7 @@ func (d *database) Secrets(_ context.Context, _ uint32, tables []outbox.Table) (
 	return proofs, d.takeSnapshot(), d.story.logCall("read the keys")
 }
 
-func (d *database) MarkDeferred(_ context.Context, _ uint32, table outbox.Table) error {
+func (d *database) MarkDeferred(_ context.Context, table outbox.Table) error {
 	return d.story.logCall("ask for the deferred events of %s", table.Name)
 }
 
@@ -283,7 +303,7 @@ type committedRows struct{ database *database }
 
 func (c committedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, _, _ int) ([]*rowread.Page, error) {
 	d := c.database
-	if err := d.AwaitVisible(ctx, xid); err != nil {
+	if err := d.Await(ctx, xid, 0); err != nil {
 		return nil, err
 	}
 	var pages []*rowread.Page

@@ -30,7 +30,7 @@ func (s *story) configure(c command) Config {
 	s.database.columns = tables.Columns
 	config := Config{
 		Journal: s.journal, StreamJournal: s.journal, BacklogList: s.journal,
-		Rows: s.database, CommittedRows: committedRows{s.database}, Catalog: s.database, Tracer: noTracer{},
+		Gate: s.database, Rows: s.database, CommittedRows: committedRows{s.database}, Catalog: s.database, Tracer: noTracer{},
 		Decoder: newDecoder(tables), Tables: tables, Signers: tables.All(),
 		Report:  telemetry.NewReporter(slog.New(&s.out), telemetry.NewMetrics(s.registry)),
 		Message: sink.MessageConfig{Subject: []sink.Token{{Literal: "events"}}},

@@ -159,12 +159,16 @@ func (s *story) runStep(step []command) string {
 	if s.failure == nil {
 		s.slot.deliver()
 	}
+	time.Sleep(2 * awaitDelay)
 	synctest.Wait()
 	for !s.sender.isHeld && s.sender.ackOldest() || !s.journal.isHeld && s.journal.record(math.MaxInt) {
 		synctest.Wait()
 	}
-	if s.pipeline.IsPassingOn() {
+	switch isBusy := s.pipeline.IsPassingOn(); {
+	case isBusy && s.pipeline.reader.background.isReadersTurn:
 		s.out.add("(the reader is blocked)")
+	case isBusy:
+		s.out.add("(events wait, and the reader waits for the slot)")
 	}
 	return s.out.take()
 }

@@ -19,9 +19,8 @@ func NewBacklogList(r *Recorder) BacklogList { return BacklogList{r} }
 
 // AwaitSnapshot waits until the recorder's connection sees every row that the snapshot sees.
 func (l BacklogList) AwaitSnapshot(ctx context.Context, snapshot outbox.Snapshot) error {
-	defer l.recorder.shared.awaitsVisibility.Store(false)
+	defer l.recorder.shared.beginCommitWait()()
 	return wait.Until(ctx, 10*time.Millisecond, func() (bool, error) {
-		l.recorder.shared.awaitsVisibility.Store(true)
 		return query(ctx, l.recorder, func(ctx context.Context, db *endpoints.Database) (bool, error) {
 			state, err := db.Table.Now(ctx, db.SQL)
 			return err == nil && state.Snapshot.Covers(snapshot), err

@@ -23,11 +23,11 @@ func NewCatalog(r *Recorder) Catalog { return Catalog{r} }
 
 // Decide returns how to handle an event from a table that this session doesn't know.
 func (c Catalog) Decide(
-	ctx context.Context, xid uint32, commit pglogrepl.LSN, table decoder.OtherTable, inWAL tableset.Name,
+	ctx context.Context, commit pglogrepl.LSN, table decoder.OtherTable, inWAL tableset.Name,
 ) (tableset.Decision, *outbox.Snapshot, error) {
 	var decision tableset.Decision
 	var before outbox.State
-	err := c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) (err error) {
+	err := c.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) (err error) {
 		if before, err = db.Table.Now(ctx, db.SQL); err == nil {
 			decision, err = db.Tables.Decide(ctx, commit, table, inWAL)
 		}
@@ -41,10 +41,10 @@ func (c Catalog) Decide(
 }
 
 // Secrets reads the tables' signing secrets. It omits those that are missing or denied, without an error.
-func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
+func (c Catalog) Secrets(ctx context.Context, tables []outbox.Table) (map[uint32]event.Proof, *outbox.Snapshot, error) {
 	proofs := map[uint32]event.Proof{}
 	var before outbox.State
-	err := c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) (err error) {
+	err := c.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) (err error) {
 		if before, err = db.Table.Now(ctx, db.SQL); err != nil {
 			return err
 		}
@@ -65,10 +65,9 @@ func (c Catalog) Secrets(ctx context.Context, xid uint32, tables []outbox.Table)
 	return proofs, &before.Snapshot, nil
 }
 
-// MarkDeferred schedules the table's events in outbox_relay_deferred to be moved to WAL, from where they are published. It
-// first waits until queries can see the given transaction, which wrote these events.
-func (c Catalog) MarkDeferred(ctx context.Context, xid uint32, table outbox.Table) error {
-	return c.recorder.doWhenVisible(ctx, xid, func(ctx context.Context, db *endpoints.Database) error {
+// MarkDeferred schedules the table's events in outbox_relay_deferred to be moved to WAL, from where they are published.
+func (c Catalog) MarkDeferred(ctx context.Context, table outbox.Table) error {
+	return c.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		return c.recorder.deferred.markDue(ctx, db, table)
 	})
 }

@@ -4,14 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/rowversion"
@@ -21,18 +19,17 @@ import (
 	"outbox-relay/relay/internal/errclass"
 )
 
-// CommittedRows reads the current content of rows for OUTBOX_FOLLOW=rows, and implements pipeline.CommittedRows. It has its own
-// connection, so that reads don't queue behind checkpoint writes.
+// CommittedRows reads the current content of rows for OUTBOX_FOLLOW=rows, and implements pipeline.CommittedRows. The query that
+// reads the rows also takes the gate's snapshot, on the gate's connection.
 //
-// Only the goroutine that reads the slot may use it. The session must call Close.
+// Only the goroutine that reads the slot may use it, while nobody else uses the gate.
 type CommittedRows struct {
 	recorder *Recorder
-	conns    *endpoints.Conns
+	gate     *CommitGate
+	conn     *pipelineConn
 	tables   outbox.Table
 	// epoch is the number that this session got when it took ownership of the checkpoint.
-	epoch int64
-	// conn is nil until the first read.
-	conn    *pgx.Conn
+	epoch   int64
 	plans   postgres.PlanExpiry
 	readers map[tableKey]*rowread.Reader
 	// skippedAt says when the relay last gave up reading a table, by OID. A successful read removes the entry.
@@ -46,29 +43,29 @@ type tableKey struct {
 	maxBytes int
 }
 
-// NewCommittedRows returns a reader for the rows of the session's tables. The reader connects at its first read.
-func NewCommittedRows(r *Recorder, conns *endpoints.Conns) *CommittedRows {
-	return &CommittedRows{recorder: r, conns: conns, tables: conns.DB.Table, epoch: conns.DB.Store.Epoch(),
+// NewCommittedRows returns a reader for the rows of the session's tables.
+func NewCommittedRows(gate *CommitGate, db *endpoints.Database) *CommittedRows {
+	return &CommittedRows{recorder: gate.recorder, gate: gate, conn: gate.conn, tables: db.Table, epoch: db.Store.Epoch(),
 		readers: map[tableKey]*rowread.Reader{}, skippedAt: map[uint32]time.Time{}}
 }
 
-// Close closes the connection.
-func (c *CommittedRows) Close() {
-	endpoints.CloseSQL(c.conn)
-	c.conn = nil
-}
-
-// Read reads the wanted rows of each table in order, until their total size reaches the given number of bytes. If xid is not 0, it
-// repeats the queries until the transaction with that id is visible. That usually takes only a moment, so the first pauses are short.
+// Read reads the wanted rows of each table in order, until their total size reaches the given number of bytes. If xid is not 0, the
+// first page shows the transaction with that id. Read returns once the synchronous standbys have the rows.
 func (c *CommittedRows) Read(ctx context.Context, wanted []rowread.Wanted, xid uint32, largestEvent, bytes int) ([]*rowread.Page, error) {
-	for pause := 50 * time.Microsecond; ; pause = min(2*pause, 10*time.Millisecond) {
+	for {
 		pages, err := c.readOnce(ctx, wanted, largestEvent, bytes)
-		isInvisible := err == nil && !pages[0].Unreadable && xid != 0 && !pages[0].Snapshot.Visible(xid)
-		c.recorder.shared.awaitsVisibility.Store(isInvisible)
-		if !isInvisible {
-			return pages, err
+		if err != nil {
+			return nil, err
 		}
-		if err := wait.For(ctx, pause); err != nil {
+		for _, page := range pages {
+			if !page.Unreadable {
+				c.gate.admitVisible(page.Commits, 0)
+			}
+		}
+		if xid == 0 || pages[0].Unreadable || pages[0].Snapshot.Visible(xid) {
+			return pages, c.gate.awaitStandbys(ctx)
+		}
+		if err := c.gate.awaitVisible(ctx, xid); err != nil {
 			return nil, err
 		}
 	}
@@ -146,35 +143,17 @@ func (c *CommittedRows) explainFailure(ctx context.Context, err error) error {
 	})
 }
 
-// readPages answers the requests, and connects first if necessary. If the connection turns out to have been closed while it was
-// idle, readPages reconnects and tries one more time.
+// readPages answers the requests. If it can't connect, they all get that error.
 func (c *CommittedRows) readPages(ctx context.Context, requests []*rowread.Request, bytes int) {
-	if c.conn != nil {
-		rowread.ReadAll(ctx, c.conn, requests, bytes)
-		if !c.conn.IsClosed() {
-			return
-		}
-	}
-	if err := c.connect(ctx); err != nil {
+	err := c.conn.use(ctx, func(conn *pgx.Conn) error {
+		rowread.ReadAll(ctx, conn, requests, bytes)
+		return nil
+	})
+	if err != nil {
 		for _, q := range requests {
 			q.Err = err
 		}
-		return
 	}
-	rowread.ReadAll(ctx, c.conn, requests, bytes)
-}
-
-func (c *CommittedRows) connect(ctx context.Context) (err error) {
-	settings := outbox.LookupSettings()
-	// Publishing waits for the commits on this connection, so don't let them wait for a standby.
-	settings["synchronous_commit"] = "local"
-	// Force generic plans, since planning costs more than reading one row. Tables that are partitioned by time are an
-	// exception: they need custom plans for partition pruning.
-	if !slices.ContainsFunc(c.tables.All(), func(t outbox.Table) bool { return t.ByTime }) {
-		settings["plan_cache_mode"] = "force_generic_plan"
-	}
-	c.conn, err = c.conns.ConnectAgain(ctx, "outbox-relay rows", settings)
-	return err
 }
 
 func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
@@ -188,7 +167,7 @@ func (c *CommittedRows) readerOf(table outbox.Table) *rowread.Reader {
 // WriteChanges saves digests of updated rows before they are sent, so that crash recovery knows which content was sent. Call it
 // only after Read, which opens the connection. It implements pipeline.CommittedRows.
 func (c *CommittedRows) WriteChanges(ctx context.Context, changes rowread.Changes, recorded rowread.Span) error {
-	return changes.Write(ctx, c.conn, c.tables, c.epoch, recorded)
+	return changes.Write(ctx, c.conn.sql, c.tables, c.epoch, recorded)
 }
 
 // HoldIfReverted reports whether a trigger has kept the relay from marking a row as published. The sign is that the row is

@@ -56,10 +56,10 @@ func (c *CommittedRows) readSeveralTables(ctx context.Context, requests []*rowre
 // skipTablesLockedWith also gives up on the other tables that the same transaction has locked. They stay locked for just as long,
 // so an attempt on each would only hold up the rest.
 func (c *CommittedRows) skipTablesLockedWith(ctx context.Context, skipped outbox.Table) {
-	if c.conn == nil {
+	if c.conn.sql == nil {
 		return
 	}
-	locked := rowread.ListLockedWith(ctx, c.conn, skipped)
+	locked := rowread.ListLockedWith(ctx, c.conn.sql, skipped)
 	for _, table := range c.tables.All() {
 		if slices.Contains(locked, table.Layout.OID) {
 			c.skippedAt[table.Layout.OID] = time.Now()
@@ -74,13 +74,13 @@ func markUnreadable(q *rowread.Request) {
 // dropStillUnreadable probes the tables that were skipped lately, and returns the requests that are worth a read.
 // Postgres logs each read that fails, so a table that stays unreadable gets only one per unavailablePause.
 func (c *CommittedRows) dropStillUnreadable(ctx context.Context, requests []*rowread.Request) []*rowread.Request {
-	if len(c.skippedAt) == 0 || c.conn == nil {
+	if len(c.skippedAt) == 0 || c.conn.sql == nil {
 		return requests
 	}
 	skipped := c.selectTables(requests, func(q *rowread.Request) bool {
 		return time.Since(c.skippedAt[c.tableOf(q.Wanted).Layout.OID]) < unavailablePause
 	})
-	unreadable := rowread.ListUnreadable(ctx, c.conn, skipped)
+	unreadable := rowread.ListUnreadable(ctx, c.conn.sql, skipped)
 	var others []*rowread.Request
 	for _, q := range requests {
 		if slices.Contains(unreadable, c.tableOf(q.Wanted).Layout.OID) {
@@ -100,7 +100,7 @@ func (c *CommittedRows) readDespiteShortLocks(ctx context.Context, requests []*r
 		began := time.Now()
 		c.readPages(ctx, requests, bytes)
 		i := slices.IndexFunc(requests, func(q *rowread.Request) bool { return postgres.IsLockConflict(q.Err) })
-		if i < 0 || ctx.Err() != nil || c.conn == nil {
+		if i < 0 || ctx.Err() != nil || c.conn.sql == nil {
 			return
 		}
 		failed := requests[i]
@@ -138,7 +138,7 @@ func (c *CommittedRows) awaitUnlocked(ctx context.Context, tables []outbox.Table
 	}
 	for {
 		isLastProbe := !c.recorder.mayKeepWaiting(began) && !time.Now().Before(earliestEnd)
-		locked := rowread.ListReadLocked(ctx, c.conn, tables)
+		locked := rowread.ListReadLocked(ctx, c.conn.sql, tables)
 		if len(locked) == 0 || isLastProbe || wait.For(ctx, lockProbePause) != nil {
 			return locked
 		}

@@ -5,9 +5,7 @@ import (
 	"errors"
 	"sync"
 	"sync/atomic"
-	"time"
 
-	"outbox-relay/internal/base/wait"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/tableset"
 	"outbox-relay/relay/internal/endpoints"
@@ -84,31 +82,6 @@ func sendLoan(ctx context.Context, queue chan<- loan, f func(context.Context, *e
 		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	}
-}
-
-// doWhenVisible waits until queries can see the given transaction, and then runs f on the connection. The slot can deliver a
-// transaction while its commit still waits for a synchronous standby. A query at that time would not find the transaction's
-// rows.
-func (r *Recorder) doWhenVisible(ctx context.Context, xid uint32, f func(context.Context, *endpoints.Database) error) error {
-	defer r.shared.awaitsVisibility.Store(false)
-	for {
-		seen := false
-		err := r.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
-			state, err := db.Table.Now(ctx, db.SQL)
-			seen = err == nil && state.Snapshot.Visible(xid)
-			if !seen {
-				return err
-			}
-			return f(ctx, db)
-		})
-		if err != nil || seen {
-			return err
-		}
-		r.shared.awaitsVisibility.Store(true)
-		if err := wait.For(ctx, 10*time.Millisecond); err != nil {
-			return err
-		}
 	}
 }
 

@@ -66,9 +66,11 @@ func (p roundPorts) readState(ctx context.Context) (outbox.State, error) {
 
 func (p roundPorts) readFullState(ctx context.Context) (outbox.State, error) {
 	db := p.recorder.conn.db
-	if _, err := p.recorder.guard.CheckSetting(ctx, db.SQL); err != nil {
+	standbys, err := p.recorder.guard.CheckSetting(ctx, db.SQL)
+	if err != nil {
 		return outbox.State{}, err
 	}
+	p.recorder.shared.hasStandbys.Store(standbys != "")
 	state, err := db.Table.State(ctx, db.SQL)
 	if err != nil {
 		return state, err

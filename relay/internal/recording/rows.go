@@ -23,20 +23,18 @@ const pageBytes = 16 << 20
 // Rows reads outbox rows for the pipeline. It implements pipeline.Rows on the recorder's connection.
 type Rows struct {
 	recorder *Recorder
+	gate     *CommitGate
 	// backfills is true if pending rows that are skipped now can be published by a later backfill.
 	backfills bool
 }
 
 // NewRows returns a reader of outbox rows that uses the recorder's connection. The second argument is the value of OUTBOX_BACKFILL.
-func NewRows(r *Recorder, backfills bool) Rows { return Rows{r, backfills} }
+func NewRows(gate *CommitGate, backfills bool) Rows {
+	return Rows{recorder: gate.recorder, gate: gate, backfills: backfills}
+}
 
 // FailsAlone reports whether the error affects only one of several tables, so that the relay can continue with the rest.
 func (t Rows) FailsAlone(err error) bool { return t.recorder.conn.db.FailsAlone(err) }
-
-// AwaitVisible waits until the rows of a transaction are visible.
-func (t Rows) AwaitVisible(ctx context.Context, xid uint32) error {
-	return t.recorder.doWhenVisible(ctx, xid, func(context.Context, *endpoints.Database) error { return nil })
-}
 
 // States reads the status, retry count and version of the rows with these ids, which must belong to one table.
 func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[string]outbox.RowState, error) {
@@ -76,7 +74,7 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 	if err != nil {
 		return nil, 0, err
 	}
-	return rows, n, nil
+	return rows, n, t.gate.awaitStandbys(ctx)
 }
 
 // addFormerIDs sets FormerID on replayed rows whose table was renamed after they were first published. An event's id can
@@ -138,11 +136,15 @@ func (t Rows) Columns(id string, names []string) []string {
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !columns[name] })
 }
 
-// Fill waits until the event's row is visible, and then reads the given columns from that row into e.
+// Fill reads the given columns from the event's row into e.
 func (t Rows) Fill(ctx context.Context, e *event.Event, columns []string) error {
-	return t.recorder.doWhenVisible(ctx, e.XID, func(ctx context.Context, db *endpoints.Database) error {
+	err := t.recorder.Do(ctx, func(ctx context.Context, db *endpoints.Database) error {
 		return db.ExplainSchema(ctx, db.Table.Fill(ctx, db.SQL, e, columns))
 	})
+	if err != nil {
+		return err
+	}
+	return t.gate.awaitStandbys(ctx)
 }
 
 // HasFailed reports whether an event has been parked, which gives its row the status "failed".

@@ -17,7 +17,16 @@ type sharedState struct {
 	recorded          atomic.Bool
 	refused           atomic.Bool
 	outcomesInvisible atomic.Bool
-	awaitsVisibility  atomic.Bool
+	// commitWaits counts the goroutines that wait for a commit to be visible, or to reach the synchronous standbys.
+	commitWaits atomic.Int32
+	// hasStandbys is true if synchronous_standby_names was set when it was last read.
+	hasStandbys atomic.Bool
+}
+
+// beginCommitWait makes State.Invisible true, until the result is called.
+func (s *sharedState) beginCommitWait() (end func()) {
+	s.commitWaits.Add(1)
+	return func() { s.commitWaits.Add(-1) }
 }
 
 // State describes a recorder. Its fields are read one by one, so they may be from slightly different moments.
@@ -37,7 +46,7 @@ type State struct {
 	HasRecorded bool
 	// Refused is true while writing the checkpoint fails and the recorder keeps trying.
 	Refused bool
-	// Invisible is true while events wait for a transaction that is committed but not visible yet.
+	// Invisible is true while events wait for a transaction that isn't visible yet, or that the synchronous standbys lack.
 	Invisible bool
 	// Answers counts the completed uses of the SQL connection. A growing count shows that Postgres is answering.
 	Answers uint64
@@ -50,7 +59,7 @@ func (r *Recorder) State() State {
 	s := &r.shared
 	return State{WALEnd: pglogrepl.LSN(s.walEnd.Load()), WALAge: time.Duration(s.walAge.Load()), Replicated: s.replicated.Load(),
 		LastCommit: pglogrepl.LSN(s.lastCommit.Load()), RowsWaiting: int(s.rowsWaiting.Load()), HasRecorded: s.recorded.Load(), Refused: s.refused.Load(),
-		Invisible: s.outcomesInvisible.Load() || s.awaitsVisibility.Load(), Answers: r.conn.rounds.Load(), LockWait: r.conn.lockWait.measure()}
+		Invisible: s.outcomesInvisible.Load() || s.commitWaits.Load() > 0, Answers: r.conn.rounds.Load(), LockWait: r.conn.lockWait.measure()}
 }
 
 // Recorded returns the LSN up to which the relay has handled every event and saved the results in Postgres. Safe for concurrent use.
