@@ -15,7 +15,7 @@ func TestCommandsKeepNamesAsText(t *testing.T) {
 	broker := testenv.NATS(t, testenv.NATSOptions{})
 	for _, name := range []string{"it's$(false);", "-x"} {
 		subjects := []string{name + ".a", name + ".b"}
-		testenv.Shell(t, broker.URL(), StreamConfig{Name: name, Subjects: subjects[0], Replicas: 1}.Command())
+		testenv.Shell(t, broker.URL(), StreamConfig{Name: name, Subjects: subjects[0], Replicas: 1}.Command(Server{}))
 		faults := streamFaults(jetstream.StreamConfig{Name: name, Subjects: subjects[:1], Description: ownDescription}, StreamConfig{Subjects: subjects[1]})
 		testenv.Shell(t, broker.URL(), fault.Of(faults.Subjects).Shell)
 		testenv.Shell(t, broker.URL(), edited(name, `.description = "edited"`))

@@ -282,6 +282,20 @@ func TestReplicasBehindALeafNode(t *testing.T) {
 	}
 }
 
+func TestCommandAsksAClusterForThreeReplicas(t *testing.T) {
+	t.Parallel()
+	cluster := Server{Cluster: "nodes"}
+	for _, c := range []struct{ command, want string }{
+		{defaultStream.Command(cluster), "--replicas=3"},
+		{defaultStream.Command(Server{}), "--replicas=1"},
+		{defaultStream.withReplicas(1).Command(cluster), "--replicas=1"},
+	} {
+		if !strings.Contains(c.command, c.want) {
+			t.Errorf("%s lacks %s", c.command, c.want)
+		}
+	}
+}
+
 func TestOnlyDefiniteRefusalsRuleOutReplicas(t *testing.T) {
 	t.Parallel()
 	const noPeers = "no suitable peers for placement"
