@@ -44,7 +44,7 @@ func (s *Store) GoBack(ctx context.Context, now *record.Checkpoint, e record.Old
 	}
 	err := s.change(ctx, "move back the", `commit_lsn = @commit::pg_lsn, ordinal = @ordinal, stream_sequence = @sequence,
 			message_id = nullif(@message::text, ''), unrecorded_bound = @bound, updated_at = now()`+marked,
-		`, later as (delete from {history} h using changed where h.slot = changed.slot and h.stream_sequence > @sequence)`,
+		`, later as (delete from {history} h using changed where h.slot = changed.slot and h.stream_sequence > @sequence)`+trimRecent("@sequence"),
 		pgx.NamedArgs{"commit": to.Position.Commit.String(), "ordinal": to.Position.Ordinal,
 			"sequence": to.Sequence, "message": to.MessageID, "bound": to.Bound})
 	if err == nil {

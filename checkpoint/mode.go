@@ -15,10 +15,13 @@ import (
 const anyStreamFormat = 3
 
 // chooseFormat returns the SQL expression for the checkpoint's format version, which depends on OUTBOX_STREAM_MODE. The
-// argument is the expression to use in the mode "own".
+// argument is the expression to use in the mode "own", outside a refill.
 func (s *Store) chooseFormat(ofOwnStream string) string {
-	if s.stream == route.AnyStream {
+	switch {
+	case s.stream == route.AnyStream:
 		return strconv.Itoa(anyStreamFormat)
+	case s.isRefilling:
+		return strconv.Itoa(refillFormat)
 	}
 	return ofOwnStream
 }
@@ -35,5 +38,5 @@ func (s *Store) SwitchStream(ctx context.Context, c *record.Checkpoint, stream s
 	c.Others = ""
 	return s.change(ctx, "change the stream mode of the", `stream = @stream, stream_created_at = @created, stream_sequence = @last, message_id = null,
 			foreign_seen = false, others_subject = null, format = `+s.chooseFormat("2"),
-		`, older as (delete from {history} h using changed where h.slot = changed.slot)`, pgx.NamedArgs{"stream": stream, "created": created, "last": last})
+		`, older as (delete from {history} h using changed where h.slot = changed.slot)`+trimRecent("0"), pgx.NamedArgs{"stream": stream, "created": created, "last": last})
 }

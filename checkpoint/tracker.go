@@ -1,5 +1,5 @@
 // Package checkpoint keeps the durable record of how far the stream has followed the outbox. It owns the
-// checkpoint's position and the tables that move with it: history, batches, backlog and leftovers. The packages
+// checkpoint's position and the tables that move with it: history, batches, backlog, leftovers, recent and lost. The packages
 // in internal/store own the other records; docs/internals.md lists the writers of each table.
 //
 // It promises that checkpoint and rows never contradict each other. One statement moves the checkpoint and
@@ -11,6 +11,7 @@
 //     with it.
 //   - batch.go and backlog.go record which rows of the table are being published, and history.go the older
 //     checkpoints.
+//   - recent.go lists the messages of the last minutes, and lost.go those that must be sent again.
 //   - report.go, park.go and drop.go are for the commands of an operator.
 //   - tracker.go shares a tracker.Tracker, which decides what may be recorded, between goroutines.
 package checkpoint
@@ -71,6 +72,12 @@ func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.events.SetVersion(index, version)
+}
+
+func (t *Tracker) SetResent(index uint64, resent *tracker.Resent) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.events.SetResent(index, resent)
 }
 
 func (t *Tracker) SetCreated(index uint64, created time.Time) {

@@ -14,6 +14,7 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -25,6 +26,8 @@ type Row struct {
 	// Unprintable is why Postgres can't send the row, or that it exceeds Columns.MaxBytes; empty: it was read. Otherwise only
 	// the id and the status of the event are known.
 	Unprintable string
+	// Digest is that of the row's version. Event.RowVersion has it only if the relay checks versions before it writes an outcome.
+	Digest rowversion.Digest
 }
 
 // Pending reports whether the row waits to be published.

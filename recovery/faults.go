@@ -52,7 +52,7 @@ func (f Facts) checkStreamName() error {
 // Source: nats-server issue 8470; seen on 2.10.27, 2.11.17, 2.12.15 and 2.14.0.
 func (f Facts) checkStream() error {
 	s, cp := f.Stream, f.Checkpoint
-	if s == nil || cp.StreamCreated.Equal(s.Created) || s.Begin <= cp.Sequence && (f.Forgotten() == "" || f.older() != nil) {
+	if s == nil || cp.StreamCreated.Equal(s.Created) || s.Begin <= cp.Sequence && (f.Forgotten() == "" || f.older() != nil || f.rewind() != nil) {
 		return nil
 	}
 	return &fault.Error{What: fmt.Sprintf("stream %s was created at %s, but the checkpoint is for one created at %s with more messages of this relay: "+
@@ -60,10 +60,10 @@ func (f Facts) checkStream() error {
 		cp.Stream, s.Created, cp.StreamCreated.UTC()), Remedy: fault.MessagesLostRemedy}
 }
 
-// checkLostSlot refuses to recreate a lost slot if the stream has lost messages, too: there is no slot left
-// from which their events could be read again.
+// checkLostSlot refuses to recreate a lost slot if the stream has lost messages, too, and their rows can't
+// replace them: there is no slot left from which their events could be read again.
 func (f Facts) checkLostSlot() error {
-	if forgotten := f.Forgotten(); forgotten != "" {
+	if forgotten := f.Forgotten(); forgotten != "" && f.rewind() == nil {
 		return cmp.Or(f.checkStream(), f.forgot(forgotten))
 	}
 	return f.checkStream()
@@ -77,12 +77,12 @@ func (f Facts) noCheckpoint() error {
 		"check OUTBOX_TABLE and OUTBOX_SCHEMA, or choose another OUTBOX_SLOT; if nothing needs this slot, ", nil)
 }
 
-// forgot is the fault of a stream that has lost messages, if there is no older checkpoint to go back to.
+// forgot is the fault of a stream that has lost messages, if neither the slot nor the rows can replace them.
 // The operator has to choose.
 func (f Facts) forgot(what string) error {
 	return &fault.Error{What: what, Remedy: fault.MessagesLostRemedy +
 		". Then `outbox-relay verify --repair`, run as the table's owner, publishes the lost events again. " +
-		"With OUTBOX_CONFIRM_DELAY longer than the broker's sync interval the relay sends them again by itself"}
+		"The relay does that by itself only for the last 10 minutes, and needs OUTBOX_CONFIRM_DELAY for events that leave no row"}
 }
 
 // Unmarked returns why the rows don't show what was published; empty: they do.

@@ -25,6 +25,7 @@ import (
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/sink/window"
 )
 
@@ -87,17 +88,12 @@ func (c *Client) explainGone(ctx context.Context, was Stream, tail []window.Mess
 	if info.State.LastSeq < was.Last {
 		return fmt.Errorf("%w: stream %s ends at sequence %d, but had acknowledged %d", window.ErrForgotten, was.Name, info.State.LastSeq, was.Last)
 	}
-	if removesOldestOnly(info.Config) {
+	if streamview.RemovesOldestOnly(info.Config) {
 		for i, m := range tail {
 			tail[i].Deleted = m.Deleted || m.Gone && m.Sequence > info.State.FirstSeq
 		}
 	}
 	return nil
-}
-
-// removesOldestOnly reports whether a stream with this configuration always removes its oldest messages first.
-func removesOldestOnly(c jetstream.StreamConfig) bool {
-	return c.Retention == jetstream.LimitsPolicy && c.MaxMsgsPerSubject <= 0 && !c.AllowMsgTTL && !c.AllowRollup
 }
 
 // completeBlock fills the empty elements of block from the stream's leader. block[0] is the message at the sequence after+1.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/jackc/pglogrepl"
 
+	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
@@ -30,6 +31,13 @@ type Rejected struct {
 	Reason string
 }
 
+// Resent describes an item of a refill. Its outcome is written to no row.
+type Resent struct {
+	Lost record.LostMessage
+	// As is the message that takes the lost one's place, without its sequence.
+	As record.Message
+}
+
 // Item is one event between being read and being recorded.
 type Item struct {
 	Position event.Position
@@ -39,6 +47,7 @@ type Item struct {
 	Emitted  bool               // the event has no row
 	Sequence uint64             // where the stream has it, if it is stored
 	Rejected *Rejected          // set if it is parked
+	Resent   *Resent            // set if it is part of a refill
 	Version  rowversion.Version // the outcome is for a row with this version
 	Created  time.Time          // its row's created_at, if that tells its partition; otherwise zero
 
@@ -96,6 +105,13 @@ func (t *Tracker) AddEmitted(pos event.Position, xid uint32, id []byte) uint64 {
 func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	if index >= t.head && index < t.tail {
 		t.at(index).Version = version
+	}
+}
+
+// SetResent says that the event is part of a refill. It must come before the event's outcome.
+func (t *Tracker) SetResent(index uint64, resent *Resent) {
+	if index >= t.head && index < t.tail {
+		t.at(index).Resent = resent
 	}
 }
 
@@ -159,6 +175,7 @@ func (t *Tracker) Pass(sequence uint64) (ready bool) {
 type Batch struct {
 	Items    []Item         // in commit order; empty if there is only an LSN to confirm
 	Position event.Position // of the last item
+	After    uint64         // the checkpoint's sequence before the batch
 	Sequence uint64         // the stream's sequence at exactly Position
 	Last     []byte         // id of the event at Sequence; empty: somebody else's message is there; nil: Sequence is the same as before
 	Safe     pglogrepl.LSN  // confirmable once the batch is recorded
@@ -169,7 +186,7 @@ type Batch struct {
 // allow a stop before (see Stored). The items are valid until Recorded is called with the batch.
 func (t *Tracker) Batch(limit int, visible func(xid uint32) bool) Batch {
 	n := t.prefix(limit, visible)
-	b := Batch{Items: make([]Item, 0, n), Sequence: t.sequence, Safe: t.safe}
+	b := Batch{Items: make([]Item, 0, n), After: t.sequence, Sequence: t.sequence, Safe: t.safe}
 	if t.passed > t.sequence {
 		b.Sequence, b.Last = t.passed, []byte{}
 	}
@@ -217,6 +234,7 @@ func (t *Tracker) Recorded(b Batch) (ready bool) {
 		it := t.at(t.head)
 		t.safe = max(t.safe, it.safe)
 		it.Rejected = nil
+		it.Resent = nil
 		t.head++
 	}
 	t.sequence = max(t.sequence, b.Sequence)

@@ -13,6 +13,7 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/mapping/binding"
 	"outbox-relay/internal/postgres"
+	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
 
@@ -23,6 +24,7 @@ type Row struct {
 	Event       event.Event
 	Attempts    int
 	Unprintable string
+	Digest      rowversion.Digest
 }
 
 // RowScanner reads the rows of one table. Not safe for concurrent use.
@@ -95,12 +97,11 @@ func (s *RowScanner) Scan(r pgx.CollectableRow) (*Row, error) {
 	if s.size > s.maxBytes {
 		row.Unprintable = event.TooLarge(s.size, s.maxBytes)
 	}
-	if !s.table.ChecksVersions() {
-		return row, nil
-	}
-	row.Event.RowVersion.Xmin = s.xmin.Uint32
 	if row.Unprintable == "" {
-		row.Event.RowVersion.Digest = s.binding.Digest()
+		row.Digest = s.binding.Digest()
+	}
+	if s.table.ChecksVersions() {
+		row.Event.RowVersion = rowversion.Version{Digest: row.Digest, Xmin: s.xmin.Uint32}
 	}
 	return row, nil
 }

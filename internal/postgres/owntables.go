@@ -8,6 +8,7 @@ import "strings"
 // Names of the tables that are used outside this list.
 const (
 	CheckpointsTable = "outbox_relay_checkpoints"
+	RecentTable      = "outbox_relay_recent"
 	SkippedTable     = "outbox_relay_skipped"
 	ChangesTable     = "outbox_relay_changes"
 	FailuresTable    = "outbox_relay_failures"
@@ -29,7 +30,7 @@ const (
 type OwnTable struct {
 	Name  string
 	Scope RowScope
-	// Required says that no relay or command works without the table. Schema 11 has only these.
+	// Required says that no relay or command works without the table.
 	Required bool
 	// AsIs says that the table exists only for outboxes that are used as they are.
 	AsIs bool
@@ -47,11 +48,14 @@ var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
 // OwnTables lists the tables. The secret is not among them: it is no record, and relays only read it.
 var OwnTables = []OwnTable{
 	{Name: CheckpointsTable, Scope: SlotScope, Required: true, Privileges: []string{"SELECT", "INSERT", "UPDATE"},
-		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts"}},
+		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts",
+			"stream_server"}},
 	{Name: "outbox_relay_history", Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: "outbox_relay_batches", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"versions"}},
 	{Name: "outbox_relay_backlog", Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: "outbox_relay_leftovers", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"refused", "refused_at", "version"}},
+	{Name: RecentTable, Scope: SlotScope, Required: true, Privileges: readWrite},
+	{Name: "outbox_relay_lost", Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: SkippedTable, Scope: SlotScope, Privileges: readWrite},
 	{Name: ChangesTable, Scope: SlotScope, Privileges: readWrite},
 	{Name: FailuresTable, Scope: OutboxScope, AsIs: true, Privileges: readWrite, OptionalColumns: []string{"version"}},

@@ -27,6 +27,7 @@ create table {schema}.outbox_relay_checkpoints
     follows           jsonb       null,
     marked_ahead      int8multirange not null default '{}',
     facts             jsonb       not null default '{}',
+    stream_server     text        null,
     constraint outbox_relay_checkpoints_primary_key primary key (slot),
     constraint outbox_relay_checkpoints_phase_check check (phase in ('creating', 'backfilling', 'streaming'))
 ) with (fillfactor = 50);
@@ -81,3 +82,5 @@ comment on column {schema}.outbox_relay_checkpoints.marked_ahead is
     'if the relay follows rows, the sequences of messages that a start can find again although their rows have been marked';
 comment on column {schema}.outbox_relay_checkpoints.facts is
     'for verify: when the relay took over each table, the names that it had, lost messages, and accepted gaps';
+comment on column {schema}.outbox_relay_checkpoints.stream_server is
+    'the id of the NATS process that had the messages in outbox_relay_recent when they were last compared with the stream';

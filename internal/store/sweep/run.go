@@ -4,10 +4,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"outbox-relay/checkpoint/record"
 )
 
 // runPrefix begins the run of a sweep. As that of a replay, it is part of its messages' ids, so that they pass the duplicate window.
-const runPrefix = "sweep-"
+const runPrefix = record.SweepRunPrefix
 
 // Run returns the run of the sweep whose request has committed at that time. Inboxes read the time from it, so the format must stay.
 func Run(commit time.Time) string { return runPrefix + strconv.FormatInt(commit.UnixMicro(), 36) }

@@ -16,7 +16,7 @@ import (
 
 // pure packages decide, and do nothing else: no I/O, no lock, no goroutine, no clock.
 var pure = []string{"outbox/event", "decoder", "sink/window", "checkpoint/record", "checkpoint/tracker", "recovery", "internal/mapping/binding", "internal/mapping/header", "internal/transit", "internal/rowversion",
-	"internal/base/route", "sink/internal/keyed", "internal/adoption", "relay/internal/restore"}
+	"internal/base/route", "internal/base/seqset", "sink/internal/keyed", "internal/adoption", "relay/internal/restore"}
 
 // mayImport says which exported packages each package of the core may import; see docs/internals.md.
 // The layers decide about internal packages.
@@ -27,7 +27,7 @@ var mayImport = map[string][]string{
 	"decoder":            {"outbox/event"},
 	"sink/window":        {"outbox/event"},
 	"checkpoint/record":  {"outbox/event"},
-	"checkpoint/tracker": {"outbox/event"},
+	"checkpoint/tracker": {"outbox/event", "checkpoint/record"},
 	"recovery":           {"checkpoint/record"},
 	"outbox":             {"outbox/event"},
 	"checkpoint":         {"outbox/event", "checkpoint/record", "checkpoint/tracker", "outbox"},

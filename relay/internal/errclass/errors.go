@@ -12,6 +12,8 @@ var (
 	ErrTwoServers = errors.New("the two connections lead to different servers")
 	// ErrMissed says that inserts may have bypassed the slot while the relay ran.
 	ErrMissed = errors.New("the slot may have missed events: publishing them from the table")
+	// ErrRefillDue says that the stream has lost messages, and that the next session takes the next step to send them again.
+	ErrRefillDue = errors.New("the stream has lost messages: starting a session that sends them again")
 	// ErrSlotLost says that nothing more can be read from the slot. The next session recreates it.
 	ErrSlotLost = errors.New("the slot is lost")
 	// ErrSlotFree says that another relay has released the slot. The next session begins at once.

@@ -154,7 +154,7 @@ func (d *database) readRow(r row) *outbox.Row {
 	e.Commit = time.Time{}
 	e.RowVersion = rowversion.Version{Digest: decoded.Version().Digest, Xmin: r.xmin}
 	d.payloads[e.RowVersion.Digest] = r.payload + textIf(r.due == "later", "-later")
-	return &outbox.Row{Event: e, Attempts: r.attempts, Unprintable: textIf(r.isUnprintable, "unprintable")}
+	return &outbox.Row{Event: e, Attempts: r.attempts, Digest: e.RowVersion.Digest, Unprintable: textIf(r.isUnprintable, "unprintable")}
 }
 
 // insertRow also reads the row, so that its digest has a name.

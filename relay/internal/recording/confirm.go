@@ -45,6 +45,9 @@ func (r *rounds) awaitsComparison(now time.Time) bool {
 // earlier rounds have recorded.
 func (r *rounds) confirmRecorded(ctx context.Context) (outbox.State, error) {
 	began := time.Now()
+	if r.isStreamInDoubt() {
+		r.confirms.restartDelay(began)
+	}
 	if !r.isComparisonDue(began) {
 		return r.reader.readState(ctx)
 	}

@@ -82,16 +82,35 @@ func (r *Recorder) WhileClaimed(ctx context.Context, read func(context.Context) 
 	})
 }
 
-// UseFacts calls the function with the checkpoint's facts, for audit.Config. New messages erase a finding's evidence, so UseFacts
-// tries again after any error that doesn't end the session.
+// UseFacts calls the function with the checkpoint's facts, for audit.Config.
 func (r *Recorder) UseFacts(ctx context.Context, use func(context.Context, *provenance.Record) error) error {
+	return r.runForAudit(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		facts, err := readFacts(ctx, db)
+		if err != nil {
+			return err
+		}
+		return use(ctx, facts)
+	})
+}
+
+// UseStore calls the function with the checkpoint's store, for audit.Config. If somebody has deleted the checkpoint, the error is
+// that of readFacts.
+func (r *Recorder) UseStore(ctx context.Context, use func(context.Context, *checkpoint.Store) error) error {
+	return r.runForAudit(ctx, func(ctx context.Context, db *endpoints.Database) error {
+		err := use(ctx, db.Store)
+		if errors.Is(err, checkpoint.ErrNone) {
+			return checkpoint.ErrSuperseded
+		}
+		return err
+	})
+}
+
+// runForAudit tries again after any error that doesn't end the session, since new messages erase a finding's evidence.
+func (r *Recorder) runForAudit(ctx context.Context, step func(context.Context, *endpoints.Database) error) error {
 	return wait.Until(ctx, checkEvery, func() (bool, error) {
 		isDone := false
 		err := r.Maintain(ctx, "audit", func(ctx context.Context, db *endpoints.Database) error {
-			facts, err := readFacts(ctx, db)
-			if err == nil {
-				err = use(ctx, facts)
-			}
+			err := step(ctx, db)
 			isDone = err == nil
 			return err
 		})

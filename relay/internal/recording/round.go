@@ -27,6 +27,8 @@ type rounds struct {
 	writer   checkpointWriter
 	observer roundObserver
 	slot     Slot
+	// isStreamInDoubt is Config.IsStreamInDoubt.
+	isStreamInDoubt func() bool
 	// stop makes the pipeline stop reading from the slot, so that a new session starts. Recorder.Run sets it.
 	stop context.CancelCauseFunc
 	// outbox has the settings that say whether a backfill is possible.

@@ -25,6 +25,7 @@ type fakeDatabase struct {
 	comparisonTime    time.Duration
 	limit, nearby     int
 	refusesNext       bool
+	isStreamInDoubt   bool
 
 	// noted has the ids of the last call of writeNotes.
 	noted   string
@@ -123,8 +124,8 @@ func (db *fakeDatabase) writeOutcomes(_ context.Context, a checkpoint.Advance, i
 	if a.Batch.Rows > 0 {
 		text += fmt.Sprintf("; %d of the %s, the last: %t", a.Batch.Rows, a.Batch.Source, a.Batch.Last)
 	}
-	if a.Keep > 0 {
-		text += fmt.Sprint("; keep the old one for ", a.Keep)
+	if a.Keep.Delay > 0 {
+		text += fmt.Sprint("; keep the old one for ", a.Keep.Delay)
 	}
 	if strings.ReplaceAll(describeRows(items), ":run", "") != db.noted {
 		text += "; WITHOUT THEIR NOTES"

@@ -80,11 +80,12 @@ func newStory(t *testing.T) *story {
 	db := &fakeDatabase{limit: recordLimit, nearby: recordLimit, snapshot: "1000:1000:", storedFingerprint: "first",
 		state: outbox.State{Publication: "first", WALEnd: 50, Standbys: outbox.NoStandbys}}
 	return &story{t: t, database: db, rounds: &rounds{reader: db, writer: db, observer: db, slot: db, shared: &sharedState{},
-		tracker:     checkpoint.NewTracker(1000, 0, 50),
-		stop:        func(cause error) { db.print("stop reading: %s", cause) },
-		outbox:      recovery.Outbox{Publication: "relay", Table: "events", Backfill: true},
-		at:          recordedAt{confirm: 50},
-		publication: publication{fingerprint: "first"}}}
+		tracker:         checkpoint.NewTracker(1000, 0, 50),
+		isStreamInDoubt: func() bool { return db.isStreamInDoubt },
+		stop:            func(cause error) { db.print("stop reading: %s", cause) },
+		outbox:          recovery.Outbox{Publication: "relay", Table: "events", Backfill: true},
+		at:              recordedAt{confirm: 50},
+		publication:     publication{fingerprint: "first"}}}
 }
 
 func (s *story) runSteps(steps []string) string {

@@ -24,6 +24,9 @@ type acquisition struct {
 	lineage    lineage
 	// batch has the rows that an earlier session began to publish from the table, if any.
 	batch record.TableBatch
+	// loss has the lost messages whose refill hasn't begun yet, and refill those of one that has.
+	loss   loss
+	refill openRefill
 	// earlier says which of the next events earlier sessions may have sent.
 	earlier window.InTransit
 	// walEnd is where WAL ended once the slot was ours. No earlier session can have sent an event that commits after it.
@@ -32,8 +35,8 @@ type acquisition struct {
 	publication string
 }
 
-// acquire takes the slot, claims the checkpoint, and records which tables the session publishes.
-func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, error) {
+// acquire takes the slot, claims the checkpoint, looks for lost messages, and records which tables the session publishes.
+func acquire(ctx context.Context, e *endpoints.Conns, past *Past, p preparation) (acquisition, error) {
 	held, err := takeSlot(ctx, e, past, 0, event.Position{})
 	if err != nil {
 		return acquisition{}, err
@@ -43,6 +46,10 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 	e.Stream = held.stream
 	if !past.Streamed {
 		past.Unclean.Store(!transit.StoppedCleanly(held.checkpoint))
+	}
+	loss, err := findLoss(ctx, e, past, held.plan, held.checkpoint, p.inspections)
+	if err != nil {
+		return acquisition{}, err
 	}
 	now, err := e.DB.Table.State(ctx, e.DB.SQL)
 	if err != nil {
@@ -59,6 +66,10 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 	if batch.End.Compare(held.checkpoint.Position) < 0 { // the slot has skipped it, and the checkpoint never moves back
 		batch.End = held.checkpoint.Position
 	}
+	refill, err := readOpenRefill(ctx, e, held.checkpoint)
+	if err != nil {
+		return acquisition{}, err
+	}
 	lineage, err := readLineageAt(ctx, e, held.claimed, held.plan, now.WALEnd)
 	if err != nil {
 		return acquisition{}, err
@@ -69,6 +80,8 @@ func acquire(ctx context.Context, e *endpoints.Conns, past *Past) (acquisition, 
 		plan:        held.plan,
 		checkpoint:  held.checkpoint,
 		batch:       batch,
+		loss:        loss,
+		refill:      refill,
 		earlier:     window.InTransit{Events: held.checkpoint.Bound, End: cmp.Or(held.plan.Left, now.WALEnd)},
 		walEnd:      now.WALEnd,
 		publication: now.Publication,

@@ -104,7 +104,8 @@ func AddPublication(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) 
 }
 
 // AddStream sets f.Stream to the stream's current state. That includes the stream's last sequence, and the id of the message at
-// the checkpoint's sequence. If the stream has lost messages, AddStream also looks for an older checkpoint to resume from.
+// the checkpoint's sequence. If the stream has lost messages, AddStream also finds out whether the slot or the rows can
+// replace them.
 //
 // It returns the state from which it has taken these facts.
 func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) (sink.Stream, error) {
@@ -132,9 +133,13 @@ func AddStream(ctx context.Context, e *endpoints.Conns, f *recovery.Facts) (sink
 			return stream, err
 		}
 	}
-	if f.Forgotten() != "" {
-		s.Older, err = newestVerifiedCheckpoint(ctx, e, stream)
+	if f.Forgotten() == "" {
+		return stream, nil
 	}
+	if s.Older, err = newestVerifiedCheckpoint(ctx, e, stream); err != nil {
+		return stream, err
+	}
+	s.Rewind, err = findRewind(ctx, e, stream, *cp)
 	return stream, err
 }
 

@@ -55,7 +55,7 @@ func (s *heldSlot) takeOnNewConnection(ctx context.Context, skipTo pglogrepl.LSN
 // compareHolds returns an error if something has happened between two holds of the slot that voids the findings of the first.
 func compareHolds(before, after hold) error {
 	switch {
-	case after.checkpoint.Sequence != before.checkpoint.Sequence: // the checkpoint has gone back
+	case after.checkpoint.Sequence != before.checkpoint.Sequence, after.plan.Rewind != nil: // the stream has gone back
 		return fmt.Errorf("%w meanwhile", window.ErrForgotten)
 	case after.epoch != before.epoch+1: // the other relay may have recreated the slot
 		return fmt.Errorf("%w meanwhile", checkpoint.ErrSuperseded)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
@@ -25,6 +26,7 @@ type matching struct {
 	found      window.Found
 	// redeliverable becomes Point.Unmatched.
 	redeliverable       map[string]window.Message
+	replacements        []record.Message
 	facts               provenance.Facts
 	resending           audit.Resending
 	isNewcomer          bool
@@ -34,6 +36,8 @@ type matching struct {
 
 // match finds out which of the next events the stream already has. It also marks the rows of messages that belong to none of
 // these events, such as those of a poller.
+//
+// If the stream has lost messages and has none of the next events, match begins the refill, and returns errclass.ErrRefillDue.
 func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition) (matching, error) {
 	rows, err := loadRowRecorder(ctx, e, a.slot.latest.claimed, p.created.backlog, p.reusedIDs)
 	if err != nil {
@@ -47,6 +51,9 @@ func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition
 	m, err := matchAfterCheckpoint(ctx, e, p, a, rows)
 	if err != nil {
 		return matching{}, err
+	}
+	if !a.loss.isEmpty() && m.found.Proved == 0 {
+		return matching{}, beginRefill(ctx, e, a.checkpoint, a.loss.verdict, e.Stream.Last)
 	}
 	if !usesAnyStream(e) {
 		m.resending = describeResending(a, m, e.DB.Tables.Change().Events)
@@ -65,6 +72,7 @@ func match(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition
 
 // matchAfterCheckpoint pairs the messages after the checkpoint with the next events. Those come from the slot. If a batch from
 // the table was not finished, they are the rest of that batch: nothing else was sent while it was under way.
+// An unfinished refill comes before both.
 func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation, a acquisition, rows rowRecorder) (matching, error) {
 	facts, err := provenance.Read(ctx, e.DB.SQL, e.DB.Table)
 	if err != nil {
@@ -75,7 +83,7 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	change := e.DB.Tables.Change()
 
 	// If pairing fails, its partial result is still checked and reported, since that can explain the failure.
-	m.found, err = pairMessages(ctx, e, a, m.checkpoint)
+	m.found, m.replacements, err = pairMessages(ctx, e, a, m.checkpoint)
 	m.isNewcomer = !hasPublished(a.slot.latest.claimed, m.found) && !e.Stream.Owned
 	if rival := checkRivals(ctx, e, a, m, p.arrivals); rival != nil {
 		return matching{}, rival
@@ -109,13 +117,21 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	return m, nil
 }
 
-// pairMessages reads the messages after the checkpoint and the events that they can belong to, and pairs them.
-func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (window.Found, error) {
+// pairMessages reads the messages after the checkpoint and the events that they can belong to, and pairs them. During a refill,
+// those events are the returned replacements.
+func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (_ window.Found, replacements []record.Message, _ error) {
 	mayBeForeign := mayGoneMessageBeForeign(cp, e.Stream, e.DB.Tables.Change(), a.batch)
 	bound := limitUnrecorded(cp, a.batch)
-	return e.Client.MatchTail(ctx, e.Stream, cp.Sequence, mayBeForeign, bound, func(tail []window.Message) (window.Events, error) {
-		return listCandidates(ctx, e, a, tail, bound)
-	})
+	list := func(tail []window.Message) (window.Events, error) { return listCandidates(ctx, e, a, tail, bound) }
+	if checkpoint.IsRefilling(cp) {
+		bound = len(a.refill.next)
+		list = func(tail []window.Message) (window.Events, error) {
+			replacements = a.refill.listReplacements(tail)
+			return describeReplacements(replacements, a.lineage.Origin), nil
+		}
+	}
+	found, err := e.Client.MatchTail(ctx, a.loss.withoutLostEnd(e.Stream, cp), cp.Sequence, mayBeForeign, bound, list)
+	return found, replacements, err
 }
 
 // mayGoneMessageBeForeign reports whether a consumed or expired message after the checkpoint can be anything but the next event.

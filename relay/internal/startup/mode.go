@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/internal/base/route"
 	"outbox-relay/internal/fault"
@@ -19,9 +20,13 @@ func usesAnyStream(e *endpoints.Conns) bool { return e.Outbox().Stream == route.
 
 // checkMode refuses to change OUTBOX_STREAM_MODE from "any" to "own" after an unclean stop. The relay can't tell which events
 // the last session stored, and would store them again. A spare that was ready takes over all the same: it couldn't foresee that
-// stop, and the mode "any" allows these events to repeat.
-func checkMode(cp record.Checkpoint, staysAny, wasReady bool) error {
-	if cp.Stream != route.AnyStream || staysAny || transit.StoppedCleanly(cp) || wasReady {
+// stop, and the mode "any" allows these events to repeat. checkMode also refuses the opposite change during a refill.
+func checkMode(cp record.Checkpoint, usesAny, wasReady bool) error {
+	if usesAny && checkpoint.IsRefilling(cp) {
+		return &fault.Error{What: "the stream has lost events, and the last relay hasn't finished sending them again, which OUTBOX_STREAM_MODE=any can't do",
+			Remedy: "start the relay with OUTBOX_STREAM_MODE=own, run `outbox-relay wait`, and then change the mode"}
+	}
+	if cp.Stream != route.AnyStream || usesAny || transit.StoppedCleanly(cp) || wasReady {
 		return nil
 	}
 	return &fault.Error{What: "the last relay had OUTBOX_STREAM_MODE=any and didn't stop cleanly, so own would repeat events",

@@ -21,6 +21,8 @@ type Past struct {
 	Streamed bool
 	// HasReachedSlot is true once a start has passed its checks and asked for the slot's stream, even if only for a lookahead.
 	HasReachedSlot bool
+	// HasSeenLoss is true if the last session has ended because the stream lacked recent messages.
+	HasSeenLoss bool
 	// Clearance is that of this relay's last check as a spare. It is nil unless such a check has succeeded lately.
 	Clearance *Clearance
 	// SlotFailures says where the walsender has failed.

@@ -27,6 +27,10 @@ func retireLostSlot(ctx context.Context, e *endpoints.Conns, past *Past, p prepa
 		return replication.ErrSlotInUse
 	}
 	e.Stream = stream
+	if plan.Rewind != nil {
+		_, err := findLoss(ctx, e, past, plan, claimed, p.inspections)
+		return err
+	}
 	e.Report.Log.Warn("recovering missed events from the table", "reason", plan.Missed, "position", plan.Checkpoint.Position.String(),
 		"loss", "events of outbox_emit, and rows that were inserted and deleted since then are lost, if there were any")
 	e.Report.Metrics.Stream.Healed.Inc()

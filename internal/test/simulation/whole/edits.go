@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/internal/store/sweep"
 )
 
 // Statuses that only the application gives.
@@ -79,7 +78,7 @@ func (w *world) editRow() {
 	rows := w.postgres.rows
 	r := &rows[len(rows)-1-w.IntN(min(len(rows), 4))]
 	switch kind := w.IntN(5); {
-	case r.status != "pending" && r.status != "published", r.id == large:
+	case r.status != "pending" && r.status != "published", r.id == large, r.isInvisible:
 		return
 	case r.status == "published":
 		r.status = "pending"
@@ -103,6 +102,7 @@ func (w *world) editRow() {
 func (w *world) commitEdit(r *row) {
 	r.xmin = w.nextXID()
 	r.touched = true
+	r.editReplicatedAt = w.drawReplication()
 	if r.status == "pending" {
 		r.offers = append(slices.Clip(r.offers), r.content)
 	}
@@ -132,15 +132,17 @@ func (w *world) judgeEditedRow(r row) string {
 	sent := 0
 	hasFinal := false
 	for i, m := range w.stream.messages {
-		if id, _ := sweep.RowID(originalName(m.id)); m.foreign || id != r.id {
+		if m.foreign || m.isLost || m.rowID() != r.id {
 			continue
 		}
 		wasDue := func(c content) bool { return c.payload == string(m.payload) && !c.due.After(m.at.Add(time.Second)) }
 		if !slices.ContainsFunc(r.offers, wasDue) {
 			return fmt.Sprintf("message %d has %s, with which %s was never pending and due", i+1, m.payload, r.id)
 		}
-		sent++
-		hasFinal = hasFinal || i >= r.requeued && string(m.payload) == r.payload
+		if !m.isRefilled() {
+			sent++
+		}
+		hasFinal = hasFinal || (i >= r.requeued || r.hasLostMessage) && string(m.payload) == r.payload
 	}
 	allowed := len(r.offers)
 	if r.unproven && w.mix.Consumers {

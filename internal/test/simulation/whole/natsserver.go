@@ -27,7 +27,8 @@ type natsClient struct {
 	start int
 }
 
-const natsInfo = `INFO {"server_id":"S","server_name":"S","version":"2.15.2","proto":1,"headers":true,"max_payload":1048576,"jetstream":true}` + "\r\n"
+// natsInfo takes the number of restarts, since each process has its own id.
+const natsInfo = `INFO {"server_id":"S%d","server_name":"S","version":"2.15.2","proto":1,"headers":true,"max_payload":1048576,"jetstream":true}` + "\r\n"
 
 // serveNATS serves a connection until that ends.
 func (s *servers) serveNATS(c *conn) {
@@ -36,7 +37,7 @@ func (s *servers) serveNATS(c *conn) {
 	s.lock()
 	n.start = s.natsStarts
 	s.mu.Unlock()
-	n.write(natsInfo)
+	n.write(fmt.Sprintf(natsInfo, n.start))
 	for {
 		line, err := n.in.ReadString('\n')
 		if err != nil {
@@ -155,13 +156,9 @@ func (n *natsClient) request(subject string, body []byte) any {
 		if n.created.IsZero() {
 			return apiError{jetstream.APIError{Code: 404, ErrorCode: 10059, Description: "stream not found"}}
 		}
-		state := jetstream.StreamState{FirstSeq: stream.first(), LastSeq: stream.last()}
-		for _, m := range stream.messages {
-			if !m.gone {
-				state.Msgs++
-			}
-		}
-		return jetstream.StreamInfo{Config: n.config, Created: n.created, State: state, Cluster: &jetstream.ClusterInfo{Leader: "nats"}}
+		return n.describeStream(bytes.Contains(body, []byte("deleted_details")))
+	case strings.HasPrefix(subject, "CONSUMER.LIST."):
+		return struct{}{}
 	case strings.HasPrefix(subject, "STREAM.MSG.GET."):
 		var question struct {
 			Seq  uint64
@@ -184,6 +181,24 @@ func (n *natsClient) request(subject string, body []byte) any {
 		return n.read(question.Seq)
 	}
 	panic("the model knows no request " + subject)
+}
+
+// describeStream returns the stream's state. n.mu is held.
+func (n *natsClient) describeStream(listsDeleted bool) jetstream.StreamInfo {
+	stream := &n.w.stream
+	state := jetstream.StreamState{FirstSeq: stream.first(), LastSeq: stream.last()}
+	for i, m := range stream.messages {
+		if !m.gone {
+			state.Msgs++
+		} else if listsDeleted && state.Msgs > 0 {
+			state.Deleted = append(state.Deleted, uint64(i+1))
+		}
+	}
+	cluster := &jetstream.ClusterInfo{Leader: "nats"}
+	if n.w.mix.Replicas {
+		cluster.Name = "cluster"
+	}
+	return jetstream.StreamInfo{Config: n.config, Created: n.created, State: state, Cluster: cluster}
 }
 
 // read returns the message at a sequence. n.mu is held.

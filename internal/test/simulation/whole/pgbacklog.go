@@ -119,6 +119,7 @@ func (s *statementCall) renew(cp *record.Checkpoint) {
 	cp.Sequence, cp.MessageID, cp.Bound = uint64(s.param("stream_sequence = ").(int64)), s.param("message_id = nullif(").(string), int(s.param("unrecorded_bound = ").(int32))
 	cp.Foreign = cp.Foreign || s.param("foreign_seen or ").(bool)
 	s.tables.batch, s.tables.listed = record.TableBatch{}, false
+	s.recent.trim(uint64(s.param("first_sequence > ").(int64)))
 }
 
 func (s *statementCall) dropSlot() [][]any {
@@ -136,7 +137,7 @@ func (s *statementCall) dropSlot() [][]any {
 func (s *statementCall) lookUp() (result [][]any) {
 	for _, id := range texts(s.param("unnest(")) {
 		r := s.w.postgres.row(tables[s.table()].ids + id)
-		if r == nil || r.status == emitted || r.status == deleted || r.columns()["id"] != id {
+		if r == nil || r.status == emitted || r.status == deleted || r.isInvisible || r.columns()["id"] != id {
 			continue
 		}
 		values := r.columns()

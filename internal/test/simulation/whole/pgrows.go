@@ -13,7 +13,7 @@ import (
 
 // rowStatements are those of a relay that follows rows.
 var rowStatements = []model{
-	{" as before_rows, ", func(s *statementCall) [][]any { return [][]any{{snapshotOf(s.rows()), time.Now(), false}} }},
+	{" as before_rows,", func(s *statementCall) [][]any { return [][]any{append(s.viewCommits(), time.Now(), false)} }},
 	{" as sweep_clock", func(*statementCall) [][]any { return [][]any{{time.Now()}} }},
 	{" as pending order by due nulls first", (*statementCall).sweep},
 	{"pg_logical_emit_message(true, $1", (*statementCall).writeNote},

@@ -19,7 +19,7 @@ import (
 
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
-var statements = slices.Concat(rowStatements, tableStatements, []model{
+var statements = slices.Concat(rowStatements, commitStatements, recentStatements, tableStatements, []model{
 	{"select stored.facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
@@ -39,7 +39,7 @@ var statements = slices.Concat(rowStatements, tableStatements, []model{
 	{"select epoch, format, phase", (*statementCall).read},
 	{"select extract(epoch from greatest(now() - updated_at", (*statementCall).age},
 	{`select exists (select from "public"."outbox_relay_checkpoints"`, (*statementCall).claimed},
-	{"set phase = $1, format = case", change(func(s *statementCall, cp *record.Checkpoint) {
+	{"set phase = $1, format = ", change(func(s *statementCall, cp *record.Checkpoint) {
 		cp.Phase = record.Phase(s.param("phase = ").(string))
 		cp.Position.Commit, cp.Position.Ordinal = s.lsn("commit_lsn = "), uint64(s.param("ordinal = ").(int64))
 		cp.Confirmed, cp.Bound = s.lsn("confirmed_lsn = "), int(s.param("unrecorded_bound = ").(int32))
@@ -71,7 +71,7 @@ func modelOf(sql string) func(*statementCall) [][]any {
 			return model.answer
 		}
 	}
-	for _, table := range []string{"checkpoints", "history", "batches", "backlog", "leftovers"} {
+	for _, table := range []string{"checkpoints", "history", "batches", "backlog", "leftovers", "recent", "lost"} {
 		if strings.Contains(sql, `"outbox_relay_`+table+`"`) {
 			panic(fmt.Sprintf("the model doesn't know the statement %s", sql))
 		}
@@ -162,7 +162,7 @@ func (s *statementCall) table() int {
 // pending reports whether the row is pending, and of that table.
 func (s *statementCall) pending(r row) bool {
 	table, _ := r.own()
-	return table == s.table() && r.status == "pending"
+	return table == s.table() && r.status == "pending" && !r.isInvisible
 }
 
 func (s *statementCall) readSlot() [][]any {
@@ -196,9 +196,6 @@ func (s *statementCall) rows() []row {
 
 func (s *statementCall) readSnapshot() [][]any { return [][]any{{snapshotOf(s.rows())}} }
 
-// snapshotOf returns a pg_snapshot that sees these rows: a transaction has the number of its first row, from 1 on.
-func snapshotOf(rows []row) string { return fmt.Sprintf("%d:%[1]d:", len(rows)+1) }
-
 func (s *statementCall) create() [][]any {
 	if s.w.postgres.checkpoint == nil {
 		s.w.postgres.checkpoint = &record.Checkpoint{Format: 1, Phase: record.Creating, SystemID: system, Timeline: 1, Stream: streamName,
@@ -217,9 +214,9 @@ func (s *statementCall) read() [][]any {
 		cp.Stream, cp.StreamCreated, int64(cp.Sequence), cp.MessageID, cp.Bound, cp.Foreign, cp.Others, cp.Publication, cp.Backfilled, cp.UpdatedAt}}
 }
 
-// readFacts answers as a checkpoint without a place for them, unless the history needs the record of holes.
+// readFacts answers as a checkpoint without a place for them, unless the history needs the record of losses.
 func (s *statementCall) readFacts() [][]any {
-	return [][]any{{maps.Clone(s.facts), "", s.w.mix.LosesEnd, "", uint32(1), time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
+	return [][]any{{maps.Clone(s.facts), "", s.w.mix.PowerCuts, "", uint32(1), time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
 }
 
 func (s *statementCall) claim() [][]any {
@@ -279,6 +276,7 @@ func (s *statementCall) advance() [][]any {
 	if strings.Contains(s.sql, "stepped as (") {
 		s.tables.batch.Done += int(s.param("done = done + ").(int32))
 	}
+	s.listStep(cp.Sequence)
 	s.write(&cp)
 	s.w.tell("the checkpoint is at event %s and %d", cp.Position, cp.Sequence)
 	return s.outcomes(s.ctid())

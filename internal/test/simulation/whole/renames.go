@@ -84,6 +84,7 @@ func (s *statementCall) writeRoster() [][]any {
 			}
 		}
 		rename(s.tables.batch.IDs)
+		s.recent.renameIDs(texts(prefixes[0])[0], texts(prefixes[1])[0])
 		for _, part := range s.tables.parts {
 			rename(part.ids)
 		}

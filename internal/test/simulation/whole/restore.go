@@ -9,6 +9,7 @@ import (
 type snapshot struct {
 	postgres database
 	tables   fromTable
+	recent   recentList
 }
 
 // snapshotOrRestore takes a snapshot, or restores the one that was taken. mu is held.
@@ -21,7 +22,7 @@ func (h *history) snapshotOrRestore() {
 		p.rows = slices.Clone(p.rows)
 		p.slot = new(*p.slot)
 		p.checkpoint = new(*p.checkpoint)
-		h.snapshot = &snapshot{postgres: p, tables: h.tables}
+		h.snapshot = &snapshot{postgres: p, tables: h.tables, recent: h.recent.clone()}
 		h.snapshot.tables.parts = slices.Clone(h.tables.parts)
 	}
 }
@@ -45,6 +46,7 @@ func (h *history) restore() {
 	}
 	h.w.postgres = h.snapshot.postgres
 	h.tables = h.snapshot.tables
+	h.recent = h.snapshot.recent
 	h.reader = nil
 	h.snapshot = nil
 	h.w.commit(1 + h.w.IntN(5))

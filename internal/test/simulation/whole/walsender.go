@@ -24,6 +24,7 @@ func (p *pgClient) createSlot() (point pglogrepl.LSN) {
 	if p.w.postgres.slot != nil {
 		return 0
 	}
+	p.w.revealAllCommits()
 	point = p.w.postgres.wal
 	p.w.postgres.slot = &slot{confirmed: point, created: point, from: point}
 	p.tables.exported = slices.Clone(p.w.postgres.rows)

@@ -29,17 +29,20 @@ var mixes = []Mix{
 	{Name: "others on the relay's subjects", Events: 40, Faults: 8, Others: 3},
 	{Name: "a second outbox", Events: 40, Faults: 8, Others: 3, Rival: true},
 	{Name: "restored snapshots", Events: 40, Faults: 10, Restores: true},
-	{Name: "a stream that loses its end", Events: 40, Faults: 8, Relays: 2, LosesEnd: true},
+	{Name: "power cuts", Events: 40, Faults: 10, Relays: 2, PowerCuts: true},
+	{Name: "power cuts on a cluster", Events: 40, Faults: 10, Relays: 2, PowerCuts: true, Replicas: true},
+	{Name: "late commits", Events: 40, Faults: 6, Relays: 2, LateCommits: true},
+	{Name: "a synchronous standby", Events: 40, Faults: 8, Relays: 2, Standby: true},
 }
 
 func TestMain(m *testing.M) { testenv.Main(m) }
 
 // mixOf returns the mix of a history. Half of them have two tables, and half of both kinds events without a row.
-// Half of all that follow rows, unless events repeat their ids or messages are lost.
+// Half of all that follow rows, unless events repeat their ids.
 func mixOf(history int) Mix {
 	mix, round := mixes[history%len(mixes)], history/len(mixes)
 	mix.Several, mix.Emitted = round%2 == 1, round/2%2 == 1
-	mix.Rows = round/4%2 == 1 && !mix.Rival && !mix.Restores && !mix.LosesEnd
+	mix.Rows = round/4%2 == 1 && !mix.Rival && !mix.Restores
 	return mix
 }
 
@@ -76,7 +79,7 @@ func migrated(t *testing.T, mix Mix) *catalog {
 func TestHistories(t *testing.T) {
 	testenv.CI(t)
 	seed := testenv.Number(t, "SIMULATE_SEED", uint64(1))
-	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(240)) // Each result of mixOf comes three times.
+	histories := testenv.Number(t, "SIMULATE_WHOLE", uint64(312)) // Each result of mixOf comes three times.
 	t.Logf("SIMULATE_SEED=%d draws the same histories, though not each of their steps", seed)
 	catalogs := map[Mix]*catalog{}
 	for _, mix := range []Mix{{}, {Several: true}, {Rows: true}, {Several: true, Rows: true}} {

@@ -18,21 +18,23 @@ import (
 
 // Mix is what can happen together in a history.
 type Mix struct {
-	Name      string
-	Events    int  // that are committed
-	Faults    int  // that strike, at most
-	Relays    int  // processes; 0: one
-	Consumers bool // messages are consumed at once
-	Replicas  bool // the stream has some
-	Large     bool // the stream refuses one event for its size
-	Others    int  // messages of other publishers
-	Apart     bool // they have subjects of their own
-	Rival     bool // they come from a second outbox, with the ids and payloads of this one
-	Restores  bool // the database goes back to a snapshot, on the same timeline, and gives ids and LSNs again
-	Several   bool // the outbox has two tables
-	Emitted   bool // some events have no row
-	LosesEnd  bool // power cuts take the stream's last messages, and leave its last sequence
-	Rows      bool // the relay follows rows, and the application edits them
+	Name        string
+	Events      int  // that are committed
+	Faults      int  // that strike, at most
+	Relays      int  // processes; 0: one
+	Consumers   bool // messages are consumed at once
+	Replicas    bool // the stream has some
+	Large       bool // the stream refuses one event for its size
+	Others      int  // messages of other publishers
+	Apart       bool // they have subjects of their own
+	Rival       bool // they come from a second outbox, with the ids and payloads of this one
+	Restores    bool // the database goes back to a snapshot, on the same timeline, and gives ids and LSNs again
+	Several     bool // the outbox has two tables
+	Emitted     bool // some events have no row
+	PowerCuts   bool // NATS loses power, and the stream's end, its middle or all its messages
+	LateCommits bool // other sessions see some commits later than the slot
+	Standby     bool // Postgres has a synchronous standby, which can be cut off
+	Rows        bool // the relay follows rows, and the application edits them
 }
 
 // tables returns the names of the outbox's tables.
@@ -45,7 +47,7 @@ func (m Mix) tables() []string {
 
 // losesSlot reports whether the slot can be lost. Without it, nobody can say which event a message that is gone was, and
 // events without a row are lost, too.
-func (m Mix) losesSlot() bool { return !m.Consumers && !m.LosesEnd && !m.Emitted }
+func (m Mix) losesSlot() bool { return !m.Consumers && !m.PowerCuts && !m.Emitted }
 
 // world is what both servers have, and what has happened to it.
 type world struct {
@@ -57,7 +59,12 @@ type world struct {
 
 	postgres database
 	stream   stream
-	holes    []provenance.Hole // that the relay has recorded
+	// givenUp is the relay's record of the lost events that it can't send again.
+	givenUp provenance.Incident
+	// standbyCaughtUpAt is when the standby has all WAL that was written so far.
+	standbyCaughtUpAt time.Time
+	// stalledUntil is when the last stall of a relay's connections ends.
+	stalledUntil time.Time
 
 	committed int    // events, with those that a restore has lost
 	writes    uint32 // see nextXID
@@ -92,6 +99,7 @@ type row struct {
 	id string // as the relay knows it
 	content
 	edits
+	commitTimes
 	inserted  content // as WAL has it
 	xmin      uint32
 	committed time.Time
@@ -99,6 +107,10 @@ type row struct {
 	end       pglogrepl.LSN // of its commit
 	status    string        // emitted: there is no row
 	healed    bool          // it is published from the table, and so not in the order of commits
+
+	hasLostMessage bool
+	// formerSequence is the sequence that its message had before the stream went back, or 0.
+	formerSequence uint64
 }
 
 type slot struct {
@@ -139,8 +151,10 @@ const large = "e7"
 func (w *world) commit(events int) {
 	p := &w.postgres
 	commit, xid := p.wal+8, uint32(len(p.rows)+1)
+	times := w.drawCommitTimes()
 	for i := range events {
 		r := row{id: fmt.Sprint("e", len(p.rows)), at: event.Position{Commit: commit, Ordinal: uint64(i + 1)}, end: commit + 8, status: "pending"}
+		r.commitTimes = times
 		w.committed++
 		r.payload = fmt.Sprint(w.committed)
 		if plain := w.mix.Large && r.id == large; !plain {
@@ -162,18 +176,24 @@ func (w *world) commit(events int) {
 
 // waits reports whether the event has no outcome yet.
 func (w *world) waits(e row) bool {
-	return e.status == "pending" || e.status == emitted && !slices.ContainsFunc(w.stream.messages, e.isCarriedBy)
+	return e.status == "pending" || e.status == emitted && !e.hasLostMessage && !slices.ContainsFunc(w.stream.messages, e.isCarriedBy)
 }
 
 // isCarriedBy reports whether the message is the event's, by its content.
 func (r row) isCarriedBy(m message) bool {
-	id, _ := sweep.RowID(originalName(m.id))
-	return !m.foreign && id == r.id && string(m.payload) == r.payload
+	return !m.foreign && m.rowID() == r.id && string(m.payload) == r.payload
+}
+
+// rowID returns the id of the message's row.
+func (m message) rowID() string {
+	id, _, _ := strings.Cut(originalName(m.id), ":refill-")
+	id, _ = sweep.RowID(id)
+	return id
 }
 
 // outcome writes the status of a row that has the version, which is in its stored form.
 func (p *database) outcome(id, status, version string) {
-	if r := p.row(id); r != nil && r.status != emitted && r.status != cancelled && r.status != deleted && r.hasVersion(version) {
+	if r := p.row(id); r != nil && !r.isInvisible && r.status != emitted && r.status != cancelled && r.status != deleted && r.hasVersion(version) {
 		r.status = status
 	}
 }
@@ -206,6 +226,7 @@ func (s *stream) first() uint64 {
 // the replicas.
 func (w *world) publish(m message, after uint64) window.Ack {
 	id, last := m.id, w.stream.last()
+	w.checkCommitted(m)
 	switch {
 	case w.mix.Large && id == large && (after == last || w.one(2)):
 		return window.Ack{Stream: []byte(streamName), Code: 10054, Text: "message size exceeds maximum allowed"}
@@ -214,6 +235,7 @@ func (w *world) publish(m message, after uint64) window.Ack {
 		return window.Ack{Stream: []byte(streamName), Code: 10071, Text: fmt.Sprint("wrong last sequence: ", last)}
 	}
 	m.at = time.Now()
+	w.checkRefilled(m, last+1)
 	w.stream.messages = append(w.stream.messages, m)
 	w.tell("%s is stored at %d with %s", id, last+1, m.payload)
 	return window.Ack{Stream: []byte(streamName), Sequence: last + 1}
@@ -273,6 +295,19 @@ func (w *world) check() {
 	}
 }
 
+// findMessages returns the sequences of an event's messages, without lost ones. If a lost event can't be sent again, a refill may
+// repeat others, so such repeats are left out, too.
+func (w *world) findMessages(e row) (sequences []int) {
+	mayRepeat := w.hasErasedRow() || !w.givenUp.Last.IsZero()
+	for i, m := range w.stream.messages {
+		isFiller := mayRepeat && m.isRefilled() && len(sequences) > 0
+		if e.isCarriedBy(m) && !m.isLost && !isFiller {
+			sequences = append(sequences, i+1)
+		}
+	}
+	return sequences
+}
+
 // verdict compares the stream with the events: each must be there once, in order.
 func (w *world) verdict() string {
 	before := 0
@@ -285,15 +320,9 @@ func (w *world) verdict() string {
 		if e.touched || e.unproven && w.mix.Consumers {
 			continue
 		}
-		var at []int
-		for i, m := range w.stream.messages {
-			if e.isCarriedBy(m) {
-				at = append(at, i+1)
-			}
-		}
-		if kept := slices.DeleteFunc(slices.Clone(at), func(n int) bool { return w.stream.messages[n-1].isLost }); len(kept) > 0 {
-			at = kept
-		} else if len(at) > 0 { // the history has ended only after the relay had recorded that loss
+		at := w.findMessages(e)
+		// The history has ended only after the relay had reported that loss.
+		if e.hasLostMessage && (len(at) == 0 || e.status == deleted) {
 			continue
 		}
 		switch refused := w.mix.Large && e.id == large; {

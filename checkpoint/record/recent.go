@@ -1,0 +1,72 @@
+package record
+
+import (
+	"fmt"
+	"strings"
+
+	"outbox-relay/internal/base/seqset"
+	"outbox-relay/internal/rowversion"
+)
+
+// Message says from which row one of the relay's messages was made.
+type Message struct {
+	Sequence uint64
+	// ID is the row's id. It is empty for an event of outbox_emit, and once the row's table is dropped.
+	ID string
+	// Run is the name of the replay or sweep that sent the message, or empty.
+	Run string
+	// Version is the digest of the row as it was sent, or zero if that is unknown.
+	Version rowversion.Digest
+}
+
+// SweepRunPrefix begins the name of each sweep.
+const SweepRunPrefix = "sweep-"
+
+// IsSwept reports whether a sweep has sent the message.
+func (m Message) IsSwept() bool { return strings.HasPrefix(m.Run, SweepRunPrefix) }
+
+// RefillPage is how many lost messages a refill sends before it waits for their record.
+const RefillPage = 4096
+
+// LostMessage is a message that the stream has lost, and that the relay must send again.
+type LostMessage struct {
+	// Refill is the epoch in which the relay found the loss. Together with the former sequence, it identifies the message.
+	Refill int64
+	Former Message
+}
+
+// ReplayRun returns the name of the replay that takes the lost message's place. Each place has its own, since a refill can send a row
+// more than once. The name is the same after a crash, so that a late copy is recognized.
+func (m LostMessage) ReplayRun() string {
+	return fmt.Sprintf("refill-%d-%d", m.Refill, m.Former.Sequence)
+}
+
+// ResendRun returns the run with which the lost event itself is sent again. A swept row keeps its sweep, whose time tells an inbox
+// that the row has returned to an earlier version.
+func (m LostMessage) ResendRun() string {
+	if m.Former.IsSwept() {
+		return m.Former.Run
+	}
+	return m.ReplayRun()
+}
+
+// Recent sums up the list of recent messages, and the checkpoint, as of one moment.
+type Recent struct {
+	// Sequence is the checkpoint's sequence.
+	Sequence uint64
+	// Server is the id of the NATS process that had the messages when they were last compared with the stream. It is UnknownServer
+	// if the relay couldn't tell, and empty before the first comparison.
+	Server string
+	// Listed has all sequences that the list covers. Deleted and Lost are those among them that were found missing.
+	Listed, Deleted, Lost seqset.Set
+	// ExpiredUpTo is the sequence up to which messages are older than the stream's age limit.
+	ExpiredUpTo uint64
+	// SyncedUpTo is the sequence up to which messages are so old that NATS has synced them.
+	SyncedUpTo uint64
+}
+
+// UnknownServer stands for a server that the relay isn't directly connected to, or for a cluster.
+const UnknownServer = "unknown"
+
+// Watched returns the listed sequences whose messages were in the stream at the last comparison, or were stored since.
+func (r Recent) Watched() seqset.Set { return r.Listed.Minus(r.Deleted).Minus(r.Lost) }
