@@ -4,12 +4,15 @@ with advanced as (
 			confirmed_lsn = greatest(confirmed_lsn, @confirm::pg_lsn), updated_at = now()
 		where ctid = @version::text::tid and slot = @slot and epoch = @epoch and (commit_lsn, ordinal) <= (@commit::pg_lsn, @ordinal::bigint)
 		returning slot, commit_lsn, ordinal, stream_sequence, message_id, ctid),
+	listed as (insert into "public"."outbox_relay_recent" (slot, first_sequence, last_sequence, sequences, ids, runs, versions)
+		select slot, @recent_first, stream_sequence, @recent_sequences::bigint[], pg_catalog.string_to_array(@recent_ids, chr(10), ''),
+			pg_catalog.string_to_array(@recent_runs, chr(10), ''), pg_catalog.string_to_array(@recent_versions, chr(10), '')
+		from advanced on conflict do nothing),
 	kept as (insert into "public"."outbox_relay_history" (slot, commit_lsn, ordinal, confirmed_lsn, stream_sequence, message_id)
-		select slot, commit_lsn, ordinal, @confirm::pg_lsn, stream_sequence, message_id from advanced
-		where (message_id is not null or stream_sequence = 0) and not exists (
+		select slot, commit_lsn, ordinal, @safe::pg_lsn, stream_sequence, message_id from (select * from "public"."outbox_relay_checkpoints" where slot between @slot and @slot order by slot desc limit 1) as former
+		where exists (select from advanced) and (message_id is not null or stream_sequence = 0) and not exists (
 			select from "public"."outbox_relay_history" where slot = @slot and recorded_at > now() - make_interval(secs => @apart::float8))),
-	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced)
-		and recorded_at < now() - 2 * make_interval(secs => @keep::float8)),
+	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced) and confirmed_lsn < @released::pg_lsn),
 	sent_lock as (update "public"."events" e set "status" = 'published', "published_at" = now()
 			where (select false) returning e."id"::text as id, e.status = 'published' as done),
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),

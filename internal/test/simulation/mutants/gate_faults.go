@@ -74,8 +74,8 @@ var brokenSafeguards = []guardedFault{
 		endToEnd("TestKilledBetweenParkedEventAndItsRecord"),
 	},
 	{
-		fault{"pipeline: events that a start has found in the stream are sent again", pipeline + "reader.go",
-			"e.ID, e); isStored {", "e.ID, e); isStored && false {"},
+		fault{"pipeline: events that a start has found in the stream are sent again", pipeline + "queue.go",
+			"case isStored && q.follower == nil:", "case false:"},
 		endToEnd("TestWorkQueueConsumedThenKilled"),
 	},
 	{
