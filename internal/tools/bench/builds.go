@@ -6,6 +6,8 @@ import (
 	"context"
 	"fmt"
 	"path/filepath"
+	"slices"
+	"time"
 
 	"outbox-relay/internal/tools/bench/measure"
 )
@@ -13,7 +15,9 @@ import (
 var (
 	buildBacklogColumns = []string{"builds on a backlog", "events/s", "ratio", "CPU us per event: Postgres", "ratio", "read", "ratio", "mark", "ratio",
 		"the relay", "ratio"}
-	buildSteadyColumns = []string{"builds at 2000/s", "p50 ms", "ratio", "Postgres, % of a core", "ratio"}
+	buildSinglesColumns = slices.Concat([]string{"builds on a backlog, 1 a transaction"}, buildBacklogColumns[1:])
+	buildSteadyColumns  = []string{"builds at steady rates", "ping to Postgres, ms", "ratio",
+		"200/s: p50 ms", "ratio", "Postgres, % of a core", "ratio", "2000/s: p50 ms", "ratio", "Postgres, % of a core", "ratio"}
 )
 
 // buildComparison measures each build with one value of OUTBOX_FOLLOW.
@@ -81,30 +85,56 @@ func nameBuild(paths []string, i int) string {
 }
 
 func measureBuildOnBacklog(ctx context.Context, pub distantPublisher, p plan) ([]float64, error) {
-	backlog, err := pub.measureBacklog(ctx, p.backlog)
-	run := backlog.drained
-	return []float64{float64(p.backlog) / run.fromFirst.Seconds(), measure.Each(run.postgres, p.backlog), measure.Each(run.reading, p.backlog),
-		measure.Each(run.marking(), p.backlog), measure.Each(run.process, p.backlog)}, err
+	return measureBuildDraining(ctx, pub, measure.Backlog{Events: p.backlog, PerTransaction: base.PerTransaction})
 }
 
-func measureBuildAtSteadyRate(ctx context.Context, pub distantPublisher, p plan) (figures []float64, err error) {
+// measureBuildOnSingles drains a backlog with one event in each transaction.
+func measureBuildOnSingles(ctx context.Context, pub distantPublisher, p plan) ([]float64, error) {
+	return measureBuildDraining(ctx, pub, measure.Backlog{Events: p.backlog, PerTransaction: 1})
+}
+
+func measureBuildDraining(ctx context.Context, pub distantPublisher, backlog measure.Backlog) ([]float64, error) {
+	measured, err := pub.measureBacklog(ctx, backlog)
+	run := measured.drained
+	events := backlog.Events
+	return []float64{float64(events) / run.fromFirst.Seconds(), measure.Each(run.postgres, events), measure.Each(run.reading, events),
+		measure.Each(run.marking(), events), measure.Each(run.process, events)}, err
+}
+
+func measureBuildAtSteadyRates(ctx context.Context, pub distantPublisher, p plan) ([]float64, error) {
+	trips, err := pub.checkServers(ctx)
+	if err != nil {
+		return nil, err
+	}
+	figures := []float64{trips.postgres}
 	err = pub.publishFirstEvent(ctx, func(*relay) error {
 		warmUp := paced(200, p.pace/6)
 		if err := warmUp.drive(ctx, pub.db, pub.broker, stream, len(warmUp.inserts)); err != nil {
 			return err
 		}
-		const ofRelay = `application_name like 'outbox-relay%'`
-		before, err := pub.sumBackendCPU(ctx, ofRelay)
-		if err != nil {
-			return err
+		for _, rate := range distantRates {
+			steady := paced(float64(rate), p.pace*2/3)
+			cpu, err := pub.measureRelayBackends(ctx, steady)
+			if err != nil {
+				return err
+			}
+			figures = append(figures, steady.delayAfterCommit(0.5), 100*cpu.Seconds()/steady.took.Seconds())
 		}
-		steady := paced(2000, p.pace*2/3)
-		if err := steady.drive(ctx, pub.db, pub.broker, stream, len(steady.inserts)); err != nil {
-			return err
-		}
-		after, err := pub.sumBackendCPU(ctx, ofRelay)
-		figures = []float64{steady.delayAfterCommit(0.5), 100 * (after - before).Seconds() / steady.took.Seconds()}
-		return err
+		return nil
 	})
 	return figures, err
+}
+
+// measureRelayBackends drives the traffic, and returns the CPU time that the relay's backends have used meanwhile.
+func (p distantPublisher) measureRelayBackends(ctx context.Context, t *traffic) (time.Duration, error) {
+	const ofRelay = `application_name like 'outbox-relay%'`
+	before, err := p.sumBackendCPU(ctx, ofRelay)
+	if err != nil {
+		return 0, err
+	}
+	if err := t.drive(ctx, p.db, p.broker, stream, len(t.inserts)); err != nil {
+		return 0, err
+	}
+	after, err := p.sumBackendCPU(ctx, ofRelay)
+	return after - before, err
 }

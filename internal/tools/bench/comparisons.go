@@ -33,9 +33,10 @@ var comparisons = []comparison{
 	{"distance, latency", distantLatencyColumns, (*servers).compareDistantLatency},
 	{"distance, backlog", distantBacklogColumns, (*servers).compareDistantBacklogs},
 	{"builds with rows on a backlog", buildBacklogColumns, buildComparison{"rows", measureBuildOnBacklog}.addRound},
-	{"builds with rows at a steady rate", buildSteadyColumns, buildComparison{"rows", measureBuildAtSteadyRate}.addRound},
+	{"builds with rows at steady rates", buildSteadyColumns, buildComparison{"rows", measureBuildAtSteadyRates}.addRound},
 	{"builds with inserts on a backlog", buildBacklogColumns, buildComparison{"inserts", measureBuildOnBacklog}.addRound},
-	{"builds with inserts at a steady rate", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRate}.addRound},
+	{"builds with inserts, 1 a transaction", buildSinglesColumns, buildComparison{"inserts", measureBuildOnSingles}.addRound},
+	{"builds with inserts at steady rates", buildSteadyColumns, buildComparison{"inserts", measureBuildAtSteadyRates}.addRound},
 	{"inbox", inboxColumns, (*servers).compareInboxes},
 	{"bulk update", bulkUpdateColumns, (*servers).compareBulkUpdates},
 }

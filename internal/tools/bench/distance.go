@@ -94,7 +94,7 @@ func (s *servers) compareDistantBacklogs(ctx context.Context, p plan, round int,
 	runs := make([]distantBacklog, len(backlogModes))
 	for i := range measure.Turns(len(backlogModes), round) {
 		err := s.withDistantPublisher(ctx, backlogModes[i], p, func(pub distantPublisher) (err error) {
-			runs[i], err = pub.measureBacklog(ctx, p.backlog)
+			runs[i], err = pub.measureBacklog(ctx, measure.Backlog{Events: p.backlog, PerTransaction: base.PerTransaction})
 			return err
 		})
 		if err != nil {
@@ -110,18 +110,18 @@ func (s *servers) compareDistantBacklogs(ctx context.Context, p plan, round int,
 	return nil
 }
 
-func (p distantPublisher) measureBacklog(ctx context.Context, events int) (run distantBacklog, err error) {
+func (p distantPublisher) measureBacklog(ctx context.Context, backlog measure.Backlog) (run distantBacklog, err error) {
 	if run.trips, err = p.checkServers(ctx); err != nil {
 		return run, err
 	}
-	if err := (measure.Backlog{Events: events, PerTransaction: base.PerTransaction}).Write(ctx, p.db); err != nil {
+	if err := backlog.Write(ctx, p.db); err != nil {
 		return run, err
 	}
 	before, err := sumCPU(p.proxyPids)
 	if err != nil {
 		return run, err
 	}
-	run.drained, err = p.measureDraining(ctx, events)
+	run.drained, err = p.measureDraining(ctx, backlog.Events)
 	after, cpuErr := sumCPU(p.proxyPids)
 	run.proxyCPU = after - before
 	return run, errors.Join(err, cpuErr)
