@@ -12,15 +12,13 @@ import (
 
 	"github.com/nats-io/nats.go/jetstream"
 
-	"outbox-relay/internal/inspect/verify"
 	"outbox-relay/internal/test/testenv"
 )
 
 // These are the exceptions of docs/limits.md, "NATS loses acknowledged messages" and "A power cut damages NATS itself".
 const (
 	lostWithAny   = "acknowledged and then lost"
-	lostLikePurge = "no older message is left"
-	lostInHole    = "in a hole that only verify finds"
+	lostLikePurge = "on a cluster, and no older message is left"
 	lostInReplica = "NATS IS BROKEN: the replicas differ at its sequence"
 )
 
@@ -38,13 +36,6 @@ func (tr *trial) recoverEvents(cut *powerCut) {
 		}
 		tr.followRemedy(losses[tr.random.IntN(len(losses))])
 		losses, excused = tr.awaitVerdict(cut)
-	}
-	if excused[lostInHole] > 0 {
-		var report verify.Report
-		tr.readJSON("verify", &report)
-		if int(report.Missing.Count) < excused[lostInHole] {
-			tr.Fatalf("%d events are in a hole, but verify reports %+v", excused[lostInHole], report)
-		}
 	}
 	for exception, n := range excused {
 		tr.count("events excused: "+exception, n)
@@ -128,10 +119,8 @@ func (cut *powerCut) findException(mode string, number int, stored []storedEvent
 		return lostWithAny
 	case cut.end < uint64(number): // Before the cut, each event's number was its sequence.
 		return ""
-	case len(cut.survivors) == 0 || number < cut.survivors[0].number:
+	case cut.plan.replicas > 1 && (len(cut.survivors) == 0 || number < cut.survivors[0].number):
 		return lostLikePurge
-	case number < cut.findLastSurvivor().number && cut.findLastSurvivor().number >= cut.acknowledged:
-		return lostInHole
 	default:
 		return ""
 	}

@@ -211,6 +211,8 @@ func (s *story) changeDatabase(verb, argument string) (isKnown bool) {
 		db.schemaErr = errors.New("the table is missing")
 	case "refuse":
 		db.refusesNext = true
+	case "stream":
+		db.isStreamInDoubt = argument == "away"
 	case "limit":
 		db.limit = int(s.parseNumber(argument))
 	case "nearby":

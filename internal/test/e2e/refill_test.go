@@ -1,0 +1,321 @@
+package e2e
+
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/nats-io/nats.go/jetstream"
+
+	"outbox-relay/internal/test/testenv"
+)
+
+const (
+	refillBegins = "the broker forgot messages that it had acknowledged"
+	refillEnds   = "sent the lost events again"
+)
+
+// requireEvents waits until the relay is idle, and requires the stream's messages to be these events. A refill's suffix doesn't count.
+func (b *bundle) requireEvents(want []string) {
+	b.Helper()
+	testenv.Eventually(b, fmt.Sprint(len(want), " messages"), func() bool { return len(b.messages()) >= len(want) })
+	b.runToEnd(0, "wait")
+	var got []string
+	for _, m := range b.messages() {
+		id, _, _ := strings.Cut(m.id, ":refill-")
+		got = append(got, id)
+	}
+	if diff := firstDifference(got, want); diff != "" {
+		b.Fatal(diff)
+	}
+}
+
+// requireHealed requires that the relay has reported one loss, and that neither status nor verify finds a trace of it.
+func (b *bundle) requireHealed(r *testenv.Relay) {
+	b.Helper()
+	r.WaitLog(refillEnds)
+	if n := strings.Count(r.Logs(), `msg="`+refillBegins); n != 1 {
+		b.Errorf("the relay has reported the loss %d times", n)
+	}
+	b.requireNoProblem("stream_gap", "consumer_ahead")
+	b.runToEnd(0, "verify")
+}
+
+// recordEvents commits events, and waits until the relay has recorded them.
+func (b *bundle) recordEvents(commit func() []string) []string {
+	b.Helper()
+	ids := commit()
+	b.runToEnd(0, "wait")
+	return ids
+}
+
+// forgetRecent empties the list of recent messages, as the relay does after 10 minutes.
+func (b *bundle) forgetRecent() { b.exec(`delete from outbox_relay_recent`) }
+
+// refillSetups return an outbox, and a function that commits some events and returns their message ids.
+var refillSetups = map[string]func(t *testing.T) (*bundle, func() []string){
+	"defaults": func(t *testing.T) (*bundle, func() []string) { return setupRefill(t) },
+	"keep":     func(t *testing.T) (*bundle, func() []string) { return setupRefill(t, "AFTER_PUBLISH=keep") },
+	"rows":     func(t *testing.T) (*bundle, func() []string) { return setupRefill(t, "FOLLOW=rows") },
+	"minimal":  func(t *testing.T) (*bundle, func() []string) { return setupRefill(t, "HEADERS=minimal") },
+	"large events": func(t *testing.T) (*bundle, func() []string) {
+		b := setupFresh(t)
+		return b, func() []string { return append(b.insert(1), b.insertRow(`null`, `to_jsonb(repeat('x', 900000))`)) }
+	},
+	"several tables": func(t *testing.T) (*bundle, func() []string) {
+		b := setupTenants(t, 2)
+		return b.bundle, func() []string { return b.insert(2) }
+	},
+	"own table": func(t *testing.T) (*bundle, func() []string) {
+		g := setupGuest(t, textbookTable, textbookVariables...)
+		g.migrate()
+		return g.bundle, func() []string {
+			return strings.Fields(g.text(`with added as (insert into box (n) values (1), (2), (3) returning id)
+				select string_agg(id::text, ' ' order by id) from added`))
+		}
+	},
+}
+
+func setupRefill(t *testing.T, variables ...string) (*bundle, func() []string) {
+	b := setupFresh(t)
+	b.env = b.with(variables...)
+	return b, func() []string { return b.insert(3) }
+}
+
+// eachRefillSetup runs a test on all setups. All but the defaults are in the tier full.
+func eachRefillSetup(t *testing.T, test func(b *bundle, commit func() []string)) {
+	testenv.OneVersion(t)
+	t.Parallel()
+	for name, setup := range refillSetups {
+		t.Run(name, func(t *testing.T) {
+			if name != "defaults" {
+				testenv.Full(t)
+			}
+			t.Parallel()
+			test(setup(t))
+		})
+	}
+}
+
+func TestRefillAfterTheSequenceWentBack(t *testing.T) {
+	eachRefillSetup(t, func(b *bundle, commit func() []string) {
+		f := &forgetful{bundle: b}
+		r := f.streaming()
+		ids := f.recordEvents(commit)
+		f.save()
+		ids = append(ids, f.recordEvents(commit)...)
+		f.cutPower()
+		ids = append(ids, commit()...)
+		f.requireEvents(ids)
+		f.requireCount(uint64(len(ids)), uint64(len(ids)))
+		f.requireHealed(r)
+	})
+}
+
+func TestRefillAfterTheStreamKeptItsSequence(t *testing.T) {
+	eachRefillSetup(t, func(b *bundle, commit func() []string) {
+		r := b.streaming()
+		var ids []string
+		b.loseEnd(func() []string {
+			ids = append(ids, commit()...)
+			return ids
+		}, func() { b.runToEnd(0, "wait") })
+		b.requireEvents(append(ids, commit()...))
+		b.requireHealed(r)
+	})
+}
+
+// A stream without any message looks purged. The relay is down during the cut, so its start must find the loss.
+func TestRefillOfAllMessages(t *testing.T) {
+	testenv.CI(t)
+	eachRefillSetup(t, func(b *bundle, commit func() []string) {
+		r := b.streaming()
+		ids := b.recordEvents(commit)
+		r.Kill()
+		b.nats.Stop()
+		b.must(os.Truncate(firstBlock(b.nats.StoreDir()), 0))
+		b.nats.Restart()
+		ids = append(ids, commit()...)
+		r = b.streaming()
+		b.requireEvents(ids)
+		b.requireHealed(r)
+	})
+}
+
+// The oldest server leaves the consumer beyond the stream's end. It must get exactly the new events.
+func TestRefillLetsNoConsumerSkip(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	c := setupCrashing(t, testenv.OldestNATS)
+	r := c.streaming()
+	kept := c.publishEvents(2)
+	c.sync()
+	lost := c.publishEvents(3)
+	c.exec(`delete from events where id = $1`, lost[1])
+	c.cutPower()
+	r.WaitLog(refillEnds)
+	next := c.publishEvents(2)
+
+	c.requireEvents(slices.Concat(kept, []string{lost[0], lost[0], lost[2]}, next))
+	if got := c.drain("billing"); !slices.Equal(got, next) {
+		t.Errorf("the consumer got %v, want %v", got, next)
+	}
+	c.requireNoProblem("consumer_ahead")
+	c.requireProblem("stream_gap", "can't send again", lost[1])
+	c.runToEnd(0, "verify", "--accept-gaps", "--yes")
+	c.requireNoProblem("stream_gap")
+}
+
+func TestRefillOfAWorkQueue(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	f.workQueue()
+	r := f.streaming()
+	f.requireRecorded(f.insert(3))
+	f.consume(3)
+	f.save()
+	lost := f.insert(4)
+	f.requireRecorded(lost)
+	f.cutPower()
+	f.requireEvents(append(lost, f.insert(1)...))
+	r.WaitLog(refillEnds)
+}
+
+// A swept row keeps its sweep's id. A row that has changed since its message goes only in its new version.
+func TestRefillOfSweptAndChangedRows(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	g := setupFollowed(t, "time")
+	f := &forgetful{bundle: g.bundle}
+	r := g.streaming()
+	g.upsert(1, "a")
+	g.requirePayloads("a")
+	f.save()
+	g.upsert(1, "b")
+	swept := g.requirePayloads("a", "b")[1]
+	g.upsert(2, "old")
+	g.requirePayloads("a", "b", "old")
+	requireLeaves(t, r)
+	g.upsert(2, "new")
+	f.cutPower()
+
+	g.streaming()
+	again := g.requirePayloads("a", "b", "b", "new")[1]
+	if again.id != swept.id || again.Header.Get("Outbox-Version") != swept.Header.Get("Outbox-Version") {
+		t.Errorf("the swept row came back with %v, and had %v", again.Header, swept.Header)
+	}
+}
+
+// interruptRefill loses 6,000 messages, which are more than one page. It returns when the refill has sent 5,000 and can't continue.
+func (f *forgetful) interruptRefill() (r *testenv.Relay, ids []string) {
+	f.Helper()
+	r = f.streaming()
+	ids = f.recordEvents(func() []string { return f.insert(10) })
+	f.save()
+	ids = append(ids, f.recordEvents(func() []string { return f.insert(6000) })...)
+	requireLeaves(f, r)
+	f.cutPower()
+	r = f.start(f.newEventGate(5000).setting)
+	testenv.Eventually(f, "a part of the refill", func() bool { return f.last() == 5010 })
+	return r, ids
+}
+
+func TestRefillSurvivesACrashAndASecondCut(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for name, cutsAgain := range map[string]bool{"crash": false, "second cut": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f := &forgetful{bundle: setupFresh(t)}
+			r, ids := f.interruptRefill()
+			r.Kill()
+			if cutsAgain {
+				f.cutPower()
+			}
+			ids = append(ids, f.insert(5)...)
+			f.streaming().WaitLog(refillEnds)
+			f.requireEvents(ids)
+			f.requireCount(6015, 6015)
+			f.runToEnd(0, "verify")
+		})
+	}
+}
+
+// The last release would skip the rest of a refill.
+func TestRollbackWaitsForTheRefill(t *testing.T) {
+	testenv.Full(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	old := testenv.ReleaseBinary(t, "0f45e2fc")
+	r, ids := f.interruptRefill()
+	r.Kill()
+	requireEnd(t, testenv.StartBinary(t, old, f.asRelay(f.with()), "run"), 1, "format 4")
+
+	r = f.streaming()
+	r.WaitLog(refillEnds)
+	requireLeaves(t, r)
+	testenv.StartBinary(t, old, f.asRelay(f.with()), "run").WaitLog("msg=streaming")
+	f.requireEvents(append(ids, f.insert(2)...))
+}
+
+func TestRemovedMessagesAreNotRefilled(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	for name, remove := range map[string]func(b *bundle) error{
+		"purge":    func(b *bundle) error { return b.stream().Purge(b.Context(), jetstream.WithPurgeSequence(3)) },
+		"deletion": func(b *bundle) error { return b.stream().DeleteMsg(b.Context(), 2) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			b := setupFresh(t)
+			r := b.streaming()
+			b.requireRecorded(b.insert(3))
+			b.must(remove(b))
+			left := b.stream().CachedInfo().State.Msgs
+			guest{bundle: b}.awaitRows(1, "outbox_relay_checkpoints where exists (select from outbox_relay_recent where deleted @> 2::bigint)")
+			b.nats.Restart()
+			b.requireRecorded(b.insert(1))
+			b.requireCount(4, left+1)
+			requireNotLogged(t, r, refillBegins)
+		})
+	}
+}
+
+// An age limit explains only the absence of messages that are older than it.
+func TestRefillAndAnAgeLimit(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.declareStream(jetstream.StreamConfig{Subjects: []string{"events.*.*"}, MaxAge: 5 * time.Minute})
+	r := b.streaming()
+	b.requireRecorded(b.insert(2))
+	b.exec(`update outbox_relay_recent set recorded_at = recorded_at - interval '6 minutes'`)
+	young := b.insert(2)
+	b.requireRecorded(young)
+	b.nats.Stop()
+	b.must(os.Truncate(firstBlock(b.nats.StoreDir()), 0))
+	b.nats.Restart()
+	r.WaitLog(refillEnds)
+	b.requireEvents(young)
+}
+
+func TestRecentMessagesAreForgottenAfterTenMinutes(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.streaming()
+	b.requireRecorded(b.insert(2))
+	b.exec(`update outbox_relay_recent set recorded_at = recorded_at - interval '10 minutes'`)
+	b.requireRecorded(b.insert(1))
+	guest{bundle: b}.awaitRows(1, "outbox_relay_checkpoints where (select min(first_sequence) from outbox_relay_recent) = 3")
+}

@@ -1,0 +1,52 @@
+package main
+
+// brokenRefills has faults that leave the loss of a power cut at NATS unhealed, or bring back messages that were removed on purpose.
+var brokenRefills = []guardedFault{
+	{
+		fault{"refill: a stream that has gone back isn't refilled", "recovery/recovery.go", "\t\t\tplan.Rewind = f.rewind()\n", ""},
+		endToEnd("TestRefillAfterTheSequenceWentBack"),
+	},
+	{
+		fault{"refill: another stream is taken for the relay's own", "recovery/recovery.go",
+			" || !s.Rewind.IsVerified && !s.Created.Equal(f.Checkpoint.StreamCreated)", ""},
+		guard{"recovery", "TestDecide"},
+	},
+	{
+		fault{"refill: a hole counts as deleted on purpose", "recovery/missing.go", "Intersect(ours).Minus(m.Removable)", "Intersect(ours).Minus(m.Holes)"},
+		wholeHistories,
+	},
+	{
+		fault{"refill: the loss of all messages counts as a purge", "recovery/missing.go",
+			"return m.Front.Intersect(seqset.Between(1, m.Recent.ExpiredUpTo))", "return m.Front"},
+		wholeHistories,
+	},
+	{
+		fault{"refill: a purge without a restart counts as a loss", "recovery/missing.go", " && m.Recent.Server != m.Process", ""},
+		guard{"recovery", "TestJudgeMissing"},
+	},
+	{
+		fault{"refill: a deletion isn't remembered until the next restart", "relay/internal/audit/recent.go", "Deleted: verdict.Deleted, ", ""},
+		endToEnd("TestRemovedMessagesAreNotRefilled"),
+	},
+	{
+		fault{"refill: a deleted row's sequence isn't filled", pipeline + "refill.go", "if r.nextSequence <= lost.Former.Sequence {", "if false {"},
+		endToEnd("TestRefillLetsNoConsumerSkip"),
+	},
+	{
+		fault{"refill: a changed row is sent as the lost event", pipeline + "refill_rows.go", "return row.Digest != m.Version", "return false"},
+		endToEnd("TestRefillOfSweptAndChangedRows"),
+	},
+	{
+		fault{"refill: a start doesn't match an unfinished refill", startup + "match.go", "if checkpoint.IsRefilling(cp) {", "if checkpoint.IsRefilling(cp) && false {"},
+		endToEnd("TestRefillSurvivesACrashAndASecondCut"),
+	},
+	{
+		fault{"refill: it begins although the stream has unrecorded events", startup + "match.go", " && m.found.Proved == 0 {\n\t\treturn matching{}, beginRefill",
+			" {\n\t\treturn matching{}, beginRefill"},
+		wholeHistories,
+	},
+	{
+		fault{"refill: the confirm delay runs out while the stream is away", recording + "confirm.go", "if r.isStreamInDoubt() {", "if false {"},
+		recorderStories,
+	},
+}
