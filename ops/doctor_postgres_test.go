@@ -242,7 +242,7 @@ func TestDoctorOfAServer(t *testing.T) {
 	d.must(cluster.Restart(t.Context()))
 	d.reconnect()
 	requireAll(d, d.diagnose(d.doctor()), append(streamLines, "postgres.slot_wal", "postgres.slot_reader", "postgres.slot_failover",
-		"postgres.other_readers", "nats.stream_durability")...)
+		"postgres.other_readers")...)
 	line := d.diagnose(d.doctor(keep))["postgres.slot_limits"]
 	d.requireLine(ailment{check: "postgres.slot_limits", state: "warning", words: []string{"is 50GB", "OUTBOX_AFTER_PUBLISH=keep"}}, line)
 	d.requireTLS()

@@ -63,7 +63,7 @@ func requireAll(d *desk, lines map[string]ops.Check, but ...string) {
 }
 
 // usual are warnings of a test's servers. A seasoned database has a publication of all tables.
-var usual = []string{"postgres.other_readers", "postgres.slot_limits", "nats.stream_durability"}
+var usual = []string{"postgres.other_readers", "postgres.slot_limits"}
 
 // Before the first run, and next to a relay that runs.
 func TestDoctorFindsNothingWrong(t *testing.T) {

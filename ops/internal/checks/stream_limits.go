@@ -11,8 +11,10 @@ import (
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/problem"
+	"outbox-relay/internal/streamview"
 	"outbox-relay/ops/internal/facts"
 	"outbox-relay/ops/internal/figure"
+	"outbox-relay/outbox"
 	"outbox-relay/sink"
 )
 
@@ -93,18 +95,26 @@ func judgeDurability(ctx context.Context, f *facts.Set, stream sink.Description)
 	case f.Settings.Relay.ConfirmDelay > 0:
 		return pass("1 replica, and LSNs are confirmed to the slot %s later; %s", f.Settings.Relay.ConfirmDelay, unseen), nil
 	}
+	server, err := f.NATS(ctx)
+	if server.Cluster == "" && isCoveredByRefill(f.Settings, stream.Config) {
+		return pass("1 replica; if a power cut loses messages, the relay sends them again from their rows. Events of outbox_emit have none"), err
+	}
 	risk := &fault.Error{What: "1 replica: a power cut at the NATS server can lose messages that it has acknowledged but not synced; " + unseen,
 		Remedy: "set sync_interval: always on the server, or make OUTBOX_CONFIRM_DELAY longer than sync_interval, or use more replicas"}
 	if f.Settings.UsesAnyStream() {
 		risk.Remedy = "set sync_interval: always on the server, or use more replicas"
 	}
-	server, err := f.NATS(ctx)
 	if server.Cluster != "" {
 		risk.Shell = quote.StreamCommand("edit", stream.Config.Name, "--force --replicas=3")
 		risk.Remedy += ", which a NATS administrator can add"
 	}
 	risk.Remedy += adviseBackupBeforeClustering(server, stream)
 	return advise(risk), err
+}
+
+// isCoveredByRefill reports whether the relay can tell which messages a power cut has lost, and keeps the rows to send them again.
+func isCoveredByRefill(s facts.Settings, stream jetstream.StreamConfig) bool {
+	return s.UsesOwnStream() && s.Relay.Table.Mode != outbox.Delete && streamview.RemovesOldestOnly(stream)
 }
 
 // adviseBackupBeforeClustering ends a remedy that asks for more replicas. It is empty if the stream is in a cluster already.
