@@ -22,9 +22,9 @@ func IsRefilling(cp record.Checkpoint) bool { return cp.Format == refillFormat }
 
 // Loss describes the messages that a stream has lost.
 type Loss struct {
-	// Missing has the lost sequences up to Sequence. Listed messages after Sequence are lost, too.
-	Missing seqset.Set
-	// Deleted and Server are as in Comparison.
+	// Lost has the lost sequences up to Sequence. Listed messages after Sequence are lost, too.
+	Lost seqset.Set
+	// Deleted and Server are as in LossCheck.
 	Deleted seqset.Set
 	Server  string
 	// Sequence is where the checkpoint moves. It goes back if the stream does. It goes forward past lost messages that were not
@@ -50,12 +50,12 @@ const beginRefill = `,
 	older as (delete from {history} h using changed where h.slot = changed.slot)`
 
 // BeginRefill copies the lost messages to outbox_relay_lost and moves the checkpoint's sequence, in one statement. cp is the claimed
-// checkpoint. Older checkpoints go, since the slot wouldn't deliver the refill's messages after them.
+// checkpoint. BeginRefill deletes the older checkpoints: going back to one would skip the refill's messages, which don't come from the slot.
 func (s *Store) BeginRefill(ctx context.Context, cp record.Checkpoint, loss Loss) error {
 	s.isRefilling = true
 	return s.change(ctx, "record lost messages in the", `format = `+s.chooseFormat("2")+`, stream_sequence = @sequence, stream_server = @server,
 			message_id = case when stream_sequence = @sequence and not stream_sequence <@ @missing::text::int8multirange then message_id end`, beginRefill,
-		pgx.NamedArgs{"before": cp.Sequence, "sequence": loss.Sequence, "server": loss.Server, "missing": loss.Missing.String(), "deleted": loss.Deleted.String()})
+		pgx.NamedArgs{"before": cp.Sequence, "sequence": loss.Sequence, "server": loss.Server, "missing": loss.Lost.String(), "deleted": loss.Deleted.String()})
 }
 
 // EndRefill records that outbox_relay_lost has no message left.
@@ -88,12 +88,12 @@ const stepRefill = `,
 	outdated as (delete from {history} where slot = @slot and exists (select from advanced))`
 
 // isRefillStep reports whether the items belong to a refill. Such items are never recorded together with others.
-func isRefillStep(items []tracker.Item) bool { return len(items) > 0 && items[0].Resent != nil }
+func isRefillStep(items []tracker.Item) bool { return len(items) > 0 && items[0].Refill != nil }
 
 func (q *statement) addRefillStep(items []tracker.Item) {
-	first := items[0].Resent.Lost
+	first := items[0].Refill.Lost
 	q.text += q.store.sql(stepRefill)
 	q.args["refill"] = first.Refill
 	q.args["refill_first"] = first.Former.Sequence
-	q.args["refill_last"] = items[len(items)-1].Resent.Lost.Former.Sequence
+	q.args["refill_last"] = items[len(items)-1].Refill.Lost.Former.Sequence
 }

@@ -74,10 +74,10 @@ func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	t.events.SetVersion(index, version)
 }
 
-func (t *Tracker) SetResent(index uint64, resent *tracker.Resent) {
+func (t *Tracker) SetRefill(index uint64, item *tracker.RefillItem) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.events.SetResent(index, resent)
+	t.events.SetRefill(index, item)
 }
 
 func (t *Tracker) SetCreated(index uint64, created time.Time) {

@@ -15,11 +15,11 @@ type Missing struct {
 	// UnrecordedUpTo is the sequence up to which the relay may have sent messages after the checkpoint. It is 0 if it has sent none.
 	UnrecordedUpTo uint64
 
-	// Front, Holes and Removable are documented at streamview.Content.
+	// Front, Holes and Removable are documented at streamview.MissingSequences.
 	Front, Holes, Removable seqset.Set
 	// Process is the id of the process that serves the stream, or empty if the relay can't tell.
 	Process string
-	// MayHaveRestarted is true if the relay has started, reconnected or seen a new leader since the last comparison. It matters only
+	// MayHaveRestarted is true if the relay has started, reconnected or seen a new leader since the last loss check. It matters only
 	// if Process is empty.
 	MayHaveRestarted bool
 }
@@ -35,7 +35,7 @@ type Verdict struct {
 }
 
 // Judge finds the lost messages. A message is lost only if retention can't explain its absence, and the stream's server has restarted
-// since the last comparison.
+// since the last loss check.
 func (m Missing) Judge() Verdict {
 	missing := m.Front.Union(m.Holes)
 	watched := m.Recent.Watched()
@@ -64,7 +64,7 @@ func (m Missing) explainFront() seqset.Set {
 	return m.Front.Intersect(seqset.Between(1, m.Recent.ExpiredUpTo))
 }
 
-// Rewind says how far a stream that has gone back still has the relay's messages. All listed messages after that are lost.
+// Rewind has the sequence to which the checkpoint goes back if the stream has lost its end. The listed messages after it are lost.
 type Rewind struct {
 	Sequence uint64
 	// IsVerified is true if the stream has one of the listed messages at or before Sequence. That proves that it is the same stream.

@@ -21,7 +21,7 @@ func TestJudgeMissing(t *testing.T) {
 			m.Holes = seqset.Between(14, 15)
 			m.Process = "old"
 		}, deleted: seqset.Between(14, 15)},
-		{name: "no earlier comparison", change: func(m *Missing) {
+		{name: "no earlier loss check", change: func(m *Missing) {
 			m.Holes = seqset.Between(14, 15)
 			m.Recent.Server = ""
 		}, deleted: seqset.Between(14, 15)},

@@ -35,19 +35,18 @@ type LostMessage struct {
 	Former Message
 }
 
-// ReplayRun returns the name of the replay that takes the lost message's place. Each place has its own, since a refill can send a row
-// more than once. The name is the same after a crash, so that a late copy is recognized.
-func (m LostMessage) ReplayRun() string {
+// RefillRun returns a run name that is unique to this lost message, since a refill can send one row several times. The name is the
+// same after a crash, so that a late copy is recognized.
+func (m LostMessage) RefillRun() string {
 	return fmt.Sprintf("refill-%d-%d", m.Refill, m.Former.Sequence)
 }
 
-// ResendRun returns the run with which the lost event itself is sent again. A swept row keeps its sweep, whose time tells an inbox
-// that the row has returned to an earlier version.
+// ResendRun returns RefillRun, or the original run if a sweep sent the message. Inboxes read the sweep's time from that run.
 func (m LostMessage) ResendRun() string {
 	if m.Former.IsSwept() {
 		return m.Former.Run
 	}
-	return m.ReplayRun()
+	return m.RefillRun()
 }
 
 // Recent sums up the list of recent messages, and the checkpoint, as of one moment.
@@ -55,7 +54,7 @@ type Recent struct {
 	// Sequence is the checkpoint's sequence.
 	Sequence uint64
 	// Server is the id of the NATS process that had the messages when they were last compared with the stream. It is UnknownServer
-	// if the relay couldn't tell, and empty before the first comparison.
+	// if the relay couldn't tell, and empty before the first loss check.
 	Server string
 	// Listed has all sequences that the list covers. Deleted and Lost are those among them that were found missing.
 	Listed, Deleted, Lost seqset.Set
@@ -68,5 +67,5 @@ type Recent struct {
 // UnknownServer stands for a server that the relay isn't directly connected to, or for a cluster.
 const UnknownServer = "unknown"
 
-// Watched returns the listed sequences whose messages were in the stream at the last comparison, or were stored since.
+// Watched returns the listed sequences whose messages were in the stream at the last loss check, or were stored since.
 func (r Recent) Watched() seqset.Set { return r.Listed.Minus(r.Deleted).Minus(r.Lost) }

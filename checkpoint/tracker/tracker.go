@@ -31,8 +31,8 @@ type Rejected struct {
 	Reason string
 }
 
-// Resent describes an item of a refill. Its outcome is written to no row.
-type Resent struct {
+// RefillItem describes a lost message that is sent again or given up. Recording it changes no row of the outbox.
+type RefillItem struct {
 	Lost record.LostMessage
 	// As is the message that takes the lost one's place, without its sequence.
 	As record.Message
@@ -47,7 +47,7 @@ type Item struct {
 	Emitted  bool               // the event has no row
 	Sequence uint64             // where the stream has it, if it is stored
 	Rejected *Rejected          // set if it is parked
-	Resent   *Resent            // set if it is part of a refill
+	Refill   *RefillItem        // set if it is part of a refill
 	Version  rowversion.Version // the outcome is for a row with this version
 	Created  time.Time          // its row's created_at, if that tells its partition; otherwise zero
 
@@ -108,10 +108,10 @@ func (t *Tracker) SetVersion(index uint64, version rowversion.Version) {
 	}
 }
 
-// SetResent says that the event is part of a refill. It must come before the event's outcome.
-func (t *Tracker) SetResent(index uint64, resent *Resent) {
+// SetRefill says that the event is part of a refill. It must come before the event's outcome.
+func (t *Tracker) SetRefill(index uint64, item *RefillItem) {
 	if index >= t.head && index < t.tail {
-		t.at(index).Resent = resent
+		t.at(index).Refill = item
 	}
 }
 
@@ -173,12 +173,12 @@ func (t *Tracker) Pass(sequence uint64) (ready bool) {
 
 // Batch is a run of events, from the first one on, that may be recorded together.
 type Batch struct {
-	Items    []Item         // in commit order; empty if there is only an LSN to confirm
-	Position event.Position // of the last item
-	After    uint64         // the checkpoint's sequence before the batch
-	Sequence uint64         // the stream's sequence at exactly Position
-	Last     []byte         // id of the event at Sequence; empty: somebody else's message is there; nil: Sequence is the same as before
-	Safe     pglogrepl.LSN  // confirmable once the batch is recorded
+	Items            []Item         // in commit order; empty if there is only an LSN to confirm
+	Position         event.Position // of the last item
+	PreviousSequence uint64         // the checkpoint's sequence before the batch
+	Sequence         uint64         // the stream's sequence at exactly Position
+	Last             []byte         // id of the event at Sequence; empty: somebody else's message is there; nil: Sequence is the same as before
+	Safe             pglogrepl.LSN  // confirmable once the batch is recorded
 }
 
 // Batch returns the longest run that can be recorded: all of its events have an outcome, and visible is
@@ -186,7 +186,7 @@ type Batch struct {
 // allow a stop before (see Stored). The items are valid until Recorded is called with the batch.
 func (t *Tracker) Batch(limit int, visible func(xid uint32) bool) Batch {
 	n := t.prefix(limit, visible)
-	b := Batch{Items: make([]Item, 0, n), After: t.sequence, Sequence: t.sequence, Safe: t.safe}
+	b := Batch{Items: make([]Item, 0, n), PreviousSequence: t.sequence, Sequence: t.sequence, Safe: t.safe}
 	if t.passed > t.sequence {
 		b.Sequence, b.Last = t.passed, []byte{}
 	}
@@ -234,7 +234,7 @@ func (t *Tracker) Recorded(b Batch) (ready bool) {
 		it := t.at(t.head)
 		t.safe = max(t.safe, it.safe)
 		it.Rejected = nil
-		it.Resent = nil
+		it.Refill = nil
 		t.head++
 	}
 	t.sequence = max(t.sequence, b.Sequence)

@@ -88,7 +88,7 @@ type environment struct {
 	Backfill              text `split_words:"true" default:"true" desc:"publish rows that were pending before the slot was created"`
 	MaxInflight           text `split_words:"true" default:"8192" desc:"maximum number of unacknowledged messages, 1 to 65536"`
 	MaxInflightBytes      text `split_words:"true" default:"64MiB" desc:"maximum size of all unacknowledged messages, at least 1MiB"`
-	ConfirmDelay          text `split_words:"true" default:"0" desc:"how long to wait after recording events before confirming their LSN to the slot; longer than the sync_interval of NATS, it protects events without a row against a power cut"`
+	ConfirmDelay          text `split_words:"true" default:"0" desc:"how long to wait after recording events before confirming their LSN to the slot; set it above the NATS servers' sync_interval to protect events that have no row against a power cut"`
 	HTTPAddr              text `group:"HTTP, log and stopping" split_words:"true" default:"127.0.0.1:8080" empty:"off" desc:"address of the status page, metrics and health checks; empty: off"`
 	HTTPToken             text `split_words:"true" desc:"token required for changes on the status page; unset: read-only"`
 	HTTPTokenFile         text `split_words:"true" desc:"file that contains the token, read again at each use"`

@@ -10,6 +10,6 @@ create table {schema}.outbox_relay_lost
 );
 
 comment on table {schema}.outbox_relay_lost is
-    'Messages that the stream has lost, and that the relay has not sent again yet. The columns are those of outbox_relay_recent.';
+    'Messages that the stream has lost, and that the relay has not sent again yet. One row per message, with its values from the arrays of outbox_relay_recent.';
 comment on column {schema}.outbox_relay_lost.refill is
     'the epoch in which the relay found the loss. A later loss is sent first, since its messages came before those that still wait';

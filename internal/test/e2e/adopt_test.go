@@ -406,6 +406,7 @@ func TestRestoredStream(t *testing.T) {
 
 	lost := append(ids[20:], b.pastRun(5)...)
 	restore() // without what came after the backup
+	b.forgetRecent()
 	r = b.start()
 	requireEnd(t, r, 1, "the stream was deleted and recreated")
 	b.followAdopt(r.Logs())

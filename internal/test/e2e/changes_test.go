@@ -256,6 +256,7 @@ func (w *way) open(lives time.Duration) {
 	for name, value := range map[string]string{"NATS_URL": "nats://" + w.link.Addr(), "NATS_CREDS": w.creds, "NATS_USER": "", "NATS_PASSWORD": "", "MAX_INFLIGHT": fmt.Sprint(changed)} {
 		w.env["OUTBOX_"+name] = value
 	}
+	w.env["OUTBOX_STREAM_REPLICAS"] = "1" // The changes add replicas, and move the only one.
 }
 
 // flood inserts n events, one in 500 of them large.

@@ -62,6 +62,7 @@ func TestDiskIsFullAtTheFirstMessage(t *testing.T) {
 	disk.Fill()
 	lost := b.insert(1)
 	testenv.Eventually(t, "a message that the server could not write to count", func() bool { return b.last() == 1 })
+	b.awaitNoticedRemoval(1) // After an earlier restart, a refill would send it.
 	disk.Free()
 	b.nats.Restart()
 	next := b.insert(1)

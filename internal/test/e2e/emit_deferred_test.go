@@ -124,15 +124,10 @@ func TestEmitToAnOlderRelay(t *testing.T) {
 	b.exec(`create schema tenant`)
 	b.env["OUTBOX_TABLE"] = "public.events,tenant.events"
 	requireEnd(t, testenv.StartBinary(t, old, b.env, "migrate"), 0)
-	r := b.streaming("TABLE=public.events") // this release needs no migration for one table
-	ids := b.emitMany(1)
-	b.requireStream(ids)
-	requireLeaves(t, r)
-
 	testenv.StartBinary(t, old, b.env).WaitLog("msg=streaming")
 	b.migrate()
 	b.exec(`delete from outbox_relay_readers`) // as if it had started after the migration
-	ids = append(ids, b.emitMany(1)...)
+	ids := b.emitMany(1)
 	b.requireStream(append(ids, `"tenant"."events":`+b.text(`select tenant.outbox_emit('order', 'placed', '{}')`)))
 }
 

@@ -117,7 +117,7 @@ func (b *bundle) requireRecorded(ids []string) {
 	})
 }
 
-// Without, the range is named, and nothing is guessed.
+// If neither the slot nor the list of recent messages covers the loss, the range is named, and nothing is guessed.
 func TestBrokerForgetsForGood(t *testing.T) {
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
@@ -126,6 +126,7 @@ func TestBrokerForgetsForGood(t *testing.T) {
 	f.requireRecorded(ids)
 	f.save()
 	f.requireRecorded(f.insert(30))
+	f.forgetRecent()
 	f.cutPower()
 	f.insert(1) // what makes a relay that runs look
 	requireEnd(t, r, 1, "the broker forgot messages 21 to 50", "adopt --stream-lost", "OUTBOX_CONFIRM_DELAY")

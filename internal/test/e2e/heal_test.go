@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -136,7 +137,7 @@ func TestBatchOfAnEarlierLife(t *testing.T) {
 }
 
 // What was published from the table comes out of no slot again, so the relay does
-// not go back over it when the broker forgets: it stops.
+// not go back over it when the broker forgets. It sends those rows in a refill.
 func TestBrokerForgetsARetry(t *testing.T) {
 	t.Parallel()
 	f := &forgetful{bundle: setup(t)}
@@ -144,15 +145,16 @@ func TestBrokerForgetsARetry(t *testing.T) {
 	r := f.streaming(noWindow, "CONFIRM_DELAY=1h")
 	ids := f.insert(20)
 	failed := f.reject(5)
-	f.requireRecorded(append(ids, f.insert(1)...))
+	ids = append(ids, f.insert(1)...)
+	f.requireRecorded(ids)
 	f.save()
 	f.requireStatus("failed", failed)
 	f.fix()
 	f.exec(`select outbox_retry_all()`)
 	f.requireStatus("published", failed)
 	f.cutPower()
-	f.insert(1)
-	requireEnd(t, r, 1, "the broker forgot messages 22 to 26", "outbox-relay verify --repair")
+	f.requireEvents(slices.Concat(ids, failed, f.insert(1)))
+	r.WaitLog(refillEnds)
 }
 
 // A slot that is ahead of the checkpoint can't tell which events the messages were

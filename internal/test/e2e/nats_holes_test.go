@@ -89,7 +89,7 @@ func TestLostEndIsReportedAfterAReconnect(t *testing.T) {
 	t.Parallel()
 	b := setupFresh(t)
 	b.streaming(noWindow)
-	b.loseEnd(func() []string { return b.insert(3) }, func() {})
+	b.loseEnd(func() []string { return b.insert(3) }, b.forgetRecent)
 	b.requireRecorded(b.insert(1))
 	b.requireProblem("stream_gap", lostFourToSix, "on purpose", "verify --repair")
 	b.requireCount(7, 4)
@@ -131,7 +131,10 @@ func TestLostEndIsReportedAtAStart(t *testing.T) {
 			c.stream.Subjects = []string{"events.*.*"}
 			b.declareStream(c.stream)
 			r := b.streaming()
-			b.loseEnd(func() []string { return b.insert(3) }, func() { c.beforeCut(b, r) })
+			b.loseEnd(func() []string { return b.insert(3) }, func() {
+				c.beforeCut(b, r)
+				b.forgetRecent()
+			})
 			r = b.streaming()
 			r.WaitLog("lacks messages that it had stored")
 			stop(b, r)
@@ -152,7 +155,7 @@ func TestLostEndOfLargeEventsInSeveralTables(t *testing.T) {
 	t.Parallel()
 	b := setupTenants(t, 1)
 	b.streaming()
-	b.loseEnd(func() []string { return append(b.insert(1), b.insertRow(`null`, `to_jsonb(repeat('x', 900000))`)) }, func() {})
+	b.loseEnd(func() []string { return append(b.insert(1), b.insertRow(`null`, `to_jsonb(repeat('x', 900000))`)) }, b.forgetRecent)
 	b.publish(1)
 	b.requireProblem("stream_gap", lostFourToSix)
 	b.runToEnd(0, "verify", "--repair", "--yes")
@@ -195,15 +198,18 @@ func TestLostEndIsRefilledByOthers(t *testing.T) {
 	f := &forgetful{bundle: setupFresh(t)}
 	proxy := testenv.NewProxy(t, strings.TrimPrefix(f.nats.URL(), "nats://"))
 	r := f.streaming("NATS_URL=nats://" + proxy.Addr())
-	f.requireRecorded(f.insert(2))
+	kept := f.insert(2)
+	f.requireRecorded(kept)
 	f.save()
-	f.requireRecorded(f.insert(1))
+	lost := f.insert(1)
+	f.requireRecorded(lost)
 	proxy.Refuse(true)
 	f.cutPower()
 	testenv.Eventually(t, "the test's connection", func() bool { return f.nc.Flush() == nil })
 	f.publish(nil)
 	proxy.Refuse(false)
-	requireEnd(t, r, 1, "the broker forgot messages that it had acknowledged, and stored others since")
+	r.WaitLog(refillEnds)
+	f.requireEvents(slices.Concat(kept, []string{""}, lost))
 }
 
 // The relay has the shipped permissions.
@@ -247,6 +253,7 @@ func TestRemovedMessagesAreNoHole(t *testing.T) {
 				b.requireRecorded([]string{b.insertRow("'{"+c.headers+"}'", `'{}'`)})
 				if c.remove != nil {
 					c.remove(b, last)
+					b.awaitNoticedRemoval(last)
 				}
 				testenv.Eventually(t, fmt.Sprint("the removal of message ", last), func() bool {
 					_, err := b.stream().GetMsg(t.Context(), last)

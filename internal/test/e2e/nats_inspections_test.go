@@ -196,6 +196,7 @@ func TestHoleIsFoundAndRecordedBesidePublishing(t *testing.T) {
 	r.WaitLog("message 3, which is now lost")
 
 	b.must(b.stream().DeleteMsg(t.Context(), 4))
+	b.forgetRecent()
 	release := b.holdRecording()
 	b.nats.Restart()
 	b.insert(1)

@@ -15,7 +15,7 @@ import (
 
 const (
 	refillBegins = "the broker forgot messages that it had acknowledged"
-	refillEnds   = "sent the lost events again"
+	refillEnds   = "finished sending lost events again"
 )
 
 // requireEvents waits until the relay is idle, and requires the stream's messages to be these events. A refill's suffix doesn't count.
@@ -54,6 +54,12 @@ func (b *bundle) recordEvents(commit func() []string) []string {
 
 // forgetRecent empties the list of recent messages, as the relay does after 10 minutes.
 func (b *bundle) forgetRecent() { b.exec(`delete from outbox_relay_recent`) }
+
+// awaitNoticedRemoval waits until the relay knows that a message was removed on purpose.
+func (b *bundle) awaitNoticedRemoval(sequence uint64) {
+	b.Helper()
+	guest{bundle: b}.awaitRows(1, fmt.Sprintf("outbox_relay_recent where deleted @> %d::bigint", sequence))
+}
 
 // refillSetups return an outbox, and a function that commits some events and returns their message ids.
 var refillSetups = map[string]func(t *testing.T) (*bundle, func() []string){
@@ -281,7 +287,7 @@ func TestRemovedMessagesAreNotRefilled(t *testing.T) {
 			b.requireRecorded(b.insert(3))
 			b.must(remove(b))
 			left := b.stream().CachedInfo().State.Msgs
-			guest{bundle: b}.awaitRows(1, "outbox_relay_checkpoints where exists (select from outbox_relay_recent where deleted @> 2::bigint)")
+			b.awaitNoticedRemoval(2)
 			b.nats.Restart()
 			b.requireRecorded(b.insert(1))
 			b.requireCount(4, left+1)

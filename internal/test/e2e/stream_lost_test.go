@@ -79,6 +79,7 @@ func TestRestoredStreamContinues(t *testing.T) {
 	lost := b.insert(2)
 	b.requireStatus("published", lost)
 	requireLeaves(t, r)
+	b.forgetRecent()
 	config := b.stream().CachedInfo().Config
 	b.must(b.js.DeleteStream(t.Context(), "EVENTS"))
 	b.makeStream(config)

@@ -43,8 +43,8 @@ func (b *bundle) requireSecure(address string) {
 	r := b.streaming(address)
 	b.requireStatus("published", b.insert(3))
 	if n := b.count(`select count(*) from pg_stat_ssl join pg_stat_activity using (pid)
-		where ssl and usename = 'relay' and application_name like 'outbox-relay%'`); n != 2 {
-		b.Fatalf("%d connections by TLS, want both", n)
+		where ssl and usename = 'relay' and application_name like 'outbox-relay%'`); n != 3 {
+		b.Fatalf("%d connections by TLS, want all three", n)
 	}
 	requireLeaves(b, r)
 }

@@ -97,7 +97,8 @@ func judgeDurability(ctx context.Context, f *facts.Set, stream sink.Description)
 	}
 	server, err := f.NATS(ctx)
 	if server.Cluster == "" && isCoveredByRefill(f.Settings, stream.Config) {
-		return pass("1 replica; if a power cut loses messages, the relay sends them again from their rows. Events of outbox_emit have none"), err
+		return pass("1 replica; if a power cut loses messages, the relay sends them again from their rows. " +
+			"It can't do that for events of outbox_emit, which have no row"), err
 	}
 	risk := &fault.Error{What: "1 replica: a power cut at the NATS server can lose messages that it has acknowledged but not synced; " + unseen,
 		Remedy: "set sync_interval: always on the server, or make OUTBOX_CONFIRM_DELAY longer than sync_interval, or use more replicas"}

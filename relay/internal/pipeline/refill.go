@@ -55,7 +55,7 @@ func (r *refill) run() error {
 	if err := r.list.EndRefill(p.ctx); err != nil {
 		return err
 	}
-	p.report.Log.Info("sent the lost events again", "events", r.resent, "given_up", r.givenUp)
+	p.report.Log.Info("finished sending lost events again", "resent", r.resent, "given_up", r.givenUp)
 	return nil
 }
 
@@ -125,7 +125,7 @@ func nameEvent(m record.Message) string {
 	return m.ID
 }
 
-// maxGivenUpNotes is more than the record has examples, so that it shows that there were more. The log names all.
+// An incident keeps 10 examples, and an eleventh note makes it show that there are more. The log names all.
 const maxGivenUpNotes = 11
 
 // giveUp reports a lost event that can't be sent, and fills its sequence if the stream has gone back.
@@ -143,10 +143,10 @@ func (r *refill) giveUp(lost record.LostMessage) error {
 			return err
 		}
 		if r.neighbour != nil {
-			return r.send(lost, r.neighbour, lost.ReplayRun())
+			return r.send(lost, r.neighbour, lost.RefillRun())
 		}
 	}
-	index, err := r.track(lost, record.Message{ID: lost.Former.ID, Run: lost.ReplayRun()})
+	index, err := r.track(lost, record.Message{ID: lost.Former.ID, Run: lost.RefillRun()})
 	if err != nil {
 		return err
 	}
@@ -155,7 +155,7 @@ func (r *refill) giveUp(lost record.LostMessage) error {
 
 func (r *refill) logGivenUp() {
 	for ids := range slices.Chunk(r.unlogged, 100) {
-		r.publisher.report.Log.Warn("lost events can't be sent again: their rows are deleted, changed or unreadable", "ids", ids,
+		r.publisher.report.Log.Warn("lost events can't be sent again: their rows are missing, changed or unreadable", "ids", ids,
 			"remedy", "see `outbox-relay status`")
 	}
 	r.unlogged = nil
@@ -188,7 +188,7 @@ func (r *refill) track(lost record.LostMessage, as record.Message) (index uint64
 	p := r.publisher
 	index, err = p.tracker.Add(p.ctx, p.position, 0, []byte(event.MessageID(as.ID, as.Run)))
 	if err == nil {
-		p.tracker.SetResent(index, &tracker.Resent{Lost: lost, As: as})
+		p.tracker.SetRefill(index, &tracker.RefillItem{Lost: lost, As: as})
 	}
 	return index, err
 }

@@ -105,7 +105,7 @@ func (g *CommitGate) repeatUntil(ctx context.Context, isDone func() bool, query 
 		return query(ctx, conn)
 	}
 	for attempt, pause := 0, firstSnapshotPause; !isDone(); attempt++ {
-		// A first query that gets no answer is a stall, and no wait for a commit.
+		// Report a wait for a commit only from the second attempt. If the first query hangs, Postgres is stalled.
 		if attempt == 1 {
 			defer g.recorder.shared.beginCommitWait()()
 		}

@@ -40,7 +40,7 @@ func (c *pipelineConn) use(ctx context.Context, use func(*pgx.Conn) error) error
 
 func (c *pipelineConn) connect(ctx context.Context) (err error) {
 	settings := outbox.LookupSettings()
-	// Publishing waits for the commits on this connection, so only those of the gate wait for a standby.
+	// Commits here delay publishing, so they don't wait for standbys. commitOnStandbys overrides this for its own commit.
 	settings["synchronous_commit"] = "local"
 	// Force generic plans, since planning costs more than reading one row. Tables that are partitioned by time are an
 	// exception: they need custom plans for partition pruning.

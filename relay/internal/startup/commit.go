@@ -50,7 +50,7 @@ func commit(ctx context.Context, e *endpoints.Conns, p preparation, a acquisitio
 		Resending:           m.resending,
 		MayReuseSequences:   mayReuseSequences(e, a, m),
 		Facts:               m.facts,
-		Content:             a.loss.content,
+		FirstReading:        a.loss.reading,
 		Replacements:        m.replacements,
 		OnlyRecords:         !a.loss.isEmpty(),
 		InspectionTime:      p.inspections.spent,

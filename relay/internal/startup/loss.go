@@ -24,8 +24,8 @@ import (
 
 // loss is the result of findLoss.
 type loss struct {
-	// content is the reading of the stream, or the zero value if NATS hasn't answered in time.
-	content sink.Content
+	// reading is the zero value if NATS hasn't answered in time.
+	reading sink.MissingSequences
 	verdict recovery.Verdict
 }
 
@@ -53,59 +53,59 @@ func findLoss(ctx context.Context, e *endpoints.Conns, past *Past, plan recovery
 	var l loss
 	if plan.Rewind != nil || past.HasSeenLoss {
 		past.HasSeenLoss = false
-		l.content, err = readContent(ctx, e, recent, cp)
+		l.reading, err = readMissing(ctx, e, recent, cp)
 	} else {
-		// The session's own comparison follows, so a reading that fails here is no error.
+		// The session's own loss check follows, so a reading that fails here is no error.
 		_ = timer.limit(ctx, e, func(ctx context.Context) (err error) {
-			l.content, err = readContent(ctx, e, recent, cp)
+			l.reading, err = readMissing(ctx, e, recent, cp)
 			return err
 		})
 	}
-	if err != nil || l.content.Route == "" {
+	if err != nil || l.reading.IsZero() {
 		return loss{}, err
 	}
-	l.verdict = judgeMissing(recent, l.content, plan, cp)
+	l.verdict = judgeMissing(recent, l.reading, plan, cp)
 	if plan.Rewind == nil && l.isEmpty() {
-		return l, e.DB.Store.RecordComparison(ctx, recent, checkpoint.Comparison{Server: l.verdict.Server, Deleted: l.verdict.Deleted})
+		return l, e.DB.Store.RecordLossCheck(ctx, recent, checkpoint.LossCheck{Server: l.verdict.Server, Deleted: l.verdict.Deleted})
 	}
-	if err := awaitCopiesBeforeRefill(ctx, e, recent, l.content, cp); err != nil || plan.Rewind == nil {
+	if err := awaitCopiesBeforeRefill(ctx, e, recent, l.reading, cp); err != nil || plan.Rewind == nil {
 		return l, err
 	}
 	return l, beginRefill(ctx, e, cp, l.verdict, plan.Rewind.Sequence)
 }
 
-// readContent reads which messages the stream lacks. A server may notice a damaged file only when somebody reads from it, so the
+// readMissing reads which messages the stream lacks. A server may notice a damaged file only when somebody reads from it, so the
 // checkpoint's message is also read after a restart.
-func readContent(ctx context.Context, e *endpoints.Conns, recent record.Recent, cp record.Checkpoint) (sink.Content, error) {
-	content, err := e.Client.ReadContent(ctx, sink.Content{})
-	stream := &content.Stream
+func readMissing(ctx context.Context, e *endpoints.Conns, recent record.Recent, cp record.Checkpoint) (sink.MissingSequences, error) {
+	reading, err := e.Client.ReadMissing(ctx, sink.MissingSequences{})
+	stream := &reading.Stream
 	seemsPresent := cp.Sequence <= stream.Info.State.LastSeq && !stream.Front.Union(stream.Holes).Union(stream.Removable).Has(cp.Sequence)
-	if err != nil || !seemsPresent || content.Process == recent.Server || !recent.Watched().Has(cp.Sequence) {
-		return content, err
+	if err != nil || !seemsPresent || reading.Process == recent.Server || !recent.Watched().Has(cp.Sequence) {
+		return reading, err
 	}
 	hole, err := e.Client.View().FindMissingRun(ctx, cp.Sequence)
 	if err != nil {
-		return sink.Content{}, err
+		return sink.MissingSequences{}, err
 	}
 	stream.Holes = stream.Holes.Union(hole)
-	return content, nil
+	return reading, nil
 }
 
 // judgeMissing judges the messages after the checkpoint, too, if they can all be the last session's. Otherwise matching decides about them.
-func judgeMissing(recent record.Recent, content sink.Content, plan recovery.Plan, cp record.Checkpoint) recovery.Verdict {
-	missing := audit.DescribeMissing(recent, content)
+func judgeMissing(recent record.Recent, reading sink.MissingSequences, plan recovery.Plan, cp record.Checkpoint) recovery.Verdict {
+	missing := audit.DescribeMissing(recent, reading)
 	missing.MayHaveRestarted = true
-	if last := content.Stream.Info.State.LastSeq; last <= cp.Sequence+uint64(cp.Bound) && plan.Left == 0 {
+	if last := reading.Stream.Info.State.LastSeq; last <= cp.Sequence+uint64(cp.Bound) && plan.Left == 0 {
 		missing.UnrecordedUpTo = last
 	}
 	return missing.Judge()
 }
 
-// awaitCopiesBeforeRefill returns nil if no message of an earlier session can arrive any more. It would take a sequence of the refill,
-// and its event would be sent twice. Otherwise it waits, and returns errclass.ErrRefillDue: the stream must be read again.
-func awaitCopiesBeforeRefill(ctx context.Context, e *endpoints.Conns, recent record.Recent, content sink.Content, cp record.Checkpoint) error {
+// awaitCopiesBeforeRefill waits while a late copy from an earlier session can still arrive. Such a copy would take one of the refill's
+// sequences, and its event would be stored twice. After a wait, the error is errclass.ErrRefillDue: the stream must be read again.
+func awaitCopiesBeforeRefill(ctx context.Context, e *endpoints.Conns, recent record.Recent, reading sink.MissingSequences, cp record.Checkpoint) error {
 	// The earlier connections have ended with the server's process.
-	if content.Process != "" && content.Process != recent.Server {
+	if reading.Process != "" && reading.Process != recent.Server {
 		e.Client.AllLanded()
 	}
 	left := time.Until(e.Client.Landing())
@@ -118,7 +118,7 @@ func awaitCopiesBeforeRefill(ctx context.Context, e *endpoints.Conns, recent rec
 // beginRefill records the lost messages, moves the checkpoint to a sequence, and returns errclass.ErrRefillDue.
 func beginRefill(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, verdict recovery.Verdict, sequence uint64) error {
 	store := e.DB.Store
-	err := store.BeginRefill(ctx, cp, checkpoint.Loss{Missing: verdict.Lost, Deleted: verdict.Deleted, Server: verdict.Server, Sequence: sequence})
+	err := store.BeginRefill(ctx, cp, checkpoint.Loss{Lost: verdict.Lost, Deleted: verdict.Deleted, Server: verdict.Server, Sequence: sequence})
 	if err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp 
 	if err != nil || lost.IsEmpty() || !lost.Minus(recent.Listed).IsEmpty() {
 		return nil, err
 	}
-	// Without a survivor, nothing shows that the replaced messages begin within the list.
+	// Other messages have taken every listed sequence that was checked, so the loss may begin before the list does.
 	if !rewind.IsVerified && rewind.Sequence < min(stream.Last, cp.Sequence) && rewind.Sequence > 0 && !recent.Listed.Has(rewind.Sequence) {
 		return nil, nil
 	}

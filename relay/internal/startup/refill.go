@@ -46,11 +46,11 @@ func (r openRefill) listReplacements(tail []window.Message) []record.Message {
 	replacements := make([]record.Message, len(r.next))
 	for i, lost := range r.next {
 		m := lost.Former
-		switch id, isInStream := rowsByRun[lost.ReplayRun()]; {
+		switch id, isInStream := rowsByRun[lost.RefillRun()]; {
 		case isInStream && id != m.ID:
-			m = record.Message{ID: id, Run: lost.ReplayRun()}
+			m = record.Message{ID: id, Run: lost.RefillRun()}
 		case isInStream:
-			m.Run = lost.ReplayRun()
+			m.Run = lost.RefillRun()
 		default:
 			m.Run = lost.ResendRun()
 		}

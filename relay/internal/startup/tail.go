@@ -59,7 +59,7 @@ func (r rowRecorder) recordPart(ctx context.Context, cp *record.Checkpoint, tail
 	if part.doubtful != 0 {
 		return nil, ambiguousTail(e, *cp, part.doubtful)
 	}
-	advance := checkpoint.Advance{Position: cp.Position, After: cp.Sequence, Sequence: end, MessageID: &part.lastID, Confirm: cp.Confirmed}
+	advance := checkpoint.Advance{Position: cp.Position, PreviousSequence: cp.Sequence, Sequence: end, MessageID: &part.lastID, Confirm: cp.Confirmed}
 	without, items, err := r.findStoredRows(ctx, part.candidates)
 	if err != nil {
 		return nil, err

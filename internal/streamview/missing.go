@@ -9,8 +9,8 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// Content says which messages a stream lacks, and which of them its settings may have removed.
-type Content struct {
+// MissingSequences says which messages a stream lacks, and which of them its settings may have removed.
+type MissingSequences struct {
 	Info jetstream.StreamInfo
 	// Front has the sequences before the first message. A purge, a limit and the loss of all messages look alike there.
 	Front seqset.Set
@@ -25,11 +25,11 @@ func RemovesOldestOnly(c jetstream.StreamConfig) bool {
 	return c.Retention == jetstream.LimitsPolicy && !c.AllowMsgTTL && !ReplacesMessages(c)
 }
 
-// ReadContent asks the leader for the stream's state. It asks for the holes only if their number differs from that of the known ones,
+// ReadMissing asks the leader for the stream's state. It asks for the holes only if their number differs from that of the known ones,
 // which may be empty. If they can't be listed, it finds only the one at the stream's end.
-func (s *Stream) ReadContent(ctx context.Context, knownHoles seqset.Set) (Content, error) {
+func (s *Stream) ReadMissing(ctx context.Context, knownHoles seqset.Set) (MissingSequences, error) {
 	info, err := s.Info(ctx)
-	c := describeContent(info)
+	c := describeMissing(info)
 	count := countHoles(info)
 	if err != nil || count == 0 {
 		return c, err
@@ -42,7 +42,7 @@ func (s *Stream) ReadContent(ctx context.Context, knownHoles seqset.Set) (Conten
 		if err := s.call(ctx, "STREAM.INFO."+s.Name, `{"deleted_details":true}`, &info); err != nil {
 			return c, fault.Wrap(err, "list the deleted messages of stream %s", s.Name)
 		}
-		c = describeContent(info)
+		c = describeMissing(info)
 	}
 	if c.Holes.Count() >= countHoles(info) {
 		return c, nil
@@ -67,10 +67,10 @@ func (s *Stream) FindMissingRun(ctx context.Context, last uint64) (seqset.Set, e
 	return seqset.Between(first, last), nil
 }
 
-func describeContent(info jetstream.StreamInfo) Content {
+func describeMissing(info jetstream.StreamInfo) MissingSequences {
 	config := info.Config
 	state := info.State
-	c := Content{Info: info, Front: seqset.Between(1, state.LastSeq), Holes: seqset.Of(state.Deleted...)}
+	c := MissingSequences{Info: info, Front: seqset.Between(1, state.LastSeq), Holes: seqset.Of(state.Deleted...)}
 	c.Info.State.Deleted = nil
 	if state.Msgs > 0 {
 		c.Front = seqset.Between(1, state.FirstSeq-1)
