@@ -639,7 +639,7 @@ var liveCases = []boardCase{
 	{name: "lost end", only: comparesStream, kinds: kinds{problem.StreamGap}, says: "4 to 6, which are now lost or deleted", cause: func(t stage) scene {
 		b := setupServed(t.T)
 		r := b.streaming()
-		b.loseEnd(func() []string { return b.insert(3) }, func() {})
+		b.loseEnd(func() []string { return b.insert(3) }, b.forgetRecent)
 		return scene{b, r, func(string) { b.runToEnd(0, "verify", "--repair", "--yes") }}
 	}},
 	{kinds: kinds{problem.ConsumerAhead}, says: "billing of stream EVENTS skips messages 6 to 10.*from sequence 6", cause: func(t stage) scene {
