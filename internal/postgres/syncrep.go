@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -12,7 +13,7 @@ import (
 	"outbox-relay/internal/fault"
 )
 
-// This file says whether synchronous_standby_names matches the relay's replication connection.
+// This file says whether synchronous_standby_names matches the relay's replication connection, and whether its commits wait for standbys.
 
 // WalsenderName is the application_name of the relay's replication connections.
 const WalsenderName = "outbox-relay"
@@ -56,6 +57,14 @@ func (n StandbyNames) IsHarmful() bool {
 func (n StandbyNames) Fault() *fault.Error {
 	return &fault.Error{What: fmt.Sprintf("synchronous_standby_names is '%s', which matches the relay: it is no standby, and commits wait for a real one", n),
 		Remedy: StandbyNamesRemedy}
+}
+
+// MeasureStandbyWait returns the longest time for which a connection of a relay in this database has been waiting for the
+// synchronous standbys, or 0 if none waits. A role sees only its own connections' waits, unless it has pg_read_all_stats.
+func MeasureStandbyWait(ctx context.Context, conn *pgx.Conn) (time.Duration, error) {
+	waited, err := Value[time.Duration](ctx, conn, `select coalesce(max(pg_catalog.clock_timestamp() - query_start), '0') from pg_catalog.pg_stat_activity
+		where datname = pg_catalog.current_database() and application_name like 'outbox-relay %' and wait_event = 'SyncRep'`)
+	return waited, fault.Wrap(err, "look for commits that wait for a standby")
 }
 
 // IsCancelledStandbyWait recognizes the warning that a commit "might not have been replicated to the standby". Only the routine's

@@ -44,6 +44,7 @@ var consequences = map[*Kind][]*Kind{
 	Halted:                {NoRelay},
 	StreamRefuses:         {Interrupted},
 	RecordingRefused:      {Unrecorded},
+	Invisible:             {SlowRecord, Unrecorded, NotAdvancing},
 	SlowRecord:            {Unrecorded},
 	StartRefused:          {NoRelay},
 	TableFailing:          {EventAwaitsTable},

@@ -8,7 +8,7 @@ import (
 	"outbox-relay/internal/test/testenv/pgserver"
 )
 
-const awaitsStandbys = "events wait until their commits are visible and on the synchronous standbys"
+const startStandby = "start the missing standby"
 
 // setupAbsentStandby returns an idle relay's database, which has published one event. Its synchronous standby has just stopped.
 func setupAbsentStandby(t *testing.T, variables ...string) (*bundle, *pgserver.Cluster) {
@@ -33,9 +33,9 @@ func (b *bundle) requireHeldForStandby(standby *pgserver.Cluster) {
 		if b.last() > 1 {
 			b.Fatal("the stream has an event that the standby lacks")
 		}
-		return strings.Contains(strings.Join(strings.Fields(b.runToEnd(0, "status")), " "), awaitsStandbys)
+		return strings.Contains(strings.Join(strings.Fields(b.runToEnd(0, "status")), " "), startStandby)
 	})
-	b.awaitStatusFromAfar("synchronous standby")
+	b.awaitStatusFromAfar(startStandby)
 	b.requireCount(1, 1)
 	b.must(standby.Restart(b.Context()))
 	testenv.Eventually(b, "the event", func() bool { return b.last() == 2 })
@@ -71,7 +71,7 @@ func TestEventWaitsForTheSynchronousStandby(t *testing.T) {
 		"waiting commit": {commit: func(b *bundle) { b.beginCommit() }},
 		"cancelled wait": {commit: commitAndCancelWaits},
 		"local commit":   {commit: commitLocally(insert)},
-		"emit":           {commit: commitLocally(`select outbox_emit('order', 'created', '{}'::jsonb)`)},
+		"emit":           {commit: commitLocally(`select outbox_emit('order', 'created', '{}')`)},
 		"any":            {variables: "STREAM_MODE=any", commit: commitLocally(insert)},
 		"rows":           {variables: "FOLLOW=rows", commit: commitLocally(insert)},
 		"sweep":          {variables: "FOLLOW=rows", commit: commitLocally(`update events set status = 'pending', payload = '[]'`)},

@@ -30,7 +30,7 @@ func TestOutputInTheManual(t *testing.T) {
 	testenv.CI(t)
 	testenv.OneVersion(t)
 	t.Parallel()
-	cluster := testenv.OwnPostgres(t, map[string]string{"autovacuum": "off", "max_slot_wal_keep_size": "50GB"})
+	cluster := testenv.OwnPostgres(t, map[string]string{"autovacuum": "off"})
 	g := guest{bundle: setupDatabase(t, cluster, testenv.Database(t, cluster), testenv.NATSOptions{})}
 	g.env = map[string]string{"OUTBOX_POSTGRES_URL": g.url, "OUTBOX_NATS_URL": g.nats.URL(), "OUTBOX_HTTP_ADDR": ""}
 	g.exec(`create table outbox (id serial primary key, topic text not null, payload jsonb not null, published boolean not null default false);

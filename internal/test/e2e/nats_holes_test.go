@@ -253,6 +253,8 @@ func TestRemovedMessagesAreNoHole(t *testing.T) {
 				b.requireRecorded([]string{b.insertRow("'{"+c.headers+"}'", `'{}'`)})
 				if c.remove != nil {
 					c.remove(b, last)
+				}
+				if c.remove != nil && c.stream.Retention == jetstream.LimitsPolicy {
 					b.awaitNoticedRemoval(last)
 				}
 				testenv.Eventually(t, fmt.Sprint("the removal of message ", last), func() bool {

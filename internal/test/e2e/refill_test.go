@@ -22,7 +22,9 @@ const (
 func (b *bundle) requireEvents(want []string) {
 	b.Helper()
 	testenv.Eventually(b, fmt.Sprint(len(want), " messages"), func() bool { return len(b.messages()) >= len(want) })
-	b.runToEnd(0, "wait")
+	testenv.Eventually(b, "the checkpoint at the stream's end", func() bool {
+		return b.count(`select count(*) from outbox_relay_checkpoints where stream_sequence = $1 and format = 1`, b.last()) == 1
+	})
 	var got []string
 	for _, m := range b.messages() {
 		id, _, _ := strings.Cut(m.id, ":refill-")
@@ -78,6 +80,7 @@ var refillSetups = map[string]func(t *testing.T) (*bundle, func() []string){
 	"own table": func(t *testing.T) (*bundle, func() []string) {
 		g := setupGuest(t, textbookTable, textbookVariables...)
 		g.migrate()
+		g.exec(`set search_path = public, outbox_relay`)
 		return g.bundle, func() []string {
 			return strings.Fields(g.text(`with added as (insert into box (n) values (1), (2), (3) returning id)
 				select string_agg(id::text, ' ' order by id) from added`))
@@ -263,7 +266,7 @@ func TestRollbackWaitsForTheRefill(t *testing.T) {
 	old := testenv.ReleaseBinary(t, "0f45e2fc")
 	r, ids := f.interruptRefill()
 	r.Kill()
-	requireEnd(t, testenv.StartBinary(t, old, f.asRelay(f.with()), "run"), 1, "format 4")
+	requireEnd(t, testenv.StartBinary(t, old, f.asRelay(f.with()), "run"), 1, "its format is 4")
 
 	r = f.streaming()
 	r.WaitLog(refillEnds)

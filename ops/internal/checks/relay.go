@@ -26,6 +26,7 @@ var relayChecks = []*Check{
 	{Name: "variables", Scope: EachStatus, needs: []string{"postgres.migrations"}, judge: judgeRelayVariables},
 	{Kind: problem.HTTPUnserved, Scope: EachStatus, needs: []string{reportCheck}, judge: withFact(pickReport, judgeAddress)},
 	{Kind: problem.StreamRefuses, Scope: EachStatus, needs: []string{"nats.stream_kind", "nats.stream_subjects"}, unread: streamUnread, judge: judgeRoom},
+	{Name: "standby_wait", Kind: problem.Invisible, Scope: EachStatus, needs: []string{"postgres.connection"}, judge: judgeStandbyWait},
 	{Kind: problem.NotAdvancing, Scope: EachStatus, needs: []string{"rows"}, causes: []string{reportCheck, "stream_refuses", "nats.stream_checkpoint"},
 		judge: judgeStandstill},
 }
