@@ -66,6 +66,14 @@ func (d *drill) killRelayBeforeItsCheckpoint() {
 	d.relay.Kill()
 	d.exec(`select pg_terminate_backend(pid, 5000) from pg_stat_activity where application_name like 'outbox-relay%'`)
 	d.awaitFreeSlot()
+	d.ageMessages()
+}
+
+// ageMessages empties the list of recent messages, as if 10 minutes had passed. Call it while no relay runs.
+func (d *drill) ageMessages() {
+	if d.has("old-messages") && d.holds(`to_regclass('outbox_relay_recent') is not null`) { // DRILLS_RELEASE can lack it
+		d.exec(`delete from outbox_relay_recent`)
+	}
 }
 
 func (d *drill) readLastSequence() uint64 {

@@ -31,11 +31,12 @@ func (t *tally) String() string {
 
 // These are the words of status.
 const (
-	allIsWell    = "Nothing is wrong."
-	undoneReport = "a failover or restore"
-	lossReport   = "the stream has lost messages"
-	missedReport = "the stream can lack rows"
-	emitReport   = "no relay has read the calls of outbox_emit"
+	allIsWell     = "Nothing is wrong."
+	undoneReport  = "a failover or restore"
+	lossReport    = "the stream has lost messages"
+	rowlessReport = "NATS has lost events that the relay can't send again"
+	missedReport  = "the stream can lack rows"
+	emitReport    = "no relay has read the calls of outbox_emit"
 
 	uncheckedEventsReport = "the last published events couldn't be checked"
 	uncheckedRowsReport   = "before the move couldn't be checked"
@@ -78,6 +79,7 @@ func (d *drill) judgeReports(outcomes *tally) {
 	mayHaveMissedRows := d.has("sudden") || d.has("point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "restart-without-slot", "switchover")
 	for report, isFalse := range map[string]bool{
 		lossReport:    !d.hasLostMessages(),
+		rowlessReport: !d.hasLostMessages(),
 		undoneReport:  hasKeptTransactions,
 		missedReport:  !mayHaveMissedRows && !d.hasLostMessages() || d.has("restart", "postgres-intact"),
 		foreignReport: d.hasReported(undoneReport),
@@ -175,7 +177,7 @@ func (d *drill) judgeMissing(e *event) (outcome string, isFine bool) {
 	switch {
 	case !e.isEmitted && (!d.has("delete") || !e.isLostByNATS):
 		return "MISSING, though it has a row", false
-	case e.isLostByNATS && d.hasReported(lossReport), e.isEmitted && d.hasReported(emitReport):
+	case e.isLostByNATS && (d.hasReported(lossReport) || d.hasReported(rowlessReport)), e.isEmitted && d.hasReported(emitReport):
 		return "missing without a row, and reported", true
 	case e.isLostByNATS && d.has("any"):
 		return "missing without a row, and unreported with any: limits.md#nats-loses-acknowledged-messages", true

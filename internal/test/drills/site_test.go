@@ -204,6 +204,7 @@ func (d *drill) stopRelay() {
 		d.relay.Terminate()
 	}
 	d.awaitFreeSlot()
+	d.ageMessages()
 }
 
 func (d *drill) awaitFreeSlot() {
