@@ -124,7 +124,6 @@ func TestDoctorOfStreams(t *testing.T) {
 		{func(c *jetstream.StreamConfig) { c.MaxBytes, c.Discard = 1<<30, jetstream.DiscardNew }, "stream_limits", "warning", "",
 			[]string{"until you make room"}},
 		{func(c *jetstream.StreamConfig) { c.MaxMsgSize = 1000 }, "stream_message_size", "warning", "--max-msg-size=-1", []string{"1000 B, less than the server's 1.0 MiB"}},
-		{func(*jetstream.StreamConfig) {}, "stream_durability", "ok", "", []string{"1 replica", "from their rows"}},
 		{func(c *jetstream.StreamConfig) { c.Retention = jetstream.WorkQueuePolicy }, "stream_durability", "warning", "", []string{"sync_interval", "1 replica"}},
 	} {
 		config := jetstream.StreamConfig{Name: "EVENTS", Subjects: []string{"events.*.*"}, Storage: jetstream.FileStorage}

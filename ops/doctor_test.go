@@ -82,4 +82,5 @@ func TestDoctorFindsNothingWrong(t *testing.T) {
 }
 
 var streamLines = []string{"nats.stream_kind", "nats.stream_subjects", "nats.stream_owner", "nats.stream_republish", "nats.stream_retention", "nats.stream_limits",
-	"nats.stream_message_size", "nats.duplicate_window", "nats.may_publish", "nats.may_read", "nats.stream_checkpoint", "nats.stream_settings"}
+	"nats.stream_message_size", "nats.duplicate_window", "nats.may_publish", "nats.may_read", "nats.stream_checkpoint", "nats.stream_settings",
+	"nats.stream_durability"}

@@ -12,7 +12,7 @@ with advanced as (
 		select slot, commit_lsn, ordinal, @safe::pg_lsn, stream_sequence, message_id from (select * from "public"."outbox_relay_checkpoints" where slot between @slot and @slot order by slot desc limit 1) as former
 		where exists (select from advanced) and (message_id is not null or stream_sequence = 0) and not exists (
 			select from "public"."outbox_relay_history" where slot = @slot and recorded_at > now() - make_interval(secs => @apart::float8))),
-	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced) and confirmed_lsn < @released::pg_lsn),
+	forgotten as (delete from "public"."outbox_relay_history" where slot = @slot and exists (select from advanced) and confirmed_lsn < @slot_confirmed::pg_lsn),
 	sent_lock as (update "public"."events" e set "status" = 'published', "published_at" = now()
 			where (select false) returning e."id"::text as id, e.status = 'published' as done),
 	sent_listed as materialized (select u.* from advanced, unnest(@sent_id::text[]) as u(id)),
