@@ -14,11 +14,11 @@ var factors = [][]string{
 	{"postgres-intact", "point-in-time", "before-failover", "disk-snapshot", "dump-same-cluster", "dump-other-cluster", "pg_upgrade",
 		"restart", "restart-without-slot", "switchover"},
 	{"nats-intact", "nats-empty", "nats-backup", "mirror", "lagging-mirror"},
-	// With recent-messages, the relay still knows the rows of the messages that NATS loses.
-	{"old-messages", "recent-messages"},
 	{"own", "any"},
 	{"inserts", "rows"},
 	{"mark", "keep", "delete"},
+	// With recent-messages, the relay still knows the rows of the messages that NATS loses.
+	{"old-messages", "recent-messages"},
 	{"backfill", "no-backfill"},
 	{"limits", "work-queue"},
 	{"one-table", "several-tables", "unreadable-table"},
