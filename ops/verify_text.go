@@ -66,6 +66,7 @@ func (r *verifyReport) printAdvice(b *strings.Builder) {
 	case r.Missing.Count > r.Gone:
 		hang(b, "", "", fmt.Sprintf("Rows that seem missing: %s. Messages that are gone: %s. Somebody else may have marked these rows, so --repair alone sends nothing.",
 			figure.Grouped(r.Missing.Count), figure.Grouped(r.Gone)))
+		hang(b, "", "", "If NATS has crashed since the relay last ran, first start the relay: it sends recent lost events again.")
 		if unjudged == 0 {
 			hang(b, "", "", "If consumers lack them, run `outbox-relay verify --repair --all` as the table's owner, or give a range with --from.")
 		} else {

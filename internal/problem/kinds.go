@@ -89,7 +89,7 @@ var (
 		Remedy:  "fix the cause, and start the relay"})
 	StreamMismatch = declare(Kind{Name: "stream_mismatch", Effect: BlocksAll, Check: "stream_checkpoint",
 		Message: "the stream doesn't have what the checkpoint says",
-		Remedy:  "check OUTBOX_NATS_URL; then see the relay's log: the relay sends lost events again if it can, or says what is missing"})
+		Remedy:  "check OUTBOX_NATS_URL; then start the relay, unless it runs: it sends lost events again if it can, or logs what is missing"})
 	SlotUnusable = declare(Kind{Name: "slot_unusable", Effect: BlocksAll, Check: "slot",
 		Message: "the slot is missing, lost, or not this relay's",
 		Remedy:  "start the relay: it creates the slot and publishes the missed events from the table, or prints your options"})

@@ -126,7 +126,8 @@ func ExplainConnect(err error) error {
 	case class.Is(errclass.PermissionDenied):
 		f.Remedy, f.SQL = connectGrantHint(err, pgErr)
 	case pgErr.Code == pgerrcode.TooManyConnections:
-		f.Remedy = "raise max_wal_senders or max_connections and restart Postgres, or close connections that use them"
+		f.Remedy = "if the error names a role or database, raise its CONNECTION LIMIT; " +
+			"otherwise raise max_wal_senders or max_connections and restart Postgres, or close connections that use them"
 	}
 	return f
 }
