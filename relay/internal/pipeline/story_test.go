@@ -8,6 +8,7 @@ import (
 	"math"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -59,10 +60,10 @@ var errInjected = errors.New("injected failure")
 const maxFailedCalls = 100
 
 func failEachCall(t *testing.T, told *story) {
-	if told.calls > maxFailedCalls {
+	if told.calls.Load() > maxFailedCalls {
 		return
 	}
-	for call := 1; call <= told.calls; call++ {
+	for call := int64(1); call <= told.calls.Load(); call++ {
 		s := newStory(t, told.name)
 		s.failingCall = call
 		for _, step := range told.steps {
@@ -75,7 +76,7 @@ func failEachCall(t *testing.T, told *story) {
 			}
 			break
 		}
-		if s.calls < call {
+		if s.calls.Load() < call {
 			t.Errorf("%s: the repetition doesn't reach call %d", s.name, call)
 		}
 	}
@@ -101,7 +102,8 @@ type story struct {
 	sender   *sender
 
 	// calls counts the calls of ports that can fail. The one with the number failingCall does.
-	calls, failingCall int
+	calls       atomic.Int64
+	failingCall int64
 	// failure has the errors that the pipeline has returned.
 	failure error
 }
@@ -118,8 +120,7 @@ func newStory(t *testing.T, name string) *story {
 
 // countCall is called by each method of a port that can fail, and returns that method's error.
 func (s *story) countCall(method string) error {
-	s.calls++
-	if s.calls != s.failingCall {
+	if s.calls.Add(1) != s.failingCall {
 		return nil
 	}
 	s.out.add("fail %s", method)
