@@ -105,12 +105,14 @@ func insertEvents(ctx context.Context, conn *pgx.Conn, n int) ([]string, error) 
 
 // recordEvents is the relay's own statement.
 func recordEvents(ctx context.Context, store *checkpoint.Store, table outbox.Table, batch int, ids []string) error {
+	previous := uint64(batch * len(ids))
 	items := make([]tracker.Item, len(ids))
 	for i, id := range ids {
-		items[i] = tracker.Item{ID: []byte(id), Outcome: tracker.Stored}
+		items[i] = tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Sequence: previous + uint64(i) + 1}
 	}
-	position := event.Position{Commit: 1, Ordinal: uint64((batch + 1) * len(ids))}
-	recorded, err := store.Advance(ctx, checkpoint.Advance{Position: position, Sequence: position.Ordinal}, checkpoint.Outcomes{Items: items})
+	position := event.Position{Commit: 1, Ordinal: previous + uint64(len(ids))}
+	step := checkpoint.Advance{Position: position, Sequence: position.Ordinal, PreviousSequence: previous}
+	recorded, err := store.Advance(ctx, step, checkpoint.Outcomes{Items: items})
 	if err != nil {
 		return err
 	}
