@@ -16,6 +16,9 @@ var (
 	adoptFlag     = regexp.MustCompile(`--(stream-lost|stream-end|skip-missed|start-over|ids-kept)`)
 	setval        = regexp.MustCompile(`(?m)^ +SELECT setval.*;$`)
 	repairCommand = regexp.MustCompile("`outbox-relay (verify --repair[^`]*)`")
+	givenUpLine   = regexp.MustCompile(`lost events can't be sent again.*`)
+	// idWithTable matches the id of an event of the second table, as the log has it.
+	idWithTable = regexp.MustCompile(`\\"\w+\\"\.\\"\w+\\":[\w-]+`)
 )
 
 // followManual takes the steps of docs/restoring.md that come after the restore of the servers.
@@ -160,16 +163,32 @@ func (d *drill) readStatus() string {
 
 // repair sends the missing rows as status says. With any, the manual asks for a replay after each loss at NATS.
 func (d *drill) repair() {
-	if d.has("any") && (d.hasLostMessages() || strings.Contains(d.reports, "outbox-relay replay")) {
+	needsReplay := d.has("any") && (d.hasLostMessages() || strings.Contains(d.reports, "outbox-relay replay"))
+	// With delete, verify can't repair, so only the notice's own remedy sends the rows that nothing could check.
+	hasUncheckedRows := d.has("delete") && d.hasReported(uncheckedRowsReport) && d.hasLostMessages()
+	if needsReplay || hasUncheckedRows {
 		for _, table := range d.tables {
 			d.replaySinceInstallation(table)
 		}
 	}
+	d.replayUnreadableRows()
 	for _, command := range repairCommand.FindAllStringSubmatch(d.reports, -1) {
 		d.run(append(strings.Fields(command[1]), "--yes")...)
 	}
 	if repairCommand.MatchString(d.readStatus()) {
 		d.run("verify", "--repair", "--all", "--yes")
+	}
+}
+
+// replayUnreadableRows sends the events that a refill has given up because it had no privilege on their table.
+func (d *drill) replayUnreadableRows() {
+	if !d.has("unreadable-table") || !d.hasReported(rowlessReport) {
+		return
+	}
+	for _, line := range givenUpLine.FindAllString(d.relay.Logs(), -1) {
+		for _, id := range idWithTable.FindAllString(line, -1) {
+			d.run("replay", "--yes", "--id", strings.ReplaceAll(id, `\`, ""))
+		}
 	}
 }
 
