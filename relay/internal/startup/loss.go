@@ -133,7 +133,7 @@ func beginRefill(ctx context.Context, e *endpoints.Conns, cp record.Checkpoint, 
 const rewindPage = 256
 
 // findRewind returns how far a stream that has lost its end agrees with the list of recent messages. It returns nil unless a
-// refill can replace the rest: the list must cover all of it, and at least one of those events must have had a row.
+// refill can replace the rest: the list must cover all of it, and if any of those events is newly lost, one must have had a row.
 func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp record.Checkpoint) (*recovery.Rewind, error) {
 	store := e.DB.Store
 	recent, err := store.ReadRecent(ctx, 0)
@@ -148,6 +148,10 @@ func findRewind(ctx context.Context, e *endpoints.Conns, stream sink.Stream, cp 
 	// Other messages have taken every listed sequence that was checked, so the loss may begin before the list does.
 	if !rewind.IsVerified && rewind.Sequence < min(stream.Last, cp.Sequence) && rewind.Sequence > 0 && !recent.Listed.Has(rewind.Sequence) {
 		return nil, nil
+	}
+	// An earlier cut has emptied all these sequences, and the relay has already arranged to send their events again.
+	if lost.Minus(recent.Lost).IsEmpty() {
+		return &rewind, nil
 	}
 	hasRows, err := store.HasRecentRowsAfter(ctx, rewind.Sequence)
 	if err != nil || !hasRows {
@@ -170,11 +174,19 @@ func findLastSurvivor(ctx context.Context, e *endpoints.Conns, stream string, fr
 			if sink.Gone(err) {
 				return rewind, nil
 			}
-			rewind.IsVerified = err == nil && id == event.MessageID(m.ID, m.Run)
+			rewind.IsVerified = err == nil && isListedMessage(id, m)
 			if err != nil || rewind.IsVerified {
 				return rewind, err
 			}
 			rewind.Sequence = m.Sequence - 1
 		}
 	}
+}
+
+// isListedMessage reports whether a message in the stream has the id of a listed one. The table's name in the ids may differ: a
+// rename changes it only in the list.
+func isListedMessage(messageID string, listed record.Message) bool {
+	table, id := event.CutTable(messageID)
+	listedTable, listedID := event.CutTable(event.MessageID(listed.ID, listed.Run))
+	return id == listedID && (table == "") == (listedTable == "")
 }
