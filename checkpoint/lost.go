@@ -39,6 +39,10 @@ const beginRefill = `,
 		where r.slot = changed.slot and (r.last_sequence > @sequence or @missing::text::int8multirange && ` + recentSpan + `)
 			and (m.sequence > @sequence or m.sequence <@ @missing::text::int8multirange) and not m.sequence <@ r.lost
 		on conflict do nothing),
+	holes as (insert into {lost} (slot, refill, sequence, run)
+		select r.slot, @epoch, emptied, '` + record.HoleRun + `' from changed, {recent} r, unnest(r.lost * ` + recentSpan + `) as hole,
+			pg_catalog.generate_series(greatest(lower(hole), @sequence + 1), upper(hole) - 1) as emptied
+		where r.slot = changed.slot and r.last_sequence > @sequence on conflict do nothing),
 	unlisted as (delete from {recent} r using changed where r.slot = changed.slot and first_sequence > @sequence),
 	marked as (update {recent} r set last_sequence = least(last_sequence, @sequence),
 			lost = lost + @missing::text::int8multirange * ` + recentSpan + `, deleted = deleted + @deleted::text::int8multirange * ` + recentSpan + `

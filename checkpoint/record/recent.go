@@ -35,6 +35,13 @@ type LostMessage struct {
 	Former Message
 }
 
+// HoleRun is the run of a LostMessage that stands for a sequence which an earlier loss had emptied, before the stream went back
+// past it. The refill only fills that sequence, since its event has another message or another LostMessage.
+const HoleRun = "hole"
+
+// IsHole reports whether the message stands for such a sequence.
+func (m LostMessage) IsHole() bool { return m.Former.ID == "" && m.Former.Run == HoleRun }
+
 // RefillRun returns a run name that is unique to this lost message, since a refill can send one row several times. The name is the
 // same after a crash, so that a late copy is recognized.
 func (m LostMessage) RefillRun() string {

@@ -137,6 +137,29 @@ func TestRefillAfterTheStreamKeptItsSequence(t *testing.T) {
 	})
 }
 
+// The first cut leaves a hole, and the second takes the stream back past it. No event may then get a lower sequence than it had.
+func TestRefillFillsTheHoleOfAnEarlierCut(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	r := f.streaming()
+	first := f.recordEvents(func() []string { return f.insert(1) })
+	f.save()
+	var ids []string
+	f.loseEnd(func() []string {
+		ids = append(ids, f.insert(2)...)
+		return ids
+	}, func() { f.runToEnd(0, "wait") })
+	r.WaitLog(refillEnds)
+	f.requireEvents(slices.Concat(first, ids))
+
+	f.cutPower()
+	repeats := []string{ids[1], ids[1]}
+	f.requireEvents(slices.Concat(first, ids[:2], repeats, ids[2:]))
+	f.requireNoProblem("stream_gap", "consumer_ahead")
+}
+
 // A stream without any message looks purged. The relay is down during the cut, so its start must find the loss.
 func TestRefillOfAllMessages(t *testing.T) {
 	testenv.CI(t)

@@ -97,6 +97,9 @@ func (r *refill) passIfFound(lost record.LostMessage, place int) (isFound bool, 
 
 // resend sends a lost event again, or gives it up. ahead has the former messages from this one on.
 func (r *refill) resend(lost record.LostMessage, ahead []record.Message) error {
+	if lost.IsHole() {
+		return r.fill(lost)
+	}
 	row, err := r.rows.findUnchanged(ahead)
 	if err != nil {
 		return err
@@ -128,16 +131,21 @@ func nameEvent(m record.Message) string {
 // An incident keeps 10 examples, and an eleventh note makes it show that there are more. The log names all.
 const maxGivenUpNotes = 11
 
-// giveUp reports a lost event that can't be sent, and fills its sequence if the stream has gone back.
+// giveUp reports a lost event that can't be sent.
 func (r *refill) giveUp(lost record.LostMessage) error {
-	p := r.publisher
 	r.givenUp++
 	r.unlogged = append(r.unlogged, nameEvent(lost.Former))
 	if r.givenUp <= maxGivenUpNotes {
-		if err := r.list.NoteGivenUp(p.ctx, nameEvent(lost.Former)); err != nil {
+		if err := r.list.NoteGivenUp(r.publisher.ctx, nameEvent(lost.Former)); err != nil {
 			return err
 		}
 	}
+	return r.fill(lost)
+}
+
+// fill sends a repeat of a neighbour at a lost message's sequence, if the stream has gone back. Otherwise it passes over the message.
+func (r *refill) fill(lost record.LostMessage) error {
+	p := r.publisher
 	if r.nextSequence <= lost.Former.Sequence {
 		if err := r.findNeighbour(); err != nil {
 			return err

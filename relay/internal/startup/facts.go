@@ -201,10 +201,21 @@ func readPlan(ctx context.Context, e *endpoints.Conns, past *Past) (recovery.Pla
 		return recovery.Plan{}, stream, err
 	}
 	plan, err := recovery.Decide(f)
+	if err != nil && f.Forgotten() != "" && hasCheckpointMoved(ctx, e, *f.Checkpoint) {
+		return readPlan(ctx, e, past)
+	}
 	if e.Config.Backfill && e.DB.Tables.NeedsBackfill() {
 		plan = addBackfill(plan)
 	}
 	return plan, stream, err
+}
+
+// hasCheckpointMoved reports whether another relay has given the checkpoint another message since it was read. If that relay refills the
+// stream, the earlier reading no longer fits the stream, although nothing is wrong. After an error, the result is true, so that the
+// next reading reports it.
+func hasCheckpointMoved(ctx context.Context, e *endpoints.Conns, was record.Checkpoint) bool {
+	now, err := e.DB.Store.Read(ctx)
+	return err != nil || now.Sequence != was.Sequence || now.MessageID != was.MessageID
 }
 
 // addBackfill returns the plan for a start that must publish rows of a table that has joined, or that can be used again. These

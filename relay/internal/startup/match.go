@@ -27,6 +27,7 @@ type matching struct {
 	// redeliverable becomes Point.Unmatched.
 	redeliverable       map[string]window.Message
 	replacements        []record.Message
+	postponesRefill     bool
 	facts               provenance.Facts
 	resending           audit.Resending
 	isNewcomer          bool
@@ -83,7 +84,11 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	change := e.DB.Tables.Change()
 
 	// If pairing fails, its partial result is still checked and reported, since that can explain the failure.
-	m.found, m.replacements, err = pairMessages(ctx, e, a, m.checkpoint)
+	if checkpoint.IsRefilling(m.checkpoint) {
+		err = m.pairDuringRefill(ctx, e, a)
+	} else {
+		m.found, err = pairWithEvents(ctx, e, a, m.checkpoint)
+	}
 	m.isNewcomer = !hasPublished(a.slot.latest.claimed, m.found) && !e.Stream.Owned
 	if rival := checkRivals(ctx, e, a, m, p.arrivals); rival != nil {
 		return matching{}, rival
@@ -117,21 +122,38 @@ func matchAfterCheckpoint(ctx context.Context, e *endpoints.Conns, p preparation
 	return m, nil
 }
 
-// pairMessages reads the messages after the checkpoint and the events that they can belong to, and pairs them. During a refill,
-// those events are the returned replacements.
-func pairMessages(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (_ window.Found, replacements []record.Message, _ error) {
-	mayBeForeign := mayGoneMessageBeForeign(cp, e.Stream, e.DB.Tables.Change(), a.batch)
+// pairWithEvents reads the messages after the checkpoint and the events that they can belong to, and pairs them.
+func pairWithEvents(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint) (window.Found, error) {
 	bound := limitUnrecorded(cp, a.batch)
-	list := func(tail []window.Message) (window.Events, error) { return listCandidates(ctx, e, a, tail, bound) }
-	if checkpoint.IsRefilling(cp) {
-		bound = len(a.refill.next)
-		list = func(tail []window.Message) (window.Events, error) {
-			replacements = a.refill.listReplacements(tail)
-			return describeReplacements(replacements, a.lineage.Origin), nil
-		}
+	return pairTail(ctx, e, a, cp, bound, func(tail []window.Message) (window.Events, error) { return listCandidates(ctx, e, a, tail, bound) })
+}
+
+// pairDuringRefill pairs the messages after the checkpoint with those of the refill.
+//
+// A relay that has lost the slot can still have stored the next events, just as the refill began. The session then records these
+// events, and leaves the refill to the next one.
+func (m *matching) pairDuringRefill(ctx context.Context, e *endpoints.Conns, a acquisition) (err error) {
+	m.found, err = pairTail(ctx, e, a, m.checkpoint, len(a.refill.next), func(tail []window.Message) (window.Events, error) {
+		m.replacements = a.refill.listReplacements(tail)
+		return describeReplacements(m.replacements, a.lineage.Origin), nil
+	})
+	if err != nil || m.found.Proved > 0 || len(m.found.Unmatched) == 0 {
+		return err
 	}
-	found, err := e.Client.MatchTail(ctx, a.loss.withoutLostEnd(e.Stream, cp), cp.Sequence, mayBeForeign, bound, list)
-	return found, replacements, err
+	events, err := pairWithEvents(ctx, e, a, m.checkpoint)
+	if err == nil && events.Proved > 0 {
+		m.found = events
+		m.replacements = nil
+		m.postponesRefill = true
+	}
+	return err
+}
+
+// pairTail pairs the messages after the checkpoint with the first bound events that list returns.
+func pairTail(ctx context.Context, e *endpoints.Conns, a acquisition, cp record.Checkpoint, bound int,
+	list func(tail []window.Message) (window.Events, error)) (window.Found, error) {
+	mayBeForeign := mayGoneMessageBeForeign(cp, e.Stream, e.DB.Tables.Change(), a.batch)
+	return e.Client.MatchTail(ctx, a.loss.withoutLostEnd(e.Stream, cp), cp.Sequence, mayBeForeign, bound, list)
 }
 
 // mayGoneMessageBeForeign reports whether a consumed or expired message after the checkpoint can be anything but the next event.

@@ -118,6 +118,12 @@ func (s *statementCall) beginRefill(cp *record.Checkpoint) {
 			refill[sequence] = m
 		}
 	}
+	for sequence := to + 1; sequence <= cp.Sequence; sequence++ {
+		if l.lost.Has(sequence) {
+			refill[sequence] = listedMessage{run: record.HoleRun}
+			s.w.hasReusedHole = true
+		}
+	}
 	if len(refill) > 0 {
 		l.refills[int64(s.w.postgres.epoch)] = refill
 	}

@@ -99,7 +99,7 @@ func (w *world) excuseLateRefill() {
 // so no event may get a lower sequence than it had.
 func (w *world) checkRefilled(m message, sequence uint64) {
 	r := w.postgres.row(m.rowID())
-	if r == nil || w.mix.Rows || m.isRefilled() && w.hasErasedRow() {
+	if r == nil || w.mix.Rows || m.isRefilled() && (w.hasErasedRow() || w.hasReusedHole) {
 		return
 	}
 	if sequence < r.formerSequence {

@@ -61,6 +61,8 @@ type world struct {
 	stream   stream
 	// givenUp is the relay's record of the lost events that it can't send again.
 	givenUp provenance.Incident
+	// hasReusedHole is true once the stream has gone back past a sequence that an earlier cut had emptied.
+	hasReusedHole bool
 	// standbyCaughtUpAt is when the standby has all WAL that was written so far.
 	standbyCaughtUpAt time.Time
 	// stalledUntil is when the last stall of a relay's connections ends.
@@ -295,10 +297,10 @@ func (w *world) check() {
 	}
 }
 
-// findMessages returns the sequences of an event's messages, without lost ones. If a lost event can't be sent again, a refill may
+// findMessages returns the sequences of an event's messages, without lost ones. If a sequence has no event to send again, a refill may
 // repeat others, so such repeats are left out, too.
 func (w *world) findMessages(e row) (sequences []int) {
-	mayRepeat := w.hasErasedRow() || !w.givenUp.Last.IsZero()
+	mayRepeat := w.hasErasedRow() || w.hasReusedHole || !w.givenUp.Last.IsZero()
 	for i, m := range w.stream.messages {
 		isFiller := mayRepeat && m.isRefilled() && len(sequences) > 0
 		if e.isCarriedBy(m) && !m.isLost && !isFiller {
