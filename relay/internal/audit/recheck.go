@@ -56,7 +56,11 @@ func (a *Auditor) Recheck(ctx context.Context) (pause time.Duration, _ error) {
 	a.mu.Unlock()
 	for _, sequence := range sequences {
 		hole, isFinished := a.searchAgain(ctx, sequence)
-		if err := a.recordHole(ctx, hole); err != nil || !isFinished {
+		err := a.recordHole(ctx, hole)
+		if errors.Is(err, errNotCompared) {
+			return recheckPause, nil
+		}
+		if err != nil || !isFinished {
 			return recheckPause, err
 		}
 		if err := a.setUnchecked(ctx, sequence, false); err != nil {
