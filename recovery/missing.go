@@ -20,7 +20,7 @@ type Missing struct {
 	// Process is the id of the process that serves the stream, or empty if the relay can't tell.
 	Process string
 	// MayHaveRestarted is true if the relay has started, reconnected or seen a new leader since the last loss check. It matters only
-	// if Process is empty.
+	// if Process or Recent.Server is empty.
 	MayHaveRestarted bool
 }
 
@@ -49,10 +49,10 @@ func (m Missing) Judge() Verdict {
 }
 
 func (m Missing) hasRestarted() bool {
-	if m.Process == "" {
+	if m.Process == "" || m.Recent.Server == "" {
 		return m.MayHaveRestarted
 	}
-	return m.Recent.Server != "" && m.Recent.Server != m.Process
+	return m.Recent.Server != m.Process
 }
 
 // explainFront returns the sequences before the first message that count as expired or purged. Without the process's id, a restart

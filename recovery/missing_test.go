@@ -25,6 +25,11 @@ func TestJudgeMissing(t *testing.T) {
 			m.Holes = seqset.Between(14, 15)
 			m.Recent.Server = ""
 		}, deleted: seqset.Between(14, 15)},
+		{name: "no earlier loss check, after an interruption", change: func(m *Missing) {
+			m.Holes = seqset.Between(14, 15)
+			m.Recent.Server = ""
+			m.MayHaveRestarted = true
+		}, lost: seqset.Between(14, 15)},
 		{name: "deleted before the restart", change: func(m *Missing) {
 			m.Holes = seqset.Between(14, 15)
 			m.Recent.Deleted = seqset.Between(14, 14)

@@ -21,7 +21,7 @@ var brokenRefills = []guardedFault{
 		wholeHistories,
 	},
 	{
-		fault{"refill: a purge without a restart counts as a loss", "recovery/missing.go", " && m.Recent.Server != m.Process", ""},
+		fault{"refill: a purge without a restart counts as a loss", "recovery/missing.go", "return m.Recent.Server != m.Process", "return true"},
 		guard{"recovery", "TestJudgeMissing"},
 	},
 	{
