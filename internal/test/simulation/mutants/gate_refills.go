@@ -37,7 +37,7 @@ var brokenRefills = []guardedFault{
 		endToEnd("TestRefillOfSweptAndChangedRows"),
 	},
 	{
-		fault{"refill: a start doesn't match an unfinished refill", startup + "match.go", "if checkpoint.IsRefilling(cp) {", "if checkpoint.IsRefilling(cp) && false {"},
+		fault{"refill: a start doesn't match an unfinished refill", startup + "match.go", "if checkpoint.IsRefilling(m.checkpoint) {", "if checkpoint.IsRefilling(m.checkpoint) && false {"},
 		endToEnd("TestRefillSurvivesACrashAndASecondCut"),
 	},
 	{
