@@ -280,6 +280,48 @@ func TestRefillSurvivesACrashAndASecondCut(t *testing.T) {
 	}
 }
 
+// JetStream's duplicate window is too short to hide a repeat.
+func TestRefillFindsItsUnrecordedMessages(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	f := &forgetful{bundle: setupFresh(t)}
+	f.env = f.with(noWindow)
+	r := f.streaming()
+	ids := f.recordEvents(func() []string { return f.insert(1) })
+	f.save()
+	ids = append(ids, f.recordEvents(func() []string { return f.insert(5) })...)
+	requireLeaves(t, r)
+	f.cutPower()
+
+	gate := f.newEventGate(1)
+	r = f.start(gate.setting)
+	testenv.Eventually(t, "the refill's first message", func() bool { return f.last() == 2 })
+	f.crashDuring(r, func() []string {
+		gate.allowed.Store(3)
+		return ids[2:4]
+	})
+	f.streaming().WaitLog(refillEnds)
+	f.requireEvents(ids)
+}
+
+// A cut can take an old message and leave newer ones, which the relay hasn't recorded before its own crash.
+func TestRefillWaitsForUnrecordedEvents(t *testing.T) {
+	testenv.CI(t)
+	testenv.OneVersion(t)
+	t.Parallel()
+	b := setupFresh(t)
+	b.env = b.with(noWindow)
+	r := b.streaming()
+	recorded := b.recordEvents(func() []string { return b.insert(3) })
+	unrecorded := b.crashAfter(r, 3)
+	b.must(b.stream().DeleteMsg(b.Context(), 2))
+	b.nats.Restart()
+
+	b.streaming().WaitLog(refillEnds)
+	b.requireEvents(slices.Concat(recorded[:1], recorded[2:], unrecorded, recorded[1:2]))
+}
+
 // The last release would skip the rest of a refill.
 func TestRollbackWaitsForTheRefill(t *testing.T) {
 	testenv.Full(t)

@@ -38,12 +38,12 @@ var brokenRefills = []guardedFault{
 	},
 	{
 		fault{"refill: a start doesn't match an unfinished refill", startup + "match.go", "if checkpoint.IsRefilling(m.checkpoint) {", "if checkpoint.IsRefilling(m.checkpoint) && false {"},
-		endToEnd("TestRefillSurvivesACrashAndASecondCut"),
+		endToEnd("TestRefillFindsItsUnrecordedMessages"),
 	},
 	{
 		fault{"refill: it begins although the stream has unrecorded events", startup + "match.go", " && m.found.Proved == 0 {\n\t\treturn matching{}, beginRefill",
 			" {\n\t\treturn matching{}, beginRefill"},
-		wholeHistories,
+		endToEnd("TestRefillWaitsForUnrecordedEvents"),
 	},
 	{
 		fault{"refill: the confirm delay runs out while the stream is away", recording + "confirm.go", "if r.isStreamInDoubt() {", "if false {"},
