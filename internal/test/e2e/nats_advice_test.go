@@ -147,7 +147,7 @@ func TestSingleServerIsBackedUpBeforeItGetsReplicas(t *testing.T) {
 	b := setupFresh(t)
 	b.createStreamWithMessage(jetstream.StreamConfig{})
 	for _, finding := range []string{"a power cut at the NATS server", "of 3 replicas"} {
-		backup := b.findStreamCommand(finding, "backup", "STREAM_REPLICAS=3")
+		backup := b.findStreamCommand(finding, "backup", "STREAM_REPLICAS=3", "AFTER_PUBLISH=delete") // no refill covers deleted rows
 		if backup == "" {
 			t.Fatalf("doctor advises no backup for %q", finding)
 		}
