@@ -29,7 +29,7 @@ type Backlog struct {
 
 	Scheduled bool // rows that aren't due are part of it, too
 
-	Unread []string // those of several tables that were locked, gone or not granted: their rows are missing
+	unread []string // those of several tables that were locked, gone or not granted: their rows are missing
 
 	left []Table  // whose rows are still to be read, the first one being read
 	rows pgx.Rows // of the first of these; nil: reading has not begun
@@ -47,6 +47,9 @@ func (t Table) OpenBacklog(ctx context.Context, conn *pgx.Conn) (*Backlog, error
 func (b *Backlog) LimitTo(oids []uint32) {
 	b.left = slices.DeleteFunc(b.left, func(t Table) bool { return !slices.Contains(oids, t.Layout.OID) })
 }
+
+// ListUnread returns the names of the tables whose rows Next has left out, since they were locked, gone or not granted.
+func (b *Backlog) ListUnread() []string { return b.unread }
 
 // Close ends the snapshot and closes the connection. It does nothing for nil, or a second time.
 func (b *Backlog) Close() {
@@ -89,7 +92,8 @@ func (b *Backlog) Next(ctx context.Context, limit int) ([]string, error) {
 	for len(b.left) > 0 {
 		ids, err := b.nextWhenUnlocked(ctx, limit)
 		if b.table.Several() && postgres.IsTableUnreadable(err) {
-			b.Unread, err = append(b.Unread, b.left[0].String()), nil
+			b.unread = append(b.unread, b.left[0].String())
+			err = nil
 		}
 		if err != nil || len(ids) > 0 {
 			return ids, err

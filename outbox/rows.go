@@ -14,24 +14,8 @@ import (
 	"outbox-relay/internal/fault"
 	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/mapping/binding"
-	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox/event"
 )
-
-// Row is a row as it is in the table. Backfills, retries and replays are published from there, and not from
-// WAL.
-type Row struct {
-	Event    event.Event // in memory of its own; its position is not set
-	Attempts int         // retried_attempts
-	// Unprintable is why Postgres can't send the row, or that it exceeds Columns.MaxBytes; empty: it was read. Otherwise only
-	// the id and the status of the event are known.
-	Unprintable string
-	// Digest is that of the row's version. Event.RowVersion has it only if the relay checks versions before it writes an outcome.
-	Digest rowversion.Digest
-}
-
-// Pending reports whether the row waits to be published.
-func (r *Row) Pending() bool { return string(r.Event.Status) == "pending" }
 
 // RowState shows whether a row that was asked for is still to be published: another status, or another
 // number of retries, says that something has happened since.
@@ -66,8 +50,8 @@ func (t Table) RowStates(ctx context.Context, conn *pgx.Conn, ids []string) (map
 
 // Rows reads the rows with these ids at once, so there should be few. An id that is not in the result has
 // no row.
-func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
-	byID := make(map[string]*Row, len(ids))
+func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*mapping.Row, error) {
+	byID := make(map[string]*mapping.Row, len(ids))
 	tables := t.set()
 	for _, part := range tables.split(ids) {
 		rows, err := part.Table.WithMaxBytes(t.Columns.MaxBytes).readRows(ctx, conn, part.IDs)
@@ -80,8 +64,8 @@ func (t Table) Rows(ctx context.Context, conn *pgx.Conn, ids []string) (map[stri
 }
 
 // readRows is Rows for one table and its own ids.
-func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
-	byID := make(map[string]*Row, len(ids))
+func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*mapping.Row, error) {
+	byID := make(map[string]*mapping.Row, len(ids))
 	if len(ids) == 0 {
 		return byID, nil
 	}
@@ -93,12 +77,12 @@ func (t Table) readRows(ctx context.Context, conn *pgx.Conn, ids []string) (map[
 }
 
 // scanRows adds the rows with these ids to byID.
-func (t Table) scanRows(ctx context.Context, conn *pgx.Conn, ids []string, byID map[string]*Row) error {
+func (t Table) scanRows(ctx context.Context, conn *pgx.Conn, ids []string, byID map[string]*mapping.Row) error {
 	scanner := mapping.NewRowScanner(t.Mapping())
-	err := t.lookUpAs(ctx, conn, ids, scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()), scanner.Select, func(r pgx.CollectableRow) (string, error) {
+	err := t.lookUpAs(ctx, conn, ids, scanner.Columns(t.Layout.Columns), scanner.Select, func(r pgx.CollectableRow) (string, error) {
 		row, err := scanner.Scan(r)
 		if err == nil {
-			byID[string(row.Event.ID)] = (*Row)(row)
+			byID[string(row.Event.ID)] = row
 		}
 		return string(row.Event.ID), err
 	})
@@ -109,9 +93,9 @@ func (t Table) scanRows(ctx context.Context, conn *pgx.Conn, ids []string, byID 
 // it. It returns the rows, and for how many ids, from the front, they are the answer: an id among these
 // without a row is gone. Rows that are not in the partition that their id implies are read afterwards, with
 // the same limit.
-func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*Row, n int, err error) {
+func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*mapping.Row, n int, err error) {
 	if len(ids) == 0 {
-		return map[string]*Row{}, 0, nil
+		return map[string]*mapping.Row{}, 0, nil
 	}
 	tables := t.set()
 	part, end := tables.split(ids)[0], 0 // the ids up to the first one of another table
@@ -123,8 +107,8 @@ func (t Table) FirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limi
 }
 
 // readFirstRows is FirstRows for one table and its own ids.
-func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*Row, n int, err error) {
-	byID = map[string]*Row{}
+func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, limit int) (byID map[string]*mapping.Row, n int, err error) {
+	byID = map[string]*mapping.Row{}
 	bytes := limit
 	for step := firstStep; n < len(ids) && bytes > 0; { // rows that are read beyond the limit are discarded, so the first steps are short
 		some := ids[n:min(n+step, len(ids))]
@@ -161,10 +145,10 @@ func (t Table) readFirstRows(ctx context.Context, conn *pgx.Conn, ids []string, 
 const firstStep = 16
 
 // rowsInOrder adds rows of the first of these ids to byID, as mapping.RowScanner.ScanFirst reads them.
-func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, bytes int, byID map[string]*Row) (n, size int, err error) {
+func (t Table) rowsInOrder(ctx context.Context, conn *pgx.Conn, ids []string, bytes int, byID map[string]*mapping.Row) (n, size int, err error) {
 	l, scanner := t.NewList(pgx.NamedArgs{}, "listed", ids), mapping.NewRowScanner(t.Mapping())
-	rows, _ := conn.Query(ctx, scanner.Select(l.withRows(scanner.Columns(t.Layout.Columns, t.Mapping().Attempts()))), l.args)
-	return scanner.ScanFirst(rows, ids, bytes, func(id string, row *mapping.Row) { byID[id] = (*Row)(row) })
+	rows, _ := conn.Query(ctx, scanner.Select(l.withRows(scanner.Columns(t.Layout.Columns))), l.args)
+	return scanner.ScanFirst(rows, ids, bytes, func(id string, row *mapping.Row) { byID[id] = row })
 }
 
 // stateColumns are the columns of a row e that make its RowState.

@@ -52,15 +52,14 @@ func readRoom(ctx context.Context, conn *pgx.Conn, senders string) (r Room, err 
 
 // Link is what lies between the client and the server.
 type Link struct {
-	User, Database string
-	Proxied        bool   // a pooler answers in the server's place, and may lend the session to others
-	TLS            string // version and cipher of the client's connection; empty: no encryption
+	Proxied bool   // a pooler answers in the server's place, and may lend the session to others
+	TLS     string // version and cipher of the client's connection; empty: no encryption
 }
 
 // ReadLink asks the server about the connection.
 func ReadLink(ctx context.Context, conn *pgx.Conn) (l Link, err error) {
 	var pid uint32
-	err = conn.QueryRow(ctx, `select current_user, current_database(), pg_catalog.pg_backend_pid()`).Scan(&l.User, &l.Database, &pid)
+	err = conn.QueryRow(ctx, `select pg_catalog.pg_backend_pid()`).Scan(&pid)
 	if err != nil {
 		return l, fmt.Errorf("ask the server about the connection: %w", err)
 	}

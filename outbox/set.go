@@ -3,6 +3,7 @@ package outbox
 import (
 	"fmt"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/outbox/event"
 )
@@ -100,11 +101,11 @@ func (s *set) storedID(p Part, id string) string {
 }
 
 // withStoredIDs returns rows of a part under their stored ids.
-func (s *set) withStoredIDs(p Part, rows map[string]*Row) map[string]*Row {
+func (s *set) withStoredIDs(p Part, rows map[string]*mapping.Row) map[string]*mapping.Row {
 	if s.byPrefix == nil {
 		return rows
 	}
-	stored := make(map[string]*Row, len(rows))
+	stored := make(map[string]*mapping.Row, len(rows))
 	for id, row := range rows {
 		row.Event.ID = []byte(p.Known(id))
 		stored[string(row.Event.ID)] = row

@@ -13,6 +13,7 @@ import (
 
 	"outbox-relay/internal/base/quote"
 	"outbox-relay/internal/fault"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 )
 
@@ -32,9 +33,9 @@ func Unprintable(err error) bool {
 
 // rowsApart is Rows for ids of which one row seems to be unprintable. It reads each half by
 // itself, down to the row that is at fault.
-func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*Row, error) {
+func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string) (map[string]*mapping.Row, error) {
 	if len(ids) == 1 {
-		byID := map[string]*Row{}
+		byID := map[string]*mapping.Row{}
 		err := postgres.ConfirmFailure(Unprintable, func() error { return t.scanRows(ctx, conn, ids, byID) })
 		if !Unprintable(err) {
 			return byID, err
@@ -55,18 +56,18 @@ func (t Table) rowsApart(ctx context.Context, conn *pgx.Conn, ids []string) (map
 	return byID, err
 }
 
-// unprintable reads what can be known of a row that can't be printed, for that cause: its status and
-// retries. Nil: there is no row, or the id is no text of this database.
-func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause error) (*Row, error) {
+// unprintable reads what can be known of a row that can't be printed, for that cause: its status.
+// Nil: there is no row, or the id is no text of this database.
+func (t Table) unprintable(ctx context.Context, conn *pgx.Conn, id string, cause error) (*mapping.Row, error) {
 	var pgErr *pgconn.PgError
 	errors.As(cause, &pgErr)
-	row := &Row{Unprintable: fmt.Sprintf("Postgres can't send the row: %s (SQLSTATE %s)", quote.Cut(pgErr.Message), pgErr.Code)}
+	row := &mapping.Row{Unprintable: fmt.Sprintf("Postgres can't send the row: %s (SQLSTATE %s)", quote.Cut(pgErr.Message), pgErr.Code)}
 	row.Event.ID = []byte(id)
 	var xmin pgtype.Uint32
 	found := false
-	err := t.lookUp(ctx, conn, []string{id}, t.stateColumns()+", "+t.Mapping().Xmin(), func(r pgx.CollectableRow) (string, error) {
+	err := t.lookUp(ctx, conn, []string{id}, t.Mapping().State()+"::text as status, "+t.Mapping().Xmin(), func(r pgx.CollectableRow) (string, error) {
 		found = true
-		return id, r.Scan(&row.Event.Status, &row.Attempts, &xmin)
+		return id, r.Scan(&row.Event.Status, &xmin)
 	})
 	row.Event.RowVersion.Xmin = xmin.Uint32
 	switch {

@@ -12,10 +12,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/nats-io/nats-server/v2/server"
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
 
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/test/testenv"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
@@ -31,8 +34,24 @@ func (indifferent) Others(context.Context, window.Others) error                 
 func (indifferent) Claimed(ctx context.Context, look func(context.Context) error) error {
 	return look(ctx)
 }
-func (indifferent) Foreign(context.Context, int) error { return nil }
-func (indifferent) Resync(window.Reason)               {}
+func (indifferent) Foreign(context.Context, int) error                   { return nil }
+func (indifferent) Resync(window.Reason)                                 {}
+func (indifferent) IsParked(context.Context, *event.Event) (bool, error) { return false, nil }
+func (indifferent) HasRegularPublisher() bool                            { return false }
+func (indifferent) StoredIn(string, window.Stored)                       {}
+func (indifferent) Reached(route.Mapping)                                {}
+func (indifferent) Waiting(*fault.Error)                                 {}
+func (indifferent) RecentSubjects(context.Context) ([]string, error)     { return nil, nil }
+
+// blindInspector finds no damage.
+type blindInspector struct{}
+
+func (blindInspector) InspectOwnStream(context.Context, OwnStream) error       { return nil }
+func (blindInspector) InspectEnd(context.Context, OwnStream) error             { return nil }
+func (blindInspector) InspectConsumers(context.Context, string, time.Duration) {}
+func (blindInspector) NoteStored(window.Stored)                                {}
+func (blindInspector) NoteOmitted(pglogrepl.LSN)                               {}
+func (blindInspector) ListStreams() []string                                   { return nil }
 
 // chainConfig is that of a chain whose stream the relay makes.
 func chainConfig(server string, replicas int) Config {
@@ -50,7 +69,7 @@ func runChain(t testing.TB, c *Client, earlier window.InTransit, listener Listen
 	if err != nil {
 		t.Fatal(err)
 	}
-	chain = c.NewChain(Origin{Stream: stream, Message: c.config.Message, InTransit: earlier, LookEvery: time.Minute}, listener)
+	chain = c.NewChain(Origin{Stream: stream, Message: c.config.Message, InTransit: earlier, LookEvery: time.Minute}, listener, blindInspector{})
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- chain.Run(ctx) }()
@@ -308,7 +327,7 @@ func TestStreamMadeUnfit(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: 10 * time.Millisecond}, indifferent{})
+	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: 10 * time.Millisecond}, indifferent{}, blindInspector{})
 	ended := make(chan error, 1)
 	go func() { ended <- chain.Run(t.Context()) }()
 	if err := chain.Publish(t.Context(), 0, sample()); err != nil {
@@ -370,7 +389,7 @@ func TestAnswersOfAnotherDomain(t *testing.T) {
 		t.Fatal(err)
 	}
 	stream.Last = elsewhere.Last
-	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: time.Minute}, indifferent{})
+	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: time.Minute}, indifferent{}, blindInspector{})
 	ended := make(chan error, 1)
 	go func() { ended <- chain.Run(t.Context()) }()
 	if err := chain.Publish(t.Context(), 0, sample()); err != nil {

@@ -207,7 +207,7 @@ func startChain(t *testing.T, c *Client, from Origin, listener Listener) (*Chain
 		t.Fatal(err)
 	}
 	from.Stream, from.Message, from.LookEvery = stream, c.config.Message, time.Minute
-	chain := c.NewChain(from, listener)
+	chain := c.NewChain(from, listener, blindInspector{})
 	ended := make(chan error, 1)
 	go func() { ended <- chain.Run(t.Context()) }()
 	return chain, ended

@@ -25,14 +25,13 @@ func mayBeCausedByEvent(why *window.Breakage) bool {
 // refuseIfParked marks the next event to be sent again as unfit if an operator has parked it. The next resync then leaves it
 // behind, once its late copies have had their time.
 func (ch *Chain) refuseIfParked(ctx context.Context) {
-	listener, knowsParking := ch.listener.(senderListener)
 	number, first := ch.copyNextEvent()
-	if !knowsParking || first == nil {
+	if first == nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, parkedLookupLimit)
 	defer cancel()
-	if isParked, _ := listener.IsParked(ctx, first); !isParked { // after an error, the next attempt asks again
+	if isParked, _ := ch.listener.IsParked(ctx, first); !isParked { // after an error, the next attempt asks again
 		return
 	}
 	ch.do(func(w *window.Window) {

@@ -243,7 +243,7 @@ func (ch *Chain) match(ctx context.Context, stream Stream, acknowledged uint64, 
 		return false, err
 	}
 	ch.mu.Lock()
-	if l, knows := ch.listener.(senderListener); knows && l.HasRegularPublisher() {
+	if ch.listener.HasRegularPublisher() {
 		ch.window.ExpectForeign()
 		ch.expectsForeign = true
 	}

@@ -45,7 +45,7 @@ func TestChainFollowsEditedSubjects(t *testing.T) {
 	client := connectTo(t, chainConfig(testenv.NATS(t, testenv.NATSOptions{}).URL(), 1))
 	stream, err := client.OpenStream(t.Context(), client.config.Stream)
 	requireNoError(t, err)
-	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: 10 * time.Millisecond}, indifferent{})
+	chain := client.NewChain(Origin{Stream: stream, Message: client.config.Message, LookEvery: 10 * time.Millisecond}, indifferent{}, blindInspector{})
 	var running sync.WaitGroup
 	running.Go(func() { _ = chain.Run(t.Context()) })
 	t.Cleanup(running.Wait)

@@ -15,7 +15,6 @@ import (
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/fault"
 	"outbox-relay/ops"
-	"outbox-relay/relay"
 	"outbox-relay/replication"
 )
 
@@ -80,14 +79,13 @@ func newAdmin(cfg config.Config, std streams) ops.Admin {
 	}
 }
 
-// openTerminal returns the writer for the log and, if out is a terminal, a function that shows a progress bar
-// below the log there. If it is not a terminal, bars is nil.
-func openTerminal(out io.Writer) (log io.Writer, bars func(title string, total int) relay.Bar) {
-	t := progress.Open(out)
-	if t == nil {
+// openTerminal returns the writer for the log, and the terminal that shows progress bars below it. That is nil if out is no terminal.
+func openTerminal(out io.Writer) (log io.Writer, _ *progress.Terminal) {
+	terminal := progress.Open(out)
+	if terminal == nil {
 		return out, nil
 	}
-	return t, func(title string, total int) relay.Bar { return t.Bar(title, total) }
+	return terminal, terminal
 }
 
 func newLogger(cfg config.Log, w io.Writer) *slog.Logger {

@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/spf13/cobra"
 
+	"outbox-relay/internal/base/progress"
 	"outbox-relay/internal/config"
 	"outbox-relay/internal/dial"
 	"outbox-relay/internal/fault"
@@ -20,7 +21,6 @@ import (
 	"outbox-relay/internal/store/provenance"
 	"outbox-relay/migrations"
 	"outbox-relay/outbox"
-	"outbox-relay/relay"
 )
 
 func newMigrateCommand(std streams) *cobra.Command {
@@ -40,8 +40,8 @@ func newMigrateCommand(std streams) *cobra.Command {
 				if printOnly {
 					return printMigrations(ctx, cfg, partitioned, roles, std)
 				}
-				out, bars := openTerminal(std.err)
-				return applyMigrations(ctx, cfg, partitioned, roles, newLogger(cfg.Log, out), bars)
+				out, terminal := openTerminal(std.err)
+				return applyMigrations(ctx, cfg, partitioned, roles, newLogger(cfg.Log, out), terminal)
 			})
 		},
 	}
@@ -67,7 +67,7 @@ func migrationTarget(table outbox.Table) migrations.Target {
 }
 
 // applyMigrations migrates each table in a transaction of its own. A fault of an additional table stops no other.
-func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, log *slog.Logger, bars func(string, int) relay.Bar) error {
+func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, roles outbox.Roles, log *slog.Logger, terminal *progress.Terminal) error {
 	url, err := cfg.Relay.Postgres()
 	if err != nil {
 		return err
@@ -106,7 +106,7 @@ func applyMigrations(ctx context.Context, cfg config.Config, partitioned bool, r
 		}
 		err := table.CheckBefore(ctx, conn)
 		if err == nil {
-			err = migrateWithProgress(ctx, conn.Config(), target, log, bars)
+			err = migrateWithProgress(ctx, conn.Config(), target, log, terminal)
 		}
 		faults = append(faults, err)
 		if err != nil && (i == 0 || ctx.Err() != nil) { // the first table's schema has the tables that all share
@@ -193,16 +193,16 @@ func checkAndGrant(ctx context.Context, conn *pgx.Conn, table outbox.Table, role
 	return table.Grant(ctx, conn, roles, uses)
 }
 
-// migrateWithProgress migrates, with a progress bar where there is a terminal; bars is nil where there is none.
+// migrateWithProgress migrates, with a progress bar unless terminal is nil.
 // migrations.Up reports its first step with nothing done: that creates the bar.
-func migrateWithProgress(ctx context.Context, server *pgx.ConnConfig, target migrations.Target, log *slog.Logger, bars func(string, int) relay.Bar) error {
-	var bar relay.Bar
+func migrateWithProgress(ctx context.Context, server *pgx.ConnConfig, target migrations.Target, log *slog.Logger, terminal *progress.Terminal) error {
+	var bar *progress.Bar
 	step := func(done, total int) {
 		switch {
 		case bar != nil:
 			bar.Set(done)
-		case bars != nil && total > 0:
-			bar = bars("migrating", total)
+		case terminal != nil && total > 0:
+			bar = terminal.Bar("migrating", total)
 		}
 	}
 	defer func() {

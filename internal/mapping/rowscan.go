@@ -19,13 +19,18 @@ import (
 
 // This file has the statement that reads whole rows of an outbox by their ids, and turns its results into events.
 
-// Row converts to outbox.Row, which describes its fields.
+// Row is a row as it is in the table. Backfills, retries and replays are published from there, and not from WAL.
 type Row struct {
-	Event       event.Event
-	Attempts    int
+	Event event.Event // in memory of its own; its position is not set
+	// Unprintable is why Postgres can't send the row, or that it exceeds Columns.MaxBytes; empty: it was read. Otherwise only
+	// the id and the status of the event are known.
 	Unprintable string
-	Digest      rowversion.Digest
+	// Digest is that of the row's version. Event.RowVersion has it only if the relay checks versions before it writes an outcome.
+	Digest rowversion.Digest
 }
+
+// Pending reports whether the row waits to be published.
+func (r *Row) Pending() bool { return string(r.Event.Status) == "pending" }
 
 // RowScanner reads the rows of one table. Not safe for concurrent use.
 type RowScanner struct {
@@ -34,18 +39,17 @@ type RowScanner struct {
 	binding  *binding.Binding
 	dest     []any // the fields below
 
-	event    event.Event
-	state    []byte
-	attempts int
-	xmin     pgtype.Uint32
-	size     int
+	event event.Event
+	state []byte
+	xmin  pgtype.Uint32
+	size  int
 }
 
 // NewRowScanner returns the scanner of a table.
 func NewRowScanner(table Table) *RowScanner {
 	s := &RowScanner{table: table, maxBytes: cmp.Or(table.Columns.MaxBytes, math.MaxInt32)}
 	s.binding = binding.New(table.Columns, &s.event)
-	s.dest = []any{&s.state, &s.attempts, &s.xmin}
+	s.dest = []any{&s.state, &s.xmin}
 	for _, field := range s.binding.Fields {
 		s.dest = append(s.dest, (*pgtype.DriverBytes)(field.Value))
 	}
@@ -54,9 +58,8 @@ func NewRowScanner(table Table) *RowScanner {
 }
 
 // Columns returns the columns of a row e that Select takes. present has the names of the table's columns: another is read as null.
-// attempts is SQL for Row.Attempts.
-func (s *RowScanner) Columns(present map[string]bool, attempts string) string {
-	columns := s.table.State() + "::text as status, " + attempts + " as retried_attempts, " + s.table.Xmin() + " as written_by"
+func (s *RowScanner) Columns(present map[string]bool) string {
+	columns := s.table.State() + "::text as status, " + s.table.Xmin() + " as written_by"
 	for i, field := range s.binding.Fields {
 		value := "null::text"
 		if present[field.Name] {
@@ -70,7 +73,7 @@ func (s *RowScanner) Columns(present map[string]bool, attempts string) string {
 // Select returns the query for a FROM list whose item r has these columns. Postgres sends only the small values of an event that
 // is too large. OFFSET 0 has it compute the size once.
 func (s *RowScanner) Select(from string) string {
-	results := "r.status, r.retried_attempts, r.written_by"
+	results := "r.status, r.written_by"
 	size := []string{"0::bigint"}
 	for i, field := range s.binding.Fields {
 		value := fmt.Sprintf("r.value%d", i)
@@ -92,7 +95,6 @@ func (s *RowScanner) Scan(r pgx.CollectableRow) (*Row, error) {
 	}
 	s.binding.Finish()
 	s.event.Status = s.state
-	row.Attempts = s.attempts
 	s.event.CopyTo(&row.Event, nil)
 	if s.size > s.maxBytes {
 		row.Unprintable = event.TooLarge(s.size, s.maxBytes)

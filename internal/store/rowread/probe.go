@@ -31,7 +31,7 @@ func ListWriteLocked(ctx context.Context, conn *pgx.Conn, tables []outbox.Table)
 
 // readNoRow returns a PL/pgSQL statement that needs the same locks and privileges as a Reader.
 func readNoRow(table outbox.Table) string {
-	columns := mapping.NewRowScanner(table.Mapping()).Columns(table.Layout.Columns, "0")
+	columns := mapping.NewRowScanner(table.Mapping()).Columns(table.Layout.Columns)
 	return `execute ` + postgres.Literal(`select `+columns+` from `+table.String()+` e limit 0`)
 }
 

@@ -19,8 +19,8 @@ import (
 
 // Page is the answer about the first of some ids of one table.
 type Page struct {
-	Rows     map[string]*outbox.Row // by id; an id that is missing has no row
-	Answered int                    // how many of the ids, from the front, it answers
+	Rows     map[string]*mapping.Row // by id; an id that is missing has no row
+	Answered int                     // how many of the ids, from the front, it answers
 	// Snapshot was taken before the rows were read. So they show all that it sees, and a missing row is gone if it sees the insert.
 	// It is allocated by itself, so that keeping it doesn't keep the rows.
 	Snapshot *outbox.Snapshot
@@ -45,7 +45,7 @@ func CountBytes(pages []*Page) (bytes int) {
 }
 
 // HasOutcome reports whether an outcome for this version of a row waits among the leftovers.
-func (p *Page) HasOutcome(row *outbox.Row) bool {
+func (p *Page) HasOutcome(row *mapping.Row) bool {
 	version, waits := p.waiting[string(row.Event.ID)]
 	return waits && (version == rowversion.Version{} || version.Proves(row.Event.RowVersion))
 }
@@ -108,7 +108,7 @@ func NewReader(table outbox.Table, plans *postgres.PlanExpiry) *Reader {
 func selectRows(table outbox.Table, m mapping.Table) string {
 	l := table.NewList(pgx.NamedArgs{}, "listed", nil)
 	scanner := mapping.NewRowScanner(m)
-	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns, "0")) + ") as r")
+	return scanner.Select("unnest($1::text[]::" + m.KeyType() + "[]) as u(" + l.Key + "), lateral (" + l.Found(scanner.Columns(table.Layout.Columns)) + ") as r")
 }
 
 // Request asks a table's Reader for rows, and takes the result.
@@ -135,13 +135,13 @@ func (r *Reader) read(ctx context.Context, conn *pgx.Conn, send postgres.Send, q
 		own[i] = strings.TrimPrefix(id, r.table.Naming.Prefix)
 	}
 	page := q.Page
-	*page = Page{Rows: make(map[string]*outbox.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
+	*page = Page{Rows: make(map[string]*mapping.Row, len(ids)), Snapshot: &outbox.Snapshot{}}
 	hadRecords := r.hasRecords
 	var batch pgx.Batch
 	r.plans.QueueDiscard(&batch, time.Now())
 	r.queueFacts(&batch, ids, page)
 	r.queueRows(&batch, own, q.Wanted.Created).Query(func(rows pgx.Rows) (err error) {
-		take := func(id string, row *mapping.Row) { r.addRow(page, id, (*outbox.Row)(row)) }
+		take := func(id string, row *mapping.Row) { r.addRow(page, id, row) }
 		page.Answered, _, err = r.scanner.ScanFirst(rows, own, bytes-CountBytes(q.Earlier), take)
 		return err
 	})
@@ -168,7 +168,7 @@ func (r *Reader) queueRows(batch *pgx.Batch, ids []string, created pgtime.Span) 
 	case r.table.ByTime:
 		args := pgx.NamedArgs{}
 		l := r.table.CreatedBetween(created.Bounds()).NewList(args, "listed", ids)
-		return batch.Queue(r.scanner.Select(l.Unnested()+", lateral ("+l.Found(r.scanner.Columns(r.table.Layout.Columns, "0"))+") as r"), args)
+		return batch.Queue(r.scanner.Select(l.Unnested()+", lateral ("+l.Found(r.scanner.Columns(r.table.Layout.Columns))+") as r"), args)
 	case r.hasRecords:
 		return batch.Queue(r.rows, r.mapping.Argument(ids...))
 	}
@@ -176,7 +176,7 @@ func (r *Reader) queueRows(batch *pgx.Batch, ids []string, created pgtime.Span) 
 }
 
 // addRow adds the row with one of the table's own ids to the page.
-func (r *Reader) addRow(page *Page, id string, row *outbox.Row) {
+func (r *Reader) addRow(page *Page, id string, row *mapping.Row) {
 	known := r.table.Naming.Name(id)
 	if known != id {
 		row.Event.ID = []byte(known)

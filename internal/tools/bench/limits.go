@@ -16,6 +16,8 @@ import (
 	"github.com/jackc/pglogrepl"
 	"golang.org/x/sync/errgroup"
 
+	"outbox-relay/internal/base/route"
+	"outbox-relay/internal/fault"
 	"outbox-relay/internal/test/testenv/discard"
 	"outbox-relay/internal/test/testenv/pgserver/child"
 	"outbox-relay/internal/tools/bench/measure"
@@ -107,7 +109,7 @@ func (b *broker) publishRaw(ctx context.Context, w Workload) (float64, error) {
 	chain := client.NewChain(sink.Origin{Stream: stream, LookEvery: time.Minute, Message: sink.MessageConfig{
 		Subject:     []sink.Token{{Literal: "raw"}, {Column: "aggregate_type"}, {Column: "event_type"}},
 		CloudEvents: w.Headers == "cloudevents", IDHeader: w.MessageID, Source: "/bench/raw", Timeline: 1,
-	}}, indifferent{})
+	}}, indifferent{}, blindInspector{})
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var group errgroup.Group
@@ -154,8 +156,24 @@ func (indifferent) Others(context.Context, window.Others) error { return nil }
 func (indifferent) Claimed(ctx context.Context, look func(context.Context) error) error {
 	return look(ctx)
 }
-func (indifferent) Foreign(context.Context, int) error { return errors.New("messages of others") }
-func (indifferent) Resync(window.Reason)               {}
+func (indifferent) Foreign(context.Context, int) error                   { return errors.New("messages of others") }
+func (indifferent) Resync(window.Reason)                                 {}
+func (indifferent) IsParked(context.Context, *event.Event) (bool, error) { return false, nil }
+func (indifferent) HasRegularPublisher() bool                            { return false }
+func (indifferent) StoredIn(string, window.Stored)                       {}
+func (indifferent) Reached(route.Mapping)                                {}
+func (indifferent) Waiting(*fault.Error)                                 {}
+func (indifferent) RecentSubjects(context.Context) ([]string, error)     { return nil, nil }
+
+// blindInspector finds no damage.
+type blindInspector struct{}
+
+func (blindInspector) InspectOwnStream(context.Context, sink.OwnStream) error  { return nil }
+func (blindInspector) InspectEnd(context.Context, sink.OwnStream) error        { return nil }
+func (blindInspector) InspectConsumers(context.Context, string, time.Duration) {}
+func (blindInspector) NoteStored(window.Stored)                                {}
+func (blindInspector) NoteOmitted(pglogrepl.LSN)                               {}
+func (blindInspector) ListStreams() []string                                   { return nil }
 
 // storing returns how long it took from the first to the last of the stream's
 // messages, and when the first was stored, and removes the stream.

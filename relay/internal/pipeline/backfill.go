@@ -5,6 +5,7 @@ import (
 
 	"outbox-relay/checkpoint"
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/base/progress"
 	"outbox-relay/relay/internal/telemetry"
 )
 
@@ -17,13 +18,13 @@ type backfillProgress struct {
 	report telemetry.Reporter
 }
 
-func newBackfillProgress(report telemetry.Reporter, bar telemetry.NewBar, total int) *backfillProgress {
+func newBackfillProgress(report telemetry.Reporter, terminal *progress.Terminal, total int) *backfillProgress {
 	report.Metrics.Totals.Backfill.Store(int64(total))
 	report.Metrics.Totals.BackfillLeft.Store(int64(total))
 	if total > 0 {
 		report.Log.Info("publishing the pending rows of the table", "rows", total)
 	}
-	return &backfillProgress{shown: telemetry.NewProgress(bar, "publishing the pending rows of the table", total), report: report}
+	return &backfillProgress{shown: telemetry.NewProgress(terminal, "publishing the pending rows of the table", total), report: report}
 }
 
 func (b *backfillProgress) add(rows int) {
@@ -54,7 +55,7 @@ func (t *tableRows) publishBacklog() error {
 	if err != nil {
 		return err
 	}
-	progress := newBackfillProgress(t.report, t.bar, total)
+	progress := newBackfillProgress(t.report, t.terminal, total)
 	defer progress.shown.End()
 	for more := true; more; {
 		if more, err = t.backfillPart(progress); err != nil {
@@ -113,7 +114,8 @@ func (t *tableRows) listBacklog() error {
 			return err
 		}
 	}
-	unread := t.backlog.Close()
+	unread := t.backlog.ListUnread()
+	t.backlog.Close()
 	t.backlog = nil
 	return t.list.Complete(ctx, rows, unread)
 }

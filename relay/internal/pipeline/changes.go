@@ -4,9 +4,9 @@ import (
 	"cmp"
 	"context"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
-	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/sink/window"
 )
@@ -56,13 +56,13 @@ func (c *changes) sentVersion(o origin) rowversion.Version {
 
 // isAsSent reports whether the row still has the content that an earlier session would have sent. It doesn't check whether the
 // row was really sent.
-func (c *changes) isAsSent(o origin, row *outbox.Row) bool {
+func (c *changes) isAsSent(o origin, row *mapping.Row) bool {
 	return c.sentVersion(o).Proves(row.Event.RowVersion)
 }
 
 // isDoubtful reports whether an earlier session's message for this row could still reach the stream, with content that differs
 // from the current row.
-func (c *changes) isDoubtful(o origin, row *outbox.Row) bool {
+func (c *changes) isDoubtful(o origin, row *mapping.Row) bool {
 	return c.mayBeInTransit(o) && !c.isAsSent(o, row)
 }
 
@@ -73,7 +73,7 @@ func (c *changes) mayBeInTransit(o origin) bool {
 
 // add queues a digest of the row's current content, to be written to outbox_relay_changes. It skips rows that need no entry
 // there, such as a row that is unchanged since its insert.
-func (c *changes) add(o origin, row *outbox.Row) {
+func (c *changes) add(o origin, row *mapping.Row) {
 	known := c.sentVersion(o).Digest
 	digest := row.Event.RowVersion.Digest
 	if known == (rowversion.Digest{}) || known == digest {

@@ -3,9 +3,9 @@ package pipeline
 import (
 	"time"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
-	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/telemetry"
 )
@@ -145,7 +145,7 @@ func (f *follower) noteGoneMessage(was origin, id string, page *rowread.Page) {
 
 // sendRow sends a row that was read from the table. The caller must first save the row's version for crash recovery, with
 // changes.add and changes.write.
-func (f *follower) sendRow(was origin, row *outbox.Row, page *rowread.Page, recorded uint64) error {
+func (f *follower) sendRow(was origin, row *mapping.Row, page *rowread.Page, recorded uint64) error {
 	p := f.publisher
 	e := &row.Event
 	index := was.index

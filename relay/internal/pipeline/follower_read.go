@@ -1,8 +1,8 @@
 package pipeline
 
 import (
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/store/rowread"
-	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
 
@@ -15,7 +15,7 @@ type reading struct {
 }
 
 // row returns the insert's current row. It returns nil if the row was deleted, or if the event never had one.
-func (r reading) row() *outbox.Row {
+func (r reading) row() *mapping.Row {
 	if r.page == nil {
 		return nil
 	}

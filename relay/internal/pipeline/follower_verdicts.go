@@ -6,9 +6,9 @@ import (
 
 	"outbox-relay/outbox/event"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/rowread"
-	"outbox-relay/outbox"
 	"outbox-relay/relay/internal/decoding"
 	"outbox-relay/relay/internal/telemetry"
 )
@@ -93,7 +93,7 @@ func (f *follower) judgeInsert(r reading, recorded uint64) (telemetry.NotSent, e
 // judgeRow returns the reason for not sending a row now, or an empty string if it is to be sent.
 //
 // knownDue is an optional due time that the caller has already checked. If the row still has that due time, it counts as due.
-func judgeRow(row *outbox.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
+func judgeRow(row *mapping.Row, page *rowread.Page, knownDue []byte) telemetry.NotSent {
 	switch {
 	case page.Unreadable:
 		return telemetry.Unreadable

@@ -9,8 +9,8 @@ import (
 	"outbox-relay/relay/internal/lateness"
 )
 
-// progress has the times by which package lateness judges the pipeline. Safe for concurrent use.
-type progress struct {
+// progressRecord has the times by which package lateness judges the pipeline. Safe for concurrent use.
+type progressRecord struct {
 	mu    sync.Mutex
 	times lateness.Progress
 	// passingOn is above 0 while the reader is busy with events or requests that it has read. Such calls can be nested.
@@ -18,21 +18,21 @@ type progress struct {
 }
 
 // noteUnsent takes the commit time of the oldest event that was read and not passed to the sender, or zero if there is none.
-func (p *progress) noteUnsent(commit time.Time) {
+func (p *progressRecord) noteUnsent(commit time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.times.OldestCommit = commit
 }
 
 // noteAck takes the ack of an event from the slot.
-func (p *progress) noteAck(ack lateness.Ack) {
+func (p *progressRecord) noteAck(ack lateness.Ack) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.times.LastAck = ack
 }
 
 // noteAdvance says that work from the table has advanced. Only a backfill or replay is expected to hold up new events for long.
-func (p *progress) noteAdvance(source record.Source) {
+func (p *progressRecord) noteAdvance(source record.Source) {
 	if source != record.Backfill && source != record.Replay {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/jackc/pglogrepl"
 	"github.com/prometheus/client_golang/prometheus"
 
 	"outbox-relay/checkpoint"
@@ -14,6 +15,7 @@ import (
 	"outbox-relay/outbox/event"
 	"outbox-relay/relay/internal/telemetry"
 	"outbox-relay/sink"
+	"outbox-relay/sink/window"
 )
 
 func TestMain(m *testing.M) { testenv.Main(m) }
@@ -61,7 +63,7 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	tracker := checkpoint.NewTracker(100, 0, 0)
 	p := &publisher{ctx: ctx, tracker: tracker, journal: eagerJournal{t: t, tracker: tracker}, trace: noTracer{}, found: foundEvents{overtaken: -1},
 		report: telemetry.NewReporter(log, telemetry.NewMetrics(prometheus.NewRegistry()))}
-	chain := client.NewChain(sink.Origin{Stream: stream, Message: config.Message, LookEvery: time.Hour}, p)
+	chain := client.NewChain(sink.Origin{Stream: stream, Message: config.Message, LookEvery: time.Hour}, p, blindInspector{})
 	p.sender = chain
 	ended := make(chan error)
 	go func() { ended <- chain.Run(ctx) }()
@@ -80,3 +82,13 @@ func TestSkippedEventTakesOneRound(t *testing.T) {
 	must(p.skipEvent(cancelled, 8))
 	must(p.awaitBarrier())
 }
+
+// blindInspector finds no damage.
+type blindInspector struct{}
+
+func (blindInspector) InspectOwnStream(context.Context, sink.OwnStream) error  { return nil }
+func (blindInspector) InspectEnd(context.Context, sink.OwnStream) error        { return nil }
+func (blindInspector) InspectConsumers(context.Context, string, time.Duration) {}
+func (blindInspector) NoteStored(window.Stored)                                {}
+func (blindInspector) NoteOmitted(pglogrepl.LSN)                               {}
+func (blindInspector) ListStreams() []string                                   { return nil }

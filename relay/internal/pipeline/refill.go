@@ -6,7 +6,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/outbox/event"
 )
 
@@ -24,7 +24,7 @@ type refill struct {
 	// nextSequence is the sequence that the next message gets, or a lower one if others publish to the stream.
 	nextSequence uint64
 	// neighbour is the row that a repeat is made from, or nil. hasSearchedNeighbour is true once findNeighbour has run.
-	neighbour            *outbox.Row
+	neighbour            *mapping.Row
 	hasSearchedNeighbour bool
 	// resent and givenUp count the lost events that this session has sent again, and those that it can't.
 	resent, givenUp int
@@ -202,7 +202,7 @@ func (r *refill) track(lost record.LostMessage, as record.Message) (index uint64
 }
 
 // send sends a row in the place of a lost message. As in a backfill, its position has no commit LSN.
-func (r *refill) send(lost record.LostMessage, row *outbox.Row, run string) error {
+func (r *refill) send(lost record.LostMessage, row *mapping.Row, run string) error {
 	e := row.Event
 	as := record.Message{ID: string(e.ID), Run: run, Version: row.Digest}
 	index, err := r.track(lost, as)

@@ -2,9 +2,9 @@ package pipeline
 
 import (
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/rowversion"
-	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
 )
 
@@ -12,14 +12,14 @@ import (
 type refillRows struct {
 	publisher *publisher
 	// pages has the rows by table and id. An id that was read and has no usable row maps to nil.
-	pages map[string]map[string]*outbox.Row
+	pages map[string]map[string]*mapping.Row
 	// bytes is the size of the rows that were read since pages was last emptied.
 	bytes int
 }
 
 // findUnchanged returns the row of the first message. It returns nil if that row is gone or unreadable, or is known to differ from
 // the message. The other messages are those whose rows are needed next.
-func (r *refillRows) findUnchanged(messages []record.Message) (*outbox.Row, error) {
+func (r *refillRows) findUnchanged(messages []record.Message) (*mapping.Row, error) {
 	m := messages[0]
 	if m.ID == "" {
 		return nil, nil
@@ -39,7 +39,7 @@ func (r *refillRows) findUnchanged(messages []record.Message) (*outbox.Row, erro
 
 // differs reports whether a row is known to give another message than the one that was sent. With OUTBOX_FOLLOW=rows, a replay has
 // no recorded version. Its row counts as unchanged for as long as it is marked as published.
-func (r *refillRows) differs(row *outbox.Row, m record.Message) bool {
+func (r *refillRows) differs(row *mapping.Row, m record.Message) bool {
 	if m.Version == (rowversion.Digest{}) {
 		return r.publisher.followsRows && string(row.Event.Status) != "published"
 	}
@@ -47,7 +47,7 @@ func (r *refillRows) differs(row *outbox.Row, m record.Message) bool {
 }
 
 // findFirstUnchanged returns the first row that findUnchanged returns for any of the messages, or nil.
-func (r *refillRows) findFirstUnchanged(messages []record.Message) (*outbox.Row, error) {
+func (r *refillRows) findFirstUnchanged(messages []record.Message) (*mapping.Row, error) {
 	for i := range messages {
 		if row, err := r.findUnchanged(messages[i:]); err != nil || row != nil {
 			return row, err
@@ -72,7 +72,7 @@ func (r *refillRows) readPage(table string, messages []record.Message) error {
 	} else if err != nil {
 		return err
 	}
-	page := make(map[string]*outbox.Row, answered)
+	page := make(map[string]*mapping.Row, answered)
 	for _, id := range ids[:answered] {
 		page[id] = rows[id]
 		if rows[id] != nil {
@@ -85,7 +85,7 @@ func (r *refillRows) readPage(table string, messages []record.Message) error {
 
 // forget drops all rows, so that they are read again when they are needed.
 func (r *refillRows) forget() {
-	r.pages = map[string]map[string]*outbox.Row{}
+	r.pages = map[string]map[string]*mapping.Row{}
 	r.bytes = 0
 }
 

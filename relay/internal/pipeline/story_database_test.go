@@ -17,6 +17,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"outbox-relay/decoder"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/internal/store/rowread"
 	"outbox-relay/internal/store/tableset"
@@ -139,7 +140,7 @@ func (d *database) findError(id string) error {
 }
 
 // readRow passes the row through a decoder, so that its digest is that of an insert with the same values.
-func (d *database) readRow(r row) *outbox.Row {
+func (d *database) readRow(r row) *mapping.Row {
 	decoded := decoder.New(tableOIDs[tableOf(r.id)], d.columns, event.Proof{})
 	relation, insert := encodeInsert(r, "")
 	for _, message := range [][]byte{encodeBegin(100), relation, insert} {
@@ -154,7 +155,7 @@ func (d *database) readRow(r row) *outbox.Row {
 	e.Commit = time.Time{}
 	e.RowVersion = rowversion.Version{Digest: decoded.Version().Digest, Xmin: r.xmin}
 	d.payloads[e.RowVersion.Digest] = r.payload + textIf(r.due == "later", "-later")
-	return &outbox.Row{Event: e, Attempts: r.attempts, Digest: e.RowVersion.Digest, Unprintable: textIf(r.isUnprintable, "unprintable")}
+	return &mapping.Row{Event: e, Digest: e.RowVersion.Digest, Unprintable: textIf(r.isUnprintable, "unprintable")}
 }
 
 // insertRow also reads the row, so that its digest has a name.
@@ -167,8 +168,8 @@ func (d *database) nameDigest(digest rowversion.Digest) string {
 	return cmp.Or(d.payloads[digest], "of no row")
 }
 
-func (d *database) readPage(ids []string) (rows map[string]*outbox.Row, answered int) {
-	rows = map[string]*outbox.Row{}
+func (d *database) readPage(ids []string) (rows map[string]*mapping.Row, answered int) {
+	rows = map[string]*mapping.Row{}
 	answered = min(len(ids), d.pageSize)
 	for _, id := range ids[:answered] {
 		if r, exists := d.rows[id]; exists && r.xmin != d.invisible {
@@ -239,7 +240,7 @@ func (d *database) States(ctx context.Context, ids []string, isReplay bool) (map
 	return states, nil
 }
 
-func (d *database) Read(_ context.Context, ids []string, _ int, isReplay bool) (map[string]*outbox.Row, int, error) {
+func (d *database) Read(_ context.Context, ids []string, _ int, isReplay bool) (map[string]*mapping.Row, int, error) {
 	if err := cmp.Or(d.story.logCall("read %s%s", formatIDs(ids), textIf(isReplay, " for a replay")), d.findError(ids[0])); err != nil {
 		return nil, 0, err
 	}
@@ -350,7 +351,6 @@ func (b *backlog) Next(context.Context, int) ([]string, error) {
 	return next, b.story.countCall("Backlog.Next")
 }
 
-func (b *backlog) Close() (unread []string) {
-	b.story.out.add("release the snapshot")
-	return slices.Sorted(maps.Keys(b.story.database.errors))
-}
+func (b *backlog) ListUnread() []string { return slices.Sorted(maps.Keys(b.story.database.errors)) }
+
+func (b *backlog) Close() { b.story.out.add("release the snapshot") }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/postgres"
 	"outbox-relay/internal/problem"
 	"outbox-relay/internal/store/provenance"
@@ -51,8 +52,8 @@ func (t Rows) States(ctx context.Context, ids []string, isReplay bool) (map[stri
 }
 
 // Read reads the rows with the given ids, until their total size reaches pageBytes. It also returns how many of the ids it got through.
-func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*outbox.Row, int, error) {
-	var rows map[string]*outbox.Row
+func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay bool) (map[string]*mapping.Row, int, error) {
+	var rows map[string]*mapping.Row
 	var n int
 	err := t.readOrPostpone(ctx, ids[0], isReplay, func(ctx context.Context, db *endpoints.Database) (err error) {
 		rows, n, err = db.Table.WithMaxBytes(largestEvent).FirstRows(ctx, db.SQL, ids, pageBytes)
@@ -79,7 +80,7 @@ func (t Rows) Read(ctx context.Context, ids []string, largestEvent int, isReplay
 
 // addFormerIDs sets FormerID on replayed rows whose table was renamed after they were first published. An event's id can
 // include the table's name, so consumers need the former id to recognize the event.
-func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, rows map[string]*outbox.Row) error {
+func addFormerIDs(ctx context.Context, db *endpoints.Database, ids []string, rows map[string]*mapping.Row) error {
 	if len(rows) == 0 {
 		return nil
 	}

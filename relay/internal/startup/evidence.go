@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"outbox-relay/checkpoint/record"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/internal/rowversion"
 	"outbox-relay/outbox"
 	"outbox-relay/outbox/event"
@@ -34,12 +35,12 @@ func readRowEvidence(ctx context.Context, d *endpoints.Database, ids []string, o
 }
 
 // collectEvidence returns a callback for visitRows. For each row, it stores the values by which the row's message can be recognized.
-func collectEvidence(evidence map[string]window.Evidence, origin string) func(id string, row *outbox.Row) {
-	return func(id string, row *outbox.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) }
+func collectEvidence(evidence map[string]window.Evidence, origin string) func(id string, row *mapping.Row) {
+	return func(id string, row *mapping.Row) { evidence[id] = window.EvidenceOf(&row.Event, origin) }
 }
 
 // visitRows reads the rows with these ids, and calls the visit function for each.
-func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit func(id string, row *outbox.Row)) error {
+func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit func(id string, row *mapping.Row)) error {
 	for _, part := range d.Table.Parts(ids) {
 		if err := visitRowsOfPart(ctx, d, part, visit); err != nil {
 			return err
@@ -49,7 +50,7 @@ func visitRows(ctx context.Context, d *endpoints.Database, ids []string, visit f
 }
 
 // visitRowsOfPart reads the rows of one table, and calls visit for each.
-func visitRowsOfPart(ctx context.Context, d *endpoints.Database, part outbox.Part, visit func(id string, row *outbox.Row)) error {
+func visitRowsOfPart(ctx context.Context, d *endpoints.Database, part outbox.Part, visit func(id string, row *mapping.Row)) error {
 	for left := part.IDs; len(left) > 0; {
 		rows, n, err := part.Table.WithMaxBytes(event.MaxKept).FirstRows(ctx, d.SQL, left, evidenceBytes)
 		if err != nil {

@@ -68,9 +68,9 @@ func checkUndeliveredRows(ctx context.Context, e *endpoints.Conns, a acquisition
 		switch {
 		case err != nil:
 			return false, err
-		case len(ids) == 0 && len(backlog.Unread) > 0:
+		case len(ids) == 0 && len(backlog.ListUnread()) > 0:
 			return a.slot.past.waiveIfCleared(e, &fault.Error{
-				What:   "the pending rows of " + strings.Join(backlog.Unread, ", ") + " can't be counted before the first sweep",
+				What:   "the pending rows of " + strings.Join(backlog.ListUnread(), ", ") + " can't be counted before the first sweep",
 				Remedy: "wait for the transaction that locks the table, or set OUTBOX_PUBLISH_PENDING=true to publish all pending rows"})
 		case len(ids) == 0 && rows == 0:
 			return false, nil

@@ -9,7 +9,7 @@ import (
 
 	"outbox-relay/checkpoint/record"
 	"outbox-relay/checkpoint/tracker"
-	"outbox-relay/outbox"
+	"outbox-relay/internal/mapping"
 	"outbox-relay/relay/internal/endpoints"
 	"outbox-relay/sink/window"
 )
@@ -68,7 +68,7 @@ func findPredecessorsRows(ctx context.Context, e *endpoints.Conns, messages []wi
 		return nil, err
 	}
 	ids = slices.DeleteFunc(ids, func(id string) bool { return states[id].Status != "pending" })
-	err = visitRows(ctx, db, ids, func(id string, row *outbox.Row) {
+	err = visitRows(ctx, db, ids, func(id string, row *mapping.Row) {
 		if sequence := sequenceWithPayload(byID[id], row.Event.Payload); sequence > 0 && row.Unprintable == "" {
 			items = append(items, tracker.Item{ID: []byte(id), Outcome: tracker.Stored, Sequence: sequence, Version: row.Event.RowVersion})
 		}

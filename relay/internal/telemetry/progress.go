@@ -2,6 +2,8 @@ package telemetry
 
 import (
 	"time"
+
+	"outbox-relay/internal/base/progress"
 )
 
 // progressEvery is how often progress is logged if there is no terminal to show a progress bar.
@@ -14,16 +16,15 @@ type Progress struct {
 	// Began is when the task began, and lastLogged when its progress was last logged.
 	Began, lastLogged time.Time
 	// bar is nil if there is no terminal. Progress is then logged.
-	bar Bar
+	bar *progress.Bar
 }
 
-// NewProgress starts to show the progress of a task with the given total. The bar function creates the progress bar, and is nil
-// if there is no terminal.
-func NewProgress(bar NewBar, title string, total int) *Progress {
+// NewProgress starts to show the progress of a task with the given total. terminal is nil if there is none.
+func NewProgress(terminal *progress.Terminal, title string, total int) *Progress {
 	now := time.Now()
 	p := &Progress{Total: total, Began: now, lastLogged: now}
-	if bar != nil && total > 0 {
-		p.bar = bar(title, total)
+	if terminal != nil && total > 0 {
+		p.bar = terminal.Bar(title, total)
 	}
 	return p
 }
@@ -54,13 +55,3 @@ func (p *Progress) End() {
 		p.bar.End()
 	}
 }
-
-// Bar shows progress on a terminal. Only one goroutine at a time uses it. End removes it; a second End does
-// nothing.
-type Bar interface {
-	Set(done int)
-	End()
-}
-
-// NewBar creates a progress bar on a terminal.
-type NewBar func(title string, total int) Bar
