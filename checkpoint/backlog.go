@@ -37,15 +37,10 @@ func (s *Store) EndBacklog(ctx context.Context, rows int) error {
 	return s.change(ctx, "end the backlog of the", `backlog_end = backfilled + @rows::bigint + `+announced, ``, pgx.NamedArgs{"rows": rows})
 }
 
-// BacklogLeft returns how many rows of a complete list are still to be announced. listed is false if there
-// is no complete list, or if an older release, which doesn't know of lists, has published rows since it was
-// written. Then only the table shows what is left.
+// BacklogLeft returns how many rows of the list are still to be announced. listed is false if there is no complete list.
 func (s *Store) BacklogLeft(ctx context.Context) (rows int, listed bool, err error) {
-	err = s.row(ctx, `select b.rows, coalesce(c.backlog_end - b.rows = c.backfilled + b.announced, false)
-		from {checkpoints} c, lateral (select coalesce(sum(rows - taken), 0)::bigint as rows,
-				`+announced+` as announced
-			from {backlog} where slot = @slot) as b
-		where c.slot = @slot`, pgx.NamedArgs{"slot": s.table.Slot}).Scan(&rows, &listed)
+	err = s.row(ctx, `select (select coalesce(sum(rows - taken), 0)::bigint from {backlog} where slot = $1), backlog_end is not null as is_listed
+		from {checkpoints} where slot = $1`, s.table.Slot).Scan(&rows, &listed)
 	return rows, listed, s.explain("read the backlog of the", err)
 }
 

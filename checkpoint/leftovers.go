@@ -26,7 +26,7 @@ const refusalPause = time.Minute
 // at most limit, and no more than one statement should write. last says that there are no more.
 func (s *Store) NextLeftovers(ctx context.Context, after string, limit int) (next []Leftover, last bool, err error) {
 	version := "''"
-	if s.storesVersions {
+	if s.table.Mapping().ChecksVersions() {
 		version = "coalesce(version, '')"
 	}
 	rows, _ := s.conn.Query(ctx, s.sql(`select id, outcome, coalesce(reason, ''), coalesce(refused_at > now() - $4::interval, false), `+version+` from {leftovers}
@@ -115,7 +115,7 @@ func (s *Store) writeLeftovers(ctx context.Context, part outbox.Part, leftovers 
 	writes := m.Publish("due_published", listedRows(due, "free and outcome = 'published'")) + ", " +
 		m.Fail("due_failed", listedRows(due, "free and outcome = 'failed'"), listedObject(due, "reason"), listedObject(due, "version"))
 	q.add(due, dueList, writes, &done, &unchanged, &misplaced, &q.markedByOthers)
-	if s.storesVersions {
+	if s.table.Mapping().ChecksVersions() {
 		q.text += s.sql(renewVersions, "{list}", due.Name, "{known}", table.Known("id"))
 	}
 	q.askForXID()

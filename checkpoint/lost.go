@@ -14,9 +14,6 @@ import (
 // else is sent until it is finished. Each step of the checkpoint removes the messages that it covers from that table. So after a
 // crash, only the table's first messages can be after the checkpoint in the stream.
 
-// refillFormat is the checkpoint's format from BeginRefill to EndRefill. A release that would skip the refill refuses it.
-const refillFormat = 4
-
 // IsRefilling reports whether the checkpoint has an unfinished refill.
 func IsRefilling(cp record.Checkpoint) bool { return cp.Format == refillFormat }
 
@@ -57,7 +54,7 @@ const beginRefill = `,
 // checkpoint. BeginRefill deletes the older checkpoints: going back to one would skip the refill's messages, which don't come from the slot.
 func (s *Store) BeginRefill(ctx context.Context, cp record.Checkpoint, loss Loss) error {
 	s.isRefilling = true
-	return s.change(ctx, "record lost messages in the", `format = `+s.chooseFormat("2")+`, stream_sequence = @sequence, stream_server = @server,
+	return s.change(ctx, "record lost messages in the", `format = `+s.formatSQL()+`, stream_sequence = @sequence, stream_server = @server,
 			message_id = case when stream_sequence = @sequence and not stream_sequence <@ @missing::text::int8multirange then message_id end`, beginRefill,
 		pgx.NamedArgs{"before": cp.Sequence, "sequence": loss.Sequence, "server": loss.Server, "missing": loss.Lost.String(), "deleted": loss.Deleted.String()})
 }
@@ -65,7 +62,7 @@ func (s *Store) BeginRefill(ctx context.Context, cp record.Checkpoint, loss Loss
 // EndRefill records that outbox_relay_lost has no message left.
 func (s *Store) EndRefill(ctx context.Context) error {
 	s.isRefilling = false
-	return s.change(ctx, "end the refill of the", `format = case when phase = 'backfilling' or `+hasUnfinishedBatch+` then 2 else 1 end`, ``, pgx.NamedArgs{})
+	return s.change(ctx, "end the refill of the", `format = `+s.formatSQL(), ``, pgx.NamedArgs{})
 }
 
 // ListLost returns up to limit messages that the refill sends next, after the given number of them. They all have the same Refill.

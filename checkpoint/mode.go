@@ -11,19 +11,27 @@ import (
 	"outbox-relay/internal/base/route"
 )
 
-// anyStreamFormat is the checkpoint's format version with OUTBOX_STREAM_MODE=any. Releases without that mode refuse this version.
-const anyStreamFormat = 3
+// The format of a checkpoint's row. A release refuses one that it doesn't know, rather than guess what the row means.
+const (
+	// firstFormat means the same as ownStreamFormat. It is only read.
+	firstFormat = 1
+	// ownStreamFormat is for OUTBOX_STREAM_MODE=own, outside a refill.
+	ownStreamFormat = 2
+	// anyStreamFormat is for OUTBOX_STREAM_MODE=any.
+	anyStreamFormat = 3
+	// refillFormat applies from BeginRefill to EndRefill.
+	refillFormat = 4
+)
 
-// chooseFormat returns the SQL expression for the checkpoint's format version, which depends on OUTBOX_STREAM_MODE. The
-// argument is the expression to use in the mode "own", outside a refill.
-func (s *Store) chooseFormat(ofOwnStream string) string {
+// formatSQL returns the format that the row must have now, as an SQL literal.
+func (s *Store) formatSQL() string {
 	switch {
 	case s.stream == route.AnyStream:
 		return strconv.Itoa(anyStreamFormat)
 	case s.isRefilling:
 		return strconv.Itoa(refillFormat)
 	}
-	return ofOwnStream
+	return strconv.Itoa(ownStreamFormat)
 }
 
 // SwitchStream records a change of OUTBOX_STREAM_MODE, both in the stored checkpoint and in c. The remaining arguments are the
@@ -37,6 +45,6 @@ func (s *Store) SwitchStream(ctx context.Context, c *record.Checkpoint, stream s
 	c.Foreign = false
 	c.Others = ""
 	return s.change(ctx, "change the stream mode of the", `stream = @stream, stream_created_at = @created, stream_sequence = @last, message_id = null,
-			foreign_seen = false, others_subject = null, format = `+s.chooseFormat("2"),
+			foreign_seen = false, others_subject = null, format = `+s.formatSQL(),
 		`, older as (delete from {history} h using changed where h.slot = changed.slot)`+trimRecent("0"), pgx.NamedArgs{"stream": stream, "created": created, "last": last})
 }

@@ -14,24 +14,11 @@ const liveSlots = `pg_get_replication_slots() where confirmed_flush_lsn is not n
 // databaseOID is an expression that is too slow for each event, so outbox_relay_readers keeps its value.
 const databaseOID = `(select oid from pg_database where datname = current_database())`
 
-// readerStep keeps emitted events flowing to a running relay of schema 11, which doesn't register its slot. It must
-// run before that release's outbox_emit is replaced.
-func (t Target) readerStep() step {
-	return step{
-		drift: "the slot of an older relay is not registered",
-		when: []string{`exists (select ` + slots + `) and (select prosrc not like '%outbox_relay_readers%' from pg_proc
-    where oid = ` + t.functionOID(t.emitFunction(), emitBytesArguments) + `)`},
-		fix: `insert into {readers} (outbox, outbox_name, slots, datname, datid)
-values ({outbox}, {table_name}, array(select slot_name ` + slots + `), current_database(), {database}) on conflict do nothing;`,
-	}
-}
-
 // definerSteps grant the owners of the functions that run as their owner the tables that these use. Functions and
 // tables can have different owners. definers is a FROM clause for the functions.
 func (t Target) definerSteps(definers string) (steps []step) {
 	for _, use := range []struct{ table, privileges string }{
 		{"outbox_relay_secret", "select"},
-		{"outbox_relay_checkpoints", "select"},
 		{"outbox_relay_readers", "select, insert, update"},
 		{"outbox_relay_deferred", "select, insert, update, delete"},
 	} {

@@ -33,10 +33,10 @@ end if;
 		drift: describeMissing("table", "outbox_relay_secret"),
 		when:  []string{table + ` is null`},
 		fix: warnOfLoss + `create table {secret} (since timestamptz not null);
--- A running relay of a release without signatures may still write requests.
+-- A release without signatures may have left requests in WAL.
 insert into {secret} (since)
 select case when ` + t.functionOID("outbox_relay_ask", askArguments) + ` is null and exists (select from {checkpoints})
-    then now() + interval '1 minute' else to_timestamp(0) end;
+    then now() else to_timestamp(0) end;
 ` + revokeFromOthers(table, `select relacl, relowner from pg_class where oid = `+table) + grantTo(relayRoles, "select", table),
 	}, {
 		drift: "a column of outbox_relay_secret was renamed",

@@ -87,7 +87,7 @@ func tableSteps(o postgres.OwnTable, oid string) []step {
 		}
 		columns = append(columns, name)
 		additions = append(additions, "\n    add column if not exists "+whole)
-		if !slices.Contains(o.OptionalColumns, name) {
+		if !slices.Contains(o.AddedColumns, name) {
 			required = append(required, name)
 		}
 	}

@@ -63,8 +63,8 @@ func (r *Relay) chooseReaction(err error) reaction {
 // isFatal reports whether the error ends the relay.
 func (r *Relay) isFatal(err error) bool { return r.chooseReaction(err) == stopAtOnce }
 
-// progress is how far the sessions of this process have got. If a session changes it, that session has achieved something.
-type progress struct {
+// sessionProgress is how far the sessions of this process have got. If a session changes it, that session has achieved something.
+type sessionProgress struct {
 	recordedEvents uint64
 	// handled is the highest LSN up to which a session has had nothing left to do.
 	handled pglogrepl.LSN
@@ -72,8 +72,8 @@ type progress struct {
 	permanentFailures int
 }
 
-func (r *Relay) readProgress() progress {
-	return progress{recordedEvents: r.report.Metrics.Totals.Recorded.Load(), handled: r.handled,
+func (r *Relay) readProgress() sessionProgress {
+	return sessionProgress{recordedEvents: r.report.Metrics.Totals.Recorded.Load(), handled: r.handled,
 		permanentFailures: r.past.SlotFailures.CountPermanent()}
 }
 

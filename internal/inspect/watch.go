@@ -24,8 +24,7 @@ const (
 	// The pause between two looks grows from the first to the last: a relay that has caught up answers within milliseconds.
 	firstPause = 4 * time.Millisecond
 	lastPause  = 25 * time.Millisecond
-	// markPause is the pause before another mark. A relay that has started since may begin after the first one, and one of an
-	// older release can take a mark for WAL of its own.
+	// markPause is the pause before another mark. A relay that has started since may begin after the first one.
 	markPause = time.Second
 )
 

@@ -39,8 +39,8 @@ type OwnTable struct {
 	Emit bool
 	// Privileges are those that the relay's role needs.
 	Privileges []string
-	// OptionalColumns are those that older schemas lack. Their defaults are true of every existing row.
-	OptionalColumns []string
+	// AddedColumns are those that migrate adds to a table of an older schema. Their defaults are true of every existing row.
+	AddedColumns []string
 }
 
 var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
@@ -48,17 +48,17 @@ var readWrite = []string{"SELECT", "INSERT", "UPDATE", "DELETE"}
 // OwnTables lists the tables. The secret is not among them: it is no record, and relays only read it.
 var OwnTables = []OwnTable{
 	{Name: CheckpointsTable, Scope: SlotScope, Required: true, Privileges: []string{"SELECT", "INSERT", "UPDATE"},
-		OptionalColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts",
+		AddedColumns: []string{"backfilled", "backlog_end", "others_subject", "tables", "others_marked_at", "started_at", "left_out_xid", "follows", "marked_ahead", "facts",
 			"stream_server"}},
 	{Name: "outbox_relay_history", Scope: SlotScope, Required: true, Privileges: readWrite},
-	{Name: "outbox_relay_batches", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"versions"}},
+	{Name: "outbox_relay_batches", Scope: SlotScope, Required: true, Privileges: readWrite, AddedColumns: []string{"versions"}},
 	{Name: "outbox_relay_backlog", Scope: SlotScope, Required: true, Privileges: readWrite},
-	{Name: "outbox_relay_leftovers", Scope: SlotScope, Required: true, Privileges: readWrite, OptionalColumns: []string{"refused", "refused_at", "version"}},
+	{Name: "outbox_relay_leftovers", Scope: SlotScope, Required: true, Privileges: readWrite, AddedColumns: []string{"refused", "refused_at", "version"}},
 	{Name: RecentTable, Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: "outbox_relay_lost", Scope: SlotScope, Required: true, Privileges: readWrite},
 	{Name: SkippedTable, Scope: SlotScope, Privileges: readWrite},
 	{Name: ChangesTable, Scope: SlotScope, Privileges: readWrite},
-	{Name: FailuresTable, Scope: OutboxScope, AsIs: true, Privileges: readWrite, OptionalColumns: []string{"version"}},
+	{Name: FailuresTable, Scope: OutboxScope, AsIs: true, Privileges: readWrite, AddedColumns: []string{"version"}},
 	{Name: "outbox_relay_readers", Scope: RegistryScope, Emit: true, Privileges: []string{"SELECT"}},
 	{Name: "outbox_relay_deferred", Scope: OutboxScope, Emit: true, Privileges: []string{"SELECT"}},
 }

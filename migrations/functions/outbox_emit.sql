@@ -10,7 +10,6 @@
 --
 -- Without a secret, or a slot that a relay reads, the message would never arrive. The event is then
 -- deferred: it waits in a table, and a notice tells a relay that has started before the commit.
--- A relay of schema 11 registers no slot, but the fifth word of its fingerprint is its table.
 --
 -- Roles that may insert events may emit them. An outbox whose ids the application makes has no such
 -- function.
@@ -43,11 +42,6 @@ begin
     perform from {live_slots} and slot_name = any (reader.slots) and datoid = reader.datid;
     if found then
         secret := s.secret from {secret} as s; -- unlike SELECT INTO, this form refuses several secrets
-    end if;
-    if secret is null then
-        secret := (select s.secret from {secret} as s where exists (select from {live_slots}
-            and datoid = {database}
-            and slot_name in (select slot from {checkpoints} where split_part(publication_state, ' ', 5) = {'table'}::regclass::oid::text)));
     end if;
     if secret is not null then
         lsn := {emit_signed};

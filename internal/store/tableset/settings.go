@@ -170,9 +170,8 @@ func findLostStates(was, now States) (lost States, isLost bool) {
 
 // history is the part of the checkpoint's facts that is about settings.
 type history struct {
-	// Last is valid only while its epoch is the checkpoint's. A claim of a release that doesn't know it makes it void.
 	Last *lastSession `json:"settings"`
-	// Formers stay valid after such a claim: their rows are still in the table.
+	// Formers are earlier settings whose rows are still in the table.
 	Formers []Former `json:"former_settings"`
 	// Consent is the digest of the states with which an operator lets the rows of all former settings be published.
 	Consent string `json:"consent"`
@@ -181,12 +180,11 @@ type history struct {
 // lastSession has the settings of the last session that has begun to publish.
 type lastSession struct {
 	Settings settings `json:"variables"`
-	Epoch    int64    `json:"epoch"`
 	// BackfillOnly has the OIDs of the tables to which its backfill was limited, or is nil.
 	BackfillOnly []uint32 `json:"backfill_only,omitempty"`
 }
 
-// findChange returns no change if there is no valid record.
+// findChange returns no change if there is no record.
 func (h history) findChange(now settings) Change {
 	if h.Last == nil {
 		return Change{}

@@ -265,9 +265,6 @@ func TestStreamModeAfterACrash(t *testing.T) {
 
 	r.Kill()
 	requireEnd(t, b.start("STREAM_MODE=own"), 1, "didn't stop cleanly", "OUTBOX_STREAM_MODE=any")
-	released := b.asRelay(b.with())
-	delete(released, "OUTBOX_STREAM_MODE")
-	requireEnd(t, testenv.StartBinary(t, testenv.ReleaseBinary(t, "a577305"), released), 1, "its format is 3")
 
 	r = b.streaming()
 	b.runToEnd(0, "wait")

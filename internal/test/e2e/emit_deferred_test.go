@@ -114,23 +114,6 @@ func TestEmittedEventsSurviveTheirTable(t *testing.T) {
 	b.requireStream(ids)
 }
 
-// A relay of schema 11 registers no slot, and still gets the events of all its tables.
-func TestEmitToAnOlderRelay(t *testing.T) {
-	testenv.Full(t)
-	testenv.OneVersion(t)
-	t.Parallel()
-	old := testenv.ReleaseBinary(t, "5f09a50")
-	b := setupUnmigrated(t)
-	b.exec(`create schema tenant`)
-	b.env["OUTBOX_TABLE"] = "public.events,tenant.events"
-	requireEnd(t, testenv.StartBinary(t, old, b.env, "migrate"), 0)
-	testenv.StartBinary(t, old, b.env).WaitLog("msg=streaming")
-	b.migrate()
-	b.exec(`delete from outbox_relay_readers`) // as if it had started after the migration
-	ids := b.emitMany(1)
-	b.requireStream(append(ids, `"tenant"."events":`+b.text(`select tenant.outbox_emit('order', 'placed', '{}')`)))
-}
-
 func TestDeferredEventsWaitForAPrivilege(t *testing.T) {
 	testenv.CI(t)
 	b := setupLean(t)

@@ -103,20 +103,3 @@ func TestReadySpareBackfillsNoOldRows(t *testing.T) {
 	})
 	requireEnd(t, spare, 1, oldRowsRefusal)
 }
-
-// The relay's own tables may lack the columns that new settings need.
-func TestSpareForeseesAMissingMigration(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	for column, change := range map[string]string{"follows": "FOLLOW=rows", "marked_ahead": "FOLLOW=rows", "tables": "TABLE=box,box2"} {
-		t.Run(column, func(t *testing.T) {
-			f := setupChanging(t, "FOLLOW=inserts")
-			f.exec(`create table box2 (like box including all)`)
-			f.migrate(change)
-			f.exec(`alter table outbox_relay.outbox_relay_checkpoints drop column facts, drop column ` + column)
-			f.streaming()
-			requireEnd(t, f.start(change, "HTTP_ADDR="), 1, "outbox-relay migrate")
-			f.expect(1, "outbox-relay migrate", "doctor", change)
-		})
-	}
-}

@@ -231,19 +231,6 @@ func TestCommandsNameAColumnThatIsMissing(t *testing.T) {
 	}
 }
 
-// An older release may have had any settings, and its claim shows that.
-func TestClaimOfAnOlderReleaseVoidsTheSettings(t *testing.T) {
-	testenv.Full(t)
-	f := setupChanging(t)
-	f.publishAndLeave("a")
-	f.awaitFreeSlot()
-	old := testenv.StartBinary(t, testenv.ReleaseBinary(t, "7436650"), f.with(newMarker...))
-	testenv.Eventually(t, "that release to publish the row again", func() bool { return f.count(`select count(*) from box where state = 'sent'`) == 1 })
-	f.run(`update {} set state = 'new'`) // an event, and by the recorded marker a published row
-	old.Kill()
-	f.streaming(newMarker...)
-}
-
 // crashWithUnrecorded kills a relay that has stored the events of a statement, and has recorded none.
 func (f followed) crashWithUnrecorded(insert string, messages uint64) {
 	f.Helper()

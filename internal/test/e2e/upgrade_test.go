@@ -15,16 +15,12 @@ import (
 	"outbox-relay/migrations"
 )
 
-// The statements by which the release before 003, which knows format 1 only,
-// writes and reads its checkpoint.
+// These are the statements by which a relay of schema 2 wrote its checkpoint.
 const (
 	firstCreate = `insert into outbox_relay_checkpoints (slot, format, phase, system_identifier, timeline,
 			commit_lsn, ordinal, confirmed_lsn, stream, stream_created_at, stream_sequence, unrecorded_bound, publication_state)
 		select $1::text, 1, 'streaming', (select system_identifier::text from pg_control_system()), 1, confirmed_flush_lsn, 0, confirmed_flush_lsn,
 			'EVENTS', $2, 0, 65536, outbox_relay_publication_state('outbox_relay', 'events') from pg_replication_slots where slot_name = $1::text`
-	firstRead = `select count(*) from (select epoch, format, phase, system_identifier, timeline, commit_lsn::text, ordinal, confirmed_lsn::text,
-			stream, stream_created_at, stream_sequence, coalesce(message_id, ''), unrecorded_bound, foreign_seen, coalesce(publication_state, '')
-		from outbox_relay_checkpoints) c where format = 1 and phase = 'streaming' and unrecorded_bound = 0`
 	firstAdvance = `with advanced as (
 			update outbox_relay_checkpoints set commit_lsn = $1::pg_lsn, ordinal = 1, stream_sequence = stream_sequence + 1,
 				message_id = coalesce(nullif($2::text, ''), message_id),
@@ -33,9 +29,7 @@ const (
 		update events set status = 'published', published_at = now() from advanced where id = $2`
 )
 
-// A relay takes up what the release before it has left, and leaves what that can
-// take up again; but not in the middle of what that does not know.
-func TestUpgradeAndRollBack(t *testing.T) {
+func TestUpgradeFromSchema2(t *testing.T) {
 	testenv.CI(t)
 	t.Parallel()
 	b := setupEmpty(t, testenv.Postgres(t), testenv.NATSOptions{})
@@ -69,40 +63,25 @@ func TestUpgradeAndRollBack(t *testing.T) {
 	b.requireStatus("published", ids)
 	requireLeaves(t, r)
 	b.requireStream(ids)
-	if b.count(firstRead) != 1 {
-		t.Fatal("the release before could not continue from the checkpoint")
-	}
 
-	// It does, and the relay takes it up again.
-	ids = append(ids, b.insert(1)...)
-	b.publishCopy(ids[len(ids)-1])
-	b.exec(firstAdvance, b.text(`select pg_current_wal_lsn()::text`), ids[len(ids)-1])
-	r = b.streaming()
-	ids = append(ids, b.insert(2)...)
-	b.requireStream(ids)
-	b.requireStatus("published", ids)
-
-	// What the one before must not take up says so by its format.
-	failed = b.reject(1)
-	b.requireStatus("failed", failed)
-	b.fix()
-	announcing := b.barAnnouncements()
-	b.exec(`select outbox_retry_all()`)
-	b.awaitBarred(announcementGate)
-	recording := b.barred("events")
-	announcing()
-	b.awaitBarred("events")
-	if n := b.count(`select format from outbox_relay_checkpoints`); n != 2 {
-		t.Fatalf("format %d while rows are published from the table", n)
-	}
-	recording()
-	b.requireStatus("published", failed)
-	requireLeaves(t, r)
-	if b.count(firstRead) != 1 {
-		t.Fatal("the release before could not continue from the checkpoint")
-	}
 	b.exec(`update outbox_relay_checkpoints set format = 3`)
 	requireEnd(t, b.start(), 1, "its format is 3", "run the release that wrote it")
+}
+
+// The relay knows only the current schema. Its start and doctor name the remedy for each column that an older one lacks.
+func TestOlderSchemaIsRefused(t *testing.T) {
+	testenv.CI(t)
+	t.Parallel()
+	b := setupFresh(t)
+	for table, column := range map[string]string{"outbox_relay_checkpoints": "facts", "outbox_relay_batches": "versions",
+		"outbox_relay_leftovers": "version", "outbox_relay_secret": "retired"} {
+		b.exec(`alter table ` + table + ` drop column ` + column)
+		requireEnd(t, b.start(), 1, table, "was made by an earlier release", "outbox-relay migrate")
+		requireEnd(t, testenv.StartRelay(t, b.with(), "doctor"), 1)
+		requireEnd(t, testenv.StartRelay(t, b.with(), "migrate"), 0)
+	}
+	b.streaming()
+	b.requireStream(b.insert(1))
 }
 
 // Two releases take turns under load, as in a rolling upgrade that is rolled back and done again: by stops, and by crashes.
@@ -137,7 +116,7 @@ func TestReleasesByTurns(t *testing.T) {
 	requireLeaves(t, r)
 }
 
-// A database that a release has used is upgraded, rolled back and upgraded again. Each relay inherits
+// A database that a release has used is upgraded. For the last release, it is also rolled back and upgraded again. Each relay inherits
 // unfinished work, and the stream gets each event once, in order.
 func TestUpgradeFromReleases(t *testing.T) {
 	testenv.CI(t)
@@ -165,30 +144,9 @@ func TestUpgradeFromReleases(t *testing.T) {
 	}
 }
 
-// The way back from following rows, as the changelog has it.
-func TestRollBackAfterFollowingRows(t *testing.T) {
-	testenv.Full(t)
-	t.Parallel()
-	u, old := useRelease(t, testenv.Release{Commit: "003d8c0", Schema: 12}) // the last one that can't follow rows
-	requireLeaves(t, old)
-	requireEnd(t, u.startMigrate(), 0)
-	r := u.b.streaming(noWindow, "FOLLOW=rows")
-	requeued := u.b.text(`insert into events (aggregate_type, event_type, payload, status) values ('order', 'created', '{}', 'published') returning id`)
-	u.b.exec(`update events set status = 'pending' where id = $1`, requeued)
-	u.b.requireStatus("published", []string{requeued})
-	u.published = append(u.published, u.b.messages()[len(u.published)].id)
-	for _, start := range []func() *testenv.Relay{func() *testenv.Relay { return u.b.streaming(noWindow) }, u.startOldRelay} {
-		requireLeaves(t, r)
-		u.writeEvents()
-		r = start()
-		u.b.requireStream(u.published)
-	}
-}
-
-const (
-	signedRequestsSchema = 8  // the migration that signs retries and replays
-	emitSchema           = 10 // the migration that adds outbox_emit
-)
+// readersSchema is the first schema whose relay registers its slot for outbox_emit. With an older relay, the current function defers
+// its events.
+const readersSchema = 12
 
 // upgrade is a database that an earlier release has created, with the outcomes that its events must have.
 type upgrade struct {
@@ -233,7 +191,7 @@ func (u *upgrade) startMigrate() *testenv.Process {
 // writeEvents inserts rows, and emits an event if the release can.
 func (u *upgrade) writeEvents() {
 	u.published = append(u.published, u.b.insert(5)...)
-	if u.release.Schema >= emitSchema {
+	if u.release.Schema >= readersSchema {
 		u.published = append(u.published, u.b.text(`select outbox_emit('order', 'emitted', '{}'::text)`))
 	}
 }
@@ -271,7 +229,7 @@ func (u *upgrade) leaveUnreadWork() {
 	u.writeEvents()
 }
 
-// upgradeAndRollBack runs the new relay, the old one, and the new one again on the migrated database.
+// upgradeAndRollBack runs the new relay on the migrated database. If the old relay is the last release, it runs next, and then the new one again.
 func (u *upgrade) upgradeAndRollBack() {
 	if got := u.b.text(`select pg_get_functiondef('gen_random_ulid'::regproc)`); strings.Contains(got, "int4send") || !strings.Contains(got, "PARALLEL RESTRICTED") {
 		u.b.Errorf("want the new body with the user's attribute, got %s", got)
@@ -282,11 +240,10 @@ func (u *upgrade) upgradeAndRollBack() {
 		requireLeaves(u.b, relay)
 	}
 	drain(u.b.streaming(noWindow))
-	if u.release.Schema >= signedRequestsSchema {
-		u.leaveUnreadWork()
-	} else {
-		u.writeEvents() // such a release ignores signed retries, as the changelog warns
+	if u.release != testenv.Releases[len(testenv.Releases)-1] {
+		return
 	}
+	u.leaveUnreadWork()
 	drain(u.startOldRelay())
 	u.leaveUnreadWork()
 	drain(u.b.streaming(noWindow))

@@ -63,7 +63,7 @@ func checkTypes(tb testing.TB, dir, modules string) {
 func copyInboxPackage(tb testing.TB, to string) {
 	tb.Helper()
 	err := os.CopyFS(filepath.Join(to, "js"), os.DirFS(filepath.Join(inboxFolder, "js")))
-	for _, name := range []string{"package.json", "tsconfig.json", "inbox.sql"} {
+	for _, name := range []string{"package.json", "tsconfig.json", "inbox.sql", "add_source.sql"} {
 		text, readErr := os.ReadFile(filepath.Join(inboxFolder, name))
 		err = errors.Join(err, readErr, os.WriteFile(filepath.Join(to, name), text, 0o600))
 	}

@@ -33,14 +33,14 @@ var tableStatements = []model{
 		s.tables.parts = append(s.tables.parts, part{ids: texts(s.params("select slot, ")[1])})
 	})},
 	{"set backlog_end = backfilled + ", change(func(s *statementCall, _ *record.Checkpoint) { s.tables.listed = true })},
-	{"select b.rows, coalesce(c.backlog_end", (*statementCall).left},
+	{" as is_listed", (*statementCall).left},
 	{"select part, ids[taken + 1:]", (*statementCall).nextPart},
 	{"announced as (", change((*statementCall).announce)},
 	{"select kind, coalesce(run, ''), ids, done", (*statementCall).readBatch},
-	{"set phase = 'streaming', format = 1, backlog_end = null", change(func(s *statementCall, cp *record.Checkpoint) {
+	{"set phase = 'streaming', backlog_end = null", change(func(s *statementCall, cp *record.Checkpoint) {
 		cp.Phase, s.tables = record.Streaming, fromTable{}
 	})},
-	{"set phase = $1, format = 1, system_identifier", change((*statementCall).renew)},
+	{"set phase = $1, format = 2, system_identifier", change((*statementCall).renew)},
 	{"pg_drop_replication_slot(slot_name)", (*statementCall).dropSlot},
 	{"as event_size from unnest(", (*statementCall).lookUp},
 	{"select r.* from unnest(", (*statementCall).lookUp},

@@ -44,7 +44,7 @@ var recentStatements = []model{
 		s.recent.server = s.param("stream_server = ").(string)
 		s.recent.deleted = s.recent.deleted.Union(s.sequences("deleted = deleted + "))
 	})},
-	{"set format = case when phase = 'backfilling'", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Format = 1 })},
+	{"set format = 2 where", change(func(_ *statementCall, cp *record.Checkpoint) { cp.Format = 2 })},
 	{" as lost_version, ", (*statementCall).listLost},
 	{" as lost_messages, ", func(s *statementCall) [][]any {
 		var all []uint64

@@ -20,7 +20,7 @@ import (
 // statements are those whose answer depends on the history. Each is known by a text that only it has. Their answers
 // are rows of Go values.
 var statements = slices.Concat(rowStatements, commitStatements, recentStatements, tableStatements, []model{
-	{"select stored.facts, ", (*statementCall).readFacts},
+	{"select facts, ", (*statementCall).readFacts},
 	{" as lost from ", none},
 	{"select id from landed", none}, // No history parks an event whose copy can still arrive.
 	{"pg_try_advisory_lock_shared", none},
@@ -198,7 +198,7 @@ func (s *statementCall) readSnapshot() [][]any { return [][]any{{snapshotOf(s.ro
 
 func (s *statementCall) create() [][]any {
 	if s.w.postgres.checkpoint == nil {
-		s.w.postgres.checkpoint = &record.Checkpoint{Format: 1, Phase: record.Creating, SystemID: system, Timeline: 1, Stream: streamName,
+		s.w.postgres.checkpoint = &record.Checkpoint{Format: 2, Phase: record.Creating, SystemID: system, Timeline: 1, Stream: streamName,
 			StreamCreated: s.param("$4, ").(time.Time), Sequence: uint64(s.param("$5, ").(int64)), Publication: s.param("0, nullif(").(string)}
 	}
 	return nil
@@ -214,14 +214,12 @@ func (s *statementCall) read() [][]any {
 		cp.Stream, cp.StreamCreated, int64(cp.Sequence), cp.MessageID, cp.Bound, cp.Foreign, cp.Others, cp.Publication, cp.Backfilled, cp.UpdatedAt}}
 }
 
-// readFacts answers as a checkpoint without a place for them, unless the history needs the record of losses.
 func (s *statementCall) readFacts() [][]any {
-	return [][]any{{maps.Clone(s.facts), "", s.w.mix.PowerCuts, "", uint32(1), time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
+	return [][]any{{maps.Clone(s.facts), "", "", uint32(1), time.Now(), 1, int64(s.w.postgres.checkpoint.Sequence), false, nil, 0}}
 }
 
 func (s *statementCall) claim() [][]any {
 	s.w.postgres.epoch++
-	s.carrySettings()
 	s.write(s.w.postgres.checkpoint)
 	return s.read()
 }

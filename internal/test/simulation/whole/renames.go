@@ -51,7 +51,7 @@ func (s *statementCall) readRoster() [][]any {
 	facts := map[string]any{}
 	maps.Copy(facts, s.settings)
 	return [][]any{{s.roster, s.follows, cp.Bound > 0, cp.Publication, cp.Confirmed.String(), s.w.postgres.wal.String(),
-		false, facts, int64(s.w.postgres.epoch), cp.Stream, "model", cp.UpdatedAt, uint32(1), int64(2)}}
+		facts, cp.Stream, "model", cp.UpdatedAt, uint32(1), int64(2)}}
 }
 
 // writeSettings keeps the record of the session's settings.
@@ -62,13 +62,6 @@ func (s *statementCall) writeSettings() [][]any {
 	s.settings = s.param("facts || ").(map[string]any)
 	s.write(s.w.postgres.checkpoint)
 	return [][]any{{true}}
-}
-
-// carrySettings gives that record the epoch of a new claim.
-func (s *statementCall) carrySettings() {
-	if last, isRecorded := s.settings["settings"].(map[string]any); isRecorded {
-		last["epoch"] = s.w.postgres.epoch
-	}
 }
 
 // writeRoster keeps the roster, and renames the ids of the batch and of the backlog's list.
